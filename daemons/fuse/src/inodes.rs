@@ -23,6 +23,8 @@ struct KnownInode {
     named_version: Option<u64>,
     /// Another mount has changed the owner or the mode, so the kernel may have checked a request against the former.
     had_other_permissions: bool,
+    /// This mount has removed a name of it.
+    is_unlinked: bool,
 }
 
 /// `Hold` keeps a removed inode at the leader.
@@ -45,6 +47,7 @@ impl<Hold> KnownInodes<Hold> {
             names: Vec::new(),
             named_version: None,
             had_other_permissions: false,
+            is_unlinked: false,
         };
         self.inodes.entry(attr.inode).or_insert_with(|| Box::new(new())).lookups += 1;
         self.update(attr);
@@ -111,9 +114,9 @@ impl<Hold> KnownInodes<Hold> {
 
     pub(super) fn rename(&mut self, source: &Entry, target: &Entry, exchanges: bool) {
         let moved = self.unbind(source);
-        if let Some(replaced) = self.unbind(target)
-            && exchanges
-        {
+        if !exchanges {
+            self.unlink(target);
+        } else if let Some(replaced) = self.unbind(target) {
             self.bind(source, replaced);
         }
         if let Some(moved) = moved {
@@ -137,6 +140,17 @@ impl<Hold> KnownInodes<Hold> {
             Some(known) if known.names.is_empty() => self.holds.insert(inode, hold),
             _ => Some(hold),
         }
+    }
+
+    /// Records that this mount has removed a name.
+    pub(super) fn unlink(&mut self, entry: &Entry) {
+        if let Some(known) = self.unbind(entry).and_then(|inode| self.inodes.get_mut(&inode)) {
+            known.is_unlinked = true;
+        }
+    }
+
+    pub(super) fn is_unlinked(&self, inode: InodeId) -> bool {
+        self.inodes.get(&inode).is_some_and(|known| known.is_unlinked)
     }
 
     /// The attributes of an inode that the leader has deleted. A regular file has none: its size may have changed.

@@ -29,7 +29,7 @@ impl Adapter {
                         mount.known().rename(&source, &target, exchanges(&op));
                         paths.rename(source, target, exchanges(&op));
                     }
-                    (Ok(_), Some(source), None) => _ = mount.known().unbind(&source),
+                    (Ok(_), Some(source), None) => mount.known().unlink(&source),
                     _ => {}
                 }
                 if let Some(unused) = hold.and_then(|hold| mount.known().keep(hold.inode(), hold)) {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use fuser::INodeNo;
 use mooseng_client::Hold;
 use mooseng_client::mount::{FsError, ListEntry, Mount};
-use mooseng_core::id::InodeId;
+use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Attr, Caller, FileKind, Name, Refusal};
 use rustix::process::{getegid, geteuid, getgroups};
 use std::ffi::OsStr;
@@ -51,6 +51,12 @@ impl Subtree {
         derive: impl FnOnce(Attr) -> Result<T, FsError>,
     ) -> Result<T, FsError> {
         if !matches!(result, Err(FsError::Refused(Refusal::Stale))) || inode == self.directory() {
+            return result;
+        }
+        if inode.kind() == IdKind::Directory
+            && !self.reaches_all_directories()
+            && !self.known().is_unlinked(inode)
+        {
             return result;
         }
         let removed = self.known().removed(inode);

@@ -50,6 +50,11 @@ impl Mount {
         self.directories.add(OpenDir { inode, caller: caller.clone(), committed, keeps_atime, listing })
     }
 
+    /// If not, a stale directory may still exist: the leader does not reveal what has left an export.
+    pub fn reaches_all_directories(&self) -> bool {
+        self.root() == InodeId::ROOT
+    }
+
     fn record_listing(&self, handle: HandleId) -> Result<(), FsError> {
         let directory = self.directories.get(handle)?;
         if !directory.keeps_atime {
@@ -128,7 +133,7 @@ impl Mount {
                 Ok(Answer::Entries { entries, end }) => listing.set_page(cookie, entries, end),
                 Ok(other) => return Err(unexpected_reply(&other)),
                 // The directory was removed, so nothing is left in it.
-                Err(FsError::Refused(Refusal::Stale)) => return Ok(listed),
+                Err(FsError::Refused(Refusal::Stale)) if self.reaches_all_directories() => return Ok(listed),
                 Err(error) => return Err(error),
             }
         }
@@ -192,7 +197,8 @@ impl Mount {
                 let entry = ListEntry { inode: attr.inode, kind: attr.kind, ..entry };
                 Ok(Some((entry, Some(attr))))
             }
-            Err(FsError::Refused(Refusal::NotFound | Refusal::Stale)) => Ok(None),
+            Err(FsError::Refused(Refusal::NotFound)) => Ok(None),
+            Err(FsError::Refused(Refusal::Stale)) if self.reaches_all_directories() => Ok(None),
             Err(error) => Err(error),
         }
     }

@@ -112,6 +112,7 @@ fn confine_and_revoke(mounted: Mounted) {
     root_is_squashed(&mounted, &laptop);
     capabilities_are_squashed(&mounted, &laptop);
     later_mounts_stay_inside(&laptop);
+    a_directory_that_has_left_is_not_empty(&mounted, &laptop);
     a_hostile_client_reaches_nothing_outside(&mounted, &laptop);
     a_partial_copy_shows_only_its_range(&mounted, &laptop);
     all_users_are_squashed(&mounted);
@@ -165,6 +166,19 @@ fn root_is_squashed(mounted: &Mounted, laptop: &Laptop) {
     let acl = [&[2, 0, 0, 0], [1, 4, 32].map(entry).as_flattened()].concat();
     setxattr(laptop.path("tool"), "system.posix_acl_access", &acl, XattrFlags::empty()).expect("setxattr");
     assert_eq!(owner(&mounted.path("home/anna/tool")), (65_534, 65_534, 0o777));
+}
+
+/// A backup would take an empty listing for the removal of all files.
+fn a_directory_that_has_left_is_not_empty(mounted: &Mounted, laptop: &Laptop) {
+    mounted.shell("mkdir -p home/anna/leaving/full home/anna/removed");
+    let mut listing = fs::read_dir(laptop.path("leaving")).expect("opendir");
+    let printed = mounted.shell(&format!(
+        "top=$PWD; cd {0}/leaving; mv $top/home/anna/leaving $top/left; ls 2>/dev/null || echo fails
+         cd {0}/removed; rmdir ../removed; ls",
+        laptop.points[0].as_str()
+    ));
+    assert_eq!(printed, "fails\n");
+    assert_eq!(listing.next().and_then(errno), Some(116), "ESTALE");
 }
 
 fn later_mounts_stay_inside(laptop: &Laptop) {
