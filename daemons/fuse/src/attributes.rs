@@ -6,7 +6,8 @@ use super::size_checks::SizeCheck;
 use crate::{growth, moves};
 use fuser::{FileHandle, INodeNo, ReplyAttr, Request};
 use mooseng_client::mount::HandleId;
-use mooseng_core::namespace::{AttrChange, Caller, Op, SET_GID};
+use mooseng_core::namespace::{Attr, AttrChange, Caller, NewTime, Op, SET_GID};
+use mooseng_core::time::WallTime;
 
 impl Adapter {
     /// The kernel names a handle if it needs the size for a read or a seek.
@@ -53,6 +54,7 @@ impl Adapter {
         let process = Process::of(request);
         // The caller's groups decide whether the set-gid bit stays, and no refusal would trigger their lookup.
         let needs_groups = change.mode.is_some_and(|mode| mode & SET_GID != 0);
+        let now = self.env.clock().wall();
         let user = request.uid().unwrap_or_default();
         let work = move |mount: MountRef, caller: Caller, _| async move {
             let inode = mount.inode(number)?;
@@ -64,10 +66,25 @@ impl Adapter {
                     .await?;
             }
             let changed = mount.setattr(&caller, inode, handle, change).await;
+            let changed = mount.or_removed(inode, changed, |last| Ok(with_change(last, change, now)));
             changed.inspect(|attr| mount.known().changed(attr))
         };
         let op = self.mount.inode(number).map(|inode| Op::SetAttr { inode, change });
         let replier = self.replier();
         self.serve_change(request, op, work, move |result| replier.attribute(reply, result));
+    }
+}
+
+/// Changes a removed inode, which only this kernel still has.
+fn with_change(last: Attr, change: AttrChange, now: WallTime) -> Attr {
+    let time = |new| if let NewTime::At(time) = new { time } else { now };
+    Attr {
+        mode: change.mode.unwrap_or(last.mode),
+        uid: change.uid.unwrap_or(last.uid),
+        gid: change.gid.unwrap_or(last.gid),
+        atime: change.atime.map_or(last.atime, time),
+        mtime: change.mtime.map_or(last.mtime, time),
+        ctime: now,
+        ..last
     }
 }

@@ -37,6 +37,15 @@ time.sleep(4)')
 removed_fifo() { mkfifo queue; exec 3<>queue; rm queue; sleep 6; echo hello | cat >&3; }
 removed_working_directory() { mkdir gone; cd gone; rmdir ../gone; sleep 6; is "$(stat -c %h .)" 0; ls -l; stat -f .; }
 
+attributes_of_a_removed_directory() {
+    mkdir gone
+    cd gone
+    rmdir ../gone
+    python3 -c 'import os; gone = os.open(".", 0); os.fchmod(gone, 0o751); os.fchown(gone, 7, 8); os.utime(gone, (1, 2))'
+    fails as_user chmod 777 .
+    is "$(stat -c '%a %u %g %X %Y %h' .)" '751 7 8 1 2 0'
+}
+
 replaced_bind_mount() {
     echo old >source
     touch target
@@ -209,6 +218,7 @@ for number in range(1, 11):
 running=()
 for name in sparse_tar_of_an_open_file copy_of_a_mapped_file removed_fifo removed_working_directory \
     replaced_bind_mount capability_to_read capability_to_chown anonymous_file overlay_upper_layer \
+    attributes_of_a_removed_directory \
     removed_path_descriptor removed_by_another_mount each_capability_gives_only_its_right \
     former_owner_has_no_privilege linked_anonymous_file overlay_for_a_user fallocate_clears_set_id \
     changes_remove_file_capabilities close_ends_a_lock_at_once moved_working_directory moved_beside_renames; do
