@@ -31,6 +31,9 @@ impl Adapter {
         let mount = self.mount.clone();
         self.serve(request, work, move |result| match result {
             Ok((committed, value)) => {
+                if let (AclKind::Access, Ok(inode)) = (kind, mount.inode(number)) {
+                    mount.known().sent_acl(inode, value.as_ref());
+                }
                 let mut guard = kernel.begin_reply();
                 if !committed
                     .is_some_and(|committed| mount.is_leased(&committed) && guard.acl(committed.inode))

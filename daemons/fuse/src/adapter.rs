@@ -6,7 +6,7 @@ use super::errno::errno;
 use super::kernel::{Kernel, ReplyGuard};
 use super::locks::LockCalls;
 use super::paths::Paths;
-use super::privilege::{Credentials, Owners};
+use super::privilege::{Checked, Credentials};
 use super::process::Process;
 use super::subtree::Subtree;
 use bytes::Bytes;
@@ -97,20 +97,23 @@ impl Adapter {
         self.serve_until(request, self.deadline_or_signal(request), work, respond);
     }
 
-    /// Like [`Self::serve`], for an open of `number`.
-    pub(super) fn serve_open<T, F>(
+    /// Like [`Self::serve_with`], for a request that a capability may permit.
+    pub(super) fn serve_checked<A, T, F>(
         &self,
         request: &Request,
-        number: INodeNo,
-        work: impl Fn(MountRef, Caller) -> F + Send + Sync + 'static,
+        checked: Checked,
+        args: Result<A, FsError>,
+        work: impl Fn(MountRef, Caller, A) -> F + Send + Sync + 'static,
         respond: impl FnOnce(Result<T, Errno>) + Send + 'static,
     ) where
+        A: Clone + Send + Sync + 'static,
         T: Send + 'static,
         F: Future<Output = Result<T, FsError>> + Send + 'static,
     {
-        match self.mount.inode(number) {
-            Ok(inode) => {
-                self.run(request, Owners::Of(inode), self.deadline_or_signal(request), work, respond)
+        match args {
+            Ok(args) => {
+                let work = move |mount, caller| work(mount, caller, args.clone());
+                self.run(request, checked, self.deadline_or_signal(request), work, respond);
             }
             Err(error) => respond(Err(errno(&error))),
         }
@@ -134,13 +137,13 @@ impl Adapter {
         T: Send + 'static,
         F: Future<Output = Result<T, FsError>> + Send + 'static,
     {
-        self.run(request, Owners::None, interrupted, work, respond);
+        self.run(request, Checked::Nothing, interrupted, work, respond);
     }
 
     fn run<T, F>(
         &self,
         request: &Request,
-        owners: Owners,
+        checked: Checked,
         interrupted: impl Future<Output = Errno> + Send + 'static,
         work: impl Fn(MountRef, Caller) -> F + Send + Sync + 'static,
         respond: impl FnOnce(Result<T, Errno>) + Send + 'static,
@@ -156,7 +159,7 @@ impl Adapter {
         };
         let _runtime = self.runtime.enter();
         let caller = Caller { uid, gid, groups: Vec::new() };
-        let work = Box::pin(Credentials { caller, process, owners }.run(mount, work));
+        let work = Box::pin(Credentials { caller, process, checked }.run(mount, work));
         let mut work = Span::take_entered().run(work);
         // A panic must fail only this request, as it would in a task, and not kill the FUSE thread.
         match catch_unwind(AssertUnwindSafe(|| (&mut work).now_or_never())) {
@@ -187,12 +190,7 @@ impl Adapter {
         T: Send + 'static,
         F: Future<Output = Result<T, FsError>> + Send + 'static,
     {
-        match args {
-            Ok(args) => {
-                self.serve(request, move |mount, caller| work(mount, caller, args.clone()), respond);
-            }
-            Err(error) => respond(Err(errno(&error))),
-        }
+        self.serve_checked(request, Checked::Nothing, args, work, respond);
     }
 
     /// Like [`Self::serve_with`], for a change that may be reserved for an owner.
@@ -206,22 +204,15 @@ impl Adapter {
         T: Send + 'static,
         F: Future<Output = Result<T, FsError>> + Send + 'static,
     {
-        let op = match op {
-            Ok(op) => op,
-            Err(error) => return respond(Err(errno(&error))),
-        };
-        let owners = match op.inodes() {
-            [Some(inode), _] if op.names()[0].is_none() => Owners::Of(inode),
-            _ => Owners::OfNames(Box::new(op.clone())),
-        };
-        let work = move |mount, caller| work(mount, caller, op.clone());
-        self.run(request, owners, self.deadline_or_signal(request), work, respond);
+        let checked = op.clone().map_or(Checked::Nothing, |op| Checked::Change(Box::new(op)));
+        self.serve_checked(request, checked, op, work, respond);
     }
 
     /// Like [`Self::serve_with`], for requests that reply with a directory entry.
     pub(super) fn serve_entry<F>(
         &self,
         request: &Request,
+        checked: Checked,
         entry_key: EntryKey,
         work: impl Fn(MountRef, Caller, (InodeId, Name)) -> F + Send + Sync + 'static,
         reply: ReplyEntry,
@@ -229,7 +220,9 @@ impl Adapter {
         F: Future<Output = Result<Attr, FsError>> + Send + 'static,
     {
         let (replier, key) = (self.replier(), entry_key.clone());
-        self.serve_with(request, entry_key, work, move |result| replier.entry(reply, &key, result));
+        self.serve_checked(request, checked, entry_key, work, move |result| {
+            replier.entry(reply, &key, result)
+        });
     }
 
     /// Looks up `.` or `..`. Path resolution never does this: the kernel asks only when it opens a file

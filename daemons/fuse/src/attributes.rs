@@ -67,7 +67,12 @@ impl Adapter {
             }
             let changed = mount.setattr(&caller, inode, handle, change).await;
             let changed = mount.or_removed(inode, changed, |last| Ok(with_change(last, change, now)));
-            changed.inspect(|attr| mount.known().changed(attr))
+            if let Ok(attr) = &changed
+                && (change.mode.is_some() || change.uid.or(change.gid).is_some())
+            {
+                mount.known().changed(attr);
+            }
+            changed
         };
         let op = self.mount.inode(number).map(|inode| Op::SetAttr { inode, change });
         let replier = self.replier();

@@ -8,6 +8,7 @@ use super::appends::UncertainWrite;
 use super::convert::open_mode;
 use super::growth::raise_size;
 use super::kernel::Kernel;
+use super::privilege::Checked;
 use super::process::Process;
 use super::reloads::Thread;
 use super::size_checks::SizeCheck;
@@ -168,8 +169,8 @@ impl Adapter {
         };
         let mount = self.mount.clone();
         let kernel = self.kernel.clone();
-        let work = move |mount, caller| work(mount, caller, storing.clone());
-        self.serve_open(request, inode, work, move |result| {
+        let checked = if mode.write || mode.execute { Checked::Use(inode) } else { Checked::Read(inode) };
+        self.serve_checked(request, checked, Ok(storing), work, move |result| {
             let opened =
                 result.map(|file| (file, kernel.open(&mount, inode, file.handle, mode, file.keep_cache)));
             if mode.write {

@@ -8,6 +8,7 @@ use super::convert::{
 };
 use super::errno::errno;
 use super::locks::{END, LockRequest};
+use super::privilege::Checked;
 use super::process::{Capability, Process};
 use super::xattrs::xattr_name;
 use crate::kernel::Kernel;
@@ -87,7 +88,7 @@ impl Filesystem for Adapter {
         let work = move |mount: MountRef, caller, (parent, name)| async move {
             mount.lookup(&caller, parent, name).await
         };
-        self.serve_entry(request, self.mount.entry_key(parent, name), work, reply);
+        self.serve_entry(request, Checked::Read(parent), self.mount.entry_key(parent, name), work, reply);
     }
 
     fn forget(&self, _request: &Request, ino: INodeNo, lookups: u64) {
@@ -167,7 +168,7 @@ impl Filesystem for Adapter {
                 .change_inode(&caller, &Op::Mknod { parent, name, kind, mode, umasked, rdev, uid, gid })
                 .await
         };
-        self.serve_entry(request, self.mount.entry_key(parent, name), work, reply);
+        self.serve_entry(request, Checked::Use(parent), self.mount.entry_key(parent, name), work, reply);
     }
 
     fn mkdir(
@@ -186,7 +187,7 @@ impl Filesystem for Adapter {
             let Owner { uid, gid } = owner;
             mount.change_inode(&caller, &Op::Mkdir { parent, name, mode, umasked, uid, gid }).await
         };
-        self.serve_entry(request, self.mount.entry_key(parent, name), work, reply);
+        self.serve_entry(request, Checked::Use(parent), self.mount.entry_key(parent, name), work, reply);
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -217,7 +218,7 @@ impl Filesystem for Adapter {
             let op = target.clone().map(|target| Op::Symlink { parent, name, target, uid, gid });
             async move { mount.change_inode(&caller, &op?).await }
         };
-        self.serve_entry(request, self.mount.entry_key(parent, link_name), work, reply);
+        self.serve_entry(request, Checked::Use(parent), self.mount.entry_key(parent, link_name), work, reply);
     }
 
     fn rename(
@@ -246,7 +247,13 @@ impl Filesystem for Adapter {
         let work = move |mount: MountRef, caller, (parent, name)| async move {
             mount.change_inode(&caller, &Op::Link { inode: mount.inode(ino)?, parent, name }).await
         };
-        self.serve_entry(request, self.mount.entry_key(newparent, newname), work, reply);
+        self.serve_entry(
+            request,
+            Checked::Use(newparent),
+            self.mount.entry_key(newparent, newname),
+            work,
+            reply,
+        );
     }
 
     fn setxattr(
@@ -372,7 +379,7 @@ impl Filesystem for Adapter {
                 created => created,
             }
         };
-        self.serve_with(request, entry_key, work, move |result| {
+        self.serve_checked(request, Checked::Use(parent), entry_key, work, move |result| {
             replier.created(reply, Some(&key), flags, result)
         });
     }
@@ -391,12 +398,14 @@ impl Filesystem for Adapter {
         let _span = self.trace("tmpfile", parent);
         let (mode, umasked) = apply_umask(mode, umask);
         let Owner { uid, gid } = owner;
-        let work = move |mount: MountRef, caller| async move {
-            let op = Op::CreateUnnamed { parent: mount.inode(parent)?, mode, umasked, uid, gid };
+        let work = move |mount: MountRef, caller, parent| async move {
+            let op = Op::CreateUnnamed { parent, mode, umasked, uid, gid };
             mount.create_unnamed(&caller, &op, open_mode(flags)).await
         };
         let replier = self.replier();
-        self.serve(request, work, move |result| replier.created(reply, None, flags, result));
+        self.serve_checked(request, Checked::Use(parent), self.mount.inode(parent), work, move |result| {
+            replier.created(reply, None, flags, result)
+        });
     }
 
     fn read(
@@ -633,14 +642,15 @@ impl Filesystem for Adapter {
     fn opendir(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
         let _span = self.trace("opendir", ino);
         let keeps_atime = open_mode(flags.0).keeps_atime;
-        let work = move |mount: MountRef, caller| async move {
-            let inode = mount.inode(ino)?;
+        let work = move |mount: MountRef, caller, inode| async move {
             let opened = mount.opendir(&caller, inode, keeps_atime).await;
             mount.or_removed(inode, opened, |attr| mount.opendir_with(&caller, attr, true))
         };
-        self.serve_open(request, ino, work, move |result| match result {
-            Ok(handle) => reply.opened(FileHandle(handle.0), FopenFlags::empty()),
-            Err(error) => reply.error(error),
+        self.serve_checked(request, Checked::Read(ino), self.mount.inode(ino), work, move |result| {
+            match result {
+                Ok(handle) => reply.opened(FileHandle(handle.0), FopenFlags::empty()),
+                Err(error) => reply.error(error),
+            }
         });
     }
 

@@ -2,8 +2,9 @@
 //!
 //! The kernel uses inodes without opening them: as working directories, FIFOs, bind mounts and `O_PATH` descriptors.
 
+use bytes::Bytes;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{AclSummary, Attr, FileKind, Name};
+use mooseng_core::namespace::{AclKind, AclSummary, Attr, FileKind, Name};
 use std::collections::BTreeMap;
 
 /// A directory, and a name in it.
@@ -21,10 +22,18 @@ struct KnownInode {
     names: Vec<Entry>,
     /// Its version when a name was last found to be right. `None` if it was reached only through a file handle.
     named_version: Option<u64>,
-    /// Another mount has changed the owner or the mode, so the kernel may have checked a request against the former.
+    /// The access ACL as last sent.
+    acl: Option<Bytes>,
+    /// The owner, the mode or the ACL has changed, so the kernel may have checked a request against the former.
     had_other_permissions: bool,
     /// This mount has removed a name of it.
     is_unlinked: bool,
+}
+
+impl KnownInode {
+    fn has_other_acl(&self, acl: Option<&Bytes>) -> bool {
+        self.acl.is_some() && self.acl.as_ref() != acl
+    }
 }
 
 /// `Hold` keeps a removed inode at the leader.
@@ -46,6 +55,7 @@ impl<Hold> KnownInodes<Hold> {
             attr: *attr,
             names: Vec::new(),
             named_version: None,
+            acl: None,
             had_other_permissions: false,
             is_unlinked: false,
         };
@@ -64,10 +74,19 @@ impl<Hold> KnownInodes<Hold> {
         }
     }
 
-    /// Records the reply to a SETATTR. The kernel applies it under the inode's lock, before it checks the next change.
+    pub(super) fn sent_acl(&mut self, inode: InodeId, acl: Option<&Bytes>) {
+        if let Some(known) = self.inodes.get_mut(&inode) {
+            known.had_other_permissions |=
+                acl.is_some() != known.attr.acls.has(AclKind::Access) || known.has_other_acl(acl);
+            known.acl = acl.cloned();
+        }
+    }
+
+    /// Records the reply to a chmod or chown. The kernel always applies it, and forgets the ACL.
     pub(super) fn changed(&mut self, attr: &Attr) {
         if let Some(known) = self.inodes.get_mut(&attr.inode) {
             known.had_other_permissions = false;
+            known.acl = None;
             known.attr = *attr;
         }
     }
@@ -160,11 +179,13 @@ impl<Hold> KnownInodes<Hold> {
         (attr.kind != FileKind::Regular).then_some(Attr { links: 0, mode, acls: AclSummary::NONE, ..attr })
     }
 
-    /// Has the kernel certainly checked its pending requests against this owner and mode?
-    pub(super) fn knows_permissions(&self, current: &Attr) -> bool {
-        self.inodes
-            .get(&current.inode)
-            .is_some_and(|known| !known.had_other_permissions && has_same_permissions(&known.attr, current))
+    /// Has the kernel certainly checked its pending requests against this owner, mode and access ACL?
+    pub(super) fn knows_permissions(&self, current: &Attr, acl: Option<&Bytes>) -> bool {
+        self.inodes.get(&current.inode).is_some_and(|known| {
+            !known.had_other_permissions
+                && has_same_permissions(&known.attr, current)
+                && !known.has_other_acl(acl)
+        })
     }
 
     pub(super) fn last_sent_size(&self, inode: InodeId) -> Option<u64> {
@@ -199,7 +220,10 @@ impl<Hold> KnownInodes<Hold> {
 }
 
 fn has_same_permissions(one: &Attr, other: &Attr) -> bool {
-    one.uid == other.uid && one.gid == other.gid && one.mode & ACCESS_BITS == other.mode & ACCESS_BITS
+    one.uid == other.uid
+        && one.gid == other.gid
+        && one.mode & ACCESS_BITS == other.mode & ACCESS_BITS
+        && one.acls.has(AclKind::Access) == other.acls.has(AclKind::Access)
 }
 
 #[cfg(test)]
@@ -254,11 +278,11 @@ mod tests {
     fn only_a_change_through_this_kernel_makes_a_new_owner_certain() {
         let mut known = KnownInodes::<()>::new();
         known.looked_up(&file(1), None);
-        assert!(known.knows_permissions(&file(1)) && !known.knows_permissions(&file(2)));
+        assert!(known.knows_permissions(&file(1), None) && !known.knows_permissions(&file(2), None));
         known.update(&file(2));
-        assert!(!known.knows_permissions(&file(2)));
+        assert!(!known.knows_permissions(&file(2), None));
         known.changed(&file(2));
-        assert!(known.knows_permissions(&file(2)));
-        assert!(!known.knows_permissions(&Attr { mode: file(2).mode ^ 0o004, ..file(2) }));
+        assert!(known.knows_permissions(&file(2), None));
+        assert!(!known.knows_permissions(&Attr { mode: file(2).mode ^ 0o004, ..file(2) }, None));
     }
 }

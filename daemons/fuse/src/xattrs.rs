@@ -2,6 +2,7 @@
 //! listing.
 
 use super::adapter::{Adapter, MountRef, reply_empty, reply_xattr};
+use super::privilege::Checked;
 use super::process::{Capability, Process};
 use bytes::Bytes;
 use fuser::{INodeNo, ReplyEmpty, ReplyXattr, Request};
@@ -34,7 +35,9 @@ impl Adapter {
             let value = mount.getxattr(&caller, inode, name).await;
             mount.or_removed(inode, value, |_| Err(Refusal::NoAttribute.into()))
         };
-        self.serve_with(request, name, work, move |result| reply_xattr(reply, size, result));
+        self.serve_checked(request, Checked::Read(number), name, work, move |result| {
+            reply_xattr(reply, size, result)
+        });
     }
 
     pub(super) fn list_xattrs(&self, request: &Request, number: INodeNo, size: u32, reply: ReplyXattr) {

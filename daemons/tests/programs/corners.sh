@@ -108,6 +108,7 @@ former_owner_has_no_privilege() {
     exec 3<file
     chown 0 "$there/file"
     fails as_user python3 -c 'import os; os.fchmod(3, 0o4777)'
+    fails as_user_with dac_read_search python3 -c 'import os; os.fchmod(3, 0o4777)'
     is "$(stat -c %a file)" 644
 }
 

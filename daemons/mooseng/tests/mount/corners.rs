@@ -1,6 +1,7 @@
 //! What containers, daemons and users other than root expect of a mount.
 
 use super::namespace::MountNamespace;
+use super::page_cache::run_script;
 use super::programs::installed;
 use super::{ExtraMount, Mounted, can_mount, groups, pause, resume};
 use crate::support::KillOnDrop;
@@ -34,6 +35,22 @@ fn corner_cases_pass() {
 #[test]
 fn corner_cases_pass_with_several_groups() {
     run_corners("corner_cases_pass_with_several_groups", &groups::OPTIONS);
+}
+
+#[test]
+fn a_revoked_permission_is_not_taken_for_a_capability() {
+    let case = "a_revoked_permission_is_not_taken_for_a_capability";
+    if !installed(case, &["python3", "setfacl"]) {
+        return;
+    }
+    let Some(mounted) = Mounted::start(case) else { return };
+    let here = ExtraMount::start(&mounted.cluster, &[]);
+    run_script(
+        "revoked_access.py",
+        &[here.point.as_str(), mounted.point.as_str(), &here.process.id().to_string()],
+    );
+    drop(here);
+    mounted.stop();
 }
 
 /// Calls the C library directly, because Python would hide EINTR.

@@ -5,7 +5,7 @@ use super::{ExtraMount, Mounted, can_mount};
 use crate::support::TempDir;
 use std::process::Command;
 
-fn run_script(name: &str, arguments: &[&str]) {
+pub(super) fn run_script(name: &str, arguments: &[&str]) {
     let script = format!("{}/tests/mount/{name}", env!("CARGO_MANIFEST_DIR"));
     let output = Command::new("python3").arg(script).args(arguments).output().expect("python3");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
