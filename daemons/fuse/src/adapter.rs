@@ -393,6 +393,9 @@ impl Replier {
     }
 
     fn attributes(&self, attr: &Attr) -> FileAttr {
+        if attr.kind == FileKind::Directory && attr.inode != self.mount.directory() {
+            self.kernel.directory_events.notify_one();
+        }
         self.kernel.sizes.offer(self.mount.numbers().number(attr.inode).0, attr.size);
         attributes(self.mount.numbers(), attr)
     }

@@ -331,6 +331,7 @@ impl Filesystem for Adapter {
 
     fn access(&self, request: &Request, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
         let _span = self.trace("access", ino);
+        self.kernel.directory_events.notify_one();
         let work = move |mount: MountRef, caller| async move {
             let bits = (mask.bits() & 7) as u8;
             let access = Access::new(bits).ok_or(FsError::Refused(Refusal::Invalid))?;

@@ -21,13 +21,13 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, join, join_all, ready};
 use mooseng_client::cache::{CacheListener, INVALIDATE_TIMEOUT, Invalidation, RETURN_MAX};
 use mooseng_client::mount::{AccessMode, HandleId, Mount};
-use mooseng_core::id::InodeId;
+use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{AclKind, Attr, Name};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::runtime;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::{sleep, timeout, timeout_at};
 
 /// The kernel may apply a recent reply just after its invalidation, so that is repeated after this delay.
@@ -51,6 +51,8 @@ pub(super) struct Kernel {
     pub(super) reloads: Arc<Reloads>,
     pub(super) drops: Arc<PendingDrops>,
     pub(super) sizes: KernelSizes,
+    /// Signals that a directory was recalled, or that a process may have entered one.
+    pub(super) directory_events: Arc<Notify>,
 }
 
 impl Kernel {
@@ -65,6 +67,7 @@ impl Kernel {
             reloads: Arc::default(),
             drops: Arc::default(),
             sizes: KernelSizes::default(),
+            directory_events: Arc::default(),
         }
     }
 
@@ -315,6 +318,10 @@ impl CacheListener for Kernel {
     }
 
     fn invalidate(&self, invalidation: Invalidation) -> BoxFuture<'static, ()> {
+        let is_file = |inode: &InodeId| inode.kind() != IdKind::Directory;
+        if !matches!(&invalidation, Invalidation::Inodes(inodes) if inodes.iter().all(is_file)) {
+            self.directory_events.notify_one();
+        }
         let Recalled { stale, open } = self.take_recalled(&invalidation);
         let Some(notifier) = self.notifier.get().cloned() else { return ready(()).boxed() };
         if stale.is_empty() && open.is_empty() {

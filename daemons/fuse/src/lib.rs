@@ -170,6 +170,7 @@ impl Mounted {
             }
             tokio::spawn(moves::follow_working_directories(
                 Arc::downgrade(&mount),
+                kernel.directory_events.clone(),
                 point.clone(),
                 device.clone(),
             ));

@@ -7,6 +7,7 @@ use super::inodes::Entry;
 use super::mount_table::cached_inode;
 use super::subtree::Subtree;
 use fuser::INodeNo;
+use futures::FutureExt;
 use mooseng_client::mount::{FsError, HandleId};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, Caller, Name, Refusal};
@@ -18,13 +19,16 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 /// How often the mount checks the working directories in it.
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
+/// The scans after an event. For the time of a lease, a process can enter a directory without a request.
+const SCANS_PER_EVENT: u32 = 6;
 /// Max wait for the lookup. It may need the lock of a directory that the waiting request holds.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 const LOOKUP_PAUSE: Duration = Duration::from_millis(5);
@@ -145,10 +149,23 @@ pub(super) async fn look_up(path: &Path, caller: &Caller) -> bool {
     matches!(spawn_blocking(move || command.status()).await, Ok(Ok(status)) if status.success())
 }
 
-/// Follows all working directories and their ancestors, because getcwd(2) sends no request.
-pub(super) async fn follow_working_directories(mount: Weak<Subtree>, point: PathBuf, device: String) {
+/// Follows all working directories and their ancestors, because getcwd(2) sends no request. Rests while all of them are
+/// leased: a move begins with a recall.
+pub(super) async fn follow_working_directories(
+    mount: Weak<Subtree>,
+    events: Arc<Notify>,
+    point: PathBuf,
+    device: String,
+) {
+    let mut scans_left = 0;
     loop {
+        if scans_left == 0 {
+            events.notified().await;
+            scans_left = SCANS_PER_EVENT;
+        }
         sleep(SCAN_INTERVAL).await;
+        scans_left =
+            if events.notified().now_or_never().is_some() { SCANS_PER_EVENT } else { scans_left - 1 };
         let scan = {
             let point = point.clone();
             let device = device.clone();
@@ -163,14 +180,28 @@ pub(super) async fn follow_working_directories(mount: Weak<Subtree>, point: Path
             while let Some(directory) = next
                 && visited.insert(directory)
             {
-                let Ok(current) = mount.getattr(&caller, directory).await else { break };
-                if mount.known().may_have_moved(&current) {
-                    let _ = follow(&mount, &point, &caller, &current).await;
+                let result = follow_if_moved(&mount, &point, &caller, directory).await;
+                if !matches!(result, Ok(true) | Err(FsError::Refused(Refusal::Stale))) {
+                    scans_left = scans_left.max(1);
                 }
                 next = mount.known().name_of(directory).map(|(parent, _)| parent);
             }
         }
     }
+}
+
+/// Returns whether the kernel has the directory's name, and a recall will announce the next move.
+async fn follow_if_moved(
+    mount: &Subtree,
+    point: &Path,
+    caller: &Caller,
+    directory: InodeId,
+) -> Result<bool, FsError> {
+    let current = mount.getattr(caller, directory).await?;
+    if mount.known().may_have_moved(&current) {
+        follow(mount, point, caller, &current).await?;
+    }
+    Ok(mount.is_leased(&current) && !mount.known().may_have_moved(&current))
 }
 
 /// The inode numbers of the working directories in a mount, each with one of its users. Sends no request to any mount.

@@ -109,6 +109,33 @@ fn locks_work_outside_the_pid_namespace_of_the_mount() {
     mounted.stop();
 }
 
+/// Waits in `old` until 2 s pass without a listing of /proc. Then the mount at `argv[1]` moves that directory.
+const IDLER: &str = r#"
+import ctypes, os, select, sys, time
+libc, IN_OPEN, deadline = ctypes.CDLL(None), 0x20, time.monotonic() + 60
+events = libc.inotify_init()
+assert libc.inotify_add_watch(events, b"/proc", IN_OPEN) > 0
+os.listdir("/proc")
+assert os.read(events, 4096)
+while select.select([events], [], [], 2)[0]:
+    assert os.read(events, 4096) and time.monotonic() < deadline, "the scans go on"
+os.rename(f"{sys.argv[1]}/old", f"{sys.argv[1]}/new")
+while not os.getcwd().endswith("new"):
+    assert time.monotonic() < deadline, "no scan follows the move"
+    time.sleep(0.1)"#;
+
+#[test]
+fn an_idle_mount_scans_no_processes() {
+    let Some(mounted) = Mounted::start("an_idle_mount_scans_no_processes") else { return };
+    MountNamespace::create().shell(&format!(
+        "mount -t proc proc /proc; mkdir here there
+         for point in here there; do mount -t mooseng {}:/ $point; done
+         mkdir here/old; cd here/old; python3 -Ic '{IDLER}' /mnt/there",
+        mounted.cluster.addresses()
+    ));
+    mounted.stop();
+}
+
 /// `$1` and `$2` are the first ports of the metadata servers and the chunk servers.
 const ORDINARY_USER: &str = r#"
     cd; mkfifo ready
