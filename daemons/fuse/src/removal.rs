@@ -1,11 +1,32 @@
 //! unlink, rmdir and rename. An inode that loses its last name lasts until the kernel forgets it.
+//!
+//! That usually follows at once. So if the mount has a lease on the inode, it only delays the lease's return, and opens
+//! the inode if no FORGET comes.
 
 use super::adapter::{Adapter, MountRef, reply_empty};
 use super::inodes::Entry;
+use super::kernel::Kernel;
 use fuser::{INodeNo, ReplyEmpty, Request};
 use futures::future::join;
+use mooseng_client::Hold;
 use mooseng_client::mount::FsError;
+use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Op, RenameMode};
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::timeout;
+
+/// How long the mount waits for the FORGET of a removed inode.
+const FORGET_WAIT: Duration = Duration::from_millis(100);
+
+/// What keeps the leader from deleting a removed inode.
+pub(super) enum Kept {
+    Open(Hold),
+    /// A task delays the return of the lease until this is dropped.
+    Leased {
+        _forgotten: oneshot::Sender<()>,
+    },
+}
 
 impl Adapter {
     pub(super) fn serve_removal(&self, request: &Request, op: Result<Op, FsError>, reply: ReplyEmpty) {
@@ -15,14 +36,22 @@ impl Adapter {
             self.kernel.before_rename(&source, &target, exchanges(op));
         }
         let paths = self.paths.clone();
+        let kernel = self.kernel.clone();
         let work = move |mount: MountRef, caller, op: Op| {
             let paths = paths.clone();
+            let kernel = kernel.clone();
             async move {
                 let [source, target] = entries(&op);
                 let removed = if exchanges(&op) { None } else { target.as_ref().or(source.as_ref()) };
                 let inode = removed.and_then(|entry| mount.known().last_named_by(entry));
-                // The hold needs no log entry, so it costs no time beside the change.
-                let hold = async { mount.hold_inode(inode?).await.ok() };
+                let leased = inode.filter(|inode| {
+                    let keeps_lease = |(parent, _): &Entry| mount.keeps_lease(*parent, *inode);
+                    // The delay would also keep the pages of an open file out.
+                    source.iter().chain(&target).all(keeps_lease)
+                        && !kernel.sizes.is_open(mount.numbers().number(*inode).0)
+                });
+                let hold =
+                    async { if leased.is_some() { None } else { mount.hold_inode(inode?).await.ok() } };
                 let (hold, changed) = join(hold, mount.change(&caller, &op)).await;
                 match (&changed, source, target) {
                     (Ok(_), Some(source), Some(target)) => {
@@ -32,8 +61,9 @@ impl Adapter {
                     (Ok(_), Some(source), None) => mount.known().unlink(&source),
                     _ => {}
                 }
-                if let Some(unused) = hold.and_then(|hold| mount.known().keep(hold.inode(), hold)) {
-                    mount.release_inode(unused).await;
+                match leased {
+                    Some(inode) => keep_by_lease(&mount, &kernel, inode),
+                    None => keep_open(&mount, hold).await,
                 }
                 changed.map(drop)
             }
@@ -43,10 +73,31 @@ impl Adapter {
 
     pub(super) fn forget_inode(&self, number: INodeNo, lookups: u64) {
         let Ok(inode) = self.mount.inode(number) else { return };
-        let Some(hold) = self.mount.known().forget(inode, lookups) else { return };
+        let Some(Kept::Open(hold)) = self.mount.known().forget(inode, lookups) else { return };
         let mount = self.mount.clone();
         self.runtime.spawn(async move { mount.release_inode(hold).await });
     }
+}
+
+async fn keep_open(mount: &MountRef, hold: Option<Hold>) {
+    if let Some(Kept::Open(unused)) = hold.and_then(|hold| mount.known().keep(hold.inode(), Kept::Open(hold)))
+    {
+        mount.release_inode(unused).await;
+    }
+}
+
+fn keep_by_lease(mount: &MountRef, kernel: &Kernel, inode: InodeId) {
+    let delayed_return = kernel.drops.begin(mount.numbers().number(inode));
+    let wait = if mount.keeps_lease(inode, inode) { FORGET_WAIT } else { Duration::ZERO };
+    let (sender, forgotten) = oneshot::channel();
+    drop(mount.known().keep(inode, Kept::Leased { _forgotten: sender }));
+    let mount = mount.clone();
+    tokio::spawn(async move {
+        if timeout(wait, forgotten).await.is_err() {
+            keep_open(&mount, mount.hold_inode(inode).await.ok()).await;
+        }
+        drop(delayed_return);
+    });
 }
 
 fn entries(op: &Op) -> [Option<Entry>; 2] {

@@ -4,9 +4,9 @@
 
 use super::adapter::EntryKey;
 use super::inodes::KnownInodes;
+use super::removal::Kept;
 use bytes::Bytes;
 use fuser::INodeNo;
-use mooseng_client::Hold;
 use mooseng_client::mount::{FsError, ListEntry, Mount};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Attr, Caller, FileKind, Name, Refusal};
@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 pub struct Subtree {
     mount: Arc<Mount>,
     numbers: InodeNumbers,
-    known: Mutex<KnownInodes<Hold>>,
+    known: Mutex<KnownInodes<Kept>>,
 }
 
 impl Subtree {
@@ -39,7 +39,7 @@ impl Subtree {
         Ok(Self { mount, numbers: InodeNumbers { root }, known: Mutex::new(KnownInodes::new()) })
     }
 
-    pub(super) fn known(&self) -> MutexGuard<'_, KnownInodes<Hold>> {
+    pub(super) fn known(&self) -> MutexGuard<'_, KnownInodes<Kept>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -238,6 +238,13 @@ impl Mount {
         Ok(self.hold(&Caller::ROOT, inode, Default::default()).await?.1)
     }
 
+    /// Does the mount have a lease on an inode that the removal of a name in `parent` leaves in force? The leader
+    /// recalls it before it deletes the inode.
+    pub fn keeps_lease(&self, parent: InodeId, inode: InodeId) -> bool {
+        let cached = self.cache().and_then(|cache| cache.attr(inode));
+        self.sessions.is_one_group(parent, inode) && cached.is_some_and(|attr| self.is_leased(&attr))
+    }
+
     pub async fn release_inode(&self, hold: Hold) {
         self.sessions.release(hold).await;
     }

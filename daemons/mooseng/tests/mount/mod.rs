@@ -20,6 +20,7 @@ mod namespace;
 mod page_cache;
 mod programs;
 mod quotas;
+mod round_trips;
 mod telemetry;
 mod verify;
 

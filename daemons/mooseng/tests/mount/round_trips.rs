@@ -1,0 +1,40 @@
+//! How many calls to the leader common programs cause.
+
+use super::{ExtraMount, Mounted};
+use crate::free_port;
+use crate::support::{TempDir, get, wait_for};
+
+const FILES: u64 = 100;
+
+/// A busy machine can cost the mount its leases, so the best round counts.
+#[test]
+fn common_programs_need_no_extra_call_for_each_file() {
+    let Some(mounted) = Mounted::start("common_programs_need_no_extra_call_for_each_file") else { return };
+    let endpoint = format!("127.0.0.1:{}", free_port());
+    let here = ExtraMount::start(&mounted.cluster, &["--http", &endpoint]);
+    let source = TempDir::fresh();
+    let archive = format!("{}/archive", source.as_str());
+    mounted
+        .shell(&format!("cd {}; seq {FILES} | split -l1; tar cf archive --mtime @1000 x*", source.as_str()));
+    let count = |method: &str| {
+        let name = format!("mooseng_rpc_client_seconds_count{{operation=\"Metadata.{method}\"}} ");
+        let (_, metrics) = get(&endpoint, "/metrics");
+        metrics.lines().find_map(|line| line.strip_prefix(&name)?.parse::<u64>().ok()).unwrap_or(0)
+    };
+    let calls_per_file = |method: &str, script: &str| {
+        let before = count(method);
+        mounted.shell(&format!("cd {}; {script}", here.point.as_str()));
+        (count(method) - before) / FILES
+    };
+    let unpack =
+        |name| format!("mkdir {name}; tar xf {archive} -C {name} --no-same-owner --no-same-permissions");
+    let round = || {
+        mounted.shell(&format!("rm -rf other; {}", unpack("other")));
+        let changes = calls_per_file("Mutate", &unpack("own"));
+        let opens = calls_per_file("Hold", "test $(stat -c %Y own/xaa) = 1000; rm -r own");
+        [changes, opens, calls_per_file("Query", "ls -l other; getcap other/*")]
+    };
+    wait_for("only a create and a commit remain", round, |calls| *calls == [2, 0, 0]);
+    drop(here);
+    mounted.stop();
+}
