@@ -68,6 +68,8 @@ pub(super) struct Adapter {
     pub(super) lock_calls: Arc<LockCalls>,
     /// The kernel allows shared `mmap` of direct I/O handles (`FUSE_DIRECT_IO_ALLOW_MMAP`).
     pub(super) maps_direct_handles: bool,
+    /// The kernel waits for the reply to DESTROY.
+    pub(super) delays_unmount: bool,
     pub(super) runtime: runtime::Handle,
 }
 
@@ -77,7 +79,16 @@ impl Adapter {
         if let Some(cache) = mount.cache() {
             cache.set_listener(kernel.clone());
         }
-        Self { env, mount, kernel, paths, lock_calls: Arc::default(), maps_direct_handles: false, runtime }
+        Self {
+            env,
+            mount,
+            kernel,
+            paths,
+            lock_calls: Arc::default(),
+            maps_direct_handles: false,
+            delays_unmount: false,
+            runtime,
+        }
     }
 
     /// Runs `work` and replies with its result, or with EINTR if the caller gets a fatal signal.

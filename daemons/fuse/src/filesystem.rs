@@ -733,15 +733,23 @@ impl Filesystem for Adapter {
         });
     }
 
-    /// Directory changes are already durable when they are acknowledged.
-    fn fsyncdir(
-        &self,
-        _request: &Request,
-        _ino: INodeNo,
-        _fh: FileHandle,
-        _datasync: bool,
-        reply: ReplyEmpty,
-    ) {
-        reply.ok();
+    /// Directory changes are already durable when they are acknowledged. The root stands for the whole mount.
+    fn fsyncdir(&self, request: &Request, ino: INodeNo, _fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
+        if ino != INodeNo::ROOT {
+            return reply.ok();
+        }
+        let _span = self.trace("syncfs", ino);
+        self.sync_all(request, |result| reply_empty(reply, result));
+    }
+
+    fn syncfs(&self, request: &Request, ino: INodeNo, reply: ReplyEmpty) {
+        let _span = self.trace("syncfs", ino);
+        self.sync_file_system(request, reply);
+    }
+
+    fn destroy(&self) {
+        if self.delays_unmount {
+            self.sync_before_unmount();
+        }
     }
 }

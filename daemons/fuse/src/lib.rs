@@ -14,6 +14,7 @@ mod acl;
 mod adapter;
 mod appends;
 mod attributes;
+mod block_mount;
 mod contention;
 mod contents;
 mod convert;
@@ -41,6 +42,7 @@ mod removal;
 mod size_checks;
 mod sizes;
 mod subtree;
+mod sync;
 mod tracing;
 mod watchdog;
 mod xattrs;
@@ -48,6 +50,7 @@ mod xattrs;
 pub use mount_point::MountPoint;
 pub use options::KernelOptions;
 pub use subtree::Subtree;
+pub use sync::sync_mount;
 
 use adapter::Adapter;
 use fuser::{BackgroundSession, Config, MountOption, Session, SessionACL};
@@ -97,6 +100,15 @@ fn mount_error_cause(message: &str) -> &str {
     rest.map_or(message, |(_, why)| why)
 }
 
+/// How to mount.
+pub struct FuseConfig {
+    /// The name that the mount table shows.
+    pub source: String,
+    pub options: KernelOptions,
+    /// Whether to ask the kernel for sync(2) and syncfs(2). `None`: except in a container.
+    pub syncfs: Option<bool>,
+}
+
 /// A mounted file system.
 pub struct Mounted {
     point: PathBuf,
@@ -105,6 +117,8 @@ pub struct Mounted {
     /// The open /dev/fuse.
     connection: OwnedFd,
     notifier: Arc<Notifier>,
+    /// Why this is no [`block_mount`].
+    why_no_syncfs: Option<io::Error>,
     /// Resolves when the FUSE session ends.
     ended: Shared<oneshot::Receiver<()>>,
 }
@@ -116,14 +130,12 @@ fn kernel_checks_permissions(export: Option<&Export>) -> bool {
 }
 
 impl Mounted {
-    /// Mounts `mount` at `mount_point`. `source` is the name that `df` shows. Must be called on a tokio
-    /// runtime.
+    /// Mounts `mount` at `mount_point`. Must be called on a tokio runtime.
     pub fn start(
         env: &RealEnv,
         mount: Subtree,
         mount_point: &MountPoint,
-        source: &str,
-        options: &KernelOptions,
+        config: &FuseConfig,
     ) -> Result<Self, MountError> {
         // Another process may have mounted while this one waited for the servers.
         mount_point.check_unused()?;
@@ -132,31 +144,34 @@ impl Mounted {
             point: point.display().to_string(),
             what: mount_error_cause(&error.to_string()).to_owned(),
         };
-        let mut config = Config::default();
-        let root = rustix::process::geteuid().is_root();
-        config.mount_options = vec![
-            MountOption::FSName(source.to_owned()),
-            MountOption::CUSTOM(format!("subtype={}", mount_point::SUBTYPE)),
-        ];
-        let rule = mount.export().map(|export| export.rule);
-        if kernel_checks_permissions(mount.export()) {
-            config.mount_options.push(MountOption::DefaultPermissions);
-        }
-        let mut options = options.clone();
-        if rule.is_some_and(|rule| !rule.writable) {
+        let mut options = config.options.clone();
+        if mount.export().is_some_and(|export| !export.rule.writable) {
             options.add("ro");
         }
-        config.mount_options.extend(options.for_mount());
-        config.acl = if root { SessionACL::All } else { SessionACL::Owner };
-        config.n_threads = Some(THREADS);
-        config.clone_fd = true;
         let (mount, keeps_access_times) = (Arc::new(mount), options.keeps_access_times());
         mount.pause_access_times(keeps_access_times);
         let paths = Arc::new(Paths::new(point.clone(), mount.directory()));
         let adapter = Adapter::new(env.clone(), mount.clone(), paths.clone(), Handle::current());
         env.name_files_with(move |inode| paths.find(inode));
         let kernel = adapter.kernel.clone();
-        let session = Session::new(adapter, &point, &config).map_err(failed)?;
+        let checks_permissions = kernel_checks_permissions(mount.export());
+        let block = block_mount::check(config.syncfs)
+            .and_then(|()| block_mount::mount(&config.source, &point, options.flags(), checks_permissions));
+        let session_config = session_config(&config.source, &options, checks_permissions);
+        let mut why_no_syncfs = None;
+        let session = match block {
+            Ok(connection) => {
+                let adapter = Adapter { delays_unmount: true, ..adapter };
+                // A failure has closed the connection.
+                Session::from_fd(adapter, connection, SessionACL::All, session_config)
+                    .inspect_err(|_| _ = mount_point::detach(&point))
+            }
+            Err(reason) => {
+                why_no_syncfs = Some(reason);
+                Session::new(adapter, &point, &session_config)
+            }
+        };
+        let session = session.map_err(failed)?;
         let connection = session.as_fd().try_clone_to_owned().map_err(failed)?;
         let notifier =
             Arc::new(Notifier::new(connection.try_clone().map_err(failed)?, kernel.reloads.clone()));
@@ -176,7 +191,12 @@ impl Mounted {
             ));
             remount::follow(env.clone(), mount, device.clone(), keeps_access_times);
         }
-        Ok(Self { point, device, connection, notifier, ended })
+        Ok(Self { point, device, connection, notifier, why_no_syncfs, ended })
+    }
+
+    /// Why sync(2) and syncfs(2) do not reach this mount. `None` if they do.
+    pub fn why_no_syncfs(&self) -> Option<&io::Error> {
+        self.why_no_syncfs.as_ref()
     }
 
     /// Resolves when the file system is unmounted, or no longer served.
@@ -190,13 +210,13 @@ impl Mounted {
         if device_at(&self.point) != self.device || !(self.is_connected() || self.is_aborted().await) {
             return;
         }
-        match self.unmount(UnmountFlags::empty()) {
+        match self.unmount(UnmountFlags::empty()).await {
             Err(SystemError::BUSY) => {
                 stderr::log(format_args!(
                     "{} is busy; unmounting lazily, open files will fail when this process exits",
                     self.point.display()
                 ));
-                let _ = self.unmount(UnmountFlags::DETACH);
+                let _ = self.unmount(UnmountFlags::DETACH).await;
             }
             Err(SystemError::PERM) => {
                 let _ = mount_point::detach(&self.point);
@@ -228,9 +248,28 @@ impl Mounted {
         tokio::time::timeout(UNMOUNT_TIMEOUT, error).await == Ok(Ok(Some(SystemError::NOTCONN)))
     }
 
-    fn unmount(&self, flags: UnmountFlags) -> rustix::io::Result<()> {
-        unmount(&self.point, flags)
+    async fn unmount(&self, flags: UnmountFlags) -> rustix::io::Result<()> {
+        if self.why_no_syncfs.is_some() || !self.is_connected() {
+            return unmount(&self.point, flags);
+        }
+        let is_lazy = flags.contains(UnmountFlags::DETACH);
+        let is_gone = block_mount::unmount(&self.point, is_lazy, UNMOUNT_TIMEOUT).await;
+        if is_gone || device_at(&self.point) != self.device { Ok(()) } else { Err(SystemError::BUSY) }
     }
+}
+
+fn session_config(source: &str, options: &KernelOptions, checks_permissions: bool) -> Config {
+    let mut config = Config::default();
+    config.mount_options = vec![
+        MountOption::FSName(source.to_owned()),
+        MountOption::CUSTOM(format!("subtype={}", mount_point::SUBTYPE)),
+    ];
+    config.mount_options.extend(checks_permissions.then_some(MountOption::DefaultPermissions));
+    config.mount_options.extend(options.for_mount());
+    config.acl = if rustix::process::geteuid().is_root() { SessionACL::All } else { SessionACL::Owner };
+    config.n_threads = Some(THREADS);
+    config.clone_fd = true;
+    config
 }
 
 /// Waits in a thread for the end of a session.

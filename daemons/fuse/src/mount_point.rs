@@ -11,12 +11,13 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
 
-const DEVICE: &str = "/dev/fuse";
+pub(super) const DEVICE: &str = "/dev/fuse";
 const DEVICE_NUMBER: (u32, u32) = (10, 229);
 
 /// The file system subtype shown by `mount` and /proc/mounts.
 pub(super) const SUBTYPE: &str = "mooseng";
 const TYPE: &str = "fuse.mooseng";
+pub(super) const BLOCK_TYPE: &str = "fuseblk.mooseng";
 
 /// A directory that can be mounted on.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -136,5 +137,5 @@ pub(super) fn detach(point: &Path) -> Result<(), Errno> {
 }
 
 fn is_mooseng(path: &Path) -> bool {
-    MountTable::read().topmost(path).is_some_and(|entry| entry.kind == TYPE)
+    MountTable::read().topmost(path).is_some_and(|entry| [TYPE, BLOCK_TYPE].contains(&entry.kind))
 }

@@ -77,6 +77,13 @@ impl KernelOptions {
         self.0.iter().map(|spec| spec.option.clone())
     }
 
+    /// The flags of a new mount. As in fuser, `nosuid` and `nodev` are the default.
+    pub(super) fn flags(&self) -> MountFlags {
+        let mut flags = MountFlags::NOSUID | MountFlags::NODEV;
+        self.0.iter().for_each(|spec| flags.set(spec.flag, spec.sets));
+        flags
+    }
+
     /// Replaces the options of an existing mount.
     pub fn remount(&self, mount_point: &MountPoint) -> Result<(), MountError> {
         let mut flags: MountFlags = self.0.iter().filter(|spec| spec.sets).map(|spec| spec.flag).collect();

@@ -88,6 +88,13 @@ impl Process {
         self.syscall().await.is_none_or(|call| may_read_xattr(&call))
     }
 
+    /// False if /proc shows that the thread is in another call than syncfs(2) of x86 or ARM.
+    pub(super) async fn may_call_syncfs(self) -> bool {
+        self.syscall()
+            .await
+            .is_none_or(|call| matches!(call.split(' ').next(), Some("306" | "344" | "373" | "267")))
+    }
+
     /// The flag with which the thread writes to `file`.
     pub(super) async fn append_flag(self, file: u64) -> AppendFlag {
         let Some(call) = self.syscall().await.filter(|call| !is_asynchronous(call)) else {

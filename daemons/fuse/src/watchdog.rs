@@ -18,6 +18,8 @@ use std::time::Duration;
 /// A shell is small, and survives `pkill -9 mooseng`. Its input ends only when all threads of this process have exited.
 const SCRIPT: &str = "trap '' HUP INT TERM; trap 'echo 1; exit' USR2; read -r _";
 const REMEDY: &str = "run `mount -t fusectl fusectl /sys/fs/fuse/connections` as root";
+/// A connection is named after the device number as the kernel stores it.
+const MINOR_BITS: u32 = 20;
 const RESTART_PAUSE: Duration = Duration::from_millis(500);
 
 /// Starts the watchdog of the mount with this device number, as in `0:52`.
@@ -61,8 +63,10 @@ pub(super) fn warn(error: &io::Error) {
 
 /// The open file stays with this connection, even after the kernel has reused the device number.
 fn open_abort_file(device: &str) -> io::Result<OwnedFd> {
-    let (name, flags) =
-        (format!("{}/abort", device.trim_start_matches("0:")), OFlags::WRONLY | OFlags::CLOEXEC);
+    let number = |part: &str| part.parse::<u32>().map_err(io::Error::other);
+    let (major, minor) = device.split_once(':').unwrap_or_default();
+    let name = format!("{}/abort", number(major)? << MINOR_BITS | number(minor)?);
+    let flags = OFlags::WRONLY | OFlags::CLOEXEC;
     let path = format!("/sys/fs/fuse/connections/{name}");
     // Containers usually lack that directory. Root can mount it without a mount point.
     let open_unmounted = || {

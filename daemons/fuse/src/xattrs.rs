@@ -4,6 +4,7 @@
 use super::adapter::{Adapter, MountRef, reply_empty, reply_xattr};
 use super::privilege::Checked;
 use super::process::{Capability, Process};
+use super::sync::SYNC_XATTR;
 use bytes::Bytes;
 use fuser::{INodeNo, ReplyEmpty, ReplyXattr, Request};
 use mooseng_client::mount::FsError;
@@ -24,6 +25,10 @@ impl Adapter {
         size: u32,
         reply: ReplyXattr,
     ) {
+        if name == SYNC_XATTR {
+            return self
+                .sync_all(request, move |result| reply_xattr(reply, size, result.map(|()| Bytes::new())));
+        }
         let name = xattr_name(name);
         if let Some(kind) = name.as_ref().ok().and_then(XattrName::acl_kind) {
             return self.get_acl(request, number, kind, size, reply);

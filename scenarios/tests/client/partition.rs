@@ -167,6 +167,27 @@ fn the_first_fsync_reports_a_loss_from_before_its_open() {
 }
 
 #[test]
+fn a_sync_of_the_mount_waits_for_its_data_and_reports_a_loss_once() {
+    for is_overwritten in [false, true] {
+        let mut world = MountWorld::leased(2);
+        let table = world.open(0, "table");
+        let program = move |host: Arc<Host>| async move {
+            host.pause(1).await;
+            assert_eq!(host.mount.sync().now_or_never(), Some(Ok(())), "nothing is buffered");
+            host.write(table, 0, b"old").await.unwrap();
+            assert!(timeout(&host.env, Duration::from_secs(100), host.mount.sync()).await.is_err());
+            [host.mount.sync().await, host.mount.report_loss(), host.mount.report_loss()]
+        };
+        let results = across_partition(&mut world, Duration::ZERO, program, |world| {
+            if is_overwritten {
+                overwrite_table(world);
+            }
+        });
+        assert_eq!(results.map(|result| result.is_err()), [is_overwritten, is_overwritten, false]);
+    }
+}
+
+#[test]
 fn the_last_flush_reports_data_that_it_drops() {
     let mut world = MountWorld::with_timeout(1, 1, Duration::from_secs(5));
     world.sim.run_for(Duration::from_secs(2));

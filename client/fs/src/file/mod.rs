@@ -208,6 +208,7 @@ impl OpenFileSet {
             store,
             service,
             grants: Grants::default(),
+            losses: Losses::default(),
             unwritten: MemoryBudget::new(config.unwritten_max),
             ahead: MemoryBudget::new(config.ahead_max),
             inline_backoff: Mutex::default(),
@@ -358,7 +359,20 @@ impl OpenFileSet {
 
     /// Waits as [`Self::flush`] does, for every open file.
     pub async fn flush_all(&self) {
-        join_all(self.all().iter().map(|file| file.flush())).await;
+        let _ = self.try_flush_all().await;
+    }
+
+    /// Like [`Self::flush_all`], but fails if data are dropped meanwhile, or wait for space.
+    pub async fn try_flush_all(&self) -> Result<(), FileError> {
+        let seen = self.mount.losses.count();
+        let flushed = join_all(self.all().iter().map(|file| file.flush())).await;
+        self.mount.losses.check_since(seen)?;
+        flushed.into_iter().collect()
+    }
+
+    /// Fails if data of any file were dropped since the last call.
+    pub fn report_loss(&self) -> Result<(), FileError> {
+        self.mount.losses.report_to_fsync(&mut self.mount.losses.cursor())
     }
 
     /// The files that are open, or still have buffered data.

@@ -6,6 +6,7 @@ use super::budget::{MemoryBudget, MemoryPermit};
 use super::dirty::Run;
 use super::error::FileError;
 use super::grants::Grants;
+use super::losses::Losses;
 use super::service::{Delegation, FileService, Size};
 use super::state::FileState;
 use crate::data::SliceStore;
@@ -35,6 +36,8 @@ pub(super) struct MountContext {
     pub(super) store: SliceStore,
     pub(super) service: Arc<dyn FileService>,
     pub(super) grants: Grants,
+    /// The losses of all files.
+    pub(super) losses: Losses,
     pub(super) unwritten: Arc<MemoryBudget>,
     pub(super) ahead: Arc<MemoryBudget>,
     /// Per storage class: until when inline writes are suspended after the metadata service refused one.

@@ -51,6 +51,9 @@ impl SharedFile {
             let env = &self.mount.env;
             let is_loss =
                 self.with(|state| !state.is_write_through(number) && state.reason_to_drop(number).is_none());
+            if is_loss {
+                self.mount.losses.record(error.clone(), 0);
+            }
             let loss = is_loss.then(|| loss_cause(error, env.clock().now().since(started)));
             env.note(Event::WriteBackFailed { file: self.inode, loss, why: error.to_string() });
         }

@@ -151,6 +151,16 @@ impl Mount {
         self.open_files.lost_during(select(pin!(flush), pin!(give_up))).await
     }
 
+    /// Commits all that was written before this call. Without such data, it needs no server.
+    pub async fn sync(&self) -> Result<(), FsError> {
+        Ok(self.open_files.try_flush_all().await?)
+    }
+
+    /// Fails if buffered data were dropped since the last call, for syncfs(2).
+    pub fn report_loss(&self) -> Result<(), FsError> {
+        Ok(self.open_files.report_loss()?)
+    }
+
     /// The files that are open, or still have buffered data.
     pub fn open_inodes(&self) -> Vec<InodeId> {
         self.open_files.inodes()

@@ -56,7 +56,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{ArgMatches, Command};
 use failure::CliError;
 use mooseng_machine::stderr;
-use mount::fstab;
+use mount::{fstab, umount};
 use std::ffi::OsString;
 
 /// Every section that the configuration file may have.
@@ -121,6 +121,9 @@ fn command() -> Command {
 pub fn run(arguments: impl Iterator<Item = OsString>) -> u8 {
     process::tighten_umask();
     let arguments: Vec<OsString> = arguments.collect();
+    if umount::is_helper_call(&arguments) {
+        return umount::run(&arguments[1..]);
+    }
     if fstab::is_helper_call(&arguments) {
         return fstab::run(arguments);
     }

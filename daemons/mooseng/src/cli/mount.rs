@@ -8,6 +8,7 @@ mod request;
 mod silence;
 mod source;
 mod token;
+pub(crate) mod umount;
 
 use super::credential::{self, CREDENTIAL};
 use super::failure::CliError;
@@ -83,6 +84,12 @@ pub(super) static SECTION: Section = Section {
             Some("/var/lib/mooseng"),
             "Where to save new addresses of the metadata servers",
         ),
+        key(
+            "syncfs",
+            SWITCH,
+            None,
+            "Let sync and syncfs wait for buffered data; on by default, except in a container",
+        ),
         key("cache-budget", "SIZE", Some("128MiB"), "Max memory for cached names and attributes"),
         key("http", "HOST:PORT", None, "Serve /health, /ready and /metrics at this address"),
         key("log-file", "FILE", None, "Once mounted, append the log to this file; SIGHUP opens it again"),
@@ -156,11 +163,11 @@ fn serve(matches: &ArgMatches, redemption: Option<Redemption>) -> Result<(), Cli
         tokio::spawn(silence::log_changes(env.clone(), request.config.session.silence.clone()));
         let mut started = None;
         let served = async {
-            let mounted =
-                started.insert(Mounted::start(&env, subtree, &place, &request.name, &request.options)?);
+            let mounted = started.insert(Mounted::start(&env, subtree, &place, &request.fuse)?);
             profile::socket::start(&env, place.path()).await;
             let announced = announce_mount(&env, &request, &place, log_file.as_ref(), detached);
             if announced.is_ok() {
+                log_missing_syncfs(&env, mounted, &place);
                 redemption.into_iter().for_each(Redemption::finish);
                 select(pin!(mounted.ended()), stop.clone()).await;
             }
@@ -242,12 +249,21 @@ fn announce_mount(
         None if detached => background::log_to_syslog()?,
         None => {}
     }
-    let (name, point, process) = (&request.name, place.path().display(), std::process::id());
+    let (name, point, process) = (&request.fuse.source, place.path().display(), std::process::id());
     if detached || log_file.is_some() {
         env.log(LogLevel::Info, format_args!("{name} is mounted at {point} by process {process}"));
     }
     announce(format_args!("mounted at {point}; stop with umount or Ctrl-C"));
     Ok(())
+}
+
+fn log_missing_syncfs(env: &RealEnv, mounted: &Mounted, place: &MountPoint) {
+    let Some(reason) = mounted.why_no_syncfs() else { return };
+    let point = place.path().display();
+    env.log(
+        LogLevel::Info,
+        format_args!("sync and syncfs do not reach this mount ({reason}); use `sync {point}`"),
+    );
 }
 
 /// Stores buffered data until `give_up` resolves, and ends the session.

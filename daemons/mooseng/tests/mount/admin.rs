@@ -89,7 +89,7 @@ pub(super) fn mount_by_fstab(mounted: &Mounted) {
     let unknown = "mooseng: option fast: unknown; remove it, or see mount.mooseng(8)\n";
     assert_eq!(mount("rw,fast"), (Some(1), unknown.to_owned()));
     assert_eq!(mount("rw,_netdev,nosuid,nodev,noexec,timeo=120s"), (Some(0), String::new()));
-    let mounts = fs::read_to_string("/proc/mounts").expect("read");
+    let mounts = fs::read_to_string("/proc/mounts").expect("read").replace("fuseblk", "fuse");
     let line = format!("{servers} {} fuse.mooseng rw,nosuid,nodev,noexec,", point.path().display());
     assert!(mounts.lines().any(|mount| mount.starts_with(&line)), "{line} is not in\n{mounts}");
     let write = || fs::write(point.path().join("by-fstab"), "text").map_err(|error| error.kind());

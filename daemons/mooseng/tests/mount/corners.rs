@@ -18,8 +18,7 @@ fn run_corners(case: &str, options: &[&str]) {
     let Some(mounted) = Mounted::start_with(case, CHUNKS, options) else { return };
     let second = ExtraMount::start(&mounted.cluster, &[]);
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/programs/corners.sh");
-    let detach =
-        "findmnt -rno TARGET -t fuse,fuse.mooseng | grep -Fxv -e $(pwd -P) -e $1 | xargs -rn1 umount -lci";
+    let detach = "findmnt -rno TARGET -t fuse,fuse.mooseng,fuseblk.mooseng | grep -Fxv -e $(pwd -P) -e $1 | xargs -rn1 umount -lci";
     // The script's mount namespaces would keep the mounts of other tests alive.
     mounted
         .shell(&format!("unshare -m sh -c '{detach}; \"$0\" . $1' '{script}' {} >&2", second.point.as_str()));
@@ -44,7 +43,7 @@ fn a_revoked_permission_is_not_taken_for_a_capability() {
         return;
     }
     let Some(mounted) = Mounted::start(case) else { return };
-    let here = ExtraMount::start(&mounted.cluster, &[]);
+    let here = ExtraMount::start_stoppable(&mounted.cluster);
     run_script(
         "revoked_access.py",
         &[here.point.as_str(), mounted.point.as_str(), &here.process.id().to_string()],

@@ -21,6 +21,7 @@ mod page_cache;
 mod programs;
 mod quotas;
 mod round_trips;
+mod sync;
 mod telemetry;
 mod verify;
 
@@ -136,6 +137,11 @@ pub(crate) struct ExtraMount {
 impl ExtraMount {
     fn start(cluster: &Cluster, options: &[&str]) -> Self {
         Self::start_at(&cluster.addresses(), options)
+    }
+
+    /// A mount that does not hold up sync(2) on this machine while it is stopped.
+    fn start_stoppable(cluster: &Cluster) -> Self {
+        Self::start(cluster, &["--syncfs=false"])
     }
 
     pub(crate) fn start_at(servers: &str, options: &[&str]) -> Self {

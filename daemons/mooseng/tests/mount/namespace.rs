@@ -12,7 +12,7 @@ use std::process::{Command, Output, Stdio};
 /// Runs in the temporary directory. `$0` is the binary.
 const SETUP: &str = r#"
     # The copies of other tests' mounts would keep them alive.
-    findmnt -rno TARGET -t fuse,fuse.mooseng | xargs -rn1 umount -lci 2>/dev/null || true
+    findmnt -rno TARGET -t fuse,fuse.mooseng,fuseblk.mooseng | xargs -rn1 umount -lci 2>/dev/null || true
     mkdir private && mount -t tmpfs tmpfs private && cd private
     for directory in /etc $(realpath /sbin); do
         mkdir -p upper$directory work$directory

@@ -18,7 +18,7 @@ fn cached_pages_neither_hide_nor_replace_a_write() {
         return;
     }
     let Some(mounted) = Mounted::start_with(case, 2, &[]) else { return };
-    let here = ExtraMount::start(&mounted.cluster, &[]);
+    let here = ExtraMount::start_stoppable(&mounted.cluster);
     let chunk_servers = [101, 102]
         .map(|server| mounted.cluster.chunk_process(server).expect("it runs").as_raw_nonzero().to_string());
     let mount = here.process.id().to_string();

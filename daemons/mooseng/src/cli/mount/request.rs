@@ -13,7 +13,7 @@ use mooseng_client::{SessionConfig, WITHOUT_LIMIT};
 use mooseng_core::checksum::crc32c;
 use mooseng_core::env::Address;
 use mooseng_core::id::ClusterId;
-use mooseng_fuse::KernelOptions;
+use mooseng_fuse::{FuseConfig, KernelOptions};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -24,9 +24,7 @@ pub(super) struct MountRequest {
     pub(super) config: MountConfig,
     pub(super) timeout: Duration,
     pub(super) cluster: Option<ClusterId>,
-    pub(super) options: KernelOptions,
-    /// The source that the mount table shows.
-    pub(super) name: String,
+    pub(super) fuse: FuseConfig,
     pub(super) directory: NsPath,
     pub(super) members_file: PathBuf,
     pub(super) log_file: Option<PathBuf>,
@@ -76,8 +74,7 @@ impl MountRequest {
             config,
             timeout,
             cluster: settings.find("cluster")?,
-            options,
-            name,
+            fuse: FuseConfig { source: name, options, syncfs: settings.find("syncfs")? },
             directory: source.map(|source| source.directory.clone()).unwrap_or_default(),
             members_file: absolute(state_directory(&settings)?).join(members_file),
             log_file: settings.find::<String>("log-file")?.map(|path| absolute(path.into())),

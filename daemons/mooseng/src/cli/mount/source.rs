@@ -41,6 +41,8 @@ impl FromStr for MountSource {
         let invalid = |why: &str| format!("`{text}` {why}; use mooseng:/PATH or HOST[:PORT],…:/PATH");
         let (hosts, path) = match text.find(":/") {
             Some(colon) => (&text[..colon], &text[colon + 1..]),
+            // The mount table may omit the last slash, and a remount passes its source.
+            None if text.ends_with(':') => (&text[..text.len() - 1], "/"),
             None if text == CONFIGURED || <Vec<Address>>::from_text(text).is_ok() => (text, "/"),
             None => return Err(invalid("has no `:/`")),
         };
@@ -70,6 +72,7 @@ mod tests {
         for (text, servers, directory) in [
             ("mooseng", None, "/"),
             ("mooseng:/", None, "/"),
+            ("mooseng:", None, "/"),
             ("mooseng:/a b/c:/d/", None, "/a b/c:/d"),
             ("mooseng:9421:/a", Some("mooseng:9421"), "/a"),
             ("a:1,b:2", Some("a:1,b:2"), "/"),

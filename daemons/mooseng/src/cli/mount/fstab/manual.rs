@@ -10,7 +10,7 @@ use mooseng_fuse::KernelOptions;
 
 const NOTES: [&str; 3] = [
     "The command returns when the file system serves, or has failed. A process stays in the background, and logs to \
-     syslog or to log-file. After umount(8), it stores buffered data and exits.",
+     syslog or to log-file. umount(8) waits until it has stored its buffered data.",
     "A subdirectory and ro restrict programs on this computer, not its root user. The servers enforce neither.",
     reload::HELP,
 ];

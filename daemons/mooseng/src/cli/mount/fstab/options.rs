@@ -24,7 +24,8 @@ pub(super) const IGNORED: [&str; 13] = [
     "default_permissions",
 ];
 /// Options with a value that appear in the mount table but are not MooseNG settings.
-const IGNORED_WITH_VALUE: [&str; 6] = ["user", "comment", "user_id", "group_id", "fsname", "subtype"];
+const IGNORED_WITH_VALUE: [&str; 7] =
+    ["user", "comment", "user_id", "group_id", "fsname", "subtype", "blksize"];
 
 #[derive(Default)]
 pub(super) struct FstabOptions {

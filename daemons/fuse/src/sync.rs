@@ -1,0 +1,48 @@
+//! Stores all buffered data of the mount, for sync(2), syncfs(2) and umount(8).
+
+use super::adapter::{Adapter, MountRef, reply_empty};
+use super::process::Process;
+use fuser::{Errno, ReplyEmpty, Request};
+use std::io;
+use std::path::Path;
+use std::sync::mpsc;
+use std::time::Duration;
+
+/// Reading this extended attribute syncs the mount. Unlike an open, that needs no permission, and so no server.
+pub(super) const SYNC_XATTR: &str = "system.mooseng.sync";
+/// Max wait in the last unmount. No signal ends it, and each sync(2) of the machine waits with it.
+const DESTROY_MAX: Duration = Duration::from_secs(10);
+
+/// Waits until the mount at `point` has stored its buffered data. The mount's own process must not call this.
+pub fn sync_mount(point: &Path) -> io::Result<()> {
+    rustix::fs::getxattr(point, SYNC_XATTR, &mut [0_u8; 1])?;
+    Ok(())
+}
+
+impl Adapter {
+    pub(super) fn sync_all(
+        &self,
+        request: &Request,
+        respond: impl FnOnce(Result<(), Errno>) + Send + 'static,
+    ) {
+        self.serve(request, |mount: MountRef, _| async move { mount.sync().await }, respond);
+    }
+
+    /// Also reports an earlier loss, but not to sync(2), which would discard the error.
+    pub(super) fn sync_file_system(&self, request: &Request, reply: ReplyEmpty) {
+        let process = Process::of(request);
+        let work = move |mount: MountRef, _| async move {
+            let synced = mount.sync().await;
+            if process.may_call_syncfs().await { mount.report_loss().and(synced) } else { synced }
+        };
+        self.serve(request, work, |result| reply_empty(reply, result));
+    }
+
+    /// If the time does not suffice, the process stores the rest after the unmount.
+    pub(super) fn sync_before_unmount(&self) {
+        let (sender, synced) = mpsc::channel();
+        let mount = self.mount.clone();
+        self.runtime.spawn(async move { _ = sender.send(mount.sync().await) });
+        let _ = synced.recv_timeout(DESTROY_MAX);
+    }
+}

@@ -1,0 +1,177 @@
+"""sync.py SERVERS CHUNKS [CASE...]: `sync`, `syncfs` and `umount` store buffered data, and leave nothing behind.
+
+CHUNKS are the processes of all chunk servers, with commas. Needs the private namespace of namespace.rs.
+"""
+import contextlib
+import glob
+import os
+import re
+import select
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+SERVERS, CHUNKS = sys.argv[1], [int(process) for process in sys.argv[2].split(",")]
+DATA = os.urandom(200_000)
+WAIT_SECONDS_MAX = 120
+HAS_SYNCFS = [int(part) for part in re.findall(r"\d+", os.uname().release)] >= [6, 18]
+LOG = Path("/run/mount.log")
+# Holds a file open until it is killed. Each close would store the data, also that by a child process.
+WRITER = "import os, sys; file = os.open(sys.argv[1], os.O_CREAT | os.O_WRONLY); print(flush=True)\n" \
+    f"os.write(file, sys.stdin.buffer.read({len(DATA)})); os.close(1); sys.stdin.read(); os.close(file)"
+
+
+def shell(script):
+    return subprocess.run(["sh", "-ec", script], check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
+
+
+def wait_until(what, condition):
+    deadline = time.monotonic() + WAIT_SECONDS_MAX
+    while not condition():
+        assert time.monotonic() < deadline, f"timed out waiting until {what}"
+        time.sleep(0.05)
+
+
+def mount(syncfs, *prefix):
+    LOG.write_text("")
+    command = [*prefix, "mooseng", "mount", f"{SERVERS}:/", "/mnt/here", "--log-file", LOG]
+    process = subprocess.Popen(command, stdout=subprocess.PIPE, env={**os.environ, "MOOSENG_MOUNT_SYNCFS": syncfs})
+    assert process.stdout.readline().startswith(b"mounted")
+    return process
+
+
+def signal_chunk_servers(number):
+    for process in CHUNKS:
+        os.kill(process, number)
+
+
+def buffer_data(name):
+    """Stops the chunk servers, and returns a program whose data are only in the mount's buffer."""
+    for _ in range(20):
+        command = [sys.executable, "-Ic", WRITER, f"/mnt/here/{name}"]
+        writer = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        writer.stdout.readline()
+        signal_chunk_servers(signal.SIGSTOP)
+        writer.stdin.write(DATA)
+        writer.stdin.flush()
+        if select.select([writer.stdout], [], [], 5)[0]:
+            return writer
+        # A new or busy mount may lack the delegation.
+        signal_chunk_servers(signal.SIGCONT)
+        writer.kill()
+        writer.wait()
+        os.unlink(f"/mnt/here/{name}")
+    raise AssertionError("the mount buffers nothing")
+
+
+def stores_data(command, syncfs):
+    """The command waits for the chunk servers, and the data survive a kill right after it."""
+    # A killed mount keeps its leases for a while, so each case has a directory of its own.
+    name = f"{case.__name__}/file"
+    process = mount(syncfs)
+    writer = buffer_data(name)
+    if command.startswith("umount"):
+        writer.stdin.close()
+        wait_until("the writer waits in close", lambda: not os.path.lexists(f"/proc/{writer.pid}/fd/3"))
+        writer.kill()
+        writer.wait()
+    call = subprocess.Popen(command.split())
+    time.sleep(0.5)
+    assert call.poll() is None, f"{command} does not wait"
+    signal_chunk_servers(signal.SIGCONT)
+    assert call.wait(WAIT_SECONDS_MAX) == 0
+    for each in (process, writer):
+        each.kill()
+        each.wait()
+    assert ("use `sync /mnt/here`" in LOG.read_text()) == (syncfs == "false"), LOG.read_text()
+    shell("umount -cilq /mnt/here || true")
+    stored.append(name)
+
+
+def sync_of_the_root():
+    stores_data("sync /mnt/here", "false")
+
+
+def umount_with_the_helper():
+    stores_data("umount /mnt/here", "false")
+
+
+def syncfs():
+    stores_data("sync -f /mnt/here", "true")
+
+
+def sync():
+    stores_data("sync", "true")
+
+
+def umount_without_the_helper():
+    stores_data("umount -i /mnt/here", "true")
+
+
+def loop_devices(process):
+    """The mount names the backing file after its process."""
+    found = []
+    for path in glob.glob("/sys/block/loop*/loop/backing_file"):
+        with contextlib.suppress(OSError):
+            found += re.findall(rf"memfd:mooseng-{process}\b", Path(path).read_text())
+    return found
+
+
+def fstab_lines_are_mounted_once():
+    for source in ("mooseng:/", f"mooseng:/{case.__name__}"):
+        Path("/etc/fstab").write_text(f"{source} /mnt/here mooseng meta={SERVERS},syncfs,nodev,log-file={LOG} 0 0\n")
+        shown = shell("mount -a; mount -a; : >/etc/fstab; mount -o remount,ro here; findmnt -rno SOURCE,FSTYPE,VFS-OPTIONS here")
+        assert shown == f"{source.rstrip('/')} fuseblk.mooseng ro,nodev,relatime", shown
+        shell("umount here")
+
+
+def each_end_frees_the_loop_device():
+    for number in (signal.SIGTERM, signal.SIGKILL):
+        process = mount("true")
+        assert loop_devices(process.pid)
+        process.send_signal(number)
+        process.wait(WAIT_SECONDS_MAX)
+        if number == signal.SIGKILL:
+            shell("sync; umount here")
+        wait_until("the device is detached", lambda: not loop_devices(process.pid))
+
+
+def the_last_process_of_a_namespace_can_die():
+    """Its exit unmounts, and must not wait for its own reply."""
+    process = mount("true", "unshare", "--mount")
+    watchdog = int(shell(f"pgrep -P {process.pid}"))
+    with open(f"/proc/{watchdog}/fd/1", "w") as abort:
+        # That ends the watchdog without a successor.
+        os.kill(watchdog, signal.SIGUSR1)
+        wait_until("the watchdog has ended", lambda: "no watchdog" in LOG.read_text())
+        process.kill()
+        try:
+            process.wait(WAIT_SECONDS_MAX)
+        finally:
+            abort.write("1")
+    wait_until("the device is detached", lambda: not loop_devices(process.pid))
+
+
+CASES = [sync_of_the_root, umount_with_the_helper]
+if HAS_SYNCFS:
+    CASES += [
+        syncfs, sync, umount_without_the_helper, fstab_lines_are_mounted_once, each_end_frees_the_loop_device,
+        the_last_process_of_a_namespace_can_die,
+    ]
+else:
+    print("LEFT OUT: the cases with syncfs need Linux 6.18")
+
+shell(f"""mkdir here there; mount -t mooseng {SERVERS}:/ there; umount -l /dev
+    for helper in mount.fuseblk umount.fuse umount.fuseblk; do ln -sf mooseng /sbin/$helper.mooseng; done""")
+stored = []
+for case in CASES:
+    os.mkdir(f"/mnt/there/{case.__name__}")
+try:
+    for case in [globals()[case] for case in sys.argv[3:]] or CASES:
+        case()
+finally:
+    signal_chunk_servers(signal.SIGCONT)
+for name in stored:
+    assert Path("/mnt/there", name).read_bytes() == DATA
