@@ -70,11 +70,19 @@ pub(super) struct Adapter {
     pub(super) maps_direct_handles: bool,
     /// The kernel waits for the reply to DESTROY.
     pub(super) delays_unmount: bool,
+    /// All handles bypass the page cache.
+    pub(super) direct_io: bool,
     pub(super) runtime: runtime::Handle,
 }
 
 impl Adapter {
-    pub(super) fn new(env: RealEnv, mount: MountRef, paths: Arc<Paths>, runtime: runtime::Handle) -> Self {
+    pub(super) fn new(
+        env: RealEnv,
+        mount: MountRef,
+        paths: Arc<Paths>,
+        runtime: runtime::Handle,
+        direct_io: bool,
+    ) -> Self {
         let kernel = Arc::new(Kernel::new(runtime.clone(), mount.numbers()));
         if let Some(cache) = mount.cache() {
             cache.set_listener(kernel.clone());
@@ -87,6 +95,7 @@ impl Adapter {
             lock_calls: Arc::default(),
             maps_direct_handles: false,
             delays_unmount: false,
+            direct_io,
             runtime,
         }
     }
@@ -265,11 +274,17 @@ pub(super) struct Replier {
     mount: MountRef,
     kernel: Arc<Kernel>,
     paths: Arc<Paths>,
+    direct_io: bool,
 }
 
 impl Adapter {
     pub(super) fn replier(&self) -> Replier {
-        Replier { mount: self.mount.clone(), kernel: self.kernel.clone(), paths: self.paths.clone() }
+        Replier {
+            mount: self.mount.clone(),
+            kernel: self.kernel.clone(),
+            paths: self.paths.clone(),
+            direct_io: self.direct_io,
+        }
     }
 }
 
@@ -360,7 +375,7 @@ impl Replier {
                     &attributes,
                     GENERATION,
                     handle,
-                    cache_flags(open_flags, false),
+                    cache_flags(open_flags, self.direct_io),
                 );
             }
             Err(error) => reply.error(error),

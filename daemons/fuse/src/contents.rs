@@ -160,6 +160,7 @@ impl Adapter {
     pub(super) fn open_file(&self, request: &Request, inode: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
         let mode = open_mode(flags.0);
         let may_bypass = self.maps_direct_handles && !mode.execute;
+        let always_bypasses = self.direct_io && !mode.execute;
         let storing = mode.write.then(|| self.kernel.sizes.begin_writer_open(inode.0));
         let work = move |mount: MountRef, caller, storing: Option<StoreLock>| async move {
             if let Some(storing) = storing {
@@ -180,7 +181,8 @@ impl Adapter {
                 Ok(opened) => opened,
                 Err(error) => return reply.error(error),
             };
-            let mut reply_flags = cache_flags(flags.0, file.has_other_writer && may_bypass);
+            let mut reply_flags =
+                cache_flags(flags.0, always_bypasses || (file.has_other_writer && may_bypass));
             reply_flags.set(FopenFlags::FOPEN_KEEP_CACHE, keeps_pages);
             if !file.has_other_writer {
                 return reply.opened(FileHandle(file.handle.0), reply_flags);

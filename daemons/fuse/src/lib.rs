@@ -107,6 +107,8 @@ pub struct FuseConfig {
     pub options: KernelOptions,
     /// Whether to ask the kernel for sync(2) and syncfs(2). `None`: except in a container.
     pub syncfs: Option<bool>,
+    /// All reads and writes bypass the page cache.
+    pub direct_io: bool,
 }
 
 /// A mounted file system.
@@ -151,7 +153,8 @@ impl Mounted {
         let (mount, keeps_access_times) = (Arc::new(mount), options.keeps_access_times());
         mount.pause_access_times(keeps_access_times);
         let paths = Arc::new(Paths::new(point.clone(), mount.directory()));
-        let adapter = Adapter::new(env.clone(), mount.clone(), paths.clone(), Handle::current());
+        let adapter =
+            Adapter::new(env.clone(), mount.clone(), paths.clone(), Handle::current(), config.direct_io);
         env.name_files_with(move |inode| paths.find(inode));
         let kernel = adapter.kernel.clone();
         let checks_permissions = kernel_checks_permissions(mount.export());

@@ -90,6 +90,12 @@ pub(super) static SECTION: Section = Section {
             None,
             "Let sync and syncfs wait for buffered data; on by default, except in a container",
         ),
+        key(
+            "direct-io",
+            SWITCH,
+            Some("false"),
+            "Bypass the page cache, for files that several hosts write at once",
+        ),
         key("cache-budget", "SIZE", Some("128MiB"), "Max memory for cached names and attributes"),
         key("http", "HOST:PORT", None, "Serve /health, /ready and /metrics at this address"),
         key("log-file", "FILE", None, "Once mounted, append the log to this file; SIGHUP opens it again"),

@@ -43,7 +43,7 @@ fn a_revoked_permission_is_not_taken_for_a_capability() {
         return;
     }
     let Some(mounted) = Mounted::start(case) else { return };
-    let here = ExtraMount::start_stoppable(&mounted.cluster);
+    let here = ExtraMount::start_stoppable(&mounted.cluster, &[]);
     run_script(
         "revoked_access.py",
         &[here.point.as_str(), mounted.point.as_str(), &here.process.id().to_string()],

@@ -140,8 +140,8 @@ impl ExtraMount {
     }
 
     /// A mount that does not hold up sync(2) on this machine while it is stopped.
-    fn start_stoppable(cluster: &Cluster) -> Self {
-        Self::start(cluster, &["--syncfs=false"])
+    fn start_stoppable(cluster: &Cluster, options: &[&str]) -> Self {
+        Self::start(cluster, &[&["--syncfs=false"], options].concat())
     }
 
     pub(crate) fn start_at(servers: &str, options: &[&str]) -> Self {

@@ -258,6 +258,22 @@ def sendfile_after_open():
         os.close(descriptors.pop())
 
 
+def every_read_asks_the_mount():
+    """Needs the option `direct-io`."""
+    create(b"old")
+    reader = open_at(HERE, os.O_RDONLY)
+    os.write(open_at(THERE, os.O_WRONLY | os.O_APPEND), b"new")
+    assert os.sendfile(os.memfd_create("target"), reader, 0, PAGE) == 6
+    thread = threading.Thread(target=os.pread, args=(reader, 3, 0))
+    with stopped(MOUNT):
+        while any(") T " not in open(f"{task.path}/stat").read() for task in os.scandir(f"/proc/{MOUNT[0]}/task")):
+            time.sleep(0.01)
+        thread.start()
+        thread.join(0.2)
+        assert thread.is_alive(), "a frozen mount has served a read"
+    thread.join()
+
+
 CASES = [
     follow_a_busy_writer, follow_during_stat, dirty_pages_precede_a_new_writer, dirty_pages_precede_an_earlier_writer,
     two_mappings_share_a_page, append_by_flag, overwrite_by_flag, sendfile_after_open, read_beside_a_hung_read,

@@ -18,15 +18,19 @@ fn cached_pages_neither_hide_nor_replace_a_write() {
         return;
     }
     let Some(mounted) = Mounted::start_with(case, 2, &[]) else { return };
-    let here = ExtraMount::start_stoppable(&mounted.cluster);
     let chunk_servers = [101, 102]
         .map(|server| mounted.cluster.chunk_process(server).expect("it runs").as_raw_nonzero().to_string());
-    let mount = here.process.id().to_string();
-    run_script(
-        "page_cache.py",
-        &[here.point.as_str(), mounted.point.as_str(), &mount, &chunk_servers.join(",")],
-    );
-    drop(here);
+    let run = |options: &[&str], cases: &[&str]| {
+        let here = ExtraMount::start_stoppable(&mounted.cluster, options);
+        let mount = here.process.id().to_string();
+        run_script(
+            "page_cache.py",
+            &[&[here.point.as_str(), mounted.point.as_str(), &mount, &chunk_servers.join(",")], cases]
+                .concat(),
+        );
+    };
+    run(&[], &[]);
+    run(&["--direct-io"], &["every_read_asks_the_mount"]);
     mounted.stop();
 }
 

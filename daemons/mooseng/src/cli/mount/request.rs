@@ -74,7 +74,12 @@ impl MountRequest {
             config,
             timeout,
             cluster: settings.find("cluster")?,
-            fuse: FuseConfig { source: name, options, syncfs: settings.find("syncfs")? },
+            fuse: FuseConfig {
+                source: name,
+                options,
+                syncfs: settings.find("syncfs")?,
+                direct_io: settings.get("direct-io")?,
+            },
             directory: source.map(|source| source.directory.clone()).unwrap_or_default(),
             members_file: absolute(state_directory(&settings)?).join(members_file),
             log_file: settings.find::<String>("log-file")?.map(|path| absolute(path.into())),
