@@ -13,6 +13,7 @@ mod groups;
 mod inline;
 mod integrity;
 mod late_writes;
+mod listings;
 mod locks;
 mod members;
 mod meta;

@@ -9,6 +9,8 @@ use std::ops::Bound;
 
 /// Memory per entry in each of the maps, excluding the name.
 const ENTRY_BYTES: usize = 120;
+/// After this many lookups of listed names without attributes, the attributes of a whole page are fetched.
+const MISSES_PER_PREFETCH: u32 = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum NameState {
@@ -29,6 +31,9 @@ pub(super) struct CachedDir {
     listed_to: u64,
     /// The listing ends at `listed_to`.
     listing_complete: bool,
+    /// The cookie up to which attributes were prefetched, and the misses since then.
+    prefetched_to: u64,
+    misses: u32,
     bytes: usize,
 }
 
@@ -76,6 +81,7 @@ impl CachedDir {
         }
         self.bytes -= self.listing.len() * ENTRY_BYTES;
         self.listing.clear();
+        self.prefetched_to = 0;
         (self.listed_to, self.listing_complete) = (0, false);
     }
 
@@ -107,6 +113,18 @@ impl CachedDir {
         }
         self.listing_complete = end;
         self.names_complete |= end;
+    }
+
+    /// Counts a lookup that the cache could not answer. Returns the cookie of a page to list again with attributes.
+    pub(super) fn on_miss(&mut self, name: &Name, limit: usize) -> Option<u64> {
+        self.misses += u32::from(matches!(self.find(name), NameState::Present(_)));
+        if self.misses < MISSES_PER_PREFETCH {
+            return None;
+        }
+        self.misses = 0;
+        let (last, _) =
+            self.listing.range((Bound::Excluded(self.prefetched_to), Bound::Unbounded)).take(limit).last()?;
+        Some(std::mem::replace(&mut self.prefetched_to, *last))
     }
 
     /// Returns up to `limit` entries after `cookie`, and whether the listing ends there. `None` on a cache

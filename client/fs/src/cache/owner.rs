@@ -300,6 +300,10 @@ impl CacheOwner {
         self.with(|table| table.answer(caller, query, now)).flatten()
     }
 
+    pub(crate) fn prefetch_after(&self, query: &Query) -> Option<Query> {
+        self.with(|table| table.prefetch_after(query)).flatten()
+    }
+
     pub(crate) fn begin_query(&self) -> PendingQuery<'_> {
         PendingQuery { owner: self, ticket: self.with(CacheTable::begin_query) }
     }

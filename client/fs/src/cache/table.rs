@@ -134,6 +134,15 @@ impl CacheTable {
         Some(Answered { outcome, group: self.group, index, cached: true })
     }
 
+    /// Counts a miss. Returns a listing whose attributes the next lookups probably need, as those of `find` do.
+    pub(super) fn prefetch_after(&mut self, query: &Query) -> Option<Query> {
+        const PAGE_ENTRIES: u32 = 1_000;
+        let Query::Lookup { parent, name } = query else { return None };
+        let cookie =
+            self.slots.get_mut(parent)?.cached.directory.as_mut()?.on_miss(name, PAGE_ENTRIES as usize)?;
+        Some(Query::ReadDir { directory: *parent, cookie, limit: PAGE_ENTRIES })
+    }
+
     fn cached_reply(&self, caller: &Caller, query: &Query) -> Option<(Outcome, u64)> {
         let cached = self.cached(query.inode())?;
         let outcome = match query {

@@ -267,6 +267,19 @@ impl SessionShared {
         {
             return Ok(cached);
         }
+        if let Some(listing) = cache_owner.prefetch_after(query) {
+            Box::pin(self.fill_cache(cache_owner, caller, &listing, CacheMode::Attributes)).await?;
+        }
+        self.fill_cache(cache_owner, caller, query, cache_mode).await
+    }
+
+    async fn fill_cache(
+        &self,
+        cache_owner: &CacheOwner,
+        caller: &Caller,
+        query: &Query,
+        cache_mode: CacheMode,
+    ) -> Result<Answered, ClientError> {
         let pending = cache_owner.begin_query();
         let (answered, granted) = self.query(caller, query, cache_mode).await?;
         if self.env.buggify("answer kept late") {
