@@ -30,18 +30,25 @@ impl UncertainWrite {
     ) -> Result<WriteMode, FsError> {
         let FileIo { inode, route, .. } = self.io;
         // The thread of a direct write may have gone on, unless the write extends the file.
-        if route == IoRoute::Direct && !self.begins_at_end(mount, kernel) {
+        if route == IoRoute::Direct && !plain.append && !self.begins_at_end(mount, kernel) {
             return Ok(plain);
         }
         match self.process.append_flag(inode.0).await {
             AppendFlag::Neither => Ok(plain),
             AppendFlag::NoAppend => Ok(WriteMode { append: false, ..plain }),
-            // The requests of a long direct write arrive in any order, so they cannot be appended one by one.
+            // The requests of a long direct write arrive in any order, and only the first is recognized.
             AppendFlag::Append if route != IoRoute::Direct => Ok(WriteMode { append: true, ..plain }),
             _ if !plain.append => Ok(WriteMode { keeps_data: self.begins_at_end(mount, kernel), ..plain }),
             _ if self.begins_inside(kernel) => Err(FsError::Unsupported),
             _ => Ok(plain),
         }
+    }
+
+    /// Is an earlier request of the same append still missing?
+    pub(super) fn follows_gap(self, mount: &MountRef, kernel: &Kernel) -> bool {
+        self.io.route != IoRoute::Cached
+            && self.io.offset > self.size_min
+            && !self.begins_at_end(mount, kernel)
     }
 
     /// Does the write begin where the kernel thinks that the file ends?

@@ -59,7 +59,7 @@ impl IoRoute {
         let flags = OFlags::from_bits_retain(flags.0.cast_unsigned());
         match lock_owner {
             None => Self::Cached,
-            Some(_) if flags.contains(OFlags::DIRECT) && !flags.contains(OFlags::APPEND) => Self::Direct,
+            Some(_) if flags.contains(OFlags::DIRECT) => Self::Direct,
             Some(_) => Self::Uncached,
         }
     }
@@ -223,6 +223,7 @@ impl Adapter {
     ) {
         let FileIo { inode, handle, offset, route, .. } = io;
         let length = data.len() as u32;
+        let piece = mode.append.then(|| self.kernel.appends.begin(inode.0, io.bytes(length)));
         let size_min = self.kernel.sizes.size_min(inode.0);
         let start = self.kernel.sizes.write(inode.0, io.bytes(length));
         let is_at_end = || self.mount.known_size(handle).is_ok_and(|size| size.bytes == offset);
@@ -244,7 +245,12 @@ impl Adapter {
         let work = move |mount: MountRef, _, kernel: Arc<Kernel>| {
             let data = data.clone();
             async move {
+                let is_piece = mode.append;
                 let mode = if may_have_flag { uncertain.mode(&mount, &kernel, mode).await? } else { mode };
+                if is_piece && mode.append {
+                    let follows_gap = may_have_flag && uncertain.follows_gap(&mount, &kernel);
+                    kernel.appends.wait_for_turn(inode.0, offset, follows_gap).await;
+                }
                 let written = match route {
                     IoRoute::Cached => io.write_pages(&mount, &kernel, &data, mode).await,
                     _ => mount.write(handle, offset, &data, mode).await,
@@ -253,22 +259,24 @@ impl Adapter {
             }
         };
         let kernel = self.kernel.clone();
-        self.serve_with(request, Ok(kernel.clone()), work, move |result| match result {
-            Ok(written_at) => io.finish_write(&kernel, written_at, length, reply),
-            Err(error) => {
-                kernel.sizes.offer(inode.0, size_min);
-                io.fail_write(&kernel, reply, error);
+        self.serve_with(request, Ok(kernel.clone()), work, move |result| {
+            drop(piece);
+            match result {
+                Ok(written_at) => io.finish_write(&kernel, written_at, length, reply),
+                Err(error) => {
+                    kernel.sizes.offer(inode.0, size_min);
+                    io.fail_write(&kernel, reply, error);
+                }
             }
         });
     }
 }
 
 /// Decides whether a handle bypasses the page cache. Appending handles do: the kernel splits a cached write
-/// at page boundaries, and another mount's append could land between the pieces. With O_DIRECT alone, it would send
-/// the pieces in parallel.
+/// at page boundaries, and another mount's append could land between the pieces. O_DIRECT needs no flag.
 pub(super) fn cache_flags(open_flags: i32, is_shared: bool) -> FopenFlags {
     let flags = OFlags::from_bits_retain(open_flags.cast_unsigned());
     let appends = flags.contains(OFlags::APPEND) && flags.intersects(OFlags::WRONLY | OFlags::RDWR);
-    let bypasses = appends || (is_shared && !flags.contains(OFlags::DIRECT));
+    let bypasses = (appends || is_shared) && !flags.contains(OFlags::DIRECT);
     if bypasses { FopenFlags::FOPEN_DIRECT_IO } else { FopenFlags::empty() }
 }

@@ -8,6 +8,7 @@
 //! That operation may itself wait for the recall to finish, so a recall waits at most [`INVALIDATE_TIMEOUT`].
 //! The entries then expire once the directory is unlocked or their TTL ends.
 
+use super::append_order::AppendOrder;
 use super::kernel_cache::{KernelCache, StaleItems};
 use super::locked_pages::{LockedPages, pages_of};
 use super::notifier::Notifier;
@@ -51,6 +52,7 @@ pub(super) struct Kernel {
     pub(super) reloads: Arc<Reloads>,
     pub(super) drops: Arc<PendingDrops>,
     pub(super) sizes: KernelSizes,
+    pub(super) appends: AppendOrder,
     /// Signals that a directory was recalled, or that a process may have entered one.
     pub(super) directory_events: Arc<Notify>,
 }
@@ -67,6 +69,7 @@ impl Kernel {
             reloads: Arc::default(),
             drops: Arc::default(),
             sizes: KernelSizes::default(),
+            appends: AppendOrder::default(),
             directory_events: Arc::default(),
         }
     }

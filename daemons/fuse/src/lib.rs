@@ -12,6 +12,7 @@
 
 mod acl;
 mod adapter;
+mod append_order;
 mod appends;
 mod attributes;
 mod block_mount;
