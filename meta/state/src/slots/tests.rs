@@ -8,7 +8,7 @@ use crate::fixtures::slots::{
 use crate::fixtures::{self, apply_next, with_file};
 use crate::{Departure, MoveOutcome, SliceState, check, image};
 use bytes::Bytes;
-use mooseng_core::id::{GroupId, InodeId};
+use mooseng_core::id::InodeId;
 use mooseng_core::level::Level;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::visits;

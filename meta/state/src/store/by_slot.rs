@@ -7,7 +7,7 @@ mod key;
 mod map;
 mod sums;
 
-pub use key::SlotKey;
+pub(crate) use key::SlotKey;
 pub(crate) use sums::{SlotSums, Summand};
 
 use super::summary::Summary;

@@ -214,10 +214,6 @@ impl<R: StateRecord> crate::StateTable<R> {
     pub(crate) fn keyed(&self, key: R::Key) -> Option<Keyed<R>> {
         self.get(&key).cloned().map(|record| Keyed { key, record })
     }
-
-    pub(crate) fn insert_keyed(&mut self, keyed: &Keyed<R>) {
-        self.insert(keyed.key.clone(), keyed.record.clone());
-    }
 }
 
 impl<R: StateRecord<Key: SlotKey>> BySlot<crate::StateTable<R>> {

@@ -14,10 +14,6 @@ macro_rules! slot_records {
             pub(crate) fn slot_summary(&self, slot: Slot) -> Summary {
                 Summary::default() $(+ self.$table.by_slot().summary_of(slot))*
             }
-
-            pub(crate) fn is_moving_table(&self, number: u8) -> bool {
-                [$(<$table_type as Table>::Record::TABLE),*].contains(&number)
-            }
         }
     };
     (@fields $($field:ident: $type:ty,)*) => {
