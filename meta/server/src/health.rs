@@ -197,7 +197,7 @@ fn chunk_servers(state: &State, registry: &Registry, now: Instant) -> Vec<ChunkS
 }
 
 fn add_counts(report: &mut LeaderReport, pass: HealthPass, speed: RepairSpeed, now: Instant) {
-    let HealthPass { counts, kinds, parts, rebuilds, drains, begun, held_unreadable } = pass;
+    let HealthPass { counts, kinds, parts, rebuilds, drains, begun, held_unreadable, .. } = pass;
     report.slice_kinds = kinds.into_sorted();
     report.backup.iter_mut().for_each(|backup| backup.held_unreadable = held_unreadable);
     report.repair_ms_left = speed.estimate_ms(rebuilds, now).filter(|_| rebuilds > 0);
