@@ -12,6 +12,8 @@ use mooseng_core::{limit, probe};
 const RUN_CHANGES: u64 = 8_192;
 /// Odd, so that its multiples reach every slot.
 const STRIDE: u64 = 2_531;
+/// The last ids of a slot are for its own directories.
+const KEPT_IDS: u64 = 1 << 32;
 
 impl State {
     /// The id of the next file for a directory that has had this many changes.
@@ -21,8 +23,7 @@ impl State {
         if run > 0
             && let Some(slot) = self.slot_of_run(parent, run)
             && let Some(id) = self.next_id(region, IdKind::File, slot)
-            // The directories of that slot keep the rest of its ids.
-            && id.counter() < COUNTER_MAX / 2
+            && id.counter() < COUNTER_MAX - KEPT_IDS
         {
             probe!("a file takes another slot than its directory");
             return Some(id);

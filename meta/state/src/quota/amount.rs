@@ -7,7 +7,7 @@ use std::ops::{Add, Neg, Sub};
 
 /// Totals, or a difference of them. The bytes are wide, because each sparse file may have 2^63.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Amount {
+pub(crate) struct Amount {
     pub(super) files: i64,
     pub(super) directories: i64,
     pub(super) bytes: i128,
@@ -17,7 +17,7 @@ pub struct Amount {
 
 /// What an allowance reserves.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct Resources {
+pub(crate) struct Resources {
     pub(super) bytes: i128,
     pub(super) inodes: i64,
     /// A weighted reference count. An allowance keeps one share, and hands others on to the allowances below it.
