@@ -2,9 +2,10 @@
 //! keeps the directories and what crosses its border.
 
 use super::{Defect, Defects};
+use crate::data::loans::LoanCheck;
 use crate::quota::TotalsCheck;
 use crate::{CommitRecord, IntentId, State};
-use mooseng_core::id::{InodeId, SliceId, Slot};
+use mooseng_core::id::InodeId;
 use mooseng_core::namespace::FileKind;
 use mooseng_core::plant;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,9 +21,7 @@ pub struct CrossCheck {
     names: BTreeMap<InodeId, Vec<(FileKind, InodeId)>>,
     commits: BTreeMap<IntentId, CommitRecord>,
     totals: TotalsCheck,
-    lent: BTreeSet<(SliceId, Slot)>,
-    /// A file for each loan that must exist.
-    borrowed: BTreeMap<(SliceId, Slot), InodeId>,
+    loans: LoanCheck,
 }
 
 impl CrossCheck {
@@ -65,9 +64,7 @@ impl CrossCheck {
                 self.expected.insert(*id, (inode.kind, usize::from(inode.links) - names));
             }
         }
-        self.lent.extend(state.loans.iter().map(|(key, _)| *key));
-        let borrowing = state.extents().filter(|(inode, extent)| extent.slice.slot() != inode.slot());
-        self.borrowed.extend(borrowing.map(|(inode, extent)| ((extent.slice, inode.slot()), inode)));
+        self.loans.add(&state);
     }
 
     pub fn defects(mut self) -> Vec<Defect> {
@@ -88,8 +85,8 @@ impl CrossCheck {
         for id in directories_on_cycles(self.parents) {
             defects.add(id, Err(format!("{id:?} is its own ancestor")));
         }
-        for ((slice, _), inode) in self.borrowed.iter().filter(|(loan, _)| !self.lent.contains(loan)) {
-            defects.add(*inode, Err(format!("{inode:?} uses {slice:?}, whose slot has not lent it")));
+        for Defect { inode, text } in self.loans.defects(|_| true) {
+            defects.add(inode, Err(text));
         }
         // Any other defect of the tree would show here again.
         if defects.0.is_empty() {

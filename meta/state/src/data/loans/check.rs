@@ -1,8 +1,8 @@
 //! Checks the invariants of loans: within one group, and between borrowers and lenders.
 
-use super::{Loan, LoanSerial, SliceFormat};
+use super::{Borrowed, Loan, LoanSerial, SliceFormat};
 use crate::{Defect, Item, State};
-use mooseng_core::id::{SliceId, Slot};
+use mooseng_core::id::{InodeId, SliceId, Slot};
 use std::collections::BTreeMap;
 
 impl State {
@@ -47,35 +47,61 @@ impl State {
         }
         reserved.keys().next().map_or(Ok(()), |(slice, _)| Err(format!("an intent has no loan of {slice:?}")))
     }
+}
 
-    /// The serial that the lender must have, unless it has accepted the return.
-    fn latest_serial(&self, borrower: Slot, slice: SliceId) -> Option<LoanSerial> {
-        let key = (borrower, slice);
-        self.borrowed.get(&key).map(|borrowed| borrowed.serial).or(self.returns.get(&key).copied())
+/// Compares borrowers and lenders, with one state in memory at a time. The states must show one instant.
+#[derive(Default)]
+pub(crate) struct LoanCheck {
+    loans: BTreeMap<(SliceId, Slot), (Loan, Option<SliceFormat>)>,
+    borrowed: BTreeMap<(SliceId, Slot), Borrowed>,
+    returns: BTreeMap<(SliceId, Slot), LoanSerial>,
+    /// One file of each borrower that refers to the slice.
+    files: BTreeMap<(SliceId, Slot), InodeId>,
+}
+
+impl LoanCheck {
+    pub(crate) fn add(&mut self, state: &State) {
+        for (&(slice, slot), loan) in state.loans.iter() {
+            self.loans.insert((slice, slot), (*loan, state.live.get(&slice).map(SliceFormat::of)));
+        }
+        self.borrowed.extend(state.borrowed.iter().map(|(&(slot, slice), record)| ((slice, slot), *record)));
+        self.returns.extend(state.returns.iter().map(|(&(slot, slice), serial)| ((slice, slot), *serial)));
+        if !state.borrowed.is_empty() {
+            let extents = state.extents().filter(|(inode, extent)| inode.slot() != extent.slice.slot());
+            self.files.extend(extents.map(|(inode, extent)| ((extent.slice, inode.slot()), inode)));
+        }
+    }
+
+    /// Skips a loan unless the states have both of its slots.
+    pub(crate) fn defects(&self, has_slot: impl Fn(Slot) -> bool) -> Vec<Defect> {
+        let mut defects = Vec::new();
+        for (key @ (slice, slot), borrowed) in
+            self.borrowed.iter().filter(|((slice, _), _)| has_slot(slice.slot()))
+        {
+            let fault = match self.loans.get(key) {
+                None => "has no loan for it",
+                Some((_, format)) if *format != Some(borrowed.format) => {
+                    "has another class, length or digest"
+                }
+                Some(_) => continue,
+            };
+            let text = format!("slot {} has borrowed {slice:?}, which {fault}", slot.get());
+            defects.push(Defect { inode: self.files.get(key).copied(), text });
+        }
+        for (key @ (slice, slot), (loan, _)) in self.loans.iter().filter(|((_, slot), _)| has_slot(*slot)) {
+            let latest = self.borrowed.get(key).map(|borrowed| &borrowed.serial).or(self.returns.get(key));
+            if loan.reservations == 0 && latest != loan.serial.as_ref() {
+                let text = format!("slot {} will never return its loan of {slice:?}", slot.get());
+                defects.push(Defect { inode: None, text });
+            }
+        }
+        defects
     }
 }
 
-/// Compares borrowers and lenders in states of one instant. Skips the loans of slots that none of the states owns.
+/// Compares borrowers and lenders in states of one instant, while slots may be on their way between them.
 pub fn loan_defects(states: &[&State]) -> Vec<Defect> {
-    let owner = |slot| states.iter().find(|state| state.owns_slot(slot));
-    let mut defects = Vec::new();
-    for (&(slot, slice), borrowed) in states.iter().flat_map(|state| state.borrowed.iter()) {
-        let Some(lender) = owner(slice.slot()) else { continue };
-        if lender.loans.get(&(slice, slot)).is_none() {
-            defects
-                .push(format!("files of slot {} refer to {slice:?}, which has no loan for them", slot.get()));
-        } else if lender.live.get(&slice).map(SliceFormat::of) != Some(borrowed.format) {
-            defects.push(format!(
-                "slot {} has borrowed {slice:?} with another class, length or digest",
-                slot.get()
-            ));
-        }
-    }
-    for (&(slice, slot), loan) in states.iter().flat_map(|state| state.loans.iter()) {
-        let Some(borrower) = owner(slot) else { continue };
-        if loan.reservations == 0 && borrower.latest_serial(slot, slice) != loan.serial {
-            defects.push(format!("slot {} will never return its loan of {slice:?}", slot.get()));
-        }
-    }
-    defects.into_iter().map(|text| Defect { inode: None, text }).collect()
+    let mut check = LoanCheck::default();
+    states.iter().for_each(|state| check.add(state));
+    check.defects(|slot| states.iter().any(|state| state.owns_slot(slot)))
 }

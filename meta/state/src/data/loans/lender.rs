@@ -22,12 +22,6 @@ impl State {
         self.loans.iter().map(|(key, _)| *key)
     }
 
-    /// The other slots whose files may refer to one of this group's slices.
-    pub fn borrowers(&self, slice: SliceId) -> impl Iterator<Item = Slot> {
-        let loans = self.loans.iter_from(&(slice, Slot::default()));
-        loans.map_while(move |((of, borrower), _)| (*of == slice).then_some(*borrower))
-    }
-
     /// Is this a slice on chunk servers that a file or a loan still refers to?
     pub(crate) fn may_borrow(&self, slice: SliceId) -> bool {
         self.live.get(&slice).is_some_and(|live| !live.is_inline()) && !self.is_held(slice)

@@ -22,6 +22,7 @@ mod recount;
 mod tests;
 
 pub use borrower::SliceUse;
+pub(crate) use check::LoanCheck;
 pub use check::loan_defects;
 pub use recount::recount_loans;
 
