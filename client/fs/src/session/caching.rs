@@ -278,7 +278,7 @@ impl SessionShared {
         cache_owner: &CacheOwner,
         caller: &Caller,
         query: &Query,
-        cache_mode: CacheMode,
+        cache_mode: CacheMode<'_>,
     ) -> Result<Answered, ClientError> {
         let pending = cache_owner.begin_query();
         let (answered, granted) = self.query(caller, query, cache_mode).await?;
