@@ -18,7 +18,7 @@ use crate::settings::{ByteSize, RoleSettings, SWITCH, Section, SettingKey, Setti
 use clap::{ArgMatches, Command};
 use mooseng_api::{grpc, http, report};
 use mooseng_core::env::Address;
-use mooseng_core::id::{GroupId, ReplicaId};
+use mooseng_core::id::ReplicaId;
 use mooseng_core::identity::Principal;
 use mooseng_core::random::Rng;
 use mooseng_machine::{RealEnv, stderr};
@@ -112,9 +112,6 @@ pub(super) const METADATA_BUDGET: SettingKey = key(
     None,
     "Max memory for the metadata on one server; by default half of that of the computer or the cgroup",
 );
-
-/// The group that a cluster begins with.
-pub(super) const FIRST_GROUP: GroupId = GroupId(1);
 
 /// Also a key of chunk servers.
 pub(super) const HOST: SettingKey =
