@@ -24,7 +24,7 @@ use mooseng_meta_server::{
 };
 use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_state::backup::regroup::{GroupCopy, regroup};
-use mooseng_meta_state::command::{BackupCommand, CommandKind, Reply};
+use mooseng_meta_state::command::{BackupCommand, CommandKind, GroupCommand, Reply};
 use mooseng_meta_state::{State, StateConfig};
 use mooseng_net::proto::admin::{AdminClient, HealthRequest};
 use mooseng_net::proto::cluster::{
@@ -223,6 +223,9 @@ impl Driver<'_> {
                 let confirm = BackupCommand::Confirm { index: state.running_backup().unwrap_or(1) };
                 let steps = [BackupCommand::Begin, confirm, BackupCommand::Release { index: None }];
                 self.commit(CommandKind::Backup(rng.pick(&steps).clone()));
+                let backup = self.state().running_backup();
+                self.commit(CommandKind::Groups(GroupCommand::Barrier { backup }));
+                lock(&self.world).handle.iter().for_each(FileServiceHandle::end_barrier);
             }
             _ => self.restart_leader(),
         }
