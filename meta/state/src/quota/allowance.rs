@@ -182,8 +182,10 @@ impl State {
                 return None;
             }
         }
-        [wanted.positive(), Resources::default()].into_iter().find_map(|wanted| {
-            let granted = self.grant_in_full(Claim { purpose, wanted }, &restrictions.scarce, time);
+        // With anything spare, the empty allowance could be in the way of this group's own claim.
+        let empty = (Resources::default(), Resources { shares: SPARE_MAX.shares, ..Resources::default() });
+        [(wanted.positive(), SPARE_MAX), empty].into_iter().find_map(|(wanted, spare)| {
+            let granted = self.grant_in_full(Claim { purpose, wanted }, spare, &restrictions.scarce, time);
             granted.map_err(|shortage| shortages.extend(shortage)).ok()
         })
     }
@@ -192,6 +194,7 @@ impl State {
     fn grant_in_full(
         &mut self,
         Claim { purpose: Purpose { directory, within }, wanted }: Claim,
+        mut spare: Resources,
         scarce: &BTreeSet<InodeId>,
         time: WallTime,
     ) -> Result<Allowance, Option<Shortage>> {
@@ -212,7 +215,6 @@ impl State {
             net: Resources::default(),
         };
         let price = self.price(&demand, time)?;
-        let mut spare = SPARE_MAX;
         for &place in places.iter().filter(|place| !self.is_border(**place)) {
             spare = spare.at_most(self.spare_below(place, wanted, time));
             if scarce.contains(&place) {
