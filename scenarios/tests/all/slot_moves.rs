@@ -366,11 +366,13 @@ fn a_spread_directory_is_counted_and_listed_after_it_has_left_its_files() {
         assert!(
             matches!(usage, Ok(Answer::Usage { totals, .. }) if [totals.files, totals.bytes] == [60, 600])
         );
-        let listing =
-            session.list_as(&Caller::ROOT, &Query::ReadDir { directory, cookie: 0, limit: 100 }).await;
-        session.prefetch_attributes(&listing.expect("a listing")).await;
-        for inode in files {
-            assert!(session.query(&Query::GetAttr { inode }).await.expect("a reply").cached, "{inode:?}");
+        let listing = Query::ReadDir { directory, cookie: 0, limit: 100 };
+        session.list_as(&Caller::ROOT, &listing).await.expect("a listing");
+        for (number, inode) in files.into_iter().enumerate() {
+            let lookup = Query::Lookup { parent: directory, name: file_name(&number.to_string()) };
+            for query in [lookup, Query::GetAttr { inode }] {
+                assert!(session.read_as(&Caller::ROOT, &query).await.expect("a reply").cached, "{query:?}");
+            }
         }
     });
     limit::shrink(0, 0);

@@ -61,6 +61,10 @@ impl CachedDir {
 
     pub(super) fn insert_elsewhere(&mut self, name: &Name, child: InodeId, kind: FileKind) {
         self.insert(name, Some(child));
+        self.mark_elsewhere(child, kind);
+    }
+
+    pub(super) fn mark_elsewhere(&mut self, child: InodeId, kind: FileKind) {
         if self.elsewhere.insert(child, kind).is_none() {
             self.bytes += ENTRY_BYTES;
         }

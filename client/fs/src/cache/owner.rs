@@ -9,7 +9,7 @@ use crate::slots::KnownSlots;
 use futures::future::{BoxFuture, FutureExt, join_all, ready};
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::lease::Poll;
-use mooseng_core::namespace::{Access, AccessTime, Attr, Caller, Name, Op, Query};
+use mooseng_core::namespace::{Access, AccessTime, Attr, Caller, DirEntry, Name, Op, Query};
 use mooseng_core::probe;
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
@@ -302,6 +302,10 @@ impl CacheOwner {
 
     pub(crate) fn prefetch_after(&self, query: &Query) -> Option<Query> {
         self.with(|table| table.prefetch_after(query)).flatten()
+    }
+
+    pub(crate) fn mark_elsewhere(&self, directory: InodeId, entries: &[&DirEntry]) {
+        self.grow(|table| table.mark_elsewhere(directory, entries));
     }
 
     pub(crate) fn begin_query(&self) -> PendingQuery<'_> {

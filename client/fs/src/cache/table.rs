@@ -17,7 +17,9 @@ use super::{CacheConfig, Invalidation};
 use crate::Answered;
 use mooseng_core::id::{GroupId, IdKind, InodeId};
 use mooseng_core::lease::{CLAIMS_MAX, Poll};
-use mooseng_core::namespace::{Access, AccessTime, Answer, Attr, Caller, Name, Op, Outcome, Query, Refusal};
+use mooseng_core::namespace::{
+    Access, AccessTime, Answer, Attr, Caller, DirEntry, Name, Op, Outcome, Query, Refusal,
+};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet};
@@ -141,6 +143,14 @@ impl CacheTable {
         let cookie =
             self.slots.get_mut(parent)?.cached.directory.as_mut()?.on_miss(name, PAGE_ENTRIES as usize)?;
         Some(Query::ReadDir { directory: *parent, cookie, limit: PAGE_ENTRIES })
+    }
+
+    /// Notes that other groups have these inodes, so that lookups of their cached names need no request.
+    pub fn mark_elsewhere(&mut self, directory: InodeId, entries: &[&DirEntry]) {
+        let Some(index) = self.cached(directory).map(|cached| cached.index) else { return };
+        self.edit(directory, index, |cached| {
+            entries.iter().for_each(|entry| cached.directory().mark_elsewhere(entry.inode, entry.kind));
+        });
     }
 
     fn cached_reply(&self, caller: &Caller, query: &Query) -> Option<(Outcome, u64)> {

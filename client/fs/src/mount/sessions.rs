@@ -313,12 +313,7 @@ impl MountSessions {
 
     /// Fetches a page of a listing, which usually caches the entries' attributes, too.
     pub(super) async fn list(&self, caller: &Caller, query: &Query) -> Result<Answer, FsError> {
-        let list = |session: Session| async move {
-            let listing = session.list_as(caller, query).await?;
-            session.prefetch_attributes(&listing).await;
-            Ok(listing)
-        };
-        Ok(self.retry(list).await?.outcome?)
+        Ok(self.retry(|session| async move { session.list_as(caller, query).await }).await?.outcome?)
     }
 
     /// Opens an inode. It exists as long as both the hold and the session do.

@@ -7,17 +7,18 @@ use super::retry::Attempt;
 use super::{Answered, ProofStore, SessionShared, TimedReply, answered};
 use crate::cache::{CacheOwner, Granted, PendingChange, PollReply};
 use crate::error::ClientError;
-use futures::future::{Either, select};
+use futures::future::{Either, join_all, select};
 use mooseng_core::env::{Address, sleep, timeout};
 use mooseng_core::id::{GroupId, InodeId, SessionId};
 use mooseng_core::lease::Poll;
-use mooseng_core::namespace::{Caller, Op, Query};
+use mooseng_core::namespace::{Answer, Caller, Op, Query};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use mooseng_net::convert::{put_group, write_caller};
 use mooseng_net::proto::metadata as wire;
 use mooseng_net::proto::namespace;
 use mooseng_net::rpc::route::Miss;
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -36,6 +37,8 @@ const WRITE_BACK_MAX: Duration = Duration::from_millis(100);
 const POLL_PAUSE: Duration = Duration::from_millis(10);
 /// Pause if the service does not support leases.
 const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(5);
+/// Max wait for attributes that the program may never need. Their group may have no quorum.
+const PREFETCH_TIMEOUT: Duration = Duration::from_millis(200);
 /// Buggify delay for polls and recalls. Replies are delayed by a fifth of it.
 const BUGGIFY_DELAY: Duration = Duration::from_millis(700);
 
@@ -268,9 +271,36 @@ impl SessionShared {
             return Ok(cached);
         }
         if let Some(listing) = cache_owner.prefetch_after(query) {
-            Box::pin(self.fill_cache(cache_owner, caller, &listing, CacheMode::Attributes)).await?;
+            let page =
+                Box::pin(self.fill_cache(cache_owner, caller, &listing, CacheMode::Attributes)).await?;
+            Box::pin(self.prefetch_elsewhere(query.inode(), &page)).await;
         }
         self.fill_cache(cache_owner, caller, query, cache_mode).await
+    }
+
+    /// Tries to cache the attributes of a listing's entries in other groups, with one request to each.
+    pub(super) async fn prefetch_elsewhere(&self, directory: InodeId, listing: &Answered) {
+        let Ok(Answer::Entries { entries, .. }) = &listing.outcome else { return };
+        let Some(own) = self.cache_of(listing.group) else { return };
+        let is_owned = self.slots.owned_by(listing.group);
+        let entries = Vec::from_iter(entries.iter().filter(|entry| !is_owned(entry.inode)));
+        own.mark_elsewhere(directory, &entries);
+        let mut missing: BTreeMap<GroupId, Vec<InodeId>> = BTreeMap::new();
+        for entry in entries.into_iter().filter(|entry| own.cache().attr(entry.inode).is_none()) {
+            missing.entry(self.slots.owner_of(entry.inode)).or_default().push(entry.inode);
+        }
+        let mut requests = Vec::new();
+        for (group, mut siblings) in missing {
+            let Some(inode) = siblings.pop() else { continue };
+            let table = own.of(group);
+            requests.push(async move {
+                let query = Query::GetAttr { inode };
+                self.fill_cache(&table, &Caller::ROOT, &query, CacheMode::Siblings(&siblings)).await
+            });
+        }
+        if !requests.is_empty() {
+            let _ = timeout(&self.env, PREFETCH_TIMEOUT, join_all(requests)).await;
+        }
     }
 
     async fn fill_cache(

@@ -3,10 +3,7 @@
 use super::caching::{CacheMode, is_cacheable};
 use super::{Answered, Session};
 use crate::error::ClientError;
-use futures::future::join_all;
-use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Answer, Attr, Caller, Query, Refusal};
-use std::collections::BTreeMap;
 
 /// Max repeats of a lookup whose inode lost its last name between the two reads.
 const LOOKUP_REPEATS_MAX: u32 = 8;
@@ -41,32 +38,11 @@ impl Session {
         self.run_query(caller, query, CacheMode::Answer).await
     }
 
-    /// Like [`Self::query_as`] for a listing. Usually caches the attributes of the entries in the same group, too.
+    /// Like [`Self::query_as`] for a listing. Usually caches the attributes of the entries, too.
     pub async fn list_as(&self, caller: &Caller, query: &Query) -> Result<Answered, ClientError> {
-        self.run_query(caller, query, CacheMode::Attributes).await
-    }
-
-    /// Tries to cache the attributes of a listing's entries in other groups, with one request to each.
-    pub async fn prefetch_attributes(&self, listing: &Answered) {
-        let (Ok(Answer::Entries { entries, .. }), Some(cache)) = (&listing.outcome, self.cache()) else {
-            return;
-        };
-        let mut missing: BTreeMap<GroupId, Vec<InodeId>> = BTreeMap::new();
-        for inode in entries.iter().map(|entry| entry.inode) {
-            let group = self.shared.slots.owner_of(inode);
-            if group != listing.group && cache.attr(inode).is_none() {
-                missing.entry(group).or_default().push(inode);
-            }
-        }
-        let mut requests = Vec::new();
-        for mut siblings in missing.into_values() {
-            let Some(inode) = siblings.pop() else { continue };
-            requests.push(async move {
-                self.run_query(&Caller::ROOT, &Query::GetAttr { inode }, CacheMode::Siblings(&siblings)).await
-            });
-        }
-        // The request for a single entry reports an error.
-        join_all(requests).await;
+        let listing = self.run_query(caller, query, CacheMode::Attributes).await?;
+        self.shared.prefetch_elsewhere(query.inode(), &listing).await;
+        Ok(listing)
     }
 
     async fn run_query(
