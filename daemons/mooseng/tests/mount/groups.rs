@@ -76,7 +76,7 @@ fn a_cluster_without_memory_has_warned_and_still_deletes() {
     assert_eq!(refusal.kind(), std::io::ErrorKind::StorageFull);
     assert_eq!(mounted.shell("rm -r links && cat file"), "kept\n");
     wait_for("the warning ends", warns, |warns| !*warns);
-    wait_for("files can be written", || fs::write(mounted.path("new"), "data"), Result::is_ok);
+    wait_for("files can be written", || fs::write(mounted.path("new"), "data").err(), Option::is_none);
     mounted.stop();
 }
 

@@ -95,7 +95,7 @@ impl LayoutOperator {
         }
     }
 
-    async fn place(self: Arc<Self>, env: Env, group: u32, omitted: Vec<u32>) {
+    pub(crate) async fn place(self: Arc<Self>, env: Env, group: u32, omitted: Vec<u32>) {
         let servers = (1..=self.servers.len() as u32).filter(|server| !omitted.contains(server));
         let request = &PlaceGroupRequest { group: group.into(), servers: servers.map(u64::from).collect() };
         let call = |channel, end| async move { LayoutClient::new(channel).place_group(request, end).await };
@@ -114,7 +114,7 @@ impl LayoutOperator {
         }
     }
 
-    async fn move_leader(self: Arc<Self>, env: Env, group: u32, server: u32) {
+    pub(crate) async fn move_leader(self: Arc<Self>, env: Env, group: u32, server: u32) {
         let request = &MoveLeaderRequest { group: group.into(), server: server.into() };
         let call = |channel, end| async move { LayoutClient::new(channel).move_leader(request, end).await };
         let _ = self.route(&env).call(call).await;
