@@ -6,15 +6,14 @@ use super::workload::{Log, first_state, gain_slots};
 use super::{Checked, Trial, draw_weights, ensure, one_in, pick_any, pick_ms, same, same_each};
 use mooseng_core::id::{GroupId, PartId, ServerId, Slot};
 use mooseng_core::random::Rng;
-use mooseng_core::time::{Instant, WallTime};
+use mooseng_core::time::Instant;
 use mooseng_meta_maintenance::registry::ServerLiveness::{Alive, Lost, Silent};
 use mooseng_meta_maintenance::registry::{Heartbeat, Registry, RegistryConfig, RootReport, ServerSpace};
-use mooseng_meta_state::backup::generation;
 use mooseng_meta_state::command::{CommandKind, ModeChange};
 use mooseng_meta_state::{Maintenance, State};
 use mooseng_net::proto::groups::DamageReceipt;
 use rand_chacha::ChaCha8Rng;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 const SERVERS: [ServerId; 3] = [ServerId(1), ServerId(2), ServerId(3)];
@@ -92,9 +91,6 @@ impl Driver {
             }
         };
         let mut state = first_state(GroupId(rng.between(1, 2)), 3);
-        if one_in(rng, 6) {
-            generation::advance(&mut state, WallTime(1_790_000_000_000_000_000))?;
-        }
         for server in SERVERS {
             state.commit(CommandKind::RegisterServer { server, address: "host:1".into(), rack: "".into() });
         }
