@@ -5,7 +5,7 @@
 use crate::testbed::{Testbed, address, node};
 use bytes::Bytes;
 use futures::future::join_all;
-use mooseng_chunk::server::{self as chunk, ChunkServerConfig};
+use mooseng_chunk::{self as chunk, ChunkServerConfig};
 use mooseng_core::checksum::{encode_checksums, leaves};
 use mooseng_core::class::{CHUNK_BYTES, StorageClass};
 use mooseng_core::env::{Address, Body, Env};
