@@ -65,8 +65,10 @@ fn supported_level(format: u8) -> Option<Level> {
 const MAGIC: &[u8; 7] = b"mng-img";
 const HEADER_BYTES: usize = 20;
 /// The longest record is an extended attribute: table tag, inode, and a length-prefixed name and value of max
-/// size. Staged, it has the header of an edit, too.
-const RECORD_BYTES_MAX: usize = 1 + 8 + 8 + 1 + XATTR_NAME_BYTES_MAX + 4 + XATTR_VALUE_BYTES_MAX;
+/// size.
+const RECORD_BYTES_MAX: usize = 1 + 8 + 1 + XATTR_NAME_BYTES_MAX + 4 + XATTR_VALUE_BYTES_MAX;
+/// What a staged record has in addition.
+const EDIT_HEADER_BYTES: usize = 8;
 const PREAMBLE: u8 = 0;
 const STAGED: u8 = 254;
 const TRAILER: u8 = 255;
@@ -213,7 +215,7 @@ impl Iterator for ImageChunks {
         let mut chunk = Vec::with_capacity(self.chunk_bytes);
         chunk.resize(HEADER_BYTES, 0);
         self.fill(&mut chunk);
-        let bytes_max = self.chunk_bytes.max(HEADER_BYTES + RECORD_BYTES_MAX);
+        let bytes_max = self.chunk_bytes.max(HEADER_BYTES + EDIT_HEADER_BYTES + RECORD_BYTES_MAX);
         assert!(chunk.len() > HEADER_BYTES && chunk.len() <= bytes_max, "chunk size out of bounds");
         let header = header(format_of(self.state.level()), self.ordinal, &chunk[HEADER_BYTES..]);
         chunk[..HEADER_BYTES].copy_from_slice(&header);
