@@ -13,7 +13,7 @@ use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::level::Level;
-use mooseng_core::namespace::{Name, Refusal};
+use mooseng_core::namespace::{Attr, Name, Refusal};
 use mooseng_core::visits;
 use mooseng_meta_maintenance::group_balance::BalanceConfig;
 use mooseng_meta_maintenance::repair::RepairHook;
@@ -333,7 +333,7 @@ fn final_replica((number, group): (u32, GroupId), view: &GroupView, state: &Stat
         serving: view.answer.health == ReplicaHealth::Serving && voter,
         members: view.answer.members.clone(),
         tree: TreeDump {
-            inodes: state.attrs().collect(),
+            inodes: inodes_by_id(state),
             entries: entries.collect(),
             extents: state.extents().collect(),
             live: state.referred().map(|(slice, _)| slice).collect(),
@@ -367,7 +367,7 @@ fn on_apply(control: Control, record: Arc<RunRecord>, upgrades: Option<Arc<Upgra
                     [&lock(&record.states)[&group], state],
                 );
             }
-            let inodes: Vec<_> = state.attrs().collect();
+            let inodes = inodes_by_id(state);
             record.report_in(group, Fact::Command { command, applied, inodes: &inodes });
             let (audits, now) = (&record.audits, record.now());
             audits.report(STALE_CACHE, now, audits.caches().on_command(now, group, inodes, is_move));
@@ -395,6 +395,12 @@ fn on_apply(control: Control, record: Arc<RunRecord>, upgrades: Option<Arc<Upgra
             }
         }
     })
+}
+
+fn inodes_by_id(state: &State) -> Vec<Attr> {
+    let mut inodes = Vec::from_iter(state.attrs());
+    inodes.sort_unstable_by_key(|attr| attr.inode);
+    inodes
 }
 
 /// Reports each round of repair.
