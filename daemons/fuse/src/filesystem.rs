@@ -715,7 +715,13 @@ impl Filesystem for Adapter {
 
     fn statfs(&self, request: &Request, ino: INodeNo, reply: ReplyStatfs) {
         let _span = self.trace("statfs", ino);
+        // If umount(8) asks for the type in this way, it learns only `fuse`, and misses its helper. It never does so for
+        // a lazy or forced unmount.
+        let precedes_unmount = ino == INodeNo::ROOT && Process::of(request).is_umount();
         let work = move |mount: MountRef, _| async move {
+            if precedes_unmount {
+                mount.sync().await?;
+            }
             match mount.space(mount.inode(ino)?).await {
                 Err(FsError::Refused(Refusal::Stale)) => mount.space(mount.directory()).await,
                 space => space,

@@ -95,6 +95,10 @@ impl Process {
             .is_none_or(|call| matches!(call.split(' ').next(), Some("306" | "344" | "373" | "267")))
     }
 
+    pub(super) fn is_umount(self) -> bool {
+        self.read("comm").is_some_and(|name| name == "umount\n")
+    }
+
     /// The flag with which the thread writes to `file`.
     pub(super) async fn append_flag(self, file: u64) -> AppendFlag {
         let Some(call) = self.syscall().await.filter(|call| !is_asynchronous(call)) else {

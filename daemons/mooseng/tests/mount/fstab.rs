@@ -237,7 +237,7 @@ fn umount_ends_the_process_after_a_flush(host: &MountNamespace, cluster: &Cluste
     host.shell("head -c 1000000 /dev/urandom > data; mount -t mooseng mooseng:/home other");
     let chunk_servers = [101, 102].map(|server| cluster.chunk_process(server).expect("a live process"));
     buffer_and_pause(host, &chunk_servers, &["other/flushed"]);
-    host.shell("umount other");
+    host.shell("umount -l other");
     let remaining = host.processes_with("/mnt/other");
     resume(&chunk_servers);
     assert_eq!(remaining.len(), 1, "the process stays until its data are stored");

@@ -94,8 +94,12 @@ def sync_of_the_root():
     stores_data("sync /mnt/here", "false")
 
 
-def umount_with_the_helper():
+def umount_by_statfs():
     stores_data("umount /mnt/here", "false")
+
+
+def umount_with_the_helper():
+    stores_data("umount -c /mnt/here", "false")
 
 
 def syncfs():
@@ -107,7 +111,7 @@ def sync():
 
 
 def umount_without_the_helper():
-    stores_data("umount -i /mnt/here", "true")
+    stores_data("umount -ci /mnt/here", "true")
 
 
 def loop_devices(process):
@@ -154,7 +158,7 @@ def the_last_process_of_a_namespace_can_die():
     wait_until("the device is detached", lambda: not loop_devices(process.pid))
 
 
-CASES = [sync_of_the_root, umount_with_the_helper]
+CASES = [sync_of_the_root, umount_by_statfs, umount_with_the_helper]
 if HAS_SYNCFS:
     CASES += [
         syncfs, sync, umount_without_the_helper, fstab_lines_are_mounted_once, each_end_frees_the_loop_device,
