@@ -29,7 +29,7 @@ impl AppendOrder {
         AppendPiece { order: self.clone(), file, bytes }
     }
 
-    /// Waits until the earlier requests have ended. `follows_gap`: one of them has not arrived yet.
+    /// Waits until the earlier requests have ended. `follows_gap`: one of them may not have arrived yet.
     pub(super) async fn wait_for_turn(&self, file: u64, offset: u64, follows_gap: bool) {
         let mut pieces = self.0.subscribe();
         if follows_gap {

@@ -17,6 +17,8 @@ pub(super) struct UncertainWrite {
     pub(super) io: FileIo,
     pub(super) process: Process,
     pub(super) start: WriteStart,
+    /// The handle has O_APPEND.
+    pub(super) has_append_mode: bool,
     /// The kernel's size was at least this before the write.
     pub(super) size_min: u64,
 }
@@ -34,17 +36,17 @@ impl UncertainWrite {
             return Ok(plain);
         }
         match self.process.append_flag(inode.0).await {
-            AppendFlag::Neither => Ok(plain),
             AppendFlag::NoAppend => Ok(WriteMode { append: false, ..plain }),
+            _ if plain.append && self.begins_inside(kernel) => Err(FsError::Unsupported),
+            AppendFlag::Neither => Ok(plain),
             // The requests of a long direct write arrive in any order, and only the first is recognized.
             AppendFlag::Append if route != IoRoute::Direct => Ok(WriteMode { append: true, ..plain }),
             _ if !plain.append => Ok(WriteMode { keeps_data: self.begins_at_end(mount, kernel), ..plain }),
-            _ if self.begins_inside(kernel) => Err(FsError::Unsupported),
             _ => Ok(plain),
         }
     }
 
-    /// Is an earlier request of the same append still missing?
+    /// Is an earlier request of the same append not finished?
     pub(super) fn follows_gap(self, mount: &MountRef, kernel: &Kernel) -> bool {
         self.io.route != IoRoute::Cached
             && self.io.offset > self.size_min
@@ -61,9 +63,12 @@ impl UncertainWrite {
         if self.start != WriteStart::MaybeAtStaleEnd {
             return false;
         }
-        let size = SizeCheck::new(kernel, self.process, inode).size();
-        // Later writes below it need no check.
-        size.inspect(|size| kernel.sizes.raise(inode.0, sent.unwrap_or(0).min(*size))) == Some(offset)
+        let Some(size) = SizeCheck::new(kernel, self.process, inode).size() else { return false };
+        if !self.has_append_mode {
+            // Later writes below it need no check.
+            kernel.sizes.raise(inode.0, sent.unwrap_or(0).min(size));
+        }
+        size == offset
     }
 
     /// With O_APPEND, only RWF_NOAPPEND makes a write begin below the kernel's size.

@@ -225,7 +225,10 @@ impl Adapter {
         let length = data.len() as u32;
         let piece = mode.append.then(|| self.kernel.appends.begin(inode.0, io.bytes(length)));
         let size_min = self.kernel.sizes.size_min(inode.0);
-        let start = self.kernel.sizes.write(inode.0, io.bytes(length));
+        let start = match mode.append {
+            true => self.kernel.sizes.append_start(inode.0, offset),
+            false => self.kernel.sizes.write(inode.0, io.bytes(length)),
+        };
         let is_at_end = || self.mount.known_size(handle).is_ok_and(|size| size.bytes == offset);
         let may_have_flag =
             route != IoRoute::Mapped && if mode.append { !is_at_end() } else { start != WriteStart::Inside };
@@ -240,14 +243,19 @@ impl Adapter {
         if route == IoRoute::Cached {
             self.kernel.reloads.delay_write(inode.0);
         }
-        let uncertain = UncertainWrite { io, process: Process::of(request), start, size_min };
+        let uncertain = UncertainWrite {
+            io,
+            process: Process::of(request),
+            start,
+            has_append_mode: mode.append,
+            size_min,
+        };
         let data = Bytes::copy_from_slice(data);
         let work = move |mount: MountRef, _, kernel: Arc<Kernel>| {
             let data = data.clone();
             async move {
-                let is_piece = mode.append;
                 let mode = if may_have_flag { uncertain.mode(&mount, &kernel, mode).await? } else { mode };
-                if is_piece && mode.append {
+                if uncertain.has_append_mode && mode.append {
                     let follows_gap = may_have_flag && uncertain.follows_gap(&mount, &kernel);
                     kernel.appends.wait_for_turn(inode.0, offset, follows_gap).await;
                 }
@@ -260,6 +268,9 @@ impl Adapter {
         };
         let kernel = self.kernel.clone();
         self.serve_with(request, Ok(kernel.clone()), work, move |result| {
+            if mode.append && result.is_ok() {
+                kernel.sizes.raise(inode.0, io.bytes(length).end);
+            }
             drop(piece);
             match result {
                 Ok(written_at) => io.finish_write(&kernel, written_at, length, reply),

@@ -35,6 +35,14 @@ impl OpenFile {
         self.is_confirmed = false;
     }
 
+    fn write_start(&self, offset: u64) -> WriteStart {
+        match self.may_be_stale {
+            _ if offset < self.size_min => WriteStart::Inside,
+            false => WriteStart::MaybeAtEnd,
+            true => WriteStart::MaybeAtStaleEnd,
+        }
+    }
+
     fn needs_check(&self) -> bool {
         self.may_be_stale && !self.is_confirmed
     }
@@ -140,16 +148,17 @@ impl KernelSizes {
     /// Records a write, and returns where it begins. If it fails, [`Self::offer`] must undo that.
     pub(super) fn write(&self, file: u64, bytes: Range<u64>) -> WriteStart {
         let start = self.update(file, |file| {
-            let is_inside = bytes.start < file.size_min;
+            let start = file.write_start(bytes.start);
             file.size_min = file.size_min.max(bytes.end);
             file.size_max = file.size_max.max(bytes.end);
-            match file.may_be_stale {
-                _ if is_inside => WriteStart::Inside,
-                false => WriteStart::MaybeAtEnd,
-                true => WriteStart::MaybeAtStaleEnd,
-            }
+            start
         });
         start.unwrap_or(WriteStart::MaybeAtStaleEnd)
+    }
+
+    /// Where a request of an append begins. It counts only at its end, because it may have overtaken an earlier one.
+    pub(super) fn append_start(&self, file: u64, offset: u64) -> WriteStart {
+        self.update(file, |file| file.write_start(offset)).unwrap_or(WriteStart::MaybeAtStaleEnd)
     }
 
     fn update<T>(&self, number: u64, change: impl FnOnce(&mut OpenFile) -> T) -> Option<T> {
