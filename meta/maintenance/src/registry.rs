@@ -283,9 +283,9 @@ impl Registry {
     }
 
     /// Forgets some of the missing parts that are no longer assigned to their server.
-    pub fn prune_missing(&mut self, state: &State) {
+    pub fn prune_missing(&mut self, state: &State, slices_max: usize) {
         let is_stale = |server, slice| state.live.get(&slice).is_none_or(|live| !live.servers.holds(server));
-        self.missing.prune(&mut self.missing_pruned, is_stale);
+        self.missing.prune(&mut self.missing_pruned, slices_max, is_stale);
     }
 
     fn damaged_in(&self, part: PartId, server: ServerId) -> Option<u64> {

@@ -32,7 +32,7 @@ impl Crowding {
 
     /// Checks the slices that were placed since the last call, and up to `slices_max` of the sweep.
     pub fn update(&mut self, state: &State, slices_max: usize) {
-        self.crowded.prune(&mut self.pruned, |(), slice| state.live.get(&slice).is_none());
+        self.crowded.prune(&mut self.pruned, slices_max, |(), slice| state.live.get(&slice).is_none());
         let slices = [self.read_changes(state), self.continue_sweep(state, slices_max)].concat();
         if slices.is_empty() {
             return;

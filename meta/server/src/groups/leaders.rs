@@ -42,7 +42,9 @@ pub(crate) fn cover_all_slots<'a>(
     replies: impl IntoIterator<Item = &'a AskLeaderReply>,
 ) -> bool {
     let others: BTreeSet<u32> = replies.into_iter().flat_map(|reply| &reply.slots).copied().collect();
-    (0..SLOTS).filter_map(Slot::new).all(|slot| root.owns_slot(slot) || others.contains(&slot.get().into()))
+    (0..SLOTS)
+        .filter_map(Slot::new)
+        .all(|slot| root.slot_table().owner(slot) == GroupId::ROOT || others.contains(&slot.get().into()))
 }
 
 pub(crate) fn require_all_slots(root: &State, replies: &[AskLeaderReply]) -> Result<(), Status> {

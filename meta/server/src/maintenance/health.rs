@@ -39,7 +39,8 @@ impl MaintenanceRound<'_> {
 
     /// Drops the damage reports for parts that are no longer assigned to their server.
     pub(super) fn forget_stale_damage(&self, cursor: &HealthCursor) {
-        self.tables.with_registry(|registry| registry.prune_missing(&self.state));
+        let slices_max = self.server.config.maintenance.slices_max;
+        self.tables.with_registry(|registry| registry.prune_missing(&self.state, slices_max));
         if cursor.from.is_none() {
             let is_stale = |part, server| !inventory::is_assigned(&self.state, part, server);
             self.tables.with_registry(|registry| registry.forget(is_stale));

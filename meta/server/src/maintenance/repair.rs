@@ -64,6 +64,9 @@ impl MaintenanceRound<'_> {
     async fn repair(&self, task: &mut RepairTask) {
         let config = &self.server.config.maintenance;
         let now = self.now();
+        // The plan must know of the rebuilds that have failed since the last round.
+        let late = task.window.end_round();
+        task.failures.record(&late.orders, &late.succeeded, now);
         task.failures.expire(now);
         let registry = self.tables.with_registry(|registry| registry.clone());
         let slices_max = config.repair_slices_max.min(SCORES_MAX / self.state.chunk_servers.len().max(1));
@@ -92,8 +95,10 @@ impl MaintenanceRound<'_> {
         let holds_batch = orders.iter().any(|order| task.failures.holds_batch(order, now));
         task.window.begin_round(orders);
         self.slide_window(task, if moves.is_some() { config.repair_time } else { Duration::ZERO }).await;
-        let RoundResults { orders, succeeded, selected } = task.window.end_round();
+        let RoundResults { orders, mut succeeded, mut selected } = task.window.end_round();
         task.failures.record(&orders, &succeeded, self.now());
+        succeeded.extend(late.succeeded);
+        selected += late.selected;
         let Some(moves) = moves else {
             task.rebalance.interrupt();
             if !holds_batch || !task.pass.repeat_batch(selected, &succeeded, config.rebuilds_max) {

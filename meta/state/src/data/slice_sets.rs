@@ -68,12 +68,16 @@ impl<K: Ord + Copy> SliceSets<K> {
         firsts.map(|((key, _), _)| *key)
     }
 
-    /// Removes the stale slices of a few blocks. Repeated calls with the same cursor cover all.
-    pub fn prune(&mut self, cursor: &mut Option<(K, u64)>, is_stale: impl Fn(K, SliceId) -> bool) {
-        const BLOCKS_MAX: usize = 64;
+    /// Removes the stale slices among about `slices_max` IDs. Repeated calls with the same cursor cover all.
+    pub fn prune(
+        &mut self,
+        cursor: &mut Option<(K, u64)>,
+        slices_max: usize,
+        is_stale: impl Fn(K, SliceId) -> bool,
+    ) {
         let before = self.clone();
         let mut blocks = cursor.map_or_else(|| before.iter(), |from| before.iter_from(&from));
-        for (&(key, block), bits) in blocks.by_ref().take(BLOCKS_MAX) {
+        for (&(key, block), bits) in blocks.by_ref().take(slices_max.div_ceil(BLOCK_SLICES as usize)) {
             for slice in bits.slices(block).filter(|slice| is_stale(key, *slice)) {
                 self.set_slice(key, slice, false);
             }
@@ -122,7 +126,7 @@ mod tests {
             assert!(sets.slices(key, Some(slice)).take(20).eq(expected.take(20)));
         }
         let mut cursor = None;
-        (0..3).for_each(|_| sets.prune(&mut cursor, |key, _| key == 1));
+        (0..3).for_each(|_| sets.prune(&mut cursor, 4_096, |key, _| key == 1));
         assert!(sets.set_keys().eq([0, 2]));
     }
 }

@@ -144,7 +144,8 @@ impl State {
     }
 
     pub fn owned_slots(&self) -> impl Iterator<Item = Slot> {
-        (0..SLOTS).filter_map(Slot::new).filter(|slot| self.owns_slot(*slot))
+        let group = self.group();
+        (0..SLOTS).filter_map(Slot::new).filter(move |slot| self.slot_table().owner(*slot) == group)
     }
 
     /// Identifies the slots that have moved to this group.
