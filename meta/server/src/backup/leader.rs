@@ -115,8 +115,8 @@ impl LeaderClient {
 
     /// Keeps some images open while `work` runs.
     pub(crate) async fn keeping_open<T>(&self, images: &[ImageDownload], work: impl Future<Output = T>) -> T {
-        let keepers = join_all(Vec::from_iter(images.iter().map(|image| self.keep_open(image))));
-        match select(pin!(work), keepers).await {
+        let readers = join_all(Vec::from_iter(images.iter().map(|image| self.keep_open(image))));
+        match select(pin!(work), readers).await {
             Either::Left((result, _)) => result,
             Either::Right((_, work)) => work.await,
         }
