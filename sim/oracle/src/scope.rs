@@ -123,8 +123,14 @@ pub(super) fn finish(
     };
     let whole = union(end.replicas).filter(|_| history.owners().groups().all(is_complete));
     let whole = whole.map(|whole| FinalReplica { applied: log.last(), ..whole });
-    let cluster =
-        FinalState { history: &history, log: &log, replicas: whole.as_slice(), quorum: 1, ..end.clone() };
+    let cluster = FinalState {
+        history: &history,
+        log: &log,
+        replicas: whole.as_slice(),
+        serving: end.serving.min(1),
+        quorum: 1,
+        ..end.clone()
+    };
     let finish = |scoped: &mut Scoped| {
         let Some(group) = scoped.group else { return scoped.oracle.finish(&cluster).err() };
         let replicas: Vec<_> = end.replicas.iter().filter(|one| one.group == group).cloned().collect();
