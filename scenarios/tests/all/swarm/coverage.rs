@@ -76,7 +76,14 @@ fn probes(scenario: &str) -> Vec<&'static str> {
         "replicas" => vec!["a server deletes the replica of a moved group", "a quiescent replica wakes"],
         "group-backup" => vec!["slots are released", "a slice is held for a backup"],
         "group-exports" => vec!["slots are released"],
-        "slots" => vec!["slots are released", "a slot move is aborted"],
+        "slots" => vec![
+            "slots are released",
+            "a slot move is aborted",
+            "a range is copied across groups",
+            "a borrowed slice of another group is copied",
+            "a map has a slice of another group",
+            "a loan ends",
+        ],
         "hung-disks" => {
             vec!["a leader with a failing disk hands over", "a replica with a hung disk falls silent"]
         }
