@@ -42,6 +42,8 @@ impl Ownership {
 pub struct SlotTable {
     /// One line per slot, or none if all are [`Ownership::SOLE`].
     lines: Vec<Ownership>,
+    /// The sum of their moves.
+    moves: u64,
 }
 
 impl SlotTable {
@@ -55,12 +57,13 @@ impl SlotTable {
             let turn = (slot + SLOTS - first) % SLOTS;
             Ownership { group: GroupId(GroupId::ROOT.0 + u64::from(turn % groups)), epoch: 1 }
         };
-        Self { lines: (0..SLOTS).map(line).collect() }
+        Self { lines: (0..SLOTS).map(line).collect(), moves: 0 }
     }
 
     /// Returns `None` unless there is one line per slot.
     pub fn from_lines(lines: Vec<Ownership>) -> Option<Self> {
-        (lines.len() == usize::from(SLOTS)).then_some(Self { lines })
+        let moves = lines.iter().map(|line| line.moves()).fold(0, u64::saturating_add);
+        (lines.len() == usize::from(SLOTS)).then_some(Self { lines, moves })
     }
 
     /// Whether the root group has always owned every slot.
@@ -94,6 +97,11 @@ impl SlotTable {
         (0..SLOTS).filter_map(Slot::new).filter(move |slot| self.owner(*slot) == group)
     }
 
+    /// How often the slots have moved, in all.
+    pub fn moves(&self) -> u64 {
+        self.moves
+    }
+
     /// The number of slots of each group that has any.
     pub fn counts(&self) -> BTreeMap<GroupId, u32> {
         let mut counts = BTreeMap::new();
@@ -122,6 +130,7 @@ impl SlotTable {
     pub fn update(&mut self, slot: Slot, line: Ownership) -> bool {
         let newer = line.epoch > self.epoch(slot);
         if newer {
+            self.moves = self.moves.saturating_add(line.moves() - self.line(slot).moves());
             self.lines.resize(usize::from(SLOTS), Ownership::SOLE);
             self.lines[usize::from(slot.get())] = line;
         }

@@ -200,8 +200,7 @@ impl Registry {
     /// Grows whenever the chunk servers must repeat their reports of damage. The new owner of a slot and the root
     /// group learn of a move at different times, so both count.
     pub fn damage_round(&self, root: &State) -> u64 {
-        let moves = root.moved_slots.iter().map(|(_, line)| line.moves());
-        self.fresh_starts + moves.sum::<u64>()
+        self.fresh_starts + root.slot_table().moves()
     }
 
     /// The receipt for the reports of damage that this leader has adopted, unless it has gained slots since.

@@ -17,7 +17,7 @@ use mooseng_meta_raft::handle::{Denied, Responder};
 use mooseng_meta_raft::machine::{AppliedEntry, StateMachine};
 use mooseng_meta_state::Usage;
 use mooseng_meta_state::apply::apply_in_term;
-use mooseng_meta_state::command::{Command, CommandKind, Effect, GroupCommand, Reply};
+use mooseng_meta_state::command::{Command, CommandKind, Effect, GroupCommand, Reply, SlotCommand};
 use std::time::Duration;
 
 impl FileStateMachine {
@@ -198,12 +198,7 @@ impl FileStateMachine {
         if let CommandKind::Hosts(_) = &command.kind {
             self.revoked.extend(self.group.state.revoked().cloned());
         }
-        if let CommandKind::Groups(
-            GroupCommand::Layout(_) | GroupCommand::Slots(_) | GroupCommand::RegisterSession { .. },
-        ) = &command.kind
-        {
-            self.known_groups.observe(&self.group.state);
-        }
+        self.share_layout(&command.kind, &applied.reply);
         if let Some(hook) = &self.on_apply {
             hook(index, &command, &applied, &self.group.state, extents_before);
         }
@@ -231,6 +226,23 @@ impl FileStateMachine {
             self.continue_deletion(command.kind);
         }
         Ok(AppliedEntry { output: (applied.reply, pause), request, stamp: Some(command.stamp) })
+    }
+
+    /// Shows the server at once what an entry has changed about groups and slots.
+    fn share_layout(&self, kind: &CommandKind, reply: &Reply) {
+        let CommandKind::Groups(command) = kind else { return };
+        let state = &self.group.state;
+        match (command, reply) {
+            (GroupCommand::Slots(SlotCommand::Learn(lines)), _) => {
+                self.known_groups.slots().observe_lines(state, lines.keys().copied())
+            }
+            (_, Reply::SlotsMoved(departure)) => {
+                self.known_groups.slots().observe_lines(state, departure.epochs.keys().copied())
+            }
+            (GroupCommand::Layout(_) | GroupCommand::Slots(_) | GroupCommand::RegisterSession { .. }, _) => {}
+            _ => return,
+        }
+        self.known_groups.observe(state);
     }
 
     /// Lets clients open an unnamed file again whose link has overtaken its collection.

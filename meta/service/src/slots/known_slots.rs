@@ -45,9 +45,17 @@ impl KnownSlots {
         }
         if summary.lines_hash != state.moved_slots.sum() {
             state.moved_slots.iter().for_each(|(slot, line)| _ = self.table.update(*slot, *line));
-            (summary.lines_hash, summary.moves) = (state.moved_slots.sum(), count_moves(state.slot_table()));
-            self.moves = count_moves(&self.table);
+            (summary.lines_hash, summary.moves) = (state.moved_slots.sum(), state.slot_table().moves());
+            self.moves = self.table.moves();
         }
+    }
+
+    /// Adopts the lines that one entry has changed. [`Self::observe`] then need not read all of them.
+    pub(crate) fn observe_lines(&mut self, state: &State, slots: impl Iterator<Item = Slot>) {
+        let Some(summary) = self.groups.get_mut(&state.group()) else { return };
+        summary.lines_hash = state.moved_slots.sum();
+        summary.moves = state.slot_table().moves();
+        self.learn(slots.map(|slot| (slot, state.ownership(slot))));
     }
 
     /// The moves between other groups that a state does not know yet.
@@ -62,7 +70,7 @@ impl KnownSlots {
     pub fn learn(&mut self, lines: impl Iterator<Item = (Slot, Ownership)>) {
         if !self.groups.is_empty() && lines.filter(|(slot, line)| self.table.update(*slot, *line)).count() > 0
         {
-            self.moves = count_moves(&self.table);
+            self.moves = self.table.moves();
         }
     }
 
@@ -91,8 +99,4 @@ impl KnownSlots {
             excess_min,
         }
     }
-}
-
-fn count_moves(table: &SlotTable) -> u64 {
-    table.moved().fold(0, |sum, (_, line)| sum.saturating_add(line.moves()))
 }
