@@ -6,7 +6,7 @@ use super::size_checks::SizeCheck;
 use crate::{growth, moves};
 use fuser::{FileHandle, INodeNo, ReplyAttr, Request};
 use mooseng_client::mount::HandleId;
-use mooseng_core::namespace::{Attr, AttrChange, Caller, NewTime, Op, SET_GID};
+use mooseng_core::namespace::{Attr, AttrChange, Caller, NewTime, Op, Refusal, SET_GID};
 use mooseng_core::time::WallTime;
 
 impl Adapter {
@@ -55,9 +55,20 @@ impl Adapter {
         // The caller's groups decide whether the set-gid bit stays, and no refusal would trigger their lookup.
         let needs_groups = change.mode.is_some_and(|mode| mode & SET_GID != 0);
         let now = self.env.clock().wall();
+        let may_roll_back = change.size.is_some()
+            && handle.is_some_and(|handle| self.kernel.sizes.take_stale_rollback(number.0, handle.0));
         let user = request.uid().unwrap_or_default();
         let work = move |mount: MountRef, caller: Caller, _| async move {
             let inode = mount.inode(number)?;
+            if may_roll_back && !process.calls_ftruncate().await {
+                // The kernel would cut off what other mounts have written.
+                let current = mount.getattr(&caller, inode).await?;
+                return if change.size == Some(current.size) {
+                    Ok(current)
+                } else {
+                    Err(Refusal::Stale.into())
+                };
+            }
             let caller = if needs_groups { process.add_groups(caller) } else { caller };
             if clears_set_id && change.size.is_some() && caller.uid != user {
                 // The user's capability makes this a truncation by root, which would keep the set-id bits.

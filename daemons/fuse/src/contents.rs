@@ -148,6 +148,9 @@ impl FileIo {
 
     /// The kernel keeps a mapped page as clean if its write-back fails. Readers must not see it.
     fn fail_write(self, kernel: &Kernel, reply: ReplyWrite, error: Errno) {
+        if matches!(self.route, IoRoute::Direct | IoRoute::Uncached) {
+            kernel.sizes.expect_rollback(self.inode.0, self.handle.0);
+        }
         reply.error(error);
         if self.route == IoRoute::Mapped {
             kernel.drop_contents(self.inode, || {});

@@ -95,6 +95,13 @@ impl Process {
             .is_none_or(|call| matches!(call.split(' ').next(), Some("306" | "344" | "373" | "267")))
     }
 
+    /// Does /proc show the thread in ftruncate(2) of x86 or ARM?
+    pub(super) async fn calls_ftruncate(self) -> bool {
+        self.syscall()
+            .await
+            .is_some_and(|call| matches!(call.split(' ').next(), Some("77" | "46" | "93" | "194")))
+    }
+
     pub(super) fn is_umount(self) -> bool {
         self.read("comm").is_some_and(|name| name == "umount\n")
     }

@@ -4,7 +4,7 @@
 //! if an invalidation or another reply has reached the inode since the request. So a reply can lower what is known,
 //! but never raises it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -26,6 +26,8 @@ struct OpenFile {
     may_be_stale: bool,
     /// The kernel was seen to have the right size since the last recall.
     is_confirmed: bool,
+    /// The handles through which a direct write has failed since their last truncation.
+    failed_writers: BTreeSet<u64>,
     storing: StoreLock,
 }
 
@@ -77,7 +79,20 @@ impl KernelSizes {
     }
 
     pub(super) fn release(&self, file: u64, handle: u64) {
-        self.update(file, |file| file.handles.remove(&handle));
+        self.update(file, |file| {
+            file.handles.remove(&handle);
+            file.failed_writers.remove(&handle);
+        });
+    }
+
+    /// Records that a direct write has failed. If it was to extend the file, the kernel truncates that to its own size.
+    pub(super) fn expect_rollback(&self, file: u64, handle: u64) {
+        self.update(file, |file| file.failed_writers.insert(handle));
+    }
+
+    /// May this handle's truncation be such a rollback, to an outdated size?
+    pub(super) fn take_stale_rollback(&self, file: u64, handle: u64) -> bool {
+        self.update(file, |file| file.failed_writers.remove(&handle) && file.may_be_stale) == Some(true)
     }
 
     pub(super) fn is_open(&self, file: u64) -> bool {
