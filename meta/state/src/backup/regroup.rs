@@ -187,7 +187,9 @@ fn deal_slots(copies: Vec<GroupCopy>, states: &mut [State]) -> Vec<UsedCopy> {
     }
     let mut used = Vec::new();
     for (GroupCopy { mut state, source, .. }, share) in copies.into_iter().zip(shares) {
+        let with_records = state.used_slots();
         for (group, slots) in &share {
+            let slots = &(slots & &with_records);
             states[group.0 as usize - 1].put_slots(slots, &mut state.take_slots(slots));
         }
         if used.is_empty() || !share.is_empty() {
