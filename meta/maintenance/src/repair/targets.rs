@@ -101,7 +101,7 @@ impl<'a> Targets<'a> {
         }
         let most = per_rack.values().copied().max()?;
         let held = |rack: &str| per_rack.get(rack).copied().unwrap_or(0);
-        let has_fewer = |rack: &str| held(rack) + 2 <= most;
+        let has_fewer = |rack: &str| held(rack) + plant!("spread-moves-between-equal-racks", 2, 1) <= most;
         if !self.racks.iter().any(|rack| has_fewer(rack)) {
             return None;
         }
