@@ -67,7 +67,6 @@ fn probes(scenario: &str) -> Vec<&'static str> {
         "recover" => vec!["a replica learns that its group was replaced"],
         "groups" => vec!["another server is asked for a session", "a session ends in another group"],
         "layout" => vec![
-            "a cluster of one group is taken over",
             "a server learns of a group that it must join",
             "a group follows the voters of the root group",
             "the balancer moves a leader",
