@@ -193,8 +193,8 @@ fn the_walk_continues_when_its_directory_is_removed() {
     }
     let others = names.iter().filter(|text| **text != names[index]).map(|text| format!("/{text}/f"));
     assert_eq!(find_all(&cluster, SliceHealth::AtRisk, first.next.unwrap(), 2).0, others.collect::<Vec<_>>());
-    // This directory is its own parent.
-    let invalid = vec![(InodeId::ROOT, (Some((0_u32, name("loop"))), Some(u64::MAX)))];
+    // This directory is its own parent, and has no borrowed slices.
+    let invalid = vec![(InodeId::ROOT, (Some((0_u32, name("loop"))), (Some(u64::MAX), 0_u32)))];
     let invalid = TreePosition::from_bytes(&invalid.to_bytes()).unwrap();
     assert_eq!(find(&cluster, SliceHealth::AtRisk, &invalid, 9), FoundFiles::default());
 }
