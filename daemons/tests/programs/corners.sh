@@ -41,7 +41,10 @@ attributes_of_a_removed_directory() {
     mkdir gone
     cd gone
     rmdir ../gone
-    python3 -c 'import os; gone = os.open(".", 0); os.fchmod(gone, 0o751); os.fchown(gone, 7, 8); os.utime(gone, (1, 2))'
+    python3 -c '
+import os
+gone = os.open(".", 0)
+os.fchmod(gone, 0o751); os.fchown(gone, 7, 8); os.utime(gone, (1, 2))'
     fails as_user chmod 777 .
     is "$(stat -c '%a %u %g %X %Y %h' .)" '751 7 8 1 2 0'
 }

@@ -66,8 +66,8 @@ impl Mount {
         Ok(())
     }
 
-    /// Like [`Self::lease_pages`], but outlasts refusals, and fails if they do not end. Without a lease, no recall would
-    /// drop the pages.
+    /// Like [`Self::lease_pages`], but outlasts refusals, and fails if they do not end. Without a lease, no recall
+    /// would drop the pages.
     pub async fn wait_for_lease(&self, handle: HandleId) -> Result<(), FsError> {
         let file = self.files.get(handle)?;
         let mut paused_writes = None;

@@ -36,7 +36,8 @@ fn system_calls_conform_to_posix() {
 const PATH_BYTES: usize = 36;
 
 /// A new mount namespace has copies of other tests' mounts, which would keep them alive after `umount`.
-const DETACH_OTHER_MOUNTS: &str = "findmnt -rno TARGET -t fuse,fuse.mooseng,fuseblk.mooseng | grep -Fxv $(pwd -P) | xargs -rn1 umount -lci 2>/dev/null";
+const DETACH_OTHER_MOUNTS: &str = "findmnt -rno TARGET -t fuse,fuse.mooseng,fuseblk.mooseng | grep -Fxv $(pwd -P) \
+    | xargs -rn1 umount -lci 2>/dev/null";
 
 #[test]
 fn the_published_posix_suite_passes() {

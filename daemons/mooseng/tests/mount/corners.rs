@@ -18,7 +18,8 @@ fn run_corners(case: &str, options: &[&str]) {
     let Some(mounted) = Mounted::start_with(case, CHUNKS, options) else { return };
     let second = ExtraMount::start(&mounted.cluster, &[]);
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/programs/corners.sh");
-    let detach = "findmnt -rno TARGET -t fuse,fuse.mooseng,fuseblk.mooseng | grep -Fxv -e $(pwd -P) -e $1 | xargs -rn1 umount -lci";
+    let detach = "findmnt -rno TARGET -t fuse,fuse.mooseng,fuseblk.mooseng | grep -Fxv -e $(pwd -P) -e $1 \
+        | xargs -rn1 umount -lci";
     // The script's mount namespaces would keep the mounts of other tests alive.
     mounted
         .shell(&format!("unshare -m sh -c '{detach}; \"$0\" . $1' '{script}' {} >&2", second.point.as_str()));

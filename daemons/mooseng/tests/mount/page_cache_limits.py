@@ -105,7 +105,8 @@ def an_append_by_flag_looks_like_an_overwrite(file):
 
 def a_cached_append_comes_in_pieces(file):
     os.pwritev(file, [bytes(4_096)], 0, os.RWF_APPEND)
-    assert [struct.unpack_from("8xQI", body) for opcode, body in requests if opcode == WRITE] == [(3, 4_093), (4_096, 3)]
+    pieces = [struct.unpack_from("8xQI", body) for opcode, body in requests if opcode == WRITE]
+    assert pieces == [(3, 4_093), (4_096, 3)]
 
 
 def the_offset_after_an_append_comes_from_the_old_size(file):
