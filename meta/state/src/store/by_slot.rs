@@ -60,7 +60,7 @@ impl<T: Partition> BySlot<T> {
     }
 
     pub fn partition(&self, slot: Slot) -> Option<&T> {
-        self.partitions.get(&slot)
+        if self.is_empty() { None } else { self.partitions.get(&slot) }
     }
 
     pub fn partitions(&self) -> impl Iterator<Item = (Slot, &T)> {

@@ -74,7 +74,9 @@ macro_rules! slot_records {
 
             /// Exchanges a slot with that of `records`. The caller corrects what relates the slot to others.
             pub(crate) fn swap_slot(&mut self, slot: Slot, records: &mut SlotRecords) {
-                $(records.$field.edit(slot, |outside| *outside = self.$field.replace(slot, std::mem::take(outside)));)*
+                $(if records.$field.partition(slot).or(self.$field.by_slot().partition(slot)).is_some() {
+                    records.$field.edit(slot, |outside| *outside = self.$field.replace(slot, std::mem::take(outside)));
+                })*
             }
 
             /// Replaces a slot with that of `source`. The derived values are invalid afterwards.
