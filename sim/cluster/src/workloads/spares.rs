@@ -12,7 +12,7 @@ use mooseng_meta_raft::ambiguity::ReplicaHealth;
 use mooseng_meta_raft::handle::GroupView;
 use mooseng_net::proto::cluster::{ClusterClient, RemoveReplicaRequest, TransferLeaderRequest};
 use mooseng_net::rpc::{Channel, ChannelConfig};
-use mooseng_sim_machine::{Control, Fault, Simulated, lock};
+use mooseng_sim_machine::{Control, Fault, NodeId, Simulated, lock};
 use mooseng_sim_plan::{NodeName, Plan, WIRE_VERSION};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -196,7 +196,13 @@ impl Operator {
     /// The other groups follow the root group by themselves.
     async fn is_needed_by_other_groups(&self, env: &Env, server: u32) -> bool {
         let groups: BTreeSet<GroupId> = lock(&self.handles).keys().map(|(_, group)| *group).collect();
-        for group in groups.into_iter().filter(|group| *group != GROUP) {
+        let leader = self.group(env, GROUP).await.map(|root| NodeId(root.leader - 1));
+        let Some((handle, _)) = leader.and_then(|node| lock(&self.handles).get(&(node, GROUP)).cloned())
+        else {
+            return true;
+        };
+        let Ok(Ok((_, root))) = timeout(env, STATUS_TIMEOUT, handle.copy()).await else { return true };
+        for group in groups.into_iter().filter(|group| *group != GROUP && !root.is_removed(*group)) {
             let view = self.group(env, group).await;
             if view.is_none_or(|view| view.is_changing_voters || !view.replicas_on(server).is_empty()) {
                 return true;
