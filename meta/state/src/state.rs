@@ -295,7 +295,7 @@ impl State {
         self.inodes.get(&inode).map(|record| record.attr(inode))
     }
 
-    /// Every inode, in the order of ids.
+    /// Every inode, by slot and id.
     pub fn attrs(&self) -> impl Iterator<Item = Attr> + '_ {
         self.inodes.iter().map(|(id, record)| record.attr(*id))
     }
