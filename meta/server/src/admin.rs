@@ -103,7 +103,8 @@ impl Admin for AdminService {
         let replies = self.server.ask_all(Question::ListQuotas(request)).await?;
         super::groups::require_all_slots(&state, &replies)?;
         directories.extend(replies.into_iter().flat_map(|reply| reply.quota_directories));
-        directories.sort_unstable();
+        // The order of the tables, in which the next page continues.
+        directories.sort_unstable_by_key(|raw| InodeId::from_raw(*raw).map(|id| (id.slot(), id)));
         directories.dedup();
         directories.truncate(RECORDS_MAX);
         Ok(ListQuotasReply { directories })
