@@ -261,7 +261,11 @@ fn a_cluster_of_three_grows_and_refuses_mistakes() {
     assert!(line.contains("no token for reader/grafna is recorded"), "{line}");
     nodes[0].run(&["credential", "revoke", "reader/outside", "--force"]);
     nodes[0].run(&["credential", "revoke", "reader/grafana"]);
-    laptop.expect(2, &["was removed from the cluster"]);
+    let status = || laptop.output(&["status", "--timeout", "5s"]);
+    wait_for("the reader is refused", status, |output| {
+        output.status.code() == Some(3)
+            && String::from_utf8_lossy(&output.stderr).contains("was removed from the cluster")
+    });
 
     // One host loses its credentials, and comes back at another address.
     let (third, address) = (&mut nodes[2], new_address());

@@ -210,7 +210,7 @@ fn metadata_servers_fail(cluster: &mut Watched) {
         status["servers"][2].is_object() && status["slices"]["unavailable"] == 1
     });
     cluster.stop(second);
-    cluster.expect(2, &["1 of 3 voters available error: no quorum", "data unknown"]);
+    cluster.expect(2, &["1 of 3 voters available", "error: no quorum: it takes 2", "data unknown"]);
     cluster.stop(third);
     cluster.expect(2, &["no server answers"]);
     let mut watch = mooseng(&["status", "--watch", "--json", "--metadata", &cluster.metadata]);
