@@ -20,6 +20,9 @@ const SKIP_ONE_IN: u64 = 5;
 /// A quiescent replica checks its disk and its share of the journal once in this many ticks.
 const QUIESCENT_TICKS: u32 = 100;
 
+/// Max entries applied without yielding the thread. The log that a restart replays grows with the state.
+const STEP_ENTRIES_MAX: usize = 64;
+
 enum WakeCause {
     Tick,
     Alarm,
@@ -36,7 +39,7 @@ pub async fn run<M: StateMachine>(mut machine: M) -> (String, Members) {
     let (mut alarm, mut alarm_at) = (pin!(None), None);
     let mut has_ticked = false;
     loop {
-        pump(&mut machine);
+        pump(&mut machine).await;
         let before = machine.group().activity;
         if has_ticked || before != Activity::Busy {
             quiescing::update(&mut machine);
@@ -248,10 +251,11 @@ fn view<M: StateMachine>(machine: &mut M) -> GroupView {
 }
 
 /// Executes the replica's outputs until none is left.
-fn pump<M: StateMachine>(machine: &mut M) {
+async fn pump<M: StateMachine>(machine: &mut M) {
     if !machine.group().is_fenced() {
         machine.flush();
     }
+    let mut applied = 0;
     loop {
         let group = machine.group();
         if group.halted {
@@ -262,7 +266,7 @@ fn pump<M: StateMachine>(machine: &mut M) {
             return fail_in_flight(machine);
         }
         if let Some(output) = group.replica.take(group.now()) {
-            execute(machine, output);
+            execute(machine, output, &mut applied).await;
         } else if !machine.resume() {
             break;
         }
@@ -271,7 +275,7 @@ fn pump<M: StateMachine>(machine: &mut M) {
     machine.group().snapshot_if_due();
 }
 
-fn execute<M: StateMachine>(machine: &mut M, output: Output) {
+async fn execute<M: StateMachine>(machine: &mut M, output: Output, applied: &mut usize) {
     if !output.records.is_empty() {
         machine.group().write(output.records, WriteKind::Output);
     }
@@ -286,8 +290,24 @@ fn execute<M: StateMachine>(machine: &mut M, output: Output) {
     }
     for committed in output.committed {
         apply(machine, committed);
+        *applied += 1;
+        if applied.is_multiple_of(STEP_ENTRIES_MAX) {
+            yield_thread().await;
+        }
     }
     machine.reads_confirmed(&output.reads);
+}
+
+/// Lets other tasks run. The group takes no input meanwhile.
+fn yield_thread() -> impl Future<Output = ()> {
+    let mut has_yielded = false;
+    poll_fn(move |context| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
 }
 
 fn notice<M: StateMachine>(machine: &mut M, notice: Notice) {
