@@ -39,7 +39,7 @@ pub fn place(
 ) -> GroupId {
     let (own, mut overfull) = (state.group(), sizes.overfull());
     overfull.extend(sizes.avoided);
-    // A quota is exact only within one group.
+    // Within one group, a quota needs no allowances.
     let is_top = parent == InodeId::ROOT
         || state.recorded_parent(parent) == Some(InodeId::ROOT) && state.quota(parent).is_none();
     if !is_top && !overfull.contains(&own) {
