@@ -122,6 +122,14 @@ impl Node {
         }
     }
 
+    fn expect_revoked(&self) {
+        let status = || self.output(&["status", "--timeout", "5s"]);
+        wait_for("the credential is refused", status, |output| {
+            output.status.code() == Some(3)
+                && String::from_utf8_lossy(&output.stderr).contains("was removed from the cluster")
+        });
+    }
+
     /// Waits until `status` has this exit code and these phrases.
     fn expect(&self, code: i32, phrases: &[&str]) {
         let status = || {
@@ -261,11 +269,7 @@ fn a_cluster_of_three_grows_and_refuses_mistakes() {
     assert!(line.contains("no token for reader/grafna is recorded"), "{line}");
     nodes[0].run(&["credential", "revoke", "reader/outside", "--force"]);
     nodes[0].run(&["credential", "revoke", "reader/grafana"]);
-    let status = || laptop.output(&["status", "--timeout", "5s"]);
-    wait_for("the reader is refused", status, |output| {
-        output.status.code() == Some(3)
-            && String::from_utf8_lossy(&output.stderr).contains("was removed from the cluster")
-    });
+    laptop.expect_revoked();
 
     // One host loses its credentials, and comes back at another address.
     let (third, address) = (&mut nodes[2], new_address());
