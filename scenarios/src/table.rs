@@ -1,6 +1,6 @@
 //! The table of scenarios. A scenario draws a plan from a seed, and the plan's data select the workloads.
 
-use Groups::{Drawn, Mostly, MostlyWithMoves, One, Optional, Several};
+use Groups::{Drawn, Often, OftenWithMoves, One, Optional, Several};
 use mooseng_sim_components as components;
 use mooseng_sim_plan::{FaultBudget, Plan, Weights};
 use std::time::Duration;
@@ -8,13 +8,13 @@ use std::time::Duration;
 /// The scenarios that run whole clusters.
 const OF_CLUSTERS: &[Scenario] = &[
     // Metadata only.
-    row("swarm", MostlyWithMoves, Plan::swarm),
+    row("swarm", OftenWithMoves, Plan::swarm),
     // With file data.
-    row("cluster", MostlyWithMoves, |seed| Plan::draw(seed, &Weights::cluster())),
+    row("cluster", OftenWithMoves, |seed| Plan::draw(seed, &Weights::cluster())),
     // Through mounts, one at a time.
-    row("mounts", MostlyWithMoves, mounts),
+    row("mounts", OftenWithMoves, mounts),
     // Through mounts, concurrently.
-    row("races", Mostly, |seed| Plan::draw(seed, &Weights::races())),
+    row("races", Often, |seed| Plan::draw(seed, &Weights::races())),
     // Losses within what each storage class tolerates.
     row("stripes", Optional, |seed| Plan::stripes(seed, FaultBudget::Within)),
     // One long failure at a time, with default settings.
@@ -22,7 +22,7 @@ const OF_CLUSTERS: &[Scenario] = &[
     // The same with short failures.
     row("flaps", Optional, |seed| connecting_ahead(Plan::draw(seed, &Weights::flaps()), seed)),
     // `swarm` or `cluster`, with attackers and with clocks that jump beyond all certificates.
-    row("attacks", Mostly, |seed| one_of(&["swarm", "cluster"], seed).with_attacks()),
+    row("attacks", Often, |seed| one_of(&["swarm", "cluster"], seed).with_attacks()),
     // Ten minutes of load on stalling disks.
     row("stalls", Optional, |seed| Plan::draw(seed, &Weights::stalls())),
     // `failover`, `cluster` or `swarm`, with disks that answer nothing for up to 15 s.
@@ -34,15 +34,15 @@ const OF_CLUSTERS: &[Scenario] = &[
     // `swarm` or `cluster`, but a minority of the metadata servers dies for good.
     row("minority", Optional, |seed| connecting_ahead(minority(seed), seed)),
     // A second fault hits the recovery from the first.
-    row("recovery", Mostly, Plan::recovery),
+    row("recovery", Often, Plan::recovery),
     // One scene on a cluster that is otherwise idle.
-    row("idle", Mostly, Plan::idle),
+    row("idle", Often, Plan::idle),
     // `stripes` or `cluster`, with tiny limits for repair.
-    row("repairs", Mostly, Plan::repairs),
+    row("repairs", Often, Plan::repairs),
     // One scene on the data path, with no chunk server to spare.
-    row("outages", Mostly, Plan::outages),
+    row("outages", Often, Plan::outages),
     // An operator drains, maintains, retires and rebalances chunk servers.
-    row("drains", Mostly, Plan::drains),
+    row("drains", Often, Plan::drains),
     // Mounts with exports, and hostile clients.
     row("exports", One, Plan::exports),
     // The same with several groups, between which slots move.
@@ -54,21 +54,21 @@ const OF_CLUSTERS: &[Scenario] = &[
     // The same with several groups, between which files and slots move.
     row("group-backup", Several, Plan::group_backup),
     // Servers of two builds, restarts with permission, and a rise of the format level.
-    row("upgrades", MostlyWithMoves, |seed| connecting_ahead(Plan::upgrades(seed), seed)),
+    row("upgrades", OftenWithMoves, |seed| connecting_ahead(Plan::upgrades(seed), seed)),
     // `swarm`, `cluster` or `mounts`, with more faults that hit at probes.
-    row("probes", Mostly, |seed| {
+    row("probes", Often, |seed| {
         one_of(&["swarm", "cluster", "swarm", "mounts"], seed).with_faults_at_probes()
     }),
     // A cluster is formed by joining, and its hosts are replaced.
     row("hosts", Optional, Plan::hosts),
     // `cluster`, `swarm`, `mounts` or `races`, with tasks that wait while others run.
-    row("preemption", Mostly, |seed| one_of(WITH_CLIENTS, seed).with_preemption()),
+    row("preemption", Often, |seed| one_of(WITH_CLIENTS, seed).with_preemption()),
     // The same four, with an operator who evicts sessions.
-    row("evictions", Mostly, |seed| one_of(WITH_CLIENTS, seed).with_evictions()),
+    row("evictions", Often, |seed| one_of(WITH_CLIENTS, seed).with_evictions()),
     // The same four, with clients that are far from all servers.
-    row("distance", Mostly, |seed| one_of(WITH_CLIENTS, seed).with_distant_clients()),
+    row("distance", Often, |seed| one_of(WITH_CLIENTS, seed).with_distant_clients()),
     // Other scenarios, with small internal limits and slow tasks.
-    row("limits", Mostly, |seed| one_of(WITH_LIMITS, seed).with_small_limits("limits")),
+    row("limits", Often, |seed| one_of(WITH_LIMITS, seed).with_small_limits("limits")),
     // Metadata servers restart, take snapshots and change members all the time.
     row("churn", Optional, Plan::churn),
     // Mounts with several threads compete for a few files while their leases are in danger.
@@ -113,10 +113,10 @@ pub(crate) enum Groups {
     One,
     /// One, unless `--groups` asks for more.
     Optional,
-    /// Five seeds in eight have several. The others check totals, quotas and inode numbers exactly.
-    Mostly,
+    /// One seed in four has several. The others check totals, quotas and inode numbers exactly.
+    Often,
     /// The same, and slots move in one seed in sixteen.
-    MostlyWithMoves,
+    OftenWithMoves,
     Several,
     /// The seed decides, also whether slots move.
     Drawn,

@@ -50,7 +50,7 @@ impl Variation {
                 "groups: the scenario `{scenario}` draws groups and slot moves: remove the option"
             ));
         }
-        let has_groups = matches!(groups, Groups::Mostly | Groups::MostlyWithMoves) && !self.slot_moves;
+        let has_groups = matches!(groups, Groups::Often | Groups::OftenWithMoves) && !self.slot_moves;
         let plan = match self.groups {
             None if has_groups => Ok(with_drawn_groups(plan, seed, groups)),
             None => Ok(plan),
@@ -71,12 +71,12 @@ impl Variation {
     }
 }
 
-/// Most plans get two groups, because the cost of a seed grows with their number.
+/// Plans get few groups, because the cost of a seed grows with their number.
 fn with_drawn_groups(plan: Plan, seed: u64, groups: Groups) -> Plan {
     // Scenarios choose their scenes by remainders of the seed, and each scene needs all cases.
     match random::once(seed, "plan: number of groups", 0, 0) % 16 {
-        0..6 => plan,
-        6 if groups == Groups::MostlyWithMoves => plan.with_groups(Some(3)).with_slot_moves(),
+        0..6 | 10.. => plan,
+        6 if groups == Groups::OftenWithMoves => plan.with_groups(Some(3)).with_slot_moves(),
         _ => plan.with_groups(Some(2)),
     }
 }
