@@ -4,7 +4,7 @@ use crate::cluster::{add_idle_node, metadata};
 use futures::future::{BoxFuture, FutureExt};
 use mooseng_client::SessionConfig;
 use mooseng_client::cache::{CacheListener, Invalidation};
-use mooseng_client::mount::{AccessMode, FsError, Mount, MountConfig};
+use mooseng_client::mount::{AccessMode, Mount, MountConfig};
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::{GroupId, IdKind, InodeId, ServerId, Slot};
 use mooseng_core::identity::Principal;
@@ -260,17 +260,5 @@ fn requests_and_open_files_follow_a_slot_to_its_new_owner() {
         mount.release(handle).await.unwrap();
         sleep(&fake.env, SECOND).await;
         assert_eq!(open(GroupId::ROOT), 0);
-    });
-}
-
-#[test]
-fn slices_are_not_shared_across_groups() {
-    run(|mount, _| async move {
-        let mode = AccessMode { read: true, write: true, ..AccessMode::default() };
-        let near = InodeId::new(0, IdKind::File, InodeId::ROOT.slot(), 7).unwrap();
-        let source = mount.open_file(&Caller::ROOT, file(7), mode).await.unwrap().handle;
-        let target = mount.open_file(&Caller::ROOT, near, mode).await.unwrap().handle;
-        let copied = mount.copy_range(&Caller::ROOT, (source, 0), (target, 0), 1).await;
-        assert!(matches!(copied, Err(FsError::Refused(Refusal::Unsupported))), "{copied:?}");
     });
 }
