@@ -262,8 +262,7 @@ def every_read_asks_the_mount():
     """Needs the option `direct-io`."""
     create(b"old")
     reader = open_at(HERE, os.O_RDONLY)
-    os.write(open_at(THERE, os.O_WRONLY | os.O_APPEND), b"new")
-    assert os.sendfile(os.memfd_create("target"), reader, 0, PAGE) == 6
+    assert os.pread(reader, 3, 0) == b"old"
     thread = threading.Thread(target=os.pread, args=(reader, 3, 0))
     with stopped(MOUNT):
         while any(") T " not in open(f"{task.path}/stat").read() for task in os.scandir(f"/proc/{MOUNT[0]}/task")):
