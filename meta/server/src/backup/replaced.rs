@@ -3,6 +3,7 @@
 
 use super::next_journal::NextJournal;
 use crate::MetaServer;
+use crate::replicas::HostedReplica;
 use futures::stream::{FuturesUnordered, StreamExt};
 use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
@@ -81,6 +82,10 @@ async fn ask_members(server: &MetaServer, timeout: Duration) -> Option<()> {
 /// Keeps only the members, in order to join them. The restart drops all that the process knows of the old groups.
 async fn start_afresh(server: &MetaServer, checkpoint: &GroupCheckpoint, why: &str) {
     let env = &server.env;
+    // No call reaches the old replicas from here on.
+    for group in server.replicas.groups() {
+        server.replicas.set(group, HostedReplica::Starting);
+    }
     let records = vec![encode_checkpoint(checkpoint), encode_fenced(why)];
     if let Err(error) = NextJournal([(GroupId::ROOT, records)].into()).write(env).await {
         return env.halt(format!("{why}; {error}"));

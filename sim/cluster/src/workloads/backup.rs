@@ -35,7 +35,7 @@ use mooseng_meta_state::{SliceState, State, check};
 use mooseng_sim_machine::{Fault, NodeId};
 use mooseng_sim_oracle::Promise;
 use mooseng_sim_plan::{Disaster, NodeName, Topology};
-use mooseng_storage::Identity;
+use mooseng_storage::{Identity, generation};
 use operator::{Operator, Saved};
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeSet;
@@ -190,6 +190,7 @@ impl BackupRun<'_, '_> {
             self.change_files(&mount)?;
             tree = mount.tree();
             if self.own.old != self.own.new && self.own.rng.chance(400_000) {
+                self.eventually(Self::check_followed)?;
                 self.revive_old_group();
             }
         }
@@ -391,6 +392,20 @@ impl BackupRun<'_, '_> {
         self.wait_for_repair(self.new_group()).map_err(|(_, what)| ("restored", what))?;
         let (reader, candidates) = (files.clone(), candidates.to_vec());
         self.finish("restored", async move { reader.adopt_one_of(&candidates).await })
+    }
+
+    /// A chunk server obeys the old group until it has heard from the new one.
+    fn check_followed(&mut self) -> Result<(), Failure> {
+        let current = self.states()?[0].generation();
+        let sim = &mut self.cluster.sim;
+        for name in self.cluster.chunk_servers.in_service() {
+            let Some(node) = sim.node(&name).filter(|node| sim.is_up(*node)) else { continue };
+            let env = sim.env(node);
+            if sim.run(node, WAIT_MAX, async move { generation::read(&env).await }) != Some(Ok(current)) {
+                return Err(("restored", format!("{name} does not follow the restored cluster")));
+            }
+        }
+        Ok(())
     }
 
     /// The old group returns while the new one is down, and the operator releases the backup's data on it.

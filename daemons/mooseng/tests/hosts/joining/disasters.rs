@@ -152,7 +152,7 @@ fn the_runbook_restores_the_right_backup_after_a_wrong_one_and_revokes_again() {
     drop(laptop);
     book.nodes[0].run(&["credential", "revoke", "operator/anna"]);
     book.nodes[2].servers.clear();
-    book.nodes[0].run(&["node", "remove", "node3", "--wait"]);
+    book.nodes[0].run(&["node", "remove", "node3", "--force", "--wait"]);
     let stored =
         || book.shell(1, "grep -r --include=revocations host-3 /var/lib/").output().expect("sh starts");
     wait_for("a chunk server stores the revocations", stored, |output| output.status.success());

@@ -4,8 +4,16 @@ use super::{CONTENTS, Watched};
 use crate::binary::{failure, mooseng, stdout};
 use crate::mount::can_mount;
 use crate::support::wait_for;
+use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs;
+
+fn wait_for_three_voters_in_each_group(cluster: &Watched) {
+    let list = || serde_json::from_slice(&cluster.run(&["group", "ls", "--json"]).stdout).unwrap_or_default();
+    wait_for("each group has three voters", list, |groups: &Vec<Value>| {
+        !groups.is_empty() && groups.iter().all(|group| group["voters_available"] == 3)
+    });
+}
 
 #[test]
 fn a_survivor_starts_a_new_group_that_the_old_majority_joins() {
@@ -13,6 +21,7 @@ fn a_survivor_starts_a_new_group_that_the_old_majority_joins() {
         return;
     }
     let mut cluster = Watched::start(&[1, 2, 3, 101, 102], "1d");
+    wait_for_three_voters_in_each_group(&cluster);
     cluster.hosts[0].stop();
     let old_mount = cluster.mount(&[]);
     cluster.write(&old_mount, "/kept", "copies=2,strict");
@@ -46,6 +55,7 @@ fn a_survivor_starts_a_new_group_that_the_old_majority_joins() {
         wait_for("the old replica is fenced", || host.log(), |log| log.contains("discarding all replicas"));
         host.wait_for_three_voters();
     }
+    wait_for_three_voters_in_each_group(&cluster);
     cluster.hosts[2].stop();
     let listed = stdout(cluster.run(&["ns", "ls", "/"]));
     assert_eq!(listed.lines().collect::<BTreeSet<_>>(), ["kept", "new"].into());
