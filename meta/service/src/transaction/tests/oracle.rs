@@ -82,10 +82,13 @@ impl Oracle {
 
     /// Checks that the groups together have the oracle's records, including times, versions and cookies.
     pub(super) fn compare(&self, groups: &[&State]) -> Result<(), String> {
-        let sums =
-            |state: &State| [state.inodes.sum(), state.entries.sum(), state.orphans.sum(), state.acls.sum()];
+        let sums = |state: &State| [state.entries.sum(), state.orphans.sum(), state.acls.sum()];
+        // A file's record may point to any of its directories, so the hashes of equal inodes can differ.
+        let inodes = |state: &State| {
+            Vec::from_iter(state.attrs().map(|attr| (state.recorded_parent(attr.inode), attr)))
+        };
         let union = union(groups)?;
-        if sums(&union) == sums(&self.state) {
+        if sums(&union) == sums(&self.state) && inodes(&union) == inodes(&self.state) {
             return Ok(());
         }
         let first = union.attrs().zip(self.state.attrs()).find(|(actual, expected)| actual != expected);
