@@ -425,7 +425,8 @@ pub(super) fn oracles(settings: &RunSettings, failovers: &failover::FailoverTime
     }
     let clients = if settings.mounts { 0 } else { settings.clients };
     let progress = progress::Progress::new(clients, settings.progress_max)
-        .with_map_limit(settings.extents_max, settings.window);
+        .with_map_limit(settings.extents_max, settings.window)
+        .with_allowances(settings.groups > 1 && !settings.mounts);
     let reported = |progress| reported::Reported::new(settings.servers, settings.call_max, progress);
     oracles.push(match settings.fault_level {
         FaultLevel::Tolerated => Box::new(progress),

@@ -6,9 +6,13 @@ use super::full_maps::FullMaps;
 use crate::history::{Ending, Operation};
 use crate::{Fact, FinalState, Observation, Oracle, Promise, Violation, seconds};
 use mooseng_core::id::SessionId;
+use mooseng_core::namespace::Op;
 use mooseng_core::time::Instant;
 use std::collections::BTreeSet;
 use std::time::Duration;
+
+/// How long a rename into or out of a quota may wait for other groups to end their allowances.
+const ALLOWANCES_END_WITHIN: Duration = Duration::from_secs(1);
 
 pub struct Progress {
     clients: usize,
@@ -18,6 +22,7 @@ pub struct Progress {
     maps: FullMaps,
     /// Max changes in flight in one session.
     window: u64,
+    has_allowances: bool,
     evicted: BTreeSet<SessionId>,
     /// Each client that has given up an evicted session, and when. An idle one may not know until its next renewal.
     notices: BTreeSet<(usize, Instant)>,
@@ -26,12 +31,34 @@ pub struct Progress {
 impl Progress {
     pub fn new(clients: usize, limit: Duration) -> Self {
         let (evicted, notices) = Default::default();
-        Self { clients, limit, healed: None, maps: FullMaps::new(u64::MAX), window: 1, evicted, notices }
+        Self {
+            clients,
+            limit,
+            healed: None,
+            maps: FullMaps::new(u64::MAX),
+            window: 1,
+            has_allowances: false,
+            evicted,
+            notices,
+        }
     }
 
     /// Sets the max extents per group and the max changes in flight per session.
     pub fn with_map_limit(self, extents_max: u64, window: u64) -> Self {
         Self { maps: FullMaps::new(extents_max), window, ..self }
+    }
+
+    /// Says whether quotas can span groups.
+    pub fn with_allowances(self, has_allowances: bool) -> Self {
+        Self { has_allowances, ..self }
+    }
+
+    /// Has the client given up a rename before the allowances in its way had to end?
+    fn is_given_up_early(&self, operation: &Operation, ended: Instant) -> bool {
+        let Some(Op::Rename { source_parent, target_parent, .. }) = operation.change() else { return false };
+        self.has_allowances
+            && source_parent != target_parent
+            && ended.since(operation.called) < ALLOWANCES_END_WITHIN
     }
 
     fn stuck(&self, operation: &Operation, healed: Instant, end: &FinalState<'_>) -> Option<String> {
@@ -52,6 +79,9 @@ impl Progress {
                 None
             }
             Ending::Unknown { at } if self.meets_eviction(operation, at) => None,
+            Ending::NotExecuted { at } | Ending::Unknown { at } if self.is_given_up_early(operation, at) => {
+                None
+            }
             // A call that began during recovery may fail.
             Ending::NotExecuted { at } | Ending::Unknown { at } => (operation.called >= healed + self.limit)
                 .then(|| format!("failed at {at}, {} after healing", seconds(at.since(healed)))),
