@@ -31,8 +31,9 @@ macro_rules! slot_records {
 
             /// The edits that turn `older` into these records. Only what has changed between the two is visited.
             pub(crate) fn edits_since(&self, older: &Self) -> RecordEdits {
-                let mut tables = Vec::new();
-                $(tables.push(edits(tables.len() as u8, older.$field.clone(), self.$field.clone()));)*
+                let mut positions = 0..;
+                let mut position = || positions.next().unwrap_or(u8::MAX);
+                let tables = [$(edits(position(), older.$field.clone(), self.$field.clone())),*];
                 Box::new(tables.into_iter().flatten())
             }
 
