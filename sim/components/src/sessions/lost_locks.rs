@@ -9,7 +9,7 @@ use futures::FutureExt;
 use mooseng_client::mount::{FsError, HandleId, NewFile, Reserve, WriteMode};
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::limit;
-use mooseng_core::namespace::{AttrChange, FileLock, LockKind, LockOwner, LockRange};
+use mooseng_core::namespace::{AttrChange, FileLock, LockKind, LockOwner, LockRange, Refusal};
 use mooseng_core::random::Rng;
 use mooseng_sim_machine::Fault;
 
@@ -46,6 +46,18 @@ impl File {
         needed(file.try_to(Use::Write, &file).await).map(|()| file)
     }
 
+    /// Inline data are not shared between slots. The kernel then reads and writes them.
+    async fn copy_to(&self, target: &Self) -> Result<(), FsError> {
+        match self.mount.copy_range(ROOT, (self.handle, 0), (target.handle, 0), 9).await {
+            Err(FsError::Refused(Refusal::Unsupported)) => {
+                self.mount.read(self.handle, 0, 9).await?;
+                self.mount.write(target.handle, 0, &[1; 9], WriteMode::default()).await?;
+                self.mount.fsync(target.handle).await
+            }
+            result => result.map(drop),
+        }
+    }
+
     async fn try_to(&self, what: Use, other: &Self) -> Result<(), FsError> {
         let (mount, handle, size) =
             (&self.mount, self.handle, AttrChange { size: Some(12), ..AttrChange::default() });
@@ -54,9 +66,9 @@ impl File {
             Use::Mkdir => {
                 return mount.change(ROOT, &mkdir(InodeId::ROOT, self.inode.raw() as usize)).await.map(drop);
             }
-            Use::CopyFrom => _ = mount.copy_range(ROOT, (handle, 0), (other.handle, 0), 9).await?,
+            Use::CopyFrom => self.copy_to(other).await?,
             Use::Write => _ = mount.write(handle, 0, &[1; 16], WriteMode::default()).await?,
-            Use::CopyTo => _ = mount.copy_range(ROOT, (other.handle, 0), (handle, 0), 9).await?,
+            Use::CopyTo => other.copy_to(self).await?,
             Use::Truncate => _ = mount.setattr(ROOT, self.inode, Some(handle), size).await?,
             Use::Punch => mount.reserve(ROOT, handle, 0, 1, Reserve::Punch).await?,
         }
