@@ -3,9 +3,11 @@
 mod changes;
 mod health;
 mod memory;
+mod replaced;
 
 use super::credential::{self, CREDENTIAL, HOST_CREDENTIAL};
 use super::failure::CliError;
+use super::host::failure_at;
 use super::master_keys;
 use super::members_file::{self, MEMBERS_FILE};
 use super::process::{
@@ -145,6 +147,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     run_server(config.process.restart.clone(), async {
         let reloader = Reloader::new(&settings, |settings| server_config(settings).map(drop))?;
         let env = RealEnv::start(&data)?;
+        replaced::keep_replicas(&data).map_err(failure_at(&data))?;
         env.halt_on_removal(&data, &["identity", "journal"]);
         reloader.start(&env);
         config.groups = server::stored_groups(&env).await?;

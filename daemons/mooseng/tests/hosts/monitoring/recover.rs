@@ -60,4 +60,13 @@ fn a_survivor_starts_a_new_group_that_the_old_majority_joins() {
     let listed = stdout(cluster.run(&["ns", "ls", "/"]));
     assert_eq!(listed.lines().collect::<BTreeSet<_>>(), ["kept", "new"].into());
     assert!(fs::read(cluster.mount(&[]).point.path().join("kept")).expect("read") == CONTENTS);
+    assert_eq!(inodes_in_replaced_replicas(&cluster.hosts[1].data()), 3, "`/`, `/kept` and `/lost`");
+}
+
+fn inodes_in_replaced_replicas(data: &std::path::Path) -> serde_json::Value {
+    let mut paths = fs::read_dir(data).expect("list").flatten().map(|entry| entry.path());
+    let kept = paths.find(|path| path.to_string_lossy().contains("/replaced-")).expect("kept replicas");
+    let mut save = mooseng(&["cluster", "recover", "--json", "--journal-segment", "1MiB", "--data"]);
+    let printed = stdout(save.arg(&kept).arg("--save").arg(kept.join("saved")).output().expect("it starts"));
+    serde_json::from_str::<serde_json::Value>(&printed).expect("JSON")["inodes"].take()
 }
