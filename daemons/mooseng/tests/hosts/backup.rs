@@ -127,7 +127,7 @@ fn back_up_and_restore(before: &[&str], after: &[&str]) {
     }
     write(&new.point.path().join("new"), &contents(8, LENGTH));
     assert_eq!(status(&site.addresses())["backup"]["unconfirmed_restore"], true);
-    stdout(call(&site, &["cluster", "confirm"]));
+    stdout(call(&site, &["cluster", "confirm", "--yes"]));
     wait_for("later data are deleted", || part_files(&site), |parts| parts.len() == 2 * (files.len() + 1));
     assert_eq!(fsck(&site, &["--verify"]), (0, vec![]));
     fs::remove_file(new.point.path().join("removed")).expect("unlink");

@@ -47,7 +47,8 @@ fn a_survivor_starts_a_new_group_that_the_old_majority_joins() {
 
     cluster.start_host(2);
     cluster.expect(1, &["2 of 2 alive", "`mooseng cluster confirm`"]);
-    stdout(cluster.run(&["cluster", "confirm"]));
+    assert!(failure(cluster.run(&["cluster", "confirm"])).1.contains("not confirmed"));
+    stdout(cluster.run(&["cluster", "confirm", "--yes"]));
     cluster.expect(0, &["1 of 1 voters", "2 of 2 alive"]);
     stdout(cluster.run(&["ns", "mkdir", "/new"]));
     (0..2).for_each(|index| cluster.start_host(index));
