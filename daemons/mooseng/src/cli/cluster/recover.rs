@@ -53,6 +53,12 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             return print_info(path, "written", &info, matches.get_flag("json"));
         }
         let Survivor { identity, states, addresses, .. } = survivor;
+        // The new generation would win every slot, also against a file with later changes.
+        if matches.contains_id("file") && states.iter().any(|state| !state.may_delete_parts()) {
+            let why = "file: this server was restored or recovered already; save its replicas, and give the files \
+                       of one generation to `mooseng restore`";
+            return Err(CliError::Usage(why.into()));
+        }
         let mut own = configured.iter().flatten().chain(addresses.get(&identity.server));
         let address = own.find(|address| !is_wildcard(address)).cloned();
         let address =

@@ -44,6 +44,7 @@ fn a_survivor_starts_a_new_group_that_the_old_majority_joins() {
     cluster.hosts[2].stop();
     let printed = stdout(recover(&["--yes"]));
     assert!(printed.contains("LAST CHANGE") && printed.contains("are LOST"), "{printed}");
+    assert!(failure(recover(&["--yes", "forgotten.replicas"])).1.contains("recovered already"));
 
     cluster.start_host(2);
     cluster.expect(1, &["2 of 2 alive", "`mooseng cluster confirm`"]);
