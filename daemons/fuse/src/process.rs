@@ -102,6 +102,11 @@ impl Process {
             .is_some_and(|call| matches!(call.split(' ').next(), Some("77" | "46" | "93" | "194")))
     }
 
+    /// Is it sync(1) or the helper of umount(8)? They ask about all files, unlike a program that syncs its directory.
+    pub(super) fn is_sync_command(self) -> bool {
+        self.read("comm").is_some_and(|name| name == "sync\n" || name.starts_with("umount."))
+    }
+
     pub(super) fn is_umount(self) -> bool {
         self.read("comm").is_some_and(|name| name == "umount\n")
     }

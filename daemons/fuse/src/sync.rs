@@ -25,7 +25,12 @@ impl Adapter {
         request: &Request,
         respond: impl FnOnce(Result<(), Errno>) + Send + 'static,
     ) {
-        self.serve(request, |mount: MountRef, _| async move { mount.sync().await }, respond);
+        let reports_earlier_loss = Process::of(request).is_sync_command();
+        let work = move |mount: MountRef, _| async move {
+            let synced = mount.sync().await;
+            if reports_earlier_loss { mount.report_loss().and(synced) } else { synced }
+        };
+        self.serve(request, work, respond);
     }
 
     /// Also reports an earlier loss, but not to sync(2), which would discard the error.
