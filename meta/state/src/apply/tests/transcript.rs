@@ -94,20 +94,20 @@ fn a_transcript_is_pinned() {
 }
 
 const PINNED: &str = "
-2 90f4e461 d2@0.1317 mode 755 links 2 size 0 owner 1.2 times 20 20 20 version 1
-3 ad889bab f3@0.1317 mode 644 links 1 size 0 owner 1.2 times 30 30 30 version 1
-4 82a67984 Err(Exists)
-5 cbed7246 f3@0.1317 mode 644 links 2 size 0 owner 1.2 times 30 30 50 version 2
-6 ac4fef2c f3@0.1317 mode 644 links 2 size 5 owner 9.2 times 30 60 60 version 3
-7 d936fd92 Err(Exists)
-8 b87a19e0 Ok(Done)
-9 ca969424 Err(NotFound)
-10 25dfd4d9 Err(NotEmpty)
-11 a622608c Ok(Done)
-12 1e685d8b Ok(Done)
-13 88c707da Ok(Done)
-14 0e02ab63 Err(Stale)
-15 48f059ff Replica { replica: r1000 }
-16 99a836b5 Done
-17 f507d0d7 Done
+2 6691305b d2@0.1317 mode 755 links 2 size 0 owner 1.2 times 20 20 20 version 1
+3 8d411885 f3@0.1317 mode 644 links 1 size 0 owner 1.2 times 30 30 30 version 1
+4 625ef65e Err(Exists)
+5 ab47a4a8 f3@0.1317 mode 644 links 2 size 0 owner 1.2 times 30 30 50 version 2
+6 29d3dd9c f3@0.1317 mode 644 links 2 size 5 owner 9.2 times 30 60 60 version 3
+7 56baec02 Err(Exists)
+8 090dd283 Ok(Done)
+9 1b2a4cc7 Err(NotFound)
+10 76738d7c Err(NotEmpty)
+11 52755a7b Ok(Done)
+12 dbdb0949 Ok(Done)
+13 c8ac82be Ok(Done)
+14 4de82647 Err(Stale)
+15 88d5d4e4 Replica { replica: r1000 }
+16 d98db19a Done
+17 7bb765d0 Done
 ";
