@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// How long a rename into or out of a quota may wait for other groups to end their allowances.
-const ALLOWANCES_END_WITHIN: Duration = Duration::from_secs(1);
+const ALLOWANCES_END_WITHIN: Duration = Duration::from_secs(3);
 
 pub struct Progress {
     clients: usize,
