@@ -3,9 +3,9 @@
 //! full. The call through which a client learns of its eviction fails, too.
 
 use super::full_maps::FullMaps;
-use crate::history::{Ending, Operation};
+use crate::history::{Ending, History, Operation};
 use crate::{Fact, FinalState, Observation, Oracle, Promise, Violation, seconds};
-use mooseng_core::id::SessionId;
+use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::Op;
 use mooseng_core::time::Instant;
 use std::collections::BTreeSet;
@@ -54,11 +54,12 @@ impl Progress {
     }
 
     /// Has the client given up a rename before the allowances in its way had to end?
-    fn is_given_up_early(&self, operation: &Operation, ended: Instant) -> bool {
+    fn is_given_up_early(&self, operation: &Operation, ended: Instant, history: &History) -> bool {
         let Some(Op::Rename { source_parent, target_parent, .. }) = operation.change() else { return false };
         self.has_allowances
             && source_parent != target_parent
             && ended.since(operation.called) < ALLOWANCES_END_WITHIN
+            && history.operations().iter().any(|other| other.called <= ended && may_set_inner_quota(other))
     }
 
     fn stuck(&self, operation: &Operation, healed: Instant, end: &FinalState<'_>) -> Option<String> {
@@ -79,7 +80,9 @@ impl Progress {
                 None
             }
             Ending::Unknown { at } if self.meets_eviction(operation, at) => None,
-            Ending::NotExecuted { at } | Ending::Unknown { at } if self.is_given_up_early(operation, at) => {
+            Ending::NotExecuted { at } | Ending::Unknown { at }
+                if self.is_given_up_early(operation, at, end.history) =>
+            {
                 None
             }
             // A call that began during recovery may fail.
@@ -107,6 +110,13 @@ impl Progress {
             }
         }
     }
+}
+
+/// May this call have set a quota that a rename can enter or leave? The root's quota is over both parents.
+fn may_set_inner_quota(operation: &Operation) -> bool {
+    let Some(Op::SetQuota { directory, limits }) = operation.change() else { return false };
+    let has_failed = operation.is_not_executed() || matches!(operation.outcome(), Some(Err(_)));
+    *directory != InodeId::ROOT && !limits.is_unlimited() && !has_failed
 }
 
 impl Oracle for Progress {
@@ -156,8 +166,8 @@ mod tests {
     use super::*;
     use crate::history::{CallInput, RequestId};
     use mooseng_core::event::Event;
-    use mooseng_core::id::InodeId;
-    use mooseng_core::namespace::Op;
+    use mooseng_core::namespace::{Limit, QuotaLimits, RenameMode};
+    use mooseng_sim_model::testing::{directory, name};
     use mooseng_sim_plan::NodeName;
 
     const LIMIT: Duration = Duration::from_secs(5);
@@ -248,6 +258,35 @@ mod tests {
         assert_eq!(reported_at_map_limit(55, 1, Duration::ZERO), Some(0), "the memory is not full");
         assert_eq!(reported_at_map_limit(60, 1, LIMIT * 2), Some(0), "it was full long before");
         assert_eq!(reported_at_map_limit(60, 2, Duration::ZERO), Some(1), "the window is open");
+    }
+
+    /// Sets a limit on `quota`. Later, the client gives up a rename into directory 2 after `seconds`.
+    fn is_rename_reported(quota: InodeId, hard: Option<u64>, seconds: u64) -> bool {
+        let mut script = Script::new();
+        let oracle = healed(&script).with_allowances(true);
+        let limits = QuotaLimits { inodes: Limit { soft: None, hard }, ..QuotaLimits::default() };
+        let set = script.call(0, CallInput::Change(Op::SetQuota { directory: quota, limits }));
+        script.history.end(set, Ending::Unknown { at: script.now });
+        script.wait(LIMIT * 2);
+        let rename = Op::Rename {
+            source_parent: InodeId::ROOT,
+            source_name: name("a"),
+            target_parent: directory(2),
+            target_name: name("a"),
+            mode: RenameMode::Replace,
+        };
+        let number = script.call(0, CallInput::Change(rename));
+        script.wait(Duration::from_secs(seconds));
+        script.history.end(number, Ending::Unknown { at: script.now });
+        verdict(oracle, &script, &[]).is_some_and(|violation| violation.operation == Some(number))
+    }
+
+    #[test]
+    fn only_a_quota_below_the_root_excuses_a_slow_rename() {
+        assert!(!is_rename_reported(directory(2), Some(9), 1));
+        assert!(is_rename_reported(directory(2), Some(9), 4), "the allowances had to end");
+        assert!(is_rename_reported(directory(2), None, 1), "there is no quota");
+        assert!(is_rename_reported(InodeId::ROOT, Some(9), 1), "the rename stays within the quota");
     }
 
     #[test]
