@@ -3,7 +3,7 @@
 
 use crate::MetaServer;
 use crate::groups::CALL_TIMEOUT;
-use futures::future::join_all;
+use futures::future::{join, join_all};
 use mooseng_core::env::{sleep, timeout};
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_meta_state::quota::{BorderCommand, Delivery, Receipts};
@@ -90,13 +90,15 @@ impl MetaServer {
         tables.claims().round = RoundPhase::Running;
         let server = self.clone();
         self.env.spawn("differences sent", async move {
+            let announce = async {
+                if let Some(index) = unannounced
+                    && server.call_leader(GroupId::ROOT, BorderMessage::Announce).await.is_some()
+                {
+                    let _ = server.log_border(group, BorderCommand::Announced { index }).await;
+                }
+            };
             // The next round repeats what has failed.
-            let _ = server.send_differences(group, command).await;
-            if let Some(index) = unannounced
-                && server.call_leader(GroupId::ROOT, BorderMessage::Announce).await.is_some()
-            {
-                let _ = server.log_border(group, BorderCommand::Announced { index }).await;
-            }
+            let _ = join(server.send_differences(group, command), announce).await;
             server.tables(group).claims().round = RoundPhase::Due;
         });
     }
