@@ -191,9 +191,18 @@ impl MetaServer {
 
     /// Stops new allowances below a directory, and ends the old ones.
     async fn vacate(self: &Arc<Self>, group: GroupId, directory: InodeId) -> Option<()> {
-        let owner = self.led_state(group).await.ok()?.owner_of(directory);
+        let state = self.led_state(group).await.ok()?;
+        let owner = state.owner_of(directory);
+        let old_version = state.quota_version();
+        drop(state);
         self.call_leader(owner, BorderMessage::Vacate(directory)).await?;
-        self.call_leader(GroupId::ROOT, BorderMessage::Announce).await.map(drop)
+        self.call_leader(GroupId::ROOT, BorderMessage::Announce).await?;
+        // The groups that this server leads need not wait for their next round.
+        let version = self.copy_root().await?.1.quota_version();
+        if version > old_version {
+            self.start_rounds(0, version).await;
+        }
+        Some(())
     }
 
     async fn claim(self: &Arc<Self>, group: GroupId, mut claims: Vec<Claim>) -> Result<(), Status> {

@@ -52,8 +52,7 @@ pub(crate) async fn run(server: Arc<MetaServer>) {
         sleep(&server.env, PAUSE).await;
         server.relieve_abandoned();
         let Some(version) = server.copy_root().await.map(|(_, root)| root.quota_version()) else { continue };
-        let groups = server.due_groups(round).into_iter().chain([GroupId::ROOT]);
-        join_all(groups.map(|group| server.start_round(group, version))).await;
+        server.start_rounds(round, version).await;
     }
 }
 
@@ -69,6 +68,12 @@ impl MetaServer {
     pub(super) async fn log_border(&self, group: GroupId, command: BorderCommand) -> Result<(), Status> {
         self.replica(group)?.propose(command.into()).await?;
         Ok(())
+    }
+
+    /// Starts a round in the groups that this server leads. `turn` selects among the quiescent ones.
+    pub(super) async fn start_rounds(self: &Arc<Self>, turn: u64, version: u64) {
+        let groups = self.due_groups(turn).into_iter().chain([GroupId::ROOT]);
+        join_all(groups.map(|group| self.start_round(group, version))).await;
     }
 
     /// Each round is a task, so that a slow group delays no other.
