@@ -132,9 +132,17 @@ impl WeighedCluster {
     }
 
     /// The next order for a group of this weight that is being removed. The smallest groups take its slots.
-    pub fn evacuation(&self, leaving: GroupWeight, config: &BalanceConfig) -> Option<GiveSlots> {
-        let (target, group) =
-            self.groups.iter().min_by_key(|(_, group)| (group.is_avoided, group.weight.memory))?;
+    ///
+    /// A small group may still be full, so each of the `failures` in a row passes the order on to the next one.
+    pub fn evacuation(
+        &self,
+        leaving: GroupWeight,
+        failures: usize,
+        config: &BalanceConfig,
+    ) -> Option<GiveSlots> {
+        let mut targets = Vec::from_iter(&self.groups);
+        targets.sort_by_key(|(_, group)| (group.is_avoided, group.weight.memory));
+        let (target, group) = targets[failures.checked_rem(targets.len())?];
         let mean = (self.total(Measure::Memory) + Measure::Memory.of(leaving)) / self.groups.len() as u64;
         let share = mean.saturating_sub(group.weight.memory).max(mean / 20).max(config.split.memory / 8);
         let kept = leaving.memory.saturating_sub(share);

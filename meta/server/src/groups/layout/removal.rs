@@ -24,16 +24,18 @@ const RETRY_PAUSE: Duration = Duration::from_secs(3);
 const LISTED_MAX: usize = 8;
 
 pub(super) async fn continue_removals(server: Arc<MetaServer>) {
+    let mut failures = BTreeMap::<GroupId, usize>::new();
     loop {
         sleep(&server.env, PAUSE).await;
         let mut unfinished = server.known_groups.removals().clone();
         unfinished.retain(|_, removal| *removal != Removal::Removed);
+        failures.retain(|group, _| unfinished.contains_key(group));
         if unfinished.is_empty() {
             server.groups_left().clear();
         }
         for group in unfinished.into_keys() {
             // The next round repeats what has failed.
-            let _ = Box::pin(server.continue_removal(group)).await;
+            let _ = Box::pin(server.continue_removal(group, failures.entry(group).or_default())).await;
         }
     }
 }
@@ -85,7 +87,8 @@ impl MetaServer {
         Ok(())
     }
 
-    async fn continue_removal(&self, group: GroupId) -> Result<(), Status> {
+    /// `failures` counts the group's orders that have failed in a row.
+    async fn continue_removal(&self, group: GroupId, failures: &mut usize) -> Result<(), Status> {
         let (_, view, root) = self.leading().await?;
         let stage = root.removal(group);
         match stage {
@@ -99,14 +102,19 @@ impl MetaServer {
                         .await;
                 }
                 let weight = self.weight_of(group, &root).unwrap_or_default();
-                let order = self.weigh_cluster(&view, &root).evacuation(weight, &self.config.balance);
+                let order =
+                    self.weigh_cluster(&view, &root).evacuation(weight, *failures, &self.config.balance);
                 // While this copy exists, a move would keep the slots in memory twice.
                 drop(root);
                 if !reply.slots.is_empty()
                     && let Some(order) = order
-                    && !self.take_step(BalanceStep::Give { source: group, order }).await
                 {
-                    sleep(&self.env, RETRY_PAUSE).await;
+                    if self.take_step(BalanceStep::Give { source: group, order }).await {
+                        *failures = 0;
+                    } else {
+                        *failures += 1;
+                        sleep(&self.env, RETRY_PAUSE).await;
+                    }
                 }
             }
             Some(Removal::Closed { .. }) => {
