@@ -114,7 +114,8 @@ impl Cluster {
         self.testbed.call(self.leader(), |handle| async move {
             let begin = SlotCommand::Begin { target: GroupId(2), slots: vec![slot] };
             let (_, index) = handle.propose(begin.into()).await.expect("a leader");
-            drop(handle.hand_over(MoveId { source: GroupId::ROOT, index }, HandoverStep::Pause).await);
+            let pause = |reply| HandoverStep::Pause { timeout: Duration::from_millis(250), reply };
+            drop(handle.hand_over(MoveId { source: GroupId::ROOT, index }, pause).await);
         });
         attr(self.change(self.operator.clone(), create(parent, &number.to_string())));
         let copy = self.testbed.call(self.leader(), |handle| async move { handle.copy().await });
@@ -296,6 +297,16 @@ fn eight_writers_wait_less_than_50_ms_for_their_moving_slot() {
     let longest = all.iter().map(|(_, wait)| *wait).max().expect("a create");
     assert!(all.len() == 2_400 && longest < Duration::from_millis(50), "{} creates; {longest:?}", all.len());
     assert!(all.into_iter().all(|(inode, _)| cluster.stat(cluster.operator.clone(), inode).is_ok()));
+}
+
+#[test]
+fn a_slot_moves_although_each_commit_takes_300_ms() {
+    let mut cluster = Cluster::start();
+    for server in 1..=3 {
+        cluster.testbed.fault(&Fault::DiskSlow { node: name(server), factor: 3_000, for_ms: None });
+    }
+    cluster.move_to(2);
+    cluster.stat(cluster.operator.clone(), InodeId::ROOT).expect("the new owner serves the slot");
 }
 
 #[test]

@@ -28,8 +28,13 @@ const ROUNDS_MAX: u32 = 8;
 /// How often the leader checks whether the leases are returned, at first and at last. Some clients wait meanwhile.
 const RECALL_PAUSE_MIN: Duration = Duration::from_millis(1);
 const RECALL_PAUSE_MAX: Duration = Duration::from_millis(10);
+/// A pause may last this long, or longer if the target is slow.
+const PAUSE_TIMEOUT_MIN: Duration = Duration::from_millis(250);
 /// The timeouts of the attempts at one call, in ms. The first are short, because the target's leader may be dead.
-const ATTEMPTS_MS: [u64; 10] = [100, 100, 100, 100, 100, 100, 200, 400, 800, 1_600];
+const ATTEMPTS_MS: [u64; 10] = [100, 100, 100, 100, 100, 100, 200, 400, 800, TRANSFER_MS_MAX];
+const TRANSFER_MS_MAX: u64 = 1_600;
+/// A piece may take this many times as long as the one before it.
+const TRANSFER_MARGIN: u32 = 3;
 
 fn unavailable(why: impl Into<String>) -> Status {
     Status::new(Code::Unavailable, why.into())
@@ -47,6 +52,8 @@ struct Sender<'a> {
     hash: u128,
     pieces: u64,
     registered: BTreeSet<SessionId>,
+    /// The time that the target gets at least for the next piece. It follows the speed of the target's commits.
+    timeout_min: Duration,
 }
 
 impl MetaServer {
@@ -89,6 +96,7 @@ impl MetaServer {
             hash: 0,
             pieces: 0,
             registered,
+            timeout_min: Duration::ZERO,
         };
         let paused = Box::pin(sender.run()).await;
         let finished = Box::pin(self.conclude_move(source)).await;
@@ -118,13 +126,9 @@ impl MetaServer {
         // A group closes only without staged records, so a removed one needs no outcome.
         if !self.known_groups.is_removed(GroupId(target)) {
             let generation = self.known_groups.generation();
-            self.transfer(&SlotTransferRequest {
-                target,
-                command,
-                generation,
-                ..SlotTransferRequest::default()
-            })
-            .await?;
+            let request =
+                SlotTransferRequest { target, command, generation, ..SlotTransferRequest::default() };
+            self.transfer(&request, Duration::ZERO).await?;
         }
         let finished = self.env.clock().now();
         probe!("the target has logged the outcome of a move");
@@ -148,14 +152,22 @@ impl MetaServer {
         self.config.driver.group.entry_bytes_max().min(append_bytes) / 2
     }
 
-    /// Repeats a call until the target's leader has logged it.
-    async fn transfer(&self, request: &SlotTransferRequest) -> Result<SlotTransferReply, Status> {
+    /// Repeats a call until the target's leader has logged it. Also returns how long the last attempt took.
+    async fn transfer(
+        &self,
+        request: &SlotTransferRequest,
+        timeout_min: Duration,
+    ) -> Result<(SlotTransferReply, Duration), Status> {
         for limit in ATTEMPTS_MS.map(Duration::from_millis) {
-            let deadline = self.env.clock().now() + limit;
+            if limit < timeout_min {
+                continue;
+            }
+            let start = self.env.clock().now();
+            let deadline = start + limit;
             if let Ok(Some(result)) =
                 timeout(&self.env, limit, Box::pin(self.try_transfer(request, deadline))).await
             {
-                return result;
+                return Ok((result?, self.env.clock().now().since(start)));
             }
             self.env.clock().sleep_until(deadline).await;
         }
@@ -205,7 +217,8 @@ impl Sender<'_> {
             self.catch_up().await?;
         }
         let paused = self.server.env.clock().now();
-        let view = self.handle.hand_over(self.id, HandoverStep::Pause).await?;
+        let timeout = self.timeout_min.max(PAUSE_TIMEOUT_MIN);
+        let view = self.handle.hand_over(self.id, |reply| HandoverStep::Pause { timeout, reply }).await?;
         probe!("slots are frozen for their move");
         self.send(view).await?;
         let hash = self.hash;
@@ -284,7 +297,8 @@ impl Sender<'_> {
                 extents,
                 inline_bytes,
             };
-            let reply = self.server.transfer(&request).await?;
+            let (reply, took) = self.server.transfer(&request, self.timeout_min).await?;
+            self.timeout_min = (took * TRANSFER_MARGIN).min(Duration::from_millis(TRANSFER_MS_MAX));
             self.hash = u128::from_bytes(&reply.hash).map_err(|_| unavailable("the target sent no hash"))?;
             self.pieces += 1;
             probe!("a piece of moving slots is staged");

@@ -17,8 +17,6 @@ use mooseng_meta_state::{Departure, Item, MoveId, MoveOutcome, SlotSet, State};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Max time for the intents to end, and then for the target to log the last edits.
-pub const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// Max sessions that a release names. With more, all sessions of the target report their open files.
 const SESSIONS_MAX: usize = 32;
 
@@ -29,7 +27,11 @@ pub enum HandoverStep {
     /// Recalls the leases, and grants no more. The reply is `None` while a client still has one.
     Recall(Responder<Option<HandoverView>>),
     /// The reply comes once the slots are frozen.
-    Pause(Responder<HandoverView>),
+    Pause {
+        /// Max time for the intents to end, and then for the target to log the last edits.
+        timeout: Duration,
+        reply: Responder<HandoverView>,
+    },
     Release {
         hash: u128,
         reply: Responder<ChangeReply>,
@@ -53,11 +55,13 @@ enum Phase {
     /// No new intents. The existing ones must end.
     Draining {
         until: Instant,
+        timeout: Duration,
         reply: Responder<HandoverView>,
     },
     /// The freeze is on its way through the log, behind the last changes of the slots.
     Freezing {
         until: Instant,
+        timeout: Duration,
         reply: Responder<HandoverView>,
     },
     Paused {
@@ -70,7 +74,7 @@ enum Phase {
 impl HandoverStep {
     pub(crate) fn refuse(self, denied: Denied) {
         match self {
-            Self::View(reply) | Self::Pause(reply) => drop(reply.send(Err(denied))),
+            Self::View(reply) | Self::Pause { reply, .. } => drop(reply.send(Err(denied))),
             Self::Recall(reply) => drop(reply.send(Err(denied))),
             Self::Release { reply, .. } => drop(reply.send(Err(denied))),
         }
@@ -98,8 +102,8 @@ impl FileStateMachine {
                 let _ = reply.send(Ok(is_free.then(|| self.handover_view(&slots))));
                 phase
             }
-            (HandoverStep::Pause(reply), Phase::Recalling) if is_free => {
-                Phase::Draining { until: now + PAUSE_MAX, reply }
+            (HandoverStep::Pause { timeout, reply }, Phase::Recalling) if is_free => {
+                Phase::Draining { until: now + timeout, timeout, reply }
             }
             (HandoverStep::Release { hash, reply }, Phase::Paused { .. }) if is_free => {
                 let sessions = Vec::from_iter(self.opens.sessions_in(&slots));
@@ -142,14 +146,14 @@ impl FileStateMachine {
         let Some(Handover { id, slots, phase }) = self.handover.take() else { return false };
         let now = self.group.now();
         let phase = match phase {
-            Phase::Draining { until, reply } if now >= until => {
+            Phase::Draining { until, reply, .. } if now >= until => {
                 let _ = reply.send(Err(too_slow()));
                 Phase::Recalling
             }
-            Phase::Draining { until, reply } if self.is_drained(&slots) => {
+            Phase::Draining { until, timeout, reply } if self.is_drained(&slots) => {
                 match self.propose_step(SlotCommand::Freeze(id), oneshot::channel().0) {
-                    true => Phase::Freezing { until, reply },
-                    false => Phase::Draining { until, reply },
+                    true => Phase::Freezing { until, timeout, reply },
+                    false => Phase::Draining { until, timeout, reply },
                 }
             }
             Phase::Paused { until } if now >= until => self.abort_move(id),
@@ -203,12 +207,12 @@ impl FileStateMachine {
     fn on_freeze_applied(&mut self) {
         let Some(Handover { id, slots, phase }) = self.handover.take() else { return };
         let phase = match phase {
-            Phase::Freezing { reply, .. } if self.frozen_departure().is_some() => {
+            Phase::Freezing { timeout, reply, .. } if self.frozen_departure().is_some() => {
                 let _ = reply.send(Ok(self.handover_view(&slots)));
-                Phase::Paused { until: self.group.now() + PAUSE_MAX }
+                Phase::Paused { until: self.group.now() + timeout }
             }
             // An intent was ahead in the log.
-            Phase::Freezing { until, reply } => Phase::Draining { until, reply },
+            Phase::Freezing { until, timeout, reply } => Phase::Draining { until, timeout, reply },
             phase => phase,
         };
         self.handover = Some(Handover { id, slots, phase });
