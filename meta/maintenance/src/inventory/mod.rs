@@ -16,6 +16,7 @@ use mooseng_core::erasure::Layout;
 use mooseng_core::id::{PartId, ServerId, SliceId, Slot};
 use mooseng_core::parts_digest::PartsDigest;
 use mooseng_core::plant;
+use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::{SliceState, State};
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,6 +68,17 @@ pub fn differing_slots(
     slots
         .retain(|slot| stored.get(slot).copied().unwrap_or_default() != state.parts_digest_in(*slot, server));
     slots
+}
+
+/// The slots in the order of their listing, which begins at a random one.
+///
+/// Some slots always differ, and a comparison may end early. With a fixed start it might never reach the last slots.
+/// A cursor would be lost with each leader.
+pub fn listing_order(slots: BTreeSet<Slot>, rng: &mut impl Rng) -> Vec<Slot> {
+    let mut order = Vec::from_iter(slots);
+    let first = rng.below(order.len().max(1) as u64) as usize;
+    order.rotate_left(first);
+    order
 }
 
 /// Compares a page with up to `slices_max` slices of a state that was copied before the page was requested. A

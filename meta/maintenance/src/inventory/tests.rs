@@ -141,3 +141,17 @@ fn a_restarted_server_is_compared_at_once_and_the_others_take_turns() {
     );
     assert_eq!(round(&mut cluster, &[3]), [1, 3]);
 }
+
+#[test]
+fn comparisons_that_end_after_one_slot_still_reach_all() {
+    let mut rng = mooseng_core::random::stream(0, "inventory", 0, 0);
+    assert!(listing_order(BTreeSet::new(), &mut rng).is_empty());
+    let slots = BTreeSet::from([0, 1, 2, 4_000].map(|number| Slot::new(number).unwrap()));
+    let mut reached = BTreeSet::new();
+    for _ in 0..100 {
+        let order = listing_order(slots.clone(), &mut rng);
+        reached.insert(order[0]);
+        assert_eq!(BTreeSet::from_iter(order), slots);
+    }
+    assert_eq!(reached, slots);
+}

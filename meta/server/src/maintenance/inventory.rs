@@ -39,7 +39,9 @@ async fn compare(
     effort: &mut Effort,
 ) -> Option<()> {
     let slots = leadership.round_on(state).slots_to_list(server).await?;
-    for slot in slots {
+    let env = &leadership.server.env;
+    let order = inventory::listing_order(slots, &mut env.rng("inventory", env.clock().now().as_nanos()));
+    for slot in order {
         let mut after = None;
         while effort.pages < PAGES_MAX {
             // The state must be copied before the page is requested.
@@ -58,7 +60,7 @@ async fn compare(
                 break;
             }
             after = next;
-            sleep(&round.server.env, BUSY_PAUSE).await;
+            sleep(env, BUSY_PAUSE).await;
         }
     }
     Some(())
