@@ -99,7 +99,7 @@ pub(crate) fn copy_range(
     })
 }
 
-/// Borrows the slices of one lender. If that is in this group, it lends them in the same step.
+/// Borrows the slices of one lender. If that is in this group, it grants the loans in the same step.
 fn borrow(state: &mut State, range: &SourceRange, item: &Item, ranges: Ranges) {
     for (slice, borrower) in item.loans() {
         state.borrow_slice(borrower, slice, range.stored[&slice]);

@@ -36,7 +36,7 @@ impl SourceRange {
             && self.stored.keys().all(|slice| slices.contains(slice))
     }
 
-    /// One item for each slot that must lend slices. A copy within a slot relies on the loans that it has.
+    /// One item for each slot that must grant loans. A copy within a slot relies on the loans that it has.
     pub(crate) fn loans(&self, source: InodeId, borrower: Slot) -> Vec<Item> {
         if source.slot() == borrower {
             return Vec::new();

@@ -198,7 +198,7 @@ impl State {
         !self.owns_slot(slot) || self.is_frozen(slot) || self.is_wholly_locked(directory)
     }
 
-    /// Call this just before a directory becomes a border or stops being one. Otherwise a quota could lose sight of
+    /// Call this just before a directory becomes a border or stops being one. Otherwise a quota could miss
     /// growth that it has allowed.
     pub(crate) fn before_border_change(&mut self) {
         plant!("new-border-hides-growth", self.propagate_all(), ());

@@ -79,11 +79,6 @@ macro_rules! slot_records {
                     records.$field.edit(slot, |outside| *outside = self.$field.replace(slot, std::mem::take(outside)));
                 })*
             }
-
-            /// Replaces a slot with that of `source`. The derived values are invalid afterwards.
-            pub fn copy_slot_from(&mut self, source: &State, slot: Slot) {
-                $(self.$field.replace(slot, source.$field.by_slot().clone_of(slot));)*
-            }
         }
     };
 }
