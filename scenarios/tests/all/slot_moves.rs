@@ -14,7 +14,7 @@ use mooseng_meta_service::slots::handover::HandoverStep;
 use mooseng_meta_state::MoveId;
 use mooseng_meta_state::command::{CommandKind, SlotCommand};
 use mooseng_net::hosts::LeaderRoute;
-use mooseng_net::proto::metadata::{MetadataClient, MutateRequest};
+use mooseng_net::proto::metadata::{KeepAliveRequest, MetadataClient, MutateRequest};
 use mooseng_net::proto::slot_moves::{MoveSlotsRequest, SlotMovesClient};
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use mooseng_sim_machine::Fault;
@@ -122,6 +122,19 @@ impl Cluster {
         copy.expect("in time").expect("a state").1.is_frozen(slot)
     }
 
+    /// Does group 2 wait for the operator's list of open files? The session itself does not see the reply.
+    fn awaits_operator(&mut self) -> bool {
+        let reply = self.run(self.operator.clone(), |env, session| async move {
+            let request = &KeepAliveRequest { session: session.id().0, group: 2, ..Default::default() };
+            route(&env)
+                .call(
+                    |channel, end| async move { MetadataClient::new(channel).keep_alive(request, end).await },
+                )
+                .await
+        });
+        reply.expect("a reply").attach_wanted
+    }
+
     fn leader(&self) -> u64 {
         self.testbed.seen().leaders[&1]
     }
@@ -210,6 +223,24 @@ fn the_file_of_an_idle_client_stays_open() {
     let hold = cluster.open_file();
     cluster.move_to(2);
     assert!(cluster.survives_unlink(hold.inode()));
+}
+
+#[test]
+fn an_idle_session_reports_to_the_new_owner_right_after_its_renewal() {
+    assert_guards(&["awaited-session-checks-in-late"], || {
+        let mut cluster = Cluster::start();
+        let start = cluster.run(cluster.operator.clone(), |env, _| async move { env.clock().now() });
+        // The next leader does not know the operator's open files, so the new owner must ask for them.
+        cluster.restart_leader();
+        cluster.move_to(2);
+        cluster.testbed.wait(1);
+        assert!(cluster.awaits_operator());
+        // The renewal comes 19 s after the start, and a regular check-in 5 s later.
+        cluster.run(cluster.operator.clone(), |env, _| async move {
+            env.clock().sleep_until(start + Duration::from_secs(22)).await;
+        });
+        !cluster.awaits_operator()
+    });
 }
 
 #[test]
