@@ -37,37 +37,29 @@ pub(crate) trait TableVisitor {
     fn visit<T: Table>(&mut self, table: fn(&State) -> &T);
 }
 
-impl<R: StateRecord<Key: Send + Sync> + 'static> Table for StateTable<R> {
-    type Record = R;
+/// Implements [`Table`] for a map of records `R`, whose keys may need a further bound.
+macro_rules! map_table {
+    ($table:ty $(, $bound:ident)?) => {
+        impl<R: StateRecord<Key: $($bound +)? Send + Sync> + 'static> Table for $table {
+            type Record = R;
 
-    fn hash(&self) -> u128 {
-        self.sum()
-    }
+            fn hash(&self) -> u128 {
+                self.sum()
+            }
 
-    fn records(&self, key: Option<R::Key>) -> impl Iterator<Item = (impl Borrow<R::Key>, impl Borrow<R>)> {
-        self.iter_starting(key.as_ref())
-    }
+            fn records(&self, key: Option<R::Key>) -> impl Iterator<Item = (impl Borrow<R::Key>, impl Borrow<R>)> {
+                self.iter_starting(key.as_ref())
+            }
 
-    fn restore(&mut self, key: R::Key, record: R) -> bool {
-        self.insert(key, record).is_none()
-    }
+            fn restore(&mut self, key: R::Key, record: R) -> bool {
+                self.insert(key, record).is_none()
+            }
+        }
+    };
 }
 
-impl<R: StateRecord<Key: SlotKey + Send + Sync> + 'static> Table for BySlot<StateTable<R>> {
-    type Record = R;
-
-    fn hash(&self) -> u128 {
-        self.sum()
-    }
-
-    fn records(&self, key: Option<R::Key>) -> impl Iterator<Item = (impl Borrow<R::Key>, impl Borrow<R>)> {
-        self.iter_starting(key.as_ref())
-    }
-
-    fn restore(&mut self, key: R::Key, record: R) -> bool {
-        self.insert(key, record).is_none()
-    }
-}
+map_table!(StateTable<R>);
+map_table!(BySlot<StateTable<R>>, SlotKey);
 
 impl Table for ExtentTable {
     type Record = ExtentRecord;
