@@ -117,6 +117,19 @@ fn an_aborted_or_replaced_backup_releases_only_its_own_slices() {
 }
 
 #[test]
+fn the_end_of_a_backup_shows_even_if_the_leader_never_saw_it_run() {
+    let (mut state, file) = with_file();
+    overwrite(&mut state, file);
+    let before = state.backups_ended_at();
+    let index = begin(&mut state);
+    let running = state.backups_ended_at();
+    overwrite(&mut state, file);
+    assert_eq!(state.backups_ended_at(), running, "a new hold needs no pass");
+    assert!(step(&mut state, BackupCommand::Abort { index }));
+    assert!(state.backups_ended_at() > before.max(running));
+}
+
+#[test]
 fn every_flipped_bit_and_truncation_of_a_file_is_detected() {
     let (state, _) = with_file();
     let (info, mut encoder) =

@@ -11,8 +11,8 @@ use mooseng_meta_state::command::{BackupCommand, CommandKind};
 #[derive(Default)]
 pub(super) struct GarbageTask {
     collector: GarbageCollector,
-    /// Identifies the backups and the slots for which the last pass over the held slices began.
-    checked: Option<(u128, u64)>,
+    /// Identifies the ended backups and the slots for which the last pass over the held slices began.
+    checked: Option<(u64, u64)>,
     /// The next slice of that pass.
     next_held: Option<SliceId>,
 }
@@ -38,9 +38,9 @@ impl MaintenanceRound<'_> {
         });
     }
 
-    /// Checks one batch of held slices, if the backups have changed. Returns whether more wait.
+    /// Checks one batch of held slices, if a backup has ended or slots have arrived. Returns whether more wait.
     async fn free_held_slices(&self, task: &mut GarbageTask) -> bool {
-        let current = (self.state.holds_hash(), self.state.slot_gains());
+        let current = (self.state.backups_ended_at(), self.state.slot_gains());
         if task.next_held.is_none() && task.checked.replace(current) == Some(current) {
             return false;
         }

@@ -69,9 +69,11 @@ impl State {
         })
     }
 
-    /// Changes whenever a held slice may lose its last backup.
-    pub fn holds_hash(&self) -> u128 {
-        self.slot_backups.summary().hash
+    /// Rises whenever a held slice may lose its last backup. It is 0 after loading an image.
+    ///
+    /// The records cannot show that: an aborted backup leaves them as they were before it.
+    pub fn backups_ended_at(&self) -> u64 {
+        self.backups_ended_at
     }
 
     pub fn has_ended_backups(&self, held: &HeldBackups) -> bool {
@@ -79,6 +81,7 @@ impl State {
     }
 
     pub(crate) fn end_backups(&mut self, held: &HeldBackups) {
+        self.backups_ended_at = self.applied();
         for (slot, record) in self.slot_backups.clone().iter() {
             let mut kept = record.clone();
             kept.0.retain(|backup, _| !held.has_ended(*backup));

@@ -136,6 +136,8 @@ macro_rules! state {
             pub(crate) is_scratch: bool,
             /// The change that is being applied must wait for an allowance. `None` between commands.
             pub(crate) shortage: Option<Shortage>,
+            /// The log index of the last `EndBackups`: neither hashed nor in an image.
+            pub(crate) backups_ended_at: u64,
             /// The last field, so that a copy of the state drops it after its tables.
             pub(crate) disposal: Disposal,
         }
@@ -154,6 +156,7 @@ macro_rules! state {
                     deletable: u32::MAX,
                     is_scratch: false,
                     shortage: None,
+                    backups_ended_at: 0,
                     disposal: Disposal::default(),
                 }
             }
