@@ -255,7 +255,7 @@ impl MetaServer {
         let scan_bytes = self.config.compaction.scan_max * EXTENT_BYTES as usize;
         let (mut job, scanning, awaited) = self.env.compute(scan_bytes, plan).await;
         if let Some(CompactionJob { number, extents, slices, .. }) = &mut job
-            && self.locate(extents, slices).await.is_err()
+            && self.locate(extents, extents.len(), slices).await.is_err()
         {
             // Other jobs must not wait for a silent lender.
             self.tables(group).planner.lock().unwrap_or_else(PoisonError::into_inner).finished(*number);

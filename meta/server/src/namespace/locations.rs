@@ -5,8 +5,9 @@
 
 use crate::MetaServer;
 use futures::future::try_join_all;
+use mooseng_core::env::timeout;
 use mooseng_core::id::{GroupId, SliceId};
-use mooseng_core::namespace::{FileExtent, SliceInfo};
+use mooseng_core::namespace::{Answer, FileExtent, SliceInfo};
 use mooseng_core::probe;
 use mooseng_meta_state::State;
 use mooseng_net::convert;
@@ -15,6 +16,16 @@ use mooseng_net::proto::groups::ask_leader_request::Question;
 use mooseng_net::proto::namespace as wire;
 use mooseng_net::rpc::Status;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// Max wait for a lender without which the map is only shorter. A client gives up an attempt after 300 ms.
+const OPTIONAL_WAIT: Duration = Duration::from_millis(150);
+
+#[derive(Default)]
+struct LenderQuestion {
+    asked: SliceQuestion,
+    is_required: bool,
+}
 
 /// Those of the slices that are live in this group.
 pub(crate) fn describe_slices(state: &State, question: &SliceQuestion) -> Vec<wire::SliceInfo> {
@@ -22,43 +33,101 @@ pub(crate) fn describe_slices(state: &State, question: &SliceQuestion) -> Vec<wi
     slices.map(|info| convert::put_slice_info(&info)).collect()
 }
 
+fn has(slices: &[SliceInfo], slice: SliceId) -> bool {
+    slices.binary_search_by_key(&slice, |info| info.slice).is_ok()
+}
+
+/// Ends a map before the first extent whose slice is missing. Returns the new end, if there is such an extent.
+fn shorten(extents: &mut Vec<FileExtent>, slices: &mut Vec<SliceInfo>) -> Option<u64> {
+    let count = extents.iter().position(|extent| !has(slices, extent.slice))?;
+    let end = extents[count].offset;
+    extents.truncate(count);
+    let used: BTreeSet<SliceId> = extents.iter().map(|extent| extent.slice).collect();
+    slices.retain(|info| used.contains(&info.slice));
+    Some(end)
+}
+
 impl MetaServer {
-    /// Adds the slices of these extents that are missing. After an error, the caller must begin with a new map.
-    pub(crate) async fn locate(
-        &self,
-        extents: &[FileExtent],
-        slices: &mut Vec<SliceInfo>,
-    ) -> Result<(), Status> {
-        let is_missing = |slice: &SliceId| slices.binary_search_by_key(slice, |info| info.slice).is_err();
-        let missing: BTreeSet<SliceId> =
-            extents.iter().map(|extent| extent.slice).filter(is_missing).collect();
-        if missing.is_empty() {
-            return Ok(());
-        }
-        probe!("a map has a slice of another group");
-        let found = Box::pin(self.ask_lenders(&missing)).await?;
-        if found.len() < missing.len() {
-            return Err(Status::overloaded("a shared slice has just been freed, or its slot has moved"));
-        }
-        slices.extend(found);
-        slices.sort_unstable_by_key(|info| info.slice);
+    /// Completes the map of a range that begins at `offset`. Only its first byte must be located, because clients
+    /// ask for more than they read, and query the rest of a short map again.
+    pub(crate) async fn complete_map(&self, offset: u64, answer: &mut Answer) -> Result<(), Status> {
+        let Answer::Map { extents, slices, end, .. } = answer else { return Ok(()) };
+        let required = usize::from(extents.first().is_some_and(|first| first.offset <= offset));
+        self.locate(extents, required, slices).await?;
+        *end = shorten(extents, slices).unwrap_or(*end);
         Ok(())
     }
 
-    /// Describes those of the slices that their presumed groups have.
-    pub(crate) async fn ask_lenders(&self, slices: &BTreeSet<SliceId>) -> Result<Vec<SliceInfo>, Status> {
-        let mut questions: BTreeMap<GroupId, SliceQuestion> = BTreeMap::new();
-        for slice in slices {
-            let lender = self.known_groups.slots().table.owner(slice.slot());
-            questions.entry(lender).or_default().slices.push(slice.raw());
+    /// Adds the missing slices of at least the first `required` extents. After an error, the caller must begin with
+    /// a new map.
+    pub(crate) async fn locate(
+        &self,
+        extents: &[FileExtent],
+        required: usize,
+        slices: &mut Vec<SliceInfo>,
+    ) -> Result<(), Status> {
+        let mut questions: BTreeMap<GroupId, LenderQuestion> = BTreeMap::new();
+        let mut missing = BTreeSet::new();
+        for (at, extent) in extents.iter().enumerate() {
+            if !has(slices, extent.slice) && missing.insert(extent.slice) {
+                let lender = self.known_groups.slots().table.owner(extent.slice.slot());
+                let question = questions.entry(lender).or_default();
+                question.asked.slices.push(extent.slice.raw());
+                question.is_required |= at < required;
+            }
         }
+        if questions.is_empty() {
+            return Ok(());
+        }
+        probe!("a map has a slice of another group");
         let mut calls = Vec::new();
         for (lender, question) in questions {
-            calls.push(self.ask_group(lender, Question::Locate(question)));
+            calls.push(self.ask_lender(lender, question));
         }
-        // The client must stay with this leader.
-        let replies = try_join_all(calls).await.map_err(|status| Status::overloaded(&status.message))?;
-        let found = replies.into_iter().flat_map(|reply| reply.located);
-        found.map(|info| Ok(convert::slice_info("located", info)?)).collect()
+        for info in try_join_all(calls).await?.into_iter().flatten() {
+            slices.push(convert::slice_info("located", info)?);
+        }
+        slices.sort_unstable_by_key(|info| info.slice);
+        if extents.iter().take(required).any(|extent| !has(slices, extent.slice)) {
+            return Err(Status::overloaded("a shared slice has just been freed, or its slot has moved"));
+        }
+        Ok(())
+    }
+
+    /// Describes those of the slices that their presumed group has.
+    async fn ask_lender(
+        &self,
+        lender: GroupId,
+        question: LenderQuestion,
+    ) -> Result<Vec<wire::SliceInfo>, Status> {
+        let call = self.ask_group(lender, Question::Locate(question.asked));
+        if question.is_required {
+            // The client must stay with this leader.
+            return Ok(call.await.map_err(|status| Status::overloaded(&status.message))?.located);
+        }
+        match timeout(&self.env, OPTIONAL_WAIT, call).await {
+            Ok(Ok(reply)) => Ok(reply.located),
+            _ => Ok(Vec::new()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mooseng_meta_state::fixtures::{overwrite, with_file};
+
+    #[test]
+    fn a_map_ends_before_its_first_missing_slice() {
+        let (mut state, file) = with_file();
+        let [first, missing, last] = [0, 200, 400].map(|offset| {
+            let slice = overwrite(&mut state, file);
+            (FileExtent { offset, length: 100, slice, slice_offset: 0 }, state.slice(slice).unwrap())
+        });
+        let mut extents = vec![first.0, missing.0, last.0];
+        let mut slices = vec![first.1.clone(), last.1];
+        assert_eq!(shorten(&mut extents, &mut slices), Some(200));
+        assert_eq!(shorten(&mut extents, &mut slices), None);
+        assert_eq!((extents, slices), (vec![first.0], vec![first.1]));
     }
 }

@@ -8,7 +8,7 @@ use crate::MetaServer;
 use futures::TryFutureExt;
 use mooseng_core::id::{SessionId, Slot};
 use mooseng_core::lease::Poll;
-use mooseng_core::namespace::{Answer, LockKind, Op, Query, Refusal, RequestFate};
+use mooseng_core::namespace::{LockKind, Op, Query, Refusal, RequestFate};
 use mooseng_core::telemetry::{SlotUse, Trace};
 use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_service::exports::Requester;
@@ -323,11 +323,14 @@ impl Metadata for MetadataService {
         }
         let mut siblings = convert::inodes("siblings", request.siblings)?;
         siblings.truncate(ENTRIES_MAX as usize);
+        let map_offset = if let Query::Map { offset, .. } = query { Some(offset) } else { None };
         let read = ReadRequest::Query { caller, query, lease_wanted, attrs_wanted, siblings };
         match self.read(group, session, read, requester.clone()).await? {
             (ReadReply::Outcome(mut outcome, index, granted), attach_term) => {
-                if let Ok(Answer::Map { extents, slices, .. }) = &mut outcome {
-                    self.server.locate(extents, slices).await?;
+                if let Some(offset) = map_offset
+                    && let Ok(answer) = &mut outcome
+                {
+                    Box::pin(self.server.complete_map(offset, answer)).await?;
                 }
                 let proofs = requester.and_then(|requester| requester.prove_reply(&outcome, &granted.attrs));
                 let attach_wanted = attach_term != 0;
