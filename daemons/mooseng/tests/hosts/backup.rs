@@ -182,8 +182,10 @@ fn a_bare_host_needs_only_the_backup_and_the_master_key() {
     };
     let (old, old_keys, new, new_keys) = (Host::new(1), TempDir::fresh(), Host::new(1), TempDir::fresh());
     let (master_key, file) = (found(&old, &old_keys), &format!("{}/backup", old_keys.as_str()));
+    fs::write(old_keys.path().join("master.key"), &master_key).expect("write");
     let server = start(&old_keys, &old);
     call(&old_keys, &old, &["ns", "mkdir", "/kept"]);
+    call(&old_keys, &old, &["access", "grant", "laptop", "/kept"]);
     call(&old_keys, &old, &["backup", file]);
     let replace = |keys, host: &Host, flag| {
         with(keys, mooseng(&["backup", file, flag, "--metadata", &host.address])).output().expect("it starts")
@@ -211,7 +213,9 @@ fn a_bare_host_needs_only_the_backup_and_the_master_key() {
     assert!(stdout(verify()).contains("the master key opens it"));
     let settings = format!("{}/node.toml", new_keys.as_str());
     assert!(!Path::new(&settings).exists());
-    assert!(stdout(restore(&new)).contains(&format!("`mooseng meta --config {settings}`")));
+    let printed = stdout(restore(&new));
+    assert!(printed.contains("\n  laptop /kept\n"), "{printed}");
+    assert!(printed.contains(&format!("`mooseng meta --config {settings}`")));
     // The usual members file belongs to this computer, not to the test.
     let members = format!("{}/members", new_keys.as_str());
     let configured =

@@ -13,7 +13,7 @@ use mooseng_meta_state::backup::regroup::{Regrouped, regroup};
 use mooseng_meta_state::hosts::{self, HostCommand};
 use mooseng_meta_state::{State, check};
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::net::TcpStream;
@@ -108,6 +108,15 @@ fn credentials(plan: &Regrouped) -> Vec<String> {
     valid.into_iter().map(|credential| credential.principal).collect()
 }
 
+/// The path of each export, by its name. No chunk server reports that one was revoked later.
+fn exports(plan: &Regrouped) -> BTreeMap<String, String> {
+    let valid = plan.states[0].exports.iter().filter(|(_, record)| record.revoked.is_none());
+    valid
+        .map(|(_, record)| &record.export)
+        .map(|export| (export.name().to_owned(), String::from_utf8_lossy(&export.path).into_owned()))
+        .collect()
+}
+
 fn lines(plan: &Regrouped) -> Vec<String> {
     let Regrouped { states, used, missing_slots, relinked } = plan;
     let rows = used.iter().map(|copy| {
@@ -134,6 +143,13 @@ fn lines(plan: &Regrouped) -> Vec<String> {
         lines.push("these credentials become valid, until a chunk server reports a later revocation:".into());
         lines.extend(credentials.chunks(6).map(|names| format!("  {}", names.join(" "))));
     }
+    let exports = exports(plan);
+    if !exports.is_empty() {
+        lines.push(
+            "these exports return, even if revoked since; end one with `mooseng access revoke NAME`:".into(),
+        );
+        lines.extend(exports.iter().map(|(name, path)| format!("  {} {}", escaped(name), escaped(path))));
+    }
     lines
 }
 
@@ -151,5 +167,6 @@ fn to_json(plan: &Regrouped) -> Value {
         "corrected_inodes": plan.relinked.corrected_inodes,
         "found": found.collect::<Value>(),
         "valid_credentials": credentials(plan),
+        "exports": exports(plan),
     })
 }
