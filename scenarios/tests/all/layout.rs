@@ -1,16 +1,19 @@
 //! Stories of added groups and of their leaders.
 
 use crate::testbed::client::connect;
-use crate::testbed::{Testbed, address, name, node};
+use crate::testbed::{Testbed, address, assert_guards, name, node};
 use mooseng_core::level::LevelRange;
 use mooseng_core::time::Instant;
 use mooseng_net::hosts::LeaderRoute;
 use mooseng_net::process::Restart;
 use mooseng_net::proto::cluster::{ClusterClient, RemoveReplicaRequest, TransferLeaderRequest};
-use mooseng_net::proto::groups::{AddGroupRequest, LayoutClient, MoveLeaderRequest, PlaceGroupRequest};
+use mooseng_net::proto::groups::ask_leader_request::Question;
+use mooseng_net::proto::groups::{
+    AddGroupRequest, AskLeaderRequest, GroupsClient, LayoutClient, MoveLeaderRequest, PlaceGroupRequest,
+};
 use mooseng_net::proto::metadata::{KeepAliveRequest, MetadataClient};
 use mooseng_net::proto::slot_moves::{MoveSlotsRequest, SlotMovesClient};
-use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
+use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Channels};
 use mooseng_sim_machine::{Fault, Simulated};
 use std::time::Duration;
 
@@ -213,6 +216,28 @@ fn servers_with_old_groups_stop_after_a_restore() {
         assert_eq!([add(&mut cluster, server - 2), add(&mut cluster, server - 2)], [Ok(false), Ok(true)]);
     });
     assert!((2..=3).all(|group| cluster.view_of(5, group).is_some_and(|view| view.leader.is_some())));
+}
+
+#[test]
+fn a_leader_answers_no_server_of_another_generation() {
+    assert_guards(&["generations-hear-each-other"], || {
+        let mut cluster = Testbed::running(0, 3);
+        let leader = cluster.commit(1).expect("a leader");
+        let peer = node(leader % 3 + 1);
+        let timeout = Duration::from_secs(1);
+        let answered = [0, 1].map(|generation| {
+            let env = cluster.sim.env(peer);
+            let request =
+                AskLeaderRequest { group: 1, question: Some(Question::ListLockWaits(true)), generation };
+            cluster.sim.run(peer, 2 * timeout, async move {
+                let deadline = env.clock().now() + timeout;
+                let channels = Channels::new(env, ChannelConfig::default());
+                let client = GroupsClient::new(channels.to(&address(leader)));
+                client.ask_leader(&request, deadline).await.is_ok()
+            })
+        });
+        answered == [Some(true), Some(false)]
+    });
 }
 
 #[test]
