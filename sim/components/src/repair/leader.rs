@@ -99,6 +99,7 @@ pub(super) fn play(trial: &mut Trial) -> Checked {
     let mut workload = Workload::new(&mut driver, rng, servers);
     (0..rng.between(2, 10)).for_each(|_| workload.write(&mut driver, rng));
     let weights = draw_weights(rng, [30, 30, 6, 10, 6, 1]);
+    lock(&driver.world).disks.has_late_rebuilds = one_in(rng, 3);
     for _ in 0..FAULTY_STEPS {
         (0..rng.below(4)).for_each(|_| driver.act(rng, &weights, &mut workload));
         driver.wait();

@@ -49,6 +49,8 @@ pub(super) struct Disks {
     restarts: BTreeMap<ServerId, u64>,
     /// The percentages of each server's calls that are slow, and that fail.
     faults: BTreeMap<ServerId, (u64, u64)>,
+    /// Rebuilds reply just in time. Meanwhile the new part looks like a stray, and may become due for deletion.
+    pub(super) has_late_rebuilds: bool,
 }
 
 impl Disks {
@@ -113,6 +115,7 @@ impl Disks {
     /// Ends the faults of calls, and scrubs all disks.
     pub(super) fn heal(&mut self) {
         self.faults.clear();
+        self.has_late_rebuilds = false;
         self.parts.values_mut().for_each(|stored| stored.is_quarantined = stored.is_damaged);
     }
 
@@ -285,6 +288,9 @@ impl ChunkServer {
         } else {
             &[1, 2, 3]
         }));
+        let is_late = matches!(request, Request::Rebuild(_)) && lock(&self.world).disks.has_late_rebuilds;
+        let delay =
+            if is_late { delay.max(timeout.saturating_sub(Duration::from_millis(100))) } else { delay };
         let may_be_busy = matches!(&request, Request::Rebuild(request) if request.wait_ms_max > 0);
         let reply = if fails {
             Err(Status::new(Code::Internal, "the disk fails"))
