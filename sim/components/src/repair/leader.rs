@@ -246,6 +246,7 @@ impl Driver<'_> {
         for (server, ServerSpace { total, free, .. }) in self.running.clone() {
             let (node, now) = (self.nodes[1 + server.0 as usize], self.sim.now());
             let (address, rack) = (chunk_server::address(server), (server.0 % self.racks).to_string());
+            lock(&self.world).audit.term.heartbeats.insert(server, now);
             let incarnation = lock(&self.world).disks.incarnation(server);
             let request = RegisterChunkServerRequest {
                 server: server.0,

@@ -65,7 +65,9 @@ pub(super) struct Term {
     /// The servers that have verified each part.
     verified: BTreeSet<(PartId, ServerId)>,
     /// The slices of which a live server has failed to delete a part, and until when the leader waited for it.
-    undeleted: BTreeMap<SliceId, Instant>,
+    undeleted: BTreeMap<(SliceId, ServerId), Instant>,
+    /// The last heartbeat of each server.
+    pub(super) heartbeats: BTreeMap<ServerId, Instant>,
     pub(super) lists: u64,
     /// As of the last plan.
     pub(super) counts: SliceCounts,
@@ -206,11 +208,18 @@ impl Audit {
             SliceState::Garbage
                 if call.start + SLACK >= self.released[&slice] + self.config.maintenance.grace =>
             {
-                self.term.undeleted.extend(call.outcome.is_none().then_some((slice, call.end)));
+                self.term
+                    .undeleted
+                    .extend(call.outcome.is_none().then_some(((slice, call.server), call.end)));
             }
             other => return Err(format!("{slice} is deleted too early: it is {other:?}")),
         }
         Ok(())
+    }
+
+    fn is_alive(&self, server: ServerId, now: Instant) -> bool {
+        let is_recent = |at: &Instant| now + SLACK < *at + self.config.registry.silent_after;
+        self.state.chunk_server(server).is_some() && self.term.heartbeats.get(&server).is_some_and(is_recent)
     }
 
     pub(super) fn on_command(
@@ -238,12 +247,11 @@ impl Audit {
                 }
             }
             CommandKind::ForgetSlices { ref slices } => {
-                let has_just_failed =
-                    |slice| self.term.undeleted.get(slice).is_some_and(|end| now < *end + SLACK);
-                ensure!(
-                    state.may_delete_parts() && !slices.iter().any(has_just_failed),
-                    "{slices:?} still have parts"
-                );
+                // The next round may begin as the call ends, and skips a server that is no longer alive.
+                let has_just_failed = self.term.undeleted.iter().any(|((slice, server), end)| {
+                    slices.contains(slice) && now < *end + SLACK && self.is_alive(*server, now)
+                });
+                ensure!(state.may_delete_parts() && !has_just_failed, "{slices:?} still have parts");
             }
             CommandKind::Backup(BackupCommand::Begin) => self.backup_began = now,
             CommandKind::Backup(BackupCommand::Abort { .. }) if *reply == Reply::Done => {
