@@ -72,10 +72,12 @@ fn source_has_no_unfinished_work_markers() {
 }
 
 #[test]
-fn only_the_erasure_kernels_are_unsafe() {
+fn only_two_files_are_unsafe() {
     let lint = concat!("unsafe", "_code");
-    check("Only core/src/erasure/x86.rs may use unsafe code.", |path, text| {
-        (!path.ends_with("core/src/erasure/x86.rs") && text.contains(lint)).then(|| format!("allows {lint}"))
+    let allowed = ["core/src/erasure/x86.rs", "daemons/fuse/src/isolated_writer.rs"];
+    check("Only the files that ARCHITECTURE.md names may use unsafe code.", |path, text| {
+        (!allowed.iter().any(|file| path.ends_with(file)) && text.contains(lint))
+            .then(|| format!("allows {lint}"))
     });
 }
 

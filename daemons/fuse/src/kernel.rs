@@ -345,12 +345,12 @@ impl CacheListener for Kernel {
             contents.into_iter().for_each(|inode| for_pages.contents(numbers.number(inode), 0, 0));
         });
         let expired = self.runtime.spawn_blocking(move || {
-            let expire =
-                || names.iter().for_each(|(parent, name)| notifier.name(numbers.number(*parent), name));
-            expire();
+            let names =
+                Vec::from_iter(names.into_iter().map(|(parent, name)| (numbers.number(parent), name)));
+            notifier.names(&names);
             if is_fresh {
                 std::thread::sleep(REPEAT_AFTER);
-                expire();
+                notifier.names(&names);
             }
         });
         async move {

@@ -24,6 +24,7 @@ mod filesystem;
 mod growth;
 mod holes;
 mod inodes;
+mod isolated_writer;
 mod kernel;
 mod kernel_cache;
 mod locked_pages;
@@ -177,8 +178,8 @@ impl Mounted {
         };
         let session = session.map_err(failed)?;
         let connection = session.as_fd().try_clone_to_owned().map_err(failed)?;
-        let notifier =
-            Arc::new(Notifier::new(connection.try_clone().map_err(failed)?, kernel.reloads.clone()));
+        let clone = isolated_writer::clone_connection(&connection).map_err(failed)?;
+        let notifier = Arc::new(Notifier::new(clone, kernel.reloads.clone()));
         kernel.connect(notifier.clone());
         let ended = watch(session.spawn().map_err(failed)?);
         let device = device_at(&point);

@@ -14,7 +14,10 @@
 //!
 //! Integers are in native byte order, and 8 bytes wide unless noted.
 
+use super::isolated_writer::IsolatedWriter;
+use super::process::Process;
 use super::reloads::Reloads;
+use bytes::Bytes;
 use fuser::INodeNo;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -28,6 +31,9 @@ const HEADER_BYTES: usize = 16;
 /// entry.
 const EXPIRE_ONLY: u32 = 1;
 const CLOSE_POLL_PAUSE: Duration = Duration::from_millis(5);
+const IDLE_WRITERS_MAX: usize = 16;
+/// Names that share one wake-up of a writer.
+const BATCH_NAMES_MAX: usize = 64;
 
 fn notification(code: i32, body: &[u8]) -> Vec<u8> {
     let length = (HEADER_BYTES + body.len()) as u32;
@@ -56,12 +62,14 @@ fn name(parent: INodeNo, name: &[u8]) -> Vec<u8> {
 pub(super) struct Notifier {
     /// Each write in flight has a clone. `None` once closed.
     device: Mutex<Option<Arc<OwnedFd>>>,
+    idle_writers: Mutex<Vec<IsolatedWriter>>,
     reloads: Arc<Reloads>,
 }
 
 impl Notifier {
+    /// No request may be read from `device`: see [`super::isolated_writer`].
     pub(super) fn new(device: OwnedFd, reloads: Arc<Reloads>) -> Self {
-        Self { device: Mutex::new(Some(Arc::new(device))), reloads }
+        Self { device: Mutex::new(Some(Arc::new(device))), idle_writers: Mutex::default(), reloads }
     }
 
     /// Sends no more notifications, and waits for those in flight.
@@ -79,26 +87,75 @@ impl Notifier {
 
     /// Blocks until in-flight reads and writes of cached pages complete.
     pub(super) fn contents(&self, inode: INodeNo, offset: u64, length: u64) {
-        self.reloads
-            .dropping(inode.0, (offset, length) == (0, 0), || self.send(&contents(inode, offset, length)));
+        self.reserve().contents(inode, offset, length);
     }
 
     /// Puts a byte into the page cache, and extends the file to include it. Blocks while its page is locked.
     pub(super) fn store(&self, inode: INodeNo, offset: u64, byte: u8) {
         let body =
             [&inode.0.to_ne_bytes()[..], &offset.to_ne_bytes(), &1_u32.to_ne_bytes(), &[0; 4], &[byte]];
-        self.send(&notification(STORE, &body.concat()));
+        self.reserve().send(vec![notification(STORE, &body.concat())]);
     }
 
-    /// Blocks while an operation holds the directory's lock.
-    pub(super) fn name(&self, parent: INodeNo, entry: &[u8]) {
-        self.send(&name(parent, entry));
+    /// Blocks while an operation holds the lock of a parent.
+    pub(super) fn names(&self, names: &[(INodeNo, Bytes)]) {
+        for batch in names.chunks(BATCH_NAMES_MAX) {
+            self.reserve().send(batch.iter().map(|(parent, entry)| name(*parent, entry)).collect());
+        }
+    }
+
+    /// Takes an idle writer or starts one, so that no notification waits behind another.
+    pub(super) fn reserve(&self) -> ReservedWriter<'_> {
+        let idle = self.idle_writers.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        let start = || self.device().and_then(|device| IsolatedWriter::start(&device).ok());
+        ReservedWriter { notifier: self, writer: idle.or_else(start) }
+    }
+
+    fn device(&self) -> Option<Arc<OwnedFd>> {
+        self.device.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     fn send(&self, notification: &[u8]) {
-        let Some(device) = self.device.lock().unwrap_or_else(PoisonError::into_inner).clone() else { return };
+        let Some(device) = self.device() else { return };
         // Errors are harmless: the kernel has not cached the item, or the mount is gone.
         let _ = rustix::io::write(&device, notification);
+    }
+}
+
+/// Sends notifications that may block, all from the same thread.
+pub(super) struct ReservedWriter<'a> {
+    notifier: &'a Notifier,
+    /// `None` if no thread can start. The caller then writes, because a lost notification would leave stale data.
+    writer: Option<IsolatedWriter>,
+}
+
+impl ReservedWriter<'_> {
+    /// The thread that waits in the kernel.
+    pub(super) fn thread(&self) -> Process {
+        self.writer.as_ref().map_or_else(Process::current, |writer| writer.thread)
+    }
+
+    /// See [`Notifier::contents`].
+    pub(super) fn contents(&self, inode: INodeNo, offset: u64, length: u64) {
+        let send = || self.send(vec![contents(inode, offset, length)]);
+        self.notifier.reloads.dropping(inode.0, (offset, length) == (0, 0), send);
+    }
+
+    fn send(&self, notifications: Vec<Vec<u8>>) {
+        let Some(device) = self.notifier.device() else { return };
+        match &self.writer {
+            Some(writer) => writer.write(&device, notifications),
+            None => notifications.iter().for_each(|notification| self.notifier.send(notification)),
+        }
+    }
+}
+
+impl Drop for ReservedWriter<'_> {
+    fn drop(&mut self) {
+        let mut idle = self.notifier.idle_writers.lock().unwrap_or_else(PoisonError::into_inner);
+        if idle.len() < IDLE_WRITERS_MAX {
+            idle.extend(self.writer.take());
+        }
     }
 }
 
@@ -113,7 +170,7 @@ mod tests {
         let (mut kernel, device) = std::io::pipe().unwrap();
         let notifier = Arc::new(Notifier::new(device.into(), Arc::default()));
         let (sender, more_than_fits) = (notifier.clone(), 4 << 20);
-        std::thread::spawn(move || sender.send(&vec![0; more_than_fits]));
+        std::thread::spawn(move || sender.reserve().send(vec![vec![0; more_than_fits]]));
         kernel.read_exact(&mut [0]).unwrap();
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let _entered = runtime.enter();
@@ -122,6 +179,8 @@ mod tests {
         kernel.read_exact(&mut vec![0; more_than_fits - 1]).unwrap();
         runtime.block_on(closing);
         notifier.attributes(INodeNo(5));
+        notifier.contents(INodeNo(5), 0, 0);
+        drop(notifier);
         assert_eq!(kernel.read(&mut [0]).unwrap(), 0);
     }
 

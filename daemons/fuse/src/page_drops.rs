@@ -113,13 +113,14 @@ async fn attempt(notifier: &Arc<Notifier>, locked: &LockedPages, file: INodeNo) 
 }
 
 fn execute(notifier: &Notifier, file: INodeNo, plan: DropPlan, progress: &Weak<Progress>) -> Option<()> {
-    progress.upgrade()?.thread.get_or_init(Process::current);
+    let writer = notifier.reserve();
+    progress.upgrade()?.thread.get_or_init(|| writer.thread());
     for (offset, length) in plan.ranges {
-        notifier.contents(file, offset, length);
+        writer.contents(file, offset, length);
         progress.upgrade()?;
     }
     let page = plan.written?;
     progress.upgrade()?.is_at_written_page.store(true, SeqCst);
-    notifier.contents(file, page.start, page.end - page.start);
+    writer.contents(file, page.start, page.end - page.start);
     Some(())
 }

@@ -1,7 +1,7 @@
 //! Aborts the FUSE connection when this process dies.
 //!
 //! The kernel does that itself once the last thread has exited. But a notification may wait, unkillably, for a page or
-//! a directory that an unanswered request has locked. Then the process, the caller and all later callers hang for ever.
+//! a directory that a request has locked. [`super::isolated_writer`] ends only the requests that this process has read.
 
 use mooseng_machine::stderr;
 use rustix::fs::{Mode, OFlags, open, openat};

@@ -4,6 +4,7 @@ CHUNKS are the processes of all chunk servers, with commas. Needs the private na
 """
 import contextlib
 import glob
+import itertools
 import os
 import re
 import select
@@ -159,7 +160,44 @@ def the_last_process_of_a_namespace_can_die():
     wait_until("the device is detached", lambda: not loop_devices(process.pid))
 
 
-CASES = [sync_of_the_root, umount_by_statfs, umount_with_the_helper]
+def waits_for_a_page(process):
+    for path in glob.glob(f"/proc/{process.pid}/task/*/wchan"):
+        with contextlib.suppress(OSError):
+            if re.search("folio|page", Path(path).read_text()):
+                return True
+    return False
+
+
+def a_kill_during_a_recall_needs_no_watchdog():
+    """As when a container is killed. The notification waits for a page whose read waits for the chunk servers."""
+    process = mount("false")
+    watchdog = int(shell(f"pgrep -x -P {process.pid} sh"))
+    try:
+        # A recall waits only for a read that has just begun, so this may take several files.
+        for number in itertools.count():
+            assert number < 200, "no notification waits for a page"
+            name = f"{case.__name__}/{number}"
+            signal_chunk_servers(signal.SIGCONT)
+            Path("/mnt/here", name).write_bytes(DATA)
+            with open(f"/mnt/here/{name}", "rb") as file:
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+                signal_chunk_servers(signal.SIGSTOP)
+                os.posix_fadvise(file.fileno(), 0, 4096, os.POSIX_FADV_WILLNEED)
+                os.truncate(f"/mnt/there/{name}", 1 << 20)
+            if waits_for_a_page(process):
+                break
+        os.kill(watchdog, signal.SIGSTOP)
+        wait_until("the watchdog has stopped", lambda: ") T " in Path(f"/proc/{watchdog}/stat").read_text())
+        process.kill()
+        process.wait(WAIT_SECONDS_MAX)
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(watchdog, signal.SIGCONT)
+    signal_chunk_servers(signal.SIGCONT)
+    shell("umount -cil /mnt/here")
+
+
+CASES = [sync_of_the_root, umount_by_statfs, umount_with_the_helper, a_kill_during_a_recall_needs_no_watchdog]
 if HAS_SYNCFS:
     CASES += [
         syncfs, sync, umount_without_the_helper, fstab_lines_are_mounted_once, each_end_frees_the_loop_device,
