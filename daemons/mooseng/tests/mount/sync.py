@@ -3,6 +3,7 @@
 CHUNKS are the processes of all chunk servers, with commas. Needs the private namespace of namespace.rs.
 """
 import contextlib
+import errno
 import glob
 import itertools
 import os
@@ -115,6 +116,38 @@ def umount_without_the_helper():
     stores_data("umount -ci /mnt/here", "true")
 
 
+@contextlib.contextmanager
+def data_over_quota():
+    """Buffers a write that a quota will refuse. Its file must report that, whichever call has done so before."""
+    shell(f"mooseng quota set /{case.__name__} --bytes 1K --servers {SERVERS} --timeout 5m")
+    file = os.open(f"/mnt/here/{case.__name__}/file", os.O_CREAT | os.O_WRONLY)
+    # Without a delegation, the write itself fails.
+    wait_until("the mount buffers a write", lambda: not exceeds_quota(os.pwrite, file, b"far", 1 << 20))
+    yield
+    assert exceeds_quota(os.fsync, file)
+    os.close(file)
+
+
+def exceeds_quota(call, *arguments):
+    try:
+        call(*arguments)
+    except OSError as error:
+        assert error.errno == errno.EDQUOT, error
+        return True
+    return False
+
+
+def an_earlier_loss_is_reported_once():
+    process = mount(str(HAS_SYNCFS).lower())
+    for command in ["sync", *["sync -f"] * HAS_SYNCFS, "umount -c"]:
+        with data_over_quota():
+            pass
+        call = subprocess.run([*command.split(), "/mnt/here"], stderr=subprocess.PIPE, text=True)
+        assert call.returncode != 0 and "quota exceeded" in call.stderr, call
+        shell("sync /mnt/here")
+    process.wait(WAIT_SECONDS_MAX)
+
+
 def loop_devices(process):
     """The mount names the backing file after its process."""
     found = []
@@ -197,7 +230,10 @@ def a_kill_during_a_recall_needs_no_watchdog():
     shell("umount -cil /mnt/here")
 
 
-CASES = [sync_of_the_root, umount_by_statfs, umount_with_the_helper, a_kill_during_a_recall_needs_no_watchdog]
+CASES = [
+    an_earlier_loss_is_reported_once, sync_of_the_root, umount_by_statfs, umount_with_the_helper,
+    a_kill_during_a_recall_needs_no_watchdog,
+]
 if HAS_SYNCFS:
     CASES += [
         syncfs, sync, umount_without_the_helper, fstab_lines_are_mounted_once, each_end_frees_the_loop_device,

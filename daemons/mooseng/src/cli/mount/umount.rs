@@ -13,16 +13,20 @@ use std::process::Command;
 /// A lazy or forced unmount must not wait, and the mount point of another namespace is out of reach.
 const FLAGS_WITHOUT_WAIT: [&str; 3] = ["-l", "-f", "-N"];
 const EXIT_SYSTEM: u8 = 2;
+const EXIT_FAILURE: u8 = 32;
 
 pub(in crate::cli) fn is_helper_call(arguments: &[OsString]) -> bool {
     let name = arguments.first().and_then(|program| Path::new(program).file_name());
     name.is_some_and(|name| name.as_encoded_bytes().starts_with(b"umount."))
 }
 
-/// Returns only if umount(8) cannot be started.
+/// Returns only after a failure. It unmounts even if data are not stored, because a shutdown must go on.
 pub(in crate::cli) fn run(arguments: &[OsString]) -> u8 {
     let waits = !arguments.iter().any(|argument| FLAGS_WITHOUT_WAIT.iter().any(|flag| argument == flag));
-    if waits
+    // Only root may pass -c, which avoids requests to the mount.
+    let mut umount = Command::new("umount");
+    umount.arg(if rustix::process::getuid().is_root() { "-ci" } else { "-i" }).args(arguments);
+    let error = if waits
         && let Some(point) = arguments.first().map(Path::new)
         && let Err(error) = sync_mount(point)
         // The process is dead, or belongs to another user.
@@ -32,10 +36,11 @@ pub(in crate::cli) fn run(arguments: &[OsString]) -> u8 {
             "{}: some data are not stored: {error}; see the log of the mount",
             point.display()
         ));
-    }
-    // Only root may pass -c, which avoids requests to the mount.
-    let flags = if rustix::process::getuid().is_root() { "-ci" } else { "-i" };
-    let error = Command::new("umount").arg(flags).args(arguments).exec();
+        let Err(error) = umount.status() else { return EXIT_FAILURE };
+        error
+    } else {
+        umount.exec()
+    };
     stderr::log(format_args!("cannot run umount: {error}"));
     EXIT_SYSTEM
 }
