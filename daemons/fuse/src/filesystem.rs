@@ -745,7 +745,7 @@ impl Filesystem for Adapter {
             return reply.ok();
         }
         let _span = self.trace("syncfs", ino);
-        self.sync_all(request, |result| reply_empty(reply, result));
+        self.sync_root(request, reply);
     }
 
     fn syncfs(&self, request: &Request, ino: INodeNo, reply: ReplyEmpty) {

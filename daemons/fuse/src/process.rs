@@ -107,6 +107,11 @@ impl Process {
         self.read("comm").is_some_and(|name| name == "sync\n" || name.starts_with("umount."))
     }
 
+    /// False for a caller outside the PID namespace of the mount.
+    pub(super) fn is_visible(self) -> bool {
+        self.read("comm").is_some()
+    }
+
     pub(super) fn is_umount(self) -> bool {
         self.read("comm").is_some_and(|name| name == "umount\n")
     }

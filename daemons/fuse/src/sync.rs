@@ -33,6 +33,18 @@ impl Adapter {
         self.serve(request, work, respond);
     }
 
+    /// A database stops if the fsync of its directory fails, so the quota of another file must not cause that. The
+    /// file itself and the next sync(1) still report the loss.
+    pub(super) fn sync_root(&self, request: &Request, reply: ReplyEmpty) {
+        let process = Process::of(request);
+        self.sync_all(request, move |result| {
+            if result == Err(Errno::EDQUOT) && process.is_visible() && !process.is_sync_command() {
+                return reply.ok();
+            }
+            reply_empty(reply, result);
+        });
+    }
+
     /// Also reports an earlier loss, but not to sync(2), which would discard the error.
     pub(super) fn sync_file_system(&self, request: &Request, reply: ReplyEmpty) {
         let process = Process::of(request);

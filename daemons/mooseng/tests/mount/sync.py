@@ -141,7 +141,10 @@ def an_earlier_loss_is_reported_once():
     process = mount(str(HAS_SYNCFS).lower())
     for command in ["sync", *["sync -f"] * HAS_SYNCFS, "umount -c"]:
         with data_over_quota():
-            pass
+            # A program that syncs its directory neither gets the error nor hides it.
+            root = os.open("/mnt/here", os.O_RDONLY)
+            os.fsync(root)
+            os.close(root)
         call = subprocess.run([*command.split(), "/mnt/here"], stderr=subprocess.PIPE, text=True)
         assert call.returncode != 0 and "quota exceeded" in call.stderr, call
         shell("sync /mnt/here")
