@@ -49,6 +49,8 @@ use tokio::runtime::Handle;
 pub const HALTED: u8 = 70;
 /// Smaller jobs run inline, which is cheaper than a thread switch.
 const COMPUTE_BYTES_MIN: usize = 256 << 10;
+/// Jobs from this size on, such as indexing or freeing a whole group, have their own threads. No batch waits for them.
+const LONG_JOB_BYTES_MIN: usize = 16 << 20;
 
 /// The measurements of this process. All its `Env`s, files and sockets share them.
 pub static RECORDER: LazyLock<Arc<Recorder>> = LazyLock::new(|| {
@@ -93,6 +95,7 @@ struct RealMachine {
     net: TcpNet<Tcp>,
     runtime: Handle,
     compute: ThreadPool,
+    long_jobs: ThreadPool,
     log: Arc<Log>,
     halt: Halt,
 }
@@ -118,13 +121,14 @@ impl RealEnv {
         let net = TcpNet::new(Tcp);
         net.adopt(credential)?;
         net.keyring().log_refusals_to(self.machine.log.clone());
-        let RealMachine { disk, runtime, compute, log, halt, .. } = &*self.machine;
+        let RealMachine { disk, runtime, compute, long_jobs, log, halt, .. } = &*self.machine;
         Ok(Self::on(RealMachine {
             clock: BootClock,
             disk: disk.clone(),
             net,
             runtime: runtime.clone(),
             compute: compute.clone(),
+            long_jobs: long_jobs.clone(),
             log: log.clone(),
             halt: halt.clone(),
         }))
@@ -185,6 +189,7 @@ impl RealEnv {
             net,
             runtime: Handle::current(),
             compute: ThreadPool::new(threads),
+            long_jobs: ThreadPool::new(threads),
             log,
             halt,
         }))
@@ -250,7 +255,11 @@ impl Machine for RealMachine {
     }
 
     async fn compute(&self, bytes: usize, job: Job) -> JobOutput {
-        if bytes < COMPUTE_BYTES_MIN { job() } else { self.compute.run(job).await }
+        if bytes < COMPUTE_BYTES_MIN {
+            return job();
+        }
+        let pool = if bytes < LONG_JOB_BYTES_MIN { &self.compute } else { &self.long_jobs };
+        pool.run(job).await
     }
 
     fn buggify(&self, _point: &'static str) -> bool {

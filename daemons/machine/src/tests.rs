@@ -34,6 +34,20 @@ fn open_error(path: &std::path::Path) -> String {
 }
 
 #[test]
+fn a_short_job_does_not_wait_for_long_ones() {
+    run(|env, _, _| async move {
+        let mut blocked = Vec::new();
+        for _ in 0..std::thread::available_parallelism().unwrap().get() {
+            let (resume, resumed) = channel::<()>();
+            let mut job = Box::pin(env.env.compute(LONG_JOB_BYTES_MIN, move || resumed.recv()));
+            assert!(futures::FutureExt::now_or_never(&mut job).is_none());
+            blocked.push((resume, job));
+        }
+        assert_eq!(env.env.compute(LONG_JOB_BYTES_MIN - 1, || 7).await, 7);
+    });
+}
+
+#[test]
 fn directories_on_one_file_system_share_its_id() {
     run(|one, path, _| async move {
         let sibling = TempDir::fresh();
