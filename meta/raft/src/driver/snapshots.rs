@@ -83,6 +83,11 @@ impl<S> Snapshots<S> {
         self.newest.as_ref().map_or(0, |newest| newest.bytes)
     }
 
+    /// Estimates the size of the current state's image.
+    pub(super) fn state_bytes(&self) -> u64 {
+        self.newest_bytes() + self.logged_bytes
+    }
+
     fn set_newest(&mut self, manifest: Manifest) {
         self.disk.replace_snapshot(self.newest_bytes(), manifest.bytes);
         self.newest = Some(manifest);
@@ -387,6 +392,7 @@ impl<M: StateMachine> RaftGroup<M> {
             self.snapshots.arrived = Some(Box::new(fetched));
         } else {
             probe!("fetched snapshot discarded");
+            free(&self.env, fetched.state, fetched.manifest.bytes);
         }
     }
 
@@ -395,9 +401,7 @@ impl<M: StateMachine> RaftGroup<M> {
         let FetchedSnapshot { manifest, hash, members, state } = *fetched;
         assert_eq!(manifest.index, index, "the snapshot that was announced is installed");
         let replaced = std::mem::replace(&mut self.state, state);
-        let bytes = self.snapshots.newest_bytes() as usize;
-        let env = self.env.clone();
-        self.env.spawn("state freed", async move { env.compute(bytes, move || drop(replaced)).await });
+        free(&self.env, replaced, self.snapshots.state_bytes());
         self.recent_hashes.begin(index, hash);
         // The disputed state is gone.
         self.hash_vote = None;
@@ -406,6 +410,12 @@ impl<M: StateMachine> RaftGroup<M> {
         self.replica.offer(offer(&manifest, &members));
         self.snapshots.set_newest(manifest);
     }
+}
+
+/// Drops a state on a thread for computations. A large one would hold up the other groups of this thread.
+pub(super) fn free(env: &Env, state: impl Send + 'static, bytes: u64) {
+    let task_env = env.clone();
+    env.spawn("state freed", async move { task_env.compute(bytes as usize, move || drop(state)).await });
 }
 
 /// Writes a state to disk as the snapshot at `index`.
@@ -469,29 +479,33 @@ impl<M: StateMachine> FetchJob<M> {
             }
         };
         let fetched = FetchedSnapshot { manifest: self.manifest.clone(), hash, members, state };
-        match writer.finish().await {
-            Ok(written) if written == self.manifest => Ok(fetched),
+        let why = match writer.finish().await {
+            Ok(written) if written == self.manifest => return Ok(fetched),
             Ok(_) => {
                 let _ = snapshot::remove(&self.env, &self.directory, index).await;
-                Err("the fetched snapshot does not match the offered manifest".into())
+                "the fetched snapshot does not match the offered manifest".to_owned()
             }
             Err(error) => {
                 snapshot::discard(&self.env, &self.directory, index).await;
-                Err(error.to_string())
+                error.to_string()
             }
-        }
+        };
+        free(&self.env, fetched.state, self.manifest.bytes);
+        Err(why)
     }
 
     async fn pieces(&self, writer: &mut SnapshotWriter, hash: u128) -> Result<M::State, String> {
-        let mut assembly = Assembler::default();
+        let mut assembly = Assembler::<M::State>::default();
         let mut offset = 0;
         while offset < self.manifest.bytes {
-            let piece = self.piece(offset).await?;
-            if offset == 0 {
-                self.check_level(&piece)?;
-            }
+            let piece = match self.copy_piece(writer, offset).await {
+                Ok(piece) => piece,
+                Err(why) => {
+                    free(&self.env, assembly, offset);
+                    return Err(why);
+                }
+            };
             offset += piece.len() as u64;
-            writer.write(piece.clone()).await.map_err(|error| error.to_string())?;
             let work = move || {
                 let mut assembly = assembly;
                 assembly.piece(&piece).map(|()| assembly)
@@ -503,6 +517,16 @@ impl<M: StateMachine> FetchJob<M> {
             .compute(self.manifest.bytes as usize, move || assembly.finish(hash))
             .await
             .map_err(|error| error.to_string())
+    }
+
+    /// Fetches a piece, and writes it to disk.
+    async fn copy_piece(&self, writer: &mut SnapshotWriter, offset: u64) -> Result<Bytes, String> {
+        let piece = self.piece(offset).await?;
+        if offset == 0 {
+            self.check_level(&piece)?;
+        }
+        writer.write(piece.clone()).await.map_err(|error| error.to_string())?;
+        Ok(piece)
     }
 
     /// Halts the server if it cannot read the image that begins with this piece. Fetching it again would not help.

@@ -2,6 +2,7 @@
 
 use super::proposals::Waiter;
 use super::quiescing::{self, Activity};
+use super::snapshots::free;
 use super::{RaftGroup, WriteKind};
 use crate::Members;
 use crate::handle::{Denied, GroupView, Input};
@@ -60,9 +61,7 @@ pub async fn run<M: StateMachine>(mut machine: M) -> (String, Members) {
         if group.snapshots.writers == 0
             && let Some(reason) = group.ended.take()
         {
-            group.inbox.close();
-            group.presence.lock().remove(group.replica.group());
-            return (reason, group.replica.members().clone());
+            return (reason, end(machine));
         }
         let cause =
             poll_fn(|context| poll(group, context, timer.as_mut(), alarm.as_mut().as_pin_mut())).await;
@@ -88,6 +87,21 @@ pub async fn run<M: StateMachine>(mut machine: M) -> (String, Members) {
         }
         drain(&mut machine);
     }
+}
+
+/// Ends a fenced replica, and returns its last members.
+fn end<M: StateMachine>(mut machine: M) -> Members {
+    let group = machine.group();
+    group.inbox.close();
+    group.presence.lock().remove(group.replica.group());
+    let members = group.replica.members().clone();
+    let env = group.env.clone();
+    let bytes = group.snapshots.state_bytes();
+    // The last copy frees the records, so this one must outlive the machine's.
+    let state = group.state.clone();
+    drop(machine);
+    free(&env, state, bytes);
+    members
 }
 
 fn poll<M: StateMachine>(
