@@ -51,7 +51,8 @@ pub(super) static CATALOG: &[Description] = &[
     cluster("erasure", "Write and read with ec=4+2, also with two servers down", failures::erasure)
         .adjust(|build| Build { chunks: 6, class: Some("ec=4+2".to_owned()), lost_after: "3600s", ..build })
         .needs(&[ColdCaches]),
-    cluster("slot-move", "The longest call while a busy slot moves", groups::slot_move).adjust(two_groups),
+    cluster("slot-move", "The longest call while a busy slot moves", groups::slot_move)
+        .adjust(|build| Build { starts_empty: true, ..two_groups(build) }),
     cluster("idle-groups", "The cost and the failover of many idle groups", groups::idle).adjust(two_groups),
     cluster(SOAK, "Disk use and memory under steady random overwrites", overwrite::prepare),
     criterion("apply", "The metadata state machine", |site| micro::on_one_core(site, "apply")),

@@ -3,7 +3,7 @@
 use super::figure::number_at;
 use super::large_file::MIB;
 use super::load::{in_threads, time};
-use super::names::{entries, filled_directory};
+use super::names::entries;
 use super::{Benchmark, Figure, each_round};
 use crate::error::ensure;
 use crate::host::usage::Usage;
@@ -17,6 +17,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 const SERVERS: [u64; 3] = [1, 2, 3];
+/// `bench fill` creates a multiple of this many files.
+const FILL_STREAMS: u64 = 100;
 const RECORD: [u8; 128] = [b'r'; 128];
 
 pub(super) fn creates() -> Result<Box<dyn Benchmark>> {
@@ -31,6 +33,7 @@ pub(super) fn creates() -> Result<Box<dyn Benchmark>> {
 /// Several mounts append, sync, create and remove in the directory `/busy`.
 struct SlotMove {
     mounts: Vec<Mounted>,
+    files: u64,
     records: u64,
 }
 
@@ -47,9 +50,10 @@ struct Moved {
 
 pub(super) fn slot_move(site: &mut Site) -> Result<Box<dyn Benchmark>> {
     site.cluster().run("slot balance off")?;
-    fs::rename(filled_directory(site, site.sizes.files)?, site.path("busy"))?;
+    let files = u64::from(site.cluster().build.files).max(site.sizes.files).next_multiple_of(FILL_STREAMS);
+    site.cluster().run(&format!("bench fill busy {files} --flat"))?;
     let mounts = (0..site.sizes.clients).map(|client| site.cluster().mount(&format!("mount-{client}")));
-    Ok(Box::new(SlotMove { mounts: mounts.collect::<Result<_>>()?, records: 0 }))
+    Ok(Box::new(SlotMove { mounts: mounts.collect::<Result<_>>()?, files, records: 0 }))
 }
 
 impl SlotMove {
@@ -60,7 +64,8 @@ impl SlotMove {
         };
         let move_slot = || -> Result<String> {
             site.host.sleep(site.sizes.time)?;
-            let report = site.cluster().run(&format!("slot move /busy --to {group} --json"))?;
+            let report =
+                site.cluster().run(&format!("slot move /busy --to {group} --timeout 300s --json"))?;
             site.host.sleep(site.sizes.time)?;
             Ok(report)
         };
@@ -115,7 +120,7 @@ impl Benchmark for SlotMove {
         }
         ensure(logs == RECORD.repeat(self.records as usize), "the logs have wrong contents")?;
         ensure(
-            entries(&site.path("busy"))? == site.sizes.files + site.sizes.clients,
+            entries(&site.path("busy"))? == self.files + site.sizes.clients,
             "the directory has wrong entries",
         )
     }

@@ -21,6 +21,8 @@ pub(crate) struct Build {
     pub(crate) groups: u32,
     /// Empty files that exist before the benchmark starts.
     pub(crate) files: u32,
+    /// The benchmark creates them itself.
+    pub(crate) starts_empty: bool,
     pub(crate) class: Option<String>,
     /// Mounts are in another network namespace, so their traffic is encrypted.
     pub(crate) remote: bool,
@@ -36,6 +38,7 @@ impl Build {
             chunks: 3,
             groups: 1,
             files: 0,
+            starts_empty: false,
             class: None,
             remote: false,
             console: false,
@@ -64,7 +67,7 @@ impl Cluster {
         if let Some(class) = &cluster.build.class {
             host.run(cluster.client("class set /").arg(class))?;
         }
-        if cluster.build.files > 0 {
+        if cluster.build.files > 0 && !cluster.build.starts_empty {
             cluster.run(&format!("bench fill existing {}", cluster.build.files))?;
         }
         Ok(cluster)

@@ -4,33 +4,44 @@
 use crate::cli::client::{ClientSettings, SECTION, run_client};
 use crate::cli::failure::CliError;
 use crate::cli::output::print_line;
-use clap::{Arg, ArgMatches, Command, value_parser};
+use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use futures::future::try_join_all;
 use mooseng_client::{Session, SessionConfig};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Name, Op};
+use std::ops::Range;
 use std::time::Instant;
 
 pub(super) const NAME: &str = "fill";
-/// The creates in flight. Each stream has a directory of its own.
+/// The creates in flight. Each stream has a directory of its own, except with `--flat`.
 const STREAMS: u32 = 100;
 
 pub(super) fn command() -> Command {
     let prefix = Arg::new("prefix").required(true);
     let files = Arg::new("files").required(true).value_parser(value_parser!(u32));
-    SECTION.flags(Command::new(NAME).hide(true).args([prefix, files]))
+    let flat = Arg::new("flat").long("flat").action(ArgAction::SetTrue).help("Fill only one directory");
+    SECTION.flags(Command::new(NAME).hide(true).args([prefix, files, flat]))
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let prefix: &String = matches.get_one("prefix").expect("clap requires it");
     let each = matches.get_one::<u32>("files").expect("clap requires it").div_ceil(STREAMS);
+    let is_flat = matches.get_flag("flat");
     run_client(ClientSettings::read(matches)?, async |env, settings| {
         let session = Session::open(&env, SessionConfig::new(settings.servers)).await?;
-        let directories =
+        let directories = if is_flat {
+            vec![make_directory(&session, prefix.clone()).await?; STREAMS as usize]
+        } else {
             try_join_all((0..STREAMS).map(|stream| make_directory(&session, format!("{prefix}-{stream}"))))
-                .await?;
+                .await?
+        };
         let start = Instant::now();
-        try_join_all(directories.into_iter().map(|parent| fill(&session, parent, each))).await?;
+        let numbers =
+            (0..u64::from(STREAMS)).map(|stream| stream * u64::from(each)..(stream + 1) * u64::from(each));
+        try_join_all(
+            directories.into_iter().zip(numbers).map(|(parent, numbers)| fill(&session, parent, numbers)),
+        )
+        .await?;
         let rate = f64::from(each) * f64::from(STREAMS) / start.elapsed().as_secs_f64();
         session.close().await?;
         print_line(serde_json::json!({ "creates_per_second": rate }))
@@ -49,9 +60,9 @@ async fn make_directory(session: &Session, text: String) -> Result<InodeId, CliE
     .await
 }
 
-async fn fill(session: &Session, parent: InodeId, files: u32) -> Result<(), CliError> {
+async fn fill(session: &Session, parent: InodeId, numbers: Range<u64>) -> Result<(), CliError> {
     let op = |name| Op::Create { parent, name, mode: 0o644, umasked: 0, uid: 0, gid: 0 };
-    for number in 0..files {
+    for number in numbers {
         create(session, format!("file-{number:06}"), op).await?;
     }
     Ok(())
