@@ -45,6 +45,7 @@ pub(super) static CATALOG: &[Description] = &[
     mount("fio", "fio: 4 jobs of direct 4 KiB I/O, 70 % reads", programs::fio).needs(&[Program("fio")]),
     mount("pgbench", "PostgreSQL with 4 clients", programs::pgbench).needs(&[Postgres]),
     cluster("metadata", "100 creates in flight, without FUSE", |_| groups::creates()),
+    cluster("sizing", "Creates, memory per file, and a restart of all servers", groups::sizing),
     cluster("failover", "The wait of a change when the leader's host falls silent", failures::failover),
     cluster("repair", "Rebuild a lost chunk server beside a program", failures::repair)
         .adjust(|build| Build { chunks: build.chunks + 1, lost_after: "5s", ..build }),

@@ -1,4 +1,4 @@
-//! Metadata groups: their throughput, the move of a slot, and the cost of idle ones.
+//! Metadata groups: their throughput, memory and restart, the move of a slot, and the cost of idle ones.
 
 use super::figure::number_at;
 use super::large_file::MIB;
@@ -19,6 +19,8 @@ use std::time::{Duration, Instant};
 const SERVERS: [u64; 3] = [1, 2, 3];
 /// `bench fill` creates a multiple of this many files.
 const FILL_STREAMS: u64 = 100;
+/// The same in all profiles, so that a single round can measure a cluster whose restart takes long.
+const SIZING_FILES: u64 = 50_000;
 const RECORD: [u8; 128] = [b'r'; 128];
 
 pub(super) fn creates() -> Result<Box<dyn Benchmark>> {
@@ -28,6 +30,54 @@ pub(super) fn creates() -> Result<Box<dyn Benchmark>> {
         let report = site.cluster().run(&format!("bench fill round-{round} {}", 25 * site.sizes.files))?;
         Ok(Figure::higher("ops/s", number_at(&report, "/creates_per_second")?))
     })
+}
+
+struct Sizing {
+    files: u64,
+}
+
+pub(super) fn sizing(site: &mut Site) -> Result<Box<dyn Benchmark>> {
+    // A new leader would wait for the leases of a mount.
+    site.mounted = None;
+    Ok(Box::new(Sizing { files: site.cluster().build.files.into() }))
+}
+
+impl Sizing {
+    /// Returns the creates per second.
+    fn create(&mut self, site: &Site, files: u64) -> Result<f64> {
+        let report = site.cluster().run(&format!("bench fill after-{} {files}", self.files))?;
+        self.files += files;
+        number_at(&report, "/creates_per_second")
+    }
+}
+
+impl Benchmark for Sizing {
+    fn round(&mut self, site: &mut Site) -> Result<Vec<Figure>> {
+        let rate = self.create(site, SIZING_FILES)?;
+        // Each of the three servers has all groups.
+        let mut memory_bytes: u64 = 0;
+        for server in SERVERS {
+            memory_bytes = memory_bytes.max(Usage::of(&[site.cluster().process(server)?]).memory_bytes);
+        }
+        let bytes_per_file = memory_bytes as f64 / self.files as f64;
+        let start = Instant::now();
+        site.restart_cluster()?;
+        site.cluster().wait_for("all groups are back with their files", "group ls", |groups| {
+            healthy_inodes(groups).filter(|inodes| *inodes > self.files)
+        })?;
+        self.create(site, FILL_STREAMS)?;
+        Ok(vec![
+            Figure::higher("ops/s", rate).named("create"),
+            Figure::lower("bytes/file", bytes_per_file).named("memory"),
+            Figure::latency(start.elapsed()).named("restart"),
+        ])
+    }
+}
+
+/// The inodes of all groups. `None` unless all are healthy.
+fn healthy_inodes(groups: &Value) -> Option<u64> {
+    let inodes = |group: &Value| if group["state"] == "healthy" { group["inodes"].as_u64() } else { None };
+    groups.as_array()?.iter().map(inodes).sum()
 }
 
 /// Several mounts append, sync, create and remove in the directory `/busy`.

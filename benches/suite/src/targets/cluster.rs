@@ -95,6 +95,12 @@ impl Cluster {
         Ok(())
     }
 
+    /// Stops all servers, and starts them with their data.
+    pub(super) fn restart(&mut self) -> Result<()> {
+        self.processes.clear();
+        self.up()
+    }
+
     /// `up` listens only on loopback, and a redirect would lead there. So this cluster has one metadata server.
     fn restart_on_a_link(&mut self) -> Result<()> {
         self.processes.clear();

@@ -108,6 +108,13 @@ impl Site {
         }
     }
 
+    pub(crate) fn restart_cluster(&mut self) -> Result<()> {
+        match &mut self.backend {
+            Backend::Cluster(cluster) => cluster.restart(),
+            _ => unreachable!("benchmarks of clusters run only on builds"),
+        }
+    }
+
     /// The processes that the suite has started for this target.
     pub(crate) fn processes(&self) -> Vec<i32> {
         let servers: &[Process] = match &self.backend {
