@@ -114,9 +114,10 @@ impl SlotTable {
         counts
     }
 
-    /// The lines of the slots that have moved.
+    /// The lines of the slots that have moved. Takes constant time if there are none.
     pub fn moved(&self) -> impl Iterator<Item = (Slot, Ownership)> {
-        let lines = (0..).zip(&self.lines).filter(|(_, line)| line.moves() > 0);
+        let scanned = if self.moves == 0 { 0 } else { self.lines.len() };
+        let lines = (0..).zip(&self.lines[..scanned]).filter(|(_, line)| line.moves() > 0);
         lines.filter_map(|(slot, line)| Some((Slot::new(slot)?, *line)))
     }
 
@@ -151,6 +152,16 @@ mod tests {
             assert!(owned.iter().all(|&count| count == SLOTS / groups || count == SLOTS / groups + 1));
             assert_eq!((table.owner_of(InodeId::ROOT), table.is_single()), (GroupId::ROOT, groups == 1));
         }
+    }
+
+    #[test]
+    fn the_first_move_is_listed() {
+        let mut table = SlotTable::initial(3);
+        assert_eq!(table.moved().count(), 0);
+        let slot = Slot::new(SLOTS - 1).unwrap();
+        let line = Ownership { group: GroupId(2), epoch: 2 };
+        assert!(table.update(slot, line));
+        assert_eq!(Vec::from_iter(table.moved()), [(slot, line)]);
     }
 
     #[test]
