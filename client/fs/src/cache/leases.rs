@@ -104,6 +104,11 @@ impl HeldLeases {
         self.invalidated_at.clear();
     }
 
+    pub(super) fn forget_requests(&mut self) {
+        self.in_flight.clear();
+        self.changing.clear();
+    }
+
     pub(super) fn begin_request(&mut self) -> Ticket {
         *self.in_flight.entry(self.tick).or_default() += 1;
         Ticket { tick: self.tick }

@@ -201,6 +201,7 @@ impl Cache {
         let owner_id = {
             let mut inner = self.lock();
             inner.owner_id += 1;
+            inner.tables.values_mut().for_each(CacheTable::forget_requests);
             inner.owner_id
         };
         let owner = CacheOwner { cache: self.clone(), owner_id, group: GroupId::ROOT };

@@ -530,6 +530,12 @@ impl CacheTable {
         self.reset()
     }
 
+    /// Forgets the requests of a lost session, which can no longer end them. If one of its changes still takes effect,
+    /// the leader first recalls the next session's leases.
+    pub(super) fn forget_requests(&mut self) {
+        self.leases.forget_requests();
+    }
+
     // Leases.
 
     /// Builds the next poll request, without [`Self::offer_unused`].
