@@ -106,7 +106,7 @@ impl HeldLeases {
 
     pub(super) fn forget_requests(&mut self) {
         self.in_flight.clear();
-        self.changing.clear();
+        plant!("change-outlives-its-session", self.changing.clear(), ());
     }
 
     pub(super) fn begin_request(&mut self) -> Ticket {

@@ -1,5 +1,6 @@
 //! A mount loses its session, twice, with random locks and a call in flight. A second mount may take the locks over.
 //! Exactly those calls must fail that the manual names: on a file whose lock was lost, and on fenced files.
+//! After a third loss, a file must get a lease although its change has outlasted the session.
 
 use super::cluster::{Cluster, LEASE, LIFETIME, READ_WRITE, ROOT, SharedMount, needed};
 use super::replies::RECORDS_MAX;
@@ -7,6 +8,7 @@ use super::support::{Draw, collide, mkdir, name, same};
 use crate::{Checked, Trial};
 use futures::FutureExt;
 use mooseng_client::mount::{FsError, HandleId, NewFile, Reserve, WriteMode};
+use mooseng_core::env::timeout;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::limit;
 use mooseng_core::namespace::{AttrChange, FileLock, LockKind, LockOwner, LockRange, Refusal};
@@ -84,7 +86,36 @@ impl File {
 pub(super) fn play(trial: &mut Trial) -> Checked {
     let mut cluster = Cluster::start(trial, 1)?;
     let mounts = cluster.mount()?;
-    [0, 10].into_iter().try_for_each(|first_name| lose_session(&mut cluster, &mounts, first_name))
+    [0, 10].into_iter().try_for_each(|first_name| lose_session(&mut cluster, &mounts, first_name))?;
+    outlast_session(&mut cluster, &mounts[0])
+}
+
+/// The first mount's session. The rival keeps the second one.
+fn current_session(cluster: &Cluster<'_>) -> Checked<SessionId> {
+    Ok(cluster.states.find(|state| state.sessions().find(|session| session.0 != 2)).ok_or("no session")?)
+}
+
+/// Suspends a change, as a long back-off does, until another call has replaced its session.
+fn outlast_session(cluster: &mut Cluster<'_>, mount: &SharedMount) -> Checked {
+    let File { mount, inode, handle } = cluster.run(0, File::open(mount.clone(), 20))?;
+    let changer = mount.clone();
+    let chmod = AttrChange { mode: Some(0o600), ..AttrChange::default() };
+    let mut change = async move { changer.setattr(ROOT, inode, None, chmod).await }.boxed();
+    let change = cluster.run(0, async move {
+        same("the change is in flight", change.as_mut().now_or_never().is_none(), true)?;
+        Ok(change)
+    })?;
+    let session = current_session(cluster)?;
+    cluster.evict(session);
+    cluster.trial.sim.run_for(LEASE * 2);
+    let env = cluster.trial.sim.env(cluster.clients[0]);
+    cluster.run(0, async move {
+        needed(mount.getattr(ROOT, InodeId::ROOT).await)?;
+        // It fails if the leader has forgotten its reply.
+        let _ = change.await;
+        let leased = timeout(&env, LIFETIME * 2, mount.wait_for_lease(handle)).await;
+        same("the file gets a lease again", matches!(leased, Ok(Ok(()))), true)
+    })
 }
 
 /// Tries a few locks. Returns those that were granted.
@@ -112,9 +143,7 @@ fn lose_session(cluster: &mut Cluster<'_>, [mount, rival]: &[SharedMount; 2], fi
     let locked = cluster.run(0, File::written(mount.clone(), first_name))?;
     let guarded = cluster.run(0, File::written(mount.clone(), first_name + 1))?;
     let locks = take_locks(cluster, 0, &locked)?;
-    // The rival keeps the second session.
-    let session =
-        cluster.states.find(|state| state.sessions().find(|session| session.0 != 2)).ok_or("no session")?;
+    let session = current_session(cluster)?;
     let rng = &mut cluster.trial.rng;
     // An applied change succeeds only if the leader remembers the replies of expired sessions.
     let calls = [Use::Read, Use::Write, if limit!(RECORDS_MAX, 1) > 1 { Use::Mkdir } else { Use::Read }];
