@@ -5,11 +5,11 @@
 use super::LeaseTable;
 use super::touched::{Key, keys, touched};
 use crate::multimap::MultiMap;
-use mooseng_core::id::{InodeId, SessionId};
+use mooseng_core::id::{IdKind, InodeId, SessionId};
 use mooseng_core::namespace::Op;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
-use mooseng_meta_state::State;
+use mooseng_meta_state::{Item, State};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -102,6 +102,14 @@ impl LeaseTable {
             self.changes.set_touched(number, inodes);
             number
         })
+    }
+
+    /// Stops withholding the files of a committed transaction. Otherwise each further one would count as its retry, and
+    /// a page cache, which cannot read without a lease, would wait for the end of the series.
+    pub fn end_withholding(&mut self, items: &[Item]) {
+        for item in items.iter().filter(|item| item.may_change() && item.inode.kind() != IdKind::Directory) {
+            self.withheld.remove(&item.inode);
+        }
     }
 
     pub fn expire_withheld(&mut self, now: Instant) {

@@ -9,7 +9,7 @@ use mooseng_core::namespace::{Answer, Op, Query, Refusal, RenameMode, XattrMode,
 use mooseng_core::time::Instant;
 use mooseng_meta_state::command::CommandKind;
 use mooseng_meta_state::fixtures::{apply_next, create, mutate, name};
-use mooseng_meta_state::{State, StateConfig};
+use mooseng_meta_state::{Aspect, Item, State, StateConfig};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -553,4 +553,21 @@ fn a_reply_needs_leases_on_all_inodes_that_it_depends_on() {
     assert_eq!(covering(&parent, &Ok(Answer::Parent(InodeId::ROOT))), [Some(directory), None]);
     let map = Query::Map { inode: a, offset: 0, length: 1 };
     assert_eq!(covering(&map, &Ok(Answer::Done)), [None, None]);
+}
+
+#[test]
+fn a_file_is_withheld_only_until_its_transaction_commits() {
+    let (_, _, file, _) = state();
+    let mut leases = two_sessions();
+    assert!(grant(&mut leases, ONE, file.raw(), 0));
+    assert_eq!(leases.track_prepare(vec![file], at(0)), None);
+    leases.ended(ONE);
+    let is_leased_after_prepare = |leases: &mut LeaseTable| {
+        let number = leases.track_prepare(vec![file], at(200)).unwrap();
+        leases.finish(number);
+        grant(leases, TWO, file.raw(), 200)
+    };
+    assert!(!is_leased_after_prepare(&mut leases));
+    leases.end_withholding(&[Item { inode: file, aspect: Aspect::Whole }]);
+    assert!(is_leased_after_prepare(&mut leases));
 }

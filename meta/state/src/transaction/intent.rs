@@ -127,6 +127,11 @@ impl State {
         self.intents.iter().map(|(id, intent)| (*id, intent))
     }
 
+    /// The items that an intent locks; none once it is resolved.
+    pub fn intent_items(&self, id: IntentId) -> &[Item] {
+        self.intents.get(&id).map(|intent| intent.items.as_slice()).unwrap_or_default()
+    }
+
     /// May a transaction change this inode or its entries? If so, the leader must not grant a lease on it.
     pub fn is_locked(&self, inode: InodeId) -> bool {
         self.blockers(&Item::contents(inode)).any(|(held, _)| held.may_change())

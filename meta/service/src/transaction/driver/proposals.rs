@@ -24,6 +24,11 @@ const RETURN_COMMANDS_MAX: usize = 16;
 
 impl FileStateMachine {
     pub(super) fn propose_for_leader(&mut self, kind: CommandKind) {
+        if let CommandKind::Groups(GroupCommand::Resolve(resolution)) = &kind
+            && resolution.commit.is_some()
+        {
+            self.leasing.table.end_withholding(self.group.state.intent_items(resolution.intent));
+        }
         let admitted = match kind {
             CommandKind::Groups(GroupCommand::Prepare(prepare)) => return self.propose_prepare(prepare),
             CommandKind::Groups(GroupCommand::Forget { intents }) => return self.propose_forget(&intents),
