@@ -48,12 +48,13 @@ impl Reloads {
     /// Call this before the reply. Without `keeps_cache`, the kernel drops the pages at some time after it.
     pub(super) fn open(&self, file: u64, handle: u64, mode: AccessMode, keeps_cache: bool) {
         self.update(file, |file| {
-            if file.has_writer && !keeps_cache {
+            if !keeps_cache {
                 file.dropping_opens.insert(handle, file.last_read);
-                file.is_dropped = true;
             }
             file.handles += 1;
             file.has_writer |= mode.write;
+            // An open cannot overlap a write through its own handle.
+            file.is_dropped |= file.has_writer && file.handles > 1 && !file.dropping_opens.is_empty();
         });
     }
 
@@ -160,7 +161,7 @@ mod tests {
     /// Runs steps on an open file: `d` drops it, `r` reads its first page and `o` another one, `w` writes the first.
     fn is_reloaded_after(steps: &str) -> bool {
         let reloads = Reloads::default();
-        reloads.open(1, 1, writer(), false);
+        reloads.open(1, 1, writer(), true);
         steps.chars().for_each(|step| match step {
             'd' => reloads.dropping(1, true, || {}),
             'r' => _ = reloads.begin_read(1, None, 0..4_096),
@@ -179,7 +180,7 @@ mod tests {
     #[test]
     fn a_write_overtakes_only_the_reads_of_its_bytes() {
         let reloads = Reloads::default();
-        reloads.open(1, 1, writer(), false);
+        reloads.open(1, 1, writer(), true);
         reloads.delay_write(1);
         let flags = [0..4, 8..12, 4..8].map(|bytes| reloads.begin_read(1, None, bytes).unwrap());
         assert!(reloads.end_write(1, None, &(4..8)).is_some());
@@ -191,7 +192,7 @@ mod tests {
     #[test]
     fn a_write_drops_no_page_beyond_those_that_were_read() {
         let reloads = Reloads::default();
-        reloads.open(1, 1, writer(), false);
+        reloads.open(1, 1, writer(), true);
         reloads.delay_write(1);
         reloads.begin_read(1, None, 4_096..8_192);
         reloads.begin_read(1, None, 0..4_096);
@@ -201,7 +202,7 @@ mod tests {
     #[test]
     fn a_thread_cannot_read_while_it_writes_one_page() {
         let reloads = Reloads::default();
-        reloads.open(1, 1, writer(), false);
+        reloads.open(1, 1, writer(), true);
         let is_reloaded_by = |readers: &[u32]| {
             reloads.delay_write(1);
             readers.iter().for_each(|reader| _ = reloads.begin_read(1, NonZeroU32::new(*reader), 0..8));
@@ -223,7 +224,7 @@ mod tests {
             reloads.begin_read(1, None, 0..8);
             reloads.end_write(1, None, &(0..8)).is_some()
         };
-        reloads.open(1, 1, writer(), false);
+        reloads.open(1, 1, writer(), true);
         reloads.open(1, 2, writer(), true);
         assert!(!is_reloaded());
         reloads.open(1, 3, writer(), false);
@@ -233,10 +234,23 @@ mod tests {
     }
 
     #[test]
+    fn an_open_before_that_of_the_writer_counts_too() {
+        for mode in [open_mode(OFlags::RDONLY.bits().cast_signed()), writer()] {
+            let reloads = Reloads::default();
+            reloads.open(1, 1, mode, false);
+            assert!(reloads.begin_read(1, None, 0..8).is_none());
+            reloads.open(1, 2, writer(), true);
+            reloads.end_open(1, 1);
+            reloads.begin_read(1, None, 0..8);
+            assert!(reloads.end_write(1, None, &(0..8)).is_some());
+        }
+    }
+
+    #[test]
     fn a_slow_drop_counts_for_every_write_that_it_overlaps() {
         let reloads = Reloads::default();
         reloads.dropping(1, true, || {
-            reloads.open(1, 1, writer(), false);
+            reloads.open(1, 1, writer(), true);
             assert!(reloads.end_write(1, None, &(0..8)).is_none());
             reloads.begin_read(1, None, 0..4_096);
         });
