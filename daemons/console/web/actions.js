@@ -2,9 +2,9 @@
 
 import { reloadAll, request } from "./api.js";
 import { h, render } from "./dom.js";
-import { SIZE_PATTERN, count, exactSize, parseSize, quoted, sentence, size } from "./format.js";
-import { redraw, toast } from "./state.js";
-import { clientName, notice, options } from "./widgets.js";
+import { SIZE_PATTERN, count, exactSize, parseSize, quoted, sentence, size, sum } from "./format.js";
+import { redraw, state, toast } from "./state.js";
+import { clientName, isChunk, notice, options } from "./widgets.js";
 
 const dialog = document.querySelector("dialog");
 
@@ -18,7 +18,7 @@ function commandLine(label, text) {
 }
 
 /** `command` and `call` take the values of the fields. `call` returns the arguments of `request`. */
-export function confirm({ title, effect, fields, verb, command, call, then = (done) => toast(sentence(done.message)) }) {
+export function confirm({ title, effect, warnings = [], fields, verb, command, call, then = (done) => toast(sentence(done.message)) }) {
   const key = performance.now();
   const values = () => Object.fromEntries(new FormData(dialog.querySelector("form") ?? undefined));
   const close = (text) => h("button", { type: "button", onclick: () => dialog.close() }, text);
@@ -27,6 +27,7 @@ export function confirm({ title, effect, fields, verb, command, call, then = (do
   const show = ({ error, isBusy } = {}) =>
     frame(
       h("p", effect),
+      warnings.map((text) => notice("warning", text)),
       h("fieldset", { inert: isBusy }, fields),
       commandLine("The same on the command line", `mooseng ${command(values())}`),
       error && h("div", { role: "alert" }, notice("error", error)),
@@ -58,10 +59,30 @@ export function confirm({ title, effect, fields, verb, command, call, then = (do
   dialog.showModal();
 }
 
-export const drain = ({ server, parts, part_bytes }) =>
+/** 3 for `copies=3`, and 6 for `ec=4+2`. */
+const partsPerSlice = (kind) => sum(kind.class.match(/\d+/g), Number);
+
+/** Why a drain can get stuck. The console knows the classes of the cluster, but not those on one server. */
+function drainWarnings(source) {
+  const others = state.live.servers.filter((server) => isChunk(server) && server.source !== source && !server.drain);
+  const down = others.filter((server) => ["silent", "lost", "no answer", "cannot write"].includes(server.state));
+  const working = others.length - down.length;
+  const [widest] = state.live.slices.kinds.toSorted((one, other) => partsPerSlice(other) - partsPerSlice(one));
+  const subject = down.length === 1 ? `chunk server ${down[0].server} (${down[0].state})` : `${down.length} other chunk servers`;
+  return [
+    down.length > 0 && `the drain can get stuck while ${subject} cannot take parts.`,
+    widest && working < partsPerSlice(widest) &&
+      `too few servers: data of class ${widest.class} need ${count(partsPerSlice(widest), "working chunk server")}, and ${working} would remain. ` +
+      "If this server has such data, the drain gets stuck until you add a server or bring one back.",
+  ].filter(Boolean);
+}
+
+export const drain = ({ source, server, parts, part_bytes }) =>
   confirm({
     title: `Drain chunk server ${server}`,
-    effect: `It gets no new data, and its ${count(parts, "part")} (${size(part_bytes)}) move to other servers. It keeps serving meanwhile.`,
+    effect: `It gets no new data, and its ${count(parts, "part")} (${size(part_bytes)}) move to other servers. It keeps serving meanwhile. ` +
+      "If the others are silent, full or too few, the drain waits. You can stop it at any time.",
+    warnings: drainWarnings(source),
     fields: check("racks", "Also move parts whose slices then lie in fewer racks"),
     verb: "Start drain",
     command: ({ racks }) => `node drain ${server}${racks ? " --ignore-racks" : ""}`,

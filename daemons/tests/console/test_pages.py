@@ -72,6 +72,11 @@ def test_a_killed_chunk_server_is_found(cluster, visit):
         operator.follow("/archive/2026.tar")
         operator.sees("103silent")
         operator.check("killed-file")
+        operator.open("Servers")
+        operator.follow("chunk/104")
+        operator.main.get_by_role("button", name="Drain", exact=True).click()
+        expect(operator.page.get_by_role("dialog")).to_contain_text("can get stuck while")
+        operator.check("killed-drain")
 
 
 def test_a_slowed_disk_is_found_and_drained(cluster, operator):
