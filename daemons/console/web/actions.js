@@ -83,7 +83,10 @@ export const drain = ({ source, server, parts, part_bytes }) =>
     effect: `It gets no new data, and its ${count(parts, "part")} (${size(part_bytes)}) move to other servers. It keeps serving meanwhile. ` +
       "If the others are silent, full or too few, the drain waits. You can stop it at any time.",
     warnings: drainWarnings(source),
-    fields: check("racks", "Also move parts whose slices then lie in fewer racks"),
+    fields: h("div",
+      check("racks", "Finish the drain even if data become less safe"),
+      h("small", "Copies of the same data are kept in different racks and on different hosts. If no such place is left, the drain waits. " +
+        "With this option, copies may share a rack or host, whose failure then hits several at once.")),
     verb: "Start drain",
     command: ({ racks }) => `node drain ${server}${racks ? " --ignore-racks" : ""}`,
     call: ({ racks }) => ["POST", `servers/${server}/drain`, { ignore_racks: Boolean(racks) }],
