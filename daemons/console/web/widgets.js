@@ -90,10 +90,17 @@ export function filter(label, name = "q") {
 
 export const contains = (text, words) => words.join(" ").toLowerCase().includes((text ?? "").toLowerCase());
 
+/** The drain and the maintenance of a server, unless its state already names them. */
+export function serverOrders({ state, drain, maintenance_ms_left }) {
+  const orders = [drain && (drain.startsWith("is drained") ? "drained" : "draining"), maintenance_ms_left != null && "maintenance"];
+  return orders.filter((order) => order && order !== state);
+}
+
+export const serverStates = (server) => [server.state, ...serverOrders(server)].join(", ");
 export const isChunk = (server) => server.source.startsWith("chunk/");
 export const serverName = (source) => source.replace("chunk/", "chunk server ").replace("meta/", "metadata server ");
 export const serverLink = (source, text) => anchor(`/servers/${source}`, {}, text ?? sentence(serverName(source)));
-export const serverWords = (server) => [serverName(server.source), server.source, server.host, `rack ${server.rack}`, server.state];
+export const serverWords = (server) => [serverName(server.source), server.source, server.host, `rack ${server.rack}`, serverStates(server)];
 export const clientName = ({ host, mount_point, program }) =>
   mount_point ? `${host}:${mount_point}` : [program || "unknown", host].filter(Boolean).join(" on ");
 

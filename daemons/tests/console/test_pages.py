@@ -93,7 +93,8 @@ def test_a_slowed_disk_is_found_and_drained(cluster, operator):
         expect(notice).to_be_visible()
         operator.check("slow-overview")
         assert operator.act("Drain", notice) == "node drain 104".split()
-    operator.open("Servers")
+        operator.open("Servers")
+        expect(operator.row("chunk/104")).to_contain_text(re.compile("drain(ing|ed)"))
     operator.follow("chunk/104")
     cluster.run(*operator.act("Stop drain"))
     assert "started to drain chunk server 104" in wait_until("the action is recorded", lambda: cluster.run("events", "to drain"))
@@ -204,13 +205,13 @@ def test_one_of_a_thousand_servers_is_found(cluster, operator):
     model = next(server for server in cluster.api.get("servers") if server["server"] == 101)
     places = [{"server": id, "source": f"chunk/{id}", "host": f"n{id // 10}", "rack": f"r{id // 100}"} for id in range(1000, 2000)]
     servers = [{**model, **place, "state": "alive", "in_trouble": False} for place in places]
-    servers[977].update(state="silent", in_trouble=True)
+    servers[977].update(state="silent", in_trouble=True, drain="is draining")
 
     operator.sees("Busiest clients")
     operator.page.evaluate(REPLACE_SERVERS, json.dumps(servers))
     for name in "Overview", "Servers":
         operator.open(name)
-        operator.sees("1977silent")
+        operator.sees(re.compile("1977silent(, )?draining"))
         assert operator.page.locator("*").count() < 3000
         redraw = "() => { const start = performance.now(); dispatchEvent(new Event('redraw')); return performance.now() - start }"
         print(f"{name}: drawn in {operator.page.evaluate(redraw):.0f} ms")

@@ -7,7 +7,8 @@ import { clock, count, date, day, duration, number, sentence, size, speed } from
 import { chart, series } from "../history.js";
 import { link, state } from "../state.js";
 import {
-  action, anchor, bar, card, clientName, empty, figure, fullness, isChunk, limited, loaded, newestFirst, notice, prose, racks, serverLevel, serverName,
+  action, anchor, bar, card, clientName, empty, figure, fullness, isChunk, limited, loaded, newestFirst, notice, prose, racks,
+  serverLevel, serverName, serverStates,
 } from "../widgets.js";
 
 /** With more servers, each is a small square. */
@@ -55,10 +56,10 @@ function serverMap() {
   const { servers } = state.live;
   const isDense = servers.length > LABELLED_MAX;
   const tile = (server) => {
-    const title = `${sentence(serverName(server.source))}: ${server.state}`;
+    const title = `${sentence(serverName(server.source))}: ${serverStates(server)}`;
     if (isDense && !server.in_trouble) return h("i.dot", { class: serverLevel(server), title });
     return h("a.badge.tile", { key: server.source, class: serverLevel(server), title, href: link(`/servers/${server.source}`) },
-      server.server, !["alive", "voter"].includes(server.state) && h("small", server.state));
+      server.server, !["alive", "voter"].includes(server.state) && h("small", serverStates(server)));
   };
   const row = ([name, members]) => h(".rack-row", anchor("/servers", { q: name.replace("No rack", "") }, name), h(".tiles", members.map(tile)));
   const isUrgent = ([, members]) => isDense && members.some((server) => server.in_trouble);

@@ -7,13 +7,14 @@ import { chart, series } from "../history.js";
 import { link, parameter, state } from "../state.js";
 import {
   LOAD_COLUMNS, action, anchor, badge, card, contains, empty, facts, filter, fullness, isChunk, limited, loadColumn, notice, racks,
-  serverLevel, serverLink, serverName, serverWords, table,
+  serverLevel, serverLink, serverName, serverOrders, serverWords, table,
 } from "../widgets.js";
 import { slowCalls } from "./performance.js";
 
 const EXPIRY_WARNING_MS = 7 * 86400e3;
 
-const stateBadge = (server) => badge(serverLevel(server), server.state);
+const stateBadges = (server) =>
+  h("span.badges", badge(serverLevel(server), server.state), serverOrders(server).map((order) => badge("info", order)));
 const used = (server) => 1 - server.disk_free_bytes / server.disk_bytes;
 const space = (server) => (server.disk_bytes ? `${size(server.disk_free_bytes)} of ${size(server.disk_bytes)} free` : "space unknown");
 const roundTrips = (server) => Object.entries(server.process?.round_trips ?? {}).sort((one, other) => other[1] - one[1]);
@@ -26,7 +27,7 @@ function expiry({ process }) {
 function rack([name, servers]) {
   const disk = (server) =>
     h("a.meter", { key: server.source, href: link(`/servers/${server.source}`) },
-      h("b", sentence(serverName(server.source))), stateBadge(server), fullness(used(server)),
+      h("b", sentence(serverName(server.source))), stateBadges(server), fullness(used(server)),
       h("small", space(server)), isChunk(server) && h("small", count(server.parts, "part")));
   const host = ([host, disks]) => h(".card.host", h("h3", host), disks.map(disk));
   return h("section.rack", { key: name },
@@ -36,7 +37,7 @@ function rack([name, servers]) {
 
 const COLUMNS = [
   { name: "Server", value: (server) => server.source, cell: (server) => serverLink(server.source, server.source) },
-  { name: "State", value: (server) => server.state, cell: stateBadge },
+  { name: "State", value: (server) => server.state, cell: stateBadges },
   ...LOAD_COLUMNS,
   loadColumn("Disk time", "disk_mean", duration),
   { name: "Round trip", format: duration, value: (server) => roundTrips(server)[0]?.[1] },
@@ -89,7 +90,7 @@ function one(source) {
   const topic = isChunk(server) ? "chunk servers" : "metadata";
   const reasons = state.live.health.reasons.filter((reason) => reason.topic === topic && reason.text.startsWith(`server ${server.server} `));
   return [
-    h(".toolbar", h("h2.title", sentence(serverName(source))), stateBadge(server),
+    h(".toolbar", h("h2.title", sentence(serverName(source))), stateBadges(server),
       isChunk(server) && h(".buttons",
         maintenance == null ? action("Start maintenance", () => startMaintenance(server)) : action("End maintenance", () => endMaintenance(server)),
         server.drain ? action("Stop drain", () => cancelDrain(server)) : action("Drain", () => drain(server)))),
