@@ -112,6 +112,12 @@ export function serverLevel({ state, in_trouble }) {
   return ["alive", "leader", "voter"].includes(state) ? "healthy" : "info";
 }
 
+/** Says when silent chunk servers become lost, if there is one. The leader does not report its `lost-after`. */
+export const silenceNotice = (servers) =>
+  servers.some((server) => isChunk(server) && server.state === "silent") &&
+  notice("info", "a silent chunk server counts as lost after 1 minute by default (`lost-after` of the metadata servers), but never during " +
+    "maintenance. Other servers then rebuild its parts.");
+
 /** Pairs of a title and its servers: first the metadata servers, and then each rack. */
 export function racks(servers) {
   const groups = Map.groupBy(servers, (server) => (!isChunk(server) ? "Metadata" : server.rack ? `Rack ${server.rack}` : "No rack"));

@@ -60,6 +60,7 @@ def test_a_killed_chunk_server_is_found(cluster, visit):
         later = [frame for frame in frames if frame.get("space", {}).get("time", 0) > killed]
         assert sum(one["server"] == 103 and one["state"] == "alive" for frame in later for one in frame["servers"]) <= 1
         operator.sees("Silent servers hold parts")
+        operator.sees("counts as lost after 1 minute by default")
         operator.check("killed-overview", LOOKS)
         assert operator.act("Start maintenance") == "node maintenance 103 30m".split()
         operator.follow("Show server")

@@ -8,7 +8,7 @@ import { chart, series } from "../history.js";
 import { link, state } from "../state.js";
 import {
   action, anchor, bar, card, clientName, empty, figure, fullness, isChunk, limited, loaded, newestFirst, notice, prose, racks,
-  serverLevel, serverName, serverStates,
+  serverLevel, serverName, serverStates, silenceNotice,
 } from "../widgets.js";
 
 /** With more servers, each is a small square. */
@@ -37,7 +37,7 @@ function verdict() {
   const { health, servers } = state.live;
   const notices = [...health.reasons.map(reason), ...servers.filter((server) => server.slow_disk).map(slowDisk)];
   if (!notices.length) return notice("healthy", `all ${servers.length} servers answer, and all data have their full redundancy`);
-  return limited("reasons", notices, 5, (first) => h(".notices", first));
+  return limited("reasons", notices, 5, (first) => h(".notices", first, silenceNotice(servers)));
 }
 
 function figures() {

@@ -7,7 +7,7 @@ import { chart, series } from "../history.js";
 import { link, parameter, state } from "../state.js";
 import {
   LOAD_COLUMNS, action, anchor, badge, card, contains, empty, facts, filter, fullness, isChunk, limited, loadColumn, notice, racks,
-  serverLevel, serverLink, serverName, serverOrders, serverWords, table,
+  serverLevel, serverLink, serverName, serverOrders, serverWords, silenceNotice, table,
 } from "../widgets.js";
 import { slowCalls } from "./performance.js";
 
@@ -57,6 +57,7 @@ function all() {
     h(".toolbar", filter("Number, host, rack or state"),
       h(".buttons", !health.rebalance && action("Rebalance", rebalance), action("Add a host", addHost))),
     health.rebalance && notice("info", `the ${health.rebalance}`, action("Stop rebalance", stopRebalance)),
+    silenceNotice(servers),
     servers.length === 0 ? empty("No server matches. `mooseng node token` adds a host.") : [
       limited("racks", columns, 8, (first) => h(".racks", first.map(rack))),
       card("Load", "during the last 10 seconds", table("servers", servers, COLUMNS, (server) => server.source)),
@@ -97,6 +98,7 @@ function one(source) {
     reasons.map(({ level, text }) => notice(level.toLowerCase(), text)),
     server.drain && !reasons.some(({ text }) => text.endsWith(server.drain)) && notice("info", `it ${server.drain}`),
     maintenance != null && notice("info", `it is in maintenance for another ${duration(maintenance / 1000)}`),
+    silenceNotice([server]),
     details(server),
     h(".columns", ["Throughput", "Operations per second", "Disk latency", "CPU", "Memory", "Network"].map((kind) => chart(kind, series(source)))),
     slowCalls(source),
