@@ -16,7 +16,7 @@ const EXPIRY_WARNING_MS = 7 * 86400e3;
 const stateBadges = (server) =>
   h("span.badges", badge(serverLevel(server), server.state), serverOrders(server).map((order) => badge("info", order)));
 const used = (server) => 1 - server.disk_free_bytes / server.disk_bytes;
-const space = (server) => (server.disk_bytes ? `${size(server.disk_free_bytes)} of ${size(server.disk_bytes)} free` : "space unknown");
+const space = ({ disk_bytes, disk_free_bytes }) => (disk_bytes ? `${size(disk_bytes - disk_free_bytes)} of ${size(disk_bytes)} used` : "space unknown");
 const roundTrips = (server) => Object.entries(server.process?.round_trips ?? {}).sort((one, other) => other[1] - one[1]);
 
 function expiry({ process }) {
@@ -78,6 +78,7 @@ function details(server) {
     })),
     card("Disk", null, facts({
       Space: [space(server), fullness(used(server))],
+      Free: server.disk_bytes ? size(server.disk_free_bytes) : null,
       Parts: isChunk(server) ? `${number(server.parts)}, with ${size(server.part_bytes)}` : null,
       "Mean operation": duration(process?.load.disk_mean),
     })),
