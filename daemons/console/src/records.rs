@@ -129,7 +129,10 @@ impl Origin<'_> {
             level: level.to_owned(),
             kind: if event.kind == ACTION { "other".to_owned() } else { label(&event.kind) },
             fields: event.fields.iter().take(FIELDS_MAX).map(|(name, value)| (label(name), *value)).collect(),
-            message: cut(&event.message, MESSAGE_BYTES_MAX),
+            message: cut(
+                spelled_out(self.source, &event.message).as_deref().unwrap_or(&event.message),
+                MESSAGE_BYTES_MAX,
+            ),
         }
     }
 
@@ -166,4 +169,35 @@ impl Origin<'_> {
 /// `chunk` for `chunk/104`.
 pub(crate) fn role_of(source: &str) -> &str {
     source.split_once('/').map_or(source, |(role, _)| role)
+}
+
+/// Rewords a message that starts like `g2/r3`. It is stored so, because a search must find what the pages show.
+fn spelled_out(source: &str, message: &str) -> Option<String> {
+    // A replica's number need not be that of its server.
+    let server = source.strip_prefix("meta/")?;
+    let (group, rest) = message.strip_prefix('g')?.split_once("/r")?;
+    let group: u64 = group.parse().ok()?;
+    let (replica, rest) = rest.split_at(rest.find([' ', ':'])?);
+    let rest = rest.replace(" voted for r", " voted for replica ");
+    let rest = rest.replace(" leadership to r", " leadership to replica ");
+    Some(format!("group {group}: metadata server {server}{rest} (it is replica {replica})"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::spelled_out;
+
+    #[test]
+    fn an_event_of_a_replica_names_its_group_and_server() {
+        assert_eq!(
+            spelled_out("meta/1", "g2/r3 became leader in term 7").as_deref(),
+            Some("group 2: metadata server 1 became leader in term 7 (it is replica 3)")
+        );
+        assert_eq!(
+            spelled_out("meta/4", "g2/r5 voted for r3 in term 7").as_deref(),
+            Some("group 2: metadata server 4 voted for replica 3 in term 7 (it is replica 5)")
+        );
+        assert_eq!(spelled_out("meta/1", "gave up on /run again"), None);
+        assert_eq!(spelled_out("chunk/104", "g2/r3 became leader in term 7"), None);
+    }
 }
