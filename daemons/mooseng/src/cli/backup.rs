@@ -3,9 +3,11 @@
 mod target;
 
 use super::client::{self, ClientSettings, run_client};
+use super::cluster::recover::confirm;
 use super::failure::CliError;
 use super::master_keys;
 use super::output::{count, escaped, human_size, print_line};
+use super::restore::plan::advise;
 use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command, value_parser};
 use mooseng_core::id::ClusterId;
 use mooseng_core::time::WallTime;
@@ -21,6 +23,10 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
 pub(super) use target::FileTarget;
+
+const RELEASE_WARNING: &str = "\
+Without a file, this releases ALL backups. The cluster will DELETE the data that
+only they hold, so no restore can bring back removed or overwritten files.";
 
 pub(super) fn command() -> Command {
     let flag = |name: &'static str, help| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
@@ -44,6 +50,7 @@ pub(super) fn command() -> Command {
             flag("release", "Stop keeping the data of this backup, or without FILE of all")
                 .conflicts_with("json"),
         )
+        .arg(flag("yes", "Do not ask before releasing all backups").requires("release"))
         .arg(flag("json", "Print JSON"))
         .group(ArgGroup::new("action").args(["no-hold", "info", "verify", "release"]));
     client::SECTION.flags(command)
@@ -63,7 +70,11 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         let inconsistent =
             |why| format!("intact, but its metadata are inconsistent ({why}); run `mooseng fsck`");
         check_groups(&info, &states).map_err(|why| about(path, inconsistent(why)))?;
-        return print(check_master_key(matches.get_one("master-key"), &states[0])?, &info);
+        print(check_master_key(matches.get_one("master-key"), &states[0])?, &info)?;
+        return advise(
+            "data      not checked; `mooseng status` shows the ages of the backups that are still held",
+            matches,
+        );
     }
     let (settings, mut target) = (ClientSettings::read(matches)?, FileTarget::create(path)?);
     run_client(settings, async |env, settings| {
@@ -74,7 +85,12 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
 
 fn release(matches: &ArgMatches, path: Option<&PathBuf>) -> Result<(), CliError> {
     let info = path.map(|path| read_info(path)).transpose()?;
-    run_client(ClientSettings::read(matches)?, async |env, settings| {
+    let settings = ClientSettings::read(matches)?;
+    if path.is_none() && !matches.get_flag("yes") {
+        print_line(RELEASE_WARNING)?;
+        confirm()?;
+    }
+    run_client(settings, async |env, settings| {
         leader_client(&env, settings).release(info.as_ref()).await?;
         print_line("released; a restore may now miss data that files no longer have")
     })
@@ -143,7 +159,8 @@ pub(super) fn print_info(
         });
         return print_line(format_args!("{json:#}"));
     }
-    let held = if info.held { "held until newer backups replace it" } else { "not held" };
+    // The file cannot tell whether the cluster still holds the data.
+    let held = if info.held { "held when the backup was taken" } else { "not held" };
     print_line(escaped(&format!("{}: {outcome}", path.display())))?;
     print_line(format_args!("cluster   {cluster}, format level {}", info.level))?;
     match info.survivor {

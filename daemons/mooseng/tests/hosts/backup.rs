@@ -133,6 +133,7 @@ fn back_up_and_restore(before: &[&str], after: &[&str]) {
     fs::remove_file(new.point.path().join("removed")).expect("unlink");
     let held = || status(&site.addresses())["backup"]["held_bytes"].clone();
     wait_for("the restored backup is held", held, |held| *held == LENGTH);
+    assert_fails(&call(&site, &["backup", "--release"]), "not confirmed");
     stdout(call(&site, &["backup", "--release", file]));
     wait_for("the backup is released", held, |held| *held == 0);
 }
@@ -211,6 +212,7 @@ fn a_bare_host_needs_only_the_backup_and_the_master_key() {
     // As after a rotation, the key of the backup is not the newest.
     fs::write(new_keys.path().join("master.key"), format!("{other_key}\n{master_key}\n")).expect("write");
     assert!(stdout(verify()).contains("the master key opens it"));
+    assert!(stdout(verify()).contains("\ndata      not checked"));
     let settings = format!("{}/node.toml", new_keys.as_str());
     assert!(!Path::new(&settings).exists());
     let printed = stdout(restore(&new));

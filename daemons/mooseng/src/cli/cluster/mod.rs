@@ -3,7 +3,7 @@
 mod confirm;
 mod discovery;
 mod init;
-mod recover;
+pub(super) mod recover;
 
 pub(super) use discovery::rediscover;
 

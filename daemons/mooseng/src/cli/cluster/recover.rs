@@ -86,7 +86,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     })
 }
 
-pub(super) fn confirm() -> Result<(), CliError> {
+pub(in crate::cli) fn confirm() -> Result<(), CliError> {
     print_bytes(b"Type `yes` to continue: ")?;
     let mut answer = String::new();
     match std::io::stdin().read_line(&mut answer) {
