@@ -138,6 +138,9 @@ async fn listen<T, E: Display>(
 async fn open_store(path: &Path) -> Result<Store, CliError> {
     let failed = |error: &dyn Display| CliError::Other(format!("{}: {error}", path.display()));
     File::options().create(true).append(true).mode(0o600).open(path).map_err(|error| failed(&error))?;
+    for extension in ["sqlite", "sqlite-wal", "sqlite-shm"] {
+        crate::credentials::protect(&path.with_extension(extension));
+    }
     Store::open(path).await.map_err(|error| failed(&error))
 }
 

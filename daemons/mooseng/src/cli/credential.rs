@@ -138,10 +138,14 @@ pub(super) fn adopt_for_server(
     let path =
         configured(settings)?.unwrap_or_else(|| directory().join(LocalAuthority::file_name(principal)));
     adopt_and_follow(env, &path)?;
+    credentials::protect(&path);
     renewal::keep(env, &path, servers, members)?;
     if let Some(host) = settings.find::<String>(HOST_CREDENTIAL.name)? {
         // The server itself does not need it.
-        renewal::keep(env, Path::new(&host), servers, members).unwrap_or_else(mooseng_machine::stderr::log);
+        match renewal::keep(env, Path::new(&host), servers, members) {
+            Ok(()) => credentials::protect(Path::new(&host)),
+            Err(error) => mooseng_machine::stderr::log(error),
+        }
     }
     match env.net().identity() {
         Some(own) if own.principal != *principal => {

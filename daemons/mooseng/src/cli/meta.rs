@@ -131,6 +131,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let mut config = server_config(&settings)?;
     if let Some(path) = settings.find::<String>("master-key")?.map(PathBuf::from) {
         config.master_keys = master_keys::load(&path)?;
+        crate::credentials::protect(&path);
         // `mooseng up` has no host credentials. It issues its own, from a copy of the CA that no rotation reaches.
         config.master_key_store =
             settings.find::<String>(HOST_CREDENTIAL.name)?.map(|_| master_key_store(path));

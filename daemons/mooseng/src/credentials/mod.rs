@@ -15,7 +15,7 @@ use pem::{EncodeConfig, LineEnding, Pem};
 use std::fmt::Display;
 use std::fs::{self, DirBuilder, File, Metadata};
 use std::io::{self, Read, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 const CERTIFICATE: &str = "CERTIFICATE";
@@ -99,7 +99,8 @@ pub fn save_with_servers(
         .map_err(|error| CredentialError::new(path, error))
 }
 
-/// Like [`save_with_servers`], but keeps the file's owner, group and mode. If it cannot, it leaves the old file.
+/// Like [`save_with_servers`], but keeps the file's owner, group and mode, unless that is open to everybody. If it
+/// cannot, it leaves the old file.
 pub fn save_renewed(
     path: &Path,
     credential: &Credential,
@@ -132,12 +133,31 @@ pub fn write_secret(path: &Path, bytes: &[u8]) -> io::Result<()> {
     replace_file(path, bytes, None)
 }
 
+/// Leaves a file or directory to its owner if it is open to everybody, as after a careless copy.
+pub(crate) fn protect(path: &Path) {
+    if let Ok(found) = fs::metadata(path)
+        && (found.is_file() || found.is_dir())
+        && let Some(mode) = closed_mode(&found)
+        && let Err(error) = fs::set_permissions(path, mode)
+    {
+        let path = path.display();
+        mooseng_machine::stderr::log(format_args!(
+            "warning: {path}: is open to other users ({error}); change its mode"
+        ));
+    }
+}
+
+/// `None` if the mode may stay: an operator may share a secret with a group, but not with everybody.
+fn closed_mode(found: &Metadata) -> Option<fs::Permissions> {
+    (found.mode() & 0o006 != 0).then(|| fs::Permissions::from_mode(found.mode() & 0o700))
+}
+
 fn copy_owner_and_mode(old: &Metadata, file: &File) -> io::Result<()> {
     let new = file.metadata()?;
     if (new.uid(), new.gid()) != (old.uid(), old.gid()) {
         fchown(file, Some(old.uid()), Some(old.gid()))?;
     }
-    file.set_permissions(old.permissions())
+    file.set_permissions(closed_mode(old).unwrap_or_else(|| old.permissions()))
 }
 
 /// With `old`, the new file gets that owner, group and mode.
@@ -165,7 +185,23 @@ fn replace_file(path: &Path, bytes: &[u8], old: Option<&Metadata>) -> io::Result
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::os::unix::fs::{PermissionsExt, chown};
+    use std::os::unix::fs::chown;
+
+    #[test]
+    fn a_file_that_is_open_to_everybody_is_closed() {
+        let path = std::env::temp_dir().join(format!("mooseng-open-{}.pem", std::process::id()));
+        write_secret(&path, b"old").unwrap();
+        let mode = || fs::metadata(&path).unwrap().mode() & 0o777;
+        for (before, after) in [(0o644, 0o600), (0o640, 0o640)] {
+            fs::set_permissions(&path, fs::Permissions::from_mode(before)).unwrap();
+            let old = fs::metadata(&path).unwrap();
+            protect(&path);
+            assert_eq!(mode(), after);
+            replace_file(&path, b"new", Some(&old)).unwrap();
+            assert_eq!(mode(), after);
+        }
+        fs::remove_file(&path).unwrap();
+    }
 
     #[test]
     fn a_renewed_file_keeps_its_owner_group_and_mode() {

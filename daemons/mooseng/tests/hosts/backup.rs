@@ -186,6 +186,10 @@ fn a_bare_host_needs_only_the_backup_and_the_master_key() {
     fs::write(old_keys.path().join("master.key"), &master_key).expect("write");
     let server = start(&old_keys, &old);
     call(&old_keys, &old, &["ns", "mkdir", "/kept"]);
+    assert_eq!(
+        fs::metadata(old_keys.path().join("master.key")).expect("stat").permissions().mode() & 0o006,
+        0
+    );
     call(&old_keys, &old, &["access", "grant", "laptop", "/kept"]);
     call(&old_keys, &old, &["backup", file]);
     let replace = |keys, host: &Host, flag| {

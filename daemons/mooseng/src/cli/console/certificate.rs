@@ -67,6 +67,7 @@ impl Certifier {
 
     /// Returns when the console has a certificate.
     pub(super) async fn obtain(&mut self, env: &RealEnv, console: &Console) {
+        credentials::protect(&self.saved);
         if credentials::load(&self.saved).is_ok_and(|saved| console.adopt(&saved).is_ok()) {
             return;
         }

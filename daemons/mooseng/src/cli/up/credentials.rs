@@ -6,7 +6,7 @@
 
 use super::super::failure::CliError;
 use crate::cli::master_keys;
-use crate::credentials::{CredentialError, LocalAuthority};
+use crate::credentials::{CredentialError, LocalAuthority, protect};
 use mooseng_core::env::Address;
 use mooseng_core::id::ClusterId;
 use mooseng_core::identity::{CertificateAuthority, MasterKey, Principal};
@@ -55,6 +55,7 @@ pub(super) fn keep(
     mut principals: Vec<Principal>,
 ) -> Result<(), CredentialError> {
     principals.extend([operator(), "reader/monitoring".parse().expect("a valid principal")]);
+    protect(&data.join(DIRECTORY));
     let authority = LocalAuthority::open(&data.join(DIRECTORY), cluster)?;
     let renew = move || principals.iter().try_for_each(|principal| authority.ensure(principal).map(drop));
     renew()?;

@@ -39,6 +39,12 @@ fn copy_tail(log: &Path, from: u64, bytes: u64) -> io::Result<()> {
     io::copy(&mut source.take(bytes), &mut target).map(drop)
 }
 
+/// Closes a log and its rotated part, if they were copied with a wider mode.
+pub(super) fn protect(log: &Path) {
+    crate::credentials::protect(log);
+    crate::credentials::protect(&rotated(log));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

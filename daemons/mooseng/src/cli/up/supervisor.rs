@@ -155,6 +155,7 @@ impl Supervisor {
         let ProcessSpec { name, program, arguments, log, .. } = &running.spec;
         let failed =
             |error: std::io::Error| format!("{name} cannot be started: {}: {error}", program.display());
+        super::logs::protect(log);
         let output = open_log(log)
             .map_err(|error| format!("{name} cannot be started: log {}: {error}", log.display()))?;
         let mut command = Command::new(program);
