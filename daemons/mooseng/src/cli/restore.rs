@@ -15,6 +15,10 @@ use mooseng_storage::Identity;
 use node::NodeSettings;
 use std::path::PathBuf;
 
+const ADMIT_AGAIN: &str = "\
+if the CA was rotated after the backup, admit every host again once this server runs, also this
+one for its chunk servers: `mooseng node token --for NODE`, and there `mooseng node join TOKEN --keep-data`";
+
 pub(super) fn command() -> Command {
     let command = Command::new("restore")
         .about("Create a cluster's first metadata server from a backup, after all others are lost")
@@ -43,6 +47,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let new = plan::build(sources, matches, BootClock.wall())?;
     let root = &new.states[0];
     let missing = credentials::find_missing(root, config.server, credential::configured(&settings)?)?;
+    let has_authority = missing.is_some();
     let node = NodeSettings::plan(root, &voter, &settings, &data)?;
     if matches.get_flag("dry-run") {
         return plan::describe(&new, matches);
@@ -68,5 +73,8 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let start = node.map(NodeSettings::write).transpose()?;
     plan::describe(&new, matches)?;
     start.iter().try_for_each(|line| plan::advise(line, matches))?;
+    if has_authority {
+        plan::advise(ADMIT_AGAIN, matches)?;
+    }
     plan::advise(plan::NEXT_STEPS, matches)
 }
