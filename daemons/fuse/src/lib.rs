@@ -50,6 +50,7 @@ mod watchdog;
 mod xattrs;
 
 pub use mount_point::MountPoint;
+pub use mount_table::is_in_mount;
 pub use options::KernelOptions;
 pub use subtree::Subtree;
 pub use sync::sync_mount;

@@ -16,7 +16,7 @@ const DEVICE_NUMBER: (u32, u32) = (10, 229);
 
 /// The file system subtype shown by `mount` and /proc/mounts.
 pub(super) const SUBTYPE: &str = "mooseng";
-const TYPE: &str = "fuse.mooseng";
+pub(super) const TYPE: &str = "fuse.mooseng";
 pub(super) const BLOCK_TYPE: &str = "fuseblk.mooseng";
 
 /// A directory that can be mounted on.

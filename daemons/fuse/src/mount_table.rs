@@ -1,5 +1,6 @@
 //! The kernel's table of mounts. Reading it sends no request to any file system, so it cannot hang.
 
+use crate::mount_point::TYPE;
 use rustix::fs::{AtFlags, CWD, Statx, StatxFlags, statx};
 use std::fs;
 use std::path::Path;
@@ -53,6 +54,12 @@ impl<'a> MountEntry<'a> {
 pub(super) fn cached_inode(link: &Path, device: &str) -> Option<Statx> {
     let found = statx(CWD, link, AtFlags::STATX_DONT_SYNC, StatxFlags::INO | StatxFlags::SIZE).ok()?;
     (format!("{}:{}", found.stx_dev_major, found.stx_dev_minor) == device).then_some(found)
+}
+
+/// Whether an existing file is in a MooseNG mount. The lookup of its path may send requests.
+pub fn is_in_mount(path: &Path) -> bool {
+    let table = MountTable::read();
+    table.entries().any(|entry| entry.kind == TYPE && cached_inode(path, entry.device).is_some())
 }
 
 /// Decodes the `\ooo` escapes that mountinfo uses for spaces, tabs, newlines and backslashes.

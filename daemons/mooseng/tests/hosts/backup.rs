@@ -136,6 +136,8 @@ fn back_up_and_restore(before: &[&str], after: &[&str]) {
     assert_fails(&call(&site, &["backup", "--release"]), "not confirmed");
     stdout(call(&site, &["backup", "--release", file]));
     wait_for("the backup is released", held, |held| *held == 0);
+    let inside = call(&site, &["backup", &format!("{}/self", new.point.path().display())]);
+    assert!(String::from_utf8_lossy(&inside.stderr).contains("is in a MooseNG mount"), "{inside:?}");
 }
 
 #[test]

@@ -33,6 +33,12 @@ impl FileTarget {
             ErrorKind::WouldBlock | ErrorKind::AlreadyExists => about(path, "another backup is writing it"),
             _ => about(&partial, error),
         })?;
+        // The mount may be that of another cluster, which is a good place.
+        if mooseng_fuse::is_in_mount(&partial) {
+            let why =
+                "is in a MooseNG mount, and is lost with that cluster's metadata; keep a copy elsewhere";
+            mooseng_machine::stderr::log(format_args!("warning: {}: {why}", path.display()));
+        }
         Ok(Self { path: path.to_owned(), partial, file, is_published: false })
     }
 }
