@@ -79,7 +79,8 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let (settings, mut target) = (ClientSettings::read(matches)?, FileTarget::create(path)?);
     run_client(settings, async |env, settings| {
         let hold = !matches.get_flag("no-hold");
-        print("written", &backup::take(&mut leader_client(&env, settings), &mut target, hold).await?)
+        let taken = backup::take(&mut leader_client(&env, settings), &mut target, hold).await;
+        print("written", &taken.map_err(|error| name_file(path, error))?)
     })
 }
 
@@ -135,6 +136,11 @@ fn open(path: &Path) -> Result<BufReader<File>, BackupError> {
 
 fn about(path: &Path, why: impl Display) -> BackupError {
     BackupError(format!("{}: {why}", path.display()))
+}
+
+/// Puts the path into an error of code that knows its target only as `file`.
+pub(super) fn name_file(path: &Path, error: BackupError) -> BackupError {
+    error.0.strip_prefix("file: ").map(|why| about(path, why)).unwrap_or(error)
 }
 
 pub(super) fn print_info(

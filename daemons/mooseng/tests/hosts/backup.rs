@@ -203,7 +203,7 @@ fn a_bare_host_needs_only_the_backup_and_the_master_key() {
     let other_keys = TempDir::fresh();
     let other_key = found(&other, &other_keys);
     let server = start(&other_keys, &other);
-    assert_fails(&replace(&other_keys, &other, "--json"), "a backup of another cluster");
+    assert_fails(&replace(&other_keys, &other, "--json"), &format!("{file}: is a backup of another cluster"));
     drop(server);
     let verify = || with(&new_keys, mooseng(&["backup", "--verify", file])).output().expect("it starts");
     assert!(stdout(verify()).contains("also needs the master key"));

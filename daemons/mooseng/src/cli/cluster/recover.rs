@@ -1,7 +1,7 @@
 //! `mooseng cluster recover`: starts new groups from stopped metadata servers, after a group has lost most of its voters
 //! for good.
 
-use crate::cli::backup::{FileTarget, print_info};
+use crate::cli::backup::{FileTarget, name_file, print_info};
 use crate::cli::failure::CliError;
 use crate::cli::meta::{SECTION, journal_config};
 use crate::cli::output::{escaped, print_bytes};
@@ -49,7 +49,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         survivor.defects.iter().for_each(|why| stderr::log(format_args!("warning: {}", escaped(why))));
         let info = survivor.info();
         if let Some(path) = matches.get_one::<PathBuf>("save") {
-            survivor.save(&mut FileTarget::create(path)?).await?;
+            survivor.save(&mut FileTarget::create(path)?).await.map_err(|error| name_file(path, error))?;
             return print_info(path, "written", &info, matches.get_flag("json"));
         }
         let Survivor { identity, states, addresses, .. } = survivor;
