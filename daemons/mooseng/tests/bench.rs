@@ -79,6 +79,7 @@ fn bad_input_gets_one_line() {
         ("run create target --rounds 0", 2, "rounds: "),
         ("export 7", 1, "run: there is no run 7; "),
         ("import target/kept", 1, "target/kept: the file is empty; "),
+        ("history --database mistyped", 1, "database: mistyped: does not exist; "),
         ("history --database target", 1, "database: target: "),
         ("run create target --database postgres://127.0.0.1:1/a", 1, "database: postgres://127.0.0.1:1/a: "),
         ("run create /proc", 1, "create on /proc: /proc: "),

@@ -5,6 +5,8 @@ use crate::{Error, Result};
 
 pub(super) struct Dialect {
     pub(super) serial_key: &'static str,
+    /// Returns a row if the database belongs to another program.
+    pub(super) find_foreign: Option<&'static str>,
     pub(super) before_schema: &'static str,
     pub(super) for_each_connection: &'static str,
     /// The error codes that mean a lock timeout, and those that mean damage.
@@ -16,6 +18,11 @@ pub(super) struct Dialect {
 /// With these settings, saving the progress of a run does not sync the disk that it measures.
 const SQLITE: Dialect = Dialect {
     serial_key: "INTEGER PRIMARY KEY",
+    find_foreign: Some(
+        "WITH own (name) AS (VALUES ('machine'), ('run'), ('target'), ('benchmark'), ('round'))
+         SELECT name FROM sqlite_master WHERE tbl_name NOT IN own
+         AND EXISTS (SELECT name FROM own EXCEPT SELECT name FROM sqlite_master)",
+    ),
     before_schema: "PRAGMA journal_mode = WAL",
     for_each_connection: "PRAGMA synchronous = NORMAL",
     locked: &["5", "261", "517"],
@@ -26,6 +33,7 @@ const SQLITE: Dialect = Dialect {
 /// Without the advisory lock, one of two processes that create the same table fails.
 const POSTGRESQL: Dialect = Dialect {
     serial_key: "BIGINT GENERATED ALWAYS AS IDENTITY PRIMARY KEY",
+    find_foreign: None,
     before_schema: "SELECT 1 FROM pg_advisory_lock(9421)",
     for_each_connection: "SET lock_timeout = '5s'",
     locked: &["55P03"],
@@ -41,7 +49,7 @@ pub(super) struct Location {
     pub(super) url: String,
     pub(super) dialect: &'static Dialect,
     /// For messages. It has no password.
-    name: String,
+    pub(super) name: String,
 }
 
 impl Location {

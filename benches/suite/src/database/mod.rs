@@ -51,21 +51,31 @@ impl Database {
         });
         let pool = options.connect_lazy(&location.url).map_err(|error| location.explain(&error))?;
         let database = Self { pool, location };
-        database.within(CALL_MAX, database.create_tables()).await?;
+        if !database.within(CALL_MAX, database.create_tables()).await? {
+            let name = &database.location.name;
+            return Err(Error::Database(format!("{name}: belongs to another program; specify another file")));
+        }
         Ok(database)
     }
 
     /// Uses a connection of its own, because the pool would retry, and hide why it cannot connect.
-    async fn create_tables(&self) -> sqlx::Result<()> {
+    /// Returns false, and changes nothing, if the database belongs to another program.
+    async fn create_tables(&self) -> sqlx::Result<bool> {
         let dialect = self.location.dialect;
         let mut connection = AnyConnection::connect(&self.location.url).await?;
+        if let Some(statement) = dialect.find_foreign {
+            let foreign = query(statement).fetch_all(&mut connection).await?.len();
+            if foreign > 0 {
+                return connection.close().await.map(|()| false);
+            }
+        }
         query(dialect.before_schema).execute(&mut connection).await?;
         for statement in include_str!("schema.sql").split(';') {
             query(AssertSqlSafe(statement.replace("SERIAL_KEY", dialect.serial_key)))
                 .execute(&mut connection)
                 .await?;
         }
-        connection.close().await
+        connection.close().await.map(|()| true)
     }
 
     /// Lets SQLite move its log into the main file.

@@ -78,6 +78,15 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         return fill::run(matches);
     }
     let options = Options { location: matches.get_one("database").cloned(), json: matches.get_flag("json") };
+    if matches!(matches.subcommand_name(), Some("compare" | "history" | "export"))
+        && let Some(file) = &options.location
+        && !file.contains("://")
+        && matches!(Path::new(file).try_exists(), Ok(false))
+    {
+        return Err(CliError::Other(format!(
+            "database: {file}: does not exist; specify a file with results"
+        )));
+    }
     match BenchCommand::from_arg_matches(matches).map_err(|error| CliError::Other(error.to_string()))? {
         BenchCommand::List => {
             let benchmarks = mooseng_suite::list();
