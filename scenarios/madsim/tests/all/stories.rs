@@ -42,7 +42,7 @@ async fn run_workload(world: &MadWorld, fault: Fault, rounds: u32) {
         let (cluster, model, env) = (cluster.clone(), model.clone(), host.start());
         clients.push(host.spawn(async move {
             let client = Client::open(&cluster, env, model).await;
-            client.work(&format!("own-{number}"), rounds).await;
+            client.work(&format!("own-{number}"), rounds, fault == Fault::RepliesAreLost).await;
         }));
         hosts.push(host);
     }

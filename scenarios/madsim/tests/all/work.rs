@@ -5,7 +5,7 @@ use crate::cluster::Cluster;
 use mooseng_client::{Answered, ClientError, Session};
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Answer, Attr, Name, Op, Outcome, Query, Refusal, RenameMode};
+use mooseng_core::namespace::{Answer, Attr, AttrChange, Name, Op, Outcome, Query, Refusal, RenameMode};
 use mooseng_core::random::Rng;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -139,6 +139,13 @@ impl Client {
         self.model.with(parent, |entries| entries.insert(target.to_owned(), Some(inode)));
     }
 
+    /// Makes a change whose retry can enter the log. A retry that changes a name waits for its first attempt.
+    async fn set_mode(&self, inode: InodeId, mode: u16) {
+        let change = AttrChange { mode: Some(mode), ..AttrChange::default() };
+        let Some(outcome) = self.change(Op::SetAttr { inode, change }).await else { return };
+        assert_eq!(attr(outcome).map(|attr| attr.mode), Ok(mode), "mode of {inode:?}");
+    }
+
     /// Checks a lookup against the model. No other client may change the entry meanwhile.
     pub(crate) async fn check(&self, parent: InodeId, entry: &str) {
         let expected = self.model.with(parent, |entries| entries.get(entry).copied());
@@ -152,12 +159,15 @@ impl Client {
     }
 
     /// Runs rounds of changes and queries, with random pauses.
-    pub(crate) async fn work(&self, own: &str, rounds: u32) {
+    pub(crate) async fn work(&self, own: &str, rounds: u32, sets_modes: bool) {
         let mut rng = self.env.rng("work", 0);
         let shared = self.shared_directory().await;
         let Some(own) = self.create_private(InodeId::ROOT, own, true).await else { return };
         let mut inner = None;
         for round in 0..rounds {
+            if sets_modes {
+                self.set_mode(own, 0o700 | (round % 0o100) as u16).await;
+            }
             let [fresh, moved, linked] = ["f", "m", "l"].map(|letter| padded_name(letter, round));
             let created = self.create_private(own, &fresh, false).await;
             if round % 5 == 0 {
