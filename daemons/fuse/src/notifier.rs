@@ -174,7 +174,7 @@ mod tests {
         kernel.read_exact(&mut [0]).unwrap();
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let _entered = runtime.enter();
-        let mut closing = std::pin::pin!(notifier.close());
+        let mut closing = Box::pin(notifier.close());
         assert_eq!(closing.as_mut().now_or_never(), None);
         kernel.read_exact(&mut vec![0; more_than_fits - 1]).unwrap();
         runtime.block_on(closing);
