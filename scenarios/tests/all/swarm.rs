@@ -59,8 +59,8 @@ const SEEDS: &[(&str, u64, u64)] = &[
     ("combined", 1, 4),
 ];
 const COMPONENT_SEEDS: u64 = 200;
-/// While a rare case is missing, a long sweep goes on in steps of this many seeds, up to three times its length and
-/// four more steps.
+/// While a rare case is missing, a long sweep without findings goes on in steps of this many seeds, up to three times
+/// its length and four more steps.
 const EXTRA_SEEDS: u64 = 50;
 
 /// Runs seeds on all cores, and adds them to `tally`.
@@ -156,6 +156,14 @@ fn first_new_seed() -> u64 {
     text.parse().expect("MOOSENG_FIRST_SEED is set to a decimal number")
 }
 
+/// `MOOSENG_SCENARIOS=swarm,slots` limits the long sweep of clusters to these.
+fn is_selected(scenario: &str) -> bool {
+    let Ok(names) = std::env::var("MOOSENG_SCENARIOS") else { return true };
+    let unknown = names.split(',').find(|name| SEEDS.iter().all(|(listed, ..)| listed != name));
+    assert_eq!(unknown, None, "MOOSENG_SCENARIOS names only scenarios of clusters");
+    names.split(',').any(|name| name == scenario)
+}
+
 #[test]
 #[ignore = "`.ci/long seeds` runs it"]
 fn long_sweep_of_components() {
@@ -167,9 +175,15 @@ fn long_sweep_of_components() {
 fn long_sweep_of_clusters() {
     let first = first_new_seed();
     let mut failed = Vec::new();
-    for (scenario, _, count) in SEEDS {
+    for (scenario, _, count) in SEEDS.iter().filter(|(scenario, ..)| is_selected(scenario)) {
         let mut tally = sweep(scenario, Variation::default(), first..first + count, Tally::default());
-        while !coverage::missing(scenario, &tally).is_empty() && tally.seeds < 3 * count + 4 * EXTRA_SEEDS {
+        for case in coverage::missing(scenario, &tally) {
+            println!("{scenario} has not reached in {count} seeds: {case}");
+        }
+        while tally.findings.is_empty()
+            && !coverage::missing(scenario, &tally).is_empty()
+            && tally.seeds < 3 * count + 4 * EXTRA_SEEDS
+        {
             let next = first + tally.seeds;
             tally = sweep(scenario, Variation::default(), next..next + EXTRA_SEEDS, tally);
         }
