@@ -128,16 +128,18 @@ impl Identity {
             return Err(StorageError::Absent { file: path });
         };
         let (mut identity, mut stored_role) = (Err(EnvelopeError::Broken), Err(EnvelopeError::Broken));
+        let mut has_magic = false;
         for (copy, at) in [0, COPY_AT].into_iter().enumerate() {
             let (id_copy, role_copy) = match file.read_at(at as u64, ROLE_AT + ROLE.bytes_max).await {
                 Ok(bytes) => {
                     let (front, back) = bytes.split_at(bytes.len().min(ROLE_AT));
+                    has_magic |= front.starts_with(IDENTITY.magic) || back.starts_with(ROLE.magic);
                     (Self::decode(front), Role::decode(back))
                 }
                 Err(DiskError::Io { .. }) => (Err(EnvelopeError::Broken), Err(EnvelopeError::Broken)),
                 Err(error) => return Err(error.into()),
             };
-            if copy == 0 || identity.is_err() && id_copy.is_ok() {
+            if copy == 0 || identity.is_err() && matches!(id_copy, Ok(_) | Err(EnvelopeError::Version(_))) {
                 identity = id_copy;
             }
             if copy == 0 || stored_role.is_err() && role_copy.is_ok() {
@@ -146,6 +148,10 @@ impl Identity {
             if identity.is_ok() && stored_role.is_ok() {
                 break;
             }
+        }
+        // Any intact magic shows that the first one is only damaged.
+        if has_magic && identity == Err(EnvelopeError::Foreign) {
+            identity = Err(EnvelopeError::Broken);
         }
         let identity = identity.map_err(|fault| IDENTITY.explain(fault, &path))?;
         let role_matches = match stored_role {
@@ -269,6 +275,12 @@ mod tests {
         );
         let newer = Envelope { version: 9, ..IDENTITY }.seal(b"something else");
         assert!(line(&newer).contains("has format version 9, and this program knows 4"));
+        let mut rotten = IDENTITY_ONE.image(Role::Metadata);
+        rotten[2] ^= 1;
+        rotten[COPY_AT + 2] ^= 1;
+        assert_eq!(line(&rotten), line(&whole[..30]), "it is damaged, not foreign");
+        rotten[COPY_AT..][..newer.len()].copy_from_slice(&newer);
+        assert_eq!(line(&rotten), line(&newer), "the intact copy counts");
         for bit in 0..whole.len() * 8 {
             let mut flipped = whole.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
