@@ -4,8 +4,9 @@ use super::borders::{BorderMessage, RoundPhase};
 use crate::MetaServer;
 use futures::channel::oneshot;
 use futures::future::{FutureExt, Shared, join};
-use mooseng_core::env::{sleep, timeout};
+use mooseng_core::env::{Env, sleep, timeout};
 use mooseng_core::id::{GroupId, InodeId};
+use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use mooseng_meta_service::request::ChangeReply;
 use mooseng_meta_state::State;
@@ -22,6 +23,8 @@ const WAIT_MAX: Duration = Duration::from_millis(150);
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// For how long grants are restricted after a change had to wait for them. It outlasts a client's backoff.
 const RESTRICTED_FOR: Duration = Duration::from_secs(3);
+/// A rename's restriction is shorter by a random time up to this.
+const JITTER_MS_MAX: u64 = 1_500;
 /// Max restrictions of each kind.
 const RESTRICTED_MAX: usize = 16;
 /// A waiting rename ends all allowances at most this often.
@@ -54,9 +57,14 @@ impl AllowanceClaims {
         }
     }
 
-    pub(super) fn vacate(&mut self, state: &State, directory: InodeId, now: Instant) {
+    /// Two renames may each need an allowance below the directory that the other one moves. If both restrictions ended
+    /// together, both would get it and block each other again.
+    pub(super) fn vacate(&mut self, env: &Env, state: &State, directory: InodeId) {
         if let Some(parent) = state.recorded_parent(directory) {
-            self.moving_until.insert((directory, parent), now + RESTRICTED_FOR);
+            let now = env.clock().now();
+            let jitter_ms = env.rng("vacate", now.as_nanos() ^ directory.raw()).below(JITTER_MS_MAX);
+            let until = now + RESTRICTED_FOR.saturating_sub(Duration::from_millis(jitter_ms));
+            self.moving_until.insert((directory, parent), until);
         }
     }
 }

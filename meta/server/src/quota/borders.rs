@@ -197,7 +197,7 @@ impl MetaServer {
             Ok(BorderMessage::Announce) => self.log_border(group, BorderCommand::Announce).await?,
             Ok(BorderMessage::Vacate(directory)) => {
                 let state = self.led_state(group).await?;
-                self.tables(group).claims().vacate(&state, directory, self.env.clock().now());
+                self.tables(group).claims().vacate(&self.env, &state, directory);
             }
             Err(field) => return Err(Status::new(Code::Invalid, format!("body: malformed {field}"))),
         }
