@@ -63,8 +63,10 @@ impl Envelope {
         let mut fields = Fields::new(bytes);
         let magic = fields.take(8).ok_or(EnvelopeError::Foreign)?;
         if magic != self.magic {
-            // A zeroed or unreadable magic indicates damage, not a foreign file.
-            let lost = magic == [0; 8] || magic == [UNREADABLE; 8];
+            // A zeroed or unreadable magic, or one flipped bit, indicates damage, not a foreign file.
+            let flipped: u32 =
+                magic.iter().zip(self.magic).map(|(found, own)| (found ^ own).count_ones()).sum();
+            let lost = flipped == 1 || magic == [0; 8] || magic == [UNREADABLE; 8];
             return Err(if lost { EnvelopeError::Broken } else { EnvelopeError::Foreign });
         }
         let version = fields.u32().ok_or(EnvelopeError::Broken)?;
@@ -122,8 +124,7 @@ mod tests {
         for bit in 0..sealed.len() * 8 {
             let mut flipped = sealed.clone();
             flipped[bit / 8] ^= 1 << (bit % 8);
-            let expected = if bit < 64 { EnvelopeError::Foreign } else { EnvelopeError::Broken };
-            assert_eq!(FORMAT.open(&flipped), Err(expected), "bit {bit}");
+            assert_eq!(FORMAT.open(&flipped), Err(EnvelopeError::Broken), "bit {bit}");
         }
         for len in 0..sealed.len() {
             assert!(FORMAT.open(&sealed[..len]).is_err(), "truncated to {len}");

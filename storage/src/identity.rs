@@ -276,8 +276,8 @@ mod tests {
         let newer = Envelope { version: 9, ..IDENTITY }.seal(b"something else");
         assert!(line(&newer).contains("has format version 9, and this program knows 4"));
         let mut rotten = IDENTITY_ONE.image(Role::Metadata);
-        rotten[2] ^= 1;
-        rotten[COPY_AT + 2] ^= 1;
+        rotten[2] ^= 3;
+        rotten[COPY_AT + 2] ^= 3;
         assert_eq!(line(&rotten), line(&whole[..30]), "it is damaged, not foreign");
         rotten[COPY_AT..][..newer.len()].copy_from_slice(&newer);
         assert_eq!(line(&rotten), line(&newer), "the intact copy counts");
