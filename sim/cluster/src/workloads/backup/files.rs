@@ -5,7 +5,7 @@ use crate::monitor::Monitor;
 use bytes::Bytes;
 use mooseng_client::mount::{AccessMode, FsError, HandleId, Mount, MountConfig, NewFile, WriteMode};
 use mooseng_core::env::{Env, sleep};
-use mooseng_core::id::{InodeId, Slot};
+use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, AttrChange, Caller, Name, Op, Refusal, RenameMode};
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
@@ -46,6 +46,8 @@ pub(super) struct Files {
     /// Locked during a step.
     rng: futures::lock::Mutex<ChaCha8Rng>,
     versions: Mutex<Vec<Version>>,
+    /// The inode of each file that a step has changed and none has removed since.
+    inodes: Mutex<BTreeMap<u64, InodeId>>,
 }
 
 fn name(file: u64) -> Name {
@@ -115,6 +117,7 @@ impl Files {
             open,
             directories,
             versions: vec![first].into(),
+            inodes: Mutex::default(),
         })
     }
 
@@ -187,9 +190,13 @@ impl Files {
         }
     }
 
-    /// The slot with a file's name and inode.
-    fn slot_of(&self, file: u64) -> Slot {
-        parent(&self.directories, file).slot()
+    /// The files whose directory is in these slots, and also their inode if they exist. The two slots may differ.
+    pub(super) fn files_within(&self, slots: &SlotSet) -> Vec<u64> {
+        let inodes = lock(&self.inodes);
+        (0..=OPEN)
+            .filter(|file| slots.contains(&parent(&self.directories, *file).slot()))
+            .filter(|file| inodes.get(file).is_none_or(|inode| slots.contains(&inode.slot())))
+            .collect()
     }
 
     pub(super) async fn change_some(&self, count: u32) -> Result<(), String> {
@@ -207,12 +214,14 @@ impl Files {
         let (file, mount) = (rng.below(NAMES), &self.mount);
         if tree.contains_key(&file) && rng.chance(120_000) {
             tree.remove(&file);
+            lock(&self.inodes).remove(&file);
             return mount
                 .change(ROOT, &Op::Unlink { parent: parent(&self.directories, file), name: name(file) })
                 .await
                 .map(drop);
         }
         let (inode, handle) = open(mount, &self.directories, file).await?;
+        lock(&self.inodes).insert(file, inode);
         let mut bytes = tree.get(&file).map(|bytes| bytes.to_vec());
         match &mut bytes {
             None if file == CODED => {
@@ -269,11 +278,11 @@ impl Files {
         Ok(tree)
     }
 
-    /// A file in one of the `current` slots must be as in the last of these trees, and any other as in one of them.
-    pub(super) async fn adopt_mixture(&self, history: &[Tree], current: &SlotSet) -> Result<(), String> {
+    /// Each of the `current` files must be as in the last of these trees, and any other as in one of them.
+    pub(super) async fn adopt_mixture(&self, history: &[Tree], current: &[u64]) -> Result<(), String> {
         let found = self.adopt().await?;
         for file in 0..=OPEN {
-            let count = if current.contains(&self.slot_of(file)) { 1 } else { history.len() };
+            let count = if current.contains(&file) { 1 } else { history.len() };
             if !history.iter().rev().take(count).any(|tree| tree.get(&file) == found.get(&file)) {
                 return Err(format!("f{file} differs from the last {count} versions of the model"));
             }

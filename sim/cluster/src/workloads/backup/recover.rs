@@ -118,9 +118,8 @@ impl BackupRun<'_, '_> {
         let mount = self.mount(RECOVERED, 1)?;
         self.wait_for_repair(RECOVERED).map_err(|(_, what)| failed(what))?;
         let reader = mount.clone();
-        self.finish("recovered", async move {
-            reader.adopt_mixture(&remains.history, &remains.current_slots()).await
-        })?;
+        let current = old_mount.files_within(&remains.current_slots());
+        self.finish("recovered", async move { reader.adopt_mixture(&remains.history, &current).await })?;
         self.finish("old-mount", async move { old_mount.check_fenced().await })?;
         self.confirm(RECOVERED)?;
         self.change_files(&mount)?;
