@@ -149,6 +149,7 @@ impl Announcer {
         self.check_level(reply.level);
         self.server.keys().update(&reply.keys.unwrap_or_default(), sent_at);
         self.follow(reply.settings.unwrap_or_default());
+        self.learn_members(&reply.members);
         probe!("chunk server registered");
         self.presence.registered(reply.term);
         Ok(reply.heartbeat_ms)
@@ -192,8 +193,7 @@ impl Announcer {
         }
         let revoked = reply.revoked.iter().filter_map(|principal| principal.parse().ok());
         plant!("chunk-server-admits-removed-host", self.server.revoked.extend(revoked), drop(revoked));
-        self.server.config.members.set(&reply.members);
-        self.route.learn(&self.server.config.members);
+        self.learn_members(&reply.members);
         self.presence.on_heartbeat_reply(reply.term, reply.known, reported);
         if found.is_empty() {
             self.presence.on_all_reported(reply.damage_round);
@@ -205,6 +205,11 @@ impl Announcer {
             self.revoked_count = 0;
         }
         Ok(if reply.known { reply.heartbeat_ms } else { 0 })
+    }
+
+    fn learn_members(&mut self, members: &[String]) {
+        self.server.config.members.set(members);
+        self.route.learn(&self.server.config.members);
     }
 
     fn follow(&self, settings: ChunkSettings) {

@@ -128,7 +128,8 @@ impl MetaServer {
         });
         let heartbeat_ms = heartbeat.as_millis() as u64;
         let keys = Some(self.server_keys(&handle, &state, server));
-        Ok(RegisterChunkServerReply { heartbeat_ms, term, level, keys, settings: chunk_settings(&state) })
+        let settings = chunk_settings(&state);
+        Ok(RegisterChunkServerReply { heartbeat_ms, term, level, keys, settings, members: addresses(&view) })
     }
 
     pub(super) async fn chunk_heartbeat(

@@ -80,7 +80,7 @@ impl HeartbeatTrial {
         for index in 0..PARTS {
             self.server.store(part_id(1, index), draw_bytes(&mut self.driver, PART_BYTES as usize)).await?;
         }
-        // The first heartbeat brings the list of members.
+        // The first reply brings the list of members.
         self.driver.sleep(PAUSE).await;
         let weights = swarm(&mut self.driver.rng, [10, 4, 4, 3, 2, 2]);
         let changes = swarm(&mut self.driver.rng, [1; 6]);

@@ -150,8 +150,9 @@ impl Cluster for ModelMember {
         lock(&self.group).registration = Some(request);
         let reply =
             ChunkHeartbeatReply { revoked: Vec::new(), generation: 0, ..lock(&self.group).reply.clone() };
-        let ChunkHeartbeatReply { heartbeat_ms, term, keys, level, settings, .. } = self.send(reply).await?;
-        Ok(RegisterChunkServerReply { heartbeat_ms, term, keys, level, settings })
+        let ChunkHeartbeatReply { heartbeat_ms, term, keys, level, settings, members, .. } =
+            self.send(reply).await?;
+        Ok(RegisterChunkServerReply { heartbeat_ms, term, keys, level, settings, members })
     }
 
     async fn chunk_heartbeat(
