@@ -9,7 +9,7 @@ use crate::inbox::Lane;
 use crate::machine::StateMachine;
 use mooseng_core::env::Address;
 use mooseng_core::event::Event;
-use mooseng_core::id::{GroupId, ReplicaId};
+use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::plant;
 use mooseng_net::proto::raft::{InquireReply, InquireRequest, ReplicaState};
 use std::time::Duration;
@@ -82,6 +82,14 @@ impl<M: StateMachine> RaftGroup<M> {
             let answer = client.inquire(&request, deadline).await.ok().and_then(|reply| parse_reply(&reply));
             let _ = inbox.put(Lane::Report, Input::Answered { peer, answer });
         });
+    }
+
+    /// An unknown server may be the only way to the leader: all members that this replica knows may have left.
+    pub(super) fn on_announcement(&mut self, server: ServerId, address: Address) {
+        if !self.peers.knows_server(server) {
+            self.ask_for_members(&address);
+        }
+        self.peers.announced(self.replica.members(), server, address);
     }
 
     fn ask_for_members(&self, server: &Address) {

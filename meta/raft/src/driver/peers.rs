@@ -107,6 +107,10 @@ impl Peers {
         replica == self.own || self.addresses.contains_key(&replica)
     }
 
+    pub(super) fn knows_server(&self, server: ServerId) -> bool {
+        self.servers.values().any(|known| *known == server)
+    }
+
     /// Does `sender` speak for a replica of another server? An unknown replica passes, because it may be a new leader.
     pub(super) fn is_forged(&self, replica: ReplicaId, sender: ServerId) -> bool {
         let is_forged = self.servers.get(&replica).is_some_and(|server| *server != sender);

@@ -240,9 +240,7 @@ fn input<M: StateMachine>(machine: &mut M, input: Input<M::State, M::Request>) {
         Input::Copy { reply } => {
             drop(reply.send(Ok(Box::new((view(machine), machine.group().state.clone())))))
         }
-        Input::Announced { server, address } => {
-            group.peers.announced(group.replica.members(), server, address)
-        }
+        Input::Announced { server, address } => group.on_announcement(server, address),
         Input::Serving { index } => group.snapshots.serving(index, now),
         Input::SnapshotDamaged { index } => group.snapshots.mark_damaged(index),
         Input::Answered { peer, answer } => group.answered(peer, answer),
