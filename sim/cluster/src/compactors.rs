@@ -10,9 +10,13 @@ use mooseng_client::data::SliceStore;
 use mooseng_client::file::compactor::{self, CompactorConfig, JobSource, NextJob, WorkerSession};
 use mooseng_client::file::{Delegation, FileService, PendingAnswer};
 use mooseng_client::{Answered, ClientError, SessionConfig};
+use mooseng_core::capability::PrincipalId;
 use mooseng_core::env::{Address, Env};
-use mooseng_core::id::InodeId;
+use mooseng_core::id::{InodeId, ServerId};
+use mooseng_core::identity::Principal;
 use mooseng_core::namespace::{Caller, Op, Query};
+use mooseng_meta_state::State;
+use mooseng_meta_state::command::CommandKind;
 use mooseng_net::rpc::hello::Versions;
 use mooseng_sim_machine::lock;
 use mooseng_sim_oracle::history::CallInput;
@@ -81,6 +85,7 @@ impl Compactors {
         let worker = CompactionWorker {
             shared: self.clone(),
             client: self.clients + number as usize - 1,
+            server: super::chunks::server_id(number),
             session: session.clone(),
             stop: Mutex::new(Some(stop)),
         };
@@ -97,6 +102,15 @@ impl Compactors {
     pub(super) fn have_stopped(&self) -> bool {
         self.running.load(Ordering::Relaxed) == 0
     }
+}
+
+/// Has the leader logged this command instead of a change that a retired server's worker may no longer make?
+pub(super) fn is_denial(state: &State, kind: &CommandKind) -> bool {
+    let CommandKind::Mutate { session, op: Op::SetAttr { inode: InodeId::UNUSED, .. }, .. } = kind else {
+        return false;
+    };
+    let is_owner = |server| state.session_owner(*session) == Some(PrincipalId::of(&Principal::chunk(server)));
+    state.server_modes().any(|(server, mode)| mode.is_retired && is_owner(server))
 }
 
 /// Counts a worker as running until it stops or crashes.
@@ -118,6 +132,7 @@ impl Drop for RunningGuard<'_> {
 struct CompactionWorker {
     shared: Arc<Compactors>,
     client: usize,
+    server: ServerId,
     session: WorkerSession,
     /// Signalled when the worker stops.
     stop: Mutex<Option<oneshot::Sender<()>>>,
@@ -129,7 +144,7 @@ impl FileService for CompactionWorker {
             let Some(record) = &self.shared.record else { return self.session.change(caller, op).await };
             let call = OpenCall::begin(record, self.client, caller, CallInput::Change(op.clone()));
             let result = self.execute(op, &call).await;
-            Ok(call.end(result)?.outcome?)
+            Ok(call.end_for_worker(self.server, result)?.outcome?)
         })
     }
 

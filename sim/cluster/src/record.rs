@@ -4,8 +4,8 @@
 use super::audit::Audits;
 use super::client::ending;
 use mooseng_client::{Answered, ClientError};
-use mooseng_core::id::{GroupId, InodeId, SessionId};
-use mooseng_core::namespace::{Caller, FileLock};
+use mooseng_core::id::{GroupId, InodeId, ServerId, SessionId};
+use mooseng_core::namespace::{Caller, FileLock, Refusal};
 use mooseng_core::time::Instant;
 use mooseng_meta_state::State;
 use mooseng_net::rpc::Load;
@@ -166,6 +166,18 @@ impl RunRecord {
             self.report(Fact::NoSpace { number });
         }
         self.check(|judge| judge.end(now, number, ending(now, result)));
+    }
+
+    /// Is this the leader's denial of a call by the worker of `server`? A retired server's tags are void, so every
+    /// file is stale to it.
+    pub(super) fn is_denied(&self, number: usize, server: ServerId, reply: &Answered) -> bool {
+        let is_retired =
+            lock(&self.states).get(&reply.group).is_some_and(|state| state.server_mode(server).is_retired);
+        let is_executed = self.judge(|judge| {
+            let request = judge.history().operations()[number].request;
+            judge.log(reply.group).get(reply.index).is_some_and(|entry| entry.request == request)
+        });
+        reply.outcome == Err(Refusal::Stale) && is_retired && !is_executed
     }
 
     /// Ends a cancelled call with an unknown outcome.

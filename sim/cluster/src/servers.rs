@@ -387,6 +387,9 @@ fn on_apply(control: Control, record: Arc<RunRecord>, upgrades: Option<Arc<Upgra
                 }
                 record.report_in(group, Fact::ServerModes { modes: &modes, slices: &slices });
             }
+            if super::compactors::is_denial(state, &command.kind) {
+                record.judge(|judge| judge.report_denial(group, index));
+            }
             // The model cannot predict a retirement, the end of a grace period, or a participant's refusal.
             if let Reply::Outcome { outcome: outcome @ Err(reason), index } = &applied.reply
                 && (matches!(reason, Refusal::ServerRetired | Refusal::QuotaExceeded) || !is_single)

@@ -261,6 +261,7 @@ pub fn describe_ending(operation: &Operation) -> String {
     match &operation.ending {
         Ending::Never => "no reply".to_owned(),
         Ending::NotExecuted { .. } => "not executed".to_owned(),
+        Ending::Denied { .. } => "denied: its chunk server is retired".to_owned(),
         Ending::StoreFirst { .. } => "store the data first".to_owned(),
         Ending::Unknown { .. } => "gave up: outcome unknown".to_owned(),
         Ending::Answered { outcome, index, .. } => format!("{} (index {index})", describe_outcome(outcome)),

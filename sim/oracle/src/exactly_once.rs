@@ -37,7 +37,10 @@ impl Oracle for ExactlyOnce {
             let about = operation.map_or_else(|| format!("request {request}"), |one| one.to_string());
             let what = match (before, operation.map(|operation| &operation.ending)) {
                 (Some(before), _) => format!("{about} took effect at index {before} and again at {index}"),
-                (None, Some(Ending::NotExecuted { .. } | Ending::StoreFirst { .. })) => {
+                (
+                    None,
+                    Some(Ending::NotExecuted { .. } | Ending::StoreFirst { .. } | Ending::Denied { .. }),
+                ) => {
                     format!("{about} took effect at index {index}, but was reported as not executed")
                 }
                 (None, _) => continue,

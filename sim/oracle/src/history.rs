@@ -12,7 +12,7 @@ pub use tenures::Tenures;
 use mooseng_core::id::{GroupId, InodeId, SessionId, Slot};
 use mooseng_core::namespace::{Caller, Op, Outcome, Query};
 use mooseng_core::time::Instant;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// The change or query that a client submitted.
@@ -59,6 +59,8 @@ pub enum Ending {
     NotExecuted { at: Instant },
     /// The server replied that the commit's data must first be stored on chunk servers. Nothing changed.
     StoreFirst { at: Instant },
+    /// The leader denied the change to the compaction worker of a retired chunk server. Nothing changed.
+    Denied { at: Instant },
     /// The client gave up. A change may have taken effect, or may yet.
     Unknown { at: Instant },
 }
@@ -100,7 +102,7 @@ impl Operation {
 
     /// Whether the client learned that the call changed nothing and never will.
     pub fn is_not_executed(&self) -> bool {
-        matches!(self.ending, Ending::NotExecuted { .. } | Ending::StoreFirst { .. })
+        matches!(self.ending, Ending::NotExecuted { .. } | Ending::StoreFirst { .. } | Ending::Denied { .. })
     }
 
     /// When the call returned, with or without a reply.
@@ -110,6 +112,7 @@ impl Operation {
             Ending::Answered { at, .. }
             | Ending::NotExecuted { at }
             | Ending::StoreFirst { at }
+            | Ending::Denied { at }
             | Ending::Unknown { at } => Some(*at),
         }
     }
@@ -254,16 +257,19 @@ pub struct CommitLog {
     entries: BTreeMap<u64, Committed>,
     /// Outcomes that were reported before their entries.
     outcomes: BTreeMap<u64, Outcome>,
+    /// The entries that hold the denial of a request instead of its change.
+    denials: BTreeSet<u64>,
 }
 
 impl CommitLog {
     /// Records an applied entry. Fails with the earlier entry if a replica reported a different one at this
     /// index.
     pub fn record(&mut self, index: u64, entry: &Committed) -> Result<(), Box<Committed>> {
-        let known = self.entries.entry(index).or_insert_with(|| entry.clone());
+        let request = if self.denials.contains(&index) { None } else { entry.request };
+        let known = self.entries.entry(index).or_insert_with(|| Committed { request, ..entry.clone() });
         let outcome_differs =
             known.outcome.is_some() && entry.outcome.is_some() && known.outcome != entry.outcome;
-        if known.term != entry.term || known.request != entry.request || outcome_differs {
+        if known.term != entry.term || known.request != request || outcome_differs {
             return Err(Box::new(known.clone()));
         }
         if known.outcome.is_none() {
@@ -275,6 +281,11 @@ impl CommitLog {
     /// Records the outcome of the entry that is being applied.
     pub fn report_outcome(&mut self, index: u64, outcome: &Outcome) {
         self.outcomes.insert(index, outcome.clone());
+    }
+
+    /// Records that the entry that is being applied only denies its request.
+    pub fn report_denial(&mut self, index: u64) {
+        self.denials.insert(index);
     }
 
     pub fn get(&self, index: u64) -> Option<&Committed> {
@@ -313,6 +324,18 @@ mod tests {
         assert_eq!(log.record(7, &entry(2)), Err(Box::new(entry(1))));
         let request = Some(RequestId { session: SessionId(1), sequence: 1 });
         assert_eq!(log.record(7, &Committed { request, ..entry(1) }), Err(Box::new(entry(1))));
+    }
+
+    #[test]
+    fn a_denied_request_takes_no_effect() {
+        let mut log = CommitLog::default();
+        let request = Some(RequestId { session: SessionId(1), sequence: 1 });
+        let applied = Committed { request, ..entry(1) };
+        log.report_denial(7);
+        for index in [7, 7, 8] {
+            assert_eq!(log.record(index, &applied), Ok(()));
+        }
+        assert_eq!([log.get(7), log.get(8)], [Some(&entry(1)), Some(&applied)]);
     }
 
     #[test]

@@ -318,6 +318,11 @@ impl Judge {
         self.logs.of_mut(group).report_outcome(index, outcome);
     }
 
+    /// See [`CommitLog::report_denial`].
+    pub fn report_denial(&mut self, group: GroupId, index: u64) {
+        self.logs.of_mut(group).report_denial(index);
+    }
+
     pub fn observe(&mut self, at: Instant, fact: Fact<'_>) -> Result<(), Violation> {
         self.dispatch(at, None, fact)
     }

@@ -69,7 +69,7 @@ impl Progress {
             Ending::Answered { at, .. } if at.since(waits_from) > self.limit => {
                 Some(format!("got a reply only after {}", seconds(at.since(waits_from))))
             }
-            Ending::Answered { .. } | Ending::StoreFirst { .. } => None,
+            Ending::Answered { .. } | Ending::StoreFirst { .. } | Ending::Denied { .. } => None,
             Ending::Never if end.at.since(waits_from) > self.limit => {
                 Some(format!("has no reply after {}", seconds(end.at.since(waits_from))))
             }

@@ -387,6 +387,21 @@ impl<'a> OpenCall<'a> {
         self.record.end(self.number, &result);
         result
     }
+
+    /// Like [`Self::end`], for the compaction worker of `server`.
+    pub(crate) fn end_for_worker(
+        mut self,
+        server: ServerId,
+        result: Result<Answered, ClientError>,
+    ) -> Result<Answered, ClientError> {
+        if !result.as_ref().is_ok_and(|reply| self.record.is_denied(self.number, server, reply)) {
+            return self.end(result);
+        }
+        self.ended = true;
+        let at = self.record.now();
+        self.record.check(|judge| judge.end(at, self.number, Ending::Denied { at }));
+        result
+    }
 }
 
 impl Drop for OpenCall<'_> {

@@ -229,7 +229,7 @@ fn bars(timeline: &Timeline, builder: &SceneBuilder<'_>, end: u64) -> Vec<Bar> {
             Ending::Answered { outcome: Ok(_), .. } if operation.change().is_some() => "changed",
             Ending::Answered { outcome: Ok(_), .. } => "read",
             Ending::Answered { outcome: Err(_), .. } => "refused",
-            Ending::StoreFirst { .. } => "refused",
+            Ending::StoreFirst { .. } | Ending::Denied { .. } => "refused",
             Ending::Never | Ending::NotExecuted { .. } | Ending::Unknown { .. } => "unknown",
         };
         Some(Bar {

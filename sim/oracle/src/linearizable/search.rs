@@ -55,7 +55,9 @@ fn candidates<'a>(part: &Partition<'a>) -> Vec<SearchCandidate<'a>> {
         .filter_map(|operation| {
             let (answered, required) = match &operation.ending {
                 Ending::Answered { at, .. } => (*at, true),
-                Ending::NotExecuted { .. } | Ending::StoreFirst { .. } => return None,
+                Ending::NotExecuted { .. } | Ending::StoreFirst { .. } | Ending::Denied { .. } => {
+                    return None;
+                }
                 // A query without a reply constrains nothing.
                 Ending::Never | Ending::Unknown { .. } if operation.change().is_none() => return None,
                 Ending::Never | Ending::Unknown { .. } => (Instant::MAX, false),
