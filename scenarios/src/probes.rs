@@ -50,6 +50,8 @@ pub const MOUNT_PROBES: &[&str] = &[
 
 /// Probes that no scenario is required to reach, each with the reason.
 pub const PROBES_ELSEWHERE: &[(&str, &str)] = &[
+    ("a file takes another slot than its directory", "the scenario `limits` reaches it"),
+    ("a rebuild outlasts its round", "the scenario `cluster-beyond` reaches it"),
     ("rpc call denied", "`attacks` reaches it"),
     ("a server speaks for the replica of another", "`attacks` reaches it"),
     ("claimed leases refused", "one seed in a hundred: the cache tests reach it"),

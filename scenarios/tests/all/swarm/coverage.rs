@@ -64,6 +64,8 @@ fn probes(scenario: &str) -> Vec<&'static str> {
             "a leaving leader hands over",
             "no voter confirms the leader's clock",
         ],
+        "limits" => vec!["a file takes another slot than its directory"],
+        "cluster-beyond" => vec!["a rebuild outlasts its round"],
         "recover" => vec!["a replica learns that its group was replaced"],
         "groups" => vec!["another server is asked for a session", "a session ends in another group"],
         "layout" => vec![
