@@ -98,6 +98,17 @@ impl Kernel {
         }
     }
 
+    /// The kernel locks a directory that it removes. Another group recalls it meanwhile, and each of its names would
+    /// block that for [`INVALIDATE_TIMEOUT`].
+    pub(super) fn before_removal(&self, inode: InodeId) {
+        self.lock().forget_removed(inode);
+    }
+
+    /// Call this before the reply to the change that has removed a name.
+    pub(super) fn after_removal(&self, parent: InodeId, name: &Name) {
+        self.lock().mark_removed(parent, name.as_bytes());
+    }
+
     /// Records a new handle before its reply. Returns whether the kernel may keep the file's pages, given that they
     /// `are_current`.
     pub(super) fn open(

@@ -22,6 +22,14 @@ const UNCACHED_MAX: usize = 1_024;
 struct CachedItem {
     sent: Instant,
     until: Instant,
+    /// This mount has removed the name. The kernel expires it before it unlocks the directory.
+    is_removed: bool,
+}
+
+impl CachedItem {
+    fn new(sent: Instant, until: Instant) -> Self {
+        Self { sent, until, is_removed: false }
+    }
 }
 
 /// Items to invalidate in the kernel.
@@ -93,7 +101,7 @@ impl KernelCache {
 
     pub(super) fn attributes(&mut self, inode: InodeId, sent: Instant, ttl: Duration) {
         let until = sent + ttl;
-        if self.attributes.insert(inode, CachedItem { sent, until }).is_none() {
+        if self.attributes.insert(inode, CachedItem::new(sent, until)).is_none() {
             self.count += 1;
         }
     }
@@ -127,8 +135,21 @@ impl KernelCache {
 
     pub(super) fn name(&mut self, parent: InodeId, name: Bytes, sent: Instant, ttl: Duration) {
         let until = sent + ttl;
-        if self.names.entry(parent).or_default().insert(name, CachedItem { sent, until }).is_none() {
+        if self.names.entry(parent).or_default().insert(name, CachedItem::new(sent, until)).is_none() {
             self.count += 1;
+        }
+    }
+
+    pub(super) fn mark_removed(&mut self, parent: InodeId, name: &[u8]) {
+        if let Some(item) = self.names.get_mut(&parent).and_then(|names| names.get_mut(name)) {
+            item.is_removed = true;
+        }
+    }
+
+    /// Forgets the removed names of a directory that the kernel has locked since.
+    pub(super) fn forget_removed(&mut self, directory: InodeId) {
+        if let Some(names) = self.names.get_mut(&directory) {
+            self.count -= names.extract_if(.., |_, item| item.is_removed).count();
         }
     }
 
@@ -283,5 +304,20 @@ mod tests {
         assert!(!cache.has_capacity(start + PRUNE_PAUSE / 2), "it is too early for another scan");
         assert!(cache.has_capacity(start + SECOND), "all items expired");
         assert_eq!(cache.count, 0);
+    }
+
+    #[test]
+    fn the_recall_of_a_locked_directory_skips_only_the_names_that_stay_removed() {
+        let mut cache = KernelCache::default();
+        let now = Instant::now();
+        let ttl = Duration::from_secs(5);
+        for name in ["again", "gone"] {
+            cache.name(InodeId::ROOT, name.into(), now, ttl);
+            cache.mark_removed(InodeId::ROOT, name.as_bytes());
+        }
+        cache.name(InodeId::ROOT, "again".into(), now, ttl);
+        cache.forget_removed(InodeId::ROOT);
+        assert_eq!(cache.take(&[InodeId::ROOT], now).names, [(InodeId::ROOT, Bytes::from("again"))]);
+        assert_eq!(cache.entries(), 0);
     }
 }

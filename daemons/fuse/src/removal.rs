@@ -44,6 +44,7 @@ impl Adapter {
                 let [source, target] = entries(&op);
                 let removed = if exchanges(&op) { None } else { target.as_ref().or(source.as_ref()) };
                 let inode = removed.and_then(|entry| mount.known().last_named_by(entry));
+                inode.inspect(|inode| kernel.before_removal(*inode));
                 let leased = inode.filter(|inode| {
                     let keeps_lease = |(parent, _): &Entry| mount.keeps_lease(*parent, *inode);
                     // The delay would also keep the pages of an open file out.
@@ -53,6 +54,11 @@ impl Adapter {
                 let hold =
                     async { if leased.is_some() { None } else { mount.hold_inode(inode?).await.ok() } };
                 let (hold, changed) = join(hold, mount.change(&caller, &op)).await;
+                if let (Ok(_), Some((parent, name))) = (&changed, &source)
+                    && !exchanges(&op)
+                {
+                    kernel.after_removal(*parent, name);
+                }
                 match (&changed, source, target) {
                     (Ok(_), Some(source), Some(target)) => {
                         mount.known().rename(&source, &target, exchanges(&op));
