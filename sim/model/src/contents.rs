@@ -121,6 +121,13 @@ impl ChangeEntry {
         self.keeps_order && self.client != read.client && self.returned.is_some_and(|at| at <= other.begun)
     }
 
+    /// May the mount have placed `append` behind this buffered write, and then dropped only the write?
+    fn may_leave_hole_before(&self, append: &ChangeEntry) -> bool {
+        self.client == append.client
+            && self.durable_since.is_none()
+            && self.returned.is_some_and(|at| at <= append.begun)
+    }
+
     /// The data of this write, starting at file offset `at`.
     fn bytes(&self, at: u64, length: usize) -> Vec<u8> {
         let offset = if let DataChange::Write { offset, .. } = self.change { offset } else { self.base };
@@ -509,10 +516,14 @@ impl<'a> ByteSegment<'a> {
         let extends = |entry: &&ChangeEntry| {
             entry.change.extends(at) && (!entry.change.covers(at) || punched || torn(entry))
         };
-        let inside = changes.iter().any(extends);
-        let zeros = if empty && inside { Ok(()) } else { Err(over.first().copied()) };
         let appends = changes.iter().filter(|entry| matches!(entry.change, DataChange::Append { .. }));
-        Self { at, writes, copies, appends: appends.copied().collect(), zeros }
+        let appends: Vec<&ChangeEntry> = appends.copied().collect();
+        let inside = changes.iter().any(extends)
+            || writes
+                .iter()
+                .any(|(write, _)| appends.iter().any(|append| write.may_leave_hole_before(append)));
+        let zeros = if empty && inside { Ok(()) } else { Err(over.first().copied()) };
+        Self { at, writes, copies, appends, zeros }
     }
 
     /// Marks the bytes that are valid here, ignoring copies and appends.
