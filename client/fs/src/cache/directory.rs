@@ -91,6 +91,12 @@ impl CachedDir {
 
     fn set(&mut self, name: &Name, state: NameState) {
         let bytes = ENTRY_BYTES + name.as_bytes().len();
+        if let NameState::Present(old) = self.find(name)
+            && state != NameState::Present(old)
+            && self.elsewhere.remove(&old).is_some()
+        {
+            self.bytes -= ENTRY_BYTES;
+        }
         // Otherwise a directory would grow with every temporary name.
         if self.names_complete && state == NameState::Absent {
             self.bytes -= self.names.remove(name).map_or(0, |_| bytes);
@@ -147,5 +153,20 @@ impl CachedDir {
             .collect();
         let end = self.listing_complete && rest.next().is_none();
         (end || !entries.is_empty()).then_some((entries, end))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removed_entry_of_another_group_takes_no_memory() {
+        let mut directory = CachedDir::empty();
+        let name = Name::new("child").unwrap();
+        directory.insert_elsewhere(&name, InodeId::ROOT, FileKind::Directory);
+        directory.invalidate(&name);
+        directory.insert(&name, None);
+        assert_eq!(directory.bytes(), 0);
     }
 }
