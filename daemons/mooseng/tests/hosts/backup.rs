@@ -185,13 +185,12 @@ fn a_bare_host_needs_only_the_backup_and_the_master_key() {
     };
     let (old, old_keys, new, new_keys) = (Host::new(1), TempDir::fresh(), Host::new(1), TempDir::fresh());
     let (master_key, file) = (found(&old, &old_keys), &format!("{}/backup", old_keys.as_str()));
-    fs::write(old_keys.path().join("master.key"), &master_key).expect("write");
-    let server = start(&old_keys, &old);
+    let key_file = format!("{}/master.key", old_keys.as_str());
+    fs::write(&key_file, &master_key).expect("write");
+    let mut command = with(&old_keys, old.command("meta", &["--master-key", &key_file]));
+    let server = KillOnDrop(command.spawn().expect("spawn"));
     call(&old_keys, &old, &["ns", "mkdir", "/kept"]);
-    assert_eq!(
-        fs::metadata(old_keys.path().join("master.key")).expect("stat").permissions().mode() & 0o006,
-        0
-    );
+    assert_eq!(fs::metadata(&key_file).expect("stat").permissions().mode() & 0o006, 0);
     call(&old_keys, &old, &["access", "grant", "laptop", "/kept"]);
     call(&old_keys, &old, &["backup", file]);
     let replace = |keys, host: &Host, flag| {
