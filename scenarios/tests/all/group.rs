@@ -1,12 +1,14 @@
 //! No single fault stops or empties a metadata group. Each story also fails with its planted bug.
 
-use crate::testbed::{Testbed, assert_guards, change, name, node};
+use crate::testbed::{Testbed, address, assert_guards, change, name, node};
 use mooseng_core::env::{OpenMode, sleep};
-use mooseng_core::id::{GroupId, InodeId, ReplicaId, SessionId};
+use mooseng_core::id::{GroupId, InodeId, ReplicaId, ServerId, SessionId};
 use mooseng_core::namespace::{Caller, Name, Op};
 use mooseng_meta_raft::ambiguity::ReplicaHealth;
 use mooseng_meta_raft::disk_space::SpaceLevel;
-use mooseng_meta_raft::handle::{Denied, Input};
+use mooseng_meta_raft::handle::{Denied, Input, MemberRequest};
+use mooseng_meta_raft::inbox::Lane;
+use mooseng_meta_raft::members::Newcomer;
 use mooseng_meta_service::request::ReadRequest;
 use mooseng_meta_state::command::CommandKind;
 use mooseng_net::rpc::Code;
@@ -473,4 +475,31 @@ fn a_pause_of_the_leader_neither_ends_nor_prolongs_the_silence_of_a_voter() {
     let now = testbed.sim.env(node(leader)).clock().now();
     let silence = testbed.view(leader).silence(ReplicaId(dead), now);
     assert!(silence.is_some_and(|silence| (10..12).contains(&silence.as_secs())), "{silence:?}");
+}
+
+/// Admits a learner that its server does not run, as if the journal had lost the records of a rejoin.
+fn admit_forgotten_learner(group: &mut Testbed, leader: u64, server: u64) {
+    let replica = ReplicaId(5_000);
+    let newcomer =
+        Newcomer { replica, server: ServerId(server), address: address(server), auto_promote: true };
+    let request = MemberRequest::Admit(newcomer);
+    let admitted = group.call(leader, |handle| async move {
+        handle.ask(Lane::Request, |reply| Input::Membership { request, reply }).await.is_ok()
+    });
+    assert_eq!(admitted, Some(true));
+    assert_eq!(group.view(leader).answer.members.learners(), [replica]);
+}
+
+#[test]
+fn a_server_that_runs_a_replaced_learner_rejoins() {
+    let (mut group, leader, _) = leader_and_followers();
+    // No fetch can meet this timeout, so the replica stays a learner.
+    group.start_with(4, |config| config.driver.fetch_timeout = Duration::ZERO);
+    group.wait(20);
+    group.crash(4);
+    admit_forgotten_learner(&mut group, leader, 4);
+    group.start(4);
+    group.wait(30);
+    assert_eq!(group.seen().fenced, [4]);
+    assert!(group.has(4, 1));
 }

@@ -14,12 +14,14 @@ use mooseng_core::time::Instant;
 use mooseng_net::proto::raft::{RaftClient, RaftMessage, ServerCondition};
 use mooseng_net::rpc::{CallError, Channels};
 use protobuf::Message as _;
-use raft::eraftpb::Message;
+use raft::eraftpb::{Message, MessageType};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Buggify drops at most one in this many messages.
 const LOST_ONE_IN: u64 = 7;
+/// A learner counts as replaced after this many heartbeats for a newer replica, without a message for itself.
+const REPLACED_AFTER_HEARTBEATS: u64 = 40;
 
 /// The replicas a group's task knows how to reach.
 pub(super) struct Peers {
@@ -43,6 +45,8 @@ pub(super) struct Peers {
     /// When this replica last learned of a new member.
     newest_member_at: Instant,
     sent: u64,
+    /// The heartbeats for a newer replica of this server, since the last message for this one.
+    heartbeats_for_newer: u64,
     /// The local disk is too full for the state to grow. `full_peers` have reported the same.
     pub(super) full: bool,
     full_peers: BTreeSet<ReplicaId>,
@@ -65,6 +69,7 @@ impl Peers {
             earlier_silence: BTreeMap::new(),
             newest_member_at: Instant::ZERO,
             sent: 0,
+            heartbeats_for_newer: 0,
             full: false,
             full_peers: BTreeSet::new(),
         }
@@ -261,8 +266,26 @@ impl<M: StateMachine> RaftGroup<M> {
         }
     }
 
+    /// If the journal loses a fence record, the server runs a learner that the group has replaced. A leader sends
+    /// heartbeats to all members, so they then arrive only for the replacement.
+    ///
+    /// In groups other than the root, the server finds removed replicas in the leaders' reports.
+    fn fence_if_replaced(&mut self, message: &Message) {
+        let own = self.replica.id();
+        if message.to == own.0 {
+            self.peers.heartbeats_for_newer = 0;
+        } else if message.to > own.0 && message.get_msg_type() == MessageType::MsgHeartbeat {
+            self.peers.heartbeats_for_newer += 1;
+            let is_root_learner = self.replica.group() == GroupId::ROOT && !self.replica.members().votes(own);
+            if is_root_learner && self.peers.heartbeats_for_newer >= REPLACED_AFTER_HEARTBEATS {
+                self.fence(format!("the group has replaced it with {}", ReplicaId(message.to)));
+            }
+        }
+    }
+
     pub(super) fn step(&mut self, message: Message, sent: u64, echo: u64, now: Instant) {
         self.peers.saw_unknown |= !self.peers.knows(ReplicaId(message.from));
+        self.fence_if_replaced(&message);
         match self.replica.step(message, sent, echo, now) {
             Ok(Stepped::Accepted) => {}
             Ok(Stepped::Fetch(fetch)) => self.fetch(fetch),
