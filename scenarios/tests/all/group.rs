@@ -503,3 +503,14 @@ fn a_server_that_runs_a_replaced_learner_rejoins() {
     assert_eq!(group.seen().fenced, [4]);
     assert!(group.has(4, 1));
 }
+
+#[test]
+fn a_learner_is_removed_if_its_server_runs_the_old_voter() {
+    assert_guards(&["abandoned-learner-stays"], || {
+        let (mut group, leader, [follower, _]) = leader_and_followers();
+        admit_forgotten_learner(&mut group, leader, follower);
+        group.wait(10);
+        assert!(group.seen().fenced.is_empty());
+        group.view(leader).answer.members.learners().is_empty()
+    });
+}
