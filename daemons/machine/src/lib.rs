@@ -22,7 +22,7 @@ mod tls;
 pub use clock::BootClock;
 pub use disk::{RealDisk, RealExtent, RealFile};
 pub use event::{LogEvent, LogFormat};
-pub use log::LogLevel;
+pub use log::{LogLevel, flush_log};
 pub use net::describe_listen_error;
 pub use net::{Halves, Streams, Tcp, TcpNet, TcpReceiver, TcpSender};
 pub use tls::{Authenticated, FOREIGN_SERVER, Handshakes, Keyring, X509};
@@ -210,6 +210,7 @@ pub fn exit(code: u8) -> ! {
 }
 
 fn log_and_exit(reason: &str) {
+    flush_log();
     stderr::log_error(format_args!("stopped: {reason}"));
     exit(HALTED)
 }

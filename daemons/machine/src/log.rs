@@ -14,9 +14,14 @@ use std::str::FromStr;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
 
 const LINES_MAX: usize = 1_024;
 const EVENTS_MAX: usize = 256;
+const FLUSH_MAX: Duration = Duration::from_secs(2);
+
+/// The lines that any log of this process has yet to write.
+static UNWRITTEN: AtomicUsize = AtomicUsize::new(0);
 
 /// How much is logged. Each level includes those before it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -143,7 +148,9 @@ impl Log {
         // Any user can cause debug lines. They must not displace a report of lost data.
         let limit = if level == LogLevel::Debug { LINES_MAX / 2 } else { LINES_MAX };
         let fits = self.counts.queued.fetch_add(1, Ordering::Relaxed) < limit;
+        UNWRITTEN.fetch_add(1, Ordering::Relaxed);
         if !fits || self.lines.try_send(event.line(BootClock.wall(), LogFormat::current())).is_err() {
+            UNWRITTEN.fetch_sub(1, Ordering::Relaxed);
             self.counts.queued.fetch_sub(1, Ordering::Relaxed);
             self.counts.lost.fetch_add(1, Ordering::Relaxed);
         }
@@ -161,7 +168,18 @@ fn write_out(source: &Receiver<String>, counts: &LineCounts) {
             let _ = writeln!(target, "{}", event.line(BootClock.wall(), LogFormat::current()));
         }
         // There is nowhere to report a failed write to standard error.
-        let _ = writeln!(target, "{line}");
+        let _ = target.write_all((line + "\n").as_bytes());
+        UNWRITTEN.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Waits for the queued lines before the program ends, because the last ones say why. A stalled reader only delays it.
+pub fn flush_log() {
+    for _ in 0..FLUSH_MAX.as_millis() {
+        if UNWRITTEN.load(Ordering::Relaxed) == 0 {
+            return;
+        }
+        std::thread::sleep(Duration::from_millis(1));
     }
 }
 

@@ -136,7 +136,9 @@ pub fn run(arguments: impl Iterator<Item = OsString>) -> u8 {
     let (name, matches) = matches.subcommand().expect("clap requires a subcommand");
     let subcommand = SUBCOMMANDS.iter().find(|(command, _)| command().get_name() == name);
     let (_, run) = subcommand.expect("clap accepts only known subcommands");
-    match run(matches) {
+    let result = run(matches);
+    mooseng_machine::flush_log();
+    match result {
         Ok(()) => 0,
         Err(CliError::Reported { exit_code }) => exit_code,
         Err(CliError::BrokenPipe) => exit(1),

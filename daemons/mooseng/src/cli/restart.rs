@@ -5,7 +5,7 @@ use super::failure::CliError;
 use super::process::runtime;
 use super::upgrade::installed_levels;
 use futures::future::{Either, select};
-use mooseng_machine::stderr;
+use mooseng_machine::{flush_log, stderr};
 use mooseng_net::process::Restart;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -38,6 +38,7 @@ pub(super) fn run_server(
         return is_permitted.map(drop);
     }
     runtime.shutdown_timeout(CLOSING_MAX);
+    flush_log();
     stderr::log(format_args!("restarting as {}", program.display()));
     let error = Command::new(&program).args(std::env::args_os().skip(1)).exec();
     Err(CliError::Other(format!("{}: cannot restart: {error}", program.display())))
