@@ -512,8 +512,45 @@ fn parts_of_a_lost_chunk_server_are_repaired() {
 /// A chunk server counts as lost after this long. Repair follows soon after.
 const LOST_AFTER: &str = "3s";
 
-/// A chunk server's liveness and part count, and the cluster's slice counters.
-type RepairStatus = (String, Option<u64>, Value);
+/// A new leader knows no slices until it has scanned them.
+fn status_with_slices(cluster: &Cluster) -> Value {
+    wait_for("all leaders report", || cluster.status(), |status| status["slices"].is_object())
+}
+
+fn chunk_status(status: &Value, server: u64) -> &Value {
+    let servers = status["chunk_servers"].as_array().expect("a list");
+    servers.iter().find(|chunk| chunk["server"] == server).expect("registered")
+}
+
+/// Each group with the terms that its replicas report.
+fn group_terms(status: &Value) -> BTreeSet<[Option<u64>; 2]> {
+    let servers = status["servers"].as_array().expect("a list");
+    let replicas = servers.iter().filter_map(|server| server["groups"].as_array()).flatten();
+    replicas.map(|replica| [replica["group"].as_u64(), replica["term"].as_u64()]).collect()
+}
+
+/// Waits until the parts that `server` has lost since the status `before` are rebuilt.
+///
+/// The balancer may move a leader meanwhile, and a new one counts its repairs from 0. Then the server must lack no part
+/// that the leaders still expect there.
+fn wait_for_repair(cluster: &Cluster, before: &Value, server: u64, parts_min: u64) {
+    let number = |value: &Value| value.as_u64().unwrap_or(0);
+    let is_repaired = |status: &Value| {
+        let slices = &status["slices"];
+        let chunk = chunk_status(status, server);
+        let is_counted = number(&slices["repaired"]) >= number(&before["slices"]["repaired"]) + parts_min;
+        let has_new_leader = group_terms(status) != group_terms(before);
+        let lacks_nothing = number(&chunk["parts"]) >= number(&chunk["parts_expected"]);
+        slices["under_replicated"] == 0
+            && slices["lost"] == 0
+            && (is_counted || (has_new_leader && lacks_nothing))
+    };
+    wait_for(
+        &format!("the parts of server {server} are repaired"),
+        || status_with_slices(cluster),
+        is_repaired,
+    );
+}
 
 /// Writes a file in an erasure-coded directory.
 fn write_coded(mounted: &Mounted, bytes: &[u8]) {
@@ -541,24 +578,16 @@ fn chunk_servers_are_lost_and_come_back(mounted: &Mounted) {
     for file in 0..6 {
         fs::write(mounted.path(&format!("file-{file}")), bytes(file)).expect("write");
     }
-    let parts = |server: u64| -> RepairStatus {
-        // A new leader knows no slices until it has scanned them.
-        let status =
-            wait_for("a leader reports", || mounted.cluster.status(), |status| status["slices"].is_object());
-        let servers = status["chunk_servers"].as_array().expect("a list");
-        let found = servers.iter().find(|chunk| chunk["server"] == server).expect("registered");
-        let liveness = found["liveness"].as_str().expect("string").to_owned();
-        (liveness, found["parts"].as_u64(), status["slices"].clone())
-    };
-    let victim = (101..107).max_by_key(|server| parts(*server).1).expect("six servers");
-    let repaired = || parts(victim).2["repaired"].as_u64().unwrap_or(0);
+    let cluster = &mounted.cluster;
+    let chunk = |server: u64| chunk_status(&status_with_slices(cluster), server).clone();
+    let parts = |server: u64| chunk(server)["parts"].as_u64().unwrap_or(0);
+    let victim = (101..107).max_by_key(|server| parts(*server)).expect("six servers");
     // Writes to a slow server may already have caused repairs.
-    let before = repaired();
-    let stored = wait_for("the victim reports parts", || parts(victim).1.unwrap_or(0), |stored| *stored > 0);
+    let before = status_with_slices(cluster);
+    let stored = wait_for("the victim reports parts", || parts(victim), |stored| *stored > 0);
     // Pause instead of kill, so that the server is not restarted and later returns with all its parts.
-    let process = mounted.cluster.chunk_process(victim).expect("a live process");
+    let process = cluster.chunk_process(victim).expect("a live process");
     pause(&[process]);
-    let started = Instant::now();
     let check = |when: &str| {
         for file in 0..6 {
             let read = fs::read(mounted.path(&format!("file-{file}"))).expect("read");
@@ -567,27 +596,22 @@ fn chunk_servers_are_lost_and_come_back(mounted: &Mounted) {
         assert!(fs::read(mounted.path("coded/file")).expect("read") == bytes(6), "coded {when}");
     };
     check("while a server hangs");
-    let until = |what: &str, reached: &dyn Fn(&RepairStatus) -> bool| {
-        wait_for(what, || parts(victim), reached);
-        eprintln!("{what} after {:?}", started.elapsed());
-    };
-    until("lost", &|(liveness, ..)| liveness == "lost");
-    until("repaired", &|(_, _, slices)| {
-        slices["under_replicated"] == 0
-            && slices["lost"] == 0
-            && slices["repaired"].as_u64() >= Some(before + stored)
-    });
+    wait_for("it is lost", || chunk(victim), |shown| shown["liveness"] == "lost");
+    wait_for_repair(cluster, &before, victim, stored);
     check("without that server");
     resume(&[process]);
-    until("stale parts deleted", &|(liveness, parts, _)| liveness == "alive" && *parts == Some(0));
+    let is_empty = |shown: &Value| shown["liveness"] == "alive" && shown["parts"] == 0;
+    wait_for("its stale parts are deleted", || chunk(victim), is_empty);
     check("after the server returned");
     // Wipe and kill a server. It restarts with an empty disk and is used again.
-    let second = (101..107).max_by_key(|server| parts(*server).1).expect("six servers");
-    fs::remove_dir_all(mounted.cluster.directory().join(format!("chunk-{second}/store"))).expect("wipe");
-    let process = mounted.cluster.chunk_process(second).expect("a live process");
+    let second = (101..107).max_by_key(|server| parts(*server)).expect("six servers");
+    let before = status_with_slices(cluster);
+    let process = cluster.chunk_process(second).expect("a live process");
+    // A running server could create files during the wipe, or notice it and halt.
+    pause(&[process]);
+    fs::remove_dir_all(cluster.directory().join(format!("chunk-{second}/store"))).expect("wipe");
     kill_process(process, Signal::KILL).expect("kill");
-    let before = repaired();
-    until("wiped disk repaired", &|(.., slices)| slices["under_replicated"] == 0 && repaired() > before);
+    wait_for_repair(cluster, &before, second, 1);
     check("after a disk was lost");
 }
 
