@@ -220,7 +220,12 @@ fn commands_show_the_groups(cluster: &Cluster) {
         group
     });
     assert!(groups[0] == 1 && groups[1] != 1 && groups[2] != groups[1], "{found}");
-    assert!(cluster.status_text().contains("4 of 4 have a leader"));
+    // The balancer may be moving a leader.
+    wait_for(
+        "`status` shows all leaders",
+        || cluster.status_text(),
+        |text| text.contains("4 of 4 have a leader"),
+    );
     assert_eq!(cluster.json(&["upgrade", "status"])["level"], 1);
 }
 

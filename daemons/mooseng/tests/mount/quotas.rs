@@ -34,9 +34,10 @@ pub(super) fn totals_match_du_and_find(mounted: &Mounted) {
     let expected =
         json!({ "path": "/tree", "files": counted[0], "directories": counted[1], "bytes": counted[2] });
     assert_shows(mounted, || mounted.cluster.json(&["du", "/tree"]), expected);
-    assert_eq!(
-        mounted.cluster.run_ok(&["du", "/tree"]),
-        "FILES  DIRECTORIES  SIZE     PATH\n5      4            1.0 EiB  /tree\n"
+    assert_shows(
+        mounted,
+        || mounted.cluster.run_ok(&["du", "/tree"]),
+        "FILES  DIRECTORIES  SIZE     PATH\n5      4            1.0 EiB  /tree\n",
     );
     mounted.shell("rm -r tree");
 }

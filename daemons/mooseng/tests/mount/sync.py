@@ -207,7 +207,10 @@ def waits_for_a_page(process):
 def a_kill_during_a_recall_needs_no_watchdog():
     """As when a container is killed. The notification waits for a page whose read waits for the chunk servers."""
     process = mount("false")
-    watchdog = int(shell(f"pgrep -x -P {process.pid} sh"))
+    # The watchdog starts as setpriv, and may become a shell only after the mount is ready.
+    search = f"pgrep -x -P {process.pid} sh"
+    wait_until("the watchdog runs", lambda: shell(f"{search} || true"))
+    watchdog = int(shell(search))
     try:
         # A recall waits only for a read that has just begun, so this may take several files.
         for number in itertools.count():
