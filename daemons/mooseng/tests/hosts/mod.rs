@@ -12,6 +12,7 @@ mod power;
 mod reload;
 mod replacement;
 mod site;
+mod voters;
 mod writers;
 
 use crate::binary::{mooseng, run, stdout};
@@ -21,6 +22,7 @@ use serde_json::Value;
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
+use voters::wait_for_complete_changes;
 
 struct Host {
     number: String,
@@ -151,6 +153,7 @@ fn three_hosts() -> ([Host; 3], String, String) {
         host.start(&["--join", &all, "--cluster", &cluster, "--lost-after", "3s"]);
     }
     hosts.iter().for_each(Host::wait_for_three_voters);
+    wait_for_complete_changes(&all, default_groups().into());
     (hosts, all, cluster)
 }
 
@@ -187,6 +190,7 @@ fn all_servers_can_be_replaced_in_turn() {
         host.start(&["--join", &all, "--cluster", &cluster, "--lost-after", "3s"]);
         host.wait_for_three_voters();
         all = format!("{},{}", all.split_once(',').expect("three addresses").1, host.address);
+        wait_for_complete_changes(&all, default_groups().into());
     }
     assert_eq!(ns(&all, "ls", "/"), 3);
 }

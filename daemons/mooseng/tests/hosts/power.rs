@@ -50,7 +50,6 @@ fn several_groups_survive_power_cuts_of_all_servers() {
 }
 
 fn cut_all(mut site: Site) {
-    site.wait_for_groups();
     let voters = site.wait_for_voters();
     let mount = site.mount();
     let mut writers = Writers::start(mount.point.path());

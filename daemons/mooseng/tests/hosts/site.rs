@@ -1,5 +1,6 @@
 //! A whole cluster of hosts with forgetful disks: three metadata servers and two chunk servers.
 
+use super::voters::wait_for_complete_changes;
 use super::{Host, status};
 use crate::mount::ExtraMount;
 use crate::support::{TempDir, wait_for};
@@ -31,6 +32,7 @@ impl Site {
         super::group::create(&site.hosts[0].data(), &site.hosts[0].address, groups);
         (METADATA.start..CHUNKS.end).for_each(|index| site.start_host(index));
         site.hosts[METADATA].iter().for_each(Host::wait_for_three_voters);
+        site.wait_for_groups();
         site.wait_for_chunk_servers(true);
         site
     }
@@ -68,15 +70,16 @@ impl Site {
         }))
     }
 
-    /// Waits until the three metadata servers vote in every group.
+    /// Waits until the three metadata servers vote in every group, and any one of them may fail.
     pub(super) fn wait_for_groups(&self) {
         let list = || super::run(&["group", "ls", "--json", "--metadata", &self.addresses()]).stdout;
         let is_healthy = |group: &Value| group["state"] == "healthy" && group["voters"] == 3;
-        wait_for(
+        let groups = wait_for(
             "all groups are healthy",
             || serde_json::from_slice(&list()).unwrap_or_default(),
             |groups: &Vec<Value>| !groups.is_empty() && groups.iter().all(is_healthy),
         );
+        wait_for_complete_changes(&self.addresses(), groups.len() as u64);
     }
 
     /// Waits until the leader counts all chunk servers as alive, or none.

@@ -2,6 +2,7 @@
 
 use super::{CONTENTS, Watched};
 use crate::binary::{failure, mooseng, stdout};
+use crate::hosts::voters::wait_for_complete_changes;
 use crate::mount::can_mount;
 use crate::support::wait_for;
 use serde_json::Value;
@@ -10,9 +11,10 @@ use std::fs;
 
 fn wait_for_three_voters_in_each_group(cluster: &Watched) {
     let list = || serde_json::from_slice(&cluster.run(&["group", "ls", "--json"]).stdout).unwrap_or_default();
-    wait_for("each group has three voters", list, |groups: &Vec<Value>| {
+    let groups = wait_for("each group has three voters", list, |groups: &Vec<Value>| {
         !groups.is_empty() && groups.iter().all(|group| group["voters_available"] == 3)
     });
+    wait_for_complete_changes(&cluster.metadata, groups.len() as u64);
 }
 
 #[test]
