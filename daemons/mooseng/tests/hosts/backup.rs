@@ -33,7 +33,8 @@ fn write(path: &Path, bytes: &[u8]) {
 }
 
 fn call(site: &Site, arguments: &[&str]) -> Output {
-    run(&[arguments, &["--metadata", &site.addresses()]].concat())
+    let mut command = mooseng(&[arguments, &["--metadata", &site.addresses()]].concat());
+    command.env("MOOSENG_CLIENT_TIMEOUT", "1m").output().expect("the binary starts")
 }
 
 #[track_caller]
@@ -126,7 +127,8 @@ fn back_up_and_restore(before: &[&str], after: &[&str]) {
         assert!(fs::read(new.point.path().join(name)).expect("read") == contents(seed, LENGTH), "{name}");
     }
     write(&new.point.path().join("new"), &contents(8, LENGTH));
-    assert_eq!(status(&site.addresses())["backup"]["unconfirmed_restore"], true);
+    let backup = || status(&site.addresses())["backup"].clone();
+    assert_eq!(wait_for("a leader reports", backup, Value::is_object)["unconfirmed_restore"], true);
     stdout(call(&site, &["cluster", "confirm", "--yes"]));
     wait_for("later data are deleted", || part_files(&site), |parts| parts.len() == 2 * (files.len() + 1));
     assert_eq!(fsck(&site, &["--verify"]), (0, vec![]));

@@ -39,7 +39,7 @@ fn programs_continue_while_the_disk_of_the_leader_hangs() {
     wait_for("status names the disk", report, |report| report.contains("disk that does not answer"));
     writers.wait_for_more(FILES);
     writers.stop();
-    assert!(host.log().contains("the disk has not answered"), "{}", host.log());
+    wait_for("the server logs it", || host.log(), |log| log.contains("the disk has not answered"));
 
     disk.resume();
     wait_for("the server is back", report, |report| report.contains(r#""reasons":[]"#));

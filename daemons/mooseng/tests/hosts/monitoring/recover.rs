@@ -31,6 +31,8 @@ fn a_survivor_starts_a_new_group_that_the_old_majority_joins() {
     cluster.hosts[2].stop();
     cluster.start_host(0);
     stdout(cluster.run(&["ns", "mkdir", "/lost"]));
+    // Its inode may be in another group, which has logged it once it can be read.
+    stdout(cluster.run(&["ns", "stat", "/lost"]));
 
     let data = cluster.hosts[2].data();
     let recover = |options: &[&str]| {
