@@ -7,6 +7,7 @@
 pub mod capability;
 pub mod checksum;
 pub mod class;
+pub mod codec;
 pub mod cross_checksum;
 pub mod env;
 pub mod erasure;

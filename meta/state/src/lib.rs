@@ -53,6 +53,7 @@ pub use data::slice_sets::SliceSets;
 pub use groups::layout::{GROUPS_MAX, LayoutCommand, Placement};
 pub use groups::removal::Removal;
 pub(crate) use locks::records::{LockRecord, LockTable};
+pub use mooseng_core::fields;
 pub(crate) use namespace::acl::InodeWithAcl;
 pub(crate) use namespace::entry::{EntryKey, EntryLookup, EntryRecord};
 pub use namespace::inode::Inode;

@@ -20,6 +20,7 @@ pub use template::Template;
 
 use super::wire::{WireError, WireReader, malformed, put_string};
 use bytes::Bytes;
+use mooseng_core::codec::{Field, Reader, Sink};
 use mooseng_core::env::Address;
 use mooseng_core::id::{ReplicaId, ServerId};
 use mooseng_core::plant;
@@ -276,6 +277,16 @@ pub fn validate(conf: &ConfState) -> Result<(), WireError> {
         return refuse("auto_leave or learners_next is set outside a joint configuration");
     }
     Ok(())
+}
+
+impl Field for Members {
+    fn write<S: Sink>(&self, sink: &mut S) {
+        sink.long(&self.encode());
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
+        Self::decode(Bytes::copy_from_slice(reader.long("members")?)).map_err(|_| "members")
+    }
 }
 
 #[cfg(test)]

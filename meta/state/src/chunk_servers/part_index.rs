@@ -25,7 +25,6 @@ pub struct ClassTotal {
     pub bytes: u64,
 }
 
-fields!(struct PartsDigest { parts, hash });
 fields!(struct PartTotal { bytes, digest });
 fields!(struct ClassTotal { slices, bytes });
 

@@ -2,7 +2,6 @@
 
 use crate::store::record::{Reader, Sink, StateRecord};
 use crate::{Field, Removal, State, fields};
-use bytes::Bytes;
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::level::Level;
 use mooseng_core::namespace::Refusal;
@@ -36,26 +35,6 @@ fields!(enum LayoutCommand {
     4 => PlaceReplicas { group, placement },
     5 => AdvanceRemoval { group, from },
 });
-
-impl Field for Level {
-    fn write<S: Sink>(&self, sink: &mut S) {
-        sink.u8(self.get());
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
-        Self::new(reader.u8("level")?.into()).filter(|level| *level <= Self::TEST).ok_or("level")
-    }
-}
-
-impl Field for Members {
-    fn write<S: Sink>(&self, sink: &mut S) {
-        sink.long(&self.encode());
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
-        Self::decode(Bytes::copy_from_slice(reader.long("members")?)).map_err(|_| "members")
-    }
-}
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct AddedGroup {

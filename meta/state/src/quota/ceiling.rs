@@ -24,7 +24,6 @@ pub(super) struct ResourceUse {
     pub(super) used: u64,
 }
 
-fields!(struct Limit { soft, hard });
 fields!(struct ResourceUse { limit, is_grace_over, used });
 fields!(struct QuotaUse { directory, bytes, inodes });
 

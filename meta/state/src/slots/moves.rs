@@ -61,7 +61,6 @@ pub(crate) struct Arrival {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Balancing(pub(crate) bool);
 
-fields!(struct Ownership { group, epoch });
 fields!(struct MoveId { source, index });
 fields!(struct Departure { id, target, epochs, level, is_frozen, quota_version, outcome });
 fields!(enum MoveOutcome {

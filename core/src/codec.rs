@@ -1,0 +1,241 @@
+//! One encoding for the values that groups and regions exchange. They appear in images, log entries and messages alike.
+
+mod stream;
+
+pub use stream::{Reader, Sink};
+
+use crate::class::StorageClass;
+use crate::cross_checksum::SliceDigest;
+use crate::env::Address;
+use crate::id::{GroupId, InodeId, ServerId, SessionId, SliceId, Slot};
+use crate::identity::{Certificate, Fingerprint};
+use crate::level::Level;
+use crate::namespace::{
+    Caller, FileExtent, FileKind, InodeFlags, Limit, Name, QuotaLimits, SliceInfo, Target, XattrName,
+};
+use crate::parts_digest::PartsDigest;
+use crate::slot_table::Ownership;
+use crate::time::{Stamp, WallTime};
+use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A value that takes at least one byte, so the input bounds the length of a list.
+pub trait Field: Sized {
+    fn write<S: Sink>(&self, sink: &mut S);
+
+    /// Decodes untrusted bytes. The error names the invalid field.
+    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str>;
+
+    fn to_bytes(&self) -> Bytes {
+        let mut bytes = Vec::<u8>::new();
+        self.write(&mut bytes);
+        bytes.into()
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Result<Self, &'static str> {
+        let mut reader = Reader::new(bytes);
+        let value = Self::read(&mut reader)?;
+        if reader.is_empty() { Ok(value) } else { Err("length") }
+    }
+}
+
+/// Implements [`Field`] for a struct as its fields in order, or for an enum as a tag and the variant's fields.
+#[macro_export]
+macro_rules! fields {
+    (struct $name:ty { $($field:tt),* }) => {
+        impl $crate::codec::Field for $name {
+            fn write<S: $crate::codec::Sink>(&self, sink: &mut S) {
+                $($crate::codec::Field::write(&self.$field, sink);)*
+            }
+
+            fn read(reader: &mut $crate::codec::Reader<'_>) -> Result<Self, &'static str> {
+                Ok(Self { $($field: $crate::codec::Field::read(reader)?),* })
+            }
+        }
+    };
+    (enum $name:ty { $($tag:literal => $variant:ident $(($inner:ident))? $({ $($field:ident),* })?,)* }) => {
+        impl $crate::codec::Field for $name {
+            fn write<S: $crate::codec::Sink>(&self, sink: &mut S) {
+                match self {
+                    $(Self::$variant $(($inner))? $({ $($field),* })? => {
+                        sink.u8($tag);
+                        $($crate::codec::Field::write($inner, sink);)?
+                        $($($crate::codec::Field::write($field, sink);)*)?
+                    })*
+                }
+            }
+
+            fn read(reader: &mut $crate::codec::Reader<'_>) -> Result<Self, &'static str> {
+                match reader.u8(stringify!($name))? {
+                    $($tag => {
+                        $(let $inner = $crate::codec::Field::read(reader)?;)?
+                        $($(let $field = $crate::codec::Field::read(reader)?;)*)?
+                        Ok(Self::$variant $(($inner))? $({ $($field),* })?)
+                    })*
+                    _ => Err(stringify!($name)),
+                }
+            }
+        }
+    };
+}
+
+/// Implements [`Field`] with one expression for each direction.
+macro_rules! plain {
+    ($($name:ty: |$value:ident, $sink:ident| $write:expr, |$reader:ident| $read:expr;)*) => {$(
+        impl Field for $name {
+            fn write<S: Sink>(&self, $sink: &mut S) {
+                let $value = self;
+                $write
+            }
+
+            fn read($reader: &mut Reader<'_>) -> Result<Self, &'static str> {
+                $read
+            }
+        }
+    )*};
+}
+
+plain! {
+    bool: |value, sink| sink.u8(u8::from(*value)), |reader| reader.u8("flag").map(|byte| byte != 0);
+    u8: |value, sink| sink.u8(*value), |reader| reader.u8("number");
+    u16: |value, sink| sink.u16(*value), |reader| reader.u16("number");
+    u32: |value, sink| sink.u32(*value), |reader| reader.u32("number");
+    u64: |value, sink| sink.u64(*value), |reader| reader.u64("number");
+    i32: |value, sink| sink.u32(value.cast_unsigned()), |reader| reader.u32("number").map(u32::cast_signed);
+    u128: |value, sink| [*value, *value >> 64].into_iter().for_each(|half| sink.u64(half as u64)),
+        |reader| reader.u128("hash");
+    Bytes: |bytes, sink| sink.long(bytes), |reader| reader.long("bytes").map(Bytes::copy_from_slice);
+    Slot: |slot, sink| sink.u16(slot.get()), |reader| Slot::new(reader.u16("slot")?).ok_or("slot");
+    GroupId: |id, sink| sink.u64(id.0), |reader| reader.u64("group").map(GroupId);
+    ServerId: |id, sink| sink.u64(id.0), |reader| reader.u64("server").map(ServerId);
+    SessionId: |id, sink| sink.u64(id.0), |reader| reader.count("session").map(SessionId);
+    InodeId: |id, sink| sink.u64(id.raw()), |reader| InodeId::from_raw(reader.u64("inode id")?).ok_or("inode id");
+    SliceId: |id, sink| sink.u64(id.raw()), |reader| SliceId::from_raw(reader.u64("slice")?).ok_or("slice");
+    StorageClass: |class, sink| sink.u32(class.to_raw()),
+        |reader| StorageClass::from_raw(reader.u32("storage class")?).ok_or("storage class");
+    SliceDigest: |digest, sink| sink.bytes(&digest.0),
+        |reader| reader.bytes("digest of a slice")?.try_into().map(SliceDigest).map_err(|_| "digest of a slice");
+    Stamp: |stamp, sink| sink.u64(stamp.0), |reader| reader.u64("stamp").map(Stamp);
+    WallTime: |time, sink| sink.u64(time.0.cast_unsigned()),
+        |reader| reader.u64("time").map(|nanos| WallTime(nanos.cast_signed()));
+    Name: |name, sink| sink.bytes(name.as_bytes()),
+        |reader| Name::new(reader.bytes("name")?.to_vec()).map_err(|_| "name");
+    i64: |value, sink| sink.u64(value.cast_unsigned()), |reader| reader.u64("number").map(u64::cast_signed);
+    String: |text, sink| sink.long(text.as_bytes()),
+        |reader| String::from_utf8(reader.long("text")?.to_vec()).map_err(|_| "text");
+    Address: |address, sink| sink.long(address.as_str().as_bytes()), |reader| String::read(reader).map(Address::new);
+    Target: |target, sink| sink.long(target.as_bytes()),
+        |reader| Target::new(reader.long("target")?.to_vec()).map_err(|_| "target");
+    XattrName: |name, sink| sink.bytes(name.as_bytes()),
+        |reader| XattrName::new(reader.bytes("attribute name")?.to_vec()).map_err(|_| "attribute name");
+    InodeFlags: |flags, sink| sink.u8(flags.bits()),
+        |reader| InodeFlags::new(reader.u8("flags")?.into()).ok_or("flags");
+    [u8; 32]: |hash, sink| sink.bytes(hash), |reader| reader.bytes("hash")?.try_into().map_err(|_| "hash");
+    [u8; 16]: |nonce, sink| sink.bytes(nonce), |reader| reader.bytes("nonce")?.try_into().map_err(|_| "nonce");
+}
+
+/// The value of an index that is a set. It takes no byte, so no list may consist of it.
+impl Field for () {
+    fn write<S: Sink>(&self, _: &mut S) {}
+
+    fn read(_: &mut Reader<'_>) -> Result<Self, &'static str> {
+        Ok(())
+    }
+}
+
+fields!(struct FileExtent { offset, length, slice, slice_offset });
+fields!(struct PartsDigest { parts, hash });
+fields!(struct Limit { soft, hard });
+fields!(struct Ownership { group, epoch });
+fields!(struct QuotaLimits { bytes, inodes, grace_seconds });
+fields!(struct SliceInfo { slice, class, length, parts, inline, digest });
+fields!(struct Caller { uid, gid, groups });
+fields!(struct Certificate { 0 });
+fields!(struct Fingerprint { 0 });
+fields!(enum FileKind {
+    1 => Regular,
+    2 => Directory,
+    3 => Symlink,
+    4 => Fifo,
+    5 => Socket,
+    6 => CharDevice,
+    7 => BlockDevice,
+});
+
+impl Field for Level {
+    fn write<S: Sink>(&self, sink: &mut S) {
+        sink.u8(self.get());
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
+        Self::new(reader.u8("level")?.into()).filter(|level| *level <= Self::TEST).ok_or("level")
+    }
+}
+
+impl<T: Field> Field for Option<T> {
+    fn write<S: Sink>(&self, sink: &mut S) {
+        self.is_some().write(sink);
+        self.iter().for_each(|value| value.write(sink));
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
+        bool::read(reader)?.then(|| T::read(reader)).transpose()
+    }
+}
+
+impl<A: Field, B: Field> Field for (A, B) {
+    fn write<S: Sink>(&self, sink: &mut S) {
+        self.0.write(sink);
+        self.1.write(sink);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
+        Ok((A::read(reader)?, B::read(reader)?))
+    }
+}
+
+impl<T: Field> Field for Box<T> {
+    fn write<S: Sink>(&self, sink: &mut S) {
+        T::write(self, sink);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
+        T::read(reader).map(Self::new)
+    }
+}
+
+impl<T: Field> Field for Vec<T> {
+    fn write<S: Sink>(&self, sink: &mut S) {
+        sink.u32(self.len() as u32);
+        self.iter().for_each(|value| value.write(sink));
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
+        (0..reader.u32("count")?).map(|_| T::read(reader)).collect()
+    }
+}
+
+impl<T: Field + Ord> Field for BTreeSet<T> {
+    fn write<S: Sink>(&self, sink: &mut S) {
+        sink.u32(self.len() as u32);
+        self.iter().for_each(|value| value.write(sink));
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
+        Vec::read(reader).map(Self::from_iter)
+    }
+}
+
+impl<K: Field + Ord, V: Field> Field for BTreeMap<K, V> {
+    fn write<S: Sink>(&self, sink: &mut S) {
+        sink.u32(self.len() as u32);
+        for (key, value) in self {
+            key.write(sink);
+            value.write(sink);
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
+        (0..reader.u32("count")?).map(|_| Ok((K::read(reader)?, V::read(reader)?))).collect()
+    }
+}
