@@ -7,7 +7,7 @@ pub use stream::{Reader, Sink};
 use crate::class::StorageClass;
 use crate::cross_checksum::SliceDigest;
 use crate::env::Address;
-use crate::id::{GroupId, InodeId, ServerId, SessionId, SliceId, Slot};
+use crate::id::{GroupId, InodeId, RegionId, ServerId, SessionId, SliceId, Slot, VolumeId};
 use crate::identity::{Certificate, Fingerprint};
 use crate::level::Level;
 use crate::namespace::{
@@ -106,6 +106,8 @@ plain! {
         |reader| reader.u128("hash");
     Bytes: |bytes, sink| sink.long(bytes), |reader| reader.long("bytes").map(Bytes::copy_from_slice);
     Slot: |slot, sink| sink.u16(slot.get()), |reader| Slot::new(reader.u16("slot")?).ok_or("slot");
+    VolumeId: |id, sink| sink.u16(id.get()), |reader| VolumeId::new(reader.u16("volume")?).ok_or("volume");
+    RegionId: |id, sink| sink.u8(id.get()), |reader| RegionId::new(reader.u8("region")?).ok_or("region");
     GroupId: |id, sink| sink.u64(id.0), |reader| reader.u64("group").map(GroupId);
     ServerId: |id, sink| sink.u64(id.0), |reader| reader.u64("server").map(ServerId);
     SessionId: |id, sink| sink.u64(id.0), |reader| reader.count("session").map(SessionId);

@@ -11,27 +11,92 @@
 //! `slot` is the slot that allocated the id. A file stays there permanently. A directory lives in the slot
 //! that its id hashes to, so the files of one directory share a slot while directories spread over all slots.
 //! `kind` selects the rule, so the id alone locates an inode.
+//!
+//! Kinds 2 and 3 are the files and directories of a volume. Their `slot` field is the number of the volume.
 
 use std::fmt;
 
 /// Number of namespace partitions. It can never change.
 pub const SLOTS: u16 = 4096;
+/// The hashed slots, and after them one for each volume.
+pub const SLOTS_WITH_VOLUMES: u16 = 2 * SLOTS;
 
 /// An arbitrary part of the hash that places directories. It can never change.
 const SLOT_SALT: u64 = 0xad5;
+/// The upper bit of the kind.
+const VOLUME_BIT: u64 = 1 << 57;
 const COUNTER_BITS: u32 = 44;
 const COUNTER_MASK: u64 = (1 << COUNTER_BITS) - 1;
 
-/// One of the [`SLOTS`] partitions of the namespace. Each belongs to a group.
+/// One of the [`SLOTS`] partitions of the namespace, or a volume. Each belongs to a group.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct Slot(u16);
 
 impl Slot {
     pub fn new(slot: u16) -> Option<Self> {
-        (slot < SLOTS).then_some(Self(slot))
+        (slot < SLOTS_WITH_VOLUMES).then_some(Self(slot))
     }
 
     pub fn get(self) -> u16 {
+        self.0
+    }
+
+    #[inline]
+    pub fn volume(self) -> Option<VolumeId> {
+        VolumeId::new(self.0.checked_sub(SLOTS)?)
+    }
+
+    /// The bits that this slot sets in an id.
+    fn id_bits(self) -> u64 {
+        let kind = if self.0 < SLOTS { 0 } else { VOLUME_BIT };
+        kind | u64::from(self.0 % SLOTS) << COUNTER_BITS
+    }
+
+    #[inline]
+    fn of_id(raw: u64) -> Self {
+        let first = if raw & VOLUME_BIT == 0 { 0 } else { SLOTS };
+        Self(first | (raw >> COUNTER_BITS) as u16 & 0xfff)
+    }
+}
+
+/// The number of a volume, from 1 to 4,095. It is the same in all regions.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct VolumeId(u16);
+
+impl VolumeId {
+    #[inline]
+    pub fn new(number: u16) -> Option<Self> {
+        (1..SLOTS).contains(&number).then_some(Self(number))
+    }
+
+    pub fn get(self) -> u16 {
+        self.0
+    }
+
+    pub fn slot(self) -> Slot {
+        Slot(SLOTS + self.0)
+    }
+
+    pub fn root(self) -> InodeId {
+        InodeId(self.slot().id_bits() | InodeId::ROOT.0)
+    }
+
+    /// The hidden file with the data of the change log. No region allocates the counter 1.
+    pub fn held_file(self) -> InodeId {
+        InodeId(1 << 58 | self.slot().id_bits() | 1)
+    }
+}
+
+/// The number of a region in its federation, below 63. It is never reused.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
+pub struct RegionId(u8);
+
+impl RegionId {
+    pub fn new(number: u8) -> Option<Self> {
+        (number < 63).then_some(Self(number))
+    }
+
+    pub fn get(self) -> u8 {
         self.0
     }
 }
@@ -57,7 +122,7 @@ impl InodeId {
 
     /// Like [`Self::UNUSED`], in a given slot.
     pub fn unused_in(slot: Slot) -> Self {
-        Self(u64::from(slot.0) << COUNTER_BITS | Self::UNUSED.0)
+        Self(slot.id_bits() | Self::UNUSED.0)
     }
 
     /// Returns `None` if a field is out of range.
@@ -65,13 +130,13 @@ impl InodeId {
         if region >= 64 || counter > COUNTER_MASK || counter == 0 {
             return None;
         }
-        Some(Self(u64::from(region) << 58 | (kind as u64) << 56 | u64::from(slot.0) << 44 | counter))
+        Some(Self(u64::from(region) << 58 | (kind as u64) << 56 | slot.id_bits() | counter))
     }
 
     /// Validates an untrusted id.
     pub fn from_raw(raw: u64) -> Option<Self> {
-        let known_kind = (raw >> 56) & 3 <= 1;
-        (known_kind && raw & COUNTER_MASK != 0).then_some(Self(raw))
+        let has_slot = Slot::of_id(raw).0 != SLOTS;
+        (has_slot && raw & COUNTER_MASK != 0).then_some(Self(raw))
     }
 
     pub fn raw(self) -> u64 {
@@ -83,7 +148,7 @@ impl InodeId {
     }
 
     pub fn kind(self) -> IdKind {
-        if (self.0 >> 56) & 3 == 1 { IdKind::Directory } else { IdKind::File }
+        if (self.0 >> 56) & 1 == 1 { IdKind::Directory } else { IdKind::File }
     }
 
     pub fn counter(self) -> u64 {
@@ -92,7 +157,12 @@ impl InodeId {
 
     /// The slot that allocated the id.
     pub fn birth_slot(self) -> Slot {
-        Slot(((self.0 >> COUNTER_BITS) & 0xfff) as u16)
+        Slot::of_id(self.0)
+    }
+
+    #[inline]
+    pub fn volume(self) -> Option<VolumeId> {
+        self.birth_slot().volume()
     }
 
     /// The slot where the inode lives.
@@ -100,6 +170,7 @@ impl InodeId {
     pub fn slot(self) -> Slot {
         match self.kind() {
             IdKind::File => self.birth_slot(),
+            IdKind::Directory if self.0 & VOLUME_BIT != 0 => self.birth_slot(),
             // Every access to a table computes this, so the hash must be cheap.
             IdKind::Directory => Slot(crate::random::mix(self.0 ^ SLOT_SALT) as u16 % SLOTS),
         }
@@ -117,7 +188,7 @@ impl fmt::Debug for InodeId {
     }
 }
 
-/// Id of a slice, an immutable run of bytes. It has the layout of an inode id, with kind 0 and the slot of
+/// Id of a slice, an immutable run of bytes. It has the layout of an inode id, with the kind and slot of
 /// the file it was granted for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SliceId(u64);
@@ -135,7 +206,7 @@ impl SliceId {
 
     /// Validates an untrusted id.
     pub fn from_raw(raw: u64) -> Option<Self> {
-        ((raw >> 56) & 3 == 0 && raw & COUNTER_MASK != 0).then_some(Self(raw))
+        (InodeId::from_raw(raw)?.kind() == IdKind::File).then_some(Self(raw))
     }
 
     pub fn raw(self) -> u64 {
@@ -147,7 +218,7 @@ impl SliceId {
     }
 
     pub fn slot(self) -> Slot {
-        Slot(((self.0 >> COUNTER_BITS) & 0xfff) as u16)
+        Slot::of_id(self.0)
     }
 
     pub fn counter(self) -> u64 {

@@ -703,6 +703,10 @@ pub enum Refusal {
     /// EDQUOT.
     #[error("the quota of a directory is exceeded")]
     QuotaExceeded,
+    #[error("it would cross the border of a volume")]
+    CrossesVolumes,
+    #[error("it is the root of a volume")]
+    VolumeRoot,
 }
 
 /// The outcome of an [`Op`] or a [`Query`].

@@ -132,7 +132,8 @@ impl SlotTable {
         let newer = line.epoch > self.epoch(slot);
         if newer {
             self.moves = self.moves.saturating_add(line.moves() - self.line(slot).moves());
-            self.lines.resize(usize::from(SLOTS), Ownership::SOLE);
+            let length = self.lines.len().max(usize::from(SLOTS.max(slot.get() + 1)));
+            self.lines.resize(length, Ownership::SOLE);
             self.lines[usize::from(slot.get())] = line;
         }
         newer

@@ -40,6 +40,8 @@ fn refused(refusal: Refusal) -> Errno {
         Refusal::Deadlock => Errno::EDEADLK,
         Refusal::ReadOnly => Errno::EROFS,
         Refusal::QuotaExceeded => Errno::EDQUOT,
+        Refusal::CrossesVolumes => Errno::EXDEV,
+        Refusal::VolumeRoot => Errno::EBUSY,
         // Internal to the protocol. Applications see these only if the client and the service are out of
         // sync.
         Refusal::NotPending | Refusal::TooManyPending | Refusal::ServerRetired | Refusal::Conflict => {

@@ -114,6 +114,6 @@ enums! {
         NotFound, Exists, NotDirectory, IsDirectory, NotEmpty, Invalid, NameTooLong, TooManyLinks, NotPermitted,
         Stale, NoSpace, NotPending, TooManyPending, ServerRetired,
         Conflict, AccessDenied, NoAttribute, TooBig,
-        Unsupported, Locked, TooManyLocks, Deadlock, ReadOnly, QuotaExceeded,
+        Unsupported, Locked, TooManyLocks, Deadlock, ReadOnly, QuotaExceeded, CrossesVolumes, VolumeRoot,
     }
 }
