@@ -26,6 +26,7 @@ const FILES: &[&str] = &[
     "mooseng/v1/namespace.proto",
     "mooseng/v1/raft.proto",
     "mooseng/v1/recovery.proto",
+    "mooseng/v1/regions.proto",
     "mooseng/v1/rpc.proto",
     "mooseng/v1/slots.proto",
     "mooseng/v1/telemetry.proto",

@@ -83,7 +83,7 @@ fn roles(list: &str) -> Option<String> {
         return Some("mooseng_core::identity::Roles::ANYONE".to_owned());
     }
     let role = |word: &str| {
-        let name = ["Meta", "Chunk", "Mount", "Operator", "Reader", "Console"]
+        let name = ["Meta", "Chunk", "Mount", "Operator", "Reader", "Console", "Gateway", "Region"]
             .into_iter()
             .find(|name| name.to_lowercase() == word)?;
         Some(format!("mooseng_core::identity::Role::{name}"))

@@ -21,11 +21,16 @@ pub enum Role {
     Reader,
     /// Reads what a reader does, and receives reports. It has the name of the operator that runs it.
     Console,
+    /// Exchanges the changes of volumes with other regions.
+    Gateway,
+    /// A gateway of another region. No certificate has this role: the CA that verified the peer decides it.
+    Region,
 }
 
 impl Role {
-    pub const ALL: [Role; 6] =
-        [Role::Meta, Role::Chunk, Role::Mount, Role::Operator, Role::Reader, Role::Console];
+    /// The roles that a certificate can have.
+    pub const ALL: [Role; 7] =
+        [Role::Meta, Role::Chunk, Role::Mount, Role::Operator, Role::Reader, Role::Console, Role::Gateway];
 
     pub fn as_str(self) -> &'static str {
         match self {
@@ -35,6 +40,8 @@ impl Role {
             Role::Operator => "operator",
             Role::Reader => "reader",
             Role::Console => "console",
+            Role::Gateway => "gateway",
+            Role::Region => "region",
         }
     }
 
@@ -49,7 +56,7 @@ impl FromStr for Role {
     fn from_str(text: &str) -> Result<Self, IdentityError> {
         let found = Role::ALL.into_iter().find(|role| role.as_str() == text);
         found.ok_or_else(|| {
-            IdentityError::new("role: must be meta, chunk, mount, operator, reader or console")
+            IdentityError::new("role: must be meta, chunk, mount, operator, reader, console or gateway")
         })
     }
 }
@@ -134,11 +141,11 @@ impl fmt::Debug for Principal {
 
 /// A set of roles, which may also admit anonymous peers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Roles(u8);
+pub struct Roles(u16);
 
 impl Roles {
-    const ANONYMOUS_BIT: u8 = 1 << Role::ALL.len();
-    /// Every peer that has a certificate.
+    const ANONYMOUS_BIT: u16 = 1 << 15;
+    /// Every peer that has a certificate of this cluster.
     pub const AUTHENTICATED: Roles = Roles::of(&Role::ALL);
     /// Every peer, with or without a certificate.
     pub const ANYONE: Roles = Roles(Self::AUTHENTICATED.0 | Self::ANONYMOUS_BIT);
@@ -171,7 +178,7 @@ impl Roles {
 /// Lists the roles, as in `mount or operator`.
 impl fmt::Display for Roles {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let roles = Role::ALL.into_iter().filter(|role| self.contains(*role));
+        let roles = Role::ALL.into_iter().chain([Role::Region]).filter(|role| self.contains(*role));
         f.write_str(&roles.map(Role::as_str).collect::<Vec<_>>().join(" or "))
     }
 }
