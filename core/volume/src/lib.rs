@@ -1,0 +1,30 @@
+//! The types that regions exchange about their volumes, with their encoding. This crate has no rules.
+
+mod change;
+mod federation;
+mod member;
+mod peer;
+mod request;
+mod tree;
+mod vector;
+
+pub use change::{
+    Attribute, BATCH_BYTES_MAX, BATCH_CHANGES_MAX, ByteRange, CHANGE_LEVEL, Change, Control, Effect,
+    FileWrite, Node, Origin, Place, RequestId, Tag, Version,
+};
+pub use federation::{
+    Contact, Federation, FederationCommand, FederationReply, FederationRequest, FederationTable,
+    GatewayEntry, GatewayReport, KnownRegion, LinkReport, RegionEntry, RegionReport, RegionToken, TableEdit,
+    VolumeEntry,
+};
+pub use member::{
+    Ballot, Batch, Lag, LocalLimits, MEMBERS_MAX, MemberStatus, Mode, NewMember, Peer, Phase, Progress,
+    Settings, VolumeError, VolumeKey,
+};
+pub use peer::{Heartbeat, Joiner, Order, OrderReply, PeerCall, PeerReply, PeerRequest};
+pub use request::{
+    Forwarded, ForwardedCall, InodeDigest, ListedConflict, MemberCommand, Missing, Payload, Source, Stored,
+    VolumeCommand, VolumeQuery, VolumeReply, VolumeRequest, Work,
+};
+pub use tree::{Conflict, ConflictKind, Records, RecordsMut, TreeEdit, VolumeStore};
+pub use vector::{ChangeId, Epoch, MemberId, Position, Vector};

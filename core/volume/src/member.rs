@@ -1,0 +1,215 @@
+//! One region's replica of a volume.
+
+use crate::{Change, Epoch, MemberId, Position, Vector};
+use mooseng_core::fields;
+use mooseng_core::id::{RegionId, VolumeId};
+use mooseng_core::time::Stamp;
+use std::collections::{BTreeMap, BTreeSet};
+
+pub const MEMBERS_MAX: usize = 16;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Mode {
+    Convergent,
+    Home,
+    Strong,
+}
+
+fields!(enum Mode {
+    1 => Convergent,
+    2 => Home,
+    3 => Strong,
+});
+
+/// The random `nonce` distinguishes volumes that have had the same number.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct VolumeKey {
+    pub id: VolumeId,
+    pub nonce: u64,
+}
+
+fields!(struct VolumeKey { id, nonce });
+
+/// What all members of a volume share. The latest value wins.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Settings {
+    pub invited: BTreeSet<RegionId>,
+    pub backlog_bytes_max: u64,
+    pub failover_after_ms: u64,
+    pub level: u8,
+}
+
+fields!(struct Settings { invited, backlog_bytes_max, failover_after_ms, level });
+
+/// What each region decides alone. Only a cache has `cache_bytes_max`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct LocalLimits {
+    pub cache_bytes_max: Option<u64>,
+    pub held_bytes_max: u64,
+}
+
+fields!(struct LocalLimits { cache_bytes_max, held_bytes_max });
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Peer {
+    pub region: RegionId,
+    pub region_name: String,
+    pub is_cache: bool,
+}
+
+fields!(struct Peer { region, region_name, is_cache });
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Phase {
+    Active,
+    /// It needs an image. Calls wait.
+    Joining,
+    /// It has loaded this many pieces of an image. Calls wait.
+    Loading {
+        image: u64,
+        pieces: u64,
+    },
+    /// It fetches the data of its image. Calls wait.
+    Filling,
+    /// Read-only before a planned removal.
+    Leaving,
+    /// Read-only and without a vote, until an operator resyncs or promotes it.
+    Restored,
+    /// It merges nothing until an operator resyncs it.
+    Stopped {
+        reason: String,
+    },
+    /// Its records are being deleted.
+    Dropped,
+}
+
+fields!(enum Phase {
+    1 => Active,
+    2 => Joining,
+    3 => Loading { image, pieces },
+    4 => Filling,
+    5 => Leaving,
+    6 => Restored,
+    7 => Stopped { reason },
+    8 => Dropped,
+});
+
+/// Starts a member. The first one of a volume is active at once.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct NewMember {
+    pub volume: VolumeKey,
+    pub mode: Mode,
+    pub id: MemberId,
+    pub peer: Peer,
+    pub settings: Settings,
+    pub limits: LocalLimits,
+    pub is_first: bool,
+}
+
+fields!(struct NewMember { volume, mode, id, peer, settings, limits, is_first });
+
+/// How far a member is. All of it is committed in its region.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Progress {
+    pub volume: VolumeKey,
+    pub member: MemberId,
+    pub phase: Phase,
+    pub vector: Vector,
+    /// The running hash of each member's last change.
+    pub hashes: BTreeMap<MemberId, u128>,
+    pub position: Position,
+    /// The highest epoch that it has voted for or followed.
+    pub promised: Epoch,
+    /// The number up to which it knows its changes to be safe.
+    pub safe: u64,
+    pub acknowledged: BTreeMap<MemberId, Vector>,
+}
+
+fields!(struct Progress { volume, member, phase, vector, hashes, position, promised, safe, acknowledged });
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MemberStatus {
+    pub progress: Progress,
+    pub mode: Mode,
+    pub region: RegionId,
+    pub is_home: bool,
+    /// Set between a `HandOver` and the next `Takeover`.
+    pub successor: Option<RegionId>,
+    /// Includes this member, but no removed one.
+    pub members: BTreeMap<MemberId, Peer>,
+    pub settings: Settings,
+    pub limits: LocalLimits,
+    pub horizon: Stamp,
+    pub backlog_changes: u64,
+    pub backlog_bytes: u64,
+    pub held_bytes: u64,
+    pub conflicts: u64,
+    /// What each other member has not acknowledged.
+    pub lags: BTreeMap<MemberId, Lag>,
+}
+
+fields!(struct MemberStatus {
+    progress, mode, region, is_home, successor, members, settings, limits, horizon, backlog_changes,
+    backlog_bytes, held_bytes, conflicts, lags
+});
+
+/// `bytes` includes payloads.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct Lag {
+    pub changes: u64,
+    pub bytes: u64,
+    pub oldest: Option<Stamp>,
+}
+
+fields!(struct Lag { changes, bytes, oldest });
+
+/// Changes in causal order. `epoch` is the one that the sender has promised.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Batch {
+    pub sender: MemberId,
+    pub epoch: Epoch,
+    pub changes: Vec<Change>,
+}
+
+fields!(struct Batch { sender, epoch, changes });
+
+/// Asks for a vote. A pre-vote changes nothing.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Ballot {
+    pub epoch: Epoch,
+    pub position: Position,
+    pub is_pre_vote: bool,
+}
+
+fields!(struct Ballot { epoch, position, is_pre_vote });
+
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum VolumeError {
+    #[error("this region has no such volume")]
+    Unknown,
+    #[error("the region is no member of the volume")]
+    NotMember,
+    #[error("this region is not the home in that epoch")]
+    NotHome,
+    #[error("the members have different histories; run `mooseng volume resync`")]
+    Diverged,
+    #[error("this member does not have these changes or bytes")]
+    Gone,
+    #[error("the volume is busy; try again")]
+    Busy,
+    #[error("malformed change: {0}")]
+    Malformed(String),
+    #[error("{0}")]
+    Refused(String),
+}
+
+fields!(enum VolumeError {
+    1 => Unknown,
+    2 => NotMember,
+    3 => NotHome,
+    4 => Diverged,
+    5 => Gone,
+    6 => Busy,
+    7 => Malformed(inner),
+    8 => Refused(inner),
+});

@@ -1,0 +1,307 @@
+//! What gateways and operators ask of the leader that owns a volume.
+
+use crate::{
+    Ballot, Batch, ByteRange, Conflict, Control, Epoch, LocalLimits, MemberId, MemberStatus, NewMember,
+    Phase, Position, Progress, RequestId, Vector, Version, VolumeError,
+};
+use bytes::Bytes;
+use mooseng_core::class::StorageClass;
+use mooseng_core::fields;
+use mooseng_core::id::{InodeId, RegionId};
+use mooseng_core::namespace::{Caller, FileExtent, SliceInfo};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Bytes that a member can supply.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Source {
+    /// The payload of a write.
+    Written(Version),
+    /// What a write has replaced, at the offsets of its file.
+    Replaced(Version),
+    File {
+        file: InodeId,
+        version: Version,
+    },
+    /// The payload of a commit that this region forwards.
+    Forwarded(RequestId),
+    /// What a file held before the running resync.
+    Previous(InodeId),
+}
+
+fields!(enum Source {
+    1 => Written(inner),
+    2 => Replaced(inner),
+    3 => File { file, version },
+    4 => Forwarded(inner),
+    5 => Previous(inner),
+});
+
+/// Sorted extents at the offsets of a [`Source`], and their slices.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Stored {
+    pub slices: Vec<SliceInfo>,
+    pub extents: Vec<FileExtent>,
+}
+
+fields!(struct Stored { slices, extents });
+
+/// All or a part of the payload of a write, which has `length` bytes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Payload {
+    pub version: Version,
+    pub length: u64,
+    pub stored: Stored,
+}
+
+fields!(struct Payload { version, length, stored });
+
+/// A range without holes whose slice is remote or lost.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Missing {
+    pub source: Source,
+    pub range: ByteRange,
+    pub class: StorageClass,
+    pub has_previous: bool,
+}
+
+fields!(struct Missing { source, range, class, has_previous });
+
+/// `position` is that of the forwarding region when it accepted the call.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Forwarded {
+    pub request: RequestId,
+    pub low_water: u64,
+    pub position: Position,
+    pub call: ForwardedCall,
+}
+
+fields!(struct Forwarded { request, low_water, position, call });
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ForwardedCall {
+    /// `op` is a protobuf message. Of a commit's extents, only the offsets and lengths count.
+    Op {
+        op: Bytes,
+        caller: Caller,
+        payload_bytes: u64,
+    },
+    EndSession,
+    Discard(InodeId),
+}
+
+fields!(enum ForwardedCall {
+    1 => Op { op, caller, payload_bytes },
+    2 => EndSession,
+    3 => Discard(inner),
+});
+
+/// A step of a member that concerns no file.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum MemberCommand {
+    /// Makes a change. For a takeover, see `TakeOver`.
+    Control(Control),
+    Acknowledge(BTreeMap<MemberId, Vector>),
+    Vote(Ballot),
+    /// The home of this epoch was heard.
+    Follow(Epoch),
+    /// Becomes the home, or ends `Restored`. The same change removes these members.
+    TakeOver {
+        epoch: Epoch,
+        removed: BTreeSet<MemberId>,
+    },
+    SetLimits(LocalLimits),
+    SetPhase(Phase),
+}
+
+fields!(enum MemberCommand {
+    1 => Control(inner),
+    2 => Acknowledge(inner),
+    3 => Vote(inner),
+    4 => Follow(inner),
+    5 => TakeOver { epoch, removed },
+    6 => SetLimits(inner),
+    7 => SetPhase(inner),
+});
+
+/// One log entry. Each may be repeated.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum VolumeCommand {
+    Create(Box<NewMember>),
+    Member(MemberCommand),
+    /// Holds a part of a payload that is too large for one `Merge`.
+    Hold(Payload),
+    Merge {
+        batch: Batch,
+        payloads: Vec<Payload>,
+    },
+    Execute {
+        epoch: Epoch,
+        forwarded: Box<Forwarded>,
+        stored: Stored,
+    },
+    DropLocks(RegionId),
+    ClearConflict(InodeId),
+    /// Pieces count from 0. The member takes the id `member`.
+    Load {
+        image: u64,
+        member: MemberId,
+        number: u64,
+        piece: Bytes,
+        is_last: bool,
+    },
+    /// Replaces remote or lost bytes.
+    Fill {
+        source: Source,
+        stored: Stored,
+    },
+    /// Makes files of a cache remote. Only the leader proposes it.
+    Evict(Vec<InodeId>),
+    /// Does a limited amount of queued work. Only the leader proposes it.
+    Continue,
+}
+
+fields!(enum VolumeCommand {
+    1 => Create(inner),
+    2 => Member(inner),
+    3 => Hold(inner),
+    4 => Merge { batch, payloads },
+    5 => Execute { epoch, forwarded, stored },
+    6 => DropLocks(inner),
+    7 => ClearConflict(inner),
+    8 => Load { image, member, number, piece, is_last },
+    9 => Fill { source, stored },
+    10 => Evict(inner),
+    11 => Continue,
+});
+
+/// A question that the state alone answers.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum VolumeQuery {
+    Status,
+    /// The changes beyond `after`, which may be ahead of the puller's own vector.
+    Changes {
+        puller: Box<Progress>,
+        after: Vector,
+    },
+    Map {
+        source: Source,
+        range: ByteRange,
+    },
+    Classes(Vec<InodeId>),
+    Conflicts {
+        after: Option<InodeId>,
+    },
+    /// One page of the inodes with a name, in the order of their ids.
+    Digests {
+        after: Option<InodeId>,
+    },
+}
+
+fields!(enum VolumeQuery {
+    1 => Status,
+    2 => Changes { puller, after },
+    3 => Map { source, range },
+    4 => Classes(inner),
+    5 => Conflicts { after },
+    6 => Digests { after },
+});
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum VolumeRequest {
+    Command(VolumeCommand),
+    Query(VolumeQuery),
+    /// Waits for up to a second while the `Work` has this token.
+    Watch {
+        token: u64,
+    },
+    /// Reports a peer, from which the leader learns what is safe.
+    Heard(Box<Progress>),
+    /// Piece 0 opens the image under this random number.
+    Image {
+        image: u64,
+        number: u64,
+    },
+}
+
+fields!(enum VolumeRequest {
+    1 => Command(inner),
+    2 => Query(inner),
+    3 => Watch { token },
+    4 => Heard(inner),
+    5 => Image { image, number },
+});
+
+/// What a gateway has to do for a volume.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Work {
+    pub token: u64,
+    pub status: MemberStatus,
+    pub forwarded: Vec<Forwarded>,
+    pub missing: Vec<Missing>,
+}
+
+fields!(struct Work { token, status, forwarded, missing });
+
+/// `hash` covers all that regions share of the inode and its entries, except bytes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct InodeDigest {
+    pub inode: InodeId,
+    pub hash: u128,
+    pub version: Option<Version>,
+    pub size: u64,
+}
+
+fields!(struct InodeDigest { inode, hash, version, size });
+
+/// Both paths begin at the volume's root, without a slash.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ListedConflict {
+    pub conflict: Conflict,
+    pub path: Bytes,
+    pub wanted_path: Bytes,
+}
+
+fields!(struct ListedConflict { conflict, path, wanted_path });
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum VolumeReply {
+    Failed(VolumeError),
+    /// Answers `Heard`, and every command that succeeds. A vote that is not granted fails.
+    Progress(Box<Progress>),
+    Status(Box<MemberStatus>),
+    Changes {
+        batch: Batch,
+        sender: Box<Progress>,
+    },
+    /// Complete up to `end`. Gaps are holes.
+    Map {
+        stored: Stored,
+        end: u64,
+    },
+    /// Leaves out unknown inodes.
+    Classes(BTreeMap<InodeId, StorageClass>),
+    /// An empty page is the last one, as for `Digests`.
+    Conflicts(Vec<ListedConflict>),
+    Digests {
+        vector: Vector,
+        digests: Vec<InodeDigest>,
+    },
+    Work(Box<Work>),
+    Piece {
+        piece: Bytes,
+        is_last: bool,
+    },
+}
+
+fields!(enum VolumeReply {
+    1 => Failed(inner),
+    2 => Progress(inner),
+    3 => Status(inner),
+    4 => Changes { batch, sender },
+    5 => Map { stored, end },
+    6 => Classes(inner),
+    7 => Conflicts(inner),
+    8 => Digests { vector, digests },
+    9 => Work(inner),
+    10 => Piece { piece, is_last },
+});

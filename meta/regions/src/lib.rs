@@ -1,0 +1,1 @@
+//! The change log, the members of a volume, and the federation.
