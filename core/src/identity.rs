@@ -3,11 +3,13 @@
 //! Certificates and keys are opaque bytes here. Only the machine's [`Authority`](crate::env::Authority) creates and
 //! reads them: as X.509 in production, and as [`records`] in the simulator.
 
+mod foreign;
 mod principal;
 pub mod records;
 mod trust;
 mod validity;
 
+pub use foreign::ForeignRegion;
 pub use principal::{Principal, Role, Roles};
 pub use trust::{Trust, TrustedAuthorities};
 pub use validity::Validity;

@@ -62,7 +62,7 @@ macro_rules! contract_cases {
                 a_dropped_accept_loses_no_connection;
             close: a_dropped_sender_ends_one_direction, send_fails_on_a_closed_connection,
                 dropping_a_send_closes_the_connection;
-            identity: each_side_knows_its_peer;
+            identity: each_side_knows_its_peer, only_gateways_cross_regions;
             ports: port_zero_binds_a_free_port, an_address_in_use_is_refused,
                 connect_fails_without_a_listener, dropping_a_listener_keeps_its_connections;
             extent: an_extent_arrives_as_it_was_written, an_extent_survives_file_removal,

@@ -2,8 +2,8 @@
 //! that names its issuer. Nothing here resists a forger who reads this file.
 
 use super::{
-    Certificate, CertificateAuthority, Claims, Credential, Fingerprint, IdentityError, MasterKey, Principal,
-    PrivateKey, SigningRequest, Trust, TrustedAuthorities, Validity,
+    Certificate, CertificateAuthority, Claims, Credential, Fingerprint, ForeignRegion, IdentityError,
+    MasterKey, Principal, PrivateKey, SigningRequest, Trust, TrustedAuthorities, Validity,
 };
 use crate::env::Authority;
 use crate::id::ClusterId;
@@ -156,21 +156,31 @@ impl Adopted {
         &self.claims.principal
     }
 
-    fn check(&self, peer: &Adopted, now: WallTime) -> Result<Claims, &'static str> {
-        if !self.trusted.contains(&peer.issuer) {
-            return Err("the certificate belongs to another cluster");
-        }
+    fn check(
+        &self,
+        peer: &Adopted,
+        regions: &[ForeignRegion],
+        now: WallTime,
+    ) -> Result<Claims, &'static str> {
+        let claims = if self.trusted.contains(&peer.issuer) {
+            peer.claims.clone()
+        } else {
+            let is_issuer = |authority: &Certificate| fingerprint(authority) == peer.issuer_fingerprint;
+            let region = regions.iter().find(|region| region.authorities.iter().any(is_issuer));
+            let claims = region.and_then(|region| region.admit(&peer.claims));
+            claims.ok_or("the certificate belongs to another cluster")?
+        };
         if peer.claims.validity.has_expired(Some(self.claims.validity), now) {
             return Err("the certificate has expired");
         }
-        Ok(peer.claims.clone())
+        Ok(claims)
     }
 }
 
 /// How a caller presents itself.
 #[derive(Clone, Debug)]
 pub enum Dialler {
-    Member(Arc<Adopted>),
+    Member(Arc<Adopted>, Arc<Vec<ForeignRegion>>),
     /// It has no certificate, and trusts only this CA.
     Anonymous(Fingerprint),
 }
@@ -194,6 +204,10 @@ impl Keyring {
         Ok(())
     }
 
+    pub fn trust_regions(&self, regions: Vec<ForeignRegion>) {
+        self.1.replace_regions(regions);
+    }
+
     pub fn trust(&self) -> Trust {
         self.1.trust()
     }
@@ -203,7 +217,7 @@ impl Keyring {
     }
 
     pub fn dialler(&self) -> Result<Dialler, &'static str> {
-        self.current().map(Dialler::Member).ok_or("this process has no credential")
+        Ok(Dialler::Member(self.current().ok_or("this process has no credential")?, self.1.regions()))
     }
 
     /// Decides a handshake with this process as the server. `clocks` are those of the caller and of the server.
@@ -215,9 +229,10 @@ impl Keyring {
     ) -> Result<(Claims, Option<Claims>), &'static str> {
         let server = self.current().ok_or("the server has no credential")?;
         match dialler {
-            Dialler::Member(caller) => {
-                Ok((caller.check(&server, clocks[0])?, Some(server.check(caller, clocks[1])?)))
-            }
+            Dialler::Member(caller, regions) => Ok((
+                caller.check(&server, regions, clocks[0])?,
+                Some(server.check(caller, &self.1.regions(), clocks[1])?),
+            )),
             Dialler::Anonymous(trusted) if *trusted != server.issuer_fingerprint => {
                 Err("the certificate belongs to another cluster")
             }

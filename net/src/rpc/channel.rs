@@ -29,7 +29,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 /// The roles that serve calls.
-const LISTENERS: Roles = Roles::of(&[Role::Meta, Role::Chunk, Role::Console]);
+const LISTENERS: Roles = Roles::of(&[Role::Meta, Role::Chunk, Role::Console, Role::Gateway, Role::Region]);
 /// A channel measures its round trip at most this often, and only by calls that take no time to transfer.
 const ROUND_TRIP_INTERVAL: Duration = Duration::from_millis(100);
 const ROUND_TRIP_BYTES_MAX: usize = 64 << 10;
@@ -62,6 +62,7 @@ impl Channel {
             link: LinkState::Disconnected,
             peer: None,
             wanted: LISTENERS,
+            expected: None,
             distrust: None,
             failures: 0,
             connect_after: Instant::ZERO,
@@ -74,6 +75,13 @@ impl Channel {
         let shared =
             ChannelInner { env: env.clone(), address, config, forwarded: client, state: Mutex::new(state) };
         Self { guard: Arc::new(ChannelGuard { shared: Arc::new(shared) }) }
+    }
+
+    /// A channel that sends nothing unless the peer is `principal`.
+    pub fn to_principal(env: &Env, address: Address, config: ChannelConfig, principal: Principal) -> Self {
+        let channel = Self::new(env, address, config);
+        channel.guard.shared.lock().expected = Some(principal);
+        channel
     }
 
     pub fn address(&self) -> &Address {
@@ -208,6 +216,9 @@ fn check_server(peer: &Claims, roles: Roles, server: Option<ServerId>) -> Result
         if roles == Roles::of(&[Role::Console]) {
             return Err(format!("not a console, but {principal}"));
         }
+        if roles.contains(Role::Gateway) && !roles.contains(Role::Meta) {
+            return Err(format!("not a gateway, but {principal}"));
+        }
         let kind = if roles.contains(Role::Meta) { "metadata" } else { "chunk" };
         return Err(format!("not a {kind} server, but {principal}; specify the {kind} servers' addresses"));
     }
@@ -258,6 +269,7 @@ pub(super) struct ChannelState {
     peer: Option<Claims>,
     /// The roles that serve all queued calls, while not connected.
     wanted: Roles,
+    expected: Option<Principal>,
     distrust: Option<String>,
     /// Failed connections and connection attempts since the peer last replied.
     pub(super) failures: u32,
@@ -414,6 +426,11 @@ impl ChannelInner {
     pub(super) fn connected(&self, peer: Claims) -> Result<(), String> {
         let mut state = self.lock();
         check_server(&peer, state.wanted, self.config.server)?;
+        if let Some(expected) = &state.expected
+            && *expected != peer.principal
+        {
+            return Err(format!("{} answers at the address of {expected}", peer.principal));
+        }
         (state.peer, state.distrust) = (Some(peer), None);
         assert_eq!(state.link, LinkState::Connecting, "a channel has one link");
         state.link = LinkState::Connected;

@@ -1,4 +1,4 @@
-//! Credentials in the simulator. Every simulation has one CA, and a new node has a credential of an operator.
+//! Credentials in the simulator. Every region has one CA, and a new node has a credential of an operator.
 
 use super::control::Control;
 use super::env::SimProcess;
@@ -9,6 +9,7 @@ use mooseng_core::id::ClusterId;
 use mooseng_core::identity::records::{Adopted, Keyring, Records};
 use mooseng_core::identity::{CertificateAuthority, Claims, Credential, Principal, Validity};
 use mooseng_core::time::WallTime;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +23,8 @@ const SERIAL_FIRST: u64 = 1 << 48;
 pub(crate) struct Issuer {
     pub(crate) records: Arc<Records>,
     authority: CertificateAuthority,
+    /// The CAs of the regions after the first.
+    further: BTreeMap<u8, CertificateAuthority>,
     validity: Validity,
     serial_next: u64,
 }
@@ -31,13 +34,27 @@ impl Issuer {
         let records = Arc::new(Records::new());
         let validity = Validity::starting(WallTime(wall_ns.saturating_sub(DAY_NS)), LIFETIME);
         let authority = records.create_authority(ClusterId(1), validity).expect("records cannot fail");
-        Self { records, authority, validity, serial_next: SERIAL_FIRST }
+        Self { records, authority, further: BTreeMap::new(), validity, serial_next: SERIAL_FIRST }
     }
 
     pub(crate) fn issue(&mut self, principal: Principal) -> Credential {
+        self.issue_in(0, principal)
+    }
+
+    fn authority_of(&mut self, region: u8) -> CertificateAuthority {
+        if region == 0 {
+            return self.authority.clone();
+        }
+        let cluster = ClusterId(1 + u64::from(region));
+        let create = || self.records.create_authority(cluster, self.validity).expect("records cannot fail");
+        self.further.entry(region).or_insert_with(create).clone()
+    }
+
+    fn issue_in(&mut self, region: u8, principal: Principal) -> Credential {
+        let authority = self.authority_of(region);
         self.serial_next += 1;
         let claims = Claims { principal, validity: self.validity, serial: self.serial_next };
-        self.records.issue(&self.authority, &claims).expect("the CA is valid")
+        self.records.issue(&authority, &claims).expect("the CA is valid")
     }
 }
 
@@ -64,6 +81,16 @@ impl Control {
     /// Issues a credential that is valid for the whole run.
     pub fn issue(&self, principal: Principal) -> Credential {
         self.shared.lock().issuer.issue(principal)
+    }
+
+    /// The CA of a region, whose cluster has the ID `1 + region`. Region 0 has [`Self::certificate_authority`].
+    pub fn region_authority(&self, region: u8) -> CertificateAuthority {
+        self.shared.lock().issuer.authority_of(region)
+    }
+
+    /// Like [`Self::issue`], under the CA of a region.
+    pub fn issue_in(&self, region: u8, principal: Principal) -> Credential {
+        self.shared.lock().issuer.issue_in(region, principal)
     }
 
     /// Sets the credential with which the node's processes start. What a process adopts ends with it.

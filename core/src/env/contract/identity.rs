@@ -5,7 +5,7 @@ use super::{Env, MILLISECOND, TRIES_MAX, frame, listen_at};
 use crate::env::{Address, Conn, FrameReceiver, FrameSender, NetError, sleep};
 use crate::id::ClusterId;
 use crate::identity::{
-    Certificate, CertificateAuthority, Claims, Credential, Fingerprint, MasterKey, PrivateKey,
+    Certificate, CertificateAuthority, Claims, Credential, Fingerprint, ForeignRegion, MasterKey, PrivateKey,
     SigningRequest, Validity,
 };
 use crate::time::WallTime;
@@ -80,11 +80,11 @@ pub async fn an_inconsistent_credential_is_not_adopted(env: Env) {
 pub mod each_side_knows_its_peer {
     use super::*;
 
-    async fn send(sender: &mut Box<dyn FrameSender>, bytes: impl Into<Bytes>) {
+    pub(super) async fn send(sender: &mut Box<dyn FrameSender>, bytes: impl Into<Bytes>) {
         assert_eq!(sender.send(frame(bytes, Bytes::new())).await, Ok(()));
     }
 
-    async fn receive(receiver: &mut Box<dyn FrameReceiver>) -> Bytes {
+    pub(super) async fn receive(receiver: &mut Box<dyn FrameReceiver>) -> Bytes {
         receiver.recv().await.expect("recv").expect("a frame").head
     }
 
@@ -105,7 +105,7 @@ pub mod each_side_knows_its_peer {
         receive(&mut receiver).await;
     }
 
-    async fn first_connection(env: &Env, address: &Address) -> Box<dyn Conn> {
+    pub(super) async fn first_connection(env: &Env, address: &Address) -> Box<dyn Conn> {
         for _ in 0..TRIES_MAX {
             match env.net().connect(address).await {
                 Ok(conn) => return conn,
@@ -142,6 +142,55 @@ pub mod each_side_knows_its_peer {
         }
         let trusted = env.authority().fingerprint(&authority.certificate);
         assert_accepted(net.connect_anonymously(&address, trusted).await, None).await;
+        send(&mut sender, "done").await;
+    }
+}
+
+pub mod only_gateways_cross_regions {
+    use super::each_side_knows_its_peer::{first_connection, receive, send};
+    use super::*;
+
+    fn trust(env: &Env, name: &str, authority: Bytes) {
+        env.net().trust_regions(vec![ForeignRegion {
+            name: name.to_owned(),
+            authorities: vec![Certificate(authority)],
+            revoked_gateways: ["revoked".to_owned()].into(),
+        }]);
+    }
+
+    fn peer_of(conn: &dyn Conn) -> String {
+        conn.who().expect("a certificate").principal.to_string()
+    }
+
+    pub async fn listen(env: Env, address: Address) {
+        let mut listener = listen_at(&env, &address).await;
+        let (mut sender, mut receiver) = listener.accept().await.expect("accept").conn.split();
+        let foreign = receive(&mut receiver).await;
+        trust(&env, "west", foreign);
+        let authority = new_authority(&env);
+        adopt(&env, &authority, &claims(&env, "gateway/a", -1));
+        send(&mut sender, authority.certificate.0).await;
+        let conn = listener.accept().await.expect("accept").conn;
+        assert_eq!(peer_of(&*conn), "region/west");
+        send(&mut sender, "accepted").await;
+        receive(&mut receiver).await;
+    }
+
+    pub async fn dial(env: Env, address: Address) {
+        let (mut sender, mut receiver) = first_connection(&env, &address).await.split();
+        let authority = new_authority(&env);
+        send(&mut sender, authority.certificate.0.clone()).await;
+        let foreign = receive(&mut receiver).await;
+        trust(&env, "east", foreign);
+        for principal in ["operator/a", "mount/a", "meta/1", "gateway/revoked"] {
+            adopt(&env, &authority, &claims(&env, principal, -1));
+            let refusal = env.net().connect(&address).await.err();
+            assert!(matches!(refusal, Some(NetError::Untrusted { .. })), "{principal}");
+        }
+        adopt(&env, &authority, &claims(&env, "gateway/a", -1));
+        let conn = env.net().connect(&address).await.expect("a connection");
+        assert_eq!(peer_of(&*conn), "region/east");
+        receive(&mut receiver).await;
         send(&mut sender, "done").await;
     }
 }

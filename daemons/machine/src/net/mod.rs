@@ -17,7 +17,7 @@ use futures::future::{Either, select};
 use mooseng_core::env::{
     Accepted, Address, Conn, FrameReceiver, FrameSender, Listener, Net, NetError, async_trait,
 };
-use mooseng_core::identity::{Claims, Credential, Fingerprint, IdentityError, Trust};
+use mooseng_core::identity::{Claims, Credential, Fingerprint, ForeignRegion, IdentityError, Trust};
 use secure::{REMOTE, Secured};
 use std::io;
 use std::net::SocketAddr;
@@ -106,6 +106,10 @@ pub fn describe_listen_error(error: &io::Error) -> String {
 impl<S: Streams> Net for TcpNet<S> {
     fn adopt(&self, credential: &Credential) -> Result<(), IdentityError> {
         self.keyring.adopt(credential)
+    }
+
+    fn trust_regions(&self, regions: Vec<ForeignRegion>) {
+        self.keyring.trust_regions(regions);
     }
 
     fn identity(&self) -> Option<Claims> {

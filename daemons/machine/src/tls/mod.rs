@@ -11,11 +11,13 @@ pub use handshakes::Handshakes;
 
 use super::log::Log;
 use crate::calendar::utc;
-use mooseng_core::identity::{Claims, Credential, Fingerprint, IdentityError, Trust, TrustedAuthorities};
+use mooseng_core::identity::{
+    Claims, Credential, Fingerprint, ForeignRegion, IdentityError, Role, Trust, TrustedAuthorities,
+};
 use refusals::Refusals;
 use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::{AlertDescription, CertificateError, ClientConfig, CommonState, ServerConfig};
 use std::io;
@@ -24,6 +26,7 @@ use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use verifier::Verifier;
+use webpki::KeyUsage;
 
 /// Max bytes that are encrypted for one write to the socket.
 const WRITE_BYTES_MAX: usize = 256 << 10;
@@ -54,6 +57,7 @@ struct Adopted {
     claims: Claims,
     client: ClientConfig,
     server: ServerConfig,
+    verifier: Arc<Verifier>,
 }
 
 /// A stream after its handshake, and the peer's certificate if it has one.
@@ -75,28 +79,33 @@ impl Adopted {
         let chain = std::iter::once(&credential.certificate).chain(&credential.authorities);
         let chain: Vec<_> = chain.map(|certificate| CertificateDer::from(certificate.0.to_vec())).collect();
         let key = PrivateKeyDer::Pkcs8(credential.key.0.to_vec().into());
-        let mut client =
-            client_builder(verifier.clone())?.with_client_auth_cert(chain[..1].to_vec(), key.clone_key())?;
+        let sent = if claims.principal.role() == Role::Gateway { chain.len() } else { 1 };
+        let mut client = client_builder(verifier.clone())?
+            .with_client_auth_cert(chain[..sent].to_vec(), key.clone_key())?;
         let mut server = ServerConfig::builder_with_provider(PROVIDER.clone())
             .with_protocol_versions(&[&rustls::version::TLS13])?
-            .with_client_cert_verifier(verifier)
+            .with_client_cert_verifier(verifier.clone())
             .with_single_cert(chain, key)?;
         // A resumed session would skip the check of the certificates.
         client.resumption = Resumption::disabled();
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
-        Ok(Self { claims, client, server })
+        Ok(Self { claims, client, server, verifier })
     }
 }
 
 impl Keyring {
     pub fn adopt(&self, credential: &Credential) -> Result<(), IdentityError> {
-        let (claims, verifier) = Verifier::of_member(credential)?;
+        let (claims, verifier) = Verifier::of_member(credential, self.authorities.clone())?;
         let adopted = Adopted::new(credential, claims, Arc::new(verifier))
             .map_err(|_| IdentityError::new("the key is damaged, or does not belong to the certificate"))?;
         *self.adopted.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::new(adopted));
         self.authorities.replace(&credential.authorities);
         Ok(())
+    }
+
+    pub fn trust_regions(&self, regions: Vec<ForeignRegion>) {
+        self.authorities.replace_regions(regions);
     }
 
     /// Take it before a handshake begins: a peer can delay the end of that.
@@ -121,8 +130,9 @@ impl Keyring {
         anonymous: Option<Fingerprint>,
         protocols: &[&str],
     ) -> io::Result<Authenticated<T>> {
+        let mut adopted: Option<Arc<Adopted>> = None;
         let mut config = match anonymous {
-            None => self.current()?.client.clone(),
+            None => adopted.insert(self.current()?).client.clone(),
             Some(authority) => client_builder(Arc::new(Verifier::Anonymous(authority)))
                 .map_err(io::Error::other)?
                 .with_no_client_auth(),
@@ -132,7 +142,7 @@ impl Keyring {
         let name = ServerName::from(std::net::IpAddr::from(Ipv4Addr::UNSPECIFIED));
         let mut stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
         stream.get_mut().1.set_buffer_limit(Some(WRITE_BYTES_MAX));
-        let peer = peer_of(stream.get_ref().1)?;
+        let peer = peer_of(stream.get_ref().1, adopted.as_deref(), KeyUsage::server_auth())?;
         Ok((stream.into(), peer))
     }
 
@@ -142,7 +152,8 @@ impl Keyring {
         stream: T,
         protocols: &[&str],
     ) -> io::Result<Authenticated<T>> {
-        let mut config = self.current()?.server.clone();
+        let adopted = self.current()?;
+        let mut config = adopted.server.clone();
         config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
         let mut stream = match TlsAcceptor::from(Arc::new(config)).accept(stream).into_fallible().await {
             Ok(stream) => stream,
@@ -154,7 +165,7 @@ impl Keyring {
             }
         };
         stream.get_mut().1.set_buffer_limit(Some(WRITE_BYTES_MAX));
-        let peer = peer_of(stream.get_ref().1)?;
+        let peer = peer_of(stream.get_ref().1, Some(&*adopted), KeyUsage::client_auth())?;
         Ok((stream.into(), peer))
     }
 
@@ -190,7 +201,15 @@ impl Keyring {
     }
 }
 
-fn peer_of(state: &CommonState) -> io::Result<Option<Claims>> {
-    let leaf = state.peer_certificates().and_then(|chain| chain.first());
-    leaf.map(|leaf| Ok(certificate::read(leaf).map_err(io::Error::other)?.claims)).transpose()
+fn peer_of(state: &CommonState, own: Option<&Adopted>, usage: KeyUsage) -> io::Result<Option<Claims>> {
+    let Some([leaf, others @ ..]) = state.peer_certificates() else { return Ok(None) };
+    let claims = certificate::read(leaf).map_err(io::Error::other)?.claims;
+    match own {
+        // A gateway's principal depends on the CA that has verified it, which rustls does not keep.
+        Some(own) if claims.principal.role() == Role::Gateway => {
+            let checked = own.verifier.check(leaf, others, UnixTime::now(), usage);
+            checked.map(Some).map_err(|error| io::Error::other(rustls::Error::from(error)))
+        }
+        _ => Ok(Some(claims)),
+    }
 }

@@ -1,9 +1,11 @@
 //! Decides whether a peer's certificate is accepted: a trusted CA has signed it, it names a principal of this cluster,
-//! and it has not expired. The RPC layer checks the role.
+//! and it has not expired. The RPC layer checks the role. A gateway also accepts the gateways of other regions.
 
 use super::PROVIDER;
 use super::certificate::{self, Parsed};
-use mooseng_core::identity::{Claims, Credential, Fingerprint, IdentityError, Validity};
+use mooseng_core::identity::{
+    Claims, Credential, Fingerprint, ForeignRegion, IdentityError, TrustedAuthorities, Validity,
+};
 use mooseng_core::time::WallTime;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::verify_tls13_signature;
@@ -12,6 +14,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, PeerIncompatible, SignatureScheme,
 };
+use std::sync::Arc;
 use std::time::Duration;
 use webpki::{EndEntityCert, KeyUsage, anchor_from_trusted_cert};
 
@@ -21,6 +24,7 @@ pub(super) enum Verifier {
         authorities: Vec<TrustAnchor<'static>>,
         domain: String,
         validity: Validity,
+        trusted: Arc<TrustedAuthorities>,
     },
     /// Trusts only the CA with this fingerprint, whose certificate the server sends.
     Anonymous(Fingerprint),
@@ -49,9 +53,29 @@ fn verify(
     Ok(parsed)
 }
 
+/// The peer names its CA by sending it. So a region cannot claim another one's gateways with a copy of that CA's key.
+fn verify_foreign(
+    regions: &[ForeignRegion],
+    leaf: &CertificateDer<'_>,
+    others: &[CertificateDer<'_>],
+    usage: KeyUsage,
+) -> Option<Claims> {
+    regions.iter().find_map(|region| {
+        let sent = region
+            .authorities
+            .iter()
+            .filter_map(|known| others.iter().find(|other| other[..] == known.0[..]));
+        let anchors: Vec<_> = sent.filter_map(|authority| anchor_from_trusted_cert(authority).ok()).collect();
+        region.admit(&verify(leaf, &anchors, usage).ok()?.claims)
+    })
+}
+
 impl Verifier {
     /// Also checks that one of the credential's CAs has signed its certificate.
-    pub(super) fn of_member(credential: &Credential) -> Result<(Claims, Self), IdentityError> {
+    pub(super) fn of_member(
+        credential: &Credential,
+        trusted: Arc<TrustedAuthorities>,
+    ) -> Result<(Claims, Self), IdentityError> {
         let anchor = |der: &[u8]| anchor_from_trusted_cert(&der.into()).map(|anchor| anchor.to_owned());
         let authorities: Result<Vec<_>, _> =
             credential.authorities.iter().map(|authority| anchor(&authority.0)).collect();
@@ -62,33 +86,34 @@ impl Verifier {
         verify(&own.into(), &authorities, KeyUsage::client_auth())
             .map_err(|_| IdentityError::new("none of its CAs has signed the certificate"))?;
         let validity = claims.validity;
-        Ok((claims, Self::Member { authorities, domain, validity }))
+        Ok((claims, Self::Member { authorities, domain, validity, trusted }))
     }
 
-    fn check(
+    pub(super) fn check(
         &self,
         leaf: &CertificateDer<'_>,
         others: &[CertificateDer<'_>],
         now: UnixTime,
         usage: KeyUsage,
-    ) -> Result<(), CertificateError> {
+    ) -> Result<Claims, CertificateError> {
         let (peer, own) = match self {
-            Self::Member { authorities, domain, validity } => {
-                let peer = verify(leaf, authorities, usage)?;
-                // An outside CA may serve several clusters.
-                if peer.domain != *domain {
-                    return Err(CertificateError::UnknownIssuer);
-                }
+            Self::Member { authorities, domain, validity, trusted } => {
+                let peer = match verify(leaf, authorities, usage) {
+                    Ok(peer) if peer.domain == *domain => peer.claims,
+                    // An outside CA may serve several clusters.
+                    Ok(_) => return Err(CertificateError::UnknownIssuer),
+                    Err(error) => verify_foreign(&trusted.regions(), leaf, others, usage).ok_or(error)?,
+                };
                 (peer, Some(*validity))
             }
             Self::Anonymous(trusted) => {
                 let authority = others.iter().find(|other| certificate::fingerprint(other) == *trusted);
                 let authority = authority.and_then(|authority| anchor_from_trusted_cert(authority).ok());
-                (verify(leaf, &[authority.ok_or(CertificateError::UnknownIssuer)?], usage)?, None)
+                (verify(leaf, &[authority.ok_or(CertificateError::UnknownIssuer)?], usage)?.claims, None)
             }
         };
         let now = WallTime(i64::try_from(now.as_secs()).unwrap_or(i64::MAX).saturating_mul(1_000_000_000));
-        if peer.claims.validity.has_expired(own, now) { Err(CertificateError::Expired) } else { Ok(()) }
+        if peer.validity.has_expired(own, now) { Err(CertificateError::Expired) } else { Ok(peer) }
     }
 }
 

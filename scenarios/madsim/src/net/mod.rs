@@ -15,7 +15,7 @@ use futures::channel::mpsc;
 use madsim::net::{Endpoint, lookup_host};
 use mooseng_core::env::{Accepted, Address, Clock, Conn, Listener, Machine, Net, NetError, async_trait};
 use mooseng_core::identity::records::Dialler;
-use mooseng_core::identity::{Claims, Credential, Fingerprint, IdentityError};
+use mooseng_core::identity::{Claims, Credential, Fingerprint, ForeignRegion, IdentityError};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
@@ -119,6 +119,10 @@ async fn answer(env: MadEnv, mut pending: PendingConn, peer: SocketAddr, port: A
 impl Net for MadEnv {
     fn adopt(&self, credential: &Credential) -> Result<(), IdentityError> {
         self.process().keyring().adopt(credential)
+    }
+
+    fn trust_regions(&self, regions: Vec<ForeignRegion>) {
+        self.process().keyring().trust_regions(regions);
     }
 
     fn identity(&self) -> Option<Claims> {

@@ -11,7 +11,7 @@ use super::stream::SimConn;
 use super::{EPHEMERAL_PORT_FIRST, Listening};
 use mooseng_core::env::{Accepted, Address, Conn, Listener, Net, NetError, async_trait};
 use mooseng_core::identity::records::Dialler;
-use mooseng_core::identity::{Claims, Credential, Fingerprint, IdentityError};
+use mooseng_core::identity::{Claims, Credential, Fingerprint, ForeignRegion, IdentityError};
 use mooseng_core::time::WallTime;
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -42,6 +42,10 @@ fn parse(address: &Address) -> Option<(&str, u16)> {
 impl Net for SimProcess {
     fn adopt(&self, credential: &Credential) -> Result<(), IdentityError> {
         self.keyring(&self.shared.lock()).adopt(credential)
+    }
+
+    fn trust_regions(&self, regions: Vec<ForeignRegion>) {
+        self.keyring(&self.shared.lock()).trust_regions(regions);
     }
 
     fn identity(&self) -> Option<Claims> {
