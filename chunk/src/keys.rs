@@ -49,11 +49,18 @@ impl CapabilityKeys {
     ) -> Result<(), Status> {
         let unavailable =
             || Err(Status::new(Code::Unavailable, "this server has no current keys from the leader"));
+        if principal.role() == Role::Gateway && slice.slot().volume().is_none() {
+            return Err(Status::new(Code::Denied, format!("{principal} may use only the slices of volumes")));
+        }
         let Some(held) = &self.0 else {
             return unavailable();
         };
         if held.keys.is_empty() {
-            return if principal.role() == Role::Chunk { Ok(()) } else { unavailable() };
+            return if matches!(principal.role(), Role::Chunk | Role::Gateway) {
+                Ok(())
+            } else {
+                unavailable()
+            };
         }
         if now.since(held.at) >= held.lifetime {
             return unavailable();

@@ -30,7 +30,7 @@ impl SlotMap {
         if (self.slots.is_single() && self.closed.is_empty()) || self.version <= version {
             return None;
         }
-        let lines = all_slots().map(|slot| self.slots.line(slot));
+        let lines = listed_slots(&self.slots).map(|slot| self.slots.line(slot));
         let (owners, epochs) = lines.map(|line| (line.group.0, line.epoch)).unzip();
         let groups = self.servers.keys().map(|group| self.put_servers(*group)).collect();
         let closed_groups = self.closed.iter().map(|group| group.0).collect();
@@ -43,7 +43,7 @@ impl SlotMap {
         let lines = lines.map(|(group, epoch)| Ownership { group: convert::group(group), epoch });
         let mut slots = SlotTable::from_lines(lines.collect())
             .ok_or_else(|| Malformed::new("slot_map.owners", "it needs one owner and one epoch per slot"))?;
-        for slot in all_slots() {
+        for slot in listed_slots(&self.slots) {
             slots.update(slot, self.slots.line(slot));
         }
         self.slots = slots;
@@ -66,7 +66,8 @@ impl SlotMap {
 
     /// The groups that have gained a slot since `before`. A group may appear repeatedly.
     pub fn new_owners(&self, before: &Self) -> impl Iterator<Item = GroupId> {
-        let moved = all_slots().filter(|slot| self.slots.line(*slot) != before.slots.line(*slot));
+        let moved =
+            listed_slots(&self.slots).filter(|slot| self.slots.line(*slot) != before.slots.line(*slot));
         moved.map(|slot| self.slots.owner(slot))
     }
 
@@ -84,8 +85,10 @@ impl SlotMap {
     }
 }
 
-fn all_slots() -> impl Iterator<Item = Slot> {
-    (0..SLOTS).filter_map(Slot::new)
+/// The hashed slots, and those of volumes up to the last one that has moved. The root group owns the rest.
+pub fn listed_slots(table: &SlotTable) -> impl Iterator<Item = Slot> + use<> {
+    let end = table.moved().map(|(slot, _)| slot.get() + 1).fold(SLOTS, u16::max);
+    (0..end).filter_map(Slot::new)
 }
 
 /// One line of the map, without the addresses of its group.

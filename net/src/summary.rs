@@ -13,7 +13,9 @@ impl SummarizeRequest {
     pub fn new(server: ServerId, slots: impl Iterator<Item = Slot>, expected: PartsDigest) -> Self {
         let mut bits = vec![0_u8; usize::from(SLOTS / 8)];
         for slot in slots {
-            bits[usize::from(slot.get() / 8)] |= 1 << (slot.get() % 8);
+            let index = usize::from(slot.get() / 8);
+            bits.resize(bits.len().max(index + 1), 0);
+            bits[index] |= 1 << (slot.get() % 8);
         }
         Self { server: server.0, slots: bits.into(), parts: expected.parts, hash: expected.hash }
     }

@@ -17,6 +17,7 @@ mod proofs;
 mod reading;
 mod retry;
 mod silence;
+mod volumes;
 
 pub use change::NumberedChange;
 pub use holding::Hold;

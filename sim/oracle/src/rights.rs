@@ -40,7 +40,7 @@ pub enum Outcome {
 
 /// May the role call the method? `None` if the table does not have the method.
 fn may_call(role: Role, method: &str) -> Option<bool> {
-    use Role::{Chunk, Console, Meta, Mount, Operator, Reader};
+    use Role::{Chunk, Console, Gateway, Meta, Mount, Operator, Reader};
     let roles: &[Role] = match method.split_once('.')? {
         ("Raft" | "Groups", _)
         | ("Cluster", "JoinReplica")
@@ -55,11 +55,11 @@ fn may_call(role: Role, method: &str) -> Option<bool> {
         ("Consoles", "CertifyConsole") => &[Operator],
         ("Hosts", "AddDisk") | ("Consoles", "CreateSignIn") => &[Operator, Reader],
         ("Hosts", "WallClock" | "AnnounceAddress" | "SaveMasterKey") => &[Meta],
-        ("Hosts", "Renew" | "CheckAuthorities") => &[Meta, Chunk, Mount, Operator, Reader],
+        ("Hosts", "Renew" | "CheckAuthorities") => &[Meta, Chunk, Mount, Operator, Reader, Gateway],
         ("Hosts", "RotateAuthority" | "ListIdentities") => &[Operator],
         ("Hosts", "ListHosts" | "RotationStatus") => &[Operator, Reader, Console],
         ("Cluster", "Status" | "ChunkServers") => &Role::ALL,
-        ("Exports", "GetCapability") => &[Chunk, Mount],
+        ("Exports", "GetCapability") => &[Chunk, Mount, Gateway],
         ("Exports", _) => &[Operator],
         ("Admin", "Health") => &[Meta, Operator, Reader, Console],
         ("Admin", "ListSessions" | "ListSettings") => &[Operator, Reader, Console],
@@ -67,10 +67,15 @@ fn may_call(role: Role, method: &str) -> Option<bool> {
         ("Layout" | "SlotMoves", _) => &[Operator],
         ("Admin", "SetSetting" | "SetRebalance" | "ListQuotas") => &[Operator],
         ("Metadata", "Recalls" | "WaitForLock") => &[Mount, Operator],
-        ("Metadata", _) => &[Chunk, Mount, Operator],
-        ("Chunk", "Put" | "Read" | "ReadMany" | "ReportBad") => &[Meta, Chunk, Mount, Operator],
+        ("Metadata", _) => &[Chunk, Mount, Operator, Gateway],
+        ("Chunk", "Put" | "Read" | "ReadMany" | "ReportBad") => &[Meta, Chunk, Mount, Operator, Gateway],
         ("Chunk", "Inventory") => &[Meta, Operator],
         ("Chunk", "Status") => &[Meta, Chunk, Operator, Reader, Console],
+        ("Volumes", "DescribeRegion") => &[Operator, Reader, Console],
+        ("Volumes", _) => &[Gateway, Operator],
+        ("Gateway", _) => &[Operator],
+        ("Region", "JoinRegion") => return Some(true),
+        ("Region", _) => &[Role::Region],
         _ => return None,
     };
     Some(roles.contains(&role))
@@ -96,7 +101,7 @@ impl Oracle for Rights {
                     Attacker::Member(role) => {
                         Some(may_call(role, method.name).unwrap_or(method.callers.contains(role)))
                     }
-                    Attacker::Stranger => Some(method.name == "Hosts.Join"),
+                    Attacker::Stranger => Some(matches!(method.name, "Hosts.Join" | "Region.JoinRegion")),
                     // They must not even get a connection.
                     Attacker::Foreign(_) | Attacker::Expired(_) => None,
                 };

@@ -7,7 +7,7 @@ use super::{Answered, Hold, SessionShared, TimedReply, WITHOUT_LIMIT, answered, 
 use crate::cache::Granted;
 use crate::error::ClientError;
 use mooseng_core::env::sleep;
-use mooseng_core::id::{GroupId, InodeId, Slot};
+use mooseng_core::id::{GroupId, InodeId, Slot, VolumeId};
 use mooseng_core::namespace::{Answer, AttrChange, Caller, Op, Outcome, Refusal};
 use mooseng_core::slot_table::Ownership;
 use mooseng_core::time::Instant;
@@ -39,6 +39,8 @@ pub struct NumberedChange {
     pub(super) is_withdrawn: bool,
     /// An attempt without a reply may have been applied.
     pub(super) uncertain: bool,
+    /// The volume whose root this mkdir attaches.
+    pub(super) attached_volume: Option<VolumeId>,
     /// The deadline.
     end: Instant,
 }
@@ -53,6 +55,7 @@ impl NumberedChange {
             on_move: None,
             is_withdrawn: false,
             uncertain: false,
+            attached_volume: None,
             end,
         }
     }
@@ -152,6 +155,7 @@ impl NumberedChange {
             }
             creating.inspect(|creating| creating.goes_to(self.group));
             match self.send_once(&mut retry, request.clone()).await? {
+                Some(result) if result.reply.is_pending => retry.on_pending(),
                 Some(result) if !(self.is_withdrawn && is_stale(&result.reply)) => return Ok(result),
                 Some(_) => {
                     retry.maybe_executed = false;
@@ -235,6 +239,7 @@ impl NumberedChange {
             hold_number,
             hold_low_water,
             proofs: self.shared.proofs.op_tags(op),
+            attached_volume: self.attached_volume.map_or(0, |volume| volume.get().into()),
             ..wire::MutateRequest::default()
         };
         guard.describe(&mut request);

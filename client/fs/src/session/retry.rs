@@ -82,6 +82,13 @@ impl<'a> RetryState<'a> {
         self.owner = self.shared.owner_at(self.target);
     }
 
+    /// The leader has held a change for as long as it may. The change goes on in other regions.
+    pub(super) fn on_pending(&mut self) {
+        self.maybe_executed = true;
+        self.wait = ARRIVAL_WAIT_MIN;
+        self.last = "the volume waits for other regions; see `mooseng status`".to_owned();
+    }
+
     /// Waits if the last attempt has failed, but not beyond the deadline.
     pub(super) async fn back_off(&mut self) {
         let wait = std::mem::take(&mut self.wait);

@@ -18,7 +18,14 @@ use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code, Method};
 use prost::Message;
 
 /// What each role may call, independently of the .proto files. `Service.` stands for all its methods.
-const RIGHTS: [(Role, &str); 6] = [
+const RIGHTS: [(Role, &str); 7] = [
+    (
+        Role::Gateway,
+        "Cluster.Status Cluster.ChunkServers Chunk.Put Chunk.Read Chunk.ReadMany Chunk.ReportBad \
+         Metadata.OpenSession Metadata.KeepAlive Metadata.CloseSession Metadata.Mutate Metadata.Query Metadata.Hold \
+         Metadata.FindAnswer Hosts.Join Hosts.Renew Hosts.CheckAuthorities Exports.GetCapability \
+         Consoles.ListConsoles Volumes.CallVolume Volumes.Federate",
+    ),
     (
         Role::Meta,
         "Raft. Chunk. Cluster.Status Cluster.ChunkServers Cluster.JoinReplica Admin.Health Hosts.Join Hosts.Renew \
@@ -45,19 +52,19 @@ const RIGHTS: [(Role, &str); 6] = [
          Hosts.CheckAuthorities Hosts.RotateAuthority Hosts.RotationStatus Hosts.ListIdentities \
          Hosts.ListHosts Hosts.CreateToken Hosts.RevokeIdentity Hosts.RemoveHost Exports.GrantExport \
          Exports.ListExports Exports.RevokeExport Backup. Upgrade.UpgradeStatus Upgrade.FinishUpgrade \
-         Consoles.ListConsoles Consoles.CertifyConsole Consoles.CreateSignIn",
+         Consoles.ListConsoles Consoles.CertifyConsole Consoles.CreateSignIn Volumes.",
     ),
     (
         Role::Reader,
         "Cluster.Status Cluster.ChunkServers Admin.Health Admin.ListSessions Chunk.Status Hosts.Join Hosts.Renew \
          Hosts.AddDisk Hosts.ListHosts Hosts.CheckAuthorities Hosts.RotationStatus Upgrade.UpgradeStatus \
-         Admin.ListSettings Consoles.ListConsoles Consoles.CreateSignIn",
+         Admin.ListSettings Consoles.ListConsoles Consoles.CreateSignIn Volumes.DescribeRegion",
     ),
     (
         Role::Console,
         "Cluster.Status Cluster.ChunkServers Admin.Health Admin.ListSessions Admin.ListSettings Chunk.Status \
          Hosts.Join Hosts.ListHosts Hosts.RotationStatus Upgrade.UpgradeStatus Consoles.ListConsoles \
-         Consoles.AnnounceConsole Consoles.RedeemSignIn",
+         Consoles.AnnounceConsole Consoles.RedeemSignIn Volumes.DescribeRegion",
     ),
 ];
 

@@ -41,7 +41,9 @@ pub(super) async fn open_images(
         return Err(BackupError("the groups did not all pause at once; see `mooseng status`".into()));
     }
     let slots: u64 = shares.iter().map(|share| u64::from(share.slots)).sum();
-    let is_complete = slots == u64::from(SLOTS) && shares[0].other_groups == first.share.other_groups;
+    // Each volume begins in the root group, so that group knows all that have moved.
+    let expected = u64::from(SLOTS) + u64::from(shares[0].moved_volumes);
+    let is_complete = slots == expected && shares[0].other_groups == first.share.other_groups;
     if !is_complete {
         return Err(BackupError("slots are moving or groups are being added; try again".into()));
     }

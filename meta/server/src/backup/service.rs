@@ -86,9 +86,12 @@ async fn barrier(handle: &FileServiceHandle, backup: Option<u64>) -> Result<Stat
 fn share(state: &State) -> GroupShare {
     let others =
         (state.group() == GroupId::ROOT).then(|| state.ready_groups().skip(1).map(|group| group.0).collect());
+    let counted =
+        state.owned_slots().filter(|slot| slot.volume().is_none() || state.ownership(*slot).moves() > 0);
     GroupShare {
         hash: state.tables_sum().to_bytes(),
-        slots: state.owned_slots().count() as u32,
+        slots: counted.count() as u32,
+        moved_volumes: state.slot_table().moved().filter(|(slot, _)| slot.volume().is_some()).count() as u32,
         other_groups: others.unwrap_or_default(),
     }
 }

@@ -140,6 +140,8 @@ pub(super) struct FileSearch<'a> {
     /// One file of each damaged or repaired slice, once it is found.
     files: BTreeMap<SliceId, Option<InodeId>>,
     visited: SlotSet,
+    /// The slots of volumes that the visited groups know of.
+    volumes: SlotSet,
     names: Names,
 }
 
@@ -169,13 +171,21 @@ impl<'a> FileSearch<'a> {
         let damaged = BTreeMap::from_iter(in_files.into_iter().map(|slice| (slice.info.slice, slice)));
         let slices = damaged.keys().copied().chain(repaired.iter().map(|(part, _)| part.slice));
         let files = slices.map(|slice| (slice, None)).collect();
-        Self { findings, damaged, repaired, files, visited: SlotSet::new(), names: Names::new() }
+        Self {
+            findings,
+            damaged,
+            repaired,
+            files,
+            visited: SlotSet::new(),
+            volumes: SlotSet::new(),
+            names: Names::new(),
+        }
     }
 
     /// Is there anything to find, in a slot that has not been visited?
     pub(super) fn is_needed(&self) -> bool {
         let has_subject = !self.files.is_empty() || self.findings.counts.contains_key(&FindingKind::Metadata);
-        has_subject && self.visited.len() < SLOTS.into()
+        has_subject && self.visited.len() < usize::from(SLOTS) + self.volumes.len()
     }
 
     pub(super) fn visit(&mut self, state: &State) {
@@ -185,6 +195,7 @@ impl<'a> FileSearch<'a> {
             self.files.entry(extent.slice).and_modify(|file| *file = Some(inode));
         }
         self.visited.extend(state.owned_slots());
+        self.volumes.extend(super::volume_slots(state));
         let listed = self.findings.listed.iter().map(|finding| finding.inode);
         let wanted: BTreeSet<InodeId> = listed.chain(self.files.values().copied()).flatten().collect();
         for (directory, name, inode) in state.names() {

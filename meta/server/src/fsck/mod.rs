@@ -124,6 +124,12 @@ impl Groups {
     }
 }
 
+/// The slots of all volumes. Each is in the root group, or has moved out of it.
+fn volume_slots(root: &State) -> impl Iterator<Item = Slot> {
+    let moved = root.slot_table().moved().map(|(slot, _)| slot);
+    root.owned_slots().chain(moved).filter(|slot| slot.volume().is_some())
+}
+
 /// Checks the parts of each slot once, wherever it is by then.
 async fn check_parts(
     leader: &mut LeaderClient,
@@ -140,6 +146,9 @@ async fn check_parts(
             addresses.extend(
                 state.chunk_servers().map(|(server, record)| (server, Address::new(&*record.address))),
             );
+        }
+        if state.group() == GroupId::ROOT && groups.rounds == 1 {
+            unchecked.extend(volume_slots(state));
         }
         let slots = unchecked.iter().copied().filter(|slot| state.owns_slot(*slot)).collect();
         let table = Mutex::new(PartTable::new(state, &slots));

@@ -73,7 +73,7 @@ fn bit(index: u8) -> u64 {
 impl PartTable {
     pub(super) fn new(state: &State, slots: &SlotSet) -> Self {
         let mut slices = Vec::from_iter(state.slices_from(None).map(|info| (info.slice, 0)));
-        slices.retain(|(slice, _)| slots.contains(&slice.slot()));
+        slices.retain(|(slice, _)| slots.contains(&slice.slot()) && !state.is_remote(*slice));
         slices.sort_unstable();
         Self { slices, forged: BTreeSet::new(), damaged: BTreeSet::new() }
     }

@@ -7,7 +7,7 @@ use crate::exports::across_groups;
 use crate::namespace::locations::describe_slices;
 use crate::upgrade::group_survey;
 use futures::stream::{self, FuturesUnordered, StreamExt};
-use mooseng_core::id::{GroupId, ReplicaId, SLOTS, ServerId, Slot};
+use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_meta_raft::handle::Input;
 use mooseng_meta_raft::inbox::Lane;
 use mooseng_meta_state::{Field, State};
@@ -15,6 +15,7 @@ use mooseng_net::convert;
 use mooseng_net::proto::groups::ask_leader_request::Question;
 use mooseng_net::proto::groups::{AskLeaderReply, AskLeaderRequest, GroupsClient, ServerParts};
 use mooseng_net::rpc::{CallError, Code, Status};
+use mooseng_net::slot_map::listed_slots;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -42,8 +43,7 @@ pub(crate) fn cover_all_slots<'a>(
     replies: impl IntoIterator<Item = &'a AskLeaderReply>,
 ) -> bool {
     let others: BTreeSet<u32> = replies.into_iter().flat_map(|reply| &reply.slots).copied().collect();
-    (0..SLOTS)
-        .filter_map(Slot::new)
+    listed_slots(root.slot_table())
         .all(|slot| root.slot_table().owner(slot) == GroupId::ROOT || others.contains(&slot.get().into()))
 }
 

@@ -6,7 +6,7 @@ mod target;
 use crate::MetaServer;
 use futures::channel::oneshot;
 use mooseng_core::env::sleep;
-use mooseng_core::id::{GroupId, SLOTS, Slot};
+use mooseng_core::id::{GroupId, SLOTS_WITH_VOLUMES, Slot};
 use mooseng_core::plant;
 use mooseng_meta_maintenance::group_balance::choose_slots;
 use mooseng_meta_state::command::SlotCommand;
@@ -100,7 +100,8 @@ impl MetaServer {
 
     async fn move_wanted(&self, request: MoveSlotsRequest) -> Result<MoveSlotsReply, Status> {
         let (source, target) = (GroupId(request.source), GroupId(request.target));
-        let wanted = request.slots.iter().take(SLOTS.into()).map(|slot| convert::slot("slots", *slot));
+        let wanted =
+            request.slots.iter().take(SLOTS_WITH_VOLUMES.into()).map(|slot| convert::slot("slots", *slot));
         let wanted = wanted.collect::<Result<Vec<Slot>, _>>()?;
         if self.known_groups.is_removed(source) {
             let known = self.known_groups.slots();

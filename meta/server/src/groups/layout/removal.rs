@@ -4,7 +4,7 @@ use super::{invalid, no_such_group};
 use crate::MetaServer;
 use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
-use mooseng_core::id::{GroupId, SLOTS, SessionId, Slot};
+use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::plant;
 use mooseng_meta_maintenance::group_balance::BalanceStep;
 use mooseng_meta_service::FileServiceHandle;
@@ -13,6 +13,7 @@ use mooseng_meta_state::{LayoutCommand, Removal, State};
 use mooseng_net::proto::groups::RemoveGroupReply;
 use mooseng_net::proto::groups::ask_leader_request::Question;
 use mooseng_net::rpc::Status;
+use mooseng_net::slot_map::listed_slots;
 use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -143,5 +144,5 @@ pub(crate) async fn close_if_empty(handle: &FileServiceHandle, mut state: State)
 }
 
 fn epochs(state: &State) -> impl Iterator<Item = u64> {
-    (0..SLOTS).filter_map(Slot::new).map(|slot| state.ownership(slot).epoch)
+    listed_slots(state.slot_table()).map(|slot| state.ownership(slot).epoch)
 }
