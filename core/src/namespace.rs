@@ -72,6 +72,8 @@ pub struct Attr {
     pub acls: AclSummary,
     /// False if the inode has never had an extended attribute other than an ACL.
     pub may_have_xattrs: bool,
+    /// Rises when a merge or a resync replaces the contents of a file in a volume. Earlier handles are then stale.
+    pub replacements: u32,
 }
 
 /// Attributes to set. `None` leaves one unchanged.
@@ -134,6 +136,8 @@ pub struct CommitTerms {
     pub clear_set_id: bool,
     /// The commit is refused with [`Refusal::Exists`] if it would replace data. An append never does.
     pub keeps_data: bool,
+    /// The commit is refused with [`Refusal::Stale`] unless the file has these [`Attr::replacements`].
+    pub replacements: Option<u32>,
 }
 
 /// A namespace mutation. New inodes belong to `uid` and `gid`, or to the directory's group if it has the

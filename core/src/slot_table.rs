@@ -1,6 +1,6 @@
 //! Which group owns each slot. The table does not know where a group's servers are.
 
-use crate::id::{GroupId, InodeId, SLOTS, Slot};
+use crate::id::{GroupId, InodeId, SLOTS, SLOTS_WITH_VOLUMES, Slot};
 use crate::random::mix;
 use std::collections::BTreeMap;
 
@@ -40,7 +40,7 @@ impl Ownership {
 /// The owner of every slot. The default is the table of a cluster with one group.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Default)]
 pub struct SlotTable {
-    /// One line per slot, or none if all are [`Ownership::SOLE`].
+    /// One line per slot up to the last volume that has moved, or none if all are [`Ownership::SOLE`].
     lines: Vec<Ownership>,
     /// The sum of their moves.
     moves: u64,
@@ -60,10 +60,11 @@ impl SlotTable {
         Self { lines: (0..SLOTS).map(line).collect(), moves: 0 }
     }
 
-    /// Returns `None` unless there is one line per slot.
+    /// Returns `None` unless there is one line per hashed slot. Lines of volumes may follow.
     pub fn from_lines(lines: Vec<Ownership>) -> Option<Self> {
         let moves = lines.iter().map(|line| line.moves()).fold(0, u64::saturating_add);
-        (lines.len() == usize::from(SLOTS)).then_some(Self { lines, moves })
+        let lengths = usize::from(SLOTS)..=usize::from(SLOTS_WITH_VOLUMES);
+        lengths.contains(&lines.len()).then_some(Self { lines, moves })
     }
 
     /// Whether the root group has always owned every slot.
@@ -92,9 +93,12 @@ impl SlotTable {
         if self.is_single() { Ownership::SOLE } else { self.line(inode.slot()) }
     }
 
-    /// The slots of a group, in order.
+    /// The slots of a group, in order. A volume's slot counts only once it has moved.
     pub fn slots_of(&self, group: GroupId) -> impl Iterator<Item = Slot> {
-        (0..SLOTS).filter_map(Slot::new).filter(move |slot| self.owner(*slot) == group)
+        (0..SLOTS.max(self.lines.len() as u16)).filter_map(Slot::new).filter(move |slot| {
+            let line = self.line(*slot);
+            line.group == group && (slot.get() < SLOTS || line.moves() > 0)
+        })
     }
 
     /// How often the slots have moved, in all.
@@ -102,10 +106,11 @@ impl SlotTable {
         self.moves
     }
 
-    /// The number of slots of each group that has any.
+    /// The number of hashed slots of each group that has any.
     pub fn counts(&self) -> BTreeMap<GroupId, u32> {
         let mut counts = BTreeMap::new();
-        for run in self.lines.chunk_by(|line, next| line.group == next.group) {
+        let hashed = self.lines.get(..usize::from(SLOTS)).unwrap_or_default();
+        for run in hashed.chunk_by(|line, next| line.group == next.group) {
             *counts.entry(run[0].group).or_default() += run.len() as u32;
         }
         if self.is_single() {

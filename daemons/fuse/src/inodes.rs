@@ -252,6 +252,7 @@ mod tests {
             flags: Default::default(),
             acls: AclSummary::NONE,
             may_have_xattrs: false,
+            replacements: 0,
         }
     }
 

@@ -46,7 +46,9 @@ oneof! {
             mtime: mtime.put(),
             version: terms.version,
             append: terms.append,
-            clear_set_id: terms.clear_set_id,keeps_data: terms.keeps_data,
+            clear_set_id: terms.clear_set_id,
+            keeps_data: terms.keeps_data,
+            replacements: terms.replacements,
             delegated_since: terms.delegated_since,
         }),
         Op::Unlock { inode, owner, range } => proto::op::Kind::Unlock(proto::Unlock {
@@ -66,7 +68,9 @@ oneof! {
                 version: wire.version,
                 delegated_since: wire.delegated_since,
                 append: wire.append,
-                clear_set_id: wire.clear_set_id,keeps_data: wire.keeps_data,
+                clear_set_id: wire.clear_set_id,
+                keeps_data: wire.keeps_data,
+                replacements: wire.replacements,
             },
         },
         proto::op::Kind::Unlock(wire) => Op::Unlock {
@@ -145,6 +149,7 @@ impl From<&Attr> for proto::Attr {
             flags: attr.flags.put(),
             acls: attr.acls.bits().into(),
             may_have_xattrs: attr.may_have_xattrs,
+            replacements: attr.replacements,
             acl_mode: if attr.acls.has(AclKind::Access) { attr.mode.put() } else { 0 },
         }
     }
@@ -177,6 +182,7 @@ impl TryFrom<proto::Attr> for Attr {
             flags: Field::take("attr.flags", wire.flags)?,
             acls,
             may_have_xattrs: wire.may_have_xattrs,
+            replacements: wire.replacements,
         })
     }
 }

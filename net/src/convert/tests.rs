@@ -187,6 +187,7 @@ fn op(rng: &mut ChaCha8Rng) -> Op {
                 append: rng.chance(500_000),
                 clear_set_id: rng.chance(500_000),
                 keeps_data: rng.chance(500_000),
+                replacements: rng.chance(500_000).then_some(0),
             },
         },
         9 => Op::Compact {
@@ -259,6 +260,7 @@ fn attr(rng: &mut ChaCha8Rng) -> Attr {
         flags: InodeFlags::new(rng.below(4) as u32).unwrap(),
         acls: AclSummary::new(rng.below(256) as u32).unwrap_or_default(),
         may_have_xattrs: rng.chance(500_000),
+        replacements: rng.chance(500_000).into(),
     }
 }
 

@@ -60,6 +60,7 @@ fn mutate_reply_encoding_is_stable() {
         acls: 0,
         acl_mode: 0,
         may_have_xattrs: false,
+        replacements: 0,
     };
     let outcome = namespace::Outcome { kind: Some(namespace::outcome::Kind::Attr(attr)) };
     let reply = metadata::MutateReply { outcome: Some(outcome), index: 12, ..Default::default() };

@@ -49,6 +49,7 @@ fn attr(inode: InodeId, version: u64) -> Attr {
         flags: mooseng_core::namespace::InodeFlags::NONE,
         acls: mooseng_core::namespace::AclSummary::NONE,
         may_have_xattrs: false,
+        replacements: 0,
     }
 }
 

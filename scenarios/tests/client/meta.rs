@@ -90,6 +90,7 @@ impl File {
             flags: Default::default(),
             acls: Default::default(),
             may_have_xattrs: false,
+            replacements: 0,
         }
     }
 

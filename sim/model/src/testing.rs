@@ -43,6 +43,7 @@ pub fn attr(inode: InodeId, links: u32, version: u64) -> Attr {
         flags: Default::default(),
         acls: Default::default(),
         may_have_xattrs: false,
+        replacements: 0,
     }
 }
 

@@ -54,6 +54,7 @@ pub(crate) fn attr(inode: InodeId) -> Attr {
         flags: Default::default(),
         acls: Default::default(),
         may_have_xattrs: true,
+        replacements: 0,
     }
 }
 

@@ -132,6 +132,8 @@ fn encode_kind(kind: &CommandKind) -> proto::command_record::Kind {
         CommandKind::Export(command) => Kind::Export(command.into()),
         CommandKind::Backup(command) => Kind::Backup(command.into()),
         CommandKind::Groups(command) => Kind::Groups(command.to_bytes()),
+        CommandKind::Volume(step) => Kind::Volume(step.to_bytes()),
+        CommandKind::Federation(command) => Kind::Federation(command.to_bytes()),
         CommandKind::RaiseLevel { level } => Kind::RaiseLevel(level.get().into()),
         CommandKind::OpenSession { nonce, caches } => {
             let open = proto::OpenSessionCommand { nonce: Bytes::copy_from_slice(nonce) };
@@ -164,8 +166,7 @@ fn encode_kind(kind: &CommandKind) -> proto::command_record::Kind {
             nonce: Bytes::copy_from_slice(nonce),
         }),
         CommandKind::Collect { orphans } => {
-            let orphans = orphans.iter().map(|inode| inode.raw()).collect();
-            Kind::Collect(proto::CollectCommand { orphans })
+            Kind::Collect(proto::CollectCommand { orphans: orphans.iter().map(|id| id.raw()).collect() })
         }
         CommandKind::DeleteCut { first } => {
             Kind::DeleteCut(proto::DeleteCutCommand { first: first.map_or(0, InodeId::raw) })
@@ -219,6 +220,8 @@ fn decode_kind(kind: proto::command_record::Kind) -> Result<CommandKind, Malform
         }
         Kind::Mutate(mutate) => decode_mutate(mutate)?,
         Kind::Groups(bytes) => CommandKind::Groups(field("groups", &bytes)?),
+        Kind::Volume(bytes) => CommandKind::Volume(field("volume", &bytes)?),
+        Kind::Federation(bytes) => CommandKind::Federation(field("federation", &bytes)?),
         Kind::AllotReplica(allot) => CommandKind::AllotReplica {
             server: ServerId(allot.server),
             nonce: nonce("allot_replica.nonce", &allot.nonce)?,

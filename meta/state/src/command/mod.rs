@@ -16,6 +16,7 @@ pub use codec::DecodeError;
 
 use crate::exports::ExportCommand;
 use crate::hosts::{HostCommand, HostRefusal};
+use crate::volumes::VolumeStep;
 use crate::{Departure, Evidence, Nonce};
 use mooseng_core::id::{InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::level::Level;
@@ -23,6 +24,8 @@ use mooseng_core::namespace::{Caller, Op, Outcome, Refusal};
 use mooseng_core::setting::Setting;
 use mooseng_core::slot_table::Ownership;
 use mooseng_core::time::{Stamp, WallTime};
+use mooseng_volume::{FederationCommand, VolumeError};
+use std::collections::BTreeSet;
 
 /// One log entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -43,6 +46,8 @@ pub enum CommandKind {
     Export(ExportCommand),
     Backup(BackupCommand),
     Groups(GroupCommand),
+    Volume(Box<VolumeStep>),
+    Federation(Box<FederationCommand>),
     /// Raises the format level, unless it is that high already.
     RaiseLevel {
         level: Level,
@@ -164,7 +169,8 @@ pub enum Reply {
     /// replies and retries with the same sequence.
     TooManyInFlight,
     TooManySessions,
-    /// The file has too many cuts awaiting deletion. Not executed: the client retries with the same sequence.
+    /// The file has too many cuts awaiting deletion, or its volume waits. Not executed: the client retries with the
+    /// same sequence.
     HasToWait,
     /// The change fits its quotas, but not the allowances. Not executed: the leader claims one, and proposes it again.
     NeedsAllowance(crate::Shortage),
@@ -185,6 +191,12 @@ pub enum Reply {
     /// The entry has removed these slots from the group, or added them.
     SlotsMoved(Box<Departure>),
     Prepared(Evidence),
+    /// The result of a command for a volume or the federation.
+    Volume(Result<(), VolumeError>),
+    /// The command would alter these further inodes. Not executed: the leader recalls them, and proposes it again.
+    Recall(BTreeSet<InodeId>),
+    /// The request is in its volume's outbox. The leader proposes it again when the home's reply has arrived.
+    Forwarded,
     /// A maintenance command was refused and changed nothing.
     Refused(Refusal),
 }

@@ -5,8 +5,9 @@ use crate::exports::AccessKeys;
 use crate::{
     Age, CallId, CommitRecord, Evidence, Fact, IntentId, Item, LayoutCommand, Nonce, TransactionId, fields,
 };
+use mooseng_core::codec::{Field, Reader, Sink};
 use mooseng_core::id::{GroupId, InodeId, SessionId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum GroupCommand {
@@ -89,6 +90,8 @@ pub struct Plan {
     pub evidence: Vec<Evidence>,
     /// The parents of directories in other groups. A move relies on one only if the evidence has its pin.
     pub parents: BTreeMap<InodeId, InodeId>,
+    /// The inodes of a volume that the leader has recalled, beyond those of the operation.
+    pub recalled: BTreeSet<InodeId>,
 }
 
 impl Plan {
@@ -121,7 +124,29 @@ fields!(enum GroupCommand {
 });
 fields!(struct Prepare { call, age, items, new_inode });
 fields!(struct Resolution { transaction, intent, commit });
-fields!(struct Plan { new_inode, transaction, evidence, parents });
+
+/// A plan is never part of another value, so an empty `recalled` can be left out.
+impl Field for Plan {
+    fn write<S: Sink>(&self, sink: &mut S) {
+        self.new_inode.write(sink);
+        self.transaction.write(sink);
+        self.evidence.write(sink);
+        self.parents.write(sink);
+        if !self.recalled.is_empty() {
+            self.recalled.write(sink);
+        }
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
+        Ok(Self {
+            new_inode: Field::read(reader)?,
+            transaction: Field::read(reader)?,
+            evidence: Field::read(reader)?,
+            parents: Field::read(reader)?,
+            recalled: if reader.is_empty() { BTreeSet::new() } else { Field::read(reader)? },
+        })
+    }
+}
 
 impl From<LayoutCommand> for CommandKind {
     fn from(command: LayoutCommand) -> Self {

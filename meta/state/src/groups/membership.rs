@@ -144,8 +144,7 @@ impl State {
     }
 
     pub fn owned_slots(&self) -> impl Iterator<Item = Slot> {
-        let group = self.group();
-        (0..SLOTS).filter_map(Slot::new).filter(move |slot| self.slot_table().owner(*slot) == group)
+        self.slot_table().slots_of(self.group())
     }
 
     /// Identifies the slots that have moved to this group.

@@ -242,6 +242,7 @@ impl Inode {
             flags: self.flags(),
             acls: self.acls,
             may_have_xattrs: self.may_have_xattrs(),
+            replacements: 0,
         }
     }
 }

@@ -220,6 +220,9 @@ fn put_attr<S: Sink>(attr: &Attr, sink: &mut S) {
     sink.u32(attr.class.to_raw());
     sink.u64(attr.blocks);
     sink.u32(attr.rdev);
+    if attr.inode.volume().is_some() {
+        sink.u32(attr.replacements);
+    }
 }
 
 fn take_attr(reader: &mut Reader<'_>) -> Result<Attr, &'static str> {
@@ -244,11 +247,12 @@ fn take_attr(reader: &mut Reader<'_>) -> Result<Attr, &'static str> {
         class: take_class(reader)?,
         blocks: reader.u64("blocks")?,
         rdev: reader.u32("rdev")?,
+        replacements: if inode.volume().is_some() { reader.u32("replacements")? } else { 0 },
     })
 }
 
 /// The encoding of refusals in images. It must never change.
-const REFUSALS: [(u8, Refusal); 23] = [
+const REFUSALS: [(u8, Refusal); 26] = [
     (1, Refusal::NotFound),
     (2, Refusal::Exists),
     (3, Refusal::NotDirectory),
@@ -272,6 +276,9 @@ const REFUSALS: [(u8, Refusal); 23] = [
     (17, Refusal::TooManyLocks),
     (18, Refusal::Deadlock),
     (19, Refusal::QuotaExceeded),
+    (200, Refusal::CrossesVolumes),
+    (201, Refusal::VolumeRoot),
+    (202, Refusal::ReadOnly),
 ];
 
 fn refusal_number(refusal: Refusal) -> u8 {
