@@ -48,7 +48,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("scenarios", &["sim/components"]),
     ("daemons/machine", &["net", "storage"]),
     ("daemons/fuse", &["daemons/machine", "client/fs"]),
-    ("daemons/admin", &["daemons/machine", "meta/state"]),
+    ("daemons/admin", &["daemons/machine", "meta/state", "client/fs"]),
     ("daemons/api", &["daemons/machine"]),
     ("benches/suite", &["daemons/machine"]),
     ("daemons/console", &["daemons/admin", "daemons/api", "client/fs", "benches/suite"]),

@@ -27,6 +27,7 @@ pub fn report(survey: &Survey, verdict: &Verdict) -> Value {
         "slices": survey.report().and_then(slices),
         "backup": survey.report().and_then(backup),
         "rebalance": survey.report().and_then(rebalance::to_json),
+        "regions": survey.regions.to_json(),
         "ca_rotation": survey.report().and_then(|report| report.rotation.as_ref()).map(ca::to_json),
     })
 }

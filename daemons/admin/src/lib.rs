@@ -2,10 +2,12 @@
 //! and describe them in the same words.
 
 pub mod ca;
+pub mod conflicts;
 pub mod groups;
 pub mod json;
 pub mod local;
 pub mod rebalance;
+pub mod regions;
 pub mod survey;
 pub mod verdict;
 pub mod words;

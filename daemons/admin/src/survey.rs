@@ -1,6 +1,7 @@
 //! Collects the replies of all servers. One address is enough: a metadata server names the others, and the leader
 //! names the chunk servers.
 
+use crate::regions::Regions;
 use futures::future::join_all;
 use mooseng_core::env::Address;
 use mooseng_core::id::ServerId;
@@ -41,6 +42,8 @@ pub struct Survey {
     pub hosts: Vec<HostStatus>,
     /// Present if repair cannot complete some slices. A client may have committed them so.
     pub incomplete: Option<IncompleteFile>,
+    /// Empty without a leader.
+    pub regions: Regions,
 }
 
 /// The result of a short search for a file that lacks parts.
@@ -139,6 +142,10 @@ impl Surveyor {
         let replies = join_all(replies).await;
         survey.chunks = replies.into_iter().collect();
         survey.hosts = survey.fetch_hosts(self, deadline()).await;
+        if let Some(leader) = self.leader_channel(&survey) {
+            let now = env.clock().wall();
+            survey.regions = Regions::fetch(leader, now, deadline()).await.ok().flatten().unwrap_or_default();
+        }
         survey.incomplete = survey.find_incomplete(self, deadline()).await;
         for (replies, arrived) in survey.servers.iter_mut().zip(arrivals) {
             replies.age_by(env.clock().now().since(arrived));

@@ -2,6 +2,7 @@
 
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use mooseng_admin::conflicts::ConflictError;
 use mooseng_admin::words::escaped;
 use mooseng_client::ClientError;
 use mooseng_core::namespace::Refusal;
@@ -57,6 +58,16 @@ impl From<ClientError> for ConsoleError {
         match error {
             ClientError::Refused { .. } => Self::Invalid(error.to_string()),
             _ => Self::Unavailable(error.to_string()),
+        }
+    }
+}
+
+impl From<ConflictError> for ConsoleError {
+    fn from(error: ConflictError) -> Self {
+        match error {
+            ConflictError::Client(error) => error.into(),
+            ConflictError::Copy(_) | ConflictError::Unexpected => Self::Unavailable(error.to_string()),
+            _ => Self::Invalid(error.to_string()),
         }
     }
 }

@@ -13,6 +13,7 @@ mod access;
 mod actions;
 mod assets;
 pub(crate) mod bench;
+mod conflicts;
 mod files;
 mod history;
 mod login;
@@ -51,7 +52,7 @@ const HEADERS: [(&str, &str); 4] = [
 
 pub(crate) fn router(console: &Arc<Console>) -> Router {
     let for_operators =
-        actions::routes().merge(access::routes()).merge(files::routes()).merge(bench::routes());
+        actions::routes().merge(access::routes()).merge(files::routes()).merge(bench::routes()).merge(conflicts::routes());
     let for_users = state::routes().merge(history::routes()).merge(login::routes()).merge(openapi::routes());
     let api = for_operators
         .route_layer(from_fn(require_operator))

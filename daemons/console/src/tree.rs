@@ -55,7 +55,7 @@ pub(crate) fn unexpected() -> ConsoleError {
 }
 
 pub struct Tree {
-    session: Session,
+    pub(crate) session: Session,
 }
 
 impl Tree {

@@ -46,6 +46,7 @@ pub(crate) struct Snapshot {
     pub(crate) groups: Vec<groups::Group>,
     pub(crate) sessions: Vec<sessions::ClientSession>,
     pub(crate) slices: slices::Slices,
+    regions: serde_json::Value,
     encoded: OnceLock<Vec<String>>,
 }
 
@@ -87,7 +88,8 @@ impl Snapshot {
             groups: groups::list(view),
             sessions: sessions::list(view, &processes),
             slices: slices::of(&view.report),
-            encoded: OnceLock::new(),
+            regions: view.survey.regions.to_json(),
+encoded: OnceLock::new(),
         }
     }
 
@@ -103,6 +105,7 @@ impl Snapshot {
                 member("groups", &self.groups),
                 member("sessions", &self.sessions),
                 member("slices", &self.slices),
+                member("regions", &self.regions),
             ]
         })
     }

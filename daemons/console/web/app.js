@@ -11,6 +11,7 @@ import files from "./pages/files.js";
 import metadata from "./pages/metadata.js";
 import overview from "./pages/overview.js";
 import performancePage from "./pages/performance.js";
+import regions from "./pages/regions.js";
 import servers from "./pages/servers.js";
 import { changed, go, link, range, redraw, state, toast } from "./state.js";
 import { badge, clientName, contains, empty, icon, notice, options, serverWords } from "./widgets.js";
@@ -20,6 +21,7 @@ const PAGES = [
   { path: "servers", name: "Servers", show: servers, shape: "M4 4h16v6H4zM4 14h16v6H4zM8 7h.1M8 17h.1" },
   { path: "data", name: "Data", show: data, shape: "M12 3l9 5-9 5-9-5zM3 12l9 5 9-5M3 16l9 5 9-5" },
   { path: "metadata", name: "Metadata", show: metadata, hasCharts: true, shape: "M9 3h6v5H9zM3 16h6v5H3zM15 16h6v5h-6zM12 8v4M6 16v-4h12v4" },
+  { path: "regions", name: "Regions", show: regions, shape: "M3 12a9 9 0 1 0 18 0 9 9 0 1 0-18 0h18M12 3c-5 5-5 13 0 18 5-5 5-13 0-18" },
   { path: "performance", name: "Performance", show: performancePage, hasCharts: true, shape: "M3 13h4l3-8 4 14 3-6h4" },
   { path: "files", name: "Files", show: files, needsOperator: true, shape: "M3 5h6l2 3h10v11H3z" },
   { path: "clients", name: "Clients", show: clients, shape: "M5 5h14v10H5zM2 19h20" },

@@ -17,7 +17,7 @@ REPLACE_SERVERS = """async (text) => {
 def test_every_page_under_load(cluster, operator):
     with cluster.load():
         operator.page.get_by_label("Time range").select_option("60")
-        for name in "Data", "Files", "Clients", "Events", "Benchmarks", "Metadata", "Performance", "Overview", "Servers":
+        for name in "Data", "Files", "Clients", "Events", "Benchmarks", "Metadata", "Regions", "Performance", "Overview", "Servers":
             operator.open(name)
             operator.wait_for_charts()
             operator.check(name.lower(), LOOKS)

@@ -53,7 +53,7 @@ def test_a_reader_changes_nothing_and_sees_no_file_name(cluster):
 
 def test_a_reader_has_no_buttons_and_a_revocation_ends_the_live_page(cluster, visit):
     reader = visit(cluster.link("reader/ben"))
-    for name in "Overview", "Data", "Metadata", "Performance", "Clients", "Events", "Servers":
+    for name in "Overview", "Data", "Metadata", "Regions", "Performance", "Clients", "Events", "Servers":
         reader.open(name)
         expect(reader.main.locator("[aria-busy], button, .notice.error")).to_have_count(0)
     # This page uses only the WebSocket.

@@ -22,6 +22,8 @@ pub struct Metrics {
 #[derive(Debug)]
 enum Value {
     Gauge(u64),
+    /// A gauge, too.
+    Fraction(f64),
     Counter(u64),
     /// A counter, too.
     Seconds(f64),
@@ -44,6 +46,11 @@ impl Metrics {
                 if kind == "counter" { Value::Counter(value) } else { Value::Gauge(value) },
             );
         }
+    }
+
+    /// Adds a sample of a gauge that is no whole number.
+    pub fn fraction(&mut self, name: &str, labels: Labels, value: f64) {
+        self.push(name, labels, Value::Fraction(value));
     }
 
     fn push(&mut self, name: &str, labels: Labels, value: Value) {
@@ -94,7 +101,8 @@ impl Metrics {
                 let sample = |value| MetricSample { name: name.clone(), labels, value };
                 match value {
                     Value::Gauge(value) => gauges.push(sample(value as f64)),
-                    Value::Counter(value) => counters.push(sample(value as f64)),
+                    Value::Fraction(value) => gauges.push(sample(value)),
+Value::Counter(value) => counters.push(sample(value as f64)),
                     Value::Seconds(value) => counters.push(sample(value)),
                     Value::Histogram(_) => {}
                 }
@@ -141,7 +149,8 @@ impl Value {
     fn encode(&self, encoder: &mut MetricEncoder<'_>) -> fmt::Result {
         match self {
             Value::Gauge(value) => encoder.encode_gauge(&i64::try_from(*value).unwrap_or(i64::MAX)),
-            Value::Counter(value) => encoder.encode_counter::<NoLabelSet, _, u64>(value, None),
+            Value::Fraction(value) => encoder.encode_gauge(value),
+Value::Counter(value) => encoder.encode_counter::<NoLabelSet, _, u64>(value, None),
             Value::Seconds(value) => encoder.encode_counter::<NoLabelSet, _, u64>(value, None),
             Value::Histogram(all) => encoder.encode_histogram::<NoLabelSet>(
                 all.sum_ns() as f64 / 1e9,

@@ -28,6 +28,7 @@ const FILES: &[(&str, &str)] = embed![
     "pages/metadata.js",
     "pages/overview.js",
     "pages/performance.js",
+    "pages/regions.js",
     "pages/servers.js",
     "state.js",
     "style.css",

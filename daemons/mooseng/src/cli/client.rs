@@ -3,7 +3,7 @@
 use super::credential::{self, CREDENTIAL};
 use super::failure::CliError;
 use super::members_file::MEMBERS_FILE;
-use super::{SECTIONS, host, renewal, settings};
+use super::{SECTIONS, host, renewal, settings, up};
 use crate::settings::{RoleSettings, Section, SettingsError, key};
 use clap::{ArgMatches, Command, FromArgMatches, Subcommand};
 use mooseng_core::env::Address;
@@ -23,6 +23,7 @@ pub(super) static SECTION: Section = Section {
         )
         .with_alias("metadata"),
         key("timeout", "TIME", Some("10s"), "How long to wait for a reply"),
+        key("region", "NAME", None, "A region of `mooseng up --regions`; by default r1"),
         CREDENTIAL,
         MEMBERS_FILE,
     ],
@@ -40,9 +41,15 @@ pub(super) struct ClientSettings {
 impl ClientSettings {
     pub(super) fn read(matches: &ArgMatches) -> Result<Self, CliError> {
         let settings = with_default_file(settings(&SECTION, matches)?, "servers")?;
+        let servers = credential::servers(&settings, "servers", &ROLES)?;
+        let timeout = settings.at_least("timeout", Duration::from_millis(1))?;
+        if let Some(region) = settings.find::<String>("region")? {
+            let servers = up::find_region(&servers, &region)?;
+            return Ok(Self { servers, timeout, credential: credential::configured(&settings)? });
+        }
         Ok(Self {
-            servers: credential::servers(&settings, "servers", &ROLES)?,
-            timeout: settings.at_least("timeout", Duration::from_millis(1))?,
+            servers,
+            timeout,
             credential: credential::selected(&settings, "servers", &ROLES)?,
         })
     }

@@ -3,6 +3,7 @@
 mod changes;
 mod health;
 mod memory;
+mod regions;
 mod replaced;
 
 use super::credential::{self, CREDENTIAL, HOST_CREDENTIAL};

@@ -14,13 +14,16 @@ mod class;
 mod client;
 mod cluster;
 mod completion;
+mod conflict;
 mod console;
 mod credential;
 mod du;
 mod events;
 mod failure;
+mod federation;
 mod file;
 mod fsck;
+mod gateway;
 mod group;
 mod host;
 mod leader;
@@ -37,6 +40,7 @@ mod profile;
 mod quota;
 mod rebalance;
 mod redeem;
+mod region;
 mod reload;
 mod renewal;
 mod restart;
@@ -50,6 +54,8 @@ mod trace;
 mod up;
 mod upgrade;
 mod user;
+mod volume;
+mod wan;
 
 use crate::settings::{RoleSettings, Section, SettingsError};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -60,7 +66,7 @@ use mount::{fstab, umount};
 use std::ffi::OsString;
 
 /// Every section that the configuration file may have.
-const SECTIONS: [&Section; 7] = [
+const SECTIONS: [&Section; 8] = [
     &host::SECTION,
     &meta::SECTION,
     &chunk::SECTION,
@@ -68,6 +74,7 @@ const SECTIONS: [&Section; 7] = [
     &client::SECTION,
     &up::SECTION,
     &console::SECTION,
+    &gateway::SECTION,
 ];
 
 type Subcommand = (fn() -> Command, fn(&ArgMatches) -> Result<(), CliError>);
@@ -77,6 +84,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (cluster::command, cluster::run),
     (meta::command, meta::run),
     (chunk::command, chunk::run),
+    (gateway::command, gateway::run),
     (mount::command, mount::run),
     (status::command, status::run),
     (console::command, console::run),
@@ -88,6 +96,10 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (rebalance::command, rebalance::run),
     (group::command, group::run),
     (slot::command, slot::run),
+    (region::command, region::run),
+    (volume::command, volume::run),
+    (conflict::command, conflict::run),
+    (wan::command, wan::run),
     (set::command, set::run),
     (ns::command, ns::run),
     (file::command, file::run),

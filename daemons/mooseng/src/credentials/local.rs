@@ -54,11 +54,16 @@ impl LocalAuthority {
 
     /// Returns the path of the principal's credential. Issues one if it is missing, damaged, or older than 30 days.
     pub fn ensure(&self, principal: &Principal) -> Result<PathBuf, CredentialError> {
-        self.ensure_at(principal, BootClock.wall())
+        self.ensure_named(principal, &Self::file_name(principal))
     }
 
-    fn ensure_at(&self, principal: &Principal, now: WallTime) -> Result<PathBuf, CredentialError> {
-        let path = self.directory.join(Self::file_name(principal));
+    /// Like [`Self::ensure`], under another file name.
+    pub fn ensure_named(&self, principal: &Principal, name: &str) -> Result<PathBuf, CredentialError> {
+        self.ensure_at(principal, name, BootClock.wall())
+    }
+
+    fn ensure_at(&self, principal: &Principal, name: &str, now: WallTime) -> Result<PathBuf, CredentialError> {
+        let path = self.directory.join(name);
         let is_current = |credential: Credential| {
             let keyring = mooseng_machine::Keyring::default();
             let claims = keyring.adopt(&credential).ok().and_then(|()| keyring.claims());
@@ -95,7 +100,7 @@ mod tests {
         let principal: Principal = "operator/admin".parse().unwrap();
         let at_day = |day: i64| {
             let path =
-                open().ensure_at(&principal, WallTime((20_000 + day) * DAY.as_nanos() as i64)).unwrap();
+                open().ensure_at(&principal, "operator.pem", WallTime((20_000 + day) * DAY.as_nanos() as i64)).unwrap();
             assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
             load(&path).unwrap()
         };

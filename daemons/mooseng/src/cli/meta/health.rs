@@ -4,6 +4,7 @@
 use super::changes::HealthChanges;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use mooseng_admin::regions::Regions;
 use mooseng_admin::verdict::space_warning;
 use mooseng_admin::{ca, rebalance};
 use mooseng_api::http::{Labels, Metrics, Monitored};
@@ -53,6 +54,16 @@ impl MetaRole {
         (status.ok(), health.ok())
     }
 
+    /// Only the leader replies.
+    async fn region_metrics(&self) -> Metrics {
+        let deadline = self.env.clock().now() + STATUS_TIMEOUT;
+        let now = self.env.clock().wall();
+        match Regions::fetch(self.client.channel().clone(), now, deadline).await {
+            Ok(Some(regions)) => super::regions::metrics(&regions),
+            _ => Metrics::default(),
+        }
+    }
+
     /// Logs one line for each change of the cluster's health. Never returns.
     pub(super) async fn log_changes(self: Arc<Self>) {
         let (mut changes, mut pause) = (HealthChanges::default(), CHANGES_PAUSE);
@@ -90,7 +101,9 @@ impl Monitored for MetaRole {
     fn metrics(&self) -> BoxFuture<'_, Metrics> {
         async {
             let (status, health) = self.status_and_health().await;
-            metrics(status.as_ref()).and(health.as_ref().map(cluster_metrics).unwrap_or_default())
+            let all = metrics(status.as_ref()).and(health.as_ref().map(cluster_metrics).unwrap_or_default());
+let is_leader = health.is_some_and(|health| health.report.is_some());
+if is_leader { all.and(self.region_metrics().await) } else { all }
         }
         .boxed()
     }

@@ -32,7 +32,7 @@ pub(in crate::cli) struct Moved {
     records: u64,
     pause_us_max: u64,
     /// The slots that cannot move, with the reasons.
-    staying: BTreeMap<u32, String>,
+    pub(in crate::cli) staying: BTreeMap<u32, String>,
 }
 
 impl Mover {
@@ -40,7 +40,7 @@ impl Mover {
         Self { env: env.clone(), timeout: settings.timeout, leader: Leader::new(env, settings) }
     }
 
-    pub(super) async fn balance(&mut self, on: Option<bool>) -> Result<SlotBalanceReply, CliError> {
+    pub(in crate::cli) async fn balance(&mut self, on: Option<bool>) -> Result<SlotBalanceReply, CliError> {
         let request = SlotBalanceRequest { on };
         self.leader
             .call(async |admin, end| {
@@ -57,7 +57,7 @@ impl Mover {
             .await
     }
 
-    async fn check_group(&mut self, field: &str, group: u64) -> Result<(), CliError> {
+    pub(in crate::cli) async fn check_group(&mut self, field: &str, group: u64) -> Result<(), CliError> {
         if group == 1 || self.balance(None).await?.groups.iter().any(|size| size.group == group) {
             return Ok(());
         }

@@ -1,5 +1,7 @@
 //! Tests the verdict and its text on made-up replies.
 
+mod regions;
+
 use super::text;
 use mooseng_admin::json;
 use mooseng_admin::survey::{IncompleteFile, MetaReplies, Survey};

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 pub(super) const CONSOLE: SettingKey =
     key("console", "NUMBER", None, "Port of the console, or `none`; by default 9430, or else a free one");
+pub(super) const FREE_PORTS: [&str; 2] = ["--port=0", "--report-port=0"];
 const START_MAX: Duration = Duration::from_secs(120);
 
 /// Keeps the console off the servers' `ports`, and adds a chosen one to them. `None`: there is no console.

@@ -9,7 +9,7 @@ use crate::cli::master_keys;
 use crate::credentials::{CredentialError, LocalAuthority, protect};
 use mooseng_core::env::Address;
 use mooseng_core::id::ClusterId;
-use mooseng_core::identity::{CertificateAuthority, MasterKey, Principal};
+use mooseng_core::identity::{CertificateAuthority, MasterKey, Principal, Role};
 use mooseng_machine::stderr;
 use rustix::net::sockopt::socket_peercred;
 use rustix::process::geteuid;
@@ -31,7 +31,15 @@ pub(super) fn operator() -> Principal {
 }
 
 pub(super) fn path(data: &Path, principal: &Principal) -> PathBuf {
-    data.join(DIRECTORY).join(LocalAuthority::file_name(principal))
+    data.join(DIRECTORY).join(file_name(principal))
+}
+
+/// Unlike a host, `up` has several gateways.
+fn file_name(principal: &Principal) -> String {
+    match principal.role() {
+        Role::Gateway => format!("gateway-{}.pem", principal.name()),
+        _ => LocalAuthority::file_name(principal),
+    }
 }
 
 pub(super) fn master_key(data: &Path) -> PathBuf {
@@ -57,7 +65,7 @@ pub(super) fn keep(
     principals.extend([operator(), "reader/monitoring".parse().expect("a valid principal")]);
     protect(&data.join(DIRECTORY));
     let authority = LocalAuthority::open(&data.join(DIRECTORY), cluster)?;
-    let renew = move || principals.iter().try_for_each(|principal| authority.ensure(principal).map(drop));
+    let renew = move || principals.iter().try_for_each(|principal| authority.ensure_named(principal, &file_name(principal)).map(drop));
     renew()?;
     std::thread::spawn(move || {
         loop {
@@ -100,21 +108,26 @@ pub(super) fn publish<'a>(data: &Path, servers: impl Iterator<Item = &'a Address
     Ok(())
 }
 
-/// The operator's credential of the `mooseng up` that serves one of these addresses. Any user can listen on such a
-/// socket, so only those of this user, of root, and of the user behind `sudo` count.
+/// The operator's credential of the `mooseng up` that serves one of these addresses.
 pub(in crate::cli) fn find_credential(servers: &[Address]) -> Option<PathBuf> {
-    let invoker = std::env::var("SUDO_UID").ok().and_then(|uid| uid.parse().ok());
     servers.iter().find_map(|server| {
-        let stream = connect_at_once(&socket_address(server).ok()?).ok()?;
-        let owner = socket_peercred(&stream).ok()?.uid;
-        if !(owner.is_root() || owner == geteuid() || Some(owner.as_raw()) == invoker) {
-            return None;
-        }
+        let stream = connect_to_own(&socket_address(server).ok()?)?;
         let mut path = Vec::new();
-        stream.set_nonblocking(false).and_then(|()| stream.set_read_timeout(Some(ANSWER_MAX))).ok()?;
         stream.take(PATH_BYTES_MAX).read_to_end(&mut path).ok().filter(|length| *length > 0)?;
         Some(OsString::from_vec(path).into())
     })
+}
+
+/// Any user can listen on an abstract socket, so only those of this user, of root, and of the user behind `sudo` count.
+pub(super) fn connect_to_own(address: &SocketAddr) -> Option<UnixStream> {
+    let invoker = std::env::var("SUDO_UID").ok().and_then(|uid| uid.parse().ok());
+    let stream = connect_at_once(address).ok()?;
+    let owner = socket_peercred(&stream).ok()?.uid;
+    if !(owner.is_root() || owner == geteuid() || Some(owner.as_raw()) == invoker) {
+        return None;
+    }
+    stream.set_nonblocking(false).and_then(|()| stream.set_read_timeout(Some(ANSWER_MAX))).ok()?;
+    Some(stream)
 }
 
 /// A blocking `connect` would hang at a stranger's socket whose backlog is full.

@@ -12,10 +12,12 @@ mod formed;
 mod founding;
 mod groups;
 mod logs;
+mod regions;
 mod supervisor;
 mod user;
 
 pub(super) use credentials::find_credential;
+pub(super) use regions::{ask_wan, find_region};
 
 use super::failure::CliError;
 use super::meta::{
@@ -51,6 +53,8 @@ pub(super) static SECTION: Section = Section {
         key("port", "NUMBER", Some("9421"), "First of the metadata servers' consecutive ports"),
         key("servers", "NUMBER", Some("3"), "Number of metadata servers: 1, 3 or 5"),
         groups::GROUPS,
+        regions::REGIONS,
+        regions::GATEWAY_PORT,
         key("chunks", "NUMBER", Some("6"), "Number of chunk servers"),
         key("chunk-port", "NUMBER", Some("9431"), "First of the chunk servers' consecutive ports"),
         key(
@@ -97,11 +101,15 @@ pub(super) fn command() -> Command {
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
-    let mut cluster = Cluster::read(&settings(&SECTION, matches)?)?;
+    let settings = settings(&SECTION, matches)?;
+    if let Some(count) = regions::count(&settings)? {
+        return regions::run(&settings, count);
+    }
+    let mut cluster = Cluster::read(&settings)?;
     // Use a separate runtime: dropping it releases the locks on the servers' directories, once writes have ended.
     cluster.id = runtime()?.block_on(cluster.format_once())?;
     cluster.warn_omitted();
-    cluster.provide_credentials()?;
+    cluster.provide_credentials(Vec::new())?;
     run_main(async {
         let supervisor = Supervisor::new(cluster.process_specs()?, SupervisorConfig::default());
         let stop = stop_signal()?;
@@ -353,10 +361,10 @@ impl Cluster {
         }
     }
 
-    fn provide_credentials(&self) -> Result<(), CliError> {
+    fn provide_credentials(&self, gateways: Vec<Principal>) -> Result<(), CliError> {
         let metadata = self.voters.iter().map(|peer| Principal::meta(peer.server));
         let servers = metadata.chain(self.chunks.iter().map(|peer| Principal::chunk(peer.server)));
-        credentials::keep(&self.data, self.id.unwrap_or(ClusterId(0)), servers.collect())?;
+        credentials::keep(&self.data, self.id.unwrap_or(ClusterId(0)), servers.chain(gateways).collect())?;
         credentials::publish(&self.data, self.voters.iter().chain(&self.chunks).map(|peer| &peer.address))
     }
 

@@ -3,7 +3,8 @@
 
 use super::logs;
 use crate::cli::process::open_log;
-use futures::StreamExt;
+use futures::{Stream, StreamExt, stream};
+use futures::channel::oneshot;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
 use futures::future::{Either, select};
 use mooseng_machine::stderr;
@@ -63,6 +64,13 @@ impl Default for SupervisorConfig {
     }
 }
 
+/// Kills the processes whose names have this prefix and leaves them down, or starts them again.
+pub(super) struct Switch {
+    pub(super) prefix: String,
+    pub(super) is_on: bool,
+    pub(super) done: oneshot::Sender<()>,
+}
+
 struct Supervised {
     spec: ProcessSpec,
     /// Set while the process runs. Unlike a PID, a pidfd never refers to another process.
@@ -71,6 +79,7 @@ struct Supervised {
     exits: u32,
     /// Set while the process waits to be started.
     start_at: Option<Instant>,
+    is_on: bool,
 }
 
 pub(super) struct Supervisor {
@@ -89,20 +98,50 @@ impl Supervisor {
             pidfd: None,
             started: now,
             exits: 0,
-            start_at: Some(now),
+            start_at: Some(now), is_on: true,
         });
         Self { children: children.collect(), config, exit_receiver, exit_sender }
     }
 
     /// Supervises until `stop` resolves or a required process keeps failing. Stops all processes before
     /// returning.
-    pub(super) async fn run(mut self, stop: impl Future<Output = ()>) -> Result<(), String> {
-        let result = match select(pin!(stop), pin!(self.supervise())).await {
+    pub(super) async fn run(self, stop: impl Future<Output = ()>) -> Result<(), String> {
+        self.run_switched(stop, stream::empty()).await
+    }
+
+    pub(super) async fn run_switched(mut self, stop: impl Future<Output = ()>, switches: impl Stream<Item = Switch> + Unpin) -> Result<(), String> {
+        let result = match select(pin!(stop), pin!(self.follow(switches))).await {
             Either::Left(((), _)) => Ok(()),
             Either::Right((why, _)) => Err(why),
         };
         self.stop().await;
         result
+    }
+
+    async fn follow(&mut self, mut switches: impl Stream<Item = Switch> + Unpin) -> String {
+        loop {
+            let switch = match select(switches.next(), pin!(self.supervise())).await {
+                Either::Left((switch, _)) => switch,
+                Either::Right((why, _)) => return why,
+            };
+            match switch {
+                Some(switch) => self.switch(switch),
+                None => return self.supervise().await,
+            }
+        }
+    }
+
+    fn switch(&mut self, Switch { prefix, is_on, done }: Switch) {
+        for running in self.children.iter_mut().filter(|running| running.spec.name.starts_with(&prefix)) {
+            running.is_on = is_on;
+            running.exits = 0;
+            running.start_at = (is_on && running.pidfd.is_none()).then(Instant::now);
+            if !is_on && let Some(pidfd) = &running.pidfd {
+                // Fails if the process has already exited, which is fine.
+                let _ = pidfd_send_signal(pidfd, Signal::KILL);
+            }
+        }
+        let _ = done.send(());
     }
 
     /// Returns only on a fatal error.
@@ -183,6 +222,9 @@ impl Supervisor {
         let running = &mut self.children[index];
         let (name, log) = (&running.spec.name, running.spec.log.display());
         running.pidfd = None;
+        if !running.is_on {
+ return Ok(());
+ }
         if running.spec.optional && status.success() {
             stderr::log(format_args!("{name} exited and stays down until the cluster restarts"));
             return Ok(());

@@ -1,0 +1,125 @@
+//! Judges the gateways, links and volumes of a region.
+
+use super::Topic;
+use crate::regions::{Link, Regions, Volume, percent};
+use crate::words::{count, human_duration, human_estimate};
+use mooseng_volume::{MemberStatus, Mode, Phase};
+
+const CLOCK_ERROR_MS_MAX: u64 = 1_000;
+const LAG_MS_MAX: u64 = 60_000;
+const BACKLOG_WARNING_PERCENT: u64 = 50;
+
+pub(super) fn judge(regions: &Regions) -> Topic {
+    let mut topic = Topic::new("regions");
+    let Regions { name, links, volumes, .. } = regions;
+    let up = links.iter().filter(|link| link.is_up()).count();
+    let gateways = count(regions.gateways.len() as u64, "gateway");
+    topic.facts.push(format!("this is {name}, with {gateways}; {up} of {} links are up", links.len()));
+    if regions.gateways.is_empty() {
+        topic.warn("no gateway runs, so no change leaves or arrives; start one with `mooseng gateway`");
+        return topic;
+    }
+    links.iter().for_each(|link| judge_link(&mut topic, link));
+    let members = volumes.iter().filter(|volume| volume.status.is_some()).count();
+    let conflicts = volumes.iter().map(Volume::conflicts).fold(0, u64::saturating_add);
+    let hint = if conflicts > 0 { "; see `mooseng conflict ls`" } else { "" };
+    topic.facts.push(format!("{}, {}{hint}", count(members as u64, "volume"), count(conflicts, "conflict")));
+    for volume in volumes {
+        if let Some(status) = &volume.status {
+            judge_member(&mut topic, regions, volume, status);
+        }
+    }
+    topic
+}
+
+fn judge_link(topic: &mut Topic, link: &Link) {
+    let name = &link.name;
+    if !link.is_up() {
+        let time = link.report.as_ref().map(|report| format!(" for {}", human_duration(report.silent_ms)));
+        topic.warn(format!("{name} has been silent{}; check its gateways and the link", time.unwrap_or_default()));
+    } else if link.clock_error_ms() >= CLOCK_ERROR_MS_MAX {
+        let offset = human_duration(link.clock_error_ms());
+        topic.warn(format!("the clock of {name} differs by {offset}, so an earlier change may win; correct it"));
+    }
+}
+
+/// Another region chooses the path, and operators paste the remedies into a shell.
+fn argument(volume: &Volume) -> String {
+    let is_plain = volume.name.chars().all(|letter| letter.is_alphanumeric() || "/._-".contains(letter));
+    if is_plain { volume.name.clone() } else { volume.id.get().to_string() }
+}
+
+fn judge_member(topic: &mut Topic, regions: &Regions, volume: &Volume, status: &MemberStatus) {
+    let name = argument(volume);
+    let resync = format!("`mooseng volume resync {name}`");
+    match &status.progress.phase {
+        Phase::Active => {
+            judge_home(topic, regions, volume, status);
+            judge_backlog(topic, volume, status);
+        }
+        Phase::Joining | Phase::Loading { .. } | Phase::Filling => {
+            topic.warn(format!("volume {name} copies the state of another region; calls in it wait until then"));
+        }
+        Phase::Leaving | Phase::Dropped => {
+            topic.warn(format!("volume {name} is leaving this region; finish with `mooseng volume rm {name} --yes`"));
+        }
+        Phase::Restored => topic.error(format!(
+            "volume {name} is read-only after a restore; take the state of the other regions with {resync}, or give \
+             them this one with `mooseng volume promote {name} --force`"
+        )),
+        Phase::Stopped { reason } => {
+            let reason = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
+            topic.error(format!("volume {name} merges nothing{reason}; run {resync}"));
+        }
+    }
+}
+
+fn judge_home(topic: &mut Topic, regions: &Regions, volume: &Volume, status: &MemberStatus) {
+    let Some(home) = &volume.home else { return };
+    let own = usize::from(status.limits.cache_bytes_max.is_none());
+    let voters = volume.lags.iter().filter(|lag| !lag.is_cache);
+    let heard = own + voters.clone().filter(|lag| regions.hears(&lag.region)).count();
+    let is_minority = volume.mode == Mode::Strong && 2 * heard <= own + voters.count();
+    let problem = if is_minority && (status.is_home || !regions.hears(home)) {
+        "most of its regions are silent".to_owned()
+    } else if !regions.hears(home) {
+        format!("its home {home} is silent")
+    } else {
+        return;
+    };
+    let name = argument(volume);
+    topic.error(format!(
+        "writes to volume {name} wait, because {problem}; repair the link, or accept a loss with \
+         `mooseng volume promote {name} --force`"
+    ));
+}
+
+fn judge_backlog(topic: &mut Topic, volume: &Volume, status: &MemberStatus) {
+    let name = argument(volume);
+    let used = volume.backlog_percent();
+    if used < BACKLOG_WARNING_PERCENT {
+        for lag in volume.lags.iter().filter(|lag| lag.age_ms > LAG_MS_MAX) {
+            let age = human_duration(lag.age_ms);
+            topic.warn(format!("{} is {age} behind in volume {name}; run `mooseng status` there", lag.region));
+        }
+        return;
+    }
+    let (option, bytes) = if percent(status.held_bytes, status.limits.held_bytes_max) == used {
+        ("held", status.held_bytes)
+    } else {
+        ("backlog", status.backlog_bytes)
+    };
+    let mut remedy = format!("run `mooseng volume set {name} --{option} {}GiB`", 4 * bytes.div_ceil(1 << 30));
+    if let Some(region) = volume.slowest().map(|lag| &lag.region) {
+        remedy = format!(
+            "let {region} catch up, {remedy}, or give it up with `mooseng volume remove-region {name} {region} --force`"
+        );
+    }
+    let is_convergent = volume.mode == Mode::Convergent;
+    if used >= 100 && is_convergent {
+        return topic.error(format!("the backlog of volume {name} is full, so changes fail with ENOSPC; {remedy}"));
+    }
+    let effect = if is_convergent { "changes fail" } else { "absent regions need a resync" };
+    let when = volume.backlog_ms_left().map_or("at 100 %".to_owned(), |ms| format!("in {}", human_estimate(ms)));
+    topic.warn(format!("the backlog of volume {name} is {used} % full, and {effect} {when}; {remedy}"));
+}

@@ -1,0 +1,145 @@
+//! `mooseng region`: joins clusters into a federation, and manages the trust between them.
+
+use super::client::{parse_subcommand, run_client};
+use super::failure::CliError;
+use super::federation::{Printout, Rate, RegionSession, describe, failed, parse_rate, with_json, with_region};
+use super::node::hosts::parse_lifetime;
+use super::output::{escaped, human_duration, human_size, long_duration, or_dash, table};
+use clap::{ArgMatches, Command, Subcommand};
+use mooseng_admin::regions::Regions;
+use mooseng_core::identity::Fingerprint;
+use mooseng_net::hosts::{from_hex, to_hex};
+use mooseng_volume::{FederationCommand, Order};
+use serde_json::json;
+use std::time::Duration;
+
+#[derive(Subcommand)]
+enum RegionCommand {
+    /// List the other regions, with the state of each link
+    Ls,
+    #[command(flatten)]
+    Change(RegionChange),
+}
+
+#[derive(Subcommand)]
+enum RegionChange {
+    /// Begin a federation, with this cluster as its first region
+    Init { name: String },
+    /// Create a token with which one other cluster can join
+    Token {
+        /// For how long the token is valid
+        #[arg(long, value_name = "TIME", default_value = "24h", value_parser = parse_lifetime)]
+        lifetime: Duration,
+    },
+    /// Join a federation
+    Join {
+        /// The name of this region
+        name: String,
+        /// From `region token`; `-` reads it from standard input
+        token: String,
+    },
+    /// Limit the traffic with another region
+    Set {
+        name: String,
+        /// Bytes per second, or `none`
+        #[arg(long, value_name = "SIZE", value_parser = parse_rate)]
+        rate: Rate,
+    },
+    /// Accept the CA that another region got while this one was away
+    Trust {
+        name: String,
+        /// As `mooseng ca status` prints it there
+        #[arg(value_parser = parse_fingerprint)]
+        fingerprint: Fingerprint,
+    },
+    /// End the trust in another region, and remove it from all volumes
+    Remove { name: String },
+    /// Edit the table of regions and volumes here, after the loss of the region that did
+    Promote {
+        /// Accept the loss of the edits that this region has not received
+        #[arg(long, required = true)]
+        force: bool,
+    },
+}
+
+fn parse_fingerprint(text: &str) -> Result<Fingerprint, &'static str> {
+    from_hex(text).map(Fingerprint).ok_or("use 64 hexadecimal digits")
+}
+
+pub(super) fn command() -> Command {
+    with_json::<RegionCommand>("region", "Join clusters, so that they can share volumes")
+}
+
+pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    let is_json = matches.get_flag("json");
+    match parse_subcommand(matches)? {
+        (settings, RegionCommand::Ls) => {
+            run_client(settings, async |env, settings| list(&describe(&env, settings).await?).print(is_json))
+        }
+        (settings, RegionCommand::Change(change)) => {
+            with_region(settings, async |own| execute(own, change).await?.print(is_json))
+        }
+    }
+}
+
+async fn execute(own: &RegionSession<'_>, change: RegionChange) -> Result<Printout, CliError> {
+    let (line, json) = match change {
+        RegionChange::Init { name } => {
+            own.operator.init(&name).await.map_err(failed)?;
+            (format!("this cluster is region {name}; `mooseng region token` invites another"), json!({ "region": name }))
+        }
+        RegionChange::Token { lifetime } => {
+            let token = own.operator.token(lifetime).await.map_err(failed)?;
+            let time = long_duration(lifetime.as_millis() as u64);
+            (format!("in the other cluster, within {time}: mooseng region join NAME {token}"), json!({ "token": token }))
+        }
+        RegionChange::Join { name, mut token } => {
+            if token == "-" {
+                token.clear();
+                std::io::stdin().read_line(&mut token).map_err(|error| failed(format!("token: {error}")))?;
+            }
+            own.operator.join(&name, token.trim()).await.map_err(failed)?;
+            (format!("this cluster has joined as region {name}"), json!({ "region": name }))
+        }
+        RegionChange::Set { name, rate: Rate { bytes: rate } } => {
+            let region = own.find_region(&name).await?;
+            own.command(FederationCommand::SetRate { region, bytes_per_second_max: rate }).await?;
+            let limit = rate.map_or("no limit".to_owned(), |bytes| format!("a limit of {}/s", human_size(bytes)));
+            (format!("the link to {name} has {limit}"), json!({ "region": name, "bytes_per_second_max": rate }))
+        }
+        RegionChange::Trust { name, fingerprint } => {
+            let text = to_hex(&fingerprint.0);
+            own.order(Order::Trust { region: own.find_region(&name).await?, authority: fingerprint }).await?;
+            (format!("{name} is trusted with the CA {text}"), json!({ "region": name, "fingerprint": text }))
+        }
+        RegionChange::Remove { name } => {
+            own.operator.remove_region(&name).await.map_err(failed)?;
+            (format!("region {name} is removed"), json!({ "removed": name }))
+        }
+        RegionChange::Promote { force } => {
+            own.command(FederationCommand::TakeOver).await?;
+            ("this region now edits the table of regions and volumes".to_owned(), json!({ "forced": force }))
+        }
+    };
+    Ok(Printout::new(line, json))
+}
+
+fn list(regions: &Regions) -> Printout {
+    let rows = regions.links.iter().map(|link| {
+        let report = link.report.as_ref();
+        [
+            link.name.clone(),
+            if link.is_up() { "up" } else { "silent" }.to_owned(),
+            or_dash(report.map(|report| format!("{:.1} ms", report.round_trip_us as f64 / 1e3))),
+            or_dash(report.map(|report| format!("{:+} ms", report.clock_offset_ms))),
+            human_duration(regions.lag_ms(&link.name)),
+            or_dash(report.map(|report| human_size(report.bytes_sent))),
+            or_dash(report.map(|report| human_size(report.bytes_received))),
+        ]
+    });
+    let Regions { name, table_home, gateways, .. } = regions;
+    let gateways = if gateways.is_empty() { "none".to_owned() } else { gateways.join(", ") };
+    let mut lines = vec![escaped(&format!("this is {name}; gateways: {gateways}; {table_home} edits the table"))];
+    lines.extend(table(["REGION", "LINK", "ROUND TRIP", "CLOCK", "LAG", "SENT", "RECEIVED"], rows));
+    Printout { lines, json: regions.to_json() }
+}
