@@ -29,6 +29,7 @@ mod slots;
 mod tables;
 mod transaction;
 mod upgrade;
+mod volumes;
 
 pub use backup::new_generation::{FirstVoter, Sources, restore};
 use backup::replaced;
@@ -66,6 +67,7 @@ use mooseng_net::proto::hosts::HostsHandler;
 use mooseng_net::proto::metadata::MetadataHandler;
 use mooseng_net::proto::raft::RaftHandler;
 use mooseng_net::proto::recovery::RecoveryHandler;
+use mooseng_net::proto::regions::VolumesHandler;
 use mooseng_net::proto::slot_moves::SlotMovesHandler;
 use mooseng_net::proto::telemetry::ConsolesHandler;
 use mooseng_net::proto::upgrade::{ProcessHandler, UpgradeHandler};
@@ -123,6 +125,7 @@ struct MetaServer {
     rotation: Mutex<exports::Rotation>,
     upgrade: upgrade::UpgradeState,
     authority: hosts::AuthorityState,
+    gateway_reports: volumes::GatewayReports,
 }
 
 impl MetaServer {
@@ -188,6 +191,7 @@ async fn start_and_serve(env: Env, config: MetaServerConfig) -> Result<(), MetaS
         rng: Mutex::new(env.rng("secrets", 0)),
         rotation: Mutex::default(),
         upgrade: upgrade::UpgradeState::new(&env),
+        gateway_reports: volumes::GatewayReports::default(),
         authority: hosts::AuthorityState::new(config.master_keys.clone(), config.certificates.report_window),
         config,
     });
@@ -227,6 +231,7 @@ fn services(server: &Arc<MetaServer>) -> impl rpc::Handler + use<> {
     let rare = (rare, LayoutHandler::new(layout::LayoutService { server: server.clone() }));
     let rare = (rare, SlotMovesHandler::new(slots::SlotMovesService { server: server.clone() }));
     let rare = (rare, ConsolesHandler::new(hosts::consoles::ConsolesService::new(server.clone())));
+    let rare = (rare, VolumesHandler::new(volumes::VolumesService { server: server.clone() }));
     (raft, (metadata, rare))
 }
 

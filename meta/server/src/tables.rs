@@ -4,6 +4,7 @@ use super::groups::AllowanceClaims;
 use super::maintenance::MaintenanceProgress;
 use crate::MetaServerConfig;
 use crate::backup::images::ImageTable;
+use crate::volumes::VolumeImages;
 use mooseng_core::extent::EXTENT_BYTES;
 use mooseng_core::id::SessionId;
 use mooseng_meta_maintenance::compaction::{CompactionConfig, Planner};
@@ -16,6 +17,7 @@ pub(super) struct LeaderTables {
     registry: Mutex<Registry>,
     progress: Mutex<MaintenanceProgress>,
     images: Mutex<ImageTable>,
+    volume_images: Mutex<VolumeImages>,
     pub(super) planner: Arc<Mutex<Planner>>,
     pub(super) health: Arc<Mutex<HealthCounter>>,
     /// The root group's leader holds this while it relies on a seal, and another while it copies the chunk servers.
@@ -38,6 +40,7 @@ impl LeaderTables {
             registry: Mutex::new(Registry::new(config.registry)),
             progress: Mutex::default(),
             images: Mutex::default(),
+            volume_images: Mutex::default(),
             planner: Arc::new(Mutex::new(planner)),
             health: Arc::default(),
             changing_modes: futures::lock::Mutex::new(()),
@@ -58,6 +61,10 @@ impl LeaderTables {
 
     pub(super) fn images(&self) -> MutexGuard<'_, ImageTable> {
         self.images.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn volume_images(&self) -> MutexGuard<'_, VolumeImages> {
+        self.volume_images.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn claims(&self) -> MutexGuard<'_, AllowanceClaims> {

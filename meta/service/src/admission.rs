@@ -5,7 +5,7 @@ use super::starvation::Claimant;
 use crate::FileStateMachine;
 use crate::data::maps::Turn;
 use crate::slots::redirect::redirect_change;
-use mooseng_core::id::{GroupId, InodeId};
+use mooseng_core::id::{GroupId, InodeId, VolumeId};
 use mooseng_core::namespace::Op;
 use mooseng_core::{plant, probe};
 use mooseng_meta_raft::handle::Denied;
@@ -27,6 +27,8 @@ pub(crate) enum Admission {
     MapsFull(Denied),
     /// It joins the writes that wait until cuts of this file are deleted.
     Queue { file: InodeId, is_at_limit: bool },
+    /// It waits until something changes in this volume.
+    Hold(VolumeId),
 }
 
 impl FileStateMachine {
@@ -47,6 +49,9 @@ impl FileStateMachine {
             probe!("retry served from the reply cache");
             return Admission::Reply(Ok(reply));
         }
+        if let Some(admission) = self.volume_admission(kind) {
+            return admission;
+        }
         if leads && let Some(denied) = self.disk_refusal(kind) {
             probe!("growth refused for lack of disk space");
             return Admission::Reply(Err(denied));
@@ -66,6 +71,21 @@ impl FileStateMachine {
             self.limit_inline_retry(kind, client);
         }
         Admission::Accept(claimant)
+    }
+
+    fn volume_admission(&self, kind: &CommandKind) -> Option<Admission> {
+        if let CommandKind::Volume(step) = kind
+            && self.group.leads()
+        {
+            return self.step_refusal(step).map(|denied| Admission::Reply(Err(denied)));
+        }
+        let volume = self.changed_volume(kind)?;
+        if self.waits_for_volume(volume, kind) {
+            return Some(Admission::Hold(volume));
+        }
+        // The home has executed it, so no limit on space may refuse it.
+        let claimant = self.is_forwarded(kind).then(|| self.claimant(kind))?;
+        Some(if self.is_full() { Admission::Overloaded(claimant) } else { Admission::Accept(claimant) })
     }
 
     fn redirection(&self, kind: &CommandKind, client: &ClientState) -> Option<ChangeReply> {

@@ -23,6 +23,9 @@ use std::time::Duration;
 impl FileStateMachine {
     /// Acts on the [`Admission`] of a change.
     pub(super) fn on_proposal(&mut self, mut pending: PendingChange, turn: Turn) {
+        if let Some(volume) = self.changed_volume(&pending.kind) {
+            self.adapt_to_volume(volume, &mut pending);
+        }
         match self.admission(&mut pending.kind, &pending.client, turn) {
             Admission::Accept(claimant) => {
                 self.starvation.on_accepted(claimant);
@@ -39,6 +42,7 @@ impl FileStateMachine {
                 self.note_full_maps(&pending.kind);
                 drop(pending.reply.send(Err(denied)));
             }
+            Admission::Hold(volume) => self.hold_change(volume, pending),
             Admission::Queue { file, is_at_limit } => self.wait_for_deletion(file, is_at_limit, pending),
         }
     }
@@ -66,7 +70,10 @@ impl FileStateMachine {
         if !self.group.is_ready_leader() || self.group.state.sessions.get(&session).is_some() {
             return Err(Denied::Unavailable("this replica has not applied the end of the session".into()));
         }
-        Ok(self.expired.fate(session, sequence, requester.map(|requester| requester.id)))
+        Ok(match self.expired.fate(session, sequence, requester.map(|requester| requester.id)) {
+            RequestFate::Applied { index, .. } if !self.is_safe_in_all_volumes(index) => RequestFate::Unknown,
+            fate => fate,
+        })
     }
 
     /// Proposes all queued proposals as one batch.
@@ -214,6 +221,7 @@ impl FileStateMachine {
         };
         self.effects(&applied.effects, index, term);
         self.follow_slots(&command.kind, &applied.reply);
+        self.follow_volumes(&command.kind, index);
         if let Reply::NeedsAllowance(shortage) = &applied.reply
             && self.group.is_ready_leader()
         {

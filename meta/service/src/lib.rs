@@ -20,6 +20,7 @@ pub mod sessions;
 pub mod slots;
 mod starvation;
 pub mod transaction;
+pub mod volumes;
 
 pub use config::FileServiceConfig;
 pub use groups::known_groups::KnownGroups;
@@ -86,6 +87,7 @@ pub struct FileStateMachine {
     starvation: Starvation,
     deletion: maps::Deletion,
     transactions: Transactions,
+    volumes: volumes::LedVolumes,
     handover: Option<handover::Handover>,
     /// The latest end of the pause for a backup.
     barrier_until: Option<Instant>,
@@ -131,6 +133,7 @@ impl FileStateMachine {
             starvation: Starvation::default(),
             deletion: maps::Deletion::default(),
             transactions: Transactions::new(outbox),
+            volumes: volumes::LedVolumes::default(),
             handover: None,
             barrier_until: None,
             used_at: Instant::ZERO,
@@ -181,7 +184,7 @@ impl StateMachine for FileStateMachine {
         // Read barriers, the check-ins of sessions and the surveys of other groups may never cease.
         let is_barrier =
             matches!(&request, FileRequest::Read(read) if read.request == request::ReadRequest::KeepAlive);
-        if !is_barrier && !matches!(request, FileRequest::ListLockWaits(_)) {
+        if !is_barrier && !matches!(request, FileRequest::ListLockWaits(_) | FileRequest::Volume { .. }) {
             self.used_at = self.group.now();
         }
         match request {
@@ -196,6 +199,7 @@ impl StateMachine for FileStateMachine {
                 drop(reply.send(Ok(self.lock_waits.edges(&self.group.state))))
             }
             FileRequest::BreakDeadlocks(victims) => self.break_deadlocks(&victims),
+            FileRequest::Volume { volume, call } => self.on_volume_call(volume, call),
             FileRequest::EndBarrier => self.barrier_until = None,
             FileRequest::HandOver { id, step } => self.hand_over(id, step),
             FileRequest::Evict { session, reply } => drop(reply.send(self.evict(session))),
@@ -218,6 +222,7 @@ impl StateMachine for FileStateMachine {
             | FileRequest::EndSessions { .. } => {}
             FileRequest::Deliver { reply, .. } => drop(reply.send(Err(denied))),
             FileRequest::ListSessions { reply, .. } => drop(reply.send(Err(denied))),
+            FileRequest::Volume { call, .. } => call.refuse(denied),
             FileRequest::HandOver { step, .. } => step.refuse(denied),
             FileRequest::Evict { reply, .. } => drop(reply.send(Err(denied))),
         }
@@ -259,6 +264,7 @@ impl StateMachine for FileStateMachine {
     fn resume(&mut self) -> bool {
         // First, so that a deferred `Prepare` gets ahead of the next change to its name.
         self.resume_transactions();
+        self.resume_volumes();
         if self.resume_handover() {
             return true;
         }
@@ -273,7 +279,8 @@ impl StateMachine for FileStateMachine {
             // A poll may have returned a lease that a parked change waits for.
             if !self.resume_polls() && !self.retry_parked() && !self.resume_deletion() {
                 self.send_recalls();
-                return false;
+                // A read may have asked for remote data.
+                return self.group.is_ready_leader() && self.volumes.needs_review();
             }
         }
         self.flush_proposals();
@@ -314,6 +321,7 @@ impl StateMachine for FileStateMachine {
         if self.group.leads() {
             self.tick_leases();
             self.tick_lock_waits();
+            self.tick_volumes();
             self.report_awaited_sessions();
             self.deletion.time_out(self.group.now(), self.leasing.table.config().hold());
         }
@@ -339,6 +347,7 @@ impl StateMachine for FileStateMachine {
             self.disable_idle_caching();
             self.collect_orphans();
             self.learn_owners();
+            self.maintain_volumes();
         }
     }
 
@@ -357,6 +366,7 @@ impl StateMachine for FileStateMachine {
         self.share_lease_budget();
         self.deletion.refuse(denied);
         self.transactions.refuse(denied);
+        self.volumes.refuse(denied);
         self.refuse_lock_waits(denied);
     }
 

@@ -127,7 +127,8 @@ impl FileStateMachine {
         }
     }
 
-    fn answer_read(&mut self, mut read: PendingRead, result: ReadReply, now: Instant) {
+    fn answer_read(&mut self, read: PendingRead, result: ReadReply, now: Instant) {
+        let Some(mut read) = self.pass_volume(read, &result, now) else { return };
         match self.query_under_intent(&mut read) {
             Some((caller, query)) => self.wait_for_outcome(read, caller, query),
             None => self.answer_valid_read(read, result, Leases::Allowed, now),
@@ -160,6 +161,9 @@ impl FileStateMachine {
         {
             return self.reads.parked.push(read);
         }
+        if matches!(result, ReadReply::Outcome(Ok(_), ..)) && self.awaits_own_delegation(&read, now) {
+            return self.reads.parked.push(read);
+        }
         if let (ReadRequest::Open { update, inode, writes, .. }, ReadReply::Outcome(Ok(_), ..)) =
             (&read.request, &result)
             && self.opens.open(*update, *inode, *writes).is_ok()
@@ -186,6 +190,7 @@ impl FileStateMachine {
         if !self.group.state.has_session(read.session) {
             return ReadReply::UnknownSession;
         }
+        self.limit_to_local_data(&mut read.request);
         let applied = self.group.replica().applied();
         match &read.request {
             ReadRequest::KeepAlive | ReadRequest::Recalls(_) if self.contacts.is_ending(read.session) => {
@@ -274,7 +279,7 @@ impl FileStateMachine {
                 // mount, or to partitioned clients, which attach before they continue.
                 let unknown = self.opens.unattached().any(|session| self.leasing.table.may_hold(session));
                 let alone = !unknown && !self.opens.has_other_writer(session, *inode);
-                Grant { delegated: alone, ..granted }
+                Grant { delegated: alone && self.may_delegate(session, *inode), ..granted }
             }
             _ => Grant::default(),
         }

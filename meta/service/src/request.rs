@@ -9,8 +9,9 @@ use crate::sessions::opens::{AttachTarget, OpenUpdate};
 use crate::slots::handover::HandoverStep;
 use crate::slots::redirect::planned_slot_moves;
 use crate::transaction::Message;
+use crate::volumes::VolumeCall;
 use mooseng_core::capability::PartRight;
-use mooseng_core::id::{GroupId, InodeId, SessionId, SliceId, Slot};
+use mooseng_core::id::{GroupId, InodeId, SessionId, SliceId, Slot, VolumeId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{Access, Caller, Outcome, Query, RequestFate};
 use mooseng_core::slot_table::Ownership;
@@ -44,6 +45,10 @@ pub(super) const STORE_FIRST: Denied =
     Denied::Refused(Code::StoreFirst, "store the data on chunk servers first");
 
 pub enum FileRequest {
+    Volume {
+        volume: VolumeId,
+        call: VolumeCall,
+    },
     HandOver {
         id: MoveId,
         step: HandoverStep,
@@ -200,6 +205,16 @@ impl FileServiceHandle {
         self.ask(Lane::Report, |reply| Input::Request(FileRequest::HandOver { id, step: step(reply) })).await
     }
 
+    /// Makes a call about a volume. The load of clients does not hold it up, because they may be waiting for it.
+    pub async fn call_volume<T>(
+        &self,
+        volume: VolumeId,
+        call: impl FnOnce(Responder<T>) -> VolumeCall,
+    ) -> Result<T, Denied> {
+        self.ask(Lane::Report, |reply| Input::Request(FileRequest::Volume { volume, call: call(reply) }))
+            .await
+    }
+
     /// Ends the pause for a backup.
     pub fn end_barrier(&self) {
         self.notify(Input::Request(FileRequest::EndBarrier));
@@ -313,6 +328,15 @@ pub enum ReadRequest {
 }
 
 impl ReadRequest {
+    /// The inode that a query or an open is about.
+    pub fn inode(&self) -> Option<InodeId> {
+        match self {
+            Self::Query { query, .. } => Some(query.inode()),
+            Self::Open { inode, .. } => Some(*inode),
+            _ => None,
+        }
+    }
+
     /// The inodes that the request reports as open.
     pub(super) fn opened(&self) -> &[InodeId] {
         match self {
@@ -363,7 +387,7 @@ pub struct ChangeReply {
 
 impl ChangeReply {
     /// A cached reply to a retry. It grants and opens nothing.
-    pub(super) fn cached(reply: Reply, index: u64) -> Self {
+    pub fn cached(reply: Reply, index: u64) -> Self {
         Self { reply, index, granted: Grant::default(), held: false, slot_moves: 0, pause: Duration::ZERO }
     }
 }

@@ -393,7 +393,8 @@ impl Planner {
     }
 
     fn end_region(&mut self, state: &State) {
-        let region = std::mem::take(&mut self.region);
+        let mut region = std::mem::take(&mut self.region);
+        region.retain(|extent| !state.is_remote(extent.slice));
         // A job with too few extents could not reduce fragmentation.
         let can_join = self.policy.may_defragment && self.config.extents_max > self.config.joins_min;
         let joined = ranges(&region).map_or(0, |ranges| region.len() - ranges.len());

@@ -1,6 +1,7 @@
 //! Counts the slices as repair sees them, and logs losses. It has its own cursor, because a repair pass can take hours.
 
 use super::MaintenanceRound;
+use super::volumes::LostSearch;
 use mooseng_core::event::Event;
 use mooseng_core::id::SliceId;
 use mooseng_core::probe;
@@ -17,7 +18,7 @@ pub(super) struct HealthCursor {
 
 impl MaintenanceRound<'_> {
     /// Counts one batch of slices, and publishes the totals at the end of a pass.
-    pub(super) async fn count(&self, cursor: &mut HealthCursor) {
+    pub(super) async fn count(&self, cursor: &mut HealthCursor, search: &mut LostSearch) {
         let registry = self.tables.with_registry(|registry| registry.clone());
         let slices_max = self.server.config.maintenance.slices_max;
         let now = self.now();
@@ -25,6 +26,7 @@ impl MaintenanceRound<'_> {
         let batch = self.compute(move |state| repair::count(state, &registry, now, from, slices_max)).await;
         (cursor.from, cursor.lost) = (batch.next, cursor.lost.or(batch.lost.first().copied()));
         cursor.counts.add(batch.counts);
+        search.add(&batch.lost);
         if batch.next.is_some() {
             return;
         }

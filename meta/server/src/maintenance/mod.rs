@@ -11,6 +11,7 @@ mod leadership;
 mod rebuild;
 mod repair;
 mod strays;
+mod volumes;
 
 pub(super) use inventory::listed_parts;
 
@@ -103,6 +104,7 @@ pub(super) struct MaintenanceProgress {
 struct Cursor {
     leadership: Arc<Leadership>,
     health: HealthCursor,
+    lost: volumes::LostSearch,
     /// The running backup, and since when this leader has had no open image of it.
     unattended: Option<(u64, Instant)>,
 }
@@ -116,6 +118,7 @@ pub(super) async fn run(server: Arc<MetaServer>, group: GroupId) {
             continue;
         }
         server.close_idle_images(group).await;
+        tables.volume_images().close_idle(&server.env);
         let Ok(handle) = server.replicas.serving(group) else { continue };
         let Ok((view, state)) = handle.copy().await else { continue };
         let term = view.answer.term;
@@ -126,9 +129,10 @@ pub(super) async fn run(server: Arc<MetaServer>, group: GroupId) {
             continue;
         }
         tables.with_registry(|registry| registry.lead_group(group, term, server.env.clock().now()));
-        let Cursor { leadership, health, unattended } = cursor.get_or_insert_with(|| Cursor {
+        let Cursor { leadership, health, lost, unattended } = cursor.get_or_insert_with(|| Cursor {
             leadership: Arc::new(Leadership::new(server.clone(), group, term, handle)),
             health: HealthCursor::default(),
+            lost: volumes::LostSearch::default(),
             unattended: None,
         });
         let round = leadership.round_on(Arc::new(state));
@@ -139,7 +143,9 @@ pub(super) async fn run(server: Arc<MetaServer>, group: GroupId) {
             round.start_garbage();
             round.start_strays();
         }
-        round.count(health).await;
+        round.count(health, lost).await;
+        round.repair_across_regions(lost).await;
+        round.evict_fenced_sessions().await;
         // The other groups copy the modes of the chunk servers.
         if group == GroupId::ROOT {
             round.count_down().await;

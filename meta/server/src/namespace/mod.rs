@@ -5,6 +5,7 @@ pub(crate) mod locations;
 
 use super::exports::{no_export, requester};
 use crate::MetaServer;
+use crate::volumes::{attachment, volume_of_change};
 use futures::TryFutureExt;
 use mooseng_core::id::{SessionId, Slot};
 use mooseng_core::lease::Poll;
@@ -67,7 +68,10 @@ impl MetadataService {
             _ => {}
         }
         let send = |request| read_at(group.clone(), session, request, requester.clone());
-        self.server.until_decided(requester.as_deref(), request, send).await
+        let asked = request.inode();
+        let (reply, attach_term) = self.server.until_decided(requester.as_deref(), request, send).await?;
+        self.server.await_safe_read(&group, asked, &reply).await?;
+        Ok((reply, attach_term))
     }
 
     fn count_load(&self, slot: Slot, kind: SlotUse) {
@@ -107,11 +111,13 @@ pub(super) fn unknown_session() -> Status {
 }
 
 /// Converts a general refusal, or an unexpected reply, to a status.
-fn refused(reply: &Reply) -> Status {
+pub(crate) fn refused(reply: &Reply) -> Status {
     match reply {
         Reply::AnswerGone => Status::new(Code::AnswerGone, "the reply is no longer cached"),
         Reply::TooManyInFlight => Status::overloaded("the session has too many requests in flight"),
-        Reply::HasToWait => Status::overloaded("old extents of the file are still being deleted"),
+        Reply::HasToWait => {
+            Status::overloaded("old extents of the file are being deleted, or its volume is busy")
+        }
         Reply::NeedsAllowance(_) => {
             Status::overloaded("other groups must first grant or return a part of the quota")
         }
@@ -120,6 +126,29 @@ fn refused(reply: &Reply) -> Status {
         Reply::TooManySessions => Status::overloaded("the session limit is reached"),
         other => Status::new(Code::Internal, format!("unexpected reply: {other:?}")),
     }
+}
+
+fn mutate_reply(done: ChangeReply, requester: Option<&Requester>) -> Result<MutateReply, Status> {
+    let ChangeReply { reply, granted, held, slot_moves, pause, .. } = done;
+    let (outcome, index) = match reply {
+        Reply::Outcome { outcome, index } => (outcome, index),
+        Reply::Forwarded => return Ok(MutateReply { is_pending: true, ..MutateReply::default() }),
+        other => return Err(refused(&other)),
+    };
+    let (lease_epoch, leased) = leased(&granted);
+    Ok(MutateReply {
+        outcome: Some((&outcome).into()),
+        index,
+        lease_epoch,
+        leased,
+        attrs: granted.attrs.iter().map(Into::into).collect(),
+        held,
+        slot_moves,
+        delegated: granted.delegated,
+        pause_ms: milliseconds(pause),
+        proofs: requester.and_then(|requester| requester.prove_reply(&outcome, &granted.attrs)),
+        is_pending: false,
+    })
 }
 
 fn leased(granted: &Grant) -> (u64, Vec<u64>) {
@@ -236,6 +265,8 @@ impl Metadata for MetadataService {
         let may_open = requester.is_none() || matches!(op, Op::Create { .. } | Op::CreateUnnamed { .. });
         let session = convert::session("session", request.session)?;
         let group = self.server.named_group(request.group);
+        let volume = volume_of_change(&op);
+        let plan = attachment(request.attached_volume, &op, requester.is_none())?;
         let kind = CommandKind::Mutate {
             session,
             sequence: convert::count("sequence", request.sequence)?,
@@ -243,7 +274,7 @@ impl Metadata for MetadataService {
             slot: convert::slot("slot", request.slot)?,
             op,
             caller: convert::caller("caller", request.caller)?,
-            plan: None,
+            plan,
         };
         let inodes = convert::inodes("dropped", request.dropped)?;
         let MutateRequest { given_up, uncertain, .. } = request;
@@ -262,38 +293,16 @@ impl Metadata for MetadataService {
         let group = &self.server.with_session(group?, session).await?;
         let send = |(kind, client)| group.change(kind, client, open).err_into();
         let send = |change| self.server.until_decided(requester.as_deref(), change, send);
-        match self.server.with_allowance(convert::group(request.group), (kind, client), send).await? {
-            ChangeReply {
-                reply: Reply::Outcome { outcome, index },
-                granted,
-                held,
-                slot_moves,
-                pause,
-                ..
-            } => {
-                let (lease_epoch, leased) = leased(&granted);
-                let attrs = granted.attrs.iter().map(Into::into).collect();
-                let proofs = requester.and_then(|requester| requester.prove_reply(&outcome, &granted.attrs));
-                let (outcome, delegated) = (Some((&outcome).into()), granted.delegated);
-                let pause_ms = milliseconds(pause);
-                Ok(MutateReply {
-                    outcome,
-                    index,
-                    lease_epoch,
-                    leased,
-                    attrs,
-                    held,
-                    slot_moves,
-                    delegated,
-                    pause_ms,
-                    proofs,
-                })
-            }
-            ChangeReply { reply: Reply::UnknownSession, .. } => {
-                Err(self.server.refuse_session(session).await)
-            }
-            ChangeReply { reply, .. } => Err(refused(&reply)),
+        let id = convert::group(request.group);
+        let send = |kind, client| self.server.with_allowance(id, (kind, client), send);
+        let done = match volume {
+            Some(volume) => Box::pin(self.server.change_in_volume(group, volume, kind, client, send)).await?,
+            None => send(kind, client).await?,
+        };
+        if done.reply == Reply::UnknownSession {
+            return Err(self.server.refuse_session(session).await);
         }
+        mutate_reply(done, requester.as_deref())
     }
 
     async fn find_answer(&self, call: Call, request: FindAnswerRequest) -> Result<FindAnswerReply, Status> {

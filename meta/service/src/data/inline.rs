@@ -64,7 +64,7 @@ impl FileStateMachine {
         self.group.is_ready_leader() && held + wanted + self.inline_in_flight() <= limit
     }
 
-    fn inline_in_flight(&self) -> u64 {
+    pub(crate) fn inline_in_flight(&self) -> u64 {
         self.changes_in_flight().map(|change| change.inline).sum()
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::admission::Admission;
 use crate::request::{NO_SPACE, PendingChange};
+use crate::volumes::is_collectable;
 use crate::{ChangeInfo, FileStateMachine};
 use futures::channel::oneshot;
 use mooseng_core::event::Event;
@@ -136,7 +137,7 @@ impl FileStateMachine {
     }
 
     /// Max extents that the changes in flight can add.
-    fn extents_in_flight(&self) -> u64 {
+    pub(crate) fn extents_in_flight(&self) -> u64 {
         self.changes_in_flight().map(|change| change.extents).sum()
     }
 
@@ -226,7 +227,8 @@ impl FileStateMachine {
             }
             CommandKind::Collect { orphans } if self.group.leads() => {
                 let left = orphans.into_iter().filter(|orphan| self.group.state.is_orphan(*orphan));
-                let orphans: Vec<InodeId> = left.collect();
+                let orphans: Vec<InodeId> =
+                    left.filter(|orphan| is_collectable(&self.group.state, *orphan)).collect();
                 if !orphans.is_empty() {
                     self.propose_own(CommandKind::Collect { orphans });
                 }

@@ -11,6 +11,11 @@ use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_meta_state::query::query;
 use mooseng_meta_state::sessions::answered;
 
+/// What a refused change names instead. In a volume it keeps its slot, whose outbox may have an earlier attempt.
+fn unused_inode(op: &Op) -> InodeId {
+    op.slot().volume().map_or(InodeId::UNUSED, |volume| InodeId::unused_in(volume.slot()))
+}
+
 impl FileStateMachine {
     /// Checks and rewrites a command. Returns the reply if it must not be proposed.
     pub(crate) fn confine_change(
@@ -27,8 +32,10 @@ impl FileStateMachine {
         let is_final = self.group.holds_lease() && !client.uncertain;
         let state = &self.group.state;
         let reply = |reply| Some(Ok(ChangeReply::cached(reply, state.applied())));
-        let (CommandKind::Mutate { session, .. } | CommandKind::CloseSession { session }) = *kind else {
-            return Some(Err(Denied::Unavailable("only an operator may propose this".into())));
+        let session = match &*kind {
+            CommandKind::Mutate { session, .. } | CommandKind::CloseSession { session } => *session,
+            CommandKind::Volume(step) if requester.is_gateway => step.session,
+            _ => return Some(Err(Denied::Unavailable("only an operator may propose this".into()))),
         };
         // A deposed leader may not know a new session. Its answer about an older one is final.
         if !self.group.is_ready_leader() || session.0 >= state.next_session() {
@@ -49,7 +56,7 @@ impl FileStateMachine {
             // These depend on the state, so another attempt may have passed. Then the log must decide: whichever
             // attempt is applied first gives the reply to both.
             Refusal::Stale | Refusal::AccessDenied if !is_final => {
-                *op = Op::SetAttr { inode: InodeId::UNUSED, change: AttrChange::default() };
+                *op = Op::SetAttr { inode: unused_inode(op), change: AttrChange::default() };
                 None
             }
             refusal => reply(Reply::Outcome { outcome: Err(refusal), index: state.applied() }),
@@ -66,7 +73,7 @@ impl FileStateMachine {
         let gate = Gate::of_session(&self.group.state, requester, *session);
         gate.is_some_and(|gate| {
             gate.change(&mut caller.clone(), &mut op.clone()).is_ok() && !requester.is_undecided()
-        }) || op.inodes()[0] == Some(InodeId::UNUSED)
+        }) || op.inodes()[0] == Some(unused_inode(op))
     }
 
     /// Checks and rewrites a read. Returns the reply if the gate decides it.

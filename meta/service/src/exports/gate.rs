@@ -11,7 +11,7 @@ use super::{Requester, operations};
 use crate::request::ReadRequest;
 use mooseng_core::capability::{PartRight, Tagged};
 use mooseng_core::export::{Export, ExportRule, Squash};
-use mooseng_core::id::{IdKind, InodeId, SessionId};
+use mooseng_core::id::{IdKind, InodeId, SessionId, Slot};
 use mooseng_core::namespace::{Access, Caller, FileKind, Op, Outcome, Query, Refusal, SET_GID, SET_UID};
 use mooseng_core::plant;
 use mooseng_meta_state::exports::reach::{Climb, ClimbEnd, STEPS_MAX, may_use};
@@ -52,6 +52,9 @@ impl<'a> Gate<'a> {
 
     /// Checks a change, and rewrites it by the export's rule. A second call changes nothing more.
     pub(crate) fn change(&self, caller: &mut Caller, op: &mut Op) -> Result<(), Refusal> {
+        if self.requester.is_gateway {
+            return gateway_change(op);
+        }
         let Some(Export { rule, .. }) = self.export else { return self.compaction(op) };
         if !rule.writable && !is_allowed_read_only(op) {
             return Err(Refusal::ReadOnly);
@@ -191,6 +194,9 @@ impl<'a> Gate<'a> {
                 self.may_lock(wait.inode)?;
                 if wait.lock.held.exclusive { may_write() } else { Ok(()) }
             }
+            ReadRequest::Capability { slice, right: PartRight::Read } if self.requester.is_gateway => {
+                in_volume(slice.slot())
+            }
             ReadRequest::Capability { slice, right: PartRight::Read } => self.has_tag(Tagged::Slice(*slice)),
             ReadRequest::Capability { slice, right: PartRight::Write } => {
                 let is_own = self.state.slice_state(*slice) == SliceState::Pending(session);
@@ -249,6 +255,7 @@ impl<'a> Gate<'a> {
         if inode.kind() == IdKind::File {
             return self.has_tag(Tagged::File(inode));
         }
+        let inode = self.state.alias_of(inode).unwrap_or(inode);
         let Climb { end, is_closed } = Climb::above(self.state, export, inode, &self.steps_left);
         match end {
             ClimbEnd::ExportRoot => {}
@@ -291,6 +298,21 @@ impl<'a> Gate<'a> {
     fn may_use(&self, inode: InodeId, access: Access) -> Result<(), Refusal> {
         self.export.map_or(Ok(()), |export| may_use(self.state, &export.rule, inode, access))
     }
+}
+
+/// A gateway changes files only by the commands of volumes.
+fn gateway_change(op: &Op) -> Result<(), Refusal> {
+    match op {
+        Op::GrantSlices { .. } => in_volume(op.slot()),
+        Op::AbandonSlices { .. } => Ok(()),
+        // A withdrawal needs this reply.
+        Op::SetAttr { .. } => Err(Refusal::Stale),
+        _ => Err(Refusal::NotPermitted),
+    }
+}
+
+fn in_volume(slot: Slot) -> Result<(), Refusal> {
+    if plant!("gateway-leaves-volumes", slot.volume().is_some(), true) { Ok(()) } else { Err(Refusal::Stale) }
 }
 
 fn is_allowed_read_only(op: &Op) -> bool {

@@ -14,11 +14,13 @@ use mooseng_net::proto::exports::{Capability, Proofs};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// A mount or a compaction worker.
+/// A mount, a compaction worker or a gateway.
 #[derive(Debug)]
 pub struct Requester {
     pub id: PrincipalId,
     pub is_worker: bool,
+    /// A worker that may use the slices of all volumes, and nothing else.
+    pub(super) is_gateway: bool,
     /// The chunk server of a worker.
     pub(super) server: Option<ServerId>,
     pub(super) tags: BTreeMap<Tagged, u64>,
@@ -51,7 +53,8 @@ impl Requester {
     pub fn new(principal: &Principal, proofs: Option<&Proofs>) -> Option<Self> {
         is_restricted(principal).then(|| Self {
             id: PrincipalId::of(principal),
-            is_worker: principal.role() == Role::Chunk,
+            is_worker: matches!(principal.role(), Role::Chunk | Role::Gateway),
+            is_gateway: principal.role() == Role::Gateway,
             server: principal.server(),
             tags: proofs.into_iter().flat_map(Proofs::tags).collect(),
             admitted: Mutex::default(),
@@ -122,6 +125,10 @@ impl Requester {
         // The attributes of a listing belong to its entries.
         let attrs = if matches!(outcome, Ok(Answer::Entries { .. })) { &[] } else { attrs };
         self.prove(shown.into_iter().chain(attrs.iter().map(|attr| attr.inode)), slices)
+    }
+
+    pub fn prove_slices(&self, slices: &[SliceInfo]) -> Option<Proofs> {
+        self.prove(std::iter::empty(), slices)
     }
 
     pub fn prove_job(&self, job: &CompactionJob) -> Option<Proofs> {

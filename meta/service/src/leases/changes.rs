@@ -5,7 +5,7 @@
 use super::LeaseTable;
 use super::touched::{Key, keys, touched};
 use crate::multimap::MultiMap;
-use mooseng_core::id::{IdKind, InodeId, SessionId};
+use mooseng_core::id::{IdKind, InodeId, SessionId, VolumeId};
 use mooseng_core::namespace::Op;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
@@ -26,9 +26,19 @@ pub struct ClientChange<'a> {
     pub dropped: &'a [InodeId],
 }
 
+/// The session that keeps its lease on an inode during a merge, because the merged change is its own.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct KeptLease {
+    pub(crate) session: SessionId,
+    /// As in [`ClientChange`].
+    pub(crate) given_up: u64,
+}
+
 #[derive(Clone, Debug, Default)]
 struct TrackedChange {
     keys: Vec<Key>,
+    /// What merge rules alter beyond the operation's own effects.
+    replayed: Vec<InodeId>,
     inodes: Vec<InodeId>,
 }
 
@@ -53,7 +63,7 @@ impl Changes {
         for key in &keys {
             self.names.insert(key.clone(), self.last);
         }
-        self.in_flight.insert(self.last, TrackedChange { keys, inodes: Vec::new() });
+        self.in_flight.insert(self.last, TrackedChange { keys, ..TrackedChange::default() });
         self.last
     }
 
@@ -84,6 +94,68 @@ impl LeaseTable {
     /// Starts tracking a change. The returned number is valid until [`Self::finish`].
     pub fn track(&mut self, op: &Op) -> u64 {
         self.changes.track(keys(op))
+    }
+
+    /// Adds inodes to those that a change's operation touches.
+    pub(crate) fn track_replayed(&mut self, number: u64, inodes: impl Iterator<Item = InodeId>) {
+        self.changes.in_flight.entry(number).and_modify(|change| change.replayed.extend(inodes));
+    }
+
+    /// Starts tracking a command of a volume. It takes no turn at names, because `apply` checks its recalls.
+    pub(crate) fn track_merge(&mut self) -> u64 {
+        self.changes.track(Vec::new())
+    }
+
+    /// Like [`Self::may_propose`], for such a command.
+    pub(crate) fn may_merge(
+        &mut self,
+        number: u64,
+        inodes: &[(InodeId, Option<KeptLease>)],
+        now: Instant,
+    ) -> bool {
+        let is_new = self.changes.in_flight.get(&number).is_some_and(|change| change.inodes.is_empty());
+        // A reader may itself be waiting for a forwarded write.
+        let yields = |inode: InodeId| self.yields_to_reader(SessionId(0), inode, now);
+        if is_new && inodes.iter().any(|(inode, kept)| kept.is_none() && yields(*inode)) {
+            return false;
+        }
+        self.changes.set_touched(number, inodes.iter().map(|(inode, _)| *inode).collect());
+        let mut is_free = !self.has_inherited_leases(now);
+        for (inode, kept) in inodes {
+            let awaited = kept.filter(|kept| {
+                self.sessions.get(&kept.session).is_some_and(|entry| kept.given_up >= entry.given_up)
+            });
+            is_free &= self.recall_all(*inode, awaited.map(|kept| kept.session), now);
+        }
+        is_free
+    }
+
+    /// Marks a change as one of the whole volume, for which its held file stands.
+    pub(crate) fn touch_volume(&mut self, number: u64, volume: VolumeId) {
+        self.changes.set_touched(number, vec![volume.held_file()]);
+    }
+
+    pub(crate) fn is_volume_touched(&self, volume: VolumeId) -> bool {
+        self.changes.is_touched(volume.held_file())
+    }
+
+    /// Lets the changes in flight also touch the inodes that a merge has just put behind their names. That merge has
+    /// recalled the leases on those.
+    pub(crate) fn resolve_names_again(&mut self, state: &State) {
+        let Changes { in_flight, touched, .. } = &mut self.changes;
+        for (number, change) in in_flight.iter_mut().filter(|(_, change)| !change.inodes.is_empty()) {
+            let mut found = Vec::from_iter(change.inodes.iter().filter_map(|inode| state.alias_of(*inode)));
+            for (parent, name) in change.keys.iter().filter(|(parent, _)| parent.volume().is_some()) {
+                let parent = state.alias_of(*parent).unwrap_or(*parent);
+                found.extend(state.find(parent, name).ok().map(|(_, inode)| inode));
+            }
+            for inode in found {
+                if !change.inodes.contains(&inode) {
+                    change.inodes.push(inode);
+                    touched.insert(inode, *number);
+                }
+            }
+        }
     }
 
     /// Starts tracking a `Prepare` that locks these inodes, if no session can hold a lease on any of them. Otherwise
@@ -155,9 +227,12 @@ impl LeaseTable {
         &mut self,
         number: u64,
         request: &ClientChange<'_>,
-        inodes: Vec<InodeId>,
+        mut inodes: Vec<InodeId>,
         now: Instant,
     ) -> bool {
+        if let Some(change) = self.changes.in_flight.get(&number) {
+            inodes.extend(&change.replayed);
+        }
         self.changes.set_touched(number, inodes.clone());
         if plant!("new-leader-ignores-old-leases", self.has_inherited_leases(now), false) {
             probe!("change waits for leases of an earlier leader");

@@ -8,6 +8,7 @@ use crate::request::{ChangeReply, ClientState, ReadReply};
 use crate::sessions::opens::OpenUpdate;
 use crate::slots::handover::Handover;
 use crate::transaction::needs_leader;
+use crate::volumes::{names_alias, new_extents_max, new_inline_memory};
 use mooseng_core::event::Event;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::lease::Poll;
@@ -34,7 +35,7 @@ pub(crate) struct Proposal {
 
 impl Proposal {
     fn is_client_change(&self) -> bool {
-        matches!(self.kind, CommandKind::Mutate { .. })
+        matches!(self.kind, CommandKind::Mutate { .. } | CommandKind::Volume(_))
     }
 }
 
@@ -74,6 +75,13 @@ impl ChangeInfo {
     pub(crate) fn new(kind: &CommandKind, open: Option<OpenUpdate>, slot_moves: u64) -> Self {
         let is_between_groups = matches!(kind, CommandKind::Groups(_));
         let untracked = Self { open, slot_moves, is_between_groups, ..Self::default() };
+        if let CommandKind::Volume(step) = kind {
+            return Self {
+                extents: new_extents_max(&step.command),
+                inline: new_inline_memory(&step.command),
+                ..untracked
+            };
+        }
         let CommandKind::Mutate { op, .. } = kind else { return untracked };
         Self {
             extents: added_max(op),
@@ -197,7 +205,12 @@ impl FileStateMachine {
 
     /// Queues the proposal for the log, or parks it if it has to wait.
     fn propose_or_park(&mut self, mut proposal: Proposal) {
-        let CommandKind::Mutate { session, sequence, op, .. } = &proposal.kind else {
+        if let CommandKind::Volume(step) = &mut proposal.kind
+            && !self.recall_for_step(step, &mut proposal.change)
+        {
+            return self.leasing.parked.push_back(proposal);
+        }
+        let CommandKind::Mutate { session, sequence, op, plan, .. } = &proposal.kind else {
             return self.proposals.push(proposal);
         };
         let (session, sequence) = (*session, *sequence);
@@ -229,6 +242,9 @@ impl FileStateMachine {
         if proposal.change.number == 0 {
             let epoch = proposal.client.epoch;
             let number = self.leasing.table.track(op);
+            if let Some(plan) = plan {
+                self.leasing.table.track_replayed(number, plan.recalled.iter().copied());
+            }
             proposal.change = ChangeInfo { number, session, epoch, ..proposal.change };
         }
         let now = self.group.now();
@@ -238,7 +254,8 @@ impl FileStateMachine {
             proposal.client.trace.enter(Stage::Recall, &self.group.env);
             return self.leasing.parked.push_back(proposal);
         }
-        if needs_leader(&self.group.state, op) {
+        let attaches = plan.as_ref().is_some_and(|plan| plan.new_inode.is_some());
+        if attaches || needs_leader(&self.group.state, op) {
             proposal.client.trace.enter(Stage::Commit, &self.group.env);
             return self.coordinate((session, sequence), proposal);
         }
@@ -272,7 +289,9 @@ impl FileStateMachine {
                     self.group.now(),
                 );
                 self.leasing.table.finish(proposal.change.number);
-            } else if !self.is_still_confined(&proposal.kind, &proposal.client) {
+            } else if !self.is_still_confined(&proposal.kind, &proposal.client)
+                || names_alias(&self.group.state, &proposal.kind)
+            {
                 self.leasing.table.finish(proposal.change.number);
                 let _ = proposal.reply.send(Err(Denied::Overloaded));
             } else {
@@ -343,6 +362,7 @@ impl FileStateMachine {
         // Collection deletes an inode without another recall, so it must not be leased.
         plant!("collecting-orphan-leased", inodes.retain(|inode| !self.opens.is_collecting(*inode)), ());
         inodes.retain(|inode| !Handover::covers(self.handover.as_ref(), *inode));
+        self.limit_volume_leases(&mut inodes);
         let state = &self.group.state;
         // The resolution of an intent recalls nothing either.
         if plant!("lease-granted-under-intent", true, false) {

@@ -28,6 +28,7 @@ mod tests;
 pub(crate) use budget::BudgetShare;
 pub use budget::{LEASE_BYTES, LeaseBudget};
 pub use changes::ClientChange;
+pub(crate) use changes::KeptLease;
 pub use overdue::RECALL_MAX;
 
 use super::multimap::MultiMap;

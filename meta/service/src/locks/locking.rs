@@ -19,7 +19,7 @@ impl FileStateMachine {
 
     /// Wakes the waiters for locks that an applied command may have released.
     pub(crate) fn wake_lock_waiters(&mut self, kind: &CommandKind, reply: &Reply, effects: &[Effect]) {
-        if self.lock_waits.is_empty() {
+        if self.lock_waits.is_empty() || matches!(reply, Reply::Forwarded) {
             return;
         }
         let now = self.group.now();
@@ -34,7 +34,9 @@ impl FileStateMachine {
             CommandKind::Mutate { op: Op::Unlock { inode, .. }, .. } => {
                 self.lock_waits.wake(*inode, &self.group.state, now)
             }
-            CommandKind::Collect { .. } => self.lock_waits.wake_all(&self.group.state, now),
+            CommandKind::Collect { .. } | CommandKind::Volume(_) => {
+                self.lock_waits.wake_all(&self.group.state, now)
+            }
             _ if effects.iter().any(|effect| matches!(effect, Effect::SessionEnded(_))) => {
                 self.lock_waits.wake_all(&self.group.state, now)
             }

@@ -21,6 +21,8 @@ struct ExpiredSession {
     /// Replies below this sequence number were dropped before the session expired.
     low_water: u64,
     answers: Vec<(u64, CachedReply)>,
+    /// The requests that the home of a volume may still execute.
+    forwarded: Vec<u64>,
 }
 
 #[derive(Default)]
@@ -43,6 +45,7 @@ impl ExpiredSessions {
             owner: owner_of(&session.nonce),
             low_water: session.low_water,
             answers,
+            forwarded: state.outbox_of(id),
         });
         while self.records > limit!(RECORDS_MAX, 1)
             && let Some(oldest) = self.sessions.pop_front()
@@ -66,6 +69,7 @@ impl ExpiredSessions {
             Some((_, CachedReply { index, result })) => {
                 RequestFate::Applied { outcome: result.outcome(), index: *index }
             }
+            None if session.forwarded.contains(&sequence) => RequestFate::Unknown,
             None => RequestFate::NeverApplied,
         }
     }

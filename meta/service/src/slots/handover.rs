@@ -8,7 +8,7 @@ use crate::FileStateMachine;
 use crate::leases::leasing::ChangeInfo;
 use crate::request::ChangeReply;
 use futures::channel::oneshot;
-use mooseng_core::id::{InodeId, SessionId};
+use mooseng_core::id::{InodeId, SessionId, Slot};
 use mooseng_core::time::Instant;
 use mooseng_core::{limit, plant, probe};
 use mooseng_meta_raft::handle::{Denied, Responder};
@@ -105,7 +105,9 @@ impl FileStateMachine {
             (HandoverStep::Pause { timeout, reply }, Phase::Recalling) if is_free => {
                 Phase::Draining { until: now + timeout, timeout, reply }
             }
-            (HandoverStep::Release { hash, reply }, Phase::Paused { .. }) if is_free => {
+            (HandoverStep::Release { hash, reply }, Phase::Paused { .. })
+                if is_free && self.volumes.may_release(&self.group.state, &slots) =>
+            {
                 let sessions = Vec::from_iter(self.opens.sessions_in(&slots));
                 let sessions = (sessions.len() <= limit!(SESSIONS_MAX, 1)).then_some(sessions);
                 let is_proposed = self.propose_step(SlotCommand::Release { id, hash, sessions }, reply);
@@ -174,7 +176,9 @@ impl FileStateMachine {
         let state = &self.group.state;
         // An orphan whose open was refused must not appear again at the target.
         let is_collected = |inode: InodeId| slots.contains(&inode.slot()) && state.is_orphan(inode);
-        !state.has_intents_in(slots) && !self.opens.collecting().any(is_collected)
+        !state.has_intents_in(slots)
+            && !self.opens.collecting().any(is_collected)
+            && self.volumes.may_release(state, slots)
     }
 
     /// The group's move, if its slots are frozen and this replica is responsible for them.
@@ -255,6 +259,13 @@ impl FileStateMachine {
 }
 
 impl Handover {
+    /// Is the slot's pause about to begin, or has it begun?
+    pub(crate) fn drains(handover: Option<&Self>, slot: Slot) -> bool {
+        handover.is_some_and(|handover| {
+            !matches!(handover.phase, Phase::Recalling) && handover.slots.contains(&slot)
+        })
+    }
+
     /// Is the inode about to move? Then it is neither leased nor collected.
     pub(crate) fn covers(handover: Option<&Self>, inode: InodeId) -> bool {
         handover.is_some_and(|handover| handover.slots.contains(&inode.slot()))

@@ -20,6 +20,7 @@ pub(super) fn may_reach(state: &State, kind: &CommandKind, slots: &SlotSet) -> b
             let items = items_to_lock(state, prepare).unwrap_or_default();
             items.iter().chain(&prepare.items).any(|item| state.relies_on(item, slots))
         }
+        CommandKind::Volume(step) => slots.contains(&step.volume.slot()),
         // Changes in other slots may wait for these.
         CommandKind::Noop
         | CommandKind::OpenSession { .. }

@@ -18,6 +18,11 @@ fn is_owner(state: &State, slot: Slot, slot_moves: u64) -> bool {
 
 /// The reply to a change that must not enter this group's log.
 pub(crate) fn redirect_change(state: &State, kind: &CommandKind, slot_moves: u64) -> Option<Reply> {
+    if let CommandKind::Volume(step) = kind {
+        // It may be repeated, so any owner will do.
+        let slot = step.volume.slot();
+        return (!state.owns_slot(slot)).then(|| Reply::Redirect { slot, owner: state.ownership(slot) });
+    }
     let CommandKind::Mutate { session, sequence, op, .. } = kind else { return None };
     let slot = Some(op.slot()).filter(|slot| !is_owner(state, *slot, slot_moves))?;
     // The replies of an ended session are gone, so a redirection would promise too much.

@@ -63,6 +63,15 @@ enum Phase {
 }
 
 impl Change {
+    /// A request may name the root of a volume to attach, or inodes to recall.
+    fn adopt_given_plan(&mut self) {
+        if let CommandKind::Mutate { plan: Some(given), .. } = &self.kind {
+            let plan = &mut self.attempt.plan;
+            plan.new_inode = given.new_inode.filter(|inode| inode.volume().is_some()).or(plan.new_inode);
+            plan.recalled.clone_from(&given.recalled);
+        }
+    }
+
     pub(super) fn due(&self) -> Option<Instant> {
         (self.attempt.phase != Phase::Proposed).then_some(self.attempt.due)
     }
@@ -121,6 +130,7 @@ impl TransactionLeader {
         if let Some(reply) = wrong_group(state, &change.op).or_else(|| answered(state, session, sequence)) {
             return self.finish(cx, &change, Ok(reply));
         }
+        change.adopt_given_plan();
         let Change { op, age, placement, was_blocked, attempt, .. } = &mut change;
         let footprint = Footprint::new(state, op, &attempt.plan);
         let (blockers, path) =
@@ -143,7 +153,9 @@ impl TransactionLeader {
         let mut items: BTreeMap<GroupId, Vec<Item>> = BTreeMap::new();
         missing.into_iter().for_each(|item| items.entry(state.owner_of(item.inode)).or_default().push(item));
         let mut allocates = false;
-        if let (Op::Mkdir { parent, name, .. }, None) = (&*op, attempt.plan.new_inode) {
+        if let (Op::Mkdir { parent, name, .. }, None) = (&*op, attempt.plan.new_inode)
+            && parent.volume().is_none()
+        {
             allocates = *placement != state.group() && state.find(*parent, name).is_err();
             if allocates {
                 items.entry(*placement).or_default();

@@ -117,7 +117,8 @@ pub fn needs_leader(state: &State, op: &Op) -> bool {
     let footprint = Footprint::new(state, op, &plan);
     let is_simple = footprint.is_complete() && footprint.blockers(state).is_empty();
     // Until a slot has another owner, any id puts a new directory into this group.
-    let needs_id = matches!(op, Op::Mkdir { .. }) && !state.slot_table().is_single();
+    let needs_id = matches!(op, Op::Mkdir { parent, .. } if parent.volume().is_none())
+        && !state.slot_table().is_single();
     !is_simple || needs_id || wrong_group(state, op).is_some()
 }
 

@@ -106,7 +106,7 @@ impl TransactionLeader {
         let obstacle = match items_to_lock(state, &waiting.prepare) {
             _ if self.prepares.len() >= WAITING_MAX => Some(Obstacle::Busy),
             _ if waiting.allocates && waiting.prepare.new_inode.is_none() => {
-                let has_slots = state.owned_slots().next().is_some();
+                let has_slots = state.owned_slots().any(|slot| slot.volume().is_none());
                 Some(if has_slots { Obstacle::NoSpace } else { Obstacle::WrongGroup })
             }
             Ok(items) if self.is_reserved(&items, age, cx.now) => Some(Obstacle::Busy),

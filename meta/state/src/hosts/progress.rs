@@ -7,7 +7,7 @@ use super::{RotationStage, Stage};
 use crate::State;
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::id::ServerId;
-use mooseng_core::identity::Principal;
+use mooseng_core::identity::{Principal, Role};
 use mooseng_core::time::Instant;
 use mooseng_meta_raft::Members;
 use mooseng_net::proto::hosts::Authorities;
@@ -17,6 +17,7 @@ use std::time::Duration;
 /// Max processes that report for one principal.
 const PROCESSES_MAX: usize = 4_096;
 const SILENT: &str = "does not report to the leader";
+const UNTRUSTING: &str = "does not trust the new CA yet";
 const BEHIND: &str = "has not stored its new credential";
 
 pub struct RotationProgress {
@@ -108,6 +109,7 @@ impl RotationProgress {
                 awaited.insert(principal.clone(), BEHIND.to_owned());
             }
         }
+        awaited.extend(untrusting_regions(state).into_iter().map(|region| (region, UNTRUSTING.to_owned())));
         let silent = required(state).filter(|principal| !self.reports.contains_key(principal));
         awaited.extend(silent.map(|principal| (principal, SILENT.to_owned())));
         awaited
@@ -133,6 +135,24 @@ impl RotationProgress {
         awaited.values().all(is_skipped)
             && members.quorum(|replica| is_done(members.get(replica)?.server).then_some(())).is_some()
     }
+}
+
+/// The other regions that would refuse a gateway with one of the current CAs.
+fn untrusting_regions(state: &State) -> Vec<Principal> {
+    let Some((federation, current)) = state.federation().zip(state.authorities()) else { return Vec::new() };
+    let mut regions = Vec::new();
+    for (region, entry) in federation.table.iter().flat_map(|table| &table.regions) {
+        let Some(known) = federation.known.get(region).filter(|known| !known.is_removed && !entry.is_removed)
+        else {
+            continue;
+        };
+        let trusts =
+            |wanted: &[u8]| wanted.is_empty() || known.trusts.iter().any(|trusted| trusted.0 == wanted);
+        if !trusts(&current.signing) || !trusts(&current.other) {
+            regions.extend(Principal::new(Role::Region, &entry.name).ok());
+        }
+    }
+    regions
 }
 
 /// The principals that must report. A host's own credential needs a server that renews it.

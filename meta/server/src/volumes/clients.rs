@@ -1,0 +1,139 @@
+//! Takes a client's request in a volume through its steps, and holds back a reply until all that it shows is safe.
+//!
+//! A held reply keeps its leases. To the client and to the lease table, it is a message that the network has delayed.
+
+use super::{PROPOSALS_MAX, volume_id};
+use crate::MetaServer;
+use mooseng_core::env::timeout_at;
+use mooseng_core::id::{InodeId, VolumeId};
+use mooseng_core::namespace::{Answer, Op};
+use mooseng_core::plant;
+use mooseng_core::time::Instant;
+use mooseng_meta_raft::handle::Denied;
+use mooseng_meta_service::FileServiceHandle;
+use mooseng_meta_service::request::{ChangeReply, ClientState, ReadReply};
+use mooseng_meta_service::volumes::{Shown, VolumeCall, is_regional};
+use mooseng_meta_state::command::{CommandKind, Plan, Reply};
+use mooseng_net::rpc::{Code, Status};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// A client gives up an attempt after 300 ms.
+const ATTEMPT_MAX: Duration = Duration::from_millis(250);
+/// The time that the group's task gets even after a slow request.
+const CHECK_MIN: Duration = Duration::from_millis(30);
+
+/// The volume whose other members a change concerns.
+pub(crate) fn volume_of_change(op: &Op) -> Option<VolumeId> {
+    let volume = op.slot().volume()?;
+    (!is_regional(op)).then_some(volume)
+}
+
+/// The plan of a mkdir that attaches the volume with this number. 0 is none.
+pub(crate) fn attachment(number: u32, op: &Op, is_operator: bool) -> Result<Option<Box<Plan>>, Status> {
+    if number == 0 {
+        return Ok(None);
+    }
+    if !is_operator {
+        return Err(Status::new(Code::Denied, "attached_volume: only an operator may attach a volume"));
+    }
+    if !matches!(op, Op::Mkdir { parent, .. } if parent.volume().is_none()) {
+        return Err(Status::new(Code::Invalid, "attached_volume: choose a directory outside all volumes"));
+    }
+    Ok(Some(Box::new(Plan { new_inode: Some(volume_id(number)?.root()), ..Plan::default() })))
+}
+
+/// The change may take effect. A refusal would let its client repeat it under another number.
+fn pending() -> ChangeReply {
+    ChangeReply::cached(Reply::Forwarded, 0)
+}
+
+impl MetaServer {
+    /// Proposes a change as often as that takes. [`Reply::Forwarded`] means that it still waits for other regions.
+    pub(crate) async fn change_in_volume<F: Future<Output = Result<ChangeReply, Status>>>(
+        &self,
+        handle: &FileServiceHandle,
+        volume: VolumeId,
+        mut kind: CommandKind,
+        mut client: ClientState,
+        send: impl Fn(CommandKind, ClientState) -> F,
+    ) -> Result<ChangeReply, Status> {
+        let began = self.env.clock().now();
+        let mut is_forwarded = false;
+        for _ in 0..PROPOSALS_MAX {
+            let done = match send(kind.clone(), client.clone()).await {
+                Err(_) if is_forwarded => break,
+                done => done?,
+            };
+            match &done.reply {
+                Reply::Outcome { index, .. } if plant!("reply-before-safe", true, false) => {
+                    let shown = Shown { index: *index, inodes: None };
+                    return match self.await_safety(handle, volume, shown, began).await {
+                        Ok(()) => Ok(done),
+                        Err(denied @ Denied::Refused(..)) => Err(denied.into()),
+                        Err(_) => Ok(pending()),
+                    };
+                }
+                Reply::Recall(inodes) => {
+                    // The client has invalidated only what the operation itself changes.
+                    client.inodes.clear();
+                    client.epoch = 0;
+                    if let CommandKind::Mutate { plan, .. } = &mut kind {
+                        plan.get_or_insert_default().recalled.extend(inodes);
+                    }
+                }
+                _ if is_forwarded => break,
+                // Without an index, the leader has already held the change.
+                Reply::Forwarded if done.index != 0 => {
+                    is_forwarded = true;
+                    client.uncertain = true;
+                }
+                _ => return Ok(done),
+            }
+        }
+        Ok(pending())
+    }
+
+    /// Waits until the reply to a read of the inode `asked` shows only safe changes.
+    pub(crate) async fn await_safe_read(
+        &self,
+        handle: &FileServiceHandle,
+        asked: Option<InodeId>,
+        reply: &ReadReply,
+    ) -> Result<(), Status> {
+        let ReadReply::Outcome(outcome, index, granted) = reply else { return Ok(()) };
+        let found = match outcome {
+            // `df` must answer during a cut.
+            Ok(Answer::Space { .. }) => return Ok(()),
+            Ok(Answer::Attr(attr)) => Some(attr.inode),
+            _ => None,
+        };
+        let mut volumes = BTreeMap::<VolumeId, Vec<InodeId>>::new();
+        for inode in asked.iter().chain(&found).chain(&granted.inodes) {
+            if let Some(volume) = inode.volume()
+                && plant!("read-before-safe", true, false)
+            {
+                volumes.entry(volume).or_default().push(*inode);
+            }
+        }
+        let shows_any_inode = matches!(outcome, Ok(Answer::Lock { .. } | Answer::Usage { .. }));
+        for (volume, inodes) in volumes {
+            let shown = Shown { index: *index, inodes: (!shows_any_inode).then_some(inodes) };
+            let awaited = Box::pin(self.await_safety(handle, volume, shown, self.env.clock().now())).await;
+            awaited.map_err(|_| Status::overloaded("the volume waits for a majority of its regions"))?;
+        }
+        Ok(())
+    }
+
+    async fn await_safety(
+        &self,
+        handle: &FileServiceHandle,
+        volume: VolumeId,
+        shown: Shown,
+        began: Instant,
+    ) -> Result<(), Denied> {
+        let deadline = (began + ATTEMPT_MAX).max(self.env.clock().now() + CHECK_MIN);
+        let call = handle.call_volume(volume, |reply| VolumeCall::AwaitSafety { shown, reply });
+        timeout_at(&self.env, deadline, call).await.unwrap_or(Err(Denied::Overloaded))
+    }
+}

@@ -1,0 +1,139 @@
+//! The root group's leader serves the record of the federation, and keeps the reports of its gateways in memory.
+
+use crate::MetaServer;
+use mooseng_core::id::GroupId;
+use mooseng_core::identity::{Certificate, Principal, Role};
+use mooseng_core::time::Instant;
+use mooseng_meta_state::State;
+use mooseng_meta_state::command::{CommandKind, Reply};
+use mooseng_net::rpc::{Code, Status};
+use mooseng_volume::{
+    Contact, FederationCommand, FederationReply, FederationRequest, GatewayReport, RegionReport,
+};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// A gateway reports four times within this time.
+const REPORT_LIFETIME: Duration = Duration::from_secs(1);
+
+/// The last report of each gateway, by its name.
+#[derive(Default)]
+pub(crate) struct GatewayReports(Mutex<BTreeMap<String, ReceivedReport>>);
+
+struct ReceivedReport {
+    report: GatewayReport,
+    at: Instant,
+}
+
+impl GatewayReports {
+    fn live(&self, now: Instant) -> MutexGuard<'_, BTreeMap<String, ReceivedReport>> {
+        let mut reports = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        reports.retain(|_, received| now < received.at + REPORT_LIFETIME);
+        reports
+    }
+}
+
+/// A gateway speaks only for itself, and cannot admit its region or another one to anything.
+fn may_request(caller: &Principal, request: &FederationRequest) -> bool {
+    use FederationCommand::{Accept, AddGateway, CreateToken, Init};
+    match request {
+        _ if caller.role() == Role::Operator => true,
+        FederationRequest::Report(GatewayReport { gateway, .. })
+        | FederationRequest::Command(AddGateway(gateway)) => gateway.name == caller.name(),
+        FederationRequest::Command(command) => {
+            !matches!(command, Init { .. } | CreateToken { .. } | Accept { .. })
+        }
+        FederationRequest::Get => true,
+    }
+}
+
+/// The signing CA comes first. A cluster whose operator keeps the CA has none in its state.
+fn own_contact(state: &State) -> Contact {
+    let revoked = state.revoked().filter(|principal| principal.role() == Role::Gateway);
+    let revoked_gateways = BTreeSet::from_iter(revoked.map(|principal| principal.name().to_owned()));
+    let entries = state.federation().into_iter().flat_map(|federation| federation.gateways.values());
+    let gateways = entries
+        .filter(|entry| !revoked_gateways.contains(&entry.name))
+        .map(|entry| entry.public.clone())
+        .collect();
+    let trusted = state.authorities().into_iter().flat_map(|current| [current.signing, current.other]);
+    let authorities = trusted.filter(|bytes| !bytes.is_empty()).map(Certificate).collect();
+    Contact { gateways, authorities, revoked_gateways }
+}
+
+impl MetaServer {
+    pub(super) async fn federate(
+        &self,
+        caller: &Principal,
+        request: FederationRequest,
+    ) -> Result<FederationReply, Status> {
+        if !may_request(caller, &request) {
+            return Err(Status::new(Code::Denied, format!("{caller} may not request this; an operator may")));
+        }
+        let (handle, _, mut state) = self.confirmed(GroupId::ROOT).await?;
+        let command = match request {
+            FederationRequest::Get => None,
+            FederationRequest::Command(command) => Some(command),
+            FederationRequest::Report(report) => self.take_gateway_report(&state, report),
+        };
+        if let Some(command) = command {
+            match handle.propose(CommandKind::Federation(Box::new(command))).await?.0 {
+                Reply::Volume(Ok(())) => state = handle.copy().await?.1,
+                Reply::Volume(Err(error)) => return Ok(FederationReply::Failed(error)),
+                other => return Err(crate::namespace::refused(&other)),
+            }
+        }
+        let reports = self.gateway_reports.live(self.env.clock().now());
+        Ok(FederationReply::Current {
+            federation: Box::new(state.federation().cloned().unwrap_or_default()),
+            contact: own_contact(&state),
+            live_gateways: reports.values().map(|received| received.report.gateway.clone()).collect(),
+        })
+    }
+
+    /// Returns the command that records a new gateway, or its new addresses.
+    fn take_gateway_report(&self, state: &State, report: GatewayReport) -> Option<FederationCommand> {
+        let at = self.env.clock().now();
+        let entry = report.gateway.clone();
+        self.gateway_reports.live(at).insert(entry.name.clone(), ReceivedReport { report, at });
+        let recorded = state.federation().and_then(|federation| federation.gateways.get(&entry.name));
+        (recorded != Some(&entry)).then_some(FederationCommand::AddGateway(entry))
+    }
+
+    pub(super) async fn describe_region(&self, caller: Role) -> Result<RegionReport, Status> {
+        let (_, _, state) = self.leading().await?;
+        let mut federation = state.federation().cloned().unwrap_or_default();
+        if caller == Role::Reader
+            && let Some(table) = &mut federation.table
+        {
+            table.volumes.values_mut().for_each(|volume| volume.path.clear());
+        }
+        let reports = self.gateway_reports.live(self.env.clock().now());
+        let gateways = reports.values().map(|received| received.report.clone()).collect();
+        Ok(RegionReport { region: federation.region, table: federation.table, gateways })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mooseng_core::env::Address;
+    use mooseng_volume::GatewayEntry;
+
+    #[test]
+    fn a_gateway_speaks_only_for_itself() {
+        let may = |caller: &str, command: &FederationCommand| {
+            may_request(&caller.parse().unwrap(), &FederationRequest::Command(command.clone()))
+        };
+        let address = Address::new("host:1");
+        let add = FederationCommand::AddGateway(GatewayEntry {
+            name: "a".to_owned(),
+            local: address.clone(),
+            public: address,
+        });
+        assert!(may("gateway/a", &add) && !may("gateway/b", &add));
+        let init = FederationCommand::Init { name: "r1".to_owned(), contact: Contact::default() };
+        assert!(may("operator/a", &init) && !may("gateway/a", &init));
+    }
+}

@@ -1,0 +1,186 @@
+//! The `Volumes` service, and what the requests of clients need in a volume. No metadata server calls another region.
+
+mod clients;
+mod federation;
+mod images;
+
+pub(crate) use clients::{attachment, volume_of_change};
+pub(crate) use federation::GatewayReports;
+pub(crate) use images::VolumeImages;
+
+use crate::MetaServer;
+use crate::exports::requester;
+use bytes::Bytes;
+use mooseng_core::codec::Field;
+use mooseng_core::env::{Body, timeout};
+use mooseng_core::id::{GroupId, SessionId, VolumeId};
+use mooseng_core::telemetry::SlotUse;
+use mooseng_meta_raft::handle::Denied;
+use mooseng_meta_service::FileServiceHandle;
+use mooseng_meta_service::exports::Requester;
+use mooseng_meta_service::request::{ClientState, ReadRequest};
+use mooseng_meta_service::volumes::VolumeCall;
+use mooseng_meta_state::command::{CommandKind, Reply};
+use mooseng_meta_state::volumes::VolumeStep;
+use mooseng_net::convert;
+use mooseng_net::proto::regions::{BodyOnly, VolumeProofs, VolumeTarget, Volumes};
+use mooseng_net::rpc::{Call, Code, Status};
+use mooseng_net::slot_map::wrong_group;
+use mooseng_volume::{
+    MemberCommand, Phase, Progress, VolumeCommand, VolumeError, VolumeReply, VolumeRequest,
+};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A gateway needs this much longer to notice that its leader hangs.
+const WATCH_MAX: Duration = Duration::from_millis(250);
+/// Max proposals for one request. Each further one has recalled more inodes.
+const PROPOSALS_MAX: usize = 16;
+const BUSY: VolumeReply = VolumeReply::Failed(VolumeError::Busy);
+
+#[derive(Clone)]
+pub(super) struct VolumesService {
+    pub(super) server: Arc<MetaServer>,
+}
+
+fn volume_id(number: u32) -> Result<VolumeId, Status> {
+    let volume = u16::try_from(number).ok().and_then(VolumeId::new);
+    volume.ok_or_else(|| Status::new(Code::Invalid, "volume: must be 1 to 4095"))
+}
+
+fn decode<T: Field>(body: &[u8]) -> Result<T, Status> {
+    T::from_bytes(body).map_err(|field| Status::new(Code::Invalid, format!("body: invalid {field}")))
+}
+
+fn may_propose(command: &VolumeCommand, is_operator: bool) -> bool {
+    match command {
+        VolumeCommand::Evict(_) | VolumeCommand::Continue => false,
+        VolumeCommand::Create(_) | VolumeCommand::Member(MemberCommand::SetPhase(Phase::Dropped)) => {
+            is_operator
+        }
+        _ => true,
+    }
+}
+
+impl Volumes for VolumesService {
+    async fn call_volume(
+        &self,
+        call: Call,
+        target: VolumeTarget,
+        body: Bytes,
+    ) -> Result<(VolumeProofs, Body), Status> {
+        let volume = volume_id(target.volume)?;
+        let request = decode(&body)?;
+        let (group, handle) = self.server.named_group(target.group)?;
+        let called =
+            CalledVolume { server: &self.server, group, handle, volume, requester: requester(&call, None)? };
+        let reply = match called.serve(request, target.session).await {
+            Err(status) if status.code == Code::WrongGroup => {
+                let (_, state) = called.handle.copy().await?;
+                return Err(wrong_group(volume.slot(), state.ownership(volume.slot())));
+            }
+            reply => reply?,
+        };
+        let proofs = match (&reply, &called.requester) {
+            (VolumeReply::Map { stored, .. }, Some(requester)) => requester.prove_slices(&stored.slices),
+            _ => None,
+        };
+        Ok((VolumeProofs { proofs }, Body::Bytes(reply.to_bytes())))
+    }
+
+    async fn federate(&self, call: Call, _: BodyOnly, body: Bytes) -> Result<(BodyOnly, Body), Status> {
+        let caller = call.claims()?.principal.clone();
+        let reply = self.server.federate(&caller, decode(&body)?).await?;
+        Ok((BodyOnly {}, Body::Bytes(reply.to_bytes())))
+    }
+
+    async fn describe_region(&self, call: Call, _: BodyOnly, _: Bytes) -> Result<(BodyOnly, Body), Status> {
+        let role = call.claims()?.principal.role();
+        Ok((BodyOnly {}, Body::Bytes(self.server.describe_region(role).await?.to_bytes())))
+    }
+}
+
+/// The target of one `CallVolume`.
+struct CalledVolume<'a> {
+    server: &'a MetaServer,
+    group: GroupId,
+    handle: FileServiceHandle,
+    volume: VolumeId,
+    /// `None` for an operator.
+    requester: Option<Arc<Requester>>,
+}
+
+impl CalledVolume<'_> {
+    async fn serve(&self, request: VolumeRequest, session: u64) -> Result<VolumeReply, Status> {
+        match request {
+            VolumeRequest::Command(command) => {
+                self.propose(convert::session("session", session)?, command).await
+            }
+            VolumeRequest::Query(query) => {
+                // A read barrier. To a deposed leader, a puller that is ahead would seem to have diverged.
+                self.handle.read(SessionId(0), ReadRequest::KeepAlive).await?;
+                let requester = self.requester.clone();
+                Ok(self
+                    .handle
+                    .call_volume(self.volume, |reply| VolumeCall::Query { query, requester, reply })
+                    .await?)
+            }
+            VolumeRequest::Watch { token } => {
+                match timeout(&self.server.env, WATCH_MAX, self.watch(token)).await {
+                    Ok(reply) => reply,
+                    Err(_) => self.watch(0).await,
+                }
+            }
+            VolumeRequest::Heard(progress) => self.progress(Some(progress)).await,
+            VolumeRequest::Image { image, number } => self.read_image(image, number).await,
+        }
+    }
+
+    async fn watch(&self, token: u64) -> Result<VolumeReply, Status> {
+        Ok(self.handle.call_volume(self.volume, |reply| VolumeCall::Watch { token, reply }).await?)
+    }
+
+    async fn progress(&self, heard: Option<Box<Progress>>) -> Result<VolumeReply, Status> {
+        Ok(self.handle.call_volume(self.volume, |reply| VolumeCall::Progress { heard, reply }).await?)
+    }
+
+    async fn propose(&self, session: SessionId, command: VolumeCommand) -> Result<VolumeReply, Status> {
+        if !may_propose(&command, self.requester.is_none()) {
+            return Err(Status::new(Code::Denied, "command: this role may not propose it"));
+        }
+        let handle = self.server.with_session((self.group, self.handle.clone()), session).await?;
+        self.server.slot_loads().count(self.volume.slot(), SlotUse::Change);
+        let mut step = VolumeStep { volume: self.volume, session, recalled: BTreeSet::new(), command };
+        for _ in 0..PROPOSALS_MAX {
+            let client = ClientState { requester: self.requester.clone(), ..ClientState::default() };
+            let reply = match handle.change(CommandKind::Volume(Box::new(step.clone())), client, None).await {
+                // The entry is too large, has too much inline data, or finds no space.
+                Err(Denied::Refused(Code::Invalid | Code::StoreFirst | Code::NoSpace, _)) => return Ok(BUSY),
+                done => done?.reply,
+            };
+            match reply {
+                Reply::Recall(inodes) => step.recalled.extend(inodes),
+                Reply::Volume(Ok(())) => return self.progress(None).await,
+                Reply::Volume(Err(error)) => return Ok(VolumeReply::Failed(error)),
+                Reply::UnknownSession => return Err(self.server.refuse_session(session).await),
+                other => return Err(crate::namespace::refused(&other)),
+            }
+        }
+        Ok(BUSY)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_gateway_resyncs_a_member_but_does_not_drop_it() {
+        let phase = |phase| VolumeCommand::Member(MemberCommand::SetPhase(phase));
+        assert!(may_propose(&phase(Phase::Joining), false));
+        assert!(!may_propose(&phase(Phase::Dropped), false));
+        assert!(may_propose(&phase(Phase::Dropped), true));
+        assert!(!may_propose(&VolumeCommand::Continue, true));
+    }
+}

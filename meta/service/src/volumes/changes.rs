@@ -1,0 +1,159 @@
+//! Admits the changes of clients in a volume.
+//!
+//! A forwarded change passes here twice. The first time, it enters the outbox. The second time, it is held until the
+//! home's reply is merged. The lease table does not track it meanwhile, so it delays no merge.
+
+use super::{HELD_MAX, HOLD_MAX, Held, LedVolume};
+use crate::FileStateMachine;
+use crate::data::maps::Turn;
+use crate::request::{ChangeReply, PendingChange};
+use crate::slots::handover::Handover;
+use mooseng_core::id::{InodeId, VolumeId};
+use mooseng_core::namespace::Op;
+use mooseng_core::time::Instant;
+use mooseng_meta_raft::handle::Denied;
+use mooseng_meta_state::State;
+use mooseng_meta_state::command::{CommandKind, Reply};
+use mooseng_meta_state::volumes::Availability;
+
+/// What a client has invalidated for a forwarded change. It caches none of that before the reply.
+pub(super) struct DroppedInodes {
+    pub(super) given_up: u64,
+    pub(super) inodes: Vec<InodeId>,
+}
+
+/// Is the operation neither replicated, nor does it show anything that is?
+pub fn is_regional(op: &Op) -> bool {
+    matches!(
+        op,
+        Op::GrantSlices { .. }
+            | Op::AbandonSlices { .. }
+            | Op::Compact { .. }
+            | Op::StoreInline { .. }
+            | Op::SetAccessTimes { .. }
+    )
+}
+
+/// Does the change name a directory that is united into another one?
+pub(crate) fn names_alias(state: &State, kind: &CommandKind) -> bool {
+    let CommandKind::Mutate { op, .. } = kind else { return false };
+    op.inodes().into_iter().flatten().any(|inode| state.alias_of(inode).is_some())
+}
+
+/// `None` unless the change is in an outbox. True: the home's reply is here.
+fn forward_stage(state: &State, kind: &CommandKind) -> Option<bool> {
+    let CommandKind::Mutate { session, sequence, op, .. } = kind else { return None };
+    state.forward_stage(op.slot().volume()?, *session, *sequence)
+}
+
+impl LedVolume {
+    pub(super) fn time_out_changes(&mut self, state: &State, volume: VolumeId, now: Instant) {
+        for Held { call, .. } in self.changes.extract_if(.., |held| now >= held.until) {
+            let _ = call.reply.send(match forward_stage(state, &call.kind) {
+                Some(_) => Ok(ChangeReply::cached(Reply::Forwarded, 0)),
+                None => Err(Denied::Overloaded),
+            });
+        }
+        self.dropped
+            .retain(|(session, sequence), _| state.forward_stage(volume, *session, *sequence) == Some(false));
+    }
+}
+
+impl FileStateMachine {
+    pub(crate) fn is_forwarded(&self, kind: &CommandKind) -> bool {
+        forward_stage(&self.group.state, kind).is_some()
+    }
+
+    /// The volume of a client's change, unless it is regional.
+    pub(crate) fn changed_volume(&self, kind: &CommandKind) -> Option<VolumeId> {
+        let CommandKind::Mutate { op, .. } = kind else { return None };
+        let volume = op.slot().volume()?;
+        (self.group.leads() && !is_regional(op)).then_some(volume)
+    }
+
+    /// Rewrites a change by the state of its volume, before the gate sees it.
+    pub(crate) fn adapt_to_volume(&self, volume: VolumeId, pending: &mut PendingChange) {
+        let state = &self.group.state;
+        let PendingChange { kind, client, .. } = pending;
+        let has_alias = names_alias(state, kind);
+        let forwards = state.availability(volume) == Availability::Forwards;
+        // Under a lease, the client would put the operation's effects into its cache. These may not be the last ones.
+        if has_alias || forwards || self.is_forwarded(kind) {
+            client.epoch = 0;
+        }
+        let CommandKind::Mutate { op, .. } = kind else { return };
+        if has_alias {
+            *op = op.clone().map(|inode| state.alias_of(inode).unwrap_or(inode));
+        }
+        if let Op::Commit { terms, .. } = op
+            && forwards
+            && let Some(led) = self.volumes.led.get(&volume)
+            && let Some(index) = state.ownership(volume.slot()).index_at(terms.delegated_since)
+            && (1..led.deposed_at).contains(&index)
+        {
+            // The new home may have newer data. No file has this version, so the buffered ones are fenced.
+            terms.version = Some(u64::MAX);
+            terms.delegated_since = 0;
+        }
+    }
+
+    /// Must a change that has no cached reply stay out of the log for now?
+    pub(crate) fn waits_for_volume(&self, volume: VolumeId, kind: &CommandKind) -> bool {
+        let state = &self.group.state;
+        let CommandKind::Mutate { session, op, .. } = kind else { return false };
+        let availability = state.availability(volume);
+        if !self.group.is_ready_leader() {
+            return true;
+        }
+        if let Some(has_reply) = forward_stage(state, kind) {
+            return !has_reply || availability == Availability::Waits;
+        }
+        if self.volumes.fenced.contains(session) {
+            return true;
+        }
+        // A withdrawal frees a place in its client's window.
+        if op.inodes()[0] == Some(InodeId::unused_in(volume.slot())) {
+            return false;
+        }
+        match availability {
+            Availability::Waits => true,
+            Availability::Writes => !self.may_make_changes(volume),
+            Availability::Forwards => {
+                self.safety(volume).is_some_and(|safety| !safety.hears_any(self.group.now()))
+            }
+            Availability::Absent | Availability::ReadOnly => false,
+        }
+    }
+
+    /// Not if they could not become safe, nor while a move waits for the last ones to do so.
+    pub(super) fn may_make_changes(&self, volume: VolumeId) -> bool {
+        self.safety(volume).is_none_or(|safety| {
+            safety.hears_majority(self.group.now())
+                && !Handover::drains(self.handover.as_ref(), volume.slot())
+        })
+    }
+
+    pub(crate) fn hold_change(&mut self, volume: VolumeId, call: PendingChange) {
+        let is_forwarded = self.is_forwarded(&call.kind);
+        let Some(led) = self.volumes.led.get_mut(&volume).filter(|led| led.changes.len() < HELD_MAX) else {
+            return drop(call.reply.send(Err(Denied::Overloaded)));
+        };
+        if is_forwarded && let Some(request) = call.kind.request() {
+            let dropped =
+                || DroppedInodes { given_up: call.client.given_up, inodes: call.client.inodes.clone() };
+            led.dropped.entry(request).or_insert_with(dropped);
+        }
+        led.changes.push(Held { call, until: self.group.now() + HOLD_MAX });
+    }
+
+    pub(super) fn resume_held_changes(&mut self, volume: VolumeId) {
+        let Some(led) = self.volumes.led.get_mut(&volume) else { return };
+        for held in std::mem::take(&mut led.changes) {
+            if self.waits_for_volume(volume, &held.call.kind) {
+                self.volumes.led.entry(volume).and_modify(|led| led.changes.push(held));
+            } else if !held.call.reply.is_canceled() {
+                self.on_proposal(held.call, Turn::Arrived);
+            }
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! Admits the commands of gateways, and recalls the leases that they need.
+
+use crate::leases::KeptLease;
+use crate::request::{NO_SPACE, STORE_FIRST};
+use crate::slots::handover::Handover;
+use crate::{ChangeInfo, FileStateMachine};
+use mooseng_core::id::{InodeId, SessionId, VolumeId};
+use mooseng_core::namespace::SliceInfo;
+use mooseng_core::plant;
+use mooseng_meta_raft::handle::Denied;
+use mooseng_meta_state::command::CommandKind;
+use mooseng_meta_state::data::map_memory::used;
+use mooseng_meta_state::volumes::{Availability, VolumeStep, changed_inodes, named_inodes};
+use mooseng_meta_state::{INLINE_RECORD_BYTES, SlotSet};
+use mooseng_net::memory::MemoryLevel;
+use mooseng_volume::{Control, MemberCommand, Phase, Stored, VolumeCommand};
+use std::collections::{BTreeMap, BTreeSet};
+
+fn new_data(command: &VolumeCommand) -> Vec<&Stored> {
+    match command {
+        VolumeCommand::Hold(payload) => vec![&payload.stored],
+        VolumeCommand::Merge { payloads, .. } => payloads.iter().map(|payload| &payload.stored).collect(),
+        VolumeCommand::Execute { stored, .. } | VolumeCommand::Fill { stored, .. } => vec![stored],
+        _ => Vec::new(),
+    }
+}
+
+fn inline_slices(command: &VolumeCommand) -> impl Iterator<Item = &SliceInfo> {
+    new_data(command).into_iter().flat_map(|stored| &stored.slices).filter(|info| info.is_inline())
+}
+
+pub(crate) fn new_inline_memory(command: &VolumeCommand) -> u64 {
+    inline_slices(command).map(|info| info.inline.len() as u64 + INLINE_RECORD_BYTES).sum()
+}
+
+/// Each extent is held, enters its file, and may split another one.
+pub(crate) fn new_extents_max(command: &VolumeCommand) -> u64 {
+    new_data(command).iter().map(|stored| 3 * stored.extents.len() as u64).sum()
+}
+
+/// Does the command replace the whole tree, or end this region's writes as planned?
+fn ends_all_leases(command: &VolumeCommand) -> bool {
+    let VolumeCommand::Member(command) = command else {
+        return matches!(command, VolumeCommand::Load { number: 0, .. });
+    };
+    matches!(
+        command,
+        MemberCommand::SetPhase(Phase::Joining | Phase::Leaving | Phase::Dropped)
+            | MemberCommand::Control(Control::HandOver { .. })
+    )
+}
+
+impl FileStateMachine {
+    /// Why the command must be repeated later, or without inline data.
+    pub(crate) fn step_refusal(&self, step: &VolumeStep) -> Option<Denied> {
+        let state = &self.group.state;
+        let command = &step.command;
+        let is_draining = Handover::drains(self.handover.as_ref(), step.volume.slot());
+        let waits = match command {
+            VolumeCommand::Execute { .. } => {
+                state.availability(step.volume) == Availability::Writes && !self.may_make_changes(step.volume)
+            }
+            VolumeCommand::Merge { .. } => is_draining && state.forwarded(step.volume, 1).is_empty(),
+            _ => false,
+        };
+        if waits || !self.group.is_ready_leader() {
+            return Some(Denied::Overloaded);
+        }
+        let extents = new_extents_max(command);
+        let grows = extents > 0
+            || matches!(
+                command,
+                VolumeCommand::Merge { .. } | VolumeCommand::Execute { .. } | VolumeCommand::Load { .. }
+            );
+        if (grows && (self.group.is_short_of_space() || self.memory_level() == MemoryLevel::Full))
+            || (extents > 0 && used(state) + self.extents_in_flight() + extents > self.extents_limit())
+        {
+            return Some(NO_SPACE);
+        }
+        let inline = new_inline_memory(command);
+        if inline == 0 {
+            return None;
+        }
+        let copies = self.group.replica().members().voters().len() / 2 + 1;
+        let is_durable =
+            inline_slices(command).all(|info| copies > usize::from(info.class.losses_at_commit()));
+        let fits = state.inline_memory() + self.inline_in_flight() + inline <= self.config.inline_bytes_max;
+        (!is_durable || !fits).then_some(STORE_FIRST)
+    }
+
+    /// Starts the recalls that a command needs, and lists them in it. Returns whether they have ended.
+    pub(crate) fn recall_for_step(&mut self, step: &mut VolumeStep, change: &mut ChangeInfo) -> bool {
+        let now = self.group.now();
+        let volume = step.volume;
+        step.recalled.extend(named_inodes(&self.group.state, volume, &step.command));
+        let ends_all = ends_all_leases(&step.command);
+        // A vote must not wait for the leases of an earlier leader.
+        if !ends_all && plant!("merge-without-recall", step.recalled.is_empty(), true) {
+            return true;
+        }
+        if change.number == 0 {
+            change.number = self.leasing.table.track_merge();
+        }
+        if ends_all {
+            self.leasing.table.touch_volume(change.number, volume);
+            return self.leasing.table.recall_slots(&SlotSet::from([volume.slot()]), now);
+        }
+        let kept = self.leases_of_requesters(step);
+        let inodes = step.recalled.iter().map(|inode| (*inode, kept.get(inode).copied().flatten()));
+        self.leasing.table.may_merge(change.number, &Vec::from_iter(inodes), now)
+    }
+
+    /// The inodes that a merge alters only for one session, which has invalidated them and waits for its replies. Its
+    /// kernel keeps them locked until then, so it could not return these leases.
+    fn leases_of_requesters(&self, step: &VolumeStep) -> BTreeMap<InodeId, Option<KeptLease>> {
+        let mut kept = BTreeMap::new();
+        let VolumeCommand::Merge { batch, .. } = &step.command else { return kept };
+        let Some(led) = self.volumes.led.get(&step.volume).filter(|led| !led.dropped.is_empty()) else {
+            return kept;
+        };
+        let Some(member) = self.group.state.volume_member(step.volume) else { return kept };
+        for change in batch.changes.iter().filter(|change| !member.vector.has(change.id)) {
+            let request = change
+                .origin
+                .as_ref()
+                .map(|origin| origin.request)
+                .filter(|request| request.region == member.region);
+            for inode in changed_inodes(change) {
+                let lease = request.and_then(|request| {
+                    let dropped = led.dropped.get(&(request.session, request.sequence))?;
+                    dropped
+                        .inodes
+                        .contains(&inode)
+                        .then_some(KeptLease { session: request.session, given_up: dropped.given_up })
+                });
+                kept.entry(inode).or_insert(lease).take_if(|earlier| Some(*earlier) != lease);
+            }
+        }
+        kept
+    }
+
+    pub(super) fn continue_volume(&mut self, volume: VolumeId) {
+        if self.may_propose_upkeep()
+            && let Some(led) = self.volumes.led.get_mut(&volume)
+            && !led.is_continuing
+            && self.group.state.volume_has_work(volume)
+        {
+            led.is_continuing = true;
+            self.propose_upkeep(volume, VolumeCommand::Continue);
+        }
+    }
+
+    pub(super) fn evict_files(&mut self, volume: VolumeId) {
+        let files_max = self.ids_per_command().div_ceil(2);
+        if self.may_propose_upkeep()
+            && let Some(eviction) = self.volumes.led.get_mut(&volume).and_then(|led| led.eviction.as_mut())
+        {
+            let files = eviction.next_files(&self.group.state, volume, files_max, self.group.now());
+            if !files.is_empty() {
+                self.propose_upkeep(volume, VolumeCommand::Evict(files));
+            }
+        }
+    }
+
+    fn may_propose_upkeep(&self) -> bool {
+        !self.is_full() && !self.is_paused() && !self.is_paused_for_move()
+    }
+
+    fn propose_upkeep(&mut self, volume: VolumeId, command: VolumeCommand) {
+        let step = VolumeStep { volume, session: SessionId(0), recalled: BTreeSet::new(), command };
+        self.propose_own(CommandKind::Volume(Box::new(step)));
+    }
+}

@@ -1,0 +1,258 @@
+//! What a leader keeps in memory for the volumes of its group. It knows no merge rule, and no other region's address.
+//!
+//! An applied entry only marks its volume. The calls that wait for the volume are reviewed once per batch of entries.
+
+mod cache;
+mod calls;
+mod changes;
+mod commands;
+mod reads;
+mod safety;
+
+pub use cache::LostRange;
+pub use calls::{Shown, VolumeCall};
+pub use changes::is_regional;
+pub(crate) use changes::names_alias;
+pub(crate) use commands::{new_extents_max, new_inline_memory};
+
+use crate::FileStateMachine;
+use crate::request::{PendingChange, PendingRead};
+use crate::transaction::RequestId;
+use cache::{Demands, Eviction};
+use changes::DroppedInodes;
+use mooseng_core::id::{InodeId, SessionId, VolumeId};
+use mooseng_core::time::Instant;
+use mooseng_meta_raft::handle::{Denied, Responder};
+use mooseng_meta_state::command::{CommandKind, GroupCommand};
+use mooseng_meta_state::volumes::{Availability, VolumeStep, changed_inodes};
+use mooseng_meta_state::{SlotSet, State};
+use mooseng_volume::{Mode, Phase, VolumeCommand, VolumeReply};
+use safety::Safety;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// How long a call is held. Its client gives up an attempt after 300 ms.
+const HOLD_MAX: Duration = Duration::from_millis(150);
+/// Max held calls of each kind, for each volume.
+const HELD_MAX: usize = 1_024;
+
+/// Empty unless this replica is a ready leader.
+#[derive(Default)]
+pub(crate) struct LedVolumes {
+    led: BTreeMap<VolumeId, LedVolume>,
+    /// The table has been filled in this term.
+    is_loaded: bool,
+    /// The volumes whose waiting calls need a review.
+    changed: BTreeSet<VolumeId>,
+    /// The sessions that have lost their locks or forwarded changes, and will be evicted.
+    fenced: BTreeSet<SessionId>,
+}
+
+/// Held calls count toward no limit of the group. Otherwise they could keep out the merge that they wait for.
+#[derive(Default)]
+struct LedVolume {
+    /// Only in mode `strong`.
+    safety: Option<Safety>,
+    /// The replies that wait until the change with this number is safe.
+    unsafe_replies: Vec<(u64, Responder<()>)>,
+    /// The gateways that wait for work with another token.
+    watchers: Vec<(u64, Responder<VolumeReply>)>,
+    changes: Vec<Held<PendingChange>>,
+    reads: Vec<Held<PendingRead>>,
+    dropped: BTreeMap<RequestId, DroppedInodes>,
+    demands: Demands,
+    /// Only for a cache.
+    eviction: Option<Eviction>,
+    makes_changes: bool,
+    /// The log index at which this region last stopped making changes, or 0.
+    deposed_at: u64,
+    /// A `Continue` is on its way through the log.
+    is_continuing: bool,
+}
+
+struct Held<T> {
+    call: T,
+    until: Instant,
+}
+
+impl LedVolume {
+    fn refuse(self, denied: &Denied) {
+        self.unsafe_replies.into_iter().for_each(|(_, reply)| drop(reply.send(Err(denied.clone()))));
+        self.watchers.into_iter().for_each(|(_, reply)| drop(reply.send(Err(denied.clone()))));
+        self.changes.into_iter().for_each(|held| drop(held.call.reply.send(Err(denied.clone()))));
+        self.reads.into_iter().for_each(|held| drop(held.call.reply.send(Err(denied.clone()))));
+    }
+}
+
+impl LedVolumes {
+    pub(crate) fn refuse(&mut self, denied: &Denied) {
+        std::mem::take(self).led.into_values().for_each(|led| led.refuse(denied));
+    }
+
+    pub(crate) fn needs_review(&self) -> bool {
+        !self.changed.is_empty()
+    }
+
+    /// Watchers do not count: the server ends their waits.
+    pub(crate) fn has_timed_work(&self, state: &State) -> bool {
+        self.led.iter().any(|(volume, led)| {
+            led.changes.len() + led.reads.len() + led.dropped.len() > 0
+                || !led.demands.is_empty()
+                || led.eviction.as_ref().is_some_and(|eviction| eviction.excess(state, *volume) > 0)
+                || state.volume_has_work(*volume)
+        })
+    }
+
+    /// The replies to changes stay in this group, so their volume may leave only when all of them are final.
+    pub(crate) fn may_release(&self, state: &State, slots: &SlotSet) -> bool {
+        slots.iter().filter_map(|slot| slot.volume()).all(|volume| {
+            let safety = self.led.get(&volume).and_then(|led| led.safety.as_ref());
+            safety.is_none_or(Safety::is_all_safe) && state.forwarded(volume, 1).is_empty()
+        })
+    }
+}
+
+/// May the orphan be proposed for collection, if it is neither open nor leased?
+pub(crate) fn is_collectable(state: &State, orphan: InodeId) -> bool {
+    orphan
+        .volume()
+        .is_none_or(|volume| !state.is_pinned(orphan) && state.availability(volume) != Availability::Waits)
+}
+
+impl FileStateMachine {
+    /// Returns whether this replica is a ready leader, and so has a table of its volumes.
+    fn load_volumes(&mut self) -> bool {
+        let is_ready = self.group.is_ready_leader();
+        if is_ready && !std::mem::replace(&mut self.volumes.is_loaded, true) {
+            self.refresh_volumes();
+        }
+        is_ready
+    }
+
+    fn refresh_volumes(&mut self) {
+        let known = self.volumes.led.keys().copied();
+        for volume in BTreeSet::from_iter(known.chain(self.group.state.volumes())) {
+            self.refresh_volume(volume);
+        }
+        self.volumes.fenced = self.group.state.fenced_sessions().into_iter().collect();
+    }
+
+    /// Follows the member's phase, role and limits.
+    fn refresh_volume(&mut self, volume: VolumeId) {
+        let state = &self.group.state;
+        let now = self.group.now();
+        let Some(member) = state.volume_member(volume) else {
+            if let Some(led) = self.volumes.led.remove(&volume) {
+                led.refuse(&Denied::Overloaded);
+            }
+            return;
+        };
+        self.volumes.changed.insert(volume);
+        let led = self.volumes.led.entry(volume).or_default();
+        let has_history = matches!(member.phase, Phase::Active | Phase::Leaving | Phase::Stopped { .. });
+        if member.mode == Mode::Strong && has_history {
+            let safety = led.safety.get_or_insert_with(|| Safety::new(member.position.number, now));
+            let mut peers = state.volume_status(volume).map(|status| status.members).unwrap_or_default();
+            peers.remove(&member.id);
+            safety.set_peers(peers);
+        } else if led.safety.take().is_some() {
+            // After a resync, the same numbers name other changes.
+            led.unsafe_replies.drain(..).for_each(|(_, reply)| drop(reply.send(Err(Denied::Overloaded))));
+        }
+        match member.limits.cache_bytes_max {
+            Some(bytes_max) => led.eviction.get_or_insert_default().bytes_max = bytes_max,
+            None => led.eviction = None,
+        }
+        let made_changes = std::mem::replace(&mut led.makes_changes, member.makes_changes());
+        if made_changes && !led.makes_changes {
+            led.deposed_at = state.applied();
+            self.leasing.table.recall_slots(&SlotSet::from([volume.slot()]), now);
+        }
+    }
+
+    /// Updates the tables after the command at `index` was applied.
+    pub(crate) fn follow_volumes(&mut self, kind: &CommandKind, index: u64) {
+        if !self.volumes.is_loaded || (self.volumes.led.is_empty() && !self.group.state.has_volumes()) {
+            return;
+        }
+        for (volume, change) in self.group.state.last_changes() {
+            self.volumes.changed.insert(*volume);
+            if let Some(safety) = self.volumes.led.get_mut(volume).and_then(|led| led.safety.as_mut()) {
+                safety.add(index, change.id.number, changed_inodes(change));
+            }
+        }
+        match kind {
+            CommandKind::Volume(step) => self.follow_step(step),
+            CommandKind::Mutate { op, plan, .. } => {
+                self.volumes.changed.extend(op.slot().volume());
+                if plan.as_ref().is_some_and(|plan| !plan.recalled.is_empty()) {
+                    self.follow_replay();
+                }
+            }
+            CommandKind::Groups(GroupCommand::Slots(_)) => self.refresh_volumes(),
+            // These may put calls into an outbox.
+            CommandKind::Collect { .. }
+            | CommandKind::CloseSession { .. }
+            | CommandKind::ExpireSessions { .. }
+            | CommandKind::Groups(GroupCommand::EndSessions { .. }) => {
+                self.volumes.changed.extend(self.volumes.led.keys());
+            }
+            _ => {}
+        }
+    }
+
+    fn follow_step(&mut self, step: &VolumeStep) {
+        self.refresh_volume(step.volume);
+        self.follow_replay();
+        self.volumes.fenced = self.group.state.fenced_sessions().into_iter().collect();
+        if step.command == VolumeCommand::Continue {
+            self.volumes.led.entry(step.volume).and_modify(|led| led.is_continuing = false);
+            self.continue_volume(step.volume);
+        }
+    }
+
+    /// Merge rules may have put other inodes behind names, and brought orphans back.
+    fn follow_replay(&mut self) {
+        let state = &self.group.state;
+        self.leasing.table.resolve_names_again(state);
+        self.opens.forget_collected(|inode| state.is_orphan(inode) && !state.is_pinned(inode));
+    }
+
+    /// Goes on with the calls whose volumes have changed.
+    pub(crate) fn resume_volumes(&mut self) {
+        if (self.volumes.is_loaded && self.volumes.changed.is_empty()) || !self.load_volumes() {
+            return;
+        }
+        for volume in std::mem::take(&mut self.volumes.changed) {
+            self.advance_safety(volume);
+            self.answer_watchers(volume);
+            self.resume_held_changes(volume);
+            self.resume_held_reads(volume);
+            if self.group.state.availability(volume) == Availability::Waits {
+                self.continue_volume(volume);
+            }
+        }
+    }
+
+    /// Ends the waits that have lasted too long. Their clients repeat the calls.
+    pub(crate) fn tick_volumes(&mut self) {
+        for (volume, led) in &mut self.volumes.led {
+            let now = self.group.now();
+            for held in led.reads.extract_if(.., |held| now >= held.until) {
+                let _ = held.call.reply.send(Err(Denied::Overloaded));
+            }
+            led.time_out_changes(&self.group.state, *volume, now);
+            led.demands.expire(now);
+        }
+    }
+
+    /// Deletes history, and keeps caches within their size.
+    pub(crate) fn maintain_volumes(&mut self) {
+        for volume in Vec::from_iter(self.volumes.led.keys().copied()) {
+            // The last proposal may have been refused.
+            self.volumes.led.entry(volume).and_modify(|led| led.is_continuing = false);
+            self.continue_volume(volume);
+            self.evict_files(volume);
+        }
+    }
+}
