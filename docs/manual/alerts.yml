@@ -81,3 +81,38 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations: {summary: "The mount on {{ $labels.instance }} does not reach the metadata servers."}
+      - alert: MooseNGRegionSilent
+        expr: mooseng_cluster_regions_silent > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "No gateway hears {{ $value }} other regions. Run `mooseng status`."}
+      - alert: MooseNGRegionBehind
+        expr: mooseng_cluster_region_lag_max_seconds > 300
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "A region is {{ $value }} s behind. Run `mooseng volume ls`."}
+      - alert: MooseNGRegionClockWrong
+        expr: mooseng_cluster_region_clock_error_max_seconds >= 1
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "The clocks of two regions differ. Run `mooseng region ls`."}
+      - alert: MooseNGVolumeStopped
+        expr: mooseng_cluster_volumes_stopped > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $value }} volumes need a resync. Run `mooseng status`."}
+      - alert: MooseNGBacklogGrowing
+        expr: mooseng_cluster_backlog_max_percent >= 50
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "The backlog of a volume is {{ $value }} % full. Run `mooseng status`."}
+      - alert: MooseNGBacklogFull
+        expr: mooseng_cluster_backlog_max_percent >= 100
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "The backlog of a volume is full. Run `mooseng status`."}
+      - alert: MooseNGConflicts
+        expr: mooseng_cluster_conflicts > 0
+        for: 1h
+        labels: {severity: info}
+        annotations: {summary: "{{ $value }} conflicts await a decision. Run `mooseng conflict ls`."}

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # fio.sh DIRECTORY: I/O patterns of ordinary programs, each verified by checksum.
+# FIO_SIZE replaces the size of all files.
 # Needs: fio:fio
 set -u
 dir=${1:?usage: fio.sh DIRECTORY}
@@ -8,6 +9,7 @@ failures=0
 pattern() {
     local name=$1 output status
     shift
+    [ -z "${FIO_SIZE:-}" ] || set -- "$@" --size="$FIO_SIZE" --io_size="$FIO_SIZE"
     output=$(cd "$(mktemp -d)" && timeout 180 fio --name="$name" --directory="$dir" --minimal "$@" 2>&1)
     status=$?
     rm -f "$dir/$name".*

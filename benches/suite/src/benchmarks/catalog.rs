@@ -3,7 +3,7 @@
 use super::Need::{ColdCaches, Postgres, Program};
 use super::{
     BenchmarkKind, Description, Need, Prepare, data, failures, groups, micro, names, overwrite, programs,
-    trees,
+    regions, trees,
 };
 use crate::targets::Build;
 
@@ -55,6 +55,8 @@ pub(super) static CATALOG: &[Description] = &[
     cluster("slot-move", "The longest call while a busy slot moves", groups::slot_move)
         .adjust(|build| Build { starts_empty: true, ..two_groups(build) }),
     cluster("idle-groups", "The cost and the failover of many idle groups", groups::idle).adjust(two_groups),
+    cluster("regions", "Writes, reads, traffic and failover in three regions", regions::prepare)
+        .adjust(|build| Build { has_regions: true, ..build }),
     cluster(SOAK, "Disk use and memory under steady random overwrites", overwrite::prepare),
     criterion("apply", "The metadata state machine", |site| micro::on_one_core(site, "apply")),
     criterion("codec", "Erasure coding and checksums", |site| micro::on_one_core(site, "codec")),

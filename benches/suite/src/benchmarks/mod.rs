@@ -11,6 +11,7 @@ mod micro;
 mod names;
 mod overwrite;
 mod programs;
+mod regions;
 mod trees;
 
 pub(crate) use figure::Figure;

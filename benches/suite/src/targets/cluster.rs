@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 const LOOPBACK_SERVERS: &str = "127.0.0.1:9421,127.0.0.1:9422,127.0.0.1:9423";
+const SECOND_REGION_SERVERS: &str = "127.0.0.1:9521,127.0.0.1:9522,127.0.0.1:9523";
 /// The two ends of the link to a remote mount.
 const SERVER_HOST: &str = "10.9.0.1";
 const CLIENT_HOST: &str = "10.9.0.2";
@@ -28,6 +29,8 @@ pub(crate) struct Build {
     pub(crate) remote: bool,
     /// A console runs, so all processes send reports.
     pub(crate) console: bool,
+    /// It is the first of three regions.
+    pub(crate) has_regions: bool,
     pub(crate) lost_after: &'static str,
 }
 
@@ -41,7 +44,7 @@ impl Build {
             starts_empty: false,
             class: None,
             remote: false,
-            console: false,
+            console: false, has_regions: false,
             lost_after: "60s",
         }
     }
@@ -81,6 +84,9 @@ impl Cluster {
              --chunk-port {CHUNK_PORT_FIRST} --lost-after {lost_after}"
         );
         let mut command = self.command(&self.namespace, &arguments);
+if self.build.has_regions {
+command.args(["--regions", "3"]);
+}
         if !self.build.console {
             // A build without a console would refuse the flag.
             command.env("MOOSENG_UP_CONSOLE", "none");
@@ -145,6 +151,11 @@ impl Cluster {
         let namespace = self.client_namespace.as_ref().unwrap_or(&self.namespace);
         let arguments = format!("mount --soft --state state --meta {}", self.addresses());
         Mounted::start(&self.host, name, &mut self.command(namespace, &arguments))
+    }
+
+    pub(crate) fn mount_second_region(&self, name: &str) -> Result<Mounted> {
+        let arguments = format!("mount --soft --state state --meta {SECOND_REGION_SERVERS}");
+        Mounted::start(&self.host, name, &mut self.command(&self.namespace, &arguments))
     }
 
     fn addresses(&self) -> String {
