@@ -293,6 +293,11 @@ impl Session {
         self.loss().is_some()
     }
 
+    /// Treats the session as lost. It then expires at the service.
+    pub(crate) async fn give_up(&self) {
+        self.shared.mark_lost(self.shared.env.clock().now()).await;
+    }
+
     pub fn loss(&self) -> Option<SessionLoss> {
         self.shared.lock().lost
     }

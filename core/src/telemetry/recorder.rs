@@ -170,7 +170,10 @@ impl Recorder {
 
     pub fn count_slot(&self, slot: Slot, kind: SlotUse) {
         let slots = self.slots.get_or_init(|| (0..SLOTS).map(|_| Default::default()).collect());
-        slots[usize::from(slot.get())][kind as usize].fetch_add(1, Relaxed);
+        // Volumes have no counter here.
+        if let Some(counts) = slots.get(usize::from(slot.get())) {
+            counts[kind as usize].fetch_add(1, Relaxed);
+        }
     }
 
     pub fn record_round_trip(&self, peer: &Principal, time: Duration) {

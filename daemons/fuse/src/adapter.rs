@@ -171,6 +171,7 @@ impl Adapter {
         T: Send + 'static,
         F: Future<Output = Result<T, FsError>> + Send + 'static,
     {
+        let began_in_fallback = self.mount.has_fallen_back();
         let mount = self.mount.clone();
         let process = Process::of(request);
         // Only an ID-mapped mount omits them, and this file system allows none.
@@ -188,10 +189,13 @@ impl Adapter {
             Err(_) => return respond(Err(Errno::EIO)),
         }
         let env = self.env.clone();
+        let mount = self.mount.clone();
         self.runtime.spawn(async move {
-            let result = match select(work, pin!(interrupted)).await {
+            let left = pin!(mount.left_region(began_in_fallback).map(|()| Errno::EIO));
+            let interrupted = pin!(interrupted);
+            let result = match select(work, select(interrupted, left)).await {
                 Either::Left((result, _)) => result.map_err(|error| failed(&env, process, &error)),
-                Either::Right((error, _)) => Err(error),
+                Either::Right((ended, _)) => Err(ended.factor_first().0),
             };
             respond(result);
         });

@@ -212,6 +212,12 @@ impl<Hold> KnownInodes<Hold> {
         }
     }
 
+    /// Forgets holds and versions, which mean nothing in another region.
+    pub(super) fn leave_region(&mut self) {
+        self.holds.clear();
+        self.inodes.values_mut().flat_map(|known| &mut known.named_version).for_each(|version| *version = 0);
+    }
+
     pub(super) fn confirm_name(&mut self, attr: &Attr) {
         if let Some(known) = self.inodes.get_mut(&attr.inode) {
             known.named_version = Some(attr.version);

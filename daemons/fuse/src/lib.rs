@@ -60,6 +60,7 @@ use fuser::{BackgroundSession, Config, MountOption, Session, SessionACL};
 use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::Shared;
+use mooseng_client::cache::{CacheListener, Invalidation};
 use mooseng_core::export::{Export, Squash};
 use mooseng_machine::{RealEnv, stderr};
 use mount_table::MountTable;
@@ -116,6 +117,8 @@ pub struct FuseConfig {
 
 /// A mounted file system.
 pub struct Mounted {
+    subtree: Arc<Subtree>,
+    kernel: Arc<kernel::Kernel>,
     point: PathBuf,
     /// The device number in the mount table. The kernel reuses it after the unmount.
     device: Option<String>,
@@ -195,9 +198,29 @@ impl Mounted {
                 point.clone(),
                 device.clone(),
             ));
-            remount::follow(env.clone(), mount, device.clone(), keeps_access_times);
+            remount::follow(env.clone(), mount.clone(), device.clone(), keeps_access_times);
         }
-        Ok(Self { point, device, connection, notifier, why_no_syncfs, ended })
+        Ok(Self { subtree: mount, kernel, point, device, connection, notifier, why_no_syncfs, ended })
+    }
+
+    /// Checks that a directory in another region can take the place of the mounted one.
+    pub fn check_fallback(&self, other: &Subtree) -> Result<(), &'static str> {
+        if !other.is_in_volume() || other.directory() != self.subtree.directory() {
+            return Err("it leads to another directory; use a credential for the same volume");
+        }
+        if kernel_checks_permissions(other.export()) != kernel_checks_permissions(self.subtree.export()) {
+            return Err("only one of the two exports squashes all users; grant them alike");
+        }
+        Ok(())
+    }
+
+    /// Goes on in another region, for good. Calls in flight get EIO, and open files ESTALE.
+    pub async fn fall_back(&self, other: &Subtree) {
+        if let Some(cache) = other.cache() {
+            cache.set_listener(self.kernel.clone());
+        }
+        self.subtree.fall_back(other);
+        self.kernel.invalidate(Invalidation::Everything).await;
     }
 
     /// Why sync(2) and syncfs(2) do not reach this mount. `None` if they do.

@@ -14,11 +14,17 @@ use rustix::process::{getegid, geteuid, getgroups};
 use std::ffi::OsStr;
 use std::ops::Deref;
 use std::os::unix::ffi::OsStrExt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use tokio::sync::Notify;
 
 /// A mount, seen from one of its directories.
 pub struct Subtree {
     mount: Arc<Mount>,
+    /// The mount of another region that has taken its place.
+    fallback: OnceLock<Arc<Mount>>,
+    fell_back: Notify,
+    keeps_access_times: AtomicBool,
     numbers: InodeNumbers,
     known: Mutex<KnownInodes<Kept>>,
 }
@@ -36,7 +42,48 @@ impl Subtree {
             }
             root = found.inode;
         }
-        Ok(Self { mount, numbers: InodeNumbers { root }, known: Mutex::new(KnownInodes::new()) })
+        Ok(Self {
+            mount,
+            fallback: OnceLock::new(),
+            fell_back: Notify::new(),
+            keeps_access_times: AtomicBool::new(false),
+            numbers: InodeNumbers { root },
+            known: Mutex::new(KnownInodes::new()),
+        })
+    }
+
+    pub fn is_in_volume(&self) -> bool {
+        self.directory().volume().is_some()
+    }
+
+    /// Sends all further requests to the mount of `other`. Only the first call has an effect.
+    pub(super) fn fall_back(&self, other: &Self) {
+        let mut known = self.known();
+        known.leave_region();
+        self.fallback
+            .get_or_init(|| other.mount.clone())
+            .pause_access_times(self.keeps_access_times.load(SeqCst));
+        self.fell_back.notify_waiters();
+    }
+
+    pub(super) fn has_fallen_back(&self) -> bool {
+        self.fallback.get().is_some()
+    }
+
+    /// Resolves when the mount gives up the region in which a request has begun.
+    pub(super) async fn left_region(&self, began_in_fallback: bool) {
+        let notified = self.fell_back.notified();
+        if began_in_fallback {
+            std::future::pending().await
+        } else if !self.has_fallen_back() {
+            notified.await
+        }
+    }
+
+    /// Like [`Mount::pause_access_times`], also for a later fallback.
+    pub(super) fn pause_access_times(&self, paused: bool) {
+        self.keeps_access_times.store(paused, SeqCst);
+        Mount::pause_access_times(self, paused);
     }
 
     pub(super) fn known(&self) -> MutexGuard<'_, KnownInodes<Kept>> {
@@ -99,7 +146,7 @@ impl Deref for Subtree {
     type Target = Mount;
 
     fn deref(&self) -> &Self::Target {
-        &self.mount
+        self.fallback.get().unwrap_or(&self.mount)
     }
 }
 

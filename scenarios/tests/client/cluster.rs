@@ -150,7 +150,11 @@ impl Mount {
     }
 
     fn open(&self, attr: Attr) -> OpenFile {
-        self.files.open(attr.inode, attr.class, Size { bytes: attr.size, version: attr.version })
+        self.files.open(
+            attr.inode,
+            attr.class,
+            Size { bytes: attr.size, version: attr.version, replacements: 0 },
+        )
     }
 }
 

@@ -44,7 +44,7 @@ impl Mount {
         let size = {
             let mut metadata = self.meta();
             let file = metadata.files.entry(inode).or_default();
-            Size { bytes: file.size, version: file.version }
+            Size { bytes: file.size, version: file.version, replacements: 0 }
         };
         self.files.open(inode, class.parse().unwrap(), size)
     }
@@ -637,7 +637,11 @@ fn unused_slice_ids_are_returned() {
     cluster.run(|mount| async move {
         for slot in 1..=6 {
             let inode = InodeId::new(0, IdKind::File, Slot::new(slot).unwrap(), 1).unwrap();
-            let file = mount.files.open(inode, "copies=2".parse().unwrap(), Size { bytes: 0, version: 0 });
+            let file = mount.files.open(
+                inode,
+                "copies=2".parse().unwrap(),
+                Size { bytes: 0, version: 0, replacements: 0 },
+            );
             file.write(0, &[1; 500]).await.unwrap();
             file.flush().await.unwrap();
         }
@@ -664,7 +668,7 @@ fn slice_ids_do_not_leak_when_the_pool_is_emptied() {
 fn a_stale_open_reply_does_not_hide_local_writes() {
     let mut cluster = Cluster::new(21, 3, small_config());
     cluster.run(|mount| async move {
-        let stale_size = Size { bytes: 0, version: 0 };
+        let stale_size = Size { bytes: 0, version: 0, replacements: 0 };
         let file = mount.open(1, "copies=2");
         file.write(0, &[1; 500]).await.unwrap();
         file.flush().await.unwrap();
@@ -676,7 +680,7 @@ fn a_stale_open_reply_does_not_hide_local_writes() {
             let mut metadata = mount.meta();
             let file = metadata.files.get_mut(&inode(1)).unwrap();
             (file.size, file.version) = (0, file.version + 1);
-            Size { bytes: 0, version: file.version }
+            Size { bytes: 0, version: file.version, replacements: 0 }
         };
         let truncated = mount.files.open(inode(1), "copies=2".parse().unwrap(), newer_size);
         assert!(truncated.read(0, 1_000).await.unwrap().is_empty(), "the newer version wins");

@@ -71,10 +71,10 @@ fn may_call(role: Role, method: &str) -> Option<bool> {
         ("Chunk", "Put" | "Read" | "ReadMany" | "ReportBad") => &[Meta, Chunk, Mount, Operator, Gateway],
         ("Chunk", "Inventory") => &[Meta, Operator],
         ("Chunk", "Status") => &[Meta, Chunk, Operator, Reader, Console],
-        ("Volumes", "DescribeRegion") => &[Operator, Reader, Console],
+        ("Volumes", "DescribeRegion") => &[Meta, Operator, Reader, Console],
         ("Volumes", _) => &[Gateway, Operator],
         ("Gateway", _) => &[Operator],
-        ("Region", "JoinRegion") => return Some(true),
+        ("Region", "JoinRegion" | "ListAuthorities") => return Some(true),
         ("Region", _) => &[Role::Region],
         _ => return None,
     };
@@ -101,7 +101,10 @@ impl Oracle for Rights {
                     Attacker::Member(role) => {
                         Some(may_call(role, method.name).unwrap_or(method.callers.contains(role)))
                     }
-                    Attacker::Stranger => Some(matches!(method.name, "Hosts.Join" | "Region.JoinRegion")),
+                    Attacker::Stranger => Some(matches!(
+                        method.name,
+                        "Hosts.Join" | "Region.JoinRegion" | "Region.ListAuthorities"
+                    )),
                     // They must not even get a connection.
                     Attacker::Foreign(_) | Attacker::Expired(_) => None,
                 };

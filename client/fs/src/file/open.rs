@@ -66,6 +66,8 @@ pub struct OpenFile {
     files: OpenFileSet,
     file: Arc<SharedFile>,
     losses: Losses,
+    /// [`Size::replacements`] at the open.
+    pub(crate) replacements: u32,
     cursor: Mutex<Cursor>,
     stream: Arc<Mutex<Stream>>,
 }
@@ -100,7 +102,15 @@ fn is_current(block: &Block, generation: u64) -> bool {
 impl OpenFile {
     pub(super) fn new(files: OpenFileSet, file: Arc<SharedFile>) -> Self {
         let losses = file.with(|state| state.losses.clone());
-        Self { files, file, cursor: Mutex::new(losses.cursor()), losses, stream: Arc::default() }
+        let replacements = file.with(|state| state.replacements());
+        Self {
+            files,
+            file,
+            replacements,
+            cursor: Mutex::new(losses.cursor()),
+            losses,
+            stream: Arc::default(),
+        }
     }
 
     pub fn inode(&self) -> InodeId {
@@ -152,6 +162,7 @@ impl OpenFile {
         loop {
             let truncations = self.file.with(|state| state.truncations);
             let bytes = self.read_once(offset, length).await?;
+            self.check_not_replaced()?;
             tries -= 1;
             // After a concurrent truncation, the result could mix data from before it with later writes.
             let truncated = self.file.with(|state| state.truncations) != truncations;
@@ -423,7 +434,7 @@ impl OpenFile {
 
     /// Returns a loss to fsync(2) once, even one from before this handle was opened.
     pub fn report_loss(&self) -> Result<(), FileError> {
-        self.losses.report_to_fsync(&mut self.cursor())
+        self.losses.report_to_fsync(&mut self.cursor()).and(self.check_not_replaced())
     }
 
     /// Like [`OpenFile::fsync`]: closing a file makes its data durable.
@@ -463,6 +474,7 @@ impl OpenFile {
         (target, target_offset): (&Self, u64),
         length: u64,
     ) -> Result<u64, FileError> {
+        self.check_not_replaced()?;
         target.check_write().await?;
         let (source, unsupported) = (self.inode(), FileError::Refused(Refusal::Unsupported));
         let is_short = length < self.file.mount.config.copy_bytes_min;
@@ -496,7 +508,15 @@ impl OpenFile {
         }
     }
 
+    /// Fails once another region's contents have taken the place of those that this handle has seen.
+    pub(crate) fn check_not_replaced(&self) -> Result<(), FileError> {
+        let is_replaced = self.inode().volume().is_some()
+            && self.file.with(|state| state.replacements()) != self.replacements;
+        if is_replaced { Err(Refusal::Stale.into()) } else { Ok(()) }
+    }
+
     fn check_errors(&self) -> Result<(), FileError> {
+        self.check_not_replaced()?;
         self.losses.check_usable(*self.cursor())
     }
 

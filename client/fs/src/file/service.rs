@@ -39,11 +39,13 @@ pub type PendingAnswer<'a> = BoxFuture<'a, Result<Answer, FileError>>;
 pub struct Size {
     pub bytes: u64,
     pub version: u64,
+    /// How often a merge or a resync has replaced the contents that this region had.
+    pub replacements: u32,
 }
 
 impl From<&Attr> for Size {
     fn from(attr: &Attr) -> Self {
-        Self { bytes: attr.size, version: attr.version }
+        Self { bytes: attr.size, version: attr.version, replacements: attr.replacements }
     }
 }
 

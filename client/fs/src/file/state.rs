@@ -55,6 +55,8 @@ impl CommitLimits {
 #[derive(Debug)]
 struct QueuedChange {
     number: u64,
+    /// [`Size::replacements`] when the set was written.
+    replacements: u32,
     /// Empty unless this is a write set.
     runs: Vec<Run>,
     bytes: usize,
@@ -123,6 +125,7 @@ pub(super) struct FileState {
     /// An unprivileged process wrote some of the open set.
     open_clears_set_id: bool,
     open_keeps_data: bool,
+    open_replacements: u32,
     /// See [`QueuedChange::continues`].
     open_continues: Option<u64>,
     changes: VecDeque<QueuedChange>,
@@ -162,6 +165,14 @@ impl FileState {
 
     pub(super) fn committed(&self) -> CommittedSize {
         self.committed.clone()
+    }
+
+    pub(super) fn replacements(&self) -> u32 {
+        self.committed.size().replacements
+    }
+
+    pub(super) fn first_replacements(&self) -> Option<u32> {
+        self.changes.front().map(|change| change.replacements)
     }
 
     /// The size that programs on this mount see.
@@ -231,6 +242,7 @@ impl FileState {
     /// Does the open set hold data that are committed on other terms than such a write?
     pub(super) fn terms_differ(&self, kind: WriteKind, delegation: Option<Delegation>) -> bool {
         let is_alike = self.open_delegation == delegation
+            && self.open_replacements == self.replacements()
             && self.open_is_write_through == kind.is_write_through(delegation);
         !self.open.is_empty() && !is_alike
     }
@@ -272,6 +284,7 @@ impl FileState {
         let before = self.open.bytes();
         if before == 0 {
             self.open_delegation = delegation;
+            self.open_replacements = self.replacements();
             self.open_continues = piece.continues;
             self.open_keeps_data = piece.keeps_data;
             self.open_is_write_through = piece.kind.is_write_through(delegation);
@@ -307,6 +320,7 @@ impl FileState {
             version: check_version.then_some(self.base_version),
             delegated_since,
             append: self.first_appends(),
+            replacements: None,
             clear_set_id: first.is_some_and(|change| change.clear_set_id),
             keeps_data: first.is_some_and(|change| change.keeps_data),
         }
@@ -397,6 +411,7 @@ impl FileState {
         let is_lost = is_set && self.is_open_set_lost();
         self.changes.push_back(QueuedChange {
             number,
+            replacements: self.open_replacements,
             runs,
             bytes,
             clear_set_id: is_set && std::mem::take(&mut self.open_clears_set_id),
@@ -418,6 +433,7 @@ impl FileState {
         assert!(self.open.is_empty(), "seal the open set first");
         self.backdated = None;
         self.open_is_write_through = true;
+        self.open_replacements = self.replacements();
         self.open_clears_set_id |= piece.clear_set_id;
         self.queue(vec![Run { offset: 0, bytes: Bytes::copy_from_slice(piece.bytes) }], None);
         if let Some(change) = self.changes.back_mut() {

@@ -94,6 +94,13 @@ impl SharedFile {
                 }
                 Err(error) => error,
             };
+            let error = match error {
+                // Buffered data wait for the backlog as they do for a full disk.
+                FileError::Refused(Refusal::NoSpace) if self.inode.volume().is_some() => FileError::NoSpace {
+                    what: "the volume's backlog is full; see `mooseng status`".to_owned(),
+                },
+                other => other,
+            };
             if !self.is_worth_retrying(number, &error, started) {
                 return Err(error);
             }
@@ -183,9 +190,12 @@ impl SharedFile {
     /// version.
     async fn commit(&self, number: u64, (slices, extents): PreparedSet) -> Result<Size, FileError> {
         let service = &self.mount.service;
-        let (terms, mtime) = self.with(|state| {
+        let (mut terms, mtime) = self.with(|state| {
             (state.terms(service.delegation(self.inode)), state.backdated.unwrap_or(state.written))
         });
+        if self.inode.volume().is_some() {
+            terms.replacements = self.with(|state| state.first_replacements());
+        }
         let granted: Vec<SliceId> = slices.iter().map(|slice| slice.slice).collect();
         let (inline, class) = (inline::runs(&slices, &extents), slices.first().map(|slice| slice.class));
         let commit = Op::Commit { inode: self.inode, slices, extents: extents.clone(), mtime, terms };
@@ -260,7 +270,7 @@ impl SharedFile {
             }
             // The caller computes its offset from the size right after the append, which is of an earlier version.
             self.with(|state| state.update(map.size));
-            return Ok(Some(Size { bytes: end, version: map.size.version.saturating_sub(1) }));
+            return Ok(Some(Size { bytes: end, version: map.size.version.saturating_sub(1), ..map.size }));
         }
         Ok(None)
     }

@@ -25,6 +25,7 @@ impl Mount {
         through: Option<HandleId>,
         change: AttrChange,
     ) -> Result<Attr, FsError> {
+        through.map_or(Ok(()), |handle| self.files.check_own(handle))?;
         let file = through.and_then(|handle| self.files.get(handle).ok()).filter(|file| file.mode.write);
         let change = AttrChange { by_handle: file.is_some(), ..change };
         if let Some(attr) = self.set_mtime_by_commit(caller, inode, change).await? {
@@ -45,6 +46,9 @@ impl Mount {
             }
         }
         let Some(size) = change.size else { return self.set(caller, inode, change).await };
+        if let Some(file) = &file {
+            self.check_contents(file).await?;
+        }
         // A queued truncation discards buffered data, even if the leader refuses it later.
         self.check_flags(inode, InodeFlags::IMMUTABLE.and(InodeFlags::APPEND_ONLY)).await?;
         // Order the truncation with local writes to the file.

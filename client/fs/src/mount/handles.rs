@@ -1,6 +1,7 @@
 //! The table of open handles. Numbers are never reused, so a late request cannot reach the wrong file.
 
 use super::FsError;
+use mooseng_core::namespace::Refusal;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -11,6 +12,7 @@ pub struct HandleId(pub u64);
 pub(super) struct Handles<T> {
     table: Mutex<HandleTable<T>>,
     open_max: usize,
+    first: u64,
 }
 
 struct HandleTable<T> {
@@ -19,8 +21,13 @@ struct HandleTable<T> {
 }
 
 impl<T> Handles<T> {
-    pub(super) fn new(open_max: usize) -> Self {
-        Self { table: Mutex::new(HandleTable { next: 1, open: BTreeMap::new() }), open_max }
+    pub(super) fn new(open_max: usize, first: u64) -> Self {
+        Self { table: Mutex::new(HandleTable { next: first, open: BTreeMap::new() }), open_max, first }
+    }
+
+    /// Fails for a handle of the mount that this one has replaced.
+    pub(super) fn check_own(&self, handle: HandleId) -> Result<(), FsError> {
+        if (1..self.first).contains(&handle.0) { Err(Refusal::Stale.into()) } else { Ok(()) }
     }
 
     pub(super) fn add(&self, value: T) -> Result<HandleId, FsError> {
@@ -36,6 +43,7 @@ impl<T> Handles<T> {
     }
 
     pub(super) fn get(&self, handle: HandleId) -> Result<Arc<T>, FsError> {
+        self.check_own(handle)?;
         self.with(|table| table.open.get(&handle.0).cloned()).ok_or(FsError::BadHandle)
     }
 

@@ -74,6 +74,8 @@ pub struct MountConfig {
     pub atime: AtimeConfig,
     /// How many files, and how many directories, may be open at a time.
     pub handles_max: usize,
+    /// The number of the first handle. Lower ones are those of an earlier mount, and stale.
+    pub first_handle: u64,
     /// Min consecutive writes with their own fsync before commits start early.
     pub sync_streak_min: u8,
 }
@@ -92,6 +94,7 @@ impl MountConfig {
             file,
             atime: AtimeConfig::default(),
             handles_max: 1 << 20,
+            first_handle: 1,
             sync_streak_min: 16,
         }
     }
@@ -134,8 +137,8 @@ impl Mount {
             access_times: AccessTimes::new(env, atime, sessions.clone()),
             open_files,
             sessions,
-            files: Handles::new(config.handles_max),
-            directories: Handles::new(config.handles_max),
+            files: Handles::new(config.handles_max, config.first_handle),
+            directories: Handles::new(config.handles_max, config.first_handle),
         })
     }
 
@@ -170,6 +173,11 @@ impl Mount {
     pub async fn close(&self) -> Result<(), ClientError> {
         let _ = timeout(&self.env, REPORT_MAX, self.access_times.report()).await;
         self.sessions.current().await?.close().await
+    }
+
+    /// Gives up the cluster without waiting for it. No further change is sent, so buffered data are lost.
+    pub async fn abandon(&self) {
+        self.sessions.abandon().await;
     }
 
     /// While paused, reads leave access times unchanged, also through files that are already open.

@@ -34,6 +34,10 @@ impl Mount {
     /// The newest version that this mount knows, and its size with the uncommitted writes.
     pub fn known_size(&self, handle: HandleId) -> Result<Size, FsError> {
         let file = self.files.get(handle)?;
-        Ok(Size { bytes: file.open.size(), version: file.open.version() })
+        Ok(Size {
+            bytes: file.open.size(),
+            version: file.open.version(),
+            replacements: file.open.replacements,
+        })
     }
 }

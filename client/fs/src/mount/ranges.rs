@@ -67,6 +67,7 @@ impl Mount {
         }
         let end = offset.checked_add(length).filter(|_| length > 0);
         let end = end.ok_or(FsError::Refused(Refusal::Invalid))?;
+        self.check_contents(&file).await?;
         // Growth comes first: if a quota or a lack of space refuses it, the data must still be there.
         if matches!(mode, Reserve::Grow | Reserve::Zero) {
             // Another client may have truncated the file.

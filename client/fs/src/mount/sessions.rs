@@ -27,7 +27,7 @@ use mooseng_core::time::Instant;
 use mooseng_net::proto::cluster::ChunkServersReply;
 use mooseng_net::slot_map::SlotMap;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError};
 
 /// Max files whose page cache version is remembered.
@@ -67,6 +67,7 @@ pub(super) struct MountSessions {
     current: Mutex<Current>,
     /// How many sessions were lost so far.
     lost: AtomicU64,
+    is_abandoned: AtomicBool,
     takeover: std::sync::Mutex<Takeover>,
     quota_retries: std::sync::Mutex<QuotaRetries>,
     cache: Option<Cache>,
@@ -88,6 +89,7 @@ impl MountSessions {
             slots: session.slots().clone(),
             current: Mutex::new(Current { session, takeover_queries: Vec::new(), evicted: false }),
             lost: AtomicU64::new(0),
+            is_abandoned: AtomicBool::new(false),
             takeover: std::sync::Mutex::default(),
             quota_retries: std::sync::Mutex::default(),
             cache,
@@ -135,6 +137,11 @@ impl MountSessions {
     pub(super) async fn current(&self) -> Result<Session, ClientError> {
         let Current { session, takeover_queries, evicted } = &mut *self.current.lock().await;
         loop {
+            if self.is_abandoned.load(Ordering::Relaxed) {
+                return Err(ClientError::Refused {
+                    what: "the mount has moved to another region".to_owned(),
+                });
+            }
             if let Some(loss) = session.loss() {
                 // First, because the next call may time out, and the owners may unlock before another attempt.
                 if takeover_queries.is_empty() {
@@ -143,6 +150,7 @@ impl MountSessions {
                 }
                 *session = session.open_successor().await?;
                 self.lost.fetch_add(1, Ordering::Relaxed);
+                continue;
             }
             let Some(query) = takeover_queries.last() else { return Ok(session.clone()) };
             match session.query(query).await {
@@ -157,6 +165,12 @@ impl MountSessions {
                 Err(error) => return Err(error),
             }
         }
+    }
+
+    pub(super) async fn abandon(&self) {
+        self.is_abandoned.store(true, Ordering::Relaxed);
+        let session = self.current.lock().await.session.clone();
+        session.give_up().await;
     }
 
     fn fence(&self, locked: InodeId, group: GroupId, index: u64) {

@@ -1,6 +1,7 @@
 //! `mooseng mount`: mounts the file system on a local directory.
 
 mod background;
+mod fallback;
 pub(crate) mod fstab;
 mod health;
 mod log_file;
@@ -21,8 +22,9 @@ use super::reload::{self, LOG_FORMAT, LOG_LEVEL, Reloader};
 use super::{cluster, members_file, profile, renewal};
 use crate::settings::{SWITCH, Section, key};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use fallback::Fallback;
 use futures::FutureExt;
-use futures::future::{Either, select};
+use futures::future::{Either, OptionFuture, join, select};
 use health::MountRole;
 use log_file::LogFile;
 use mooseng_api::{http, report};
@@ -97,6 +99,12 @@ pub(super) static SECTION: Section = Section {
             "Bypass the page cache, for files that several hosts write at once",
         ),
         key("cache-budget", "SIZE", Some("128MiB"), "Max memory for cached names and attributes"),
+        key(
+            "fallback",
+            "FILE",
+            None,
+            "For a volume: move to the region of this credential after 10 s of silence",
+        ),
         key("http", "HOST:PORT", None, "Serve /health, /ready and /metrics at this address"),
         key("log-file", "FILE", None, "Once mounted, append the log to this file; SIGHUP opens it again"),
         CREDENTIAL,
@@ -161,39 +169,52 @@ fn serve(matches: &ArgMatches, redemption: Option<Redemption>) -> Result<(), Cli
             tokio::spawn(http::serve(listener, env.clone(), role.clone(), Revoked::default()));
         }
         let stop = stop_signal()?.boxed().shared();
-        let (mount, subtree) = match select(pin!(connect(&env, &request, role.clone())), stop.clone()).await {
-            Either::Left((connected, _)) => connected?,
-            Either::Right(((), _)) => return Ok(()),
-        };
+        let (mut mount, subtree) =
+            match select(pin!(connect(&env, &request, role.clone())), stop.clone()).await {
+                Either::Left((connected, _)) => connected?,
+                Either::Right(((), _)) => return Ok(()),
+            };
         role.set_mount(mount.clone());
         tokio::spawn(silence::log_changes(env.clone(), request.config.session.silence.clone()));
+        let mut fallback = None;
         let mut started = None;
         let served = async {
+            fallback = Fallback::prepare(&env, &request, &subtree)?;
             let mounted = started.insert(Mounted::start(&env, subtree, &place, &request.fuse)?);
             profile::socket::start(&env, place.path()).await;
             let announced = announce_mount(&env, &request, &place, log_file.as_ref(), detached);
             if announced.is_ok() {
                 log_missing_syncfs(&env, mounted, &place);
                 redemption.into_iter().for_each(Redemption::finish);
-                select(pin!(mounted.ended()), stop.clone()).await;
+                let watch = fallback.as_mut().map(|other| other.watch(mounted, &place, &role, &mut mount));
+                until_ended(mounted, stop.clone(), watch).await;
             }
             mounted.end().await;
             announced
         };
         let served = served.await;
-        let give_up = async {
-            if mount.operation_timeout() == WITHOUT_LIMIT {
-                stop.await;
-            }
-            sleep(FLUSH_MAX).await;
-        };
-        let finished = finish(&env, &mount, give_up).await;
+        OptionFuture::from(fallback.map(Fallback::close)).await;
+        let finished = finish(&env, &mount, flush_deadline(&mount, stop)).await;
         if let Some(mounted) = started {
             mounted.prepare_exit().await;
         }
         finished?;
         served.inspect(|()| stderr::log(format_args!("{} is unmounted", place.path().display())))
     })
+}
+
+/// Waits for the unmount or for `stop`, and runs `meanwhile` until then.
+async fn until_ended(mounted: &Mounted, stop: impl Future<Output = ()>, meanwhile: Option<impl Future>) {
+    let meanwhile = join(OptionFuture::from(meanwhile), std::future::pending::<()>());
+    select(select(pin!(mounted.ended()), pin!(stop)), pin!(meanwhile)).await;
+}
+
+/// Resolves when the last flush has had its time. On a hard mount, that counts from `stop`.
+async fn flush_deadline(mount: &Mount, stop: impl Future<Output = ()>) {
+    if mount.operation_timeout() == WITHOUT_LIMIT {
+        stop.await;
+    }
+    sleep(FLUSH_MAX).await;
 }
 
 /// Opens a session and finds the directory to mount. Gives up after `timeo`, on a hard mount too.

@@ -30,7 +30,7 @@ const RIGHTS: [(Role, &str); 7] = [
         Role::Meta,
         "Raft. Chunk. Cluster.Status Cluster.ChunkServers Cluster.JoinReplica Admin.Health Hosts.Join Hosts.Renew \
          Hosts.WallClock Hosts.AnnounceAddress Process. Upgrade.AskRestart Hosts.CheckAuthorities Hosts.SaveMasterKey \
-         Groups. SlotMoves.Transfer Consoles.ListConsoles",
+         Groups. SlotMoves.Transfer Consoles.ListConsoles Volumes.DescribeRegion",
     ),
     (
         Role::Chunk,

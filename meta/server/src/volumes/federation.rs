@@ -8,7 +8,7 @@ use mooseng_meta_state::State;
 use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_net::rpc::{Code, Status};
 use mooseng_volume::{
-    Contact, FederationCommand, FederationReply, FederationRequest, GatewayReport, RegionReport,
+    Contact, FederationCommand, FederationReply, FederationRequest, GatewayReport, Phase, RegionReport,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -62,6 +62,21 @@ fn own_contact(state: &State) -> Contact {
     Contact { gateways, authorities, revoked_gateways }
 }
 
+/// Only operators may see the names of files.
+fn without_names(mut report: RegionReport) -> RegionReport {
+    report
+        .table
+        .iter_mut()
+        .flat_map(|table| table.volumes.values_mut())
+        .for_each(|volume| volume.path.clear());
+    for status in report.gateways.iter_mut().flat_map(|gateway| &mut gateway.volumes) {
+        if let Phase::Stopped { reason } = &mut status.progress.phase {
+            reason.clear();
+        }
+    }
+    report
+}
+
 impl MetaServer {
     pub(super) async fn federate(
         &self,
@@ -103,15 +118,12 @@ impl MetaServer {
 
     pub(super) async fn describe_region(&self, caller: Role) -> Result<RegionReport, Status> {
         let (_, _, state) = self.leading().await?;
-        let mut federation = state.federation().cloned().unwrap_or_default();
-        if caller == Role::Reader
-            && let Some(table) = &mut federation.table
-        {
-            table.volumes.values_mut().for_each(|volume| volume.path.clear());
-        }
+        let federation = state.federation().cloned().unwrap_or_default();
+
         let reports = self.gateway_reports.live(self.env.clock().now());
         let gateways = reports.values().map(|received| received.report.clone()).collect();
-        Ok(RegionReport { region: federation.region, table: federation.table, gateways })
+        let report = RegionReport { region: federation.region, table: federation.table, gateways };
+        Ok(if caller == Role::Operator { report } else { without_names(report) })
     }
 }
 

@@ -3,7 +3,7 @@
 use super::*;
 
 fn size(bytes: u64, version: u64) -> Size {
-    Size { bytes, version }
+    Size { bytes, version, replacements: 0 }
 }
 
 fn overlay(state: &FileState, from: u64, to: u64) -> Vec<u8> {
@@ -450,4 +450,24 @@ fn mapped_pages_follow_only_the_changes_of_their_own_mount() {
     state.finished(mapped, Err(FileError::Fenced));
     write(&mut state, 0, b"b", 20);
     assert_eq!(state.lease_of_pages(), Err(FileError::Fenced));
+}
+
+#[test]
+fn a_set_keeps_the_count_of_replacements_under_which_it_was_written() {
+    let mut state = FileState::new(size(0, 1));
+    let piece = WritePiece {
+        offset: 0,
+        bytes: b"old",
+        clear_set_id: false,
+        continues: None,
+        append: false,
+        keeps_data: false,
+        kind: WriteKind::Plain,
+    };
+    state.write(piece, None);
+    assert!(!state.terms_differ(WriteKind::Plain, None));
+    state.update(Size { replacements: 1, ..size(9, 2) });
+    assert!(state.terms_differ(WriteKind::Plain, None));
+    state.seal();
+    assert_eq!(state.first_replacements(), Some(0));
 }

@@ -7,7 +7,7 @@ use mooseng_client::mount::{Mount, MountStats};
 use mooseng_core::id::SessionId;
 use mooseng_fuse::MountPoint;
 use mooseng_net::proto::telemetry::ProcessRole;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -16,21 +16,24 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct MountRole {
     place: MountPoint,
     /// Set once the mount has a session.
-    mount: OnceLock<Arc<Mount>>,
+    mount: Mutex<Option<Arc<Mount>>>,
 }
 
 impl MountRole {
     pub(super) fn new(place: MountPoint) -> Self {
-        Self { place, mount: OnceLock::new() }
+        Self { place, mount: Mutex::default() }
     }
 
     pub(super) fn set_mount(&self, mount: Arc<Mount>) {
-        // Called only once.
-        let _ = self.mount.set(mount);
+        *self.mount.lock().unwrap_or_else(PoisonError::into_inner) = Some(mount);
+    }
+
+    fn mount(&self) -> Option<Arc<Mount>> {
+        self.mount.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     async fn check(&self) -> Result<MountStats, String> {
-        let mount = self.mount.get().ok_or("no session with the metadata service yet")?;
+        let mount = self.mount().ok_or("no session with the metadata service yet")?;
         // Free space is not cached, so this call reaches the metadata service.
         let space = timeout(STATUS_TIMEOUT, mount.space(mount.root())).await;
         let space = space.map_err(|_| "the metadata service is not responding".to_owned())?;
@@ -54,16 +57,15 @@ impl Monitored for MountRole {
     }
 
     fn metrics(&self) -> BoxFuture<'_, Metrics> {
-        async { metrics(Some(self.check().await.is_ok()), self.mount.get().map(|mount| mount.stats())) }
-            .boxed()
+        async { metrics(Some(self.check().await.is_ok()), self.mount().map(|mount| mount.stats())) }.boxed()
     }
 
     fn local_metrics(&self) -> BoxFuture<'_, Metrics> {
-        async { metrics(None, self.mount.get().map(|mount| mount.stats())) }.boxed()
+        async { metrics(None, self.mount().map(|mount| mount.stats())) }.boxed()
     }
 
     fn session(&self) -> Option<SessionId> {
-        self.mount.get()?.session_id()
+        self.mount()?.session_id()
     }
 }
 

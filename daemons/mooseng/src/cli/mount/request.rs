@@ -28,6 +28,8 @@ pub(super) struct MountRequest {
     pub(super) directory: NsPath,
     pub(super) members_file: PathBuf,
     pub(super) log_file: Option<PathBuf>,
+    /// The credential for another region.
+    pub(super) fallback: Option<PathBuf>,
 }
 
 impl MountRequest {
@@ -82,6 +84,7 @@ impl MountRequest {
             },
             directory: source.map(|source| source.directory.clone()).unwrap_or_default(),
             members_file: absolute(state_directory(&settings)?).join(members_file),
+            fallback: settings.find::<String>("fallback")?.map(|path| absolute(path.into())),
             log_file: settings.find::<String>("log-file")?.map(|path| absolute(path.into())),
             settings,
         })

@@ -5,7 +5,7 @@ use mooseng_machine::{LogEvent, LogLevel, RealEnv};
 use std::time::Duration;
 
 /// Much longer than an election.
-const SILENCE_MIN: Duration = Duration::from_secs(10);
+pub(super) const SILENCE_MIN: Duration = Duration::from_secs(10);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn log_changes(env: RealEnv, silence: LeaderSilence) {
