@@ -75,7 +75,11 @@ pub fn full_path(volume: &str, below: &[u8]) -> Vec<u8> {
     [volume.as_bytes(), b"/".as_slice(), below].concat()
 }
 
-pub async fn call(session: &Session, volume: VolumeId, request: VolumeRequest) -> Result<VolumeReply, ConflictError> {
+pub async fn call(
+    session: &Session,
+    volume: VolumeId,
+    request: VolumeRequest,
+) -> Result<VolumeReply, ConflictError> {
     match session.call_volume(volume, &request).await? {
         VolumeReply::Failed(error) => Err(error.into()),
         reply => Ok(reply),
@@ -83,7 +87,11 @@ pub async fn call(session: &Session, volume: VolumeId, request: VolumeRequest) -
 }
 
 /// The first `limit` conflicts. A region that is no member has none.
-pub async fn list(session: &Session, volume: VolumeId, limit: usize) -> Result<Vec<ListedConflict>, ConflictError> {
+pub async fn list(
+    session: &Session,
+    volume: VolumeId,
+    limit: usize,
+) -> Result<Vec<ListedConflict>, ConflictError> {
     let mut all = Vec::<ListedConflict>::new();
     while all.len() < limit {
         let after = all.last().map(|last| last.conflict.inode);
@@ -107,7 +115,9 @@ pub async fn resolve(session: &Session, conflict: &Conflict, keep: Keep) -> Resu
             session.mutate(&op).await?.outcome?;
         }
     }
-    call(session, volume, VolumeRequest::Command(VolumeCommand::ClearConflict(conflict.inode))).await.map(drop)
+    call(session, volume, VolumeRequest::Command(VolumeCommand::ClearConflict(conflict.inode)))
+        .await
+        .map(drop)
 }
 
 async fn lookup(session: &Session, place: &Place) -> Result<Option<InodeId>, ConflictError> {

@@ -77,7 +77,8 @@ impl Regions {
         let Some(table) = &report.table else { return Self::default() };
         let present = table.regions.iter().filter(|(_, entry)| !entry.is_removed);
         let others = present.clone().filter(|(region, _)| **region != report.region);
-        let links = others.map(|(region, entry)| Link { name: entry.name.clone(), report: link_to(report, *region) });
+        let links =
+            others.map(|(region, entry)| Link { name: entry.name.clone(), report: link_to(report, *region) });
         let volumes = table.volumes.iter().map(|(id, entry)| {
             let key = VolumeKey { id: *id, nonce: entry.nonce };
             let mut members = report.gateways.iter().flat_map(|gateway| &gateway.volumes);

@@ -85,9 +85,9 @@ impl Verdict {
         if groups.len() > 1 && !impairment::is_view_partial(survey) {
             topics.insert(1, groups::judge(&groups));
         }
-if survey.regions.is_federated() {
-topics.push(regions::judge(&survey.regions));
-}
+        if survey.regions.is_federated() {
+            topics.push(regions::judge(&survey.regions));
+        }
         topics.iter_mut().for_each(|topic| topic.reasons.sort_by_key(|(level, _)| std::cmp::Reverse(*level)));
         Self { topics }
     }

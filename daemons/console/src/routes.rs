@@ -51,8 +51,11 @@ const HEADERS: [(&str, &str); 4] = [
 ];
 
 pub(crate) fn router(console: &Arc<Console>) -> Router {
-    let for_operators =
-        actions::routes().merge(access::routes()).merge(files::routes()).merge(bench::routes()).merge(conflicts::routes());
+    let for_operators = actions::routes()
+        .merge(access::routes())
+        .merge(files::routes())
+        .merge(bench::routes())
+        .merge(conflicts::routes());
     let for_users = state::routes().merge(history::routes()).merge(login::routes()).merge(openapi::routes());
     let api = for_operators
         .route_layer(from_fn(require_operator))

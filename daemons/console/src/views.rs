@@ -89,7 +89,7 @@ impl Snapshot {
             sessions: sessions::list(view, &processes),
             slices: slices::of(&view.report),
             regions: view.survey.regions.to_json(),
-encoded: OnceLock::new(),
+            encoded: OnceLock::new(),
         }
     }
 

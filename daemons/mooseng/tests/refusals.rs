@@ -203,7 +203,7 @@ fn unknown_config_keys_are_rejected() {
     std::fs::write(&file, "[up]\nport = 1\n\n[client]\ntimout = \"1s\"\n").expect("the file is written");
     let path = file.to_str().expect("UTF-8");
     let expected = format!(
-        "mooseng: {path}: [client] has no key `timout`; use one of: servers, timeout, credential, members-file"
+        "mooseng: {path}: [client] has no key `timout`; use one of: servers, timeout, region, credential, members-file"
     );
     assert_refused(&["status", "--config", path], 3, &expected);
     assert_refused(&["up", "--config", path], 2, &expected);

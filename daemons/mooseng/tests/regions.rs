@@ -17,8 +17,8 @@ use mooseng_machine::RealEnv;
 use mooseng_net::proto::regions::{BodyOnly, GatewayClient, RegionClient};
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use mooseng_volume::{
-    Attribute, Batch, CHANGE_LEVEL, Change, ChangeId, Effect, Heartbeat, VolumeCommand, VolumeQuery, VolumeReply,
-    VolumeRequest, Order,
+    Attribute, Batch, CHANGE_LEVEL, Change, ChangeId, Effect, Heartbeat, Order, VolumeCommand, VolumeQuery,
+    VolumeReply, VolumeRequest,
 };
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -46,8 +46,11 @@ fn run(line: &str) -> Output {
 
 /// A principal of a region. It trusts the CA of r1, so that only r1 can refuse the connection.
 fn acting_as(data: &Path, region: &str, principal: &str) -> RealEnv {
-    let open = |region: &str| LocalAuthority::open(&data.join(region).join("credentials"), ClusterId(1)).expect("a CA");
-    let path = open(region).ensure_named(&principal.parse().expect("a principal"), "test.pem").expect("a file");
+    let open = |region: &str| {
+        LocalAuthority::open(&data.join(region).join("credentials"), ClusterId(1)).expect("a CA")
+    };
+    let path =
+        open(region).ensure_named(&principal.parse().expect("a principal"), "test.pem").expect("a file");
     let mut credential = credentials::load(&path).expect("a credential");
     if region != "r1" {
         credential.authorities.push(open("r1").authority().certificate.clone());
@@ -58,7 +61,8 @@ fn acting_as(data: &Path, region: &str, principal: &str) -> RealEnv {
 }
 
 async fn open_session(env: &RealEnv) -> Option<Session> {
-    let config = SessionConfig { operation_timeout: CALL_MAX, ..SessionConfig::new(vec![Address::new(SERVER)]) };
+    let config =
+        SessionConfig { operation_timeout: CALL_MAX, ..SessionConfig::new(vec![Address::new(SERVER)]) };
     Session::open(env, config).await.ok()
 }
 
@@ -75,7 +79,7 @@ async fn gets_heartbeat(env: &RealEnv) -> bool {
         alive: Default::default(),
         changed: Vec::new(),
     };
-    let body = Body::from(heartbeat.to_bytes());
+    let body = Body::Bytes(heartbeat.to_bytes());
     RegionClient::new(gateway(env)).heartbeat(&BodyOnly {}, body, env.clock().now() + CALL_MAX).await.is_ok()
 }
 
@@ -92,7 +96,11 @@ async fn merge_malformed(env: &RealEnv, session: &Session) {
         epoch: own.promised,
         seen: own.vector.clone(),
         previous: own.hashes.get(&member).copied().unwrap_or(0),
-        effects: vec![Effect::Set { inode: InodeId::ROOT, value: Attribute::Mtime(WallTime(1)), before: None }],
+        effects: vec![Effect::Set {
+            inode: InodeId::ROOT,
+            value: Attribute::Mtime(WallTime(1)),
+            before: None,
+        }],
         origin: None,
     };
     let batch = Batch { sender: member, epoch: own.promised, changes: vec![change] };
@@ -109,13 +117,16 @@ async fn attack(data: &Path) {
         assert!(open_session(&env).await.is_none(), "{principal}");
         assert_eq!(gets_heartbeat(&env).await, principal == "gateway/g1", "{principal}");
         let client = GatewayClient::new(gateway(&env));
-        let reply = client.operate(&BodyOnly {}, Body::from(order.to_bytes()), env.clock().now() + CALL_MAX).await;
+        let reply =
+            client.operate(&BodyOnly {}, Body::Bytes(order.to_bytes()), env.clock().now() + CALL_MAX).await;
         assert!(reply.is_err(), "{principal}");
     }
     let root = binary::stdout(run("ns stat /"));
     merge_malformed(&own, &session).await;
     let mut attempts = (0..600).inspect(|_| std::thread::sleep(Duration::from_millis(100)));
-    assert!(attempts.any(|_| String::from_utf8_lossy(&run("status").stdout).contains("volume resync /shared")));
+    assert!(
+        attempts.any(|_| String::from_utf8_lossy(&run("status").stdout).contains("volume resync /shared"))
+    );
     assert_eq!(binary::stdout(run("ns stat /")), root);
     for line in [
         "ns mkdir /mirror/works --region r2",

@@ -54,7 +54,9 @@ impl Benchmark for Regions {
 
     fn verify(&mut self, site: &mut Site) -> Result<()> {
         sync(site.cluster())?;
-        VOLUMES.iter().try_for_each(|volume| site.cluster().run(&format!("volume verify /{volume} --data")).map(drop))
+        VOLUMES
+            .iter()
+            .try_for_each(|volume| site.cluster().run(&format!("volume verify /{volume} --data")).map(drop))
     }
 }
 
@@ -87,7 +89,8 @@ fn read(site: &Site, path: &Path) -> Result<Figure> {
 }
 
 fn creates_per_second(site: &Site, directory: &Path) -> Result<f64> {
-    let create = |_: u64, number: u64| -> Result<()> { Ok(File::create_new(file(directory, number)).map(drop)?) };
+    let create =
+        |_: u64, number: u64| -> Result<()> { Ok(File::create_new(file(directory, number)).map(drop)?) };
     Ok(repeat(site, 1, u64::MAX, create)?.rate().value)
 }
 
@@ -97,7 +100,11 @@ fn traffic(site: &Site, path: &Path) -> Result<Figure> {
         sync(site.cluster())?;
         site.host.sleep(REPORT_MAX)?;
         site.cluster().wait_for("the gateways report", "region ls --region r2", |regions| {
-            regions["links"].as_array()?.iter().map(|link| link["bytes_received"].as_f64()).sum::<Option<f64>>()
+            regions["links"]
+                .as_array()?
+                .iter()
+                .map(|link| link["bytes_received"].as_f64())
+                .sum::<Option<f64>>()
         })
     };
     let before = received()?;
@@ -118,6 +125,8 @@ fn failover(cluster: &Cluster, path: &Path) -> Result<Figure> {
     })?;
     cluster.run("wan start r1")?;
     let steps = ["volume sync /strong --wait 10s", "volume promote /strong --wait 10s"];
-    cluster.host.wait_until("r1 is the home again", || Ok(steps.iter().all(|step| cluster.run(step).is_ok())))?;
+    cluster
+        .host
+        .wait_until("r1 is the home again", || Ok(steps.iter().all(|step| cluster.run(step).is_ok())))?;
     Ok(Figure::latency(wait))
 }

@@ -44,7 +44,8 @@ impl Build {
             starts_empty: false,
             class: None,
             remote: false,
-            console: false, has_regions: false,
+            console: false,
+            has_regions: false,
             lost_after: "60s",
         }
     }
@@ -84,9 +85,9 @@ impl Cluster {
              --chunk-port {CHUNK_PORT_FIRST} --lost-after {lost_after}"
         );
         let mut command = self.command(&self.namespace, &arguments);
-if self.build.has_regions {
-command.args(["--regions", "3"]);
-}
+        if self.build.has_regions {
+            command.args(["--regions", "3"]);
+        }
         if !self.build.console {
             // A build without a console would refuse the flag.
             command.env("MOOSENG_UP_CONSOLE", "none");

@@ -1,7 +1,9 @@
 //! Copies the files that a resync has kept to `/lost+found/VOLUME/TIME/`. A gateway may not write there.
 
 use super::{ConflictError, full_path};
-use mooseng_client::mount::{AccessMode, FsError, HandleId, Mount, MountConfig, NewFile, NewOwner, Seek, WriteMode};
+use mooseng_client::mount::{
+    AccessMode, FsError, HandleId, Mount, MountConfig, NewFile, NewOwner, Seek, WriteMode,
+};
 use mooseng_client::{Session, SessionConfig};
 use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
@@ -19,7 +21,12 @@ pub struct LostAndFound {
 
 impl LostAndFound {
     /// `volume` is the volume's path.
-    pub async fn open(env: &Env, session: Session, config: SessionConfig, volume: &str) -> Result<Self, ConflictError> {
+    pub async fn open(
+        env: &Env,
+        session: Session,
+        config: SessionConfig,
+        volume: &str,
+    ) -> Result<Self, ConflictError> {
         let path = format!("/lost+found{volume}/{}", utc(env.clock().wall()));
         Ok(Self { session, mount: Mount::open(env, MountConfig::new(config)).await?, path })
     }
@@ -73,7 +80,8 @@ impl LostAndFound {
 
     async fn create(&self, parent: InodeId, name: Name, like: &Attr) -> Result<(Attr, HandleId), FsError> {
         let owner = Some(NewOwner { uid: like.uid, gid: like.gid });
-        let file = NewFile { parent, name, permissions: like.mode & 0o777, umasked: 0, exclusive: true, owner };
+        let file =
+            NewFile { parent, name, permissions: like.mode & 0o777, umasked: 0, exclusive: true, owner };
         self.mount.create(&Caller::ROOT, file, AccessMode { write: true, ..AccessMode::default() }).await
     }
 

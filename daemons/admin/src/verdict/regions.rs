@@ -36,10 +36,15 @@ fn judge_link(topic: &mut Topic, link: &Link) {
     let name = &link.name;
     if !link.is_up() {
         let time = link.report.as_ref().map(|report| format!(" for {}", human_duration(report.silent_ms)));
-        topic.warn(format!("{name} has been silent{}; check its gateways and the link", time.unwrap_or_default()));
+        topic.warn(format!(
+            "{name} has been silent{}; check its gateways and the link",
+            time.unwrap_or_default()
+        ));
     } else if link.clock_error_ms() >= CLOCK_ERROR_MS_MAX {
         let offset = human_duration(link.clock_error_ms());
-        topic.warn(format!("the clock of {name} differs by {offset}, so an earlier change may win; correct it"));
+        topic.warn(format!(
+            "the clock of {name} differs by {offset}, so an earlier change may win; correct it"
+        ));
     }
 }
 
@@ -100,7 +105,8 @@ fn judge_backlog(topic: &mut Topic, volume: &Volume, status: &MemberStatus) {
     if used < BACKLOG_WARNING_PERCENT {
         for lag in volume.lags.iter().filter(|lag| lag.age_ms > LAG_MS_MAX) {
             let age = human_duration(lag.age_ms);
-            topic.warn(format!("{} is {age} behind in volume {name}; run `mooseng status` there", lag.region));
+            topic
+                .warn(format!("{} is {age} behind in volume {name}; run `mooseng status` there", lag.region));
         }
         return;
     }
@@ -117,9 +123,11 @@ fn judge_backlog(topic: &mut Topic, volume: &Volume, status: &MemberStatus) {
     }
     let is_convergent = volume.mode == Mode::Convergent;
     if used >= 100 && is_convergent {
-        return topic.error(format!("the backlog of volume {name} is full, so changes fail with ENOSPC; {remedy}"));
+        return topic
+            .error(format!("the backlog of volume {name} is full, so changes fail with ENOSPC; {remedy}"));
     }
     let effect = if is_convergent { "changes fail" } else { "absent regions need a resync" };
-    let when = volume.backlog_ms_left().map_or("at 100 %".to_owned(), |ms| format!("in {}", human_estimate(ms)));
+    let when =
+        volume.backlog_ms_left().map_or("at 100 %".to_owned(), |ms| format!("in {}", human_estimate(ms)));
     topic.warn(format!("the backlog of volume {name} is {used} % full, and {effect} {when}; {remedy}"));
 }

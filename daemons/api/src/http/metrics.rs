@@ -102,7 +102,7 @@ impl Metrics {
                 match value {
                     Value::Gauge(value) => gauges.push(sample(value as f64)),
                     Value::Fraction(value) => gauges.push(sample(value)),
-Value::Counter(value) => counters.push(sample(value as f64)),
+                    Value::Counter(value) => counters.push(sample(value as f64)),
                     Value::Seconds(value) => counters.push(sample(value)),
                     Value::Histogram(_) => {}
                 }
@@ -150,7 +150,7 @@ impl Value {
         match self {
             Value::Gauge(value) => encoder.encode_gauge(&i64::try_from(*value).unwrap_or(i64::MAX)),
             Value::Fraction(value) => encoder.encode_gauge(value),
-Value::Counter(value) => encoder.encode_counter::<NoLabelSet, _, u64>(value, None),
+            Value::Counter(value) => encoder.encode_counter::<NoLabelSet, _, u64>(value, None),
             Value::Seconds(value) => encoder.encode_counter::<NoLabelSet, _, u64>(value, None),
             Value::Histogram(all) => encoder.encode_histogram::<NoLabelSet>(
                 all.sum_ns() as f64 / 1e9,

@@ -18,7 +18,10 @@ use utoipa_axum::routes;
 const LISTED_MAX: usize = 1_000;
 
 pub(super) fn routes() -> Routes {
-    Routes::default().routes(routes!(list_volume_paths)).routes(routes!(list_conflicts)).routes(routes!(resolve_conflict))
+    Routes::default()
+        .routes(routes!(list_volume_paths))
+        .routes(routes!(list_conflicts))
+        .routes(routes!(resolve_conflict))
 }
 
 #[derive(Serialize, ToSchema)]

@@ -47,11 +47,7 @@ impl ClientSettings {
             let servers = up::find_region(&servers, &region)?;
             return Ok(Self { servers, timeout, credential: credential::configured(&settings)? });
         }
-        Ok(Self {
-            servers,
-            timeout,
-            credential: credential::selected(&settings, "servers", &ROLES)?,
-        })
+        Ok(Self { servers, timeout, credential: credential::selected(&settings, "servers", &ROLES)? })
     }
 }
 

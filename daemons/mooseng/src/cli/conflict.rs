@@ -43,7 +43,9 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     with_region(settings, async |own| {
         let printout = match subcommand {
             ConflictCommand::Ls { volume } => list(own, volume).await?,
-            ConflictCommand::Resolve { path, keep, inode } => resolve(own, path.as_bytes(), keep, inode).await?,
+            ConflictCommand::Resolve { path, keep, inode } => {
+                resolve(own, path.as_bytes(), keep, inode).await?
+            }
         };
         printout.print(matches.get_flag("json"))
     })
@@ -63,18 +65,26 @@ async fn list(own: &RegionSession<'_>, volume: Option<String>) -> Result<Printou
             let kind = kind_name(listed.conflict.kind);
             let time = utc(WallTime(listed.conflict.stamp.millis().cast_signed().saturating_mul(1_000_000)));
             let inode = listed.conflict.inode.raw().to_string();
-            objects.push(json!({ "kind": kind, "time": time, "inode": inode, "path": path, "other_path": other }));
+            objects.push(
+                json!({ "kind": kind, "time": time, "inode": inode, "path": path, "other_path": other }),
+            );
             rows.push([kind.to_owned(), time, path, other]);
         }
     }
     Ok(Printout { lines: table(["KIND", "TIME", "PATH", "OTHER"], rows.into_iter()), json: objects.into() })
 }
 
-async fn resolve(own: &RegionSession<'_>, path: &[u8], keep: Keep, inode: Option<u64>) -> Result<Printout, CliError> {
+async fn resolve(
+    own: &RegionSession<'_>,
+    path: &[u8],
+    keep: Keep,
+    inode: Option<u64>,
+) -> Result<Printout, CliError> {
     let shown = String::from_utf8_lossy(path);
     let unknown = || failed(format!("{shown}: has no conflict; use a PATH of `mooseng conflict ls`"));
     let mut volumes = own.table().await?.volumes.into_iter();
-    let (volume, entry) = volumes.find(|(_, entry)| path.starts_with(&full_path(&entry.path, b""))).ok_or_else(unknown)?;
+    let (volume, entry) =
+        volumes.find(|(_, entry)| path.starts_with(&full_path(&entry.path, b""))).ok_or_else(unknown)?;
     let mut found = conflicts::list(&own.namespace.session, volume, usize::MAX).await?;
     found.retain(|listed| full_path(&entry.path, &listed.path) == path);
     found.retain(|listed| inode.is_none_or(|inode| inode == listed.conflict.inode.raw()));
@@ -85,7 +95,10 @@ async fn resolve(own: &RegionSession<'_>, path: &[u8], keep: Keep, inode: Option
     let conflict = &found.first().ok_or_else(unknown)?.conflict;
     if keep.needs_copy(conflict) {
         let target = save_unsent(own.namespace, &entry.path, &found).await?;
-        return Ok(Printout::new(format!("{shown} is saved in {target}"), json!({ "path": shown, "saved_in": target })));
+        return Ok(Printout::new(
+            format!("{shown} is saved in {target}"),
+            json!({ "path": shown, "saved_in": target }),
+        ));
     }
     let resolved = conflicts::resolve(&own.namespace.session, conflict, keep).await;
     resolved.map_err(|error| failed(format!("{shown}: {error}")))?;
@@ -93,9 +106,16 @@ async fn resolve(own: &RegionSession<'_>, path: &[u8], keep: Keep, inode: Option
 }
 
 /// Moves files that a resync has kept to a new directory in /lost+found, and returns its path.
-pub(super) async fn save_unsent(namespace: &Namespace, volume: &str, files: &[ListedConflict]) -> Result<String, CliError> {
+pub(super) async fn save_unsent(
+    namespace: &Namespace,
+    volume: &str,
+    files: &[ListedConflict],
+) -> Result<String, CliError> {
     let Namespace { session, env, settings } = namespace;
-    let config = SessionConfig { client: Some(client_info("command", None)), ..SessionConfig::new(settings.servers.clone()) };
+    let config = SessionConfig {
+        client: Some(client_info("command", None)),
+        ..SessionConfig::new(settings.servers.clone())
+    };
     let target = LostAndFound::open(env, session.clone(), config, volume).await?;
     let saving = async {
         for listed in files {

@@ -13,11 +13,14 @@ use mooseng_admin::regions::Regions;
 use mooseng_core::id::{RegionId, VolumeId};
 use mooseng_gateway::operator::Operator;
 use mooseng_machine::RealEnv;
-use mooseng_volume::{FederationCommand, FederationReply, FederationRequest, FederationTable, Order, VolumeEntry};
+use mooseng_volume::{
+    FederationCommand, FederationReply, FederationRequest, FederationTable, Order, VolumeEntry,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-const NOT_FEDERATED: &str = "this cluster is in no federation; run `mooseng region init` or `mooseng region join`";
+const NOT_FEDERATED: &str =
+    "this cluster is in no federation; run `mooseng region init` or `mooseng region join`";
 /// A slower link could not carry a block of data before its deadline.
 const RATE_MIN: u64 = 64 << 10;
 
@@ -48,14 +51,20 @@ pub(super) fn parse_size(text: &str) -> Result<u64, String> {
 
 /// Bytes per second, if there is a limit.
 #[derive(Clone, Copy, Serialize, Deserialize)]
-pub(super) struct Rate { pub(super) bytes: Option<u64> }
+pub(super) struct Rate {
+    pub(super) bytes: Option<u64>,
+}
 
 pub(super) fn parse_rate(text: &str) -> Result<Rate, String> {
     if text == "none" {
         return Ok(Rate { bytes: None });
     }
     let bytes = parse_size(text.trim_end_matches("/s"))?;
-    if bytes < RATE_MIN { Err("is too small; use 64KiB or more, or `none`".to_owned()) } else { Ok(Rate { bytes: Some(bytes) }) }
+    if bytes < RATE_MIN {
+        Err("is too small; use 64KiB or more, or `none`".to_owned())
+    } else {
+        Ok(Rate { bytes: Some(bytes) })
+    }
 }
 
 /// The result of a command, in both forms.
@@ -77,7 +86,8 @@ impl Printout {
 /// Needs no session, so readers may call it.
 pub(super) async fn describe(env: &RealEnv, settings: ClientSettings) -> Result<Regions, CliError> {
     let mut leader = Leader::new(env, settings);
-    let reply = leader.call(async |admin, end| Regions::fetch(admin.channel().clone(), env.clock().wall(), end).await);
+    let reply = leader
+        .call(async |admin, end| Regions::fetch(admin.channel().clone(), env.clock().wall(), end).await);
     let regions = reply.await?.ok_or(ConflictError::Unexpected)?;
     if regions.is_federated() { Ok(regions) } else { Err(failed(NOT_FEDERATED.to_owned())) }
 }
@@ -101,7 +111,12 @@ impl<'a> RegionSession<'a> {
     }
 
     pub(super) async fn table(&self) -> Result<FederationTable, CliError> {
-        self.operator.federation().await.map_err(failed)?.table.ok_or_else(|| failed(NOT_FEDERATED.to_owned()))
+        self.operator
+            .federation()
+            .await
+            .map_err(failed)?
+            .table
+            .ok_or_else(|| failed(NOT_FEDERATED.to_owned()))
     }
 
     /// A removed region counts only while no other has its name.
@@ -116,7 +131,8 @@ impl<'a> RegionSession<'a> {
         let path = name.parse::<NsPath>().map(|path| path.to_string()).ok();
         let number = name.parse::<u16>().ok();
         let mut volumes = self.table().await?.volumes.into_iter();
-        let found = volumes.find(|(id, entry)| Some(&entry.path) == path.as_ref() || Some(id.get()) == number);
+        let found =
+            volumes.find(|(id, entry)| Some(&entry.path) == path.as_ref() || Some(id.get()) == number);
         found.ok_or_else(|| failed(format!("there is no volume {name}; see `mooseng volume ls`")))
     }
 

@@ -58,7 +58,8 @@ pub(super) fn command() -> Command {
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let settings = settings(&SECTION, matches)?;
     let mut config = gateway_config(&settings)?;
-    let path = credential::configured(&settings)?.unwrap_or_else(|| credential::directory().join("gateway.pem"));
+    let path =
+        credential::configured(&settings)?.unwrap_or_else(|| credential::directory().join("gateway.pem"));
     exit_with_parent(matches, Signal::KILL)?;
     raise_open_files_limit();
     run_main(async {
@@ -85,13 +86,17 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
 
 /// The name is still empty, because the credential has it.
 fn gateway_config(settings: &RoleSettings) -> Result<GatewayConfig, CliError> {
-    let is_wildcard = |address: &Address| ["0.0.0.0", "::"].contains(&host_of(address.as_str()).trim_matches(['[', ']']));
+    let is_wildcard =
+        |address: &Address| ["0.0.0.0", "::"].contains(&host_of(address.as_str()).trim_matches(['[', ']']));
     let listen: Address = settings.get("listen")?;
     let public = settings.find::<Address>("advertise")?.unwrap_or_else(|| listen.clone());
     if is_wildcard(&public) {
-        return Err(CliError::Usage(format!("advertise: no region can reach {public}; pass --advertise HOST:PORT")));
+        return Err(CliError::Usage(format!(
+            "advertise: no region can reach {public}; pass --advertise HOST:PORT"
+        )));
     }
-    let mut config = GatewayConfig::new("", listen, credential::servers(settings, "metadata", &[Role::Gateway])?);
+    let mut config =
+        GatewayConfig::new("", listen, credential::servers(settings, "metadata", &[Role::Gateway])?);
     if is_wildcard(&config.listen) {
         config.entry.local = public.clone();
     }

@@ -2,7 +2,9 @@
 
 use super::client::{parse_subcommand, run_client};
 use super::failure::CliError;
-use super::federation::{Printout, Rate, RegionSession, describe, failed, parse_rate, with_json, with_region};
+use super::federation::{
+    Printout, Rate, RegionSession, describe, failed, parse_rate, with_json, with_region,
+};
 use super::node::hosts::parse_lifetime;
 use super::output::{escaped, human_duration, human_size, long_duration, or_dash, table};
 use clap::{ArgMatches, Command, Subcommand};
@@ -86,12 +88,18 @@ async fn execute(own: &RegionSession<'_>, change: RegionChange) -> Result<Printo
     let (line, json) = match change {
         RegionChange::Init { name } => {
             own.operator.init(&name).await.map_err(failed)?;
-            (format!("this cluster is region {name}; `mooseng region token` invites another"), json!({ "region": name }))
+            (
+                format!("this cluster is region {name}; `mooseng region token` invites another"),
+                json!({ "region": name }),
+            )
         }
         RegionChange::Token { lifetime } => {
             let token = own.operator.token(lifetime).await.map_err(failed)?;
             let time = long_duration(lifetime.as_millis() as u64);
-            (format!("in the other cluster, within {time}: mooseng region join NAME {token}"), json!({ "token": token }))
+            (
+                format!("in the other cluster, within {time}: mooseng region join NAME {token}"),
+                json!({ "token": token }),
+            )
         }
         RegionChange::Join { name, mut token } => {
             if token == "-" {
@@ -104,8 +112,12 @@ async fn execute(own: &RegionSession<'_>, change: RegionChange) -> Result<Printo
         RegionChange::Set { name, rate: Rate { bytes: rate } } => {
             let region = own.find_region(&name).await?;
             own.command(FederationCommand::SetRate { region, bytes_per_second_max: rate }).await?;
-            let limit = rate.map_or("no limit".to_owned(), |bytes| format!("a limit of {}/s", human_size(bytes)));
-            (format!("the link to {name} has {limit}"), json!({ "region": name, "bytes_per_second_max": rate }))
+            let limit =
+                rate.map_or("no limit".to_owned(), |bytes| format!("a limit of {}/s", human_size(bytes)));
+            (
+                format!("the link to {name} has {limit}"),
+                json!({ "region": name, "bytes_per_second_max": rate }),
+            )
         }
         RegionChange::Trust { name, fingerprint } => {
             let text = to_hex(&fingerprint.0);
@@ -139,7 +151,8 @@ fn list(regions: &Regions) -> Printout {
     });
     let Regions { name, table_home, gateways, .. } = regions;
     let gateways = if gateways.is_empty() { "none".to_owned() } else { gateways.join(", ") };
-    let mut lines = vec![escaped(&format!("this is {name}; gateways: {gateways}; {table_home} edits the table"))];
+    let mut lines =
+        vec![escaped(&format!("this is {name}; gateways: {gateways}; {table_home} edits the table"))];
     lines.extend(table(["REGION", "LINK", "ROUND TRIP", "CLOCK", "LAG", "SENT", "RECEIVED"], rows));
     Printout { lines, json: regions.to_json() }
 }

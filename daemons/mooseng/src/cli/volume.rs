@@ -45,7 +45,9 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         VolumeSubcommand::Set(options) => {
             with_region(settings, async |own| limits::set(own, &options).await?.print(is_json))
         }
-        VolumeSubcommand::Order(order) => with_region(settings, async |own| orders::run(own, &order, is_json).await),
+        VolumeSubcommand::Order(order) => {
+            with_region(settings, async |own| orders::run(own, &order, is_json).await)
+        }
     }
 }
 
@@ -58,7 +60,9 @@ fn list(regions: &Regions) -> Printout {
             mode_name(volume.mode).to_owned(),
             volume.state().to_owned(),
             or_dash(volume.home.as_ref()),
-            or_dash(lag.map(|lag| format!("{}: {}, {}", lag.region, human_duration(lag.age_ms), human_size(lag.bytes)))),
+            or_dash(lag.map(|lag| {
+                format!("{}: {}, {}", lag.region, human_duration(lag.age_ms), human_size(lag.bytes))
+            })),
             format!("{} %", volume.backlog_percent()),
             volume.conflicts().to_string(),
             Vec::from_iter(volume.lags.iter().map(|lag| lag.region.as_str())).join(","),

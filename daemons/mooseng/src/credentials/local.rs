@@ -62,7 +62,12 @@ impl LocalAuthority {
         self.ensure_at(principal, name, BootClock.wall())
     }
 
-    fn ensure_at(&self, principal: &Principal, name: &str, now: WallTime) -> Result<PathBuf, CredentialError> {
+    fn ensure_at(
+        &self,
+        principal: &Principal,
+        name: &str,
+        now: WallTime,
+    ) -> Result<PathBuf, CredentialError> {
         let path = self.directory.join(name);
         let is_current = |credential: Credential| {
             let keyring = mooseng_machine::Keyring::default();
@@ -99,8 +104,9 @@ mod tests {
         let open = || LocalAuthority::open(directory.path(), ClusterId(7)).unwrap();
         let principal: Principal = "operator/admin".parse().unwrap();
         let at_day = |day: i64| {
-            let path =
-                open().ensure_at(&principal, "operator.pem", WallTime((20_000 + day) * DAY.as_nanos() as i64)).unwrap();
+            let path = open()
+                .ensure_at(&principal, "operator.pem", WallTime((20_000 + day) * DAY.as_nanos() as i64))
+                .unwrap();
             assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
             load(&path).unwrap()
         };

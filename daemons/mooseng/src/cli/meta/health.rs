@@ -102,8 +102,8 @@ impl Monitored for MetaRole {
         async {
             let (status, health) = self.status_and_health().await;
             let all = metrics(status.as_ref()).and(health.as_ref().map(cluster_metrics).unwrap_or_default());
-let is_leader = health.is_some_and(|health| health.report.is_some());
-if is_leader { all.and(self.region_metrics().await) } else { all }
+            let is_leader = health.is_some_and(|health| health.report.is_some());
+            if is_leader { all.and(self.region_metrics().await) } else { all }
         }
         .boxed()
     }

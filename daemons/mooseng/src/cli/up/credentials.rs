@@ -65,7 +65,11 @@ pub(super) fn keep(
     principals.extend([operator(), "reader/monitoring".parse().expect("a valid principal")]);
     protect(&data.join(DIRECTORY));
     let authority = LocalAuthority::open(&data.join(DIRECTORY), cluster)?;
-    let renew = move || principals.iter().try_for_each(|principal| authority.ensure_named(principal, &file_name(principal)).map(drop));
+    let renew = move || {
+        principals
+            .iter()
+            .try_for_each(|principal| authority.ensure_named(principal, &file_name(principal)).map(drop))
+    };
     renew()?;
     std::thread::spawn(move || {
         loop {

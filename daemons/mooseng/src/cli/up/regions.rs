@@ -27,10 +27,18 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 
-pub(super) const REGIONS: SettingKey =
-    key("regions", "NUMBER", None, "Run 2 to 5 clusters that share volumes; the ports of each are 100 higher");
-pub(super) const GATEWAY_PORT: SettingKey =
-    key("gateway-port", "NUMBER", Some("9426"), "With --regions, the first of two consecutive ports for gateways");
+pub(super) const REGIONS: SettingKey = key(
+    "regions",
+    "NUMBER",
+    None,
+    "Run 2 to 5 clusters that share volumes; the ports of each are 100 higher",
+);
+pub(super) const GATEWAY_PORT: SettingKey = key(
+    "gateway-port",
+    "NUMBER",
+    Some("9426"),
+    "With --regions, the first of two consecutive ports for gateways",
+);
 
 const REGIONS_MAX: u64 = 5;
 const GATEWAYS: u64 = 2;
@@ -90,7 +98,9 @@ async fn supervise(data: &Path, regions: &[Region]) -> Result<(), CliError> {
     let mut specs = Vec::new();
     for region in regions {
         let routes = wan.start_relays(region, regions).await;
-        specs.extend(region.process_specs(&routes.map_err(|error| CliError::Other(format!("relay: {error}")))?)?);
+        specs.extend(
+            region.process_specs(&routes.map_err(|error| CliError::Other(format!("relay: {error}")))?)?,
+        );
     }
     let stop = stop_signal()?;
     ignore_user_signal()?;
@@ -122,10 +132,15 @@ impl Region {
         if index > 0 && cluster.console.is_some() {
             cluster.console = Some(console::FREE_PORTS.map(str::to_owned).into());
         }
-        ports.extend(Cluster::read_ports(&settings, cluster.voters.len() as u64, cluster.chunks.len() as u64)?);
+        ports.extend(Cluster::read_ports(
+            &settings,
+            cluster.voters.len() as u64,
+            cluster.chunks.len() as u64,
+        )?);
         let mut gateways = Vec::new();
         for number in first..first + GATEWAYS {
-            let principal = Principal::new(Role::Gateway, &format!("g{}", gateways.len() + 1)).expect("a valid name");
+            let principal =
+                Principal::new(Role::Gateway, &format!("g{}", gateways.len() + 1)).expect("a valid name");
             let port = Port { key: GATEWAY_PORT.name, number, owner: format!("{principal} of {name}") };
             claim::check_free([&port])?;
             ports.push(port);
@@ -147,9 +162,20 @@ impl Region {
         let parent = std::process::id().to_string();
         let servers = self.cluster.addresses();
         for Gateway { principal, address } in &self.gateways {
-            let flags = ["gateway", "--listen", address.as_str(), "--metadata", &servers, "--via", routes, "--parent", &parent];
+            let flags = [
+                "gateway",
+                "--listen",
+                address.as_str(),
+                "--metadata",
+                &servers,
+                "--via",
+                routes,
+                "--parent",
+                &parent,
+            ];
             let mut arguments = Vec::from(flags.map(OsString::from));
-            arguments.extend(["--credential".into(), credentials::path(&self.cluster.data, principal).into()]);
+            arguments
+                .extend(["--credential".into(), credentials::path(&self.cluster.data, principal).into()]);
             specs.push(ProcessSpec {
                 name: format!("gateway {}", principal.name()),
                 program: program.clone(),

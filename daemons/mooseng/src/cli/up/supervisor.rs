@@ -3,10 +3,10 @@
 
 use super::logs;
 use crate::cli::process::open_log;
-use futures::{Stream, StreamExt, stream};
-use futures::channel::oneshot;
 use futures::channel::mpsc::{UnboundedReceiver, UnboundedSender, unbounded};
+use futures::channel::oneshot;
 use futures::future::{Either, select};
+use futures::{Stream, StreamExt, stream};
 use mooseng_machine::stderr;
 use rustix::fd::OwnedFd;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
@@ -98,7 +98,8 @@ impl Supervisor {
             pidfd: None,
             started: now,
             exits: 0,
-            start_at: Some(now), is_on: true,
+            start_at: Some(now),
+            is_on: true,
         });
         Self { children: children.collect(), config, exit_receiver, exit_sender }
     }
@@ -109,7 +110,11 @@ impl Supervisor {
         self.run_switched(stop, stream::empty()).await
     }
 
-    pub(super) async fn run_switched(mut self, stop: impl Future<Output = ()>, switches: impl Stream<Item = Switch> + Unpin) -> Result<(), String> {
+    pub(super) async fn run_switched(
+        mut self,
+        stop: impl Future<Output = ()>,
+        switches: impl Stream<Item = Switch> + Unpin,
+    ) -> Result<(), String> {
         let result = match select(pin!(stop), pin!(self.follow(switches))).await {
             Either::Left(((), _)) => Ok(()),
             Either::Right((why, _)) => Err(why),
@@ -223,8 +228,8 @@ impl Supervisor {
         let (name, log) = (&running.spec.name, running.spec.log.display());
         running.pidfd = None;
         if !running.is_on {
- return Ok(());
- }
+            return Ok(());
+        }
         if running.spec.optional && status.success() {
             stderr::log(format_args!("{name} exited and stays down until the cluster restarts"));
             return Ok(());

@@ -52,7 +52,10 @@ fn parse_mode(text: &str) -> Result<Mode, &'static str> {
     modes.find(|mode| mode_name(*mode) == text).ok_or("use convergent, home or strong")
 }
 
-pub(in crate::cli) async fn create(own: &RegionSession<'_>, options: &CreateOptions) -> Result<Printout, CliError> {
+pub(in crate::cli) async fn create(
+    own: &RegionSession<'_>,
+    options: &CreateOptions,
+) -> Result<Printout, CliError> {
     let CreateOptions { path, mode, regions, group } = options;
     let group = choose_group(own, *group).await?;
     let limits = default_limits(own, None).await?;
@@ -62,7 +65,10 @@ pub(in crate::cli) async fn create(own: &RegionSession<'_>, options: &CreateOpti
     Ok(Printout::new(line, json!({ "volume": volume.get(), "name": path, "group": group })))
 }
 
-pub(in crate::cli) async fn join(own: &RegionSession<'_>, options: &JoinOptions) -> Result<Printout, CliError> {
+pub(in crate::cli) async fn join(
+    own: &RegionSession<'_>,
+    options: &JoinOptions,
+) -> Result<Printout, CliError> {
     let JoinOptions { path, cache_size, group } = options;
     let group = choose_group(own, *group).await?;
     let limits = default_limits(own, *cache_size).await?;
@@ -73,9 +79,13 @@ pub(in crate::cli) async fn join(own: &RegionSession<'_>, options: &JoinOptions)
 }
 
 /// Held data may take a tenth of the disks. Servers that share a disk count once; a disk of 0 is unknown.
-async fn default_limits(own: &RegionSession<'_>, cache_bytes_max: Option<u64>) -> Result<LocalLimits, CliError> {
+async fn default_limits(
+    own: &RegionSession<'_>,
+    cache_bytes_max: Option<u64>,
+) -> Result<LocalLimits, CliError> {
     let servers = node::report(&mut own.namespace.leader()).await?.chunk_servers;
-    let disks = servers.iter().map(|chunk| ((chunk.disk, (chunk.disk == 0).then_some(chunk.server)), chunk.total));
+    let disks =
+        servers.iter().map(|chunk| ((chunk.disk, (chunk.disk == 0).then_some(chunk.server)), chunk.total));
     let total = BTreeMap::from_iter(disks).into_values().fold(0, u64::saturating_add);
     Ok(LocalLimits { cache_bytes_max, held_bytes_max: HELD_BYTES_MIN.max(total / 10) })
 }
@@ -89,7 +99,10 @@ async fn choose_group(own: &RegionSession<'_>, requested: Option<u64>) -> Result
         return mover(own).check_group("group", group).await.map(|()| group);
     }
     let groups = mover(own).balance(None).await?.groups;
-    Ok(groups.iter().min_by_key(|size| (size.load, size.memory_bytes)).map_or(GroupId::ROOT.0, |size| size.group))
+    Ok(groups
+        .iter()
+        .min_by_key(|size| (size.load, size.memory_bytes))
+        .map_or(GroupId::ROOT.0, |size| size.group))
 }
 
 async fn place(own: &RegionSession<'_>, volume: VolumeId, path: &str, group: u64) -> Result<(), CliError> {
@@ -101,5 +114,7 @@ async fn place(own: &RegionSession<'_>, volume: VolumeId, path: &str, group: u64
         Err(error) => Some(error.to_string()),
     };
     let Some(problem) = problem else { return Ok(()) };
-    Err(failed(format!("volume {path} works, but has not moved: {problem}; run `mooseng slot move {path} --to {group}`")))
+    Err(failed(format!(
+        "volume {path} works, but has not moved: {problem}; run `mooseng slot move {path} --to {group}`"
+    )))
 }

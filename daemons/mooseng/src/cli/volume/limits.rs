@@ -7,7 +7,8 @@ use crate::cli::output::{human_size, or_dash, table};
 use clap::Args;
 use mooseng_admin::conflicts::{ConflictError, call};
 use mooseng_volume::{
-    LocalLimits, MemberCommand, Order, Settings, TableEdit, VolumeCommand, VolumeQuery, VolumeReply, VolumeRequest,
+    LocalLimits, MemberCommand, Order, Settings, TableEdit, VolumeCommand, VolumeQuery, VolumeReply,
+    VolumeRequest,
 };
 use serde_json::json;
 
@@ -43,11 +44,15 @@ fn parse_failover_ms(text: &str) -> Result<u64, String> {
 pub(super) async fn set(own: &RegionSession<'_>, options: &SetOptions) -> Result<Printout, CliError> {
     let session = &own.namespace.session;
     let (volume, mut entry) = own.find_volume(&options.volume).await?;
-    let VolumeReply::Status(status) = call(session, volume, VolumeRequest::Query(VolumeQuery::Status)).await? else {
+    let VolumeReply::Status(status) =
+        call(session, volume, VolumeRequest::Query(VolumeQuery::Status)).await?
+    else {
         return Err(ConflictError::Unexpected.into());
     };
     if options.cache_size.is_some() && status.limits.cache_bytes_max.is_none() {
-        return Err(failed("cache-size: this region stores all data; remove the volume here, and join again".into()));
+        return Err(failed(
+            "cache-size: this region stores all data; remove the volume here, and join again".into(),
+        ));
     }
     let mut settings = status.settings.clone();
     settings.backlog_bytes_max = options.backlog.unwrap_or(settings.backlog_bytes_max);
@@ -60,7 +65,12 @@ pub(super) async fn set(own: &RegionSession<'_>, options: &SetOptions) -> Result
         held_bytes_max: options.held.unwrap_or(status.limits.held_bytes_max),
     };
     if limits != status.limits {
-        call(session, volume, VolumeRequest::Command(VolumeCommand::Member(MemberCommand::SetLimits(limits)))).await?;
+        call(
+            session,
+            volume,
+            VolumeRequest::Command(VolumeCommand::Member(MemberCommand::SetLimits(limits))),
+        )
+        .await?;
     }
     if settings != status.settings {
         own.order(Order::Configure { volume, settings: settings.clone() }).await?;
@@ -89,5 +99,8 @@ fn printout(settings: &Settings, limits: LocalLimits, invited: &[&str]) -> Print
         "failover_after_ms": settings.failover_after_ms,
         "invited": invited,
     });
-    Printout { lines: table(["BACKLOG", "HELD", "CACHE", "FAILOVER AFTER", "INVITED"], [row].into_iter()), json }
+    Printout {
+        lines: table(["BACKLOG", "HELD", "CACHE", "FAILOVER AFTER", "INVITED"], [row].into_iter()),
+        json,
+    }
 }

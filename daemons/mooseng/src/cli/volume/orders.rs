@@ -68,7 +68,11 @@ pub(super) enum VolumeOrder {
     },
 }
 
-pub(super) async fn run(own: &RegionSession<'_>, command: &VolumeOrder, is_json: bool) -> Result<(), CliError> {
+pub(super) async fn run(
+    own: &RegionSession<'_>,
+    command: &VolumeOrder,
+    is_json: bool,
+) -> Result<(), CliError> {
     let (volume, entry) = own.find_volume(command.volume()).await?;
     let path = entry.path;
     let mut json = json!({ "volume": volume.get(), "name": path });
@@ -83,7 +87,9 @@ pub(super) async fn run(own: &RegionSession<'_>, command: &VolumeOrder, is_json:
                 && !found.is_empty()
             {
                 differences(own, &found).await?.print(is_json)?;
-                return Err(failed(format!("{path} differs; run `mooseng volume resync` in the region that is wrong")));
+                return Err(failed(format!(
+                    "{path} differs; run `mooseng volume resync` in the region that is wrong"
+                )));
             }
             json["differences"] = json!([]);
             format!("{path} is equal in all regions")
@@ -114,7 +120,9 @@ pub(super) async fn run(own: &RegionSession<'_>, command: &VolumeOrder, is_json:
             format!("{name} no longer shares {path}")
         }
         VolumeOrder::Rm { yes: false, .. } => {
-            return Err(CliError::Usage("this deletes all files of the volume in this region; pass --yes".to_owned()));
+            return Err(CliError::Usage(
+                "this deletes all files of the volume in this region; pass --yes".to_owned(),
+            ));
         }
         VolumeOrder::Rm { .. } => {
             own.operator.remove_volume(volume).await.map_err(failed)?;
@@ -149,6 +157,7 @@ async fn differences(own: &RegionSession<'_>, found: &[(RegionId, InodeId)]) -> 
         let name = regions.get(region).map_or_else(|| region.get().to_string(), |entry| entry.name.clone());
         [name, inode.raw().to_string()]
     });
-    let objects = Vec::from_iter(rows.clone().map(|[region, inode]| json!({ "region": region, "inode": inode })));
+    let objects =
+        Vec::from_iter(rows.clone().map(|[region, inode]| json!({ "region": region, "inode": inode })));
     Ok(Printout { lines: table(["REGION", "INODE"], rows), json: json!({ "differences": objects }) })
 }

@@ -25,7 +25,12 @@ fn member(id: VolumeId) -> MemberStatus {
         is_home: false,
         successor: None,
         members: Default::default(),
-        settings: Settings { invited: Default::default(), backlog_bytes_max: 100, failover_after_ms: 400, level: 1 },
+        settings: Settings {
+            invited: Default::default(),
+            backlog_bytes_max: 100,
+            failover_after_ms: 400,
+            level: 1,
+        },
         limits: LocalLimits { cache_bytes_max: None, held_bytes_max: 100 },
         horizon: Default::default(),
         backlog_changes: 1,
@@ -48,9 +53,23 @@ fn link(regions: &mut Regions) -> &mut LinkReport {
 fn expect(level: Level, phrase: &str, fault: impl FnOnce(&mut Regions)) {
     let id = VolumeId::new(1).unwrap();
     let region = RegionId::new(1).unwrap();
-    let report = LinkReport { region, silent_ms: 0, round_trip_us: 9, clock_offset_ms: 0, bytes_sent: 0, bytes_received: 0 };
+    let report = LinkReport {
+        region,
+        silent_ms: 0,
+        round_trip_us: 9,
+        clock_offset_ms: 0,
+        bytes_sent: 0,
+        bytes_received: 0,
+    };
     let lags = vec![RegionLag { region: "r2".into(), is_cache: false, changes: 1, bytes: 1, age_ms: 60_000 }];
-    let volume = Volume { id, name: "/shared".into(), mode: Mode::Convergent, home: None, status: Some(member(id)), lags };
+    let volume = Volume {
+        id,
+        name: "/shared".into(),
+        mode: Mode::Convergent,
+        home: None,
+        status: Some(member(id)),
+        lags,
+    };
     let mut regions = Regions {
         name: "r1".into(),
         gateways: vec!["g1".into()],
@@ -75,7 +94,9 @@ fn a_volume_that_takes_no_writes_is_an_error_with_a_remedy() {
     expect(Level::Warning, "changes fail in about 1 minute", |regions| status(regions).backlog_bytes = 50);
     expect(Level::Error, "volume set /shared --backlog 4GiB", |regions| status(regions).backlog_bytes = 100);
     expect(Level::Error, "volume set /shared --held 4GiB", |regions| status(regions).held_bytes = 100);
-    expect(Level::Error, "read-only after a restore", |regions| status(regions).progress.phase = Phase::Restored);
+    expect(Level::Error, "read-only after a restore", |regions| {
+        status(regions).progress.phase = Phase::Restored
+    });
     for (mode, phrase) in [(Mode::Home, "its home r2 is silent"), (Mode::Strong, "most of its regions")] {
         expect(Level::Error, phrase, |regions| {
             regions.volumes[0].mode = mode;

@@ -29,12 +29,16 @@ const ROUND_TRIP_MAX: Duration = Duration::from_secs(60);
 const FAILURE_PAUSE: Duration = Duration::from_millis(1);
 
 fn socket_address(server: &Address) -> io::Result<SocketAddr> {
-    SocketAddr::from_abstract_name(format!("mooseng-wan-{}", server.as_str().replace("localhost:", "127.0.0.1:")))
+    SocketAddr::from_abstract_name(format!(
+        "mooseng-wan-{}",
+        server.as_str().replace("localhost:", "127.0.0.1:")
+    ))
 }
 
 /// Sends a command to the `mooseng up` that serves one of these addresses.
 pub(in crate::cli) fn ask_wan(servers: &[Address], command: &WanCommand) -> Result<WanState, CliError> {
-    let Some(mut stream) = servers.iter().find_map(|server| connect_to_own(&socket_address(server).ok()?)) else {
+    let Some(mut stream) = servers.iter().find_map(|server| connect_to_own(&socket_address(server).ok()?))
+    else {
         let line = "no `mooseng up --regions` serves these addresses; start it, or pass --servers";
         return Err(CliError::Other(line.to_owned()));
     };
@@ -43,7 +47,8 @@ pub(in crate::cli) fn ask_wan(servers: &[Address], command: &WanCommand) -> Resu
         stream.shutdown(Shutdown::Write)?;
         Ok(serde_json::from_reader(io::BufReader::new(&stream))?)
     };
-    let reply = exchange().unwrap_or_else(|error| Err(format!("`mooseng up` has not replied: {error}; run as its user")));
+    let reply = exchange()
+        .unwrap_or_else(|error| Err(format!("`mooseng up` has not replied: {error}; run as its user")));
     reply.map_err(CliError::Other)
 }
 
@@ -75,7 +80,8 @@ pub(super) struct Wan {
 
 impl Wan {
     pub(super) fn new(regions: &[Region], switches: UnboundedSender<Switch>) -> Result<Self, CliError> {
-        let mut wan = Self { regions: Vec::new(), directions: BTreeMap::new(), listeners: Vec::new(), switches };
+        let mut wan =
+            Self { regions: Vec::new(), directions: BTreeMap::new(), listeners: Vec::new(), switches };
         for region in regions {
             let name = &region.name;
             for other in regions.iter().filter(|other| other.name != *name) {
@@ -83,7 +89,8 @@ impl Wan {
                 wan.directions.insert((name.clone(), other.name.clone()), direction);
             }
             for server in region.servers() {
-                let failed = |error: io::Error| CliError::Other(format!("{server}: {error}; choose another --port"));
+                let failed =
+                    |error: io::Error| CliError::Other(format!("{server}: {error}; choose another --port"));
                 wan.listeners.push(listen(&server).map_err(failed)?);
             }
             let servers = region.servers().iter().map(Address::to_string).collect();
@@ -94,11 +101,16 @@ impl Wan {
 
     /// Starts a relay to each foreign gateway. Returns the value of `--via`.
     pub(super) async fn start_relays(&self, source: &Region, all: &[Region]) -> io::Result<String> {
-        let direction = |from: &Region, to: &Region| self.directions[&(from.name.clone(), to.name.clone())].clone();
+        let direction =
+            |from: &Region, to: &Region| self.directions[&(from.name.clone(), to.name.clone())].clone();
         let mut routes = Vec::new();
         for target in all.iter().filter(|target| target.name != source.name) {
             for gateway in &target.gateways {
-                let relay = relay::start(gateway.address.clone(), direction(source, target), direction(target, source));
+                let relay = relay::start(
+                    gateway.address.clone(),
+                    direction(source, target),
+                    direction(target, source),
+                );
                 routes.push(format!("{}={}", gateway.address, relay.await?));
             }
         }
@@ -108,7 +120,8 @@ impl Wan {
     /// Never returns.
     pub(super) async fn serve(mut self) {
         loop {
-            let accepted = select_all(self.listeners.iter().map(|listener| Box::pin(listener.accept()))).await.0;
+            let accepted =
+                select_all(self.listeners.iter().map(|listener| Box::pin(listener.accept()))).await.0;
             match accepted {
                 // The caller reports a failure.
                 Ok((stream, _)) => drop(timeout(COMMAND_MAX, self.answer(stream)).await),
@@ -132,9 +145,8 @@ impl Wan {
     async fn execute(&mut self, command: WanCommand) -> Result<(), String> {
         match command {
             WanCommand::Ls => Ok(()),
-            WanCommand::Cut { source, target, one_way } => {
-                self.change([Some(source.clone()), target], |link| link.cut |= !one_way || link.source == source)
-            }
+            WanCommand::Cut { source, target, one_way } => self
+                .change([Some(source.clone()), target], |link| link.cut |= !one_way || link.source == source),
             WanCommand::Heal { source, target } => self.change([source, target], |link| link.cut = false),
             WanCommand::Set { rtt: Some(rtt), .. } if rtt > ROUND_TRIP_MAX => {
                 Err("rtt: is too long; use at most 60s".to_owned())

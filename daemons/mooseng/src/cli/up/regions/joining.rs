@@ -20,7 +20,8 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::time::sleep;
 
-const VOLUMES: [(&str, Mode); 3] = [("/shared", Mode::Convergent), ("/mirror", Mode::Home), ("/strong", Mode::Strong)];
+const VOLUMES: [(&str, Mode); 3] =
+    [("/shared", Mode::Convergent), ("/mirror", Mode::Home), ("/strong", Mode::Strong)];
 /// Exists once all is set up. A later start brings back nothing that the user has removed.
 const JOINED: &str = "joined";
 const STEP_MAX: Duration = Duration::from_secs(120);
@@ -78,7 +79,8 @@ async fn open(region: &Region) -> Result<Namespace, CliError> {
     config.channel.cluster = cluster.id;
     let session = Session::open(&env, config).await?;
     user::take_new_root(&session).await.map_err(|error| failed(format!("the root directory: {error}")))?;
-    chunk_servers::wait(&env, region.servers(), cluster.chunks.iter().map(|peer| peer.server).collect()).await;
+    chunk_servers::wait(&env, region.servers(), cluster.chunks.iter().map(|peer| peer.server).collect())
+        .await;
     let settings = ClientSettings { servers: region.servers(), timeout: STEP_MAX, credential: None };
     Ok(Namespace { session, env, settings })
 }
@@ -100,11 +102,16 @@ async fn federate(regions: &[Region], sessions: &[Namespace]) -> Result<(), CliE
     }
     for (path, _) in VOLUMES {
         let (volume, _) = first.find_volume(path).await?;
-        let change = AttrChange { uid: Some(geteuid().as_raw()), gid: Some(getegid().as_raw()), ..AttrChange::default() };
+        let change = AttrChange {
+            uid: Some(geteuid().as_raw()),
+            gid: Some(getegid().as_raw()),
+            ..AttrChange::default()
+        };
         let reply = first.namespace.session.mutate(&Op::SetAttr { inode: volume.root(), change }).await?;
         reply.outcome.map_err(|refusal| CliError::Refused { path: path.to_owned(), refusal })?;
         for joiner in &all[1..] {
-            adding::join(joiner, &JoinOptions { path: path.to_owned(), cache_size: None, group: None }).await?;
+            adding::join(joiner, &JoinOptions { path: path.to_owned(), cache_size: None, group: None })
+                .await?;
         }
         try_join_all(all.iter().map(|member| member.order(Order::Sync(volume)))).await?;
     }

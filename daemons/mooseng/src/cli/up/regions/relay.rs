@@ -64,7 +64,11 @@ impl Direction {
         Ok(())
     }
 
-    async fn carry(&self, mut source: impl AsyncRead + Unpin, mut target: impl AsyncWrite + Unpin) -> io::Result<()> {
+    async fn carry(
+        &self,
+        mut source: impl AsyncRead + Unpin,
+        mut target: impl AsyncWrite + Unpin,
+    ) -> io::Result<()> {
         let (sender, mut receiver) = mpsc::channel::<(Instant, Vec<u8>)>(PIECES_MAX);
         let reading = async move {
             let mut buffer = vec![0; PIECE_BYTES];
@@ -74,7 +78,10 @@ impl Direction {
                 if sent > Instant::now() + QUEUE_MAX {
                     sleep_until(sent - QUEUE_MAX).await;
                 }
-                sender.send((sent + self.delay(), buffer[..length].to_vec())).await.map_err(io::Error::other)?;
+                sender
+                    .send((sent + self.delay(), buffer[..length].to_vec()))
+                    .await
+                    .map_err(io::Error::other)?;
             }
             io::Result::Ok(())
         };
@@ -94,13 +101,19 @@ impl Direction {
 }
 
 /// Relays to `target` until the process ends. Returns the address to connect to.
-pub(super) async fn start(target: Address, there: Arc<Direction>, back: Arc<Direction>) -> io::Result<SocketAddr> {
+pub(super) async fn start(
+    target: Address,
+    there: Arc<Direction>,
+    back: Arc<Direction>,
+) -> io::Result<SocketAddr> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let address = listener.local_addr()?;
     tokio::spawn(async move {
         loop {
             match listener.accept().await {
-                Ok((caller, _)) => drop(tokio::spawn(relay(caller, target.clone(), there.clone(), back.clone()))),
+                Ok((caller, _)) => {
+                    drop(tokio::spawn(relay(caller, target.clone(), there.clone(), back.clone())))
+                }
                 Err(_) => sleep(ACCEPT_PAUSE).await,
             }
         }
@@ -108,7 +121,12 @@ pub(super) async fn start(target: Address, there: Arc<Direction>, back: Arc<Dire
     Ok(address)
 }
 
-async fn relay(caller: TcpStream, target: Address, there: Arc<Direction>, back: Arc<Direction>) -> io::Result<()> {
+async fn relay(
+    caller: TcpStream,
+    target: Address,
+    there: Arc<Direction>,
+    back: Arc<Direction>,
+) -> io::Result<()> {
     // TCP's handshake needs both directions.
     there.wait_until_open().await?;
     back.wait_until_open().await?;
