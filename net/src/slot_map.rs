@@ -108,6 +108,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_map_has_lines_for_volumes_only_once_they_move() {
+        let slot = Slot::new(SLOTS + 7).unwrap();
+        let mut sent = SlotMap { version: 1, slots: SlotTable::initial(2), ..SlotMap::default() };
+        assert_eq!(sent.newer_than(0).unwrap().owners.len(), usize::from(SLOTS));
+        sent.slots.update(slot, Ownership { group: GroupId(2), epoch: 2 });
+        let mut received = SlotMap::default();
+        received.merge(sent.newer_than(0).unwrap()).unwrap();
+        assert_eq!(received.slots.owner(slot), GroupId(2));
+    }
+
+    #[test]
     fn a_map_does_not_undo_a_newer_hint() {
         let servers = [1, 2, 3].map(|group| (GroupId(group), vec![Address::new(format!("s{group}:1"))]));
         let old = SlotMap {

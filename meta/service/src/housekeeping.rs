@@ -3,7 +3,7 @@
 use crate::FileStateMachine;
 use crate::sessions::awaited::{ATTACH_GRACE, AwaitedList};
 use crate::slots::handover::Handover;
-use crate::volumes::is_collectable;
+use crate::volumes::awaits_collection;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::{limit, plant, probe};
@@ -78,7 +78,7 @@ impl FileStateMachine {
             || self.barrier_until.is_some()
             || state.has_cuts()
             || state.has_returns()
-            || state.orphans_from(None).any(|orphan| is_collectable(state, orphan))
+            || state.orphans_from(None).any(|orphan| !state.is_pinned(orphan))
             || self.volumes.has_timed_work(state)
             || !self.known_groups.slots().news_for(state, 1).is_empty()
     }
@@ -147,11 +147,11 @@ impl FileStateMachine {
         let now = self.group.now();
         let ids_max = self.ids_per_command();
         let (state, leases) = (&self.group.state, &mut self.leasing.table);
-        self.opens.forget_collected(|inode| state.is_orphan(inode) && !state.is_pinned(inode));
+        self.opens.forget_collected(|inode| awaits_collection(state, inode));
         let orphans =
             state.orphans_from(plant!("orphan-kept-for-ever", None, state.orphans_from(None).next()));
         let orphans = orphans.filter(|orphan| !Handover::covers(self.handover.as_ref(), *orphan));
-        let orphans = orphans.filter(|orphan| is_collectable(state, *orphan));
+        let orphans = orphans.filter(|orphan| !state.is_pinned(*orphan));
         // The writer of a temporary file keeps its delegation. A reader may only have deferred its close.
         let orphans = orphans.filter(|orphan| !self.opens.has_writer(*orphan));
         // Clients may serve an orphan from their cache until its leases are recalled.

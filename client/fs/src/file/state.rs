@@ -216,7 +216,7 @@ impl FileState {
         }
         let bytes = plant!("length-never-shrinks", size.bytes, size.bytes.max(known.bytes));
         self.truncations += u64::from(bytes < known.bytes);
-        self.committed.set(Size { bytes, ..size });
+        self.committed.set(Size { bytes, replacements: size.replacements.max(known.replacements), ..size });
     }
 
     pub(super) fn invalidate_maps(&mut self) {

@@ -66,8 +66,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_handles_of_an_earlier_mount_are_stale() {
+        let handles = Handles::new(2, 100);
+        assert_eq!(handles.add(()), Ok(HandleId(100)));
+        assert_eq!(handles.get(HandleId(1)), Err(FsError::Refused(Refusal::Stale)));
+        assert_eq!(handles.get(HandleId(101)), Err(FsError::BadHandle));
+    }
+
+    #[test]
     fn handle_numbers_are_not_reused() {
-        let handles = Handles::new(2);
+        let handles = Handles::new(2, 1);
         let first = handles.add("a").unwrap();
         assert_eq!(*handles.remove(first).unwrap(), "a");
         let second = handles.add("b").unwrap();
@@ -78,7 +86,7 @@ mod tests {
 
     #[test]
     fn the_table_is_bounded() {
-        let handles = Handles::new(2);
+        let handles = Handles::new(2, 1);
         let first = handles.add(1).unwrap();
         handles.add(2).unwrap();
         assert_eq!(handles.add(3), Err(FsError::TooManyHandles));

@@ -19,6 +19,8 @@ const ATTEMPT_MIN: Duration = Duration::from_millis(50);
 /// The first and the longest wait for a new owner to serve its slot.
 const ARRIVAL_WAIT_MIN: Duration = Duration::from_millis(1);
 const ARRIVAL_WAIT_MAX: Duration = Duration::from_millis(100);
+/// The pause before a pending change is repeated. During a resync, the leader does not hold it.
+const PENDING_WAIT: Duration = Duration::from_millis(20);
 
 /// The retry state of one call, which tries one server after another.
 pub(super) struct RetryState<'a> {
@@ -85,7 +87,7 @@ impl<'a> RetryState<'a> {
     /// The leader has held a change for as long as it may. The change goes on in other regions.
     pub(super) fn on_pending(&mut self) {
         self.maybe_executed = true;
-        self.wait = ARRIVAL_WAIT_MIN;
+        self.wait = PENDING_WAIT;
         self.last = "the volume waits for other regions; see `mooseng status`".to_owned();
     }
 

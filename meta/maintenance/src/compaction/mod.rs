@@ -394,7 +394,9 @@ impl Planner {
 
     fn end_region(&mut self, state: &State) {
         let mut region = std::mem::take(&mut self.region);
-        region.retain(|extent| !state.is_remote(extent.slice));
+        // The data that a change log holds are freed soon.
+        let is_held = self.inode.volume().is_some_and(|volume| volume.held_file() == self.inode);
+        region.retain(|extent| !is_held && !state.is_remote(extent.slice));
         // A job with too few extents could not reduce fragmentation.
         let can_join = self.policy.may_defragment && self.config.extents_max > self.config.joins_min;
         let joined = ranges(&region).map_or(0, |ranges| region.len() - ranges.len());

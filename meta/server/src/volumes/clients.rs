@@ -5,7 +5,7 @@
 use super::{PROPOSALS_MAX, volume_id};
 use crate::MetaServer;
 use mooseng_core::env::timeout_at;
-use mooseng_core::id::{InodeId, VolumeId};
+use mooseng_core::id::{IdKind, InodeId, VolumeId};
 use mooseng_core::namespace::{Answer, Op};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
@@ -75,8 +75,8 @@ impl MetaServer {
                     };
                 }
                 Reply::Recall(inodes) => {
-                    // The client has invalidated only what the operation itself changes.
-                    client.inodes.clear();
+                    // Of a directory, the client has invalidated only the names in its operation.
+                    client.inodes.retain(|inode| inode.kind() == IdKind::File || !inodes.contains(inode));
                     client.epoch = 0;
                     if let CommandKind::Mutate { plan, .. } = &mut kind {
                         plan.get_or_insert_default().recalled.extend(inodes);

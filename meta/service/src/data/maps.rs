@@ -2,7 +2,6 @@
 
 use crate::admission::Admission;
 use crate::request::{NO_SPACE, PendingChange};
-use crate::volumes::is_collectable;
 use crate::{ChangeInfo, FileStateMachine};
 use futures::channel::oneshot;
 use mooseng_core::event::Event;
@@ -228,7 +227,7 @@ impl FileStateMachine {
             CommandKind::Collect { orphans } if self.group.leads() => {
                 let left = orphans.into_iter().filter(|orphan| self.group.state.is_orphan(*orphan));
                 let orphans: Vec<InodeId> =
-                    left.filter(|orphan| is_collectable(&self.group.state, *orphan)).collect();
+                    left.filter(|orphan| !self.group.state.is_pinned(*orphan)).collect();
                 if !orphans.is_empty() {
                     self.propose_own(CommandKind::Collect { orphans });
                 }

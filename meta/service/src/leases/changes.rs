@@ -144,12 +144,8 @@ impl LeaseTable {
     pub(crate) fn resolve_names_again(&mut self, state: &State) {
         let Changes { in_flight, touched, .. } = &mut self.changes;
         for (number, change) in in_flight.iter_mut().filter(|(_, change)| !change.inodes.is_empty()) {
-            let mut found = Vec::from_iter(change.inodes.iter().filter_map(|inode| state.alias_of(*inode)));
-            for (parent, name) in change.keys.iter().filter(|(parent, _)| parent.volume().is_some()) {
-                let parent = state.alias_of(*parent).unwrap_or(*parent);
-                found.extend(state.find(parent, name).ok().map(|(_, inode)| inode));
-            }
-            for inode in found {
+            let names = change.keys.iter().filter(|(parent, _)| parent.volume().is_some());
+            for (_, inode) in names.filter_map(|(parent, name)| state.find(*parent, name).ok()) {
                 if !change.inodes.contains(&inode) {
                     change.inodes.push(inode);
                     touched.insert(inode, *number);

@@ -8,7 +8,7 @@ use crate::request::{ChangeReply, ClientState, ReadReply};
 use crate::sessions::opens::OpenUpdate;
 use crate::slots::handover::Handover;
 use crate::transaction::needs_leader;
-use crate::volumes::{names_alias, new_extents_max, new_inline_memory};
+use crate::volumes::{new_extents_max, new_inline_memory};
 use mooseng_core::event::Event;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::lease::Poll;
@@ -289,9 +289,7 @@ impl FileStateMachine {
                     self.group.now(),
                 );
                 self.leasing.table.finish(proposal.change.number);
-            } else if !self.is_still_confined(&proposal.kind, &proposal.client)
-                || names_alias(&self.group.state, &proposal.kind)
-            {
+            } else if !self.is_still_confined(&proposal.kind, &proposal.client) {
                 self.leasing.table.finish(proposal.change.number);
                 let _ = proposal.reply.send(Err(Denied::Overloaded));
             } else {

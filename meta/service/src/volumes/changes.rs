@@ -34,12 +34,6 @@ pub fn is_regional(op: &Op) -> bool {
     )
 }
 
-/// Does the change name a directory that is united into another one?
-pub(crate) fn names_alias(state: &State, kind: &CommandKind) -> bool {
-    let CommandKind::Mutate { op, .. } = kind else { return false };
-    op.inodes().into_iter().flatten().any(|inode| state.alias_of(inode).is_some())
-}
-
 /// `None` unless the change is in an outbox. True: the home's reply is here.
 fn forward_stage(state: &State, kind: &CommandKind) -> Option<bool> {
     let CommandKind::Mutate { session, sequence, op, .. } = kind else { return None };
@@ -75,16 +69,13 @@ impl FileStateMachine {
     pub(crate) fn adapt_to_volume(&self, volume: VolumeId, pending: &mut PendingChange) {
         let state = &self.group.state;
         let PendingChange { kind, client, .. } = pending;
-        let has_alias = names_alias(state, kind);
+
         let forwards = state.availability(volume) == Availability::Forwards;
         // Under a lease, the client would put the operation's effects into its cache. These may not be the last ones.
-        if has_alias || forwards || self.is_forwarded(kind) {
+        if forwards || self.is_forwarded(kind) {
             client.epoch = 0;
         }
         let CommandKind::Mutate { op, .. } = kind else { return };
-        if has_alias {
-            *op = op.clone().map(|inode| state.alias_of(inode).unwrap_or(inode));
-        }
         if let Op::Commit { terms, .. } = op
             && forwards
             && let Some(led) = self.volumes.led.get(&volume)
@@ -100,22 +91,19 @@ impl FileStateMachine {
     /// Must a change that has no cached reply stay out of the log for now?
     pub(crate) fn waits_for_volume(&self, volume: VolumeId, kind: &CommandKind) -> bool {
         let state = &self.group.state;
-        let CommandKind::Mutate { session, op, .. } = kind else { return false };
-        let availability = state.availability(volume);
+        let CommandKind::Mutate { op, .. } = kind else { return false };
+
         if !self.group.is_ready_leader() {
             return true;
         }
         if let Some(has_reply) = forward_stage(state, kind) {
-            return !has_reply || availability == Availability::Waits;
-        }
-        if self.volumes.fenced.contains(session) {
-            return true;
+            return !has_reply;
         }
         // A withdrawal frees a place in its client's window.
         if op.inodes()[0] == Some(InodeId::unused_in(volume.slot())) {
             return false;
         }
-        match availability {
+        match state.availability(volume) {
             Availability::Waits => true,
             Availability::Writes => !self.may_make_changes(volume),
             Availability::Forwards => {

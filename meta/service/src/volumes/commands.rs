@@ -60,7 +60,7 @@ impl FileStateMachine {
             VolumeCommand::Execute { .. } => {
                 state.availability(step.volume) == Availability::Writes && !self.may_make_changes(step.volume)
             }
-            VolumeCommand::Merge { .. } => is_draining && state.forwarded(step.volume, 1).is_empty(),
+            VolumeCommand::Merge { .. } => is_draining && !state.has_outbox(step.volume.slot()),
             _ => false,
         };
         if waits || !self.group.is_ready_leader() {

@@ -12,7 +12,6 @@ mod safety;
 pub use cache::LostRange;
 pub use calls::{Shown, VolumeCall};
 pub use changes::is_regional;
-pub(crate) use changes::names_alias;
 pub(crate) use commands::{new_extents_max, new_inline_memory};
 
 use crate::FileStateMachine;
@@ -20,7 +19,7 @@ use crate::request::{PendingChange, PendingRead};
 use crate::transaction::RequestId;
 use cache::{Demands, Eviction};
 use changes::DroppedInodes;
-use mooseng_core::id::{InodeId, SessionId, VolumeId};
+use mooseng_core::id::{InodeId, VolumeId};
 use mooseng_core::time::Instant;
 use mooseng_meta_raft::handle::{Denied, Responder};
 use mooseng_meta_state::command::{CommandKind, GroupCommand};
@@ -44,8 +43,6 @@ pub(crate) struct LedVolumes {
     is_loaded: bool,
     /// The volumes whose waiting calls need a review.
     changed: BTreeSet<VolumeId>,
-    /// The sessions that have lost their locks or forwarded changes, and will be evicted.
-    fenced: BTreeSet<SessionId>,
 }
 
 /// Held calls count toward no limit of the group. Otherwise they could keep out the merge that they wait for.
@@ -107,16 +104,15 @@ impl LedVolumes {
     pub(crate) fn may_release(&self, state: &State, slots: &SlotSet) -> bool {
         slots.iter().filter_map(|slot| slot.volume()).all(|volume| {
             let safety = self.led.get(&volume).and_then(|led| led.safety.as_ref());
-            safety.is_none_or(Safety::is_all_safe) && state.forwarded(volume, 1).is_empty()
+            safety.is_none_or(Safety::is_all_safe) && !state.has_outbox(volume.slot())
         })
     }
 }
 
-/// May the orphan be proposed for collection, if it is neither open nor leased?
-pub(crate) fn is_collectable(state: &State, orphan: InodeId) -> bool {
-    orphan
-        .volume()
-        .is_none_or(|volume| !state.is_pinned(orphan) && state.availability(volume) != Availability::Waits)
+/// May a `Collect` that was proposed for this inode still delete it?
+pub(crate) fn awaits_collection(state: &State, inode: InodeId) -> bool {
+    let waits = |volume| state.availability(volume) == Availability::Waits;
+    state.is_orphan(inode) && (!state.is_pinned(inode) || inode.volume().is_some_and(waits))
 }
 
 impl FileStateMachine {
@@ -134,7 +130,6 @@ impl FileStateMachine {
         for volume in BTreeSet::from_iter(known.chain(self.group.state.volumes())) {
             self.refresh_volume(volume);
         }
-        self.volumes.fenced = self.group.state.fenced_sessions().into_iter().collect();
     }
 
     /// Follows the member's phase, role and limits.
@@ -204,7 +199,7 @@ impl FileStateMachine {
     fn follow_step(&mut self, step: &VolumeStep) {
         self.refresh_volume(step.volume);
         self.follow_replay();
-        self.volumes.fenced = self.group.state.fenced_sessions().into_iter().collect();
+
         if step.command == VolumeCommand::Continue {
             self.volumes.led.entry(step.volume).and_modify(|led| led.is_continuing = false);
             self.continue_volume(step.volume);
@@ -215,7 +210,7 @@ impl FileStateMachine {
     fn follow_replay(&mut self) {
         let state = &self.group.state;
         self.leasing.table.resolve_names_again(state);
-        self.opens.forget_collected(|inode| state.is_orphan(inode) && !state.is_pinned(inode));
+        self.opens.forget_collected(|inode| awaits_collection(state, inode));
     }
 
     /// Goes on with the calls whose volumes have changed.
