@@ -1,1 +1,71 @@
-//! The merge rules of volumes.
+//! The merge rules of volumes, M1 to M8. They turn a change into edits of the tree that programs see.
+//!
+//! The tree is a function of the set of merged changes. This crate knows no slices, sessions or members.
+
+mod attributes;
+mod claims;
+mod conflict_list;
+mod describing;
+mod directories;
+mod edits;
+mod forgetting;
+mod links;
+mod moves;
+mod names;
+mod order;
+mod pass;
+mod queries;
+mod table;
+#[cfg(test)]
+mod tests;
+mod validation;
+mod versions;
+
+pub use conflict_list::conflicts;
+pub use describing::describe;
+pub use forgetting::{can_forget, forget};
+pub use queries::{
+    conflicts_count, has_contested, has_history, history_bytes, needs_version, on_collected, place, version,
+};
+pub use validation::validate;
+
+use mooseng_core::id::{RegionId, VolumeId};
+use mooseng_volume::{Change, TreeEdit, VolumeError, VolumeStore};
+use pass::Pass;
+use std::collections::BTreeMap;
+
+type Result<T> = std::result::Result<T, VolumeError>;
+
+pub struct Context<'a> {
+    pub volume: VolumeId,
+    /// Only a convergent volume has concurrent changes.
+    pub keeps_history: bool,
+    pub region_names: &'a BTreeMap<RegionId, String>,
+}
+
+#[derive(Default, Debug)]
+pub struct Merged {
+    pub edits: Vec<TreeEdit>,
+    /// The number of records read.
+    pub work: u64,
+}
+
+/// Records a change of this region, whose steps the tree shows already. It needs edits only if [`has_contested`].
+pub fn record(store: &mut dyn VolumeStore, context: &Context<'_>, change: &Change) -> Result<Merged> {
+    let mut pass = Pass::new(store, context)?;
+    pass.is_local = true;
+    pass.apply(change)
+}
+
+/// Merges a valid change, once and after its causes. After an error the caller discards the written records.
+pub fn merge(store: &mut dyn VolumeStore, context: &Context<'_>, change: &Change) -> Result<Merged> {
+    Pass::new(store, context)?.apply(change)
+}
+
+fn malformed(what: &str) -> VolumeError {
+    VolumeError::Malformed(what.to_owned())
+}
+
+fn require(condition: bool, what: &str) -> Result<()> {
+    if condition { Ok(()) } else { Err(malformed(what)) }
+}

@@ -1,0 +1,96 @@
+//! The list of conflicts. It only reports: no rule reads it.
+
+use crate::claims::ClaimId;
+use crate::directories::Directory;
+use crate::order::Dot;
+use crate::pass::Pass;
+use crate::table::{self, Table};
+use crate::{Result, place};
+use mooseng_core::fields;
+use mooseng_core::id::InodeId;
+use mooseng_volume::{Conflict, ConflictKind, Place, Records, Tag};
+
+/// Why an inode is listed. It keeps the latest reason of each kind and link.
+pub(crate) struct Reason {
+    pub(crate) kind: ConflictKind,
+    pub(crate) tag: Tag,
+    pub(crate) dot: Dot,
+    pub(crate) wanted: Place,
+}
+
+fields!(struct Reason { kind, tag, dot, wanted });
+
+impl Reason {
+    pub(crate) fn of(kind: ConflictKind, claim: &ClaimId) -> Self {
+        Self { kind, tag: claim.tag, dot: claim.added, wanted: claim.place.clone() }
+    }
+}
+
+struct Listed {
+    inode: InodeId,
+    reasons: Vec<Reason>,
+}
+
+fields!(struct Listed { inode, reasons });
+
+/// One conflict for each listed inode, in the order of their ids.
+pub fn conflicts(records: &dyn Records, after: Option<InodeId>, limit: usize) -> Vec<Conflict> {
+    let prefix = Table::Conflicts.key();
+    let mut start = after.map_or_else(|| prefix.clone(), |inode| Table::Conflicts.of(inode).successor());
+    let mut found = Vec::new();
+    while found.len() < limit
+        && let Ok(Some((key, listed))) = table::seek::<Listed>(records, &prefix, &start)
+    {
+        found.extend(listed.reasons.first().map(|reason| conflict(records, listed.inode, reason)));
+        start = key.successor();
+    }
+    found
+}
+
+fn conflict(records: &dyn Records, inode: InodeId, reason: &Reason) -> Conflict {
+    let claim = ClaimId { place: reason.wanted.clone(), added: reason.dot, inode, tag: reason.tag };
+    let shown = crate::queries::shown_at(records, &claim).or_else(|| place(records, inode));
+    let mut wanted = claim.place;
+    if let Ok(Some(parent)) = table::get::<Directory>(records, &Table::Directories.of(wanted.directory)) {
+        wanted.directory = parent.host.unwrap_or(wanted.directory);
+    }
+    Conflict { kind: reason.kind, inode, place: shown.unwrap_or_else(|| wanted.clone()), wanted, stamp: reason.dot.stamp }
+}
+
+impl Pass<'_> {
+    pub(crate) fn set_conflict(&mut self, inode: InodeId, reason: Reason, is_listed: bool) -> Result<()> {
+        self.alter_reasons(inode, |reasons| {
+            match reasons.binary_search_by_key(&(reason.kind, reason.tag), |old| (old.kind, old.tag)) {
+                Ok(index) if is_listed && reasons[index].dot < reason.dot => reasons[index] = reason,
+                Ok(index) if !is_listed && reasons[index].dot == reason.dot => {
+                    reasons.remove(index);
+                }
+                Err(index) if is_listed => reasons.insert(index, reason),
+                _ => {}
+            }
+        })
+    }
+
+    pub(crate) fn clear_known_conflicts(&mut self, inode: InodeId) -> Result<()> {
+        let event = self.event.clone();
+        self.alter_reasons(inode, |reasons| reasons.retain(|reason| !event.knew(reason.dot)))
+    }
+
+    pub(crate) fn clear_conflicts(&mut self, inode: InodeId) -> Result<()> {
+        self.alter_reasons(inode, Vec::clear)
+    }
+
+    fn alter_reasons(&mut self, inode: InodeId, alter: impl FnOnce(&mut Vec<Reason>)) -> Result<()> {
+        let key = Table::Conflicts.of(inode);
+        let mut reasons = self.get::<Listed>(&key)?.map(|listed| listed.reasons).unwrap_or_default();
+        let others = self.summary.conflicts.saturating_sub(u64::from(!reasons.is_empty()));
+        alter(&mut reasons);
+        self.summary.conflicts = others.saturating_add(u64::from(!reasons.is_empty()));
+        if reasons.is_empty() {
+            self.delete(&key);
+        } else {
+            self.put(&key, &Listed { inode, reasons });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,159 @@
+//! M4: of several versions with the same base, the one begun first stays the file. Each other becomes a copy.
+
+use crate::forgetting::Due;
+use crate::links::{File, Link};
+use crate::order::{Dot, Event};
+use crate::pass::Pass;
+use crate::table::Table;
+use crate::{Result, malformed, require};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::Name;
+use mooseng_core::{fields, plant};
+use mooseng_volume::{Attribute, Change, Effect, FileWrite, Place, TreeEdit, Version};
+use std::collections::BTreeSet;
+
+/// A version above the horizon, with all that a conflict copy would begin with.
+pub(crate) struct Written {
+    pub(crate) event: Event,
+    /// The file that the writer wrote to.
+    pub(crate) named: InodeId,
+    /// The file that shows this version. Valid only while no version is based on it.
+    pub(crate) owner: InodeId,
+    base: Version,
+    place: Option<Place>,
+    /// The attributes that the same change gave the file.
+    pub(crate) attributes: Vec<Attribute>,
+}
+
+fields!(struct Written { event, named, owner, base, place, attributes });
+
+impl Pass<'_> {
+    pub(crate) fn add_version(
+        &mut self,
+        change: &Change,
+        write: &FileWrite,
+        base: Version,
+        place: Option<&Place>,
+    ) -> Result<()> {
+        let version = write.version;
+        let dot = self.event.dot;
+        let is_used = self.has(&Table::Versions.of(version)) || self.has(&Table::Files.of(version));
+        require(!is_used, "a new version exists already")?;
+        let named = self.alter_file(write.file, |_| {})?;
+        let branch = self.branch_after(base)?;
+        let last = branch.last().copied().unwrap_or(base);
+        let owner = if named.version == last { write.file } else { self.written(last)?.owner };
+        require(self.file(owner)?.version == last, "the base of a write")?;
+
+        let attributes = change.effects.iter().filter_map(|effect| match effect {
+            Effect::Set { inode, value, .. } if *inode == write.file => Some(value.clone()),
+            _ => None,
+        });
+        let mut written = Written {
+            event: self.event.clone(),
+            named: write.file,
+            owner,
+            base,
+            place: place.cloned(),
+            attributes: attributes.collect(),
+        };
+        if let Some(&rival) = branch.first() {
+            let other = self.written(rival)?;
+            if plant!("newest-version-stays", dot < other.event.dot, dot > other.event.dot) {
+                self.fork(owner, rival, &other)?;
+                let moved = Written { owner: rival, ..self.written(last)? };
+                self.put(&Table::Versions.of(last), &moved);
+            } else {
+                self.fork(owner, version, &written)?;
+                written.owner = version;
+            }
+        }
+        let file = written.owner;
+        self.alter_file(file, |record| {
+            record.version = version;
+            record.is_version_deleted = false;
+        })?;
+        self.pending.files.insert(file);
+        self.pending.edits.extend(branch.into_iter().rev().map(|version| TreeEdit::Undo { file, version }));
+        if !self.is_local {
+            self.pending.edits.push(TreeEdit::Write(FileWrite { file, ..write.clone() }));
+        }
+        if self.context.keeps_history { self.keep_version(version, &written, named.original) } else { Ok(()) }
+    }
+
+    fn keep_version(&mut self, version: Version, written: &Written, original: InodeId) -> Result<()> {
+        let dot = self.event.dot;
+        if written.owner != version {
+            self.put(&Table::Successors.of(written.base), &version);
+        }
+        self.put(&Table::Versions.of(version), written);
+        self.schedule(dot, Due::Version { version, original });
+        if let Some(place) = &written.place {
+            self.alter_directory(place.directory, |parent| parent.needed = parent.needed.max(dot))?;
+        }
+        self.revoke_privileges(original)
+    }
+
+    /// Makes a conflict copy with the present contents of `source`.
+    fn fork(&mut self, source: InodeId, copy: InodeId, first: &Written) -> Result<()> {
+        let node = self.node_of_copy(first)?;
+        self.pending.edits.push(TreeEdit::Create { inode: copy, node });
+        self.pending.edits.push(TreeEdit::Fork { source, copy });
+        let record = File::copy_of(&self.file(source)?);
+        self.put(&Table::Files.of(copy), &record);
+        self.pending.files.insert(copy);
+        let place = match &first.place {
+            Some(place) => place.clone(),
+            None => Place {
+                directory: self.context.volume.root(),
+                name: Name::new(b"unnamed".to_vec()).map_err(|_| malformed("name"))?,
+            },
+        };
+        let link = Link { is_copy: true, ..Link::new(copy, copy, place, first.event.dot) };
+        self.save_link(&link)
+    }
+
+    fn written(&self, version: Version) -> Result<Written> {
+        self.get::<Written>(&Table::Versions.of(version))?.ok_or_else(|| malformed("an unknown version"))
+    }
+
+    /// The versions that follow `base` in its file, oldest first.
+    fn branch_after(&self, base: Version) -> Result<Vec<Version>> {
+        let mut branch = Vec::new();
+        let mut last = base;
+        while let Some(next) = self.get::<Version>(&Table::Successors.of(last))? {
+            // Floyd's test for a cycle needs no set of a long branch.
+            require(branch.get(branch.len() / 2) != Some(&next), "versions form a cycle")?;
+            branch.push(next);
+            last = next;
+        }
+        Ok(branch)
+    }
+
+    /// The versions that lead to `last`, newest first, down to the one that the file had at `time`.
+    pub(crate) fn versions_since(&self, last: Version, time: Dot) -> Result<Vec<(Dot, Version)>> {
+        let mut found = Vec::new();
+        let mut visited = BTreeSet::new();
+        let mut version = last;
+        while let Some(written) = self.get::<Written>(&Table::Versions.of(version))? {
+            require(visited.insert(version), "versions form a cycle")?;
+            found.push((written.event.dot, version));
+            if written.event.dot <= time {
+                return Ok(found);
+            }
+            version = written.base;
+        }
+        found.push((Dot::default(), version));
+        Ok(found)
+    }
+
+    /// Every later write knew a stable version, so none has the same base.
+    pub(crate) fn forget_version(&mut self, version: Version) -> Result<()> {
+        let successor = Table::Successors.of(self.written(version)?.base);
+        if self.get::<Version>(&successor)? == Some(version) {
+            self.delete(&successor);
+        }
+        self.delete(&Table::Versions.of(version));
+        Ok(())
+    }
+}
