@@ -27,6 +27,7 @@ pub mod slots;
 mod state;
 mod store;
 pub mod transaction;
+pub mod volumes;
 
 #[cfg(test)]
 mod tests;

@@ -20,6 +20,13 @@ pub const EXTENTS_MAX: usize = 512;
 pub const INLINE_BYTES: usize = 128 << 10;
 
 pub fn query(state: &State, caller: &Caller, query: &Query) -> Outcome {
+    match query.inode().volume() {
+        Some(volume) => crate::volumes::query(state, volume, caller, query),
+        None => query_tables(state, caller, query),
+    }
+}
+
+pub(crate) fn query_tables(state: &State, caller: &Caller, query: &Query) -> Outcome {
     match query {
         Query::Lookup { parent, name } => {
             permission::may_search(caller, state.directory(*parent)?)?;

@@ -31,6 +31,7 @@ use crate::store::slot_records::slot_records;
 use crate::store::summary::Summary;
 use crate::store::tables;
 use crate::store::tree::Tree;
+use crate::volumes::{DecodedFederation, FederationPart, RecordPart};
 use crate::{
     AllocatedReplica, Amount, AnswerKey, Arrival, Balancing, CachedReply, CachingSession, CallId,
     ChunkServerRecord, CommitRecord, Counter, Cut, Departure, EntryKey, EntryLookup, EntryRecord, ExtentKey,
@@ -39,12 +40,13 @@ use crate::{
     SlotSet, StateConfig, StateRecord, StateTable, SymlinkTarget, Table, TableVisitor, Usage, Xattr,
     XattrKey,
 };
-use mooseng_core::id::{GroupId, IdKind, InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot};
+use mooseng_core::id::{GroupId, IdKind, InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot, VolumeId};
 use mooseng_core::level::Level;
 use mooseng_core::namespace::{Acl, Attr, FileKind, Name, Quota, Refusal};
 use mooseng_core::slot_table::Ownership;
 use mooseng_core::time::{Stamp, WallTime};
 use mooseng_core::{plant, probe};
+use mooseng_volume::Change;
 use std::sync::Arc;
 
 tables::state! {
@@ -84,6 +86,7 @@ tables::state! {
         pub(crate) quotas: BySlot<StateTable<Quota>>,
         pub(crate) orphan_limits: BySlot<StateTable<OrphanLimit>>,
         pub(crate) slot_backups: BySlot<StateTable<slot_backups::SlotBackups>>,
+        pub(crate) volume_parts: BySlot<StateTable<RecordPart>>,
     }
     // Derived, each partition from its own slot's records alone. They move with the slot as they are.
     slot_indexes {
@@ -146,6 +149,7 @@ tables::state! {
         pub(crate) recounts: StateTable<Recount>,
         pub(crate) allowances: StateTable<Allowance>,
         pub(crate) quota_version: StateTable<QuotaVersion>,
+        pub(crate) federation_parts: StateTable<FederationPart>,
     }
     // Derived from the tables, so neither hashed nor in an image.
     indexes {
@@ -156,6 +160,7 @@ tables::state! {
         /// Sessions by their nonce.
         pub(crate) nonces: Tree<Nonce, SessionId>,
         pub(crate) owners: Owners,
+        pub(crate) federation: DecodedFederation,
         /// The items of all intents.
         pub(crate) locked_items: Tree<(Item, IntentId), ()>,
         /// Intents by the call that created them.
@@ -292,7 +297,7 @@ impl State {
     }
 
     pub fn attr(&self, inode: InodeId) -> Option<Attr> {
-        self.inodes.get(&inode).map(|record| record.attr(inode))
+        self.inodes.get(&inode).map(|record| self.with_replacements(record.attr(inode)))
     }
 
     /// Every inode, by slot and id.
@@ -417,6 +422,9 @@ impl State {
     pub(crate) fn remove_inode(&mut self, inode: InodeId) {
         if inode.kind() == IdKind::Directory {
             self.forget_totals(inode);
+            if let Some(volume) = inode.volume().filter(|volume| volume.root() == inode) {
+                self.forget_volume(volume);
+            }
         }
         let record = self.inodes.remove(&inode);
         for kind in record.iter().flat_map(|record| record.acls.kinds()) {

@@ -13,7 +13,7 @@ use crate::chunk_servers::set_mode;
 use crate::namespace::{attr, create, flags, link, rename, set_xattr, unlink};
 use crate::quota::set_quota;
 use crate::transaction::footprint::Paths;
-use crate::{data, groups, locks};
+use crate::{data, groups, locks, volumes};
 
 use crate::command::{Applied, Command, CommandKind, Effect, Plan, Reply};
 use crate::{AllocatedReplica, Inode, State, sessions};
@@ -32,6 +32,17 @@ pub struct ApplyContext<'a> {
     pub(crate) new_inode: Option<InodeId>,
     /// The only parent links that a rename may rely on.
     pub(crate) paths: Option<&'a Paths>,
+    pub(crate) data: DataMode,
+}
+
+/// How an operation treats extents and slices.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DataMode {
+    Direct,
+    /// It leaves them to the file's volume, and changes only the inode.
+    Deferred,
+    /// Like `Deferred`, for a commit whose slices are in another region.
+    Forwarded,
 }
 
 impl ApplyContext<'_> {
@@ -52,10 +63,13 @@ pub fn apply_in_term(state: &mut State, (index, term): (u64, u64), command: &Com
     state.scalars.applied = index;
     state.scalars.stamp = state.scalars.stamp.max(command.stamp);
     state.deletable = command.deleted_max;
+    state.last_changes = None;
     let mut effects = Vec::new();
     let reply = match &command.kind {
         kind if kind.level() > state.level() => Reply::Refused(Refusal::Unsupported),
         CommandKind::Noop => Reply::Done,
+        CommandKind::Volume(step) => volumes::apply(state, command.time, step),
+        CommandKind::Federation(step) => state.apply_federation(command.time, step),
         CommandKind::Export(command) => crate::exports::apply(state, command),
         CommandKind::Backup(step) => state.apply_backup(command.time, step),
         CommandKind::RaiseLevel { level } => maintenance::raise_level(state, *level),
@@ -124,7 +138,15 @@ fn mutate(
     if waits_for_deletion(state, *deleted_max, (session, request.sequence), op) {
         return Reply::HasToWait;
     }
-    let ctx = ApplyContext { time: *time, region: *region, session, caller, new_inode: None, paths: None };
+    let ctx = ApplyContext {
+        time: *time,
+        region: *region,
+        session,
+        caller,
+        new_inode: None,
+        paths: None,
+        data: DataMode::Direct,
+    };
     groups::mutate(state, (index, term), request, &ctx, (op, plan.unwrap_or(&Plan::default())))
 }
 

@@ -123,7 +123,9 @@ impl State {
         if !self.is_needed(slice, released) {
             return false;
         }
-        let Some(live) = self.live.get(&slice).filter(|live| !live.is_inline()) else { return false };
+        let Some(live) = self.live.get(&slice).filter(|live| !live.is_inline() && !live.is_remote()) else {
+            return false;
+        };
         probe!("a slice is held for a backup");
         self.usage.subtract(slice.slot(), (), live.usage());
         self.usage.add(slice.slot(), (), live.held_usage());

@@ -13,7 +13,7 @@ use crate::command::SlotCommand;
 use crate::quota::count_again;
 use crate::slots::steps;
 use crate::{GROUPS_MAX, MoveOutcome, Scalars, ServerMode, SlotSet, State, recount_loans, sessions};
-use mooseng_core::id::{GroupId, SLOTS, Slot};
+use mooseng_core::id::{GroupId, SLOTS};
 use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
 use std::cmp::Reverse;
@@ -85,6 +85,7 @@ pub fn regroup(mut copies: Vec<GroupCopy>, groups: Option<u16>, now: WallTime) -
     let used = deal_slots(copies, &mut states);
     for state in &mut states {
         generation::advance(state, now)?;
+        state.mark_members_restored();
     }
     let relinked =
         plant!("recovery-trusts-its-copies", relink::relink(&mut states, now)?, Relinked::default());
@@ -176,7 +177,7 @@ fn empty_groups(copies: &[GroupCopy], groups: u16) -> Vec<State> {
 /// Moves the records of each slot from its last owner to its new group.
 fn deal_slots(copies: Vec<GroupCopy>, states: &mut [State]) -> Vec<UsedCopy> {
     let mut shares = vec![BTreeMap::<GroupId, SlotSet>::new(); copies.len()];
-    for slot in (0..SLOTS).filter_map(Slot::new) {
+    for slot in SlotSet::from_iter(copies.iter().flat_map(|copy| copy.state.owned_slots())) {
         let owners = copies.iter().enumerate().filter(|(_, copy)| copy.state.owns_slot(slot));
         let last = owners.min_by_key(|(_, GroupCopy { state, .. })| {
             Reverse((state.generation(), plant!("recovery-ignores-epochs", state.ownership(slot).epoch, 0)))
@@ -193,7 +194,7 @@ fn deal_slots(copies: Vec<GroupCopy>, states: &mut [State]) -> Vec<UsedCopy> {
             states[group.0 as usize - 1].put_slots(slots, &mut state.take_slots(slots));
         }
         if used.is_empty() || !share.is_empty() {
-            let slots = share.values().map(SlotSet::len).sum();
+            let slots = share.values().flatten().filter(|slot| slot.volume().is_none()).count();
             used.push(UsedCopy { group: state.group(), source, time: state.time(), slots });
         }
     }

@@ -10,6 +10,7 @@
 //! The caller must count the totals again.
 
 use crate::check::directories_on_cycles;
+use crate::volumes::is_unplaced;
 use crate::{EntryKey, EntryLookup, EntryRecord, Inode, State};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{FileKind, Name};
@@ -119,7 +120,7 @@ impl Namespace<'_> {
     fn nameless(&self) -> Vec<(InodeId, FileKind)> {
         let inodes = self.states.iter().flat_map(|state| state.inodes.iter());
         let nameless = inodes.filter(|(id, inode)| match inode.is_directory() {
-            true => **id != InodeId::ROOT && !self.directories.contains_key(id),
+            true => **id != InodeId::ROOT && !is_unplaced(**id, inode) && !self.directories.contains_key(id),
             false => inode.links > 0 && self.names_of_file(**id) == 0,
         });
         nameless.map(|(id, inode)| (*id, inode.kind)).collect()

@@ -4,6 +4,7 @@
 use super::{Defect, Defects};
 use crate::data::loans::LoanCheck;
 use crate::quota::TotalsCheck;
+use crate::volumes::is_unplaced;
 use crate::{CommitRecord, IntentId, State};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::FileKind;
@@ -54,7 +55,9 @@ impl CrossCheck {
             }
         }
         local.sort_unstable();
-        for (id, inode) in state.inodes.iter().filter(|(id, _)| **id != InodeId::ROOT) {
+        for (id, inode) in
+            state.inodes.iter().filter(|(id, inode)| **id != InodeId::ROOT && !is_unplaced(**id, inode))
+        {
             let names =
                 local.partition_point(|other| other <= id) - local.partition_point(|other| other < id);
             if inode.is_directory() {

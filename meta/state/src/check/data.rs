@@ -161,7 +161,7 @@ fn check_usage(state: &State) -> Result<(), String> {
         }
         usage.stored += u64::from(live.stored());
         usage.dead += u64::from(live.dead());
-        usage.inline += u64::from(live.length - live.stored());
+        usage.inline += u64::from(live.inline_bytes());
     }
     if held != state.held_count() {
         return Err("a slice is held for a backup, but is not on chunk servers".into());

@@ -10,7 +10,7 @@ pub(crate) use across_groups::directories_on_cycles;
 pub use union::union;
 
 use crate::namespace::entry;
-use crate::{EntryKey, EntryRecord, Inode, State, SymlinkTarget};
+use crate::{EntryKey, EntryRecord, Inode, State, SymlinkTarget, volumes};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::FileKind;
 use std::collections::{BTreeMap, BTreeSet};
@@ -82,6 +82,7 @@ pub fn defects(state: &State) -> Vec<Defect> {
     defects.add(None, data::check_inline(state));
     defects.add(None, data::check_slices(state));
     defects.add(None, state.check_loans());
+    defects.add(None, state.check_volumes());
     // Any other defect of the tree would show here again.
     if defects.0.is_empty() {
         defects.add(None, state.check_totals());
@@ -167,6 +168,9 @@ fn check_inode(state: &State, id: InodeId, record: &Inode, count: &LinkCounts) -
     if !state.owns(id) {
         return Err(format!("{id:?} belongs to another group"));
     }
+    if names == 0 && volumes::is_held_file(id) {
+        return Ok(());
+    }
     // Other groups may have further names.
     let may_be_part_of = |expected: u32| !has_all_names(state) && names <= expected;
     if !record.is_directory() {
@@ -178,6 +182,10 @@ fn check_inode(state: &State, id: InodeId, record: &Inode, count: &LinkCounts) -
     if id == InodeId::ROOT {
         if names != 0 || record.parent() != InodeId::ROOT {
             return Err(format!("the root directory has {names} names, parent {:?}", record.parent()));
+        }
+    } else if volumes::is_unplaced(id, record) {
+        if names != 0 {
+            return Err(format!("{id:?} is its own parent, but has {names} names"));
         }
     } else if (names != 1 || count.parent != Some(record.parent())) && !may_be_part_of(1) {
         let (parent, in_directory) = (record.parent(), count.parent);
@@ -194,7 +202,8 @@ fn check_inode(state: &State, id: InodeId, record: &Inode, count: &LinkCounts) -
 /// Checks that no two owners hold conflicting locks, and that each lock's inode and session exist.
 fn check_locks(state: &State) -> Result<(), String> {
     for (inode, session, lock) in state.locks() {
-        if state.inodes.get(&inode).is_none() || state.sessions.get(&session).is_none() {
+        let is_foreign = inode.volume().is_some() && volumes::is_foreign(session);
+        if state.inodes.get(&inode).is_none() || !(is_foreign || state.has_session(session)) {
             return Err(format!("{inode:?} is locked by {session:?}, and one of them does not exist"));
         }
         if let Some((other, _)) = state.conflicting_lock(inode, session, &lock) {
@@ -225,8 +234,9 @@ fn check_reachable(state: &State) -> Result<(), String> {
         return Ok(());
     }
     let directories = state.inodes.iter().filter(|(_, record)| record.is_directory()).count();
-    let mut reached = BTreeSet::from([InodeId::ROOT]);
-    let mut stack = vec![InodeId::ROOT];
+    let unplaced = state.inodes.iter().filter(|(id, record)| volumes::is_unplaced(**id, record));
+    let mut stack = Vec::from_iter(unplaced.map(|(id, _)| *id).chain([InodeId::ROOT]));
+    let mut reached = BTreeSet::from_iter(stack.iter().copied());
     while let Some(directory) = stack.pop() {
         for (_, entry) in state.entries_after(directory, 0) {
             let inode = entry.inode();
@@ -245,6 +255,8 @@ fn check_reachable(state: &State) -> Result<(), String> {
 }
 
 fn check_counters(state: &State) -> Result<(), String> {
+    let members = state.volumes().into_iter().filter_map(|volume| state.volume_member(volume));
+    let regions = BTreeMap::from_iter(members.map(|member| (member.volume.id, member.region.get())));
     for (id, _) in
         state.inodes.iter().filter(|(id, _)| **id != InodeId::ROOT && state.owns_slot(id.birth_slot()))
     {
@@ -252,7 +264,9 @@ fn check_counters(state: &State) -> Result<(), String> {
             .counters
             .get(&id.birth_slot().get())
             .map_or(state.config.first_counter, |counter| counter.0);
-        if id.counter() >= next {
+        // Each region has its own counter for a volume.
+        let is_own = |volume| regions.get(&volume) == Some(&id.region());
+        if id.counter() >= next && id.volume().is_none_or(is_own) {
             return Err(format!("{id:?} exists, but its slot's next counter is {next}"));
         }
     }

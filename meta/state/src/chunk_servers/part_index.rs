@@ -51,12 +51,13 @@ impl Summand for ClassTotal {
 impl Live {
     /// What the slice adds to the total of its class, unless only a backup holds it.
     pub(crate) fn class_total(&self) -> ClassTotal {
-        ClassTotal { slices: u64::from(!self.is_inline()), bytes: self.stored().into() }
+        ClassTotal { slices: u64::from(!self.is_inline() && !self.is_remote()), bytes: self.stored().into() }
     }
 
     fn part_totals(&self, slice: SliceId) -> impl Iterator<Item = (ServerId, PartTotal)> {
         let content = self.content_id();
-        (0..).zip(self.servers.iter()).map(move |(index, server)| {
+        let parts = if self.is_remote() { 0 } else { u8::MAX };
+        (0..parts).zip(self.servers.iter()).map(move |(index, server)| {
             let length = Layout::new(self.class, self.length).part_bytes(index);
             let digest = PartsDigest::of(PartId { slice, index }, length, content);
             (server.unwrap_or(UNASSIGNED), PartTotal { bytes: self.part_bytes(), digest })
@@ -89,7 +90,7 @@ impl State {
 
     /// The number of live slices on chunk servers, held ones included.
     pub fn stored_slices(&self) -> u64 {
-        self.live.len().saturating_sub(self.inline.len()) as u64
+        self.live.len().saturating_sub(self.inline.len() + self.remote_slices_count()) as u64
     }
 
     /// The slices on chunk servers that files refer to.

@@ -2,7 +2,7 @@
 
 use super::{check_file, clear, rules};
 use crate::State;
-use crate::apply::{ApplyContext, update};
+use crate::apply::{ApplyContext, DataMode, update};
 use crate::namespace::permission;
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, ranges};
 use mooseng_core::id::InodeId;
@@ -22,9 +22,11 @@ pub(crate) fn commit(
     (mtime, terms): (WallTime, &CommitTerms),
 ) -> Outcome {
     let attr = check_file(state, inode)?;
-    rules::check(state, ctx.session, inode, slices, extents)?;
-    if extents.len() > state.config.commit_extents_max as usize {
-        return Err(Refusal::Invalid);
+    if ctx.data != DataMode::Forwarded {
+        rules::check(state, ctx.session, inode, slices, extents)?;
+        if extents.len() > state.config.commit_extents_max as usize {
+            return Err(Refusal::Invalid);
+        }
     }
     let extents = &rules::placed(extents, attr.size, terms.append)?[..];
     let record = state.inodes.get(&inode).ok_or(Refusal::Stale)?;
@@ -39,7 +41,8 @@ pub(crate) fn commit(
     }
     let end = extents.iter().map(FileExtent::end).max().unwrap_or(0);
     plant!("commit-ignores-quota", state.check_size(inode, end, ctx.time)?, ());
-    let (cleared, added) = overlay(state, inode, slices, extents);
+    let (cleared, added) =
+        if ctx.data == DataMode::Direct { overlay(state, inode, slices, extents) } else { (0, 0) };
     state.remove_file_capabilities(inode);
     update(state, inode, |record| {
         record.set_covered((record.covered() + added).saturating_sub(cleared));

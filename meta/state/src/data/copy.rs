@@ -3,7 +3,7 @@
 
 use super::source_range::SourceRange;
 use super::{check_file, clear, mark_written};
-use crate::apply::{ApplyContext, update};
+use crate::apply::{ApplyContext, DataMode, update};
 use crate::exports::reach::may_use;
 use crate::namespace::flags;
 use crate::{Aspect, CommitRecord, Edit, Fact, IntentId, Item, State, TransactionId};
@@ -81,7 +81,11 @@ pub(crate) fn copy_range(
     if source != inode {
         state.mark_copied(source, inode, &extents);
     }
-    let cleared = clear(state, inode, offset, end);
+    let (cleared, extents) = if ctx.data == DataMode::Direct {
+        (clear(state, inode, offset, end), extents)
+    } else {
+        (0, Vec::new())
+    };
     for extent in &extents {
         state.insert_extent(inode, extent);
         plant!("copied-slice-not-counted", (), state.uncount_extent(inode, extent.slice));

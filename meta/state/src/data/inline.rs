@@ -7,6 +7,7 @@
 use super::recent::FileChange;
 use super::slice::take_slice;
 use crate::store::record::{Reader, Sink, StateRecord};
+use crate::volumes::is_held_file;
 use crate::{ExtentKey, ExtentRecord, State};
 use bytes::Bytes;
 use mooseng_core::extent::INLINE_BYTES_MAX;
@@ -58,7 +59,9 @@ impl State {
 
     /// A file that refers to an inline slice.
     pub fn file_of_inline(&self, slice: SliceId) -> Option<InodeId> {
-        self.extents_of_inline(slice).map(|key| key.inode).find(|inode| self.inodes.get(inode).is_some())
+        let files =
+            || self.extents_of_inline(slice).map(|key| key.inode).filter(|inode| self.inodes.contains(inode));
+        files().find(|inode| !is_held_file(*inode)).or_else(|| files().next())
     }
 
     pub(super) fn extents_of_inline(&self, slice: SliceId) -> impl Iterator<Item = ExtentKey> + '_ {

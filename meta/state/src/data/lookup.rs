@@ -54,7 +54,7 @@ impl Summand for Usage {
 impl Live {
     /// What the slice counts while files refer to it.
     pub(crate) fn usage(&self) -> Usage {
-        let inline = (self.length - self.stored()).into();
+        let inline = self.inline_bytes().into();
         Usage { stored: self.stored().into(), dead: self.dead().into(), inline, held: 0 }
     }
 
@@ -101,7 +101,9 @@ impl State {
     /// Live slices on chunk servers, in order, starting at `from`.
     pub fn slices_from(&self, from: Option<SliceId>) -> impl Iterator<Item = SliceInfo> + '_ {
         let slices = self.live.iter_starting(from.as_ref());
-        slices.filter(|(_, live)| !live.is_inline()).map(|(slice, live)| live.info(*slice))
+        slices
+            .filter(|(_, live)| !live.is_inline() && !live.is_remote())
+            .map(|(slice, live)| live.info(*slice))
     }
 
     pub fn garbage_count(&self) -> usize {
@@ -220,7 +222,7 @@ impl State {
         let servers = PartServers::new(parts);
         let live = Live { extents: 1, referred: 0, length, class, digest, servers };
         self.usage.add(slice.slot(), (), live.usage());
-        if !live.is_inline() {
+        if !live.is_inline() && !live.is_remote() {
             self.index_slice(slice, &live);
             self.recent_slices.push(SliceChange::Placed(slice));
         }
@@ -304,6 +306,7 @@ impl State {
     /// Rebuilds the values derived from extents and slices, after an image is restored.
     pub(crate) fn rebuild_derived(&mut self) {
         self.rebuild_owners();
+        self.decode_federation();
         self.rebuild_intent_indexes();
         self.usage = self.count_usage();
         self.rebuild_inline_index();
@@ -342,7 +345,7 @@ impl State {
             if live.is_inline() {
                 // No chunk server has a part that would have to be deleted.
                 self.inline.remove(&slice);
-            } else {
+            } else if !live.is_remote() {
                 self.mark_garbage(slice, live.class, live.servers);
             }
         }

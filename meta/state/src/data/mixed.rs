@@ -7,6 +7,7 @@
 use super::slice::take_slice;
 use crate::State;
 use crate::store::record::{Reader, Sink, StateRecord};
+use crate::volumes::is_held_file;
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::{FileExtent, InlinePlace};
 use std::collections::BTreeSet;
@@ -60,12 +61,18 @@ impl State {
             mark_of(place).filter(|mark| *mark != SliceMark::Alone)
         } else {
             let extents = places.iter().flat_map(|place| self.extents_of_inline(place.inline));
-            let files: BTreeSet<InodeId> = extents.map(|key| key.inode).collect();
+            let files: BTreeSet<InodeId> =
+                extents.map(|key| key.inode).filter(|inode| !is_held_file(*inode)).collect();
+            // Bytes that only a volume holds may return to any of its files.
+            let is_only_held =
+                |place: &InlinePlace| self.file_of_inline(place.inline).is_some_and(is_held_file);
             // The file of a deleted slice is unknown. With exports, a job has unmarked slices of one file only.
             let is_unknown =
                 |place: &InlinePlace| self.exports.is_empty() && self.inline.get(&place.inline).is_none();
-            let is_mixed =
-                files.len() > 1 || places.iter().any(|place| mark_of(place).is_some() || is_unknown(place));
+            let is_mixed = files.len() > 1
+                || places
+                    .iter()
+                    .any(|place| mark_of(place).is_some() || is_unknown(place) || is_only_held(place));
             is_mixed.then_some(SliceMark::Mixed { owner: None })
         };
         if let Some(mark) = mark {

@@ -12,7 +12,7 @@ pub(crate) mod lookup;
 pub mod map_memory;
 pub(crate) mod mixed;
 pub(crate) mod recent;
-mod rules;
+pub(crate) mod rules;
 pub(crate) mod slice;
 pub(crate) mod slice_sets;
 pub(crate) mod source_range;
@@ -22,7 +22,7 @@ pub(super) use commit::{commit, compact};
 pub(super) use copy::{copy_across_groups, copy_range};
 pub(super) use store_inline::store_inline;
 
-use crate::apply::{ApplyContext, update};
+use crate::apply::{ApplyContext, DataMode, update};
 use crate::namespace::permission;
 use crate::{Inode, SliceState, State};
 use mooseng_core::class::StorageClass;
@@ -71,7 +71,7 @@ pub(super) fn punch(
     if length == 0 || to > SIZE_MAX {
         return Err(Refusal::Invalid);
     }
-    let cleared = clear(state, inode, offset, to);
+    let cleared = if ctx.data == DataMode::Direct { clear(state, inode, offset, to) } else { 0 };
     state.remove_file_capabilities(inode);
     update(state, inode, |record| {
         record.set_covered(record.covered().saturating_sub(cleared));
@@ -165,7 +165,7 @@ fn mark_written(record: &mut Inode, ctx: &ApplyContext<'_>) {
 
 /// Removes the extents in a range and returns how many bytes they covered. Those over the command's deletion
 /// limit are hidden and left to later commands.
-fn clear(state: &mut State, inode: InodeId, from: u64, to: u64) -> u64 {
+pub(super) fn clear(state: &mut State, inode: InodeId, from: u64, to: u64) -> u64 {
     let mut cleared = 0;
     let mut at = from;
     while at < to {

@@ -1,5 +1,6 @@
 //! Validation of commits.
 
+use super::slice::REMOTE_DIGEST;
 use crate::{SliceState, State};
 use mooseng_core::class::SLICE_BYTES_MAX;
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, COMMIT_SLICES_MAX, INLINE_BYTES_MAX, SIZE_MAX};
@@ -9,7 +10,7 @@ use mooseng_core::probe;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Validates new slices and their extents. The extents must refer to exactly these slices.
-pub(super) fn check(
+pub(crate) fn check(
     state: &State,
     session: SessionId,
     inode: InodeId,
@@ -58,6 +59,14 @@ pub(super) fn check_stored(state: &State, session: SessionId, info: &NewSlice) -
     check_parts(state, info)
 }
 
+/// May this session make the slice live?
+pub(crate) fn is_usable(state: &State, session: SessionId, info: &NewSlice) -> bool {
+    is_well_formed(info)
+        && info.inline.len() <= INLINE_BYTES_MAX as usize
+        && may_commit(state, session, info.slice)
+        && check_parts(state, info).is_ok()
+}
+
 /// A part on a retired server is lost, although its writer saw it become durable.
 fn check_parts(state: &State, info: &NewSlice) -> Result<(), Refusal> {
     if info.parts.iter().flatten().any(|server| state.server_mode(*server).refuses_parts()) {
@@ -80,6 +89,9 @@ fn may_commit(state: &State, session: SessionId, slice: SliceId) -> bool {
 /// A stored slice has one entry per part of its class, on distinct servers. An inline slice has its bytes
 /// instead.
 fn is_well_formed(info: &NewSlice) -> bool {
+    if info.digest == Some(REMOTE_DIGEST) {
+        return false;
+    }
     if info.is_inline() {
         return info.length > 0 && info.inline.len() == info.length as usize;
     }
@@ -93,7 +105,7 @@ fn is_well_formed(info: &NewSlice) -> bool {
 
 /// Returns a commit's extents at their final offsets. Appends move to the end of the file and are split at
 /// chunk boundaries.
-pub(super) fn placed(extents: &[FileExtent], size: u64, append: bool) -> Result<Vec<FileExtent>, Refusal> {
+pub(crate) fn placed(extents: &[FileExtent], size: u64, append: bool) -> Result<Vec<FileExtent>, Refusal> {
     let base = extents.first().map_or(0, |first| first.offset);
     if !append || base == size {
         return Ok(extents.to_vec());

@@ -16,7 +16,7 @@
 
 use crate::store::record::{Reader, Sink, StateRecord};
 use mooseng_core::class::{SLICE_BYTES_MAX, StorageClass};
-use mooseng_core::cross_checksum::{ContentId, SliceDigest};
+use mooseng_core::cross_checksum::{ContentId, DIGEST_BYTES, SliceDigest};
 use mooseng_core::id::{ServerId, SessionId, SliceId, Slot};
 use mooseng_core::namespace::SliceInfo;
 
@@ -24,6 +24,8 @@ use mooseng_core::namespace::SliceInfo;
 const INLINE: u32 = 1 << 24;
 /// Marks that of a slice whose record ends with a digest.
 const HAS_DIGEST: u32 = 1 << 25;
+/// Marks the slice that stands for the bytes of a volume in other regions. No commit may have it.
+pub(crate) const REMOTE_DIGEST: SliceDigest = SliceDigest([0xfe; DIGEST_BYTES]);
 
 /// The servers of a slice's parts, in part order. Server 0, which does not exist, marks a part without a
 /// server. Empty for an inline slice.
@@ -101,9 +103,18 @@ impl Live {
         self.servers.0.is_empty()
     }
 
+    /// Are its bytes only in other regions? It then takes no space, and needs no repair.
+    pub fn is_remote(&self) -> bool {
+        self.digest == Some(REMOTE_DIGEST)
+    }
+
+    pub(crate) fn inline_bytes(&self) -> u32 {
+        if self.is_inline() { self.length } else { 0 }
+    }
+
     /// Its bytes on chunk servers, counted once however many parts it has.
     pub(crate) fn stored(&self) -> u32 {
-        if self.is_inline() { 0 } else { self.length }
+        if self.is_inline() || self.is_remote() { 0 } else { self.length }
     }
 
     /// The size of each part, without padding.

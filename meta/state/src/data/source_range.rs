@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct SourceRange {
     /// At most one more than a copy takes.
-    pub(super) extents: Vec<FileExtent>,
+    pub(crate) extents: Vec<FileExtent>,
     /// Their slices, except inline ones.
     pub(super) stored: BTreeMap<SliceId, SliceFormat>,
 }

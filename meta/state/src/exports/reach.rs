@@ -63,7 +63,8 @@ fields!(struct Climb { end, is_closed });
 impl Climb {
     /// Climbs as far as this state allows. Only the ancestors of `start` must be searchable.
     pub fn above(state: &State, export: &Export, start: InodeId, steps_left: &Cell<u32>) -> Self {
-        let (mut at, mut is_closed) = (start, false);
+        let mut at = if start == export.root { start } else { state.alias_of(start).unwrap_or(start) };
+        let mut is_closed = false;
         let end = loop {
             if at == InodeId::ROOT && at != export.root {
                 break ClimbEnd::ClusterRoot;

@@ -1,7 +1,7 @@
 //! Which group a state belongs to, and which slots it owns.
 
 use crate::store::record::{Reader, Sink, StateRecord};
-use crate::{Field, State, StateConfig, fields};
+use crate::{Field, SlotSet, State, StateConfig, fields};
 use mooseng_core::id::{GroupId, IdKind, InodeId, SLOTS, Slot};
 use mooseng_core::slot_table::{Ownership, SlotTable};
 use std::sync::Arc;
@@ -144,7 +144,16 @@ impl State {
     }
 
     pub fn owned_slots(&self) -> impl Iterator<Item = Slot> {
-        self.slot_table().slots_of(self.group())
+        // A volume's slot has a member or a counter once it is in use.
+        let members = self.volume_parts.partitions().map(|(slot, _)| slot);
+        let first = Slot::new(SLOTS).unwrap_or_default();
+        let counters = self.counters.iter_from(&SLOTS).map(|(slot, _)| *slot);
+        let counters = counters.chain(self.slice_counters.iter_from(&SLOTS).map(|(slot, _)| *slot));
+        let mut volumes = SlotSet::from_iter(members.chain(counters.filter_map(Slot::new)));
+        let group = self.group();
+        let moved = self.moved_slots.iter_from(&first).filter(|(_, line)| line.group == group);
+        volumes.extend(moved.map(|(slot, _)| *slot));
+        self.slot_table().slots_of(group).take_while(move |slot| *slot < first).chain(volumes)
     }
 
     /// Identifies the slots that have moved to this group.

@@ -11,12 +11,12 @@ use crate::transaction::footprint::Footprint;
 use crate::transaction::prepare::intent_of;
 use crate::transaction::{prepare, view};
 
-use crate::State;
 use crate::apply::ApplyContext;
 use crate::command::{Effect, GroupCommand, Plan, Reply, SlotCommand};
 use crate::sessions::{self, SessionRequest};
+use crate::{State, volumes};
 use mooseng_core::capability::PrincipalId;
-use mooseng_core::id::{GroupId, IdKind};
+use mooseng_core::id::{GroupId, IdKind, InodeId};
 use mooseng_core::namespace::{Op, Refusal};
 use mooseng_core::plant;
 use mooseng_core::time::WallTime;
@@ -98,6 +98,12 @@ pub(super) fn mutate(
     if let Some(reply) = wrong_group(state, op) {
         return reply;
     }
+    if let Some(refusal) = volumes::border_refusal(op) {
+        return sessions::execute_once(state, index, request, |_| Err(refusal));
+    }
+    if let Some(volume) = op.inodes()[0].and_then(InodeId::volume) {
+        return volumes::mutate(state, volume, request, ctx, op, plan);
+    }
     let footprint = Footprint::new(state, op, plan);
     let is_new = sessions::answered(state, request.session, request.sequence).is_none()
         && !sessions::is_abandoned(state, request.session, request.sequence);
@@ -123,6 +129,7 @@ fn is_current(state: &State, term: u64, region: u8, op: &Op, plan: &Plan) -> boo
         transaction.group == state.group() && plant!("commit-in-later-term", transaction.term == term, true)
     });
     let has_id = || match plan.new_inode {
+        Some(id) if id.volume().is_some() => volumes::is_root(id),
         // Another group has reserved the id of a remote directory.
         Some(id) => !state.owns(id) || state.may_allocate(id),
         None => state.next_id(region, IdKind::Directory, op.slot()).is_none_or(|id| state.owns(id)),

@@ -1,7 +1,7 @@
 //! setattr, and access times that clients report.
 
 use super::permission;
-use crate::apply::{ApplyContext, update};
+use crate::apply::{ApplyContext, DataMode, update};
 use crate::{State, data};
 use mooseng_core::extent::SIZE_MAX;
 use mooseng_core::id::InodeId;
@@ -32,7 +32,9 @@ pub(crate) fn set(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, cha
     };
     if let Some(size) = change.size {
         state.check_size(inode, size, ctx.time)?;
-        data::truncate(state, inode, size);
+        if ctx.data == DataMode::Direct {
+            data::truncate(state, inode, size);
+        }
     }
     if kind != FileKind::Directory && (change.size.is_some() || change.uid.or(change.gid).is_some()) {
         state.remove_file_capabilities(inode);

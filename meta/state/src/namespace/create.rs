@@ -2,7 +2,7 @@
 
 use super::{permission, set_acl};
 use crate::apply::{ApplyContext, touch};
-use crate::{Amount, EntryLookup, Inode, Orphan, State, SymlinkTarget};
+use crate::{Amount, EntryLookup, Inode, Orphan, State, SymlinkTarget, volumes};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Acl, AclKind, Answer, FileKind, Name, Outcome, Refusal, Target};
 use mooseng_core::{plant, probe};
@@ -136,6 +136,9 @@ fn create(
         return Err(Refusal::TooManyLinks);
     }
     let key = key.ok_or(Refusal::NoSpace)?;
+    if let Some(root) = ctx.new_inode.filter(|id| volumes::is_root(*id)) {
+        return volumes::attach(state, ctx, key, name, root);
+    }
     let id = match is_directory {
         true => ctx.new_inode.or_else(|| state.next_id(ctx.region, IdKind::Directory, parent.slot())),
         false => state.next_file_id(ctx.region, parent, directory.version()),

@@ -43,6 +43,7 @@ pub struct Inode {
     pub(crate) ctime: WallTime,
     pub links: u16,
     /// How many of a regular file's latest versions have left its contents and size as they were. Saturates.
+    /// In the root of a volume, it marks that the volume is dropped.
     attribute_changes: u16,
     pub(crate) uid: u32,
     pub(crate) gid: u32,
@@ -167,6 +168,20 @@ impl Inode {
 
     pub(crate) fn version(&self) -> u64 {
         self.packed >> VERSION_SHIFT
+    }
+
+    pub(crate) fn raise_version(&mut self, version: u64) {
+        self.packed += version.saturating_sub(self.version()) << VERSION_SHIFT;
+    }
+
+    /// May this root of a volume be removed? Another group sees only the inode.
+    pub(crate) fn is_dropped(&self) -> bool {
+        self.attribute_changes != 0
+    }
+
+    pub(crate) fn mark_dropped(&mut self) {
+        assert!(self.is_directory(), "only the root of a volume is dropped");
+        self.attribute_changes = 1;
     }
 
     pub(crate) fn class(&self) -> StorageClass {

@@ -4,6 +4,7 @@ use super::permission;
 use super::unlink::drop_link;
 use crate::apply::{ApplyContext, touch};
 use crate::quota::names::NameChange;
+use crate::volumes::is_root;
 use crate::{EntryKey, EntryLookup, Inode, State};
 use mooseng_core::export::{Operation, Operations};
 use mooseng_core::id::{IdKind, InodeId};
@@ -53,6 +54,9 @@ pub(crate) fn rename(
         return Ok(Answer::Done);
     }
     check_permission(state, ctx, &source, target_parent, target.as_ref(), mode)?;
+    if is_root(source.id) || target.as_ref().is_some_and(|target| is_root(target.id)) {
+        return Err(Refusal::VolumeRoot);
+    }
     let whiteout =
         mode.leaves_whiteout().then(|| whiteout(state, ctx, source_parent, target_parent)).transpose()?;
     match target {

@@ -21,6 +21,7 @@ impl State {
         let home = parent.slot();
         let run = changes / limit!(RUN_CHANGES, 3);
         if run > 0
+            && home.volume().is_none()
             && let Some(slot) = self.slot_of_run(parent, run)
             && let Some(id) = self.next_id(region, IdKind::File, slot)
             && id.counter() < COUNTER_MAX - KEPT_IDS

@@ -3,7 +3,7 @@
 use super::permission;
 use crate::apply::{ApplyContext, touch};
 use crate::command::Reply;
-use crate::{EntryKey, Orphan, State, data};
+use crate::{EntryKey, Orphan, State, data, volumes};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Answer, Name, Outcome, Refusal};
 use mooseng_core::probe;
@@ -20,11 +20,14 @@ pub(crate) fn file(state: &mut State, ctx: &ApplyContext<'_>, parent: InodeId, n
     Ok(Answer::Done)
 }
 
-/// rmdir. Refusals, in order: not a directory, not empty.
+/// rmdir. Refusals, in order: not a directory, the root of a volume that is not dropped, not empty.
 pub(crate) fn directory(state: &mut State, ctx: &ApplyContext<'_>, parent: InodeId, name: &Name) -> Outcome {
     let (key, inode) = find_removable(state, ctx, parent, name)?;
     if !state.linked_inode(inode)?.is_directory() {
         return Err(Refusal::NotDirectory);
+    }
+    if volumes::is_root(inode) && !state.linked_inode(inode)?.is_dropped() {
+        return Err(Refusal::VolumeRoot);
     }
     if !state.is_empty(inode) {
         return Err(Refusal::NotEmpty);
@@ -73,7 +76,11 @@ pub(super) fn drop_link(state: &mut State, ctx: &ApplyContext<'_>, parent: Inode
 pub(crate) fn collect(state: &mut State, orphans: &[InodeId]) -> Reply {
     for inode in orphans {
         let deferred = state.deletable == 0 && state.cuts_in(*inode, 0, u64::MAX).next().is_some();
-        if !deferred && !state.is_locked(*inode) && state.orphans.remove(inode).is_some() {
+        if !deferred
+            && !state.is_locked(*inode)
+            && volumes::before_collection(state, *inode)
+            && state.orphans.remove(inode).is_some()
+        {
             data::drop_extents(state, *inode);
             state.remove_inode(*inode);
         }

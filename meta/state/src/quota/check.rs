@@ -70,7 +70,7 @@ impl TotalsCheck {
             self.count_names(file, directory, 1);
         }
         for (&inode, record) in state.inodes.iter() {
-            if record.is_directory() && self.directories.insert(inode) && inode != InodeId::ROOT {
+            if record.is_directory() && self.directories.insert(inode) && record.parent() != inode {
                 self.left.add(record.parent(), state.weight(inode));
             }
             for (directory, count) in state.names_of(inode) {

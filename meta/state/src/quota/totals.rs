@@ -10,6 +10,7 @@
 
 use super::amount::saturated;
 use crate::store::field::keyed_records;
+use crate::volumes::is_root;
 use crate::{Amount, Inode, State, fields};
 use mooseng_core::id::{IdKind, InodeId, Slot};
 use mooseng_core::namespace::Totals;
@@ -132,6 +133,8 @@ impl State {
     /// What one name of an inode counts in its directory. It stays the same while an intent locks the inode.
     pub(crate) fn weight(&self, inode: InodeId) -> Amount {
         match inode.kind() {
+            // Totals and quotas end at the root of a volume.
+            IdKind::Directory if is_root(inode) => Amount::named(inode, Amount::default()),
             IdKind::Directory => Amount::named(inode, self.total_of(inode)),
             IdKind::File => Amount::file(self.inodes.get(&inode).map_or(0, Inode::size)),
         }
@@ -208,9 +211,9 @@ impl State {
     /// Where a difference goes next within this group.
     pub(super) fn parent_of(&self, directory: InodeId) -> Option<InodeId> {
         count_step();
-        if directory == InodeId::ROOT || self.is_border(directory) {
+        if directory == InodeId::ROOT || is_root(directory) || self.is_border(directory) {
             return None;
         }
-        self.recorded_parent(directory)
+        self.recorded_parent(directory).filter(|parent| *parent != directory)
     }
 }

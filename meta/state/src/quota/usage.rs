@@ -140,6 +140,13 @@ impl State {
         }
     }
 
+    /// Call this just before a directory that has no other place enters or leaves `parent`.
+    pub(crate) fn before_subtree_change(&mut self, parent: InodeId) {
+        if self.nearest_place(parent).is_some() {
+            self.clear_quota_caches();
+        }
+    }
+
     pub(super) fn clear_quota_caches(&mut self) {
         self.nearest_places = Tree::default();
         self.names_by_place = Tree::default();

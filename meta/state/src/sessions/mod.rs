@@ -81,6 +81,7 @@ pub(crate) fn end(state: &mut State, session: SessionId) -> bool {
     state.caching.remove(&session);
     drop_replies(state, session, None);
     state.release_locks(session);
+    state.end_in_volumes(session);
     plant!("pending-slices-never-collected", forget_pending(state, session), ());
     true
 }
@@ -124,6 +125,16 @@ pub(crate) fn execute_once(
     request: &SessionRequest,
     execute: impl FnOnce(&mut State) -> Outcome,
 ) -> Reply {
+    execute_or_defer(state, index, request, |state| Ok(execute(state)))
+}
+
+/// Like [`execute_once`]. If `execute` fails, the request stays open, and that reply is not cached.
+pub(crate) fn execute_or_defer(
+    state: &mut State,
+    index: u64,
+    request: &SessionRequest,
+    execute: impl FnOnce(&mut State) -> Result<Outcome, Reply>,
+) -> Reply {
     let SessionRequest { session, sequence, low_water } = *request;
     let Some(record) = state.sessions.get(&session) else {
         probe!("request of a session that is gone");
@@ -147,7 +158,10 @@ pub(crate) fn execute_once(
         probe!("session window full");
         return Reply::TooManyInFlight;
     }
-    let outcome = execute(state);
+    let outcome = match execute(state) {
+        Ok(outcome) => outcome,
+        Err(reply) => return reply,
+    };
     if let Some(shortage) = state.shortage.take() {
         return Reply::NeedsAllowance(shortage);
     }

@@ -5,7 +5,7 @@
 
 use crate::store::by_slot::Partitioned;
 use crate::store::summary::Summary;
-use crate::{INLINE_RECORD_BYTES, SliceMark, SlotRecords, State};
+use crate::{INLINE_RECORD_BYTES, SliceMark, SlotRecords, State, volumes};
 use mooseng_core::id::{SessionId, Slot};
 use mooseng_core::plant;
 use std::collections::BTreeSet;
@@ -39,9 +39,11 @@ impl State {
         (extents.sum(), inline.sum())
     }
 
-    /// The sessions that have locks or pending slices in the slots.
+    /// The sessions that have locks or pending slices in the slots, or that other regions know.
     pub fn sessions_in(&self, slots: &SlotSet) -> BTreeSet<SessionId> {
         let locking = self.locks.table().iter_in(slots).map(|(key, _)| key.session);
+        let locking =
+            locking.filter(|session| !volumes::is_foreign(*session)).chain(self.volume_sessions(slots));
         locking.chain(self.pending.iter_in(slots).map(|(_, pending)| pending.session)).collect()
     }
 
@@ -71,6 +73,7 @@ impl State {
         for session in self.sessions_in(slots) {
             if !self.has_session(session) {
                 self.release_locks(session);
+                self.end_in_volumes(session);
                 Vec::from_iter(self.pending_slices(session))
                     .into_iter()
                     .for_each(|slice| self.take_pending(slice));

@@ -6,6 +6,7 @@ use crate::{Arrival, Balancing, Departure, Field, MoveId, MoveOutcome, Reader, S
 use bytes::Bytes;
 use mooseng_core::id::{GroupId, SessionId, Slot};
 use mooseng_core::namespace::Refusal;
+use mooseng_core::plant;
 use mooseng_core::slot_table::Ownership;
 use std::sync::Arc;
 
@@ -118,7 +119,10 @@ fn release(
     let mut departure = state.pending_departure(id).ok_or(Refusal::Conflict)?.clone();
     let slots = departure.slots();
     let is_unchanged = state.hash_of(&slots) == hash && departure.level == state.level();
-    if !departure.is_frozen || !is_unchanged || state.has_intents_in(&slots) {
+    let is_unchanged = is_unchanged
+        || plant!("release-ignores-merges", false, slots.iter().any(|slot| slot.volume().is_some()));
+    let has_outbox = slots.iter().any(|slot| state.has_outbox(*slot));
+    if !departure.is_frozen || !is_unchanged || has_outbox || state.has_intents_in(&slots) {
         return Err(Refusal::Conflict);
     }
     state.before_border_change();

@@ -138,6 +138,8 @@ macro_rules! state {
             pub(crate) shortage: Option<Shortage>,
             /// The log index of the last `EndBackups`: neither hashed nor in an image.
             pub(crate) backups_ended_at: u64,
+            /// What the last command has made or merged: neither hashed nor in an image.
+            pub(crate) last_changes: Option<Arc<Vec<(VolumeId, Change)>>>,
             /// The last field, so that a copy of the state drops it after its tables.
             pub(crate) disposal: Disposal,
         }
@@ -157,6 +159,7 @@ macro_rules! state {
                     is_scratch: false,
                     shortage: None,
                     backups_ended_at: 0,
+                    last_changes: None,
                     disposal: Disposal::default(),
                 }
             }

@@ -112,7 +112,10 @@ impl State {
             Edit::Relink { inode, links, parent } => {
                 parent.iter().for_each(|parent| self.before_move(*inode, *parent));
                 let changed = self.inodes.change(inode, |record| {
-                    change(record, *links);
+                    // The name of a volume's root is regional, and its ctime is not.
+                    if inode.volume().is_none() {
+                        change(record, *links);
+                    }
                     if let Some(parent) = parent.filter(|_| record.is_directory()) {
                         record.set_parent(parent);
                     }

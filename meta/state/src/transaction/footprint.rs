@@ -33,6 +33,7 @@ impl<'a> Footprint<'a> {
     pub fn new(state: &State, op: &Op, plan: &'a Plan) -> Self {
         let mut footprint = Self { facts: plan.facts(), ..Self::default() };
         match op {
+            _ if crate::volumes::border_refusal(op).is_some() => {}
             Op::Unlink { parent, name } | Op::Rmdir { parent, name } => {
                 footprint.add_entry(state, *parent, name);
             }

@@ -1,0 +1,114 @@
+//! The border between a volume and its cluster: the root's name, slot moves and restores.
+
+use super::Volume;
+use super::records::Table;
+use crate::apply::{ApplyContext, touch};
+use crate::store::by_slot::Partitioned;
+use crate::{EntryKey, Inode, SlotSet, State, StateTable};
+use mooseng_core::id::{InodeId, SessionId, Slot, VolumeId};
+use mooseng_core::namespace::{Answer, FileKind, Name, Op, Outcome, Refusal};
+use mooseng_core::plant;
+use mooseng_meta_regions::Member;
+use mooseng_volume::Phase;
+
+/// Refuses a rename, a link or a copy that would cross the border of a volume.
+pub fn border_refusal(op: &Op) -> Option<Refusal> {
+    let [Some(first), Some(second)] = op.inodes() else { return None };
+    (first.volume() != second.volume()).then_some(Refusal::CrossesVolumes)
+}
+
+pub(crate) fn is_root(inode: InodeId) -> bool {
+    inode.volume().is_some_and(|volume| volume.root() == inode)
+}
+
+pub(crate) fn is_held_file(inode: InodeId) -> bool {
+    inode.volume().is_some_and(|volume| volume.held_file() == inode)
+}
+
+/// Is this a root that is not attached, or a directory that is united with another? Each is its own parent.
+pub(crate) fn is_unplaced(id: InodeId, inode: &Inode) -> bool {
+    id.volume().is_some() && inode.is_directory() && inode.parent() == id
+}
+
+/// Gives a volume's root its name. Its attributes stay, because all regions share them.
+pub(crate) fn attach(
+    state: &mut State,
+    ctx: &ApplyContext<'_>,
+    key: EntryKey,
+    name: &Name,
+    root: InodeId,
+) -> Outcome {
+    if !is_unplaced(root, state.linked_inode(root)?) {
+        return Err(Refusal::VolumeRoot);
+    }
+    state.add_entry(key, name, root, FileKind::Directory);
+    state.inodes.change(&root, |record| record.set_parent(key.directory));
+    touch(state, ctx, key.directory, 1);
+    state.attr(root).map(Answer::Attr).ok_or(Refusal::Stale)
+}
+
+impl State {
+    /// Ends a member whose root is being removed. The counters of its slot stay.
+    pub(crate) fn forget_volume(&mut self, volume: VolumeId) {
+        self.inodes.remove(&volume.held_file());
+        self.volume_parts.replace(volume.slot(), StateTable::default());
+    }
+
+    /// Such a slot must stay in the group to which the requests were sent.
+    pub fn has_outbox(&self, slot: Slot) -> bool {
+        slot.volume().is_some_and(|volume| self.view(volume).has(Table::Outbox, &[]))
+    }
+
+    /// The sessions whose end the volumes among these slots must learn.
+    pub(crate) fn volume_sessions(&self, slots: &SlotSet) -> Vec<SessionId> {
+        let volumes = slots.iter().filter_map(|slot| slot.volume());
+        volumes.flat_map(|volume| self.view(volume).members(Table::Sessions)).map(SessionId).collect()
+    }
+
+    /// Other regions may know of changes and votes that a restored state has lost.
+    pub(crate) fn mark_members_restored(&mut self) {
+        for volume in self.volumes() {
+            self.change_member(volume, |member| {
+                if member.phase != Phase::Dropped {
+                    plant!("restore-keeps-member-id", member.phase = Phase::Restored, ());
+                }
+            });
+        }
+    }
+
+    pub(crate) fn change_member(&mut self, volume: VolumeId, change: impl FnOnce(&mut Member)) {
+        if let Some(mut member) = self.volume_member(volume) {
+            change(&mut member);
+            let time = self.time();
+            member.save(&mut Volume::new(self, &member, time));
+        }
+    }
+
+    /// Checks that no name or extent crosses a border, and that each member has its root and its held data.
+    pub(crate) fn check_volumes(&self) -> Result<(), String> {
+        if !self.has_volumes() {
+            return Ok(());
+        }
+        for (directory, _, inode) in self.names() {
+            let expected = if is_root(inode) { None } else { inode.volume() };
+            if directory.volume() != expected {
+                return Err(format!("the name of {inode:?} in {directory:?} crosses the border of a volume"));
+            }
+        }
+        if let Some((inode, _)) =
+            self.extents().find(|(inode, extent)| inode.volume() != extent.slice.slot().volume())
+        {
+            return Err(format!("an extent of {inode:?} crosses the border of a volume"));
+        }
+        for volume in self.volumes() {
+            let held = self.inodes.get(&volume.held_file()).map(Inode::covered);
+            if self.volume_member(volume).is_none() || !self.inodes.contains(&volume.root()) {
+                return Err(format!("volume {} has no member or no root", volume.get()));
+            }
+            if held != Some(self.view(volume).bytes_in_runs()) {
+                return Err(format!("the held file of volume {} differs from its records", volume.get()));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,231 @@
+//! Empties a volume in steps, for a resync or a drop: first the names, then the inodes, the held data and the records.
+
+use super::queue::Step;
+use super::records::{Number, SHARED_TABLES, Table};
+use super::space::{ALL_BYTES, Space};
+use super::{View, Volume, is_root, is_unplaced, malformed};
+use crate::{Orphan, data, fields};
+use bytes::Bytes;
+use mooseng_core::class::StorageClass;
+use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::namespace::{FileKind, InodeFlags, QuotaLimits, TARGET_BYTES_MAX};
+use mooseng_core::time::WallTime;
+use mooseng_volume::{
+    Conflict, ConflictKind, ListedConflict, Node, Place, TreeEdit, Version, VolumeError, VolumeStore,
+};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Purpose {
+    Resync,
+    /// A resync that first saves the files whose versions its source has not merged.
+    SavingResync,
+    Drop,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum ClearStep {
+    Names { directory: InodeId, path: Bytes },
+    Inodes { after: Option<InodeId> },
+    File(InodeId),
+    HeldData,
+    Records,
+}
+
+/// What a resync remembers of an inode.
+pub(super) struct Previous {
+    pub(super) class: StorageClass,
+    /// Names the bytes in [`Space::Previous`]. Disks that were rolled back may have given a version to other bytes.
+    pub(super) contents: Option<(Version, WallTime)>,
+    pub(super) size: u64,
+}
+
+fields!(enum Purpose {
+    1 => Resync,
+    2 => SavingResync,
+    3 => Drop,
+});
+fields!(enum ClearStep {
+    1 => Names { directory, path },
+    2 => Inodes { after },
+    3 => File(file),
+    4 => HeldData,
+    5 => Records,
+});
+fields!(struct Previous { class, contents, size });
+
+/// Appends a name. A path that is too long for any program keeps only the name.
+pub(super) fn child_path(path: &[u8], name: &[u8]) -> Bytes {
+    if path.is_empty() || path.len() > TARGET_BYTES_MAX {
+        Bytes::copy_from_slice(name)
+    } else {
+        [path, name].join(&b'/').into()
+    }
+}
+
+impl View<'_> {
+    pub(super) fn previous(self, inode: InodeId) -> Option<Previous> {
+        self.get(Table::Previous, &[inode.raw()])
+    }
+
+    pub(super) fn previous_inodes(self, limit: usize) -> Vec<InodeId> {
+        let all = self.scan::<Previous>(Table::Previous, &[], 0);
+        all.filter_map(|(inode, _)| InodeId::from_raw(inode)).take(limit).collect()
+    }
+
+    /// The counters also find the versions that a full log has dropped.
+    fn is_unsent(self, file: InodeId) -> bool {
+        let version = mooseng_meta_merge::version(&self, file);
+        let merged = self.get::<u64>(Table::SourceCounters, &[version.region().into()]).unwrap_or(0);
+        version.counter() > merged || self.has(Table::UnsentVersions, &[version.raw()])
+    }
+}
+
+impl Volume<'_> {
+    pub(super) fn begin_clearing(&mut self, purpose: Purpose) {
+        let names = ClearStep::Names { directory: self.id.root(), path: Bytes::new() };
+        let steps = [names, ClearStep::Inodes { after: None }, ClearStep::HeldData, ClearStep::Records];
+        self.steps.extend(steps.map(|step| Step::Clear { purpose, step }));
+    }
+
+    /// Returns the steps that take its place.
+    pub(super) fn clear(&mut self, purpose: Purpose, step: ClearStep) -> Result<Vec<Step>, VolumeError> {
+        let mut steps = Vec::new();
+        let next = match &step {
+            ClearStep::Names { directory, path } => {
+                let Some((_, place, inode)) = self.view().entry_after(*directory, 0) else {
+                    return Ok(steps);
+                };
+                let path = child_path(path, place.name.as_bytes());
+                steps.extend(self.clear_name(purpose, place, inode, path)?);
+                step
+            }
+            ClearStep::Inodes { after } => {
+                let next = self.view().inodes_after(*after).next().map(|(inode, _)| inode);
+                let Some(inode) = next else { return Ok(steps) };
+                steps = self.clear_inode(purpose, inode);
+                ClearStep::Inodes { after: next }
+            }
+            ClearStep::File(file) => {
+                data::drop_extents(self.state, *file);
+                self.remove_inode(*file);
+                return Ok(steps);
+            }
+            ClearStep::HeldData => {
+                let is_unwanted =
+                    |space: &Space| purpose == Purpose::Drop || !matches!(space, Space::Previous(_));
+                let Some(space) = self.view().first_held_space().filter(is_unwanted) else {
+                    return Ok(steps);
+                };
+                self.release_run(space);
+                step
+            }
+            ClearStep::Records => {
+                let end = if purpose == Purpose::Drop { Table::Steps } else { Table::Numbers };
+                if !self.remove_first(&[SHARED_TABLES.start], &[end as u8]) {
+                    self.finish_clearing(purpose);
+                    return Ok(steps);
+                }
+                step
+            }
+        };
+        steps.push(Step::Clear { purpose, step: next });
+        Ok(steps)
+    }
+
+    fn clear_name(
+        &mut self,
+        purpose: Purpose,
+        place: Place,
+        inode: InodeId,
+        path: Bytes,
+    ) -> Result<Option<Step>, VolumeError> {
+        if !self.state.is_empty(inode) {
+            return Ok(Some(Step::Clear { purpose, step: ClearStep::Names { directory: inode, path } }));
+        }
+        self.unlink(inode, &place)?;
+        if !self.view().is_removed(inode) {
+            return Ok(None);
+        }
+        self.state.orphans.insert(inode, Orphan);
+        if purpose == Purpose::SavingResync
+            && self.view().is_unsent(inode)
+            && let Some(node) = self.view().node(inode).filter(|node| node.kind == FileKind::Regular)
+        {
+            return Ok(Some(Step::Fork { source: inode, copy: self.save_file(node, place, path)? }));
+        }
+        Ok(None)
+    }
+
+    /// Creates an empty orphan that stays, as a listed conflict, until an operator has copied it.
+    pub(super) fn save_file(
+        &mut self,
+        node: Node,
+        place: Place,
+        path: Bytes,
+    ) -> Result<InodeId, VolumeError> {
+        let inode = self.allocate().ok_or_else(|| malformed("no id is left"))?;
+        self.apply_edits(&[TreeEdit::Create { inode, node }])?;
+        let conflict = Conflict {
+            kind: ConflictKind::Unsent,
+            inode,
+            place: place.clone(),
+            wanted: place,
+            stamp: self.state.stamp(),
+        };
+        self.set(
+            Table::Saved,
+            &[inode.raw()],
+            &ListedConflict { conflict, path: path.clone(), wanted_path: path },
+        );
+        self.change_number(Number::Saved, |count| count + 1);
+        Ok(inode)
+    }
+
+    /// A file of an interrupted resync replaces the previous one only if it is complete.
+    fn clear_inode(&mut self, purpose: Purpose, inode: InodeId) -> Vec<Step> {
+        let view = self.view();
+        let key = [inode.raw()];
+        let mut steps = Vec::new();
+        if is_root(inode) || (purpose != Purpose::Drop && view.has(Table::Saved, &key)) {
+            return steps;
+        }
+        let is_partial = view.number(Number::IsTreePartial) != 0
+            || (view.has(Table::Unfilled, &Space::File(inode).key()) && view.has(Table::Previous, &key));
+        if purpose != Purpose::Drop
+            && !is_partial
+            && let Ok(record) = view.inode(inode)
+        {
+            let is_shared = record.kind == FileKind::Regular && !view.has(Table::Originals, &key);
+            let contents = is_shared.then(|| (mooseng_meta_merge::version(&view, inode), record.mtime));
+            let previous = Previous { class: record.class(), contents, size: record.size() };
+            self.set(Table::Previous, &key, &previous);
+            steps.push(Step::Release(Space::Previous(inode)));
+            steps.push(Step::copy(Space::File(inode), Space::Previous(inode), ALL_BYTES));
+        }
+        match inode.kind() {
+            IdKind::Directory => self.remove_inode(inode),
+            IdKind::File => steps.push(Step::Clear { purpose, step: ClearStep::File(inode) }),
+        }
+        steps
+    }
+
+    fn finish_clearing(&mut self, purpose: Purpose) {
+        let root = self.id.root();
+        self.remove_xattrs(root);
+        self.state.set_quota(root, QuotaLimits::default());
+        self.state.inodes.change(&root, |record| {
+            record.set_flags(InodeFlags::NONE);
+            record.changed(record.ctime);
+        });
+        if purpose != Purpose::Drop {
+            self.set_number(Number::HeldBytes, 0);
+            self.set_number(Number::IsTreePartial, 1);
+        } else if self.view().inode(root).is_ok_and(|record| is_unplaced(root, record))
+            && !self.state.is_locked(root)
+        {
+            self.state.remove_inode(root);
+        } else {
+            self.state.inodes.change(&root, |record| record.mark_dropped());
+        }
+    }
+}

@@ -1,0 +1,244 @@
+//! Applies the edits of the merge rules to the usual tables. No permission or quota is checked.
+//!
+//! Names and attributes change at once, so the tree is whole after each log entry. Data follow in queued steps.
+
+use super::queue::Step;
+use super::records::{Number, Table};
+use super::{Volume, is_root, is_unplaced, malformed, require};
+use crate::{EntryLookup, Inode, Orphan, State, SymlinkTarget};
+use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::namespace::FileKind;
+use mooseng_core::time::WallTime;
+use mooseng_volume::{Node, Place, TreeEdit, VolumeError};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The largest link count that an inode can store. Programs are refused earlier.
+const STORED_LINKS_MAX: u16 = u16::MAX - 1;
+/// Max aliases in a row.
+const ALIASES_MAX: usize = 64;
+
+/// What a list of edits has done to one inode.
+#[derive(Default)]
+struct Edited {
+    is_new: bool,
+    has_new_data: bool,
+    is_replaced: bool,
+    unlinked_from: Option<InodeId>,
+}
+
+type EditedInodes = BTreeMap<InodeId, Edited>;
+
+impl Volume<'_> {
+    /// Returns the inodes that it has altered. After an error, the caller must roll back.
+    pub(super) fn apply_edits(&mut self, edits: &[TreeEdit]) -> Result<BTreeSet<InodeId>, VolumeError> {
+        let mut edited = EditedInodes::new();
+        edits.iter().try_for_each(|edit| self.apply_edit(edit, &mut edited))?;
+        edited.iter().try_for_each(|(id, edited)| self.finish_inode(*id, edited))?;
+        Ok(edited.into_keys().collect())
+    }
+
+    fn apply_edit(&mut self, edit: &TreeEdit, edited: &mut EditedInodes) -> Result<(), VolumeError> {
+        match edit {
+            TreeEdit::Create { inode, node } => {
+                self.create(*inode, node)?;
+                edited.entry(*inode).or_default().is_new = true;
+            }
+            TreeEdit::Link { inode, place } => {
+                let is_new = self.share_again(*inode, edited)?.is_new;
+                self.link(*inode, place, is_new)?;
+                edited.entry(place.directory).or_default();
+            }
+            TreeEdit::Unlink { inode, place } => {
+                self.unlink(*inode, place)?;
+                edited.entry(*inode).or_default().unlinked_from = Some(place.directory);
+                edited.entry(place.directory).or_default();
+            }
+            TreeEdit::RemoveDirectory { directory, .. } => {
+                self.require_unused(*directory)?;
+                self.remove_inode(*directory);
+                edited.entry(*directory).or_default();
+            }
+            TreeEdit::Set { inode, value, .. } => {
+                self.set_attribute(*inode, value)?;
+                self.set_original_attribute(*inode, value);
+                edited.entry(*inode).or_default();
+            }
+            TreeEdit::Write(write) => {
+                self.view().size_of(write.file)?;
+                self.share_again(write.file, edited)?.has_new_data = true;
+                self.steps.push_back(Step::Write { file: write.file, version: write.version });
+            }
+            &TreeEdit::Undo { file, version } => {
+                self.view().size_of(file)?;
+                self.share_again(file, edited)?.is_replaced = true;
+                self.steps.push_back(Step::Undo { file, version });
+            }
+            &TreeEdit::Fork { source, copy } => {
+                require(source != copy, "a file is its own conflict copy")?;
+                for file in [source, copy] {
+                    self.view().size_of(file)?;
+                    self.share_again(file, edited)?.has_new_data |= file == copy;
+                }
+                self.steps.push_back(Step::Fork { source, copy });
+            }
+            TreeEdit::Alias { directory, into } => {
+                self.require_unused(*directory)?;
+                match into {
+                    Some(into) => self.set(Table::Aliases, &[directory.raw()], into),
+                    None => self.remove(Table::Aliases, &[directory.raw()]),
+                }
+                edited.entry(*directory).or_default();
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes back what this region alone has done to an orphan.
+    fn share_again<'e>(
+        &mut self,
+        inode: InodeId,
+        edited: &'e mut EditedInodes,
+    ) -> Result<&'e mut Edited, VolumeError> {
+        let edited = edited.entry(inode).or_default();
+        edited.is_replaced |= self.restore_original(inode)?;
+        Ok(edited)
+    }
+
+    fn require_unused(&self, directory: InodeId) -> Result<(), VolumeError> {
+        let has_no_place = is_unplaced(directory, self.view().inode(directory)?) && !is_root(directory);
+        require(has_no_place && self.state.is_empty(directory), "a directory still has a name or entries")
+    }
+
+    fn finish_inode(&mut self, id: InodeId, edited: &Edited) -> Result<(), VolumeError> {
+        let changed =
+            self.state.inodes.change(&id, |record| match edited.has_new_data || edited.is_replaced {
+                true => record.contents_changed(record.ctime),
+                false => record.changed(record.ctime),
+            });
+        let Some(record) = changed.cloned() else { return Ok(()) };
+        if is_unplaced(id, &record) && !is_root(id) {
+            let is_alias = self.state.alias_of(id).is_some() && self.state.is_empty(id);
+            return require(is_alias, "a directory is left without a name");
+        }
+        if record.links == 0 {
+            self.state.orphans.insert(id, Orphan);
+            if let Some(directory) = edited.unlinked_from {
+                self.state.limit_orphan(id, directory);
+            }
+        }
+        if edited.is_replaced && !edited.is_new {
+            self.count_replacement(id);
+        }
+        Ok(())
+    }
+
+    fn create(&mut self, id: InodeId, node: &Node) -> Result<(), VolumeError> {
+        require(
+            self.view().is_inside(id) && !self.state.inodes.contains(&id),
+            "a new inode has an unusable id",
+        )?;
+        let time = WallTime(0);
+        let record = match (id.kind(), node.kind, &node.target) {
+            (IdKind::Directory, FileKind::Directory, None) => Some(Inode::directory(id, 0, 0, 0, time)),
+            (IdKind::File, FileKind::Symlink, Some(target)) => Some(Inode::symlink(target, 0, 0, time)),
+            (IdKind::File, kind, None) => Inode::node(kind, node.rdev, Inode::file(0, 0, 0, time)),
+            _ => None,
+        };
+        let mut record = record.ok_or_else(|| malformed("a new inode has the wrong kind"))?;
+        if !record.is_directory() {
+            record.add_links(-1);
+        }
+        let view = self.view();
+        record.atime = self.time;
+        record.raise_version(view.number(Number::FirstInodeVersion));
+        record.set_class(view.previous(id).map_or_else(|| view.class_of(id), |previous| previous.class));
+        self.skip_past(id);
+        self.state.inodes.insert(id, record);
+        if let Some(target) = &node.target {
+            self.state.targets.insert(id, SymlinkTarget::new(target));
+        }
+        node.attributes.iter().try_for_each(|value| self.set_attribute(id, value))
+    }
+
+    fn link(&mut self, id: InodeId, place: &Place, is_new: bool) -> Result<(), VolumeError> {
+        let record = self.view().inode(id)?.clone();
+        let parent = self.view().inode(place.directory)?.clone();
+        require(parent.is_directory(), "a name in a file")?;
+        let EntryLookup::Free(key) = self.state.lookup_entry(place.directory, &place.name) else {
+            return Err(malformed("a name is not free"));
+        };
+        let counting = if record.is_directory() { place.directory } else { id };
+        require(self.view().inode(counting)?.links < STORED_LINKS_MAX, "more links than an inode can count")?;
+        if record.is_directory() {
+            require(is_unplaced(id, &record) && !is_root(id), "a directory gets a second name")?;
+            require(!self.is_at_or_below(place.directory, id), "a directory is moved into itself")?;
+            self.state.before_subtree_change(place.directory);
+            self.state.inodes.change(&id, |record| record.set_parent(place.directory));
+        }
+        if is_new && self.view().previous(id).is_none() {
+            self.state.inodes.change(&id, |record| record.set_class(parent.class()));
+        }
+        self.state.forget_orphan(id);
+        self.state.add_entry(key, &place.name, id, record.kind);
+        self.state.inodes.change(&counting, |record| record.add_links(1));
+        Ok(())
+    }
+
+    fn is_at_or_below(&self, directory: InodeId, top: InodeId) -> bool {
+        if self.state.is_empty(top) {
+            return directory == top;
+        }
+        let parent =
+            |at: &InodeId| self.state.recorded_parent(*at).filter(|parent| parent != at && !is_root(*at));
+        std::iter::successors(Some(directory), parent).any(|at| at == top)
+    }
+
+    pub(super) fn unlink(&mut self, id: InodeId, place: &Place) -> Result<(), VolumeError> {
+        let is_directory = self.view().inode(id)?.is_directory();
+        let entry = self.state.find(place.directory, &place.name).ok();
+        let Some((key, _)) = entry.filter(|(_, found)| *found == id && !is_root(id)) else {
+            return Err(malformed("a removed name does not exist"));
+        };
+        self.state.remove_entry(key);
+        if is_directory {
+            self.state.before_subtree_change(place.directory);
+            self.state.inodes.change(&id, |record| record.set_parent(id));
+        }
+        let counting = if is_directory { place.directory } else { id };
+        self.state.inodes.change(&counting, |record| record.add_links(-1));
+        Ok(())
+    }
+
+    /// Removes an inode that has no name and no extent.
+    pub(super) fn remove_inode(&mut self, id: InodeId) {
+        let version = self.state.inodes.get(&id).map_or(0, Inode::version);
+        self.note_removed_version(version);
+        self.remove(Table::Aliases, &[id.raw()]);
+        self.state.forget_orphan(id);
+        self.state.remove_inode(id);
+    }
+
+    /// An inode may return with its old id, and caches compare its versions.
+    pub(super) fn note_removed_version(&mut self, version: u64) {
+        self.change_number(Number::FirstInodeVersion, |first| first.max(version + 1));
+    }
+}
+
+impl State {
+    /// The directory that takes the calls for this one, because a merge has united them.
+    pub fn alias_of(&self, directory: InodeId) -> Option<InodeId> {
+        let view = self.view(directory.volume()?);
+        let is_alias = |id: InodeId| !is_root(id) && self.recorded_parent(id) == Some(id);
+        if !is_alias(directory) {
+            return None;
+        }
+        let mut target = view.get::<InodeId>(Table::Aliases, &[directory.raw()])?;
+        for _ in 0..ALIASES_MAX {
+            if view.is_inside(target) && target.kind() == IdKind::Directory && !is_alias(target) {
+                return Some(target);
+            }
+            target = view.get(Table::Aliases, &[target.raw()]).unwrap_or(target);
+        }
+        Some(InodeId::unused_in(view.id.slot()))
+    }
+}

@@ -1,0 +1,239 @@
+//! Loads the image of another member. It is untrusted, so its tree passes the same checks as a merge.
+
+use super::clear::Purpose;
+use super::image::{Header, Item};
+use super::queue::Step;
+use super::records::{Number, PART_BYTES, PartKey, RecordPart, SHARED_TABLES, Table};
+use super::space::{ALL_BYTES, Space};
+use super::versions::bounds;
+use super::{View, Volume, malformed, require};
+use crate::{Field, Reader};
+use bytes::Bytes;
+use mooseng_core::class::CHUNK_BYTES;
+use mooseng_core::extent::INLINE_BYTES_MAX;
+use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::namespace::{FileExtent, FileKind, Name, SliceInfo};
+use mooseng_meta_regions::Member;
+use mooseng_volume::{
+    Attribute, ByteRange, Change, Effect, MemberId, Mode, Node, Phase, Place, TreeEdit, VolumeError,
+};
+
+const KEY_BYTES_MAX: usize = 4_096;
+const LIST_NAME: &str = "unsent-changes.txt";
+/// The list is one inline slice, with space for its last line.
+const LIST_BYTES_MAX: usize = INLINE_BYTES_MAX as usize - 64;
+
+pub(super) struct Piece<'a> {
+    pub(super) image: u64,
+    pub(super) member: MemberId,
+    pub(super) number: u64,
+    pub(super) bytes: &'a [u8],
+    pub(super) is_last: bool,
+}
+
+impl View<'_> {
+    /// Does the loaded file have the bytes that it had before the resync?
+    fn is_unchanged(self, file: InodeId) -> bool {
+        let (Some(previous), Ok(record)) = (self.previous(file), self.inode(file)) else { return false };
+        previous.size == record.size()
+            && previous.contents == Some((mooseng_meta_merge::version(&self, file), record.mtime))
+    }
+
+    /// One line for the operator. Writes need none, because their files are saved.
+    fn describe_unsent(self, effect: &Effect) -> Option<String> {
+        let path = |place: &Place| String::from_utf8_lossy(&self.path(place)).escape_debug().to_string();
+        Some(match effect {
+            Effect::Create { inode, node: Node { target: Some(target), .. } } => {
+                format!("symlink: inode {} {target:?}", inode.raw())
+            }
+            Effect::AddLink { file, place, .. } => format!("link: {} (inode {})", path(place), file.raw()),
+            Effect::RemoveLink { file, place, .. } => {
+                format!("unlink: {} (inode {})", path(place), file.raw())
+            }
+            Effect::MoveDirectory { source: None, target, .. } => format!("mkdir: {}", path(target)),
+            Effect::MoveDirectory { source: Some(source), target, .. } => {
+                format!("move: {} to {}", path(source), path(target))
+            }
+            Effect::RemoveDirectory { place, .. } => format!("rmdir: {}", path(place)),
+            Effect::Set { inode, before: Some(_), .. } => {
+                let place = mooseng_meta_merge::place(&self, *inode);
+                format!(
+                    "attributes: {} (inode {})",
+                    place.as_ref().map(path).unwrap_or_default(),
+                    inode.raw()
+                )
+            }
+            _ => return None,
+        })
+    }
+}
+
+impl Volume<'_> {
+    pub(super) fn load(&mut self, member: &mut Member, piece: &Piece<'_>) -> Result<(), VolumeError> {
+        let is_loaded = self.view().number(Number::Image) == piece.image;
+        match member.phase {
+            Phase::Joining if piece.number == 0 => {
+                self.begin_resync(member, &Header::from_bytes(piece.bytes).map_err(malformed)?)?;
+                member.phase = Phase::Loading { image: piece.image, pieces: 1 };
+            }
+            Phase::Loading { image, pieces } if image == piece.image && piece.number < pieces => {
+                return Ok(());
+            }
+            Phase::Loading { image, pieces } if image == piece.image && piece.number == pieces => {
+                member.phase = Phase::Loading { image, pieces: pieces + 1 };
+                let mut reader = Reader::new(piece.bytes);
+                while !reader.is_empty() {
+                    self.load_item(member, piece, Item::read(&mut reader).map_err(malformed)?)?;
+                }
+            }
+            Phase::Filling | Phase::Active if is_loaded => return Ok(()),
+            _ => return Err(VolumeError::Gone),
+        }
+        require(piece.is_last == (member.phase == Phase::Filling), "an image ends in the wrong place")?;
+        let position = self.state.ownership(self.id.slot()).position(self.state.applied());
+        self.set_number(Number::ResyncedAt, position);
+        self.run_steps()
+    }
+
+    fn begin_resync(&mut self, member: &Member, header: &Header) -> Result<(), VolumeError> {
+        require(header.volume == member.volume, "an image of another volume")?;
+        for (region, counter) in &header.counters {
+            self.set(Table::SourceCounters, &[region.get().into()], counter);
+            if let Some(id) = InodeId::new(region.get(), IdKind::File, self.id.slot(), *counter) {
+                self.skip_past(id);
+            }
+        }
+        for session in self.lock_holders(self.region) {
+            self.fence(session);
+        }
+        let replacements = self.change_number(Number::ReplacementsMax, |count| count + 1);
+        self.set_number(Number::ReplacementsMin, replacements);
+        // After an election, no client has seen the unsent changes. An interrupted resync has saved them already.
+        let were_seen = member.mode != Mode::Strong || header.forced > Some(member.position.epoch);
+        let saves = were_seen && self.view().number(Number::IsDataPartial) == 0;
+        if saves {
+            let unsent = member.unsent(&self.view(), &header.vector);
+            self.note_unsent(&unsent)?;
+        }
+        self.set_number(Number::IsDataPartial, 1);
+        self.begin_clearing(if saves { Purpose::SavingResync } else { Purpose::Resync });
+        Ok(())
+    }
+
+    fn note_unsent(&mut self, unsent: &[Change]) -> Result<(), VolumeError> {
+        let effects = || unsent.iter().flat_map(|change| &change.effects);
+        for effect in effects() {
+            match effect {
+                Effect::Create { inode, .. } => self.set(Table::UnsentVersions, &[inode.raw()], &()),
+                Effect::Write { write, .. } => self.set(Table::UnsentVersions, &[write.version.raw()], &()),
+                _ => {}
+            }
+        }
+        let mut list = String::new();
+        for line in effects().filter_map(|effect| self.view().describe_unsent(effect)) {
+            if list.len() + line.len() >= LIST_BYTES_MAX {
+                list += &format!("and more, of {} changes in all\n", unsent.len());
+                break;
+            }
+            list += &line;
+            list.push('\n');
+        }
+        if list.is_empty() { Ok(()) } else { self.save_list(list.into()) }
+    }
+
+    fn save_list(&mut self, inline: Bytes) -> Result<(), VolumeError> {
+        let permissions = Attribute::Permissions {
+            uid: 0,
+            gid: 0,
+            mode: 0o600,
+            access_acl: Bytes::new(),
+            default_acl: Bytes::new(),
+        };
+        let attributes = vec![permissions, Attribute::Mtime(self.time), Attribute::Ctime(self.time)];
+        let node = Node { kind: FileKind::Regular, rdev: 0, target: None, attributes };
+        let place = Place { directory: self.id.root(), name: Name::new(LIST_NAME).expect("a valid name") };
+        let file = self.save_file(node, place, LIST_NAME.into())?;
+        let length = inline.len() as u32;
+        self.resize(file, length.into())?;
+        let slice = self.allocate_slice()?;
+        let class = self.view().class_of(file);
+        self.state.make_live(&SliceInfo { inline, ..SliceInfo::stored(slice, class, length, Vec::new()) });
+        let result = self.put(Space::File(file), FileExtent { offset: 0, length, slice, slice_offset: 0 });
+        self.state.release(slice);
+        result
+    }
+
+    fn load_item(&mut self, member: &mut Member, piece: &Piece<'_>, item: Item) -> Result<(), VolumeError> {
+        let fetches = member.limits.cache_bytes_max.is_none();
+        match item {
+            Item::Part { key, bytes } => self.load_part(key, bytes)?,
+            Item::Edits(edits) => {
+                let builds = |edit: &TreeEdit| {
+                    matches!(edit, TreeEdit::Create { .. } | TreeEdit::Link { .. } | TreeEdit::Set { .. })
+                };
+                require(edits.iter().all(builds), "an image has an edit that builds nothing")?;
+                self.apply_edits(&edits)?;
+            }
+            Item::File { file, size, is_unnamed } => {
+                require(self.view().size_of(file)? == 0, "an image has a file twice")?;
+                self.resize(file, size)?;
+                if is_unnamed {
+                    self.mark_unnamed(file);
+                }
+                if self.view().is_unchanged(file) {
+                    self.steps.push_back(Step::copy(Space::Previous(file), Space::File(file), ALL_BYTES));
+                    self.steps.extend(fetches.then_some(Step::Survey(Space::File(file))));
+                }
+            }
+            Item::Data { space, range } => self.load_data(space, range, fetches)?,
+            Item::Lock { region, session, op } => {
+                self.apply_lock(region, session, &op)?;
+                // Its handle is stale, so the holder might never unlock the file.
+                if region == self.region {
+                    self.fence(session);
+                }
+            }
+            Item::Member(shared) => {
+                member.adopt(&shared, piece.member)?;
+                member.phase = Phase::Filling;
+                self.set_number(Number::IsTreePartial, 0);
+                self.set_number(Number::Image, piece.image);
+            }
+        }
+        Ok(())
+    }
+
+    /// Each part but a value's first must follow a full one, or no removal would find it.
+    fn load_part(&mut self, key: PartKey, bytes: Bytes) -> Result<(), VolumeError> {
+        let slot = self.id.slot();
+        let parts = &mut self.state.volume_parts;
+        let is_full = |number: u32| {
+            parts.get(&(slot, (key.0.clone(), number))).is_some_and(|part| part.0.len() == PART_BYTES)
+        };
+        let is_valid = key.0.first().is_some_and(|table| SHARED_TABLES.contains(table))
+            && key.0.len() <= KEY_BYTES_MAX
+            && bytes.len() <= PART_BYTES
+            && key.1.checked_sub(1).is_none_or(is_full);
+        require(
+            is_valid && parts.insert((slot, key), RecordPart(bytes)).is_none(),
+            "an invalid record in an image",
+        )
+    }
+
+    fn load_data(&mut self, space: Space, range: ByteRange, fetches: bool) -> Result<(), VolumeError> {
+        let is_known = match space {
+            Space::File(file) if self.view().is_unchanged(file) => return Ok(()),
+            Space::File(file) => !self.view().has(Table::Saved, &[file.raw()]),
+            Space::Written(version) | Space::Replaced(version) => {
+                self.view().version_record(version).is_some()
+            }
+            Space::Original(_) | Space::Previous(_) => false,
+        };
+        require(is_known && (1..=CHUNK_BYTES).contains(&range.length), "an invalid range in an image")?;
+        self.put_remote(space, bounds(range))?;
+        if fetches && !self.view().has(Table::Unfilled, &space.key()) {
+            self.survey(space, 0);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,328 @@
+//! Operations in a volume. The usual rules judge each and change its names and attributes. Its data then take the path
+//! of a merged write, which holds them for the other regions.
+
+use super::change::context;
+use super::forward::{encode_op, encode_outcome};
+use super::observe::Observation;
+use super::records::{Number, Table};
+use super::space::{Space, in_a_row};
+use super::{Availability, Volume, is_root, malformed, stop};
+use crate::apply::{ApplyContext, DataMode, execute};
+use crate::command::{Plan, Reply};
+use crate::sessions::{self, SessionRequest};
+use crate::transaction::footprint::Footprint;
+use crate::{COUNTER_MAX, SliceMark, State, data};
+use mooseng_core::id::{IdKind, InodeId, VolumeId};
+use mooseng_core::namespace::{Answer, FileExtent, Op, Outcome, Refusal};
+use mooseng_meta_regions::Member;
+use mooseng_volume::{
+    ByteRange, Effect, FileWrite, Forwarded, Mode, Origin, TreeEdit, VolumeError, VolumeStore,
+};
+use std::collections::BTreeSet;
+
+/// More ids than one operation takes.
+const SPARE_IDS: u64 = 64;
+
+/// An operation that becomes a change.
+pub(super) struct Call<'a> {
+    pub(super) ctx: ApplyContext<'a>,
+    pub(super) op: &'a Op,
+    pub(super) forwarded: Option<&'a Forwarded>,
+    /// The payload of another region's commit, in live slices.
+    pub(super) payload: &'a [FileExtent],
+}
+
+/// Executes, forwards or answers a request whose inodes are all in this volume.
+pub(crate) fn mutate(
+    state: &mut State,
+    id: VolumeId,
+    request: &SessionRequest,
+    ctx: &ApplyContext<'_>,
+    op: &Op,
+    plan: &Plan,
+) -> Reply {
+    let index = state.applied();
+    sessions::execute_or_defer(state, index, request, |state| {
+        let Some(mut member) = state.volume_member(id) else { return Ok(Err(Refusal::Stale)) };
+        let mut volume = Volume::new(state, &member, ctx.time);
+        let outcome = match volume.view().outgoing(request.session, request.sequence) {
+            Some(outgoing) => volume.answer(&mut member, ctx, &outgoing, plan)?,
+            None => volume.route(&mut member, request, ctx, op, plan)?,
+        };
+        let Ok(Answer::Attr(mut attr)) = outcome else { return Ok(outcome) };
+        // The caller knows a united directory by the id that it has named.
+        attr.inode =
+            op.inodes()[0].filter(|named| state.alias_of(*named) == Some(attr.inode)).unwrap_or(attr.inode);
+        Ok(Ok(Answer::Attr(state.with_replacements(attr))))
+    })
+}
+
+pub(super) fn is_lock(op: &Op) -> bool {
+    matches!(op, Op::Lock { .. } | Op::Unlock { .. })
+}
+
+/// Does the operation concern only what each region decides alone?
+pub(super) fn is_regional(op: &Op) -> bool {
+    matches!(op, Op::GrantSlices { .. } | Op::Compact { .. } | Op::SetClass { .. })
+        || op.inodes()[0].is_none()
+}
+
+impl Volume<'_> {
+    fn route(
+        &mut self,
+        member: &mut Member,
+        request: &SessionRequest,
+        ctx: &ApplyContext<'_>,
+        op: &Op,
+        plan: &Plan,
+    ) -> Result<Outcome, Reply> {
+        if matches!(op, Op::GrantSlices { .. } | Op::Compact { .. }) {
+            return Ok(self.manage_slices(ctx, op));
+        }
+        if !op.inodes().into_iter().flatten().all(|inode| self.view().is_inside(inode)) {
+            return Ok(Err(Refusal::Stale));
+        }
+        if plan.new_inode.is_some_and(is_root) {
+            return Ok(Err(Refusal::CrossesVolumes));
+        }
+        let availability = self.view().availability(member);
+        if availability == Availability::Waits || self.view().has(Table::Fenced, &[ctx.session.0]) {
+            return Err(Reply::HasToWait);
+        }
+        let resolved = self.resolve_aliases(op, plan)?;
+        let op = resolved.as_ref().unwrap_or(op);
+        if let Op::Commit { inode, terms, .. } = op
+            && terms.replacements.is_some()
+            && terms.replacements != self.state.attr(*inode).map(|attr| attr.replacements)
+        {
+            return Ok(Err(Refusal::Stale));
+        }
+        if is_regional(op) || self.is_on_removed_file(op) || (is_lock(op) && member.mode == Mode::Convergent)
+        {
+            return self.execute_regionally(ctx, op);
+        }
+        match availability {
+            Availability::Writes => {
+                self.execute_with_recall(member, &Call { ctx: *ctx, op, forwarded: None, payload: &[] }, plan)
+            }
+            Availability::Forwards => self.forward(member, request, ctx, op),
+            _ if matches!(op, Op::Unlock { .. }) => self.execute_regionally(ctx, op),
+            _ => Ok(Err(Refusal::ReadOnly)),
+        }
+    }
+
+    /// These operations change no contents, so they run in every phase, and also for the held file.
+    fn manage_slices(&mut self, ctx: &ApplyContext<'_>, op: &Op) -> Outcome {
+        let answer = execute(self.state, ctx, op)?;
+        if let Op::Compact { inode, slices, .. } = op
+            && *inode == self.id.held_file()
+        {
+            for info in slices {
+                if self.state.live.contains(&info.slice) {
+                    self.state.mark(info.slice, SliceMark::Mixed { owner: None });
+                }
+            }
+        }
+        Ok(answer)
+    }
+
+    /// Returns another operation if this one names an alias. The leader has then recalled the wrong inodes.
+    fn resolve_aliases(&self, op: &Op, plan: &Plan) -> Result<Option<Op>, Reply> {
+        if op.inodes().into_iter().flatten().all(|inode| self.state.alias_of(inode).is_none()) {
+            return Ok(None);
+        }
+        let resolved = op.clone().map(|inode| self.state.alias_of(inode).unwrap_or(inode));
+        self.state.require_recalled(self.view().inodes_of(&resolved), &plan.recalled)?;
+        Ok(Some(resolved))
+    }
+
+    pub(super) fn is_on_removed_file(&self, op: &Op) -> bool {
+        op.inodes()[0].is_some_and(|inode| self.view().is_removed(inode))
+    }
+
+    pub(super) fn execute_regionally(&mut self, ctx: &ApplyContext<'_>, op: &Op) -> Result<Outcome, Reply> {
+        if let Op::SetClass { inode, .. } = op {
+            // All regions must keep the same ctime.
+            let time = self.state.inodes.get(inode).map_or(ctx.time, |record| record.ctime);
+            return Ok(execute(self.state, &ApplyContext { time, ..*ctx }, op));
+        }
+        if self.copies_remote_bytes(op) {
+            return Ok(Err(Refusal::Unsupported));
+        }
+        if !is_lock(op)
+            && let [Some(file), _] = op.inodes()
+        {
+            if self.keep_original(file).is_err() {
+                return Ok(Err(Refusal::NoSpace));
+            }
+            if self.view().has_steps() {
+                return Err(Reply::HasToWait);
+            }
+        }
+        Ok(execute(self.state, ctx, op))
+    }
+
+    /// A cache cannot supply such bytes, so the caller must read and write them.
+    fn copies_remote_bytes(&self, op: &Op) -> bool {
+        self.copied_extents(op).iter().any(|extent| self.state.is_remote(extent.slice))
+    }
+
+    /// The extents that a copy reads, at their offsets in the target.
+    fn copied_extents(&self, op: &Op) -> Vec<FileExtent> {
+        let Op::CopyRange { source, source_offset, offset, length, .. } = *op else { return Vec::new() };
+        let extents = self.state.source_range(source, source_offset, length).extents.into_iter();
+        extents
+            .flat_map(|extent| extent.moved(offset.saturating_add(extent.offset - source_offset)))
+            .collect()
+    }
+
+    /// Only a contested operation can alter other inodes than its own, so no other pays for a copy of the state.
+    pub(super) fn execute_with_recall(
+        &mut self,
+        member: &mut Member,
+        call: &Call<'_>,
+        plan: &Plan,
+    ) -> Result<Outcome, Reply> {
+        let before = mooseng_meta_merge::has_contested(&self.view()).then(|| self.state.clone());
+        let error = match self.execute_call(member, call) {
+            Ok((outcome, altered)) => {
+                if let Some(before) = &before {
+                    before
+                        .require_recalled(altered, &plan.recalled)
+                        .inspect_err(|_| self.roll_back(before))?;
+                }
+                member.save(self);
+                return Ok(outcome);
+            }
+            Err(error) => error,
+        };
+        // The records are damaged. A resync will replace the tree, which must only stay consistent until then.
+        let _ = self.run_steps();
+        member.save(self);
+        if let Some(before) = &before {
+            self.roll_back(before);
+        }
+        self.state.change_member(self.id, |member| stop(member, &error));
+        Ok(Err(Refusal::ReadOnly))
+    }
+
+    /// Also returns the inodes that the merge rules have altered.
+    pub(super) fn execute_call(
+        &mut self,
+        member: &mut Member,
+        call: &Call<'_>,
+    ) -> Result<(Outcome, BTreeSet<InodeId>), VolumeError> {
+        let observation = Observation::new(self.view(), call.op);
+        let size_before = call.op.inodes()[0]
+            .and_then(|inode| self.state.inodes.get(&inode))
+            .map_or(0, |record| record.size());
+        let mut outcome = self.judge(member, call);
+        let mut effects = Vec::new();
+        if outcome.is_ok() && is_lock(call.op) {
+            let (region, session) = self.owner_of_locks(call.ctx.session);
+            effects.push(Effect::Lock { region, session, op: encode_op(call.op) });
+        } else if let Ok(answer) = &outcome {
+            let answered = if let Answer::Attr(attr) = answer { Some(attr.inode) } else { None };
+            let write = self.write_data(call, size_before)?;
+            let directory_version = observation.directory_version;
+            let edits = observation.edits(self.view(), answered, write);
+            if edits.iter().any(|edit| matches!(edit, TreeEdit::RemoveDirectory { .. })) {
+                self.note_removed_version(directory_version);
+            }
+            effects = mooseng_meta_merge::describe(self, &context(member), &edits)?;
+        }
+        if self.state.shortage.is_some() || (effects.is_empty() && call.forwarded.is_none()) {
+            return Ok((outcome, BTreeSet::new()));
+        }
+        let origin = call.forwarded.map(|forwarded| origin_of(forwarded, &outcome));
+        let altered = self.make_change(member, effects, origin)?;
+        if let Ok(Answer::Attr(attr)) = &mut outcome
+            && let Some(record) = self.state.inodes.get(&attr.inode)
+        {
+            // A queued truncation has not reached its size yet.
+            let size = attr.size;
+            *attr = record.attr(attr.inode);
+            attr.size = size;
+        }
+        Ok((outcome, altered))
+    }
+
+    /// Runs the usual rules, which leave the extents as they are.
+    fn judge(&mut self, member: &Member, call: &Call<'_>) -> Outcome {
+        let view = self.view();
+        let next = self.state.next_id(0, IdKind::File, self.id.slot());
+        let is_full = member.mode == Mode::Convergent
+            && member.is_full(mooseng_meta_merge::history_bytes(&view), view.number(Number::HeldBytes));
+        if is_full || next.is_none_or(|next| next.counter() > COUNTER_MAX - SPARE_IDS) {
+            return Err(Refusal::NoSpace);
+        }
+        if self.copies_remote_bytes(call.op) {
+            return Err(Refusal::Unsupported);
+        }
+        let plan = Plan::default();
+        let paths = if let Op::Rename { .. } = call.op {
+            Footprint::new(self.state, call.op, &plan).paths
+        } else {
+            None
+        };
+        let data = if call.payload.is_empty() { DataMode::Deferred } else { DataMode::Forwarded };
+        let ctx = ApplyContext {
+            region: self.region.get(),
+            new_inode: None,
+            paths: paths.as_ref(),
+            data,
+            ..call.ctx
+        };
+        execute(self.state, &ctx, call.op)
+    }
+
+    /// Holds the payload of an operation that has succeeded, and queues its write.
+    fn write_data(&mut self, call: &Call<'_>, size_before: u64) -> Result<Option<FileWrite>, VolumeError> {
+        let file = call.op.inodes()[0].filter(|inode| inode.kind() == IdKind::File);
+        let Some(file) = file else { return Ok(None) };
+        let size = self.view().inode(file)?.size();
+        let (hole, extents) = match call.op {
+            Op::Commit { extents, terms, .. } => {
+                (None, data::rules::placed(extents, size_before, terms.append).unwrap_or_default())
+            }
+            &Op::Punch { offset, length, .. } | &Op::CopyRange { offset, length, .. } => {
+                (Some(ByteRange { offset, length }), self.copied_extents(call.op))
+            }
+            _ if size == size_before => return Ok(None),
+            _ => (None, Vec::new()),
+        };
+        // The extents beyond a truncation are still there.
+        self.state.change_inode(file, |record| record.set_size(size.max(size_before)));
+        let version = self.allocate().ok_or_else(|| malformed("no id is left"))?;
+        let ranges =
+            extents.iter().map(|extent| ByteRange { offset: extent.offset, length: extent.length.into() });
+        let write = FileWrite { file, version, hole, ranges: ranges.collect(), size };
+        let base = mooseng_meta_merge::version(&self.view(), file);
+        self.add_version(&write, base)?;
+        let payload = if call.payload.is_empty() { in_a_row(&extents) } else { call.payload.to_vec() };
+        let slices = if let Op::Commit { slices, .. } = call.op { slices.as_slice() } else { &[] };
+        slices.iter().for_each(|info| self.state.make_live(info));
+        let held = payload.into_iter().try_for_each(|extent| self.put(Space::Written(version), extent));
+        slices.iter().for_each(|info| self.state.release(info.slice));
+        held?;
+        let steps = self.begin_write(file, version, size_before)?;
+        self.steps.extend(steps);
+        Ok(Some(write))
+    }
+}
+
+pub(super) fn origin_of(forwarded: &Forwarded, outcome: &Outcome) -> Origin {
+    Origin { request: forwarded.request, low_water: forwarded.low_water, outcome: encode_outcome(outcome) }
+}
+
+impl State {
+    /// Only an inode that exists in this state can have a lease.
+    pub(super) fn require_recalled(
+        &self,
+        mut altered: BTreeSet<InodeId>,
+        recalled: &BTreeSet<InodeId>,
+    ) -> Result<(), Reply> {
+        altered.retain(|inode| !recalled.contains(inode) && self.inodes.contains(inode));
+        if altered.is_empty() { Ok(()) } else { Err(Reply::Recall(altered)) }
+    }
+}

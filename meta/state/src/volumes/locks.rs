@@ -1,0 +1,166 @@
+//! File locks and sessions in a volume with a home. Every member has all locks, so they survive a failover.
+
+use super::forward::decode_op;
+use super::records::Table;
+use super::{Volume, malformed, require};
+use crate::locks::records::LockKey;
+use crate::{SlotSet, State};
+use bytes::Bytes;
+use mooseng_core::id::{InodeId, RegionId, SessionId};
+use mooseng_core::namespace::Op;
+use mooseng_volume::VolumeError;
+use std::collections::BTreeSet;
+
+/// Above these bits, the session of another region's lock has that region's number plus 1.
+const SESSION_BITS: u32 = 55;
+
+pub(crate) fn is_foreign(session: SessionId) -> bool {
+    session.0 >> SESSION_BITS != 0
+}
+
+/// The region of a lock's session, and the id that it has there.
+pub(super) fn owner_of(own: RegionId, session: SessionId) -> (RegionId, SessionId) {
+    let region = ((session.0 >> SESSION_BITS) as u8).checked_sub(1).and_then(RegionId::new);
+    (region.unwrap_or(own), SessionId(session.0 & ((1 << SESSION_BITS) - 1)))
+}
+
+pub(super) fn session_key(region: RegionId, session: SessionId) -> [u64; 2] {
+    [region.get().into(), session.0]
+}
+
+impl Volume<'_> {
+    pub(super) fn owner_of_locks(&self, session: SessionId) -> (RegionId, SessionId) {
+        owner_of(self.region, session)
+    }
+
+    /// The id under which a session of any region holds its locks here.
+    pub(super) fn local_session(
+        &self,
+        region: RegionId,
+        session: SessionId,
+    ) -> Result<SessionId, VolumeError> {
+        require(!is_foreign(session), "the number of a session is too high")?;
+        let prefix = if region == self.region { 0 } else { u64::from(region.get()) + 1 };
+        Ok(SessionId(prefix << SESSION_BITS | session.0))
+    }
+
+    /// Repeats what the home has granted. Doing so twice changes nothing.
+    pub(super) fn apply_lock(
+        &mut self,
+        region: RegionId,
+        session: SessionId,
+        op: &Bytes,
+    ) -> Result<(), VolumeError> {
+        let session = self.local_session(region, session)?;
+        let (inode, owner, range, lock) = match decode_op(op)? {
+            Op::Lock { inode, lock } => (inode, lock.owner, lock.held.range, Some(lock)),
+            Op::Unlock { inode, owner, range } => (inode, owner, range, None),
+            _ => return Err(malformed("a lock is another operation")),
+        };
+        self.view().size_of(inode)?;
+        // The home releases the locks of its own ended sessions before it logs that.
+        let others = lock.into_iter().flat_map(|lock| self.state.conflicting_locks(inode, session, lock));
+        let others = Vec::from_iter(others);
+        for (other, lock) in others {
+            let change = self.state.lock_change(inode, other, lock.owner, (lock.held.range, None));
+            self.state.change_locks(inode, other, lock.owner, &change);
+        }
+        if region != self.region || self.track_session(session) {
+            let change = self.state.lock_change(inode, session, owner, (range, lock.map(|lock| lock.held)));
+            self.state.change_locks(inode, session, owner, &change);
+        }
+        Ok(())
+    }
+
+    /// Makes sure that the home learns of the end of an own session. Returns whether it is still open.
+    pub(super) fn track_session(&mut self, session: SessionId) -> bool {
+        let is_open = self.state.has_session(session);
+        self.set(if is_open { Table::Sessions } else { Table::Closed }, &[session.0], &());
+        is_open
+    }
+
+    fn lock_keys(&self) -> Vec<LockKey> {
+        let slots = SlotSet::from([self.id.slot()]);
+        self.state.locks.table().iter_in(&slots).map(|(key, _)| *key).collect()
+    }
+
+    /// The sessions of a region that hold locks, by their ids there.
+    pub(super) fn lock_holders(&self, region: RegionId) -> BTreeSet<SessionId> {
+        let owners = self.lock_keys().into_iter().map(|key| self.owner_of_locks(key.session));
+        owners.filter(|(of, _)| *of == region).map(|(_, session)| session).collect()
+    }
+
+    fn release_locks(&mut self, is_released: impl Fn(SessionId) -> bool) {
+        for key in self.lock_keys().iter().filter(|key| is_released(key.session)) {
+            self.state.locks.remove(key);
+        }
+    }
+
+    /// A removed file is regional, so no other region would ever unlock it.
+    pub(super) fn release_foreign_locks(&mut self, file: InodeId) {
+        let keys = self.state.locks.table().iter_from(&LockKey::first(file)).map(|(key, _)| *key);
+        let keys = Vec::from_iter(keys.take_while(|key| key.inode == file));
+        keys.iter().filter(|key| is_foreign(key.session)).for_each(|key| self.state.locks.remove(key));
+    }
+
+    pub(super) fn end_session(&mut self, region: RegionId, session: SessionId) -> Result<(), VolumeError> {
+        let local = self.local_session(region, session)?;
+        self.release_locks(|holder| holder == local);
+        let key = session_key(region, session);
+        self.remove_range(Table::Replies, &key, 0..u64::MAX);
+        self.remove_range(Table::LowWaters, &key, 0..u64::MAX);
+        self.remove(Table::Evicted, &key);
+        self.set(Table::Ended, &key, &());
+        if region == self.region {
+            self.remove(Table::Closed, &[session.0]);
+            if self.view().has(Table::Sessions, &[session.0]) {
+                self.fence(session);
+            }
+        }
+        Ok(())
+    }
+
+    /// The holders may still act as if they had their locks, so the home refuses all their further requests.
+    pub(super) fn drop_locks(&mut self, region: RegionId) {
+        for session in self.lock_holders(region) {
+            self.set(Table::Evicted, &session_key(region, session), &());
+            if region == self.region {
+                self.fence(session);
+            }
+        }
+        let own = self.region;
+        self.release_locks(|holder| owner_of(own, holder).0 == region);
+    }
+
+    pub(super) fn fence(&mut self, session: SessionId) {
+        if self.track_session(session) {
+            self.set(Table::Fenced, &[session.0], &());
+        }
+    }
+}
+
+impl State {
+    /// The sessions that the leader must evict, because they have lost their locks.
+    pub fn fenced_sessions(&self) -> Vec<SessionId> {
+        let fenced = self.volumes().into_iter().flat_map(|volume| self.view(volume).members(Table::Fenced));
+        BTreeSet::from_iter(fenced).into_iter().map(SessionId).collect()
+    }
+
+    /// The requests of an ended session leave the outboxes, because their pending slices are gone.
+    pub(crate) fn end_in_volumes(&mut self, session: SessionId) {
+        let key = [session.0];
+        let time = self.time();
+        for id in self.volumes() {
+            if self.view(id).has(Table::Sessions, &key)
+                && let Some(member) = self.volume_member(id)
+            {
+                let mut volume = Volume::new(self, &member, time);
+                volume.remove_range(Table::Outbox, &key, 0..u64::MAX);
+                volume.remove(Table::Outbox, &[session.0, u64::MAX]);
+                volume.remove(Table::Sessions, &key);
+                volume.remove(Table::Fenced, &key);
+                volume.set(Table::Closed, &key, &());
+            }
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! Merges the changes of other members: each wholly or not at all, after its causes, and only with its payload.
+
+use super::change::context;
+use super::command::NewSlices;
+use super::records::Table;
+use super::space::{Space, span};
+use super::{Volume, require};
+use mooseng_core::class::CHUNK_BYTES;
+use mooseng_core::extent::COMMIT_EXTENTS_MAX;
+use mooseng_core::id::InodeId;
+use mooseng_core::plant;
+use mooseng_meta_regions::{Member, Verdict};
+use mooseng_volume::{Batch, Change, Effect, FileWrite, Payload, Phase, VolumeError};
+use std::collections::BTreeSet;
+
+/// An entry merges no further change once the merge rules have read this many records.
+const MERGE_WORK_MAX: u64 = 20_000;
+/// Max ranges of a change. An append may split each extent of a commit.
+const RANGES_MAX: usize = 2 * COMMIT_EXTENTS_MAX;
+
+impl Volume<'_> {
+    pub(super) fn hold_part(
+        &mut self,
+        member: &Member,
+        payload: &Payload,
+        slices: &NewSlices,
+    ) -> Result<(), VolumeError> {
+        if !matches!(member.phase, Phase::Active | Phase::Leaving) {
+            return Err(VolumeError::Busy);
+        }
+        self.hold_payload(payload, slices)?;
+        let space = Space::Written(payload.version);
+        let is_held =
+            payload.stored.extents.iter().all(|extent| self.view().holes(space, span(*extent)).is_empty());
+        if is_held { Ok(()) } else { Err(VolumeError::Busy) }
+    }
+
+    fn hold_payload(&mut self, payload: &Payload, slices: &NewSlices) -> Result<(), VolumeError> {
+        let key = [payload.version.raw()];
+        if self.view().has(Table::Versions, &key) {
+            return Ok(());
+        }
+        let time = self.state.time();
+        self.set(Table::Awaited, &key, &time);
+        let mut extents = slices
+            .extents(&payload.stored)
+            .into_iter()
+            .filter_map(|extent| extent.clipped(0, payload.length));
+        extents.try_for_each(|extent| self.put(Space::Written(payload.version), extent))
+    }
+
+    /// The changes before a faulty one stay merged.
+    pub(super) fn merge(
+        &mut self,
+        member: &mut Member,
+        batch: &Batch,
+        payloads: &[Payload],
+        slices: &NewSlices,
+        altered: &mut BTreeSet<InodeId>,
+    ) -> Result<(), VolumeError> {
+        member.admit(batch)?;
+        let new = batch.changes.iter().filter(|change| !member.vector.has(change.id));
+        let wanted = BTreeSet::from_iter(new.flat_map(|change| change.writes()).map(|write| write.version));
+        for payload in payloads.iter().filter(|payload| wanted.contains(&payload.version)) {
+            self.hold_payload(payload, slices)?;
+        }
+        // A copy of the state for each change would cost more than the change, so a failure repeats the good ones.
+        let mut good = 0;
+        match self.atomically(member, |volume, member| volume.merge_all(member, &batch.changes, &mut good)) {
+            Ok(inodes) => *altered = inodes,
+            Err(error) => {
+                let changes = &batch.changes[..good];
+                *altered =
+                    self.atomically(member, |volume, member| volume.merge_all(member, changes, &mut 0))?;
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts in `good` the changes that it has merged or skipped.
+    fn merge_all(
+        &mut self,
+        member: &mut Member,
+        changes: &[Change],
+        good: &mut usize,
+    ) -> Result<BTreeSet<InodeId>, VolumeError> {
+        let mut altered = BTreeSet::new();
+        let mut work = 0_u64;
+        // Half of the work is kept for the last change, so that a batch of small writes leaves no queue.
+        let reserve = self.work_left / 2;
+        for change in changes {
+            match member.judge(&self.view(), change)? {
+                Verdict::Duplicate => {}
+                Verdict::Early => break,
+                Verdict::Next => {
+                    mooseng_meta_merge::validate(self.id, change)?;
+                    if work >= MERGE_WORK_MAX
+                        || self.work_left < reserve
+                        || !self.add_versions(member, change)?
+                    {
+                        break;
+                    }
+                    let merged = mooseng_meta_merge::merge(self, &context(member), change)?;
+                    work = work.saturating_add(merged.work);
+                    altered.extend(self.apply_edits(&merged.edits)?);
+                    member.append(self, change);
+                    self.finish_change(member, change.clone())?;
+                    self.run_steps()?;
+                }
+            }
+            *good += 1;
+        }
+        Ok(altered)
+    }
+
+    /// Returns false if a payload is not held yet. A cache takes remote bytes in its place.
+    fn add_versions(&mut self, member: &Member, change: &Change) -> Result<bool, VolumeError> {
+        let ranges = || change.writes().flat_map(|write| &write.ranges);
+        let is_bounded = ranges().count() <= RANGES_MAX && ranges().all(|range| range.length <= CHUNK_BYTES);
+        require(is_bounded, "a write is larger than any commit")?;
+        let holes = |volume: &Self, write: &FileWrite| {
+            volume.view().holes(Space::Written(write.version), 0..write.payload_bytes())
+        };
+        let is_cache = member.limits.cache_bytes_max.is_some();
+        if !is_cache && change.writes().any(|write| !holes(self, write).is_empty()) {
+            plant!("merge-without-data", return Ok(false), ());
+        }
+        for effect in &change.effects {
+            let Effect::Write { write, base, .. } = effect else { continue };
+            self.add_version(write, *base)?;
+            if is_cache {
+                for hole in holes(self, write) {
+                    self.put_remote(Space::Written(write.version), hole)?;
+                }
+            }
+        }
+        Ok(true)
+    }
+}

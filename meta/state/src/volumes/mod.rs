@@ -1,0 +1,189 @@
+//! Volumes: directory trees that several regions share. Each is one slot.
+//!
+//! ```text
+//! a local operation --> its usual rules --> the edits that it made --> a change in the log
+//! a merged change   --> the merge rules --> edits -----------------> the usual tables
+//! ```
+//!
+//! This module knows the visible tree and the bytes of each version. It knows neither the merge rules nor those of
+//! membership, and only keeps their records.
+
+mod border;
+mod change;
+mod clear;
+mod command;
+mod edits;
+mod federation;
+mod forward;
+mod image;
+mod load;
+mod local;
+mod locks;
+mod merge;
+mod node;
+mod observe;
+mod orphans;
+mod query;
+mod queue;
+mod records;
+mod remote;
+mod space;
+#[cfg(test)]
+mod tests;
+mod upkeep;
+mod versions;
+
+pub use border::border_refusal;
+pub(crate) use border::{attach, is_held_file, is_root, is_unplaced};
+pub use change::changed_inodes;
+pub(crate) use command::apply;
+pub use command::{VolumeStep, named_inodes};
+pub(crate) use federation::{DecodedFederation, FederationPart};
+pub use image::VolumeImage;
+pub(crate) use local::mutate;
+pub(crate) use locks::is_foreign;
+pub(crate) use orphans::before_collection;
+pub(crate) use query::query;
+pub(crate) use records::RecordPart;
+
+use crate::State;
+use mooseng_core::id::{InodeId, RegionId, VolumeId};
+use mooseng_core::limit;
+use mooseng_core::time::WallTime;
+use mooseng_meta_regions::Member;
+use mooseng_volume::{Change, Federation, MemberStatus, Mode, Phase, Records, VolumeError};
+use queue::Step;
+use records::Number;
+use std::collections::VecDeque;
+
+/// Max extents and steps that one log entry handles.
+const VOLUME_WORK_MAX: usize = 4_096;
+
+/// What a region does with the calls in a volume.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Availability {
+    Absent,
+    Waits,
+    ReadOnly,
+    Forwards,
+    Writes,
+}
+
+/// Reads one volume of a state.
+#[derive(Clone, Copy)]
+struct View<'a> {
+    state: &'a State,
+    id: VolumeId,
+}
+
+/// Changes one volume during one log entry.
+struct Volume<'a> {
+    state: &'a mut State,
+    id: VolumeId,
+    region: RegionId,
+    time: WallTime,
+    /// The work that [`Self::run_steps`] has yet to do or to store.
+    steps: VecDeque<Step>,
+    work_left: usize,
+}
+
+impl<'a> Volume<'a> {
+    fn new(state: &'a mut State, member: &Member, time: WallTime) -> Self {
+        let work_left = limit!(VOLUME_WORK_MAX, 64);
+        Self { state, id: member.volume.id, region: member.region, time, steps: VecDeque::new(), work_left }
+    }
+
+    fn view(&self) -> View<'_> {
+        self.state.view(self.id)
+    }
+
+    fn roll_back(&mut self, before: &State) {
+        self.state.clone_from(before);
+        self.steps.clear();
+    }
+}
+
+impl View<'_> {
+    fn availability(self, member: &Member) -> Availability {
+        match member.phase {
+            _ if self.has_steps() => Availability::Waits,
+            Phase::Joining | Phase::Loading { .. } | Phase::Filling => Availability::Waits,
+            Phase::Active if member.makes_changes() => Availability::Writes,
+            Phase::Active if member.mode != Mode::Convergent => Availability::Forwards,
+            _ => Availability::ReadOnly,
+        }
+    }
+
+    /// May an inode of the volume's tree have this id?
+    fn is_inside(self, inode: InodeId) -> bool {
+        inode.volume() == Some(self.id) && (inode.counter() > 1 || inode == self.id.root())
+    }
+}
+
+fn malformed(what: &str) -> VolumeError {
+    VolumeError::Malformed(what.to_owned())
+}
+
+fn require(condition: bool, otherwise: &str) -> Result<(), VolumeError> {
+    if condition { Ok(()) } else { Err(malformed(otherwise)) }
+}
+
+/// Ends the merges of a member whose input is malformed.
+fn stop(member: &mut Member, error: &VolumeError) {
+    if member.phase != Phase::Dropped {
+        member.phase = Phase::Stopped { reason: error.to_string() };
+    }
+}
+
+impl State {
+    fn view(&self, id: VolumeId) -> View<'_> {
+        View { state: self, id }
+    }
+
+    /// Only the root group has it, from the first gateway on.
+    pub fn federation(&self) -> Option<&Federation> {
+        self.federation.0.as_deref()
+    }
+
+    pub fn has_volumes(&self) -> bool {
+        !self.volume_parts.is_empty()
+    }
+
+    /// The volumes of which this group has a member.
+    pub fn volumes(&self) -> Vec<VolumeId> {
+        self.volume_parts.partitions().filter_map(|(slot, _)| slot.volume()).collect()
+    }
+
+    pub fn volume_member(&self, volume: VolumeId) -> Option<Member> {
+        Member::load(&self.view(volume))
+    }
+
+    pub fn volume_records(&self, volume: VolumeId) -> impl Records + '_ {
+        self.view(volume)
+    }
+
+    pub fn availability(&self, volume: VolumeId) -> Availability {
+        self.volume_member(volume)
+            .map_or(Availability::Absent, |member| self.view(volume).availability(&member))
+    }
+
+    pub fn volume_status(&self, volume: VolumeId) -> Option<MemberStatus> {
+        let view = self.view(volume);
+        let mut status = self.volume_member(volume)?.status(&view);
+        status.held_bytes = view.number(Number::HeldBytes);
+        status.backlog_bytes = status.backlog_bytes.saturating_add(mooseng_meta_merge::history_bytes(&view));
+        status.conflicts =
+            mooseng_meta_merge::conflicts_count(&view).saturating_add(view.number(Number::Saved));
+        Some(status)
+    }
+
+    /// The changes that the last command has made or merged.
+    pub fn last_changes(&self) -> &[(VolumeId, Change)] {
+        self.last_changes.as_deref().map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// The position in the slot's log at which the volume has last loaded a piece of an image, or 0.
+    pub fn resynced_at(&self, volume: VolumeId) -> u64 {
+        self.view(volume).number(Number::ResyncedAt)
+    }
+}

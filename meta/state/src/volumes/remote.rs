@@ -1,0 +1,210 @@
+//! Bytes that only other regions have. Their extents all refer to one slice of the volume, which has no parts. A cache
+//! miss, a repair and a resync take the same path: `Missing`, a read in another region, `Fill`.
+
+use super::queue::Step;
+use super::records::{Number, Table};
+use super::space::{Space, joined, span};
+use super::{View, Volume, malformed};
+use crate::data::slice::REMOTE_DIGEST;
+use crate::{Inode, Live, SliceCounter, State};
+use mooseng_core::class::{SLICE_BYTES_MAX, StorageClass};
+use mooseng_core::id::{InodeId, SliceId, VolumeId};
+use mooseng_core::namespace::{FileExtent, SliceInfo};
+use mooseng_meta_merge::{has_history, version};
+use mooseng_meta_regions::Member;
+use mooseng_volume::{ByteRange, Missing, Phase, Source, VolumeError};
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+/// Missing bytes are fetched and compared in aligned blocks of this size.
+const BLOCK_BYTES: u64 = 1 << 20;
+/// Max ranges that one cache miss fetches.
+const READ_AHEAD_RANGES: usize = 16;
+
+impl View<'_> {
+    /// An unknown inode has the class of the root.
+    pub(super) fn class_of(self, inode: InodeId) -> StorageClass {
+        self.inode(inode).or_else(|_| self.inode(self.id.root())).map(Inode::class).unwrap_or_default()
+    }
+
+    fn remote_slice(self) -> Option<SliceId> {
+        SliceId::from_raw(self.number(Number::RemoteSlice)).filter(|slice| self.state.is_remote(*slice))
+    }
+
+    fn missing_ranges(
+        self,
+        space: Space,
+        offset: u64,
+        lost: &BTreeSet<SliceId>,
+        limit: usize,
+    ) -> Vec<Range<u64>> {
+        let remote = self.remote_slice();
+        let mut ranges: Vec<Range<u64>> = Vec::new();
+        let extents = self.extents(space, offset..u64::MAX);
+        for extent in extents.filter(|extent| Some(extent.slice) == remote || lost.contains(&extent.slice)) {
+            let mut start = extent.offset;
+            while start < extent.end() {
+                let end = extent.end().min((start + 1).next_multiple_of(BLOCK_BYTES));
+                let is_full = ranges.len() == limit;
+                match ranges.last_mut() {
+                    Some(last) if last.end == start && last.start / BLOCK_BYTES == start / BLOCK_BYTES => {
+                        last.end = end
+                    }
+                    _ if is_full => return ranges,
+                    _ => ranges.push(start..end),
+                }
+                start = end;
+            }
+        }
+        ranges
+    }
+
+    fn missing(self, space: Space, offset: u64, lost: &BTreeSet<SliceId>, limit: usize) -> Vec<Missing> {
+        let written = |version| self.version_record(version).map_or(version, |record| record.write.file);
+        let (source, file) = match space {
+            Space::File(file) => (Source::File { file, version: version(&self, file) }, file),
+            Space::Written(version) => (Source::Written(version), written(version)),
+            Space::Replaced(version) => (Source::Replaced(version), written(version)),
+            Space::Original(_) | Space::Previous(_) => return Vec::new(),
+        };
+        let class = self.class_of(file);
+        let missing = |range: Range<u64>| {
+            let has_previous =
+                space == Space::File(file) && self.holes(Space::Previous(file), range.clone()).is_empty();
+            let range = ByteRange { offset: range.start, length: range.end - range.start };
+            Missing { source, range, class, has_previous }
+        };
+        self.missing_ranges(space, offset, lost, limit).into_iter().map(missing).collect()
+    }
+}
+
+impl Volume<'_> {
+    /// Returns the remote slice with a reference that the caller must release.
+    fn reference_remote_slice(&mut self) -> Result<SliceId, VolumeError> {
+        if let Some(slice) = self.view().remote_slice() {
+            self.state.count_extent(self.id.held_file(), slice);
+            return Ok(slice);
+        }
+        let slice = self.allocate_slice()?;
+        let class = StorageClass::default();
+        let stored = SliceInfo::stored(slice, class, SLICE_BYTES_MAX, vec![None; usize::from(class.parts())]);
+        self.state.make_live(&SliceInfo { digest: Some(REMOTE_DIGEST), ..stored });
+        self.set_number(Number::RemoteSlice, slice.raw());
+        Ok(slice)
+    }
+
+    pub(super) fn allocate_slice(&mut self) -> Result<SliceId, VolumeError> {
+        let slice =
+            self.state.next_slices(0, self.id.slot(), 1).ok_or_else(|| malformed("no slice id is left"))?;
+        self.state.slice_counters.insert(self.id.slot().get(), SliceCounter(slice.counter() + 1));
+        Ok(slice)
+    }
+
+    pub(super) fn put_remote(&mut self, space: Space, range: Range<u64>) -> Result<(), VolumeError> {
+        let slice = self.reference_remote_slice()?;
+        let end = range.end;
+        let result = range.step_by(SLICE_BYTES_MAX as usize).try_for_each(|offset| {
+            let length = (end - offset).min(SLICE_BYTES_MAX.into()) as u32;
+            self.put(space, FileExtent { offset, length, slice, slice_offset: 0 })
+        });
+        self.state.release(slice);
+        result
+    }
+
+    /// Notes where the first remote byte of a space is. It has none before `offset`.
+    pub(super) fn survey(&mut self, space: Space, offset: u64) {
+        let remote = self.view().remote_slice();
+        let first = self.view().extents(space, offset..u64::MAX).find(|extent| Some(extent.slice) == remote);
+        match first {
+            Some(extent) => self.set(Table::Unfilled, &space.key(), &(space, extent.offset)),
+            None => self.remove(Table::Unfilled, &space.key()),
+        }
+    }
+
+    /// A file's later writes may have moved the bytes, so this fills them wherever they are now.
+    pub(super) fn fill(&mut self, source: Source, extents: &[FileExtent]) -> Result<(), VolumeError> {
+        let (Some(first), Some(last)) = (extents.first(), extents.last()) else { return Ok(()) };
+        for (space, range) in self.view().locate(source, first.offset..last.end()).ok_or(VolumeError::Gone)? {
+            for extent in extents.iter().filter_map(|extent| extent.clipped(range.start, range.end)) {
+                self.replace(space, extent);
+                if let Space::Original(file) = space {
+                    self.fill_orphan(file, extent);
+                }
+            }
+            if let Some((_, offset)) = self.view().get::<(Space, u64)>(Table::Unfilled, &space.key()) {
+                self.survey(space, offset);
+            }
+        }
+        Ok(())
+    }
+
+    /// The bytes of a changed orphan that are still remote are those of its original.
+    fn fill_orphan(&mut self, file: InodeId, extent: FileExtent) {
+        let current = self.view().extents(Space::File(file), span(extent));
+        let remote = joined(current.filter(|current| self.state.is_remote(current.slice)).map(span));
+        for part in remote.iter().filter_map(|range| extent.clipped(range.start, range.end)) {
+            self.replace(Space::File(file), part);
+        }
+    }
+
+    /// Skips the files whose bytes a full member may not have.
+    pub(super) fn evict(&mut self, member: &Member, files: &[InodeId]) {
+        if member.limits.cache_bytes_max.is_none() || member.phase != Phase::Active {
+            return;
+        }
+        for &file in files {
+            let view = self.view();
+            let is_stable =
+                !has_history(&view, file) && !view.has(Table::Versions, &[version(&view, file).raw()]);
+            if is_stable && view.size_of(file).is_ok() && !self.state.is_orphan(file) {
+                self.steps.push_back(Step::Evict { file, offset: 0 });
+            }
+        }
+    }
+
+    pub(super) fn evict_from(&mut self, file: InodeId, offset: u64) -> Result<Vec<Step>, VolumeError> {
+        let (extents, next) = self.take_extents(Space::File(file), offset..u64::MAX);
+        for range in joined(extents.into_iter().map(span)) {
+            self.put_remote(Space::File(file), range)?;
+        }
+        Ok(Vec::from_iter(next.map(|offset| Step::Evict { file, offset })))
+    }
+}
+
+impl State {
+    pub fn is_remote(&self, slice: SliceId) -> bool {
+        slice.slot().volume().is_some() && self.live.get(&slice).is_some_and(Live::is_remote)
+    }
+
+    pub(crate) fn remote_slices_count(&self) -> usize {
+        self.volumes().into_iter().filter(|volume| self.view(*volume).remote_slice().is_some()).count()
+    }
+
+    /// The first ranges of a file from `offset` on that are remote, or in one of the `lost` slices.
+    pub fn missing_at(&self, file: InodeId, offset: u64, lost: &BTreeSet<SliceId>) -> Vec<Missing> {
+        let view = file.volume().map(|volume| self.view(volume));
+        let view = view.filter(|view| {
+            view.size_of(file).is_ok() && !view.has_steps() && !view.has(Table::Saved, &[file.raw()])
+        });
+        view.map(|view| view.missing(Space::File(file), offset, lost, READ_AHEAD_RANGES)).unwrap_or_default()
+    }
+
+    /// The next ranges that a member must fetch to end its resync.
+    pub fn missing_for_resync(&self, volume: VolumeId, limit: usize) -> Vec<Missing> {
+        let view = self.view(volume);
+        if view.has_steps() || self.volume_member(volume).is_none_or(|member| member.phase != Phase::Filling)
+        {
+            return Vec::new();
+        }
+        let spaces = view.scan::<(Space, u64)>(Table::Unfilled, &[], 0);
+        spaces
+            .flat_map(|(_, (space, offset))| view.missing(space, offset, &BTreeSet::new(), limit))
+            .take(limit)
+            .collect()
+    }
+
+    /// The bytes of the volume that this region stores.
+    pub fn cached_bytes(&self, volume: VolumeId) -> u64 {
+        self.usage.of(volume.slot(), &()).live()
+    }
+}

@@ -1,0 +1,132 @@
+//! What `Continue` does: queued steps, the ends of a resync and of a drop, and the deletion of stable history.
+
+use super::change::{context, removed_by};
+use super::clear::Purpose;
+use super::locks::session_key;
+use super::queue::Step;
+use super::records::{Number, Table};
+use super::space::Space;
+use super::{View, Volume};
+use crate::State;
+use mooseng_core::id::{InodeId, SessionId, VolumeId};
+use mooseng_core::time::WallTime;
+use mooseng_meta_merge::{can_forget, forget, needs_version};
+use mooseng_meta_regions::Member;
+use mooseng_volume::{Effect, Mode, Phase, Version, VolumeError};
+
+/// A payload whose change has not followed for this long is freed. A gateway can send it again.
+const AWAITED_NANOS_MAX: i64 = 3_600 * 1_000_000_000;
+
+impl View<'_> {
+    fn has_work(self, member: &Member) -> bool {
+        match member.phase {
+            _ if self.has_steps() || !self.abandoned_requests().is_empty() => true,
+            Phase::Dropped => self.inode(self.id.root()).is_ok_and(|root| !root.is_dropped()),
+            Phase::Filling => !self.has(Table::Unfilled, &[]),
+            Phase::Active | Phase::Leaving => {
+                member.can_trim(&self, self.number(Number::HeldBytes))
+                    || can_forget(&self, member.horizon)
+                    || self.has(Table::Previous, &[])
+                    || self.expired_payload().is_some()
+                    || self.closed_session(member).is_some()
+            }
+            _ => false,
+        }
+    }
+
+    /// Looks only at the first one. The others follow it.
+    fn expired_payload(self) -> Option<Version> {
+        let (version, time) = self.scan::<WallTime>(Table::Awaited, &[], 0).next()?;
+        if self.state.time().0.saturating_sub(time.0) > AWAITED_NANOS_MAX {
+            InodeId::from_raw(version)
+        } else {
+            None
+        }
+    }
+
+    fn is_end_known(self, member: &Member, session: SessionId) -> bool {
+        member.mode == Mode::Convergent || self.has(Table::Ended, &session_key(member.region, session))
+    }
+
+    /// An ended session for which no other region is needed.
+    fn closed_session(self, member: &Member) -> Option<SessionId> {
+        let mut closed = self.members(Table::Closed).map(SessionId);
+        closed.find(|session| member.makes_changes() || self.is_end_known(member, *session))
+    }
+}
+
+impl Volume<'_> {
+    pub(super) fn continue_work(&mut self, member: &mut Member) -> Result<(), VolumeError> {
+        for request in self.view().abandoned_requests() {
+            self.remove(Table::Outbox, &[request.session.0, request.sequence]);
+        }
+        if self.view().has_steps() {
+            return self.run_stored_steps();
+        }
+        if !self.view().has_work(member) {
+            return Ok(());
+        }
+        match member.phase {
+            Phase::Dropped => self.begin_clearing(Purpose::Drop),
+            Phase::Filling => {
+                member.phase = Phase::Active;
+                self.set_number(Number::IsDataPartial, 0);
+            }
+            _ => {
+                self.log_session_end(member)?;
+                self.free_leftovers();
+                self.trim(member)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn log_session_end(&mut self, member: &mut Member) -> Result<(), VolumeError> {
+        let Some(session) = self.view().closed_session(member) else { return Ok(()) };
+        self.remove(Table::Closed, &[session.0]);
+        if !self.view().is_end_known(member, session) {
+            let effect = Effect::EndSessions { region: self.region, session: Some(session) };
+            self.make_change(member, vec![effect], None)?;
+        }
+        Ok(())
+    }
+
+    fn free_leftovers(&mut self) {
+        if let Some(version) = self.view().expired_payload() {
+            self.free_version(version);
+        }
+        for inode in self.view().previous_inodes(self.work_left / 8) {
+            self.remove(Table::Previous, &[inode.raw()]);
+            self.steps.push_back(Step::Release(Space::Previous(inode)));
+        }
+    }
+
+    /// A version is freed when neither the log nor the merge rules need it. The limits let one entry free them all.
+    fn trim(&mut self, member: &mut Member) -> Result<(), VolumeError> {
+        let held_bytes = self.view().number(Number::HeldBytes);
+        let work_max = self.work_left;
+        let mut versions = Vec::new();
+        for change in member.trim(self, held_bytes, work_max / 8) {
+            versions.extend(change.writes().map(|write| write.version));
+            change.effects.iter().filter_map(removed_by).for_each(|file| self.unpin(file, change.id));
+        }
+        versions.extend(forget(self, &context(member), member.horizon, work_max as u64)?);
+        for version in versions {
+            let view = self.view();
+            if view.has(Table::Versions, &[version.raw()])
+                && !member.has_logged(&view, version)
+                && !needs_version(&view, version)
+            {
+                self.free_version(version);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl State {
+    /// Would `Continue` change anything?
+    pub fn volume_has_work(&self, volume: VolumeId) -> bool {
+        self.volume_member(volume).is_some_and(|member| self.view(volume).has_work(&member))
+    }
+}
