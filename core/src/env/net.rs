@@ -1,7 +1,7 @@
 //! A node's network: authenticated connections that deliver frames atomically and in order.
 
 use super::disk::Extent;
-use crate::identity::{Claims, Credential, Fingerprint, ForeignRegion, IdentityError, Trust};
+use crate::identity::{Certificate, Claims, Credential, Fingerprint, ForeignRegion, IdentityError, Trust};
 use async_trait::async_trait;
 use bytes::Bytes;
 use std::fmt;
@@ -110,6 +110,11 @@ pub trait Net: Send + Sync + 'static {
     /// Also accepts the gateways of exactly these regions, as `region/NAME`. The process's own CAs take precedence.
     /// Dropping a CA or revoking a gateway withdraws [`Conn::trust`]. By default, a network accepts no region.
     fn trust_regions(&self, _regions: Vec<ForeignRegion>) {}
+
+    /// The CAs of the adopted credential. Only a network that accepts regions needs them.
+    fn authorities(&self) -> Vec<Certificate> {
+        Vec::new()
+    }
 
     /// The claims of the adopted credential.
     fn identity(&self) -> Option<Claims>;

@@ -137,6 +137,7 @@ pub struct Adopted {
     issuer: u64,
     issuer_fingerprint: Fingerprint,
     trusted: Vec<u64>,
+    authorities: Vec<Certificate>,
 }
 
 impl Adopted {
@@ -149,7 +150,13 @@ impl Adopted {
         let index = trusted.iter().position(|trusted| *trusted == issuer);
         let index = index.ok_or_else(|| IdentityError::new("none of its CAs has signed the certificate"))?;
         let issuer_fingerprint = fingerprint(&credential.authorities[index]);
-        Ok(Arc::new(Self { claims, issuer, issuer_fingerprint, trusted }))
+        Ok(Arc::new(Self {
+            claims,
+            issuer,
+            issuer_fingerprint,
+            trusted,
+            authorities: credential.authorities.clone(),
+        }))
     }
 
     pub fn principal(&self) -> &Principal {
@@ -210,6 +217,10 @@ impl Keyring {
 
     pub fn trust(&self) -> Trust {
         self.1.trust()
+    }
+
+    pub fn authorities(&self) -> Vec<Certificate> {
+        self.current().map(|adopted| adopted.authorities.clone()).unwrap_or_default()
     }
 
     pub fn claims(&self) -> Option<Claims> {

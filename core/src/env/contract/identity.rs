@@ -27,6 +27,7 @@ fn adopt(env: &Env, authority: &CertificateAuthority, claims: &Claims) {
     let credential = env.authority().issue(authority, claims).expect("a credential");
     assert_eq!(env.net().adopt(&credential), Ok(()));
     assert_eq!(env.net().identity().as_ref(), Some(claims));
+    assert_eq!(env.net().authorities(), credential.authorities);
 }
 
 /// Every prefix of `bytes`, and `bytes` with its last bit flipped.

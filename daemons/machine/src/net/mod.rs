@@ -17,7 +17,9 @@ use futures::future::{Either, select};
 use mooseng_core::env::{
     Accepted, Address, Conn, FrameReceiver, FrameSender, Listener, Net, NetError, async_trait,
 };
-use mooseng_core::identity::{Claims, Credential, Fingerprint, ForeignRegion, IdentityError, Trust};
+use mooseng_core::identity::{
+    Certificate, Claims, Credential, Fingerprint, ForeignRegion, IdentityError, Trust,
+};
 use secure::{REMOTE, Secured};
 use std::io;
 use std::net::SocketAddr;
@@ -110,6 +112,10 @@ impl<S: Streams> Net for TcpNet<S> {
 
     fn trust_regions(&self, regions: Vec<ForeignRegion>) {
         self.keyring.trust_regions(regions);
+    }
+
+    fn authorities(&self) -> Vec<Certificate> {
+        self.keyring.authorities()
     }
 
     fn identity(&self) -> Option<Claims> {

@@ -12,7 +12,8 @@ pub use handshakes::Handshakes;
 use super::log::Log;
 use crate::calendar::utc;
 use mooseng_core::identity::{
-    Claims, Credential, Fingerprint, ForeignRegion, IdentityError, Role, Trust, TrustedAuthorities,
+    Certificate, Claims, Credential, Fingerprint, ForeignRegion, IdentityError, Role, Trust,
+    TrustedAuthorities,
 };
 use refusals::Refusals;
 use rustls::client::Resumption;
@@ -55,6 +56,7 @@ pub struct Keyring {
 
 struct Adopted {
     claims: Claims,
+    authorities: Vec<Certificate>,
     client: ClientConfig,
     server: ServerConfig,
     verifier: Arc<Verifier>,
@@ -90,7 +92,7 @@ impl Adopted {
         client.resumption = Resumption::disabled();
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
-        Ok(Self { claims, client, server, verifier })
+        Ok(Self { claims, authorities: credential.authorities.clone(), client, server, verifier })
     }
 }
 
@@ -116,6 +118,10 @@ impl Keyring {
     fn current(&self) -> io::Result<Arc<Adopted>> {
         let adopted = self.adopted.lock().unwrap_or_else(PoisonError::into_inner).clone();
         adopted.ok_or_else(|| io::Error::other("this process has no credential"))
+    }
+
+    pub fn authorities(&self) -> Vec<Certificate> {
+        self.current().map(|adopted| adopted.authorities.clone()).unwrap_or_default()
     }
 
     pub fn claims(&self) -> Option<Claims> {

@@ -15,7 +15,7 @@ use futures::channel::mpsc;
 use madsim::net::{Endpoint, lookup_host};
 use mooseng_core::env::{Accepted, Address, Clock, Conn, Listener, Machine, Net, NetError, async_trait};
 use mooseng_core::identity::records::Dialler;
-use mooseng_core::identity::{Claims, Credential, Fingerprint, ForeignRegion, IdentityError};
+use mooseng_core::identity::{Certificate, Claims, Credential, Fingerprint, ForeignRegion, IdentityError};
 use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
@@ -123,6 +123,10 @@ impl Net for MadEnv {
 
     fn trust_regions(&self, regions: Vec<ForeignRegion>) {
         self.process().keyring().trust_regions(regions);
+    }
+
+    fn authorities(&self) -> Vec<Certificate> {
+        self.process().keyring().authorities()
     }
 
     fn identity(&self) -> Option<Claims> {

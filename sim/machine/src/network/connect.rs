@@ -11,7 +11,7 @@ use super::stream::SimConn;
 use super::{EPHEMERAL_PORT_FIRST, Listening};
 use mooseng_core::env::{Accepted, Address, Conn, Listener, Net, NetError, async_trait};
 use mooseng_core::identity::records::Dialler;
-use mooseng_core::identity::{Claims, Credential, Fingerprint, ForeignRegion, IdentityError};
+use mooseng_core::identity::{Certificate, Claims, Credential, Fingerprint, ForeignRegion, IdentityError};
 use mooseng_core::time::WallTime;
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -46,6 +46,10 @@ impl Net for SimProcess {
 
     fn trust_regions(&self, regions: Vec<ForeignRegion>) {
         self.keyring(&self.shared.lock()).trust_regions(regions);
+    }
+
+    fn authorities(&self) -> Vec<Certificate> {
+        self.keyring(&self.shared.lock()).authorities()
     }
 
     fn identity(&self) -> Option<Claims> {
