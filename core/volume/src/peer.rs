@@ -39,13 +39,19 @@ fields!(struct Heartbeat { time, level, table, description_hash, alive, changed 
 pub enum PeerRequest {
     Describe,
     Edit(TableEdit),
-    Volume { volume: VolumeKey, call: Box<PeerCall> },
+    Volume {
+        volume: VolumeKey,
+        call: Box<PeerCall>,
+    },
+    /// The caller's gateways, which may all have new addresses.
+    Addresses(Vec<Address>),
 }
 
 fields!(enum PeerRequest {
     1 => Describe,
     2 => Edit(inner),
     3 => Volume { volume, call },
+    4 => Addresses(inner),
 });
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -84,6 +90,8 @@ pub enum PeerCall {
     Digests {
         after: Option<InodeId>,
     },
+    /// Stops the member's writes before its planned removal.
+    Leave,
 }
 
 fields!(enum PeerCall {
@@ -96,6 +104,7 @@ fields!(enum PeerCall {
     7 => Vote(inner),
     8 => Control(inner),
     9 => Digests { after },
+    10 => Leave,
 });
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -1,0 +1,311 @@
+//! The orders about a volume's members, its home and its settings. Each function is one attempt.
+
+use crate::election::{is_working_home, next_epoch, voters};
+use crate::failure::Failure;
+use crate::link::{Lane, SILENCE_MAX};
+use crate::members::{UNINVITED, member_in, other_regions, takes_part};
+use crate::ring::{can_relay, has_forked};
+use crate::volume::Volume;
+use futures::future::{join_all, try_join_all};
+use mooseng_core::env::timeout;
+use mooseng_core::id::RegionId;
+use mooseng_volume::{
+    Control, Epoch, MemberCommand, MemberStatus, Mode, PeerCall, Phase, Position, Settings, TableEdit,
+    Vector, VolumeCommand, VolumeError,
+};
+use std::collections::BTreeSet;
+
+/// All that any member had when a sync began.
+#[derive(Default)]
+pub(super) struct SyncTarget {
+    vector: Vector,
+    position: Position,
+}
+
+fn waits(volume: &Volume, region: RegionId, why: impl std::fmt::Display) -> Failure {
+    Failure::unavailable(format!("{}: {why}", volume.gateway.view().name(region)))
+}
+
+/// A peer may refuse only because it has not heard of this member yet, so the order waits.
+async fn peer_status(volume: &Volume, region: RegionId) -> Result<MemberStatus, Failure> {
+    volume.status_of(region).await.map_err(|failure| waits(volume, region, failure))
+}
+
+async fn peer_statuses(volume: &Volume, own: &MemberStatus) -> Result<Vec<MemberStatus>, Failure> {
+    let calls = Vec::from_iter(other_regions(own).into_iter().map(|region| peer_status(volume, region)));
+    try_join_all(calls).await
+}
+
+pub(super) fn require_part(volume: &Volume, member: &MemberStatus) -> Result<(), Failure> {
+    match member.progress.phase {
+        Phase::Active | Phase::Leaving => Ok(()),
+        Phase::Restored | Phase::Stopped { .. } => {
+            let why = waits(volume, member.region, "merges nothing; run `mooseng volume resync` there");
+            Err(Failure::refused(why.to_string()))
+        }
+        _ => Err(waits(volume, member.region, "its resync has not ended")),
+    }
+}
+
+pub(super) async fn sync(volume: &Volume, target: &mut Option<SyncTarget>) -> Result<(), Failure> {
+    let own = volume.status().await?;
+    let mut members = peer_statuses(volume, &own).await?;
+    members.push(own.clone());
+    members.iter().try_for_each(|member| require_part(volume, member))?;
+    let target = target.get_or_insert_with(|| {
+        let mut target = SyncTarget::default();
+        for member in &members {
+            target.vector.join(&member.progress.vector);
+            target.position = target.position.max(member.progress.position);
+        }
+        target
+    });
+    let is_behind = |member: &&MemberStatus| match own.mode {
+        Mode::Convergent => {
+            !member.progress.vector.covers(&target.vector) || has_forked(&own.progress, &member.progress)
+        }
+        Mode::Home | Mode::Strong => member.progress.position < target.position,
+    };
+    members
+        .iter()
+        .find(is_behind)
+        .map_or(Ok(()), |member| Err(waits(volume, member.region, "has not merged all changes")))
+}
+
+/// Makes the change here, or has the home make it.
+async fn control(volume: &Volume, own: &MemberStatus, control: Control) -> Result<(), Failure> {
+    let home = own.progress.promised.home;
+    if own.mode == Mode::Convergent || home == own.region {
+        return volume.control(control).await.map(drop);
+    }
+    volume.call_peer(home, Lane::Urgent, PeerCall::Control(control)).await.map(drop)
+}
+
+pub(super) async fn configure(
+    volume: &Volume,
+    settings: &Settings,
+    is_made: &mut bool,
+) -> Result<(), Failure> {
+    let own = volume.status().await?;
+    if own.settings == *settings {
+        return Ok(());
+    }
+    require_part(volume, &own)?;
+    if own.settings.invited.difference(&settings.invited).any(|region| member_in(&own, *region).is_some()) {
+        return Err(Failure::refused(
+            "regions: lacks a member; remove that with `mooseng volume remove-region`",
+        ));
+    }
+    if !*is_made {
+        control(volume, &own, Control::Configure(settings.clone())).await?;
+        *is_made = true;
+    }
+    Err(waits(volume, own.region, "has not merged the new settings"))
+}
+
+pub(super) async fn remove(volume: &Volume, region: RegionId, is_forced: bool) -> Result<(), Failure> {
+    let own = volume.status().await?;
+    if region == own.region {
+        return leave(volume, &own, is_forced).await;
+    }
+    require_part(volume, &own)?;
+    if let Some(member) = member_in(&own, region) {
+        refuse_home(&own, region)?;
+        if !is_forced {
+            let leaver = peer_status(volume, region).await?;
+            if leaver.progress.phase == Phase::Active {
+                volume.call_peer(region, Lane::Urgent, PeerCall::Leave).await?;
+                return Err(waits(volume, region, "still accepts writes"));
+            }
+            let mut members = peer_statuses(volume, &own).await?;
+            members.push(own.clone());
+            require_stable(volume, &leaver, &members)?;
+        }
+        control(volume, &own, Control::Remove { member }).await?;
+    } else if own.settings.invited.contains(&region) {
+        let mut settings = own.settings.clone();
+        settings.invited.remove(&region);
+        control(volume, &own, Control::Configure(settings)).await?;
+    }
+    // The table grants nothing, so a removal does not depend on its home.
+    let mut entry = volume.gateway.view().table()?.volumes.get(&volume.key.id).cloned();
+    if let Some(entry) =
+        entry.take_if(|entry| entry.nonce == volume.key.nonce && entry.regions.remove(&region))
+    {
+        let _ = timeout(volume.env(), SILENCE_MAX, volume.gateway.edit(TableEdit::PutVolume(entry))).await;
+    }
+    Ok(())
+}
+
+fn refuse_home(own: &MemberStatus, region: RegionId) -> Result<(), Failure> {
+    if own.mode != Mode::Convergent && own.progress.promised.home == region {
+        return Err(Failure::refused("the region is the home; run `mooseng volume promote` in another one"));
+    }
+    Ok(())
+}
+
+/// Waits until nothing is lost with the leaver.
+fn require_stable(volume: &Volume, leaver: &MemberStatus, members: &[MemberStatus]) -> Result<(), Failure> {
+    let own = &leaver.progress;
+    let others = || members.iter().filter(|member| member.region != leaver.region);
+    if let Some(member) =
+        others().find(|member| member.progress.vector.get(own.member) < own.vector.get(own.member))
+    {
+        return Err(waits(volume, member.region, "lacks changes of the leaving region"));
+    }
+    // The leaver may have relayed changes of a lost region, with the only copy of their bytes.
+    let has_all = |member: &MemberStatus| {
+        member.limits.cache_bytes_max.is_none()
+            && member.progress.phase == Phase::Active
+            && member.progress.vector.covers(&own.vector)
+    };
+    if others().any(has_all) {
+        Ok(())
+    } else {
+        Err(Failure::unavailable("no other full member has all changes"))
+    }
+}
+
+/// Removes this region's own member. Another member makes that change.
+async fn leave(volume: &Volume, own: &MemberStatus, is_forced: bool) -> Result<(), Failure> {
+    let mut members = Vec::new();
+    for region in other_regions(own) {
+        match volume.status_of(region).await {
+            Ok(peer) => members.push(peer),
+            Err(Failure::Volume(VolumeError::Refused(why)))
+                if why == UNINVITED && own.progress.phase != Phase::Active =>
+            {
+                return Ok(());
+            }
+            Err(Failure::Volume(VolumeError::Unknown)) => {}
+            Err(_) if is_forced => {}
+            Err(failure) => return Err(waits(volume, region, failure)),
+        }
+    }
+    if members.is_empty() {
+        return Ok(());
+    }
+    if own.progress.phase == Phase::Active {
+        refuse_home(own, own.region)?;
+        if !is_forced && members.iter().all(|member| member.limits.cache_bytes_max.is_some()) {
+            return Err(Failure::refused("this is the last full member; remove the caches first"));
+        }
+        volume.set_phase(Phase::Leaving).await?;
+        return Err(waits(volume, own.region, "still accepts writes"));
+    }
+    if !is_forced && takes_part(&own.progress) {
+        require_stable(volume, own, &members)?;
+    }
+    members.retain(|peer| {
+        peer.progress.phase == Phase::Active && (own.mode == Mode::Convergent || is_working_home(peer))
+    });
+    let maker = members.first().ok_or_else(|| Failure::unavailable("no other member can make changes"))?;
+    let Some(member) = member_in(maker, own.region) else { return Ok(()) };
+    volume
+        .call_peer(maker.region, Lane::Urgent, PeerCall::Control(Control::Remove { member }))
+        .await
+        .map(drop)
+}
+
+pub(super) async fn promote(volume: &Volume, is_forced: bool) -> Result<(), Failure> {
+    let own = volume.status().await?;
+    if own.limits.cache_bytes_max.is_some() {
+        return Err(Failure::refused("this region has only a cache of the volume; promote a full member"));
+    }
+    if own.mode == Mode::Convergent {
+        return match own.progress.phase {
+            _ if !is_forced => Err(Failure::refused("a convergent volume has no home")),
+            Phase::Active => Ok(()),
+            _ => {
+                let epoch = Epoch { number: volume.gateway.random_id(), home: own.region };
+                volume.step(MemberCommand::TakeOver { epoch, removed: BTreeSet::new() }).await.map(drop)
+            }
+        };
+    }
+    if is_forced {
+        return force(volume, &own).await;
+    }
+    require_part(volume, &own)?;
+    if is_working_home(&own) {
+        return Ok(());
+    }
+    // The manager or the election does the rest, also if this order ends.
+    if own.successor != Some(own.region) {
+        control(volume, &own, Control::HandOver { successor: own.region }).await?;
+    }
+    Err(waits(volume, own.region, "has not taken over yet"))
+}
+
+async fn force(volume: &Volume, own: &MemberStatus) -> Result<(), Failure> {
+    // A gateway that has just started would take all peers for silent.
+    if volume.now() < volume.gateway.started_at + 2 * SILENCE_MAX {
+        return Err(Failure::unavailable("the gateway has just started"));
+    }
+    let calls = Vec::from_iter(other_regions(own).into_iter().map(|region| volume.status_of(region)));
+    let mut peers = Vec::from_iter(join_all(calls).await.into_iter().flatten());
+    let mut epoch = next_epoch(own, &volume.heard());
+    epoch.number =
+        peers.iter().map(|peer| peer.progress.promised.number.saturating_add(1)).fold(epoch.number, u64::max);
+    peers.retain(|peer| peer.progress.phase != Phase::Restored);
+    if own.progress.phase == Phase::Active {
+        if peers.iter().any(|peer| is_working_home(peer) && peer.progress.promised == own.progress.promised)
+            && own.mode == Mode::Home
+        {
+            control(volume, own, Control::HandOver { successor: own.region }).await?;
+            return Err(waits(volume, own.region, "has not taken over yet"));
+        }
+        let full =
+            peers.iter().filter(|peer| takes_part(&peer.progress) && peer.limits.cache_bytes_max.is_none());
+        if let Some(peer) = full
+            .max_by_key(|peer| peer.progress.position)
+            .filter(|peer| peer.progress.position > own.progress.position)
+        {
+            let remedy =
+                if can_relay(&own.progress, &peer.progress) { "" } else { "; promote that region instead" };
+            return Err(waits(volume, peer.region, format!("has changes that this region lacks{remedy}")));
+        }
+    }
+    let mut silent = voters(own);
+    silent.retain(|member, region| {
+        own.mode == Mode::Strong
+            && *region != own.region
+            && peers.iter().all(|peer| peer.progress.member != *member)
+    });
+    if is_working_home(own) && silent.is_empty() {
+        return Ok(());
+    }
+    let removed = BTreeSet::from_iter(silent.keys().copied());
+    let mut deposed = BTreeSet::from_iter(silent.into_values().chain([own.progress.position.epoch.home]));
+    deposed.remove(&own.region);
+    volume.step(MemberCommand::TakeOver { epoch, removed }).await?;
+    for region in deposed {
+        volume.command(VolumeCommand::DropLocks(region)).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn resync(
+    volume: &Volume,
+    source: Option<RegionId>,
+    has_begun: &mut bool,
+) -> Result<(), Failure> {
+    let own = volume.status().await?;
+    let is_running = matches!(own.progress.phase, Phase::Joining | Phase::Loading { .. } | Phase::Filling);
+    if !*has_begun {
+        if source == Some(own.region) || is_working_home(&own) {
+            return Err(Failure::refused("this region is the source; run the command in another one"));
+        }
+        // Calls wait during a resync, so it begins only if it can end.
+        volume.find_source(&own, source).await?;
+        volume.state().resync_source = source;
+        if !is_running {
+            volume.set_phase(Phase::Joining).await?;
+        }
+        *has_begun = true;
+        return Err(waits(volume, own.region, "its resync has not ended"));
+    }
+    match own.progress.phase {
+        Phase::Stopped { reason } => Err(Failure::refused(reason)),
+        _ => require_part(volume, &own),
+    }
+}

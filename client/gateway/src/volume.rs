@@ -1,0 +1,349 @@
+//! One volume in a gateway. Every gateway watches it and serves its peers. Only its driver acts for it.
+
+mod campaign;
+pub(crate) mod data;
+mod filling;
+pub(crate) mod forwarding;
+mod merging;
+mod pulling;
+mod resync;
+pub(crate) mod streams;
+mod upkeep;
+mod upload;
+
+use crate::election::Election;
+use crate::failure::Failure;
+use crate::gateway::Gateway;
+use crate::link::Lane;
+use crate::members::{Observation, Observations, admits, may_use, takes_part};
+use crate::supervisor::REPORT_INTERVAL;
+use crate::tasks::{Signal, lock, race};
+use futures::FutureExt;
+use futures::future::join_all;
+use mooseng_client::Session;
+use mooseng_core::env::{Env, sleep, timeout};
+use mooseng_core::event::Event;
+use mooseng_core::id::RegionId;
+use mooseng_core::time::Instant;
+use mooseng_volume::{
+    MemberCommand, MemberStatus, Mode, PeerCall, PeerReply, PeerRequest, Phase, Progress, VolumeCommand,
+    VolumeError, VolumeKey, VolumeQuery, VolumeReply, VolumeRequest, Work,
+};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+/// A gateway vouches for a group without a leader for this long, so a local election moves no home.
+const VOUCH_FOR: Duration = Duration::from_secs(3);
+/// The pause after a failure, and between two looks at the clock.
+pub(crate) const PAUSE: Duration = Duration::from_millis(100);
+
+pub(crate) struct Volume {
+    pub(crate) gateway: Arc<Gateway>,
+    pub(crate) key: VolumeKey,
+    state: Mutex<VolumeState>,
+    /// The work or a peer's progress has changed.
+    changed: Signal,
+    streams: streams::Streams,
+    slices: upload::SlicePool,
+}
+
+#[derive(Default)]
+pub(crate) struct VolumeState {
+    work: Option<Arc<Work>>,
+    watched_at: Instant,
+    heard: Observations,
+    pub(crate) election: Election,
+    /// The operator's choice for the running resync.
+    pub(crate) resync_source: Option<RegionId>,
+}
+
+pub(crate) async fn run(volume: Arc<Volume>) {
+    let volume = &*volume;
+    let tasks = [
+        watch(volume).boxed(),
+        campaign::report_peers(volume).boxed(),
+        upload::release(volume).boxed(),
+        drive(volume).boxed(),
+    ];
+    join_all(tasks).await;
+}
+
+async fn watch(volume: &Volume) {
+    loop {
+        let token = volume.work().map_or(0, |work| work.token);
+        match volume.watch(token).await {
+            Ok(work) => volume.on_work(work),
+            Err(Failure::Volume(VolumeError::Unknown)) => {
+                volume.state().work = None;
+                volume.changed.notify();
+                sleep(volume.env(), PAUSE).await;
+            }
+            Err(failure) => volume.pause_after("watch its leader", &failure).await,
+        }
+    }
+}
+
+async fn drive(volume: &Volume) {
+    let views = &volume.gateway.view_changed;
+    loop {
+        while !volume.is_driver() {
+            views.until(|| volume.is_driver()).await;
+            // A new leader of the root group may not have heard of the other gateways yet.
+            sleep(volume.env(), REPORT_INTERVAL + PAUSE).await;
+        }
+        let tasks = [
+            exchange(volume).boxed(),
+            upkeep::manage(volume).boxed(),
+            campaign::run(volume).boxed(),
+            resync::run(volume).boxed(),
+            filling::run(volume).boxed(),
+        ];
+        race(views.until(|| !volume.is_driver()), async {
+            join_all(tasks).await;
+        })
+        .await;
+    }
+}
+
+/// Runs the tasks of a member that takes part. A resync ends them, with all that they remember.
+async fn exchange(volume: &Volume) {
+    let is_active = || volume.work().is_some_and(|work| takes_part(&work.status.progress));
+    loop {
+        volume.changed.until(is_active).await;
+        let tasks = [
+            pulling::run(volume).boxed(),
+            forwarding::run(volume).boxed(),
+            upkeep::acknowledge(volume).boxed(),
+        ];
+        race(volume.changed.until(|| !is_active()), async {
+            join_all(tasks).await;
+        })
+        .await;
+    }
+}
+
+impl Volume {
+    pub(crate) fn new(gateway: Arc<Gateway>, key: VolumeKey) -> Self {
+        Self {
+            gateway,
+            key,
+            state: Mutex::default(),
+            changed: Signal::default(),
+            streams: streams::Streams::default(),
+            slices: upload::SlicePool::default(),
+        }
+    }
+
+    pub(crate) fn env(&self) -> &Env {
+        &self.gateway.env
+    }
+
+    pub(crate) fn now(&self) -> Instant {
+        self.gateway.now()
+    }
+
+    pub(crate) fn state(&self) -> MutexGuard<'_, VolumeState> {
+        lock(&self.state)
+    }
+
+    fn is_driver(&self) -> bool {
+        self.gateway
+            .view()
+            .driver(self.key.id)
+            .is_some_and(|driver| driver.name == self.gateway.config.entry.name)
+    }
+
+    fn work(&self) -> Option<Arc<Work>> {
+        self.state().work.clone()
+    }
+
+    /// `None` while the gateway cannot vouch for the member.
+    pub(crate) fn recent_work(&self) -> Option<Arc<Work>> {
+        let watched_at = self.state().watched_at;
+        if self.now().since(watched_at) < VOUCH_FOR { self.work() } else { None }
+    }
+
+    /// Waits for work of this kind.
+    async fn work_where(&self, holds: impl Fn(&Work) -> bool) -> Arc<Work> {
+        loop {
+            let changed = self.changed.listen();
+            if let Some(work) = self.work().filter(|work| holds(work)) {
+                return work;
+            }
+            let _ = changed.await;
+        }
+    }
+
+    async fn any_work(&self) -> Arc<Work> {
+        self.work_where(|_| true).await
+    }
+
+    /// Waits for the next change, but not for long.
+    async fn next_change(&self) {
+        let _ = timeout(self.env(), PAUSE, self.changed.listen()).await;
+    }
+
+    fn on_work(&self, work: Arc<Work>) {
+        let now = self.now();
+        let view = self.gateway.view();
+        let mut state = self.state();
+        state.watched_at = now;
+        state.heard.retain(|region, _| admits(&work.status, *region) && view.peer(*region).is_some());
+        let before = state.work.replace(work.clone());
+        drop(state);
+        if before.as_ref().is_some_and(|before| before.token == work.token) {
+            return;
+        }
+        self.changed.notify();
+        let has_advanced = before.is_none_or(|before| before.status.progress != work.status.progress);
+        if has_advanced && work.status.mode == Mode::Strong && self.is_driver() {
+            self.gateway.urgent.notify();
+        }
+    }
+
+    pub(crate) fn heard(&self) -> Observations {
+        self.state().heard.clone()
+    }
+
+    /// Records the progress that a region has reported, if it may report that.
+    pub(crate) fn observe(&self, region: RegionId, progress: Progress) {
+        let is_allowed =
+            |work: Arc<Work>| admits(&work.status, region) && may_use(&work.status, region, progress.member);
+        if progress.volume != self.key || !self.work().is_some_and(is_allowed) {
+            return;
+        }
+        let now = self.now();
+        let mut state = self.state();
+        let has_changed = if let Some(seen) = state.heard.get_mut(&region) {
+            seen.update(now, progress)
+        } else {
+            state.heard.insert(
+                region,
+                Observation { progress: Arc::new(progress), received_at: now, vouched_at: None },
+            );
+            true
+        };
+        drop(state);
+        if has_changed {
+            self.changed.notify();
+        }
+    }
+
+    pub(crate) fn on_vouched(&self, region: RegionId) {
+        let now = self.now();
+        self.state().heard.entry(region).and_modify(|seen| seen.vouched_at = Some(now));
+    }
+
+    async fn call_with(&self, session: &Session, request: VolumeRequest) -> Result<VolumeReply, Failure> {
+        match session.call_volume(self.key.id, &request).await? {
+            VolumeReply::Failed(error) => Err(error.into()),
+            reply => Ok(reply),
+        }
+    }
+
+    /// Calls the volume's leader in this region.
+    pub(crate) async fn call(&self, request: VolumeRequest) -> Result<VolumeReply, Failure> {
+        let session = self.gateway.worker.current().await?;
+        self.call_with(&session, request).await
+    }
+
+    async fn watch(&self, token: u64) -> Result<Arc<Work>, Failure> {
+        match self.call(VolumeRequest::Watch { token }).await? {
+            VolumeReply::Work(work) if work.status.progress.volume == self.key => Ok(Arc::from(work)),
+            _ => Err(VolumeError::Unknown.into()),
+        }
+    }
+
+    pub(crate) async fn query(&self, query: VolumeQuery) -> Result<VolumeReply, Failure> {
+        self.call(VolumeRequest::Query(query)).await
+    }
+
+    pub(crate) async fn status(&self) -> Result<MemberStatus, Failure> {
+        match self.query(VolumeQuery::Status).await? {
+            VolumeReply::Status(status) if status.progress.volume == self.key => Ok(*status),
+            _ => Err(VolumeError::Unknown.into()),
+        }
+    }
+
+    pub(crate) async fn command(&self, command: VolumeCommand) -> Result<Progress, Failure> {
+        progress_of(self.call(VolumeRequest::Command(command)).await?)
+    }
+
+    pub(crate) async fn step(&self, command: MemberCommand) -> Result<Progress, Failure> {
+        self.command(VolumeCommand::Member(command)).await
+    }
+
+    pub(crate) async fn set_phase(&self, phase: Phase) -> Result<Progress, Failure> {
+        self.step(MemberCommand::SetPhase(phase)).await
+    }
+
+    async fn stop(&self, reason: String) -> Result<Progress, Failure> {
+        self.env().note(Event::Note(format!("volume {} stops merging: {reason}", self.key.id.get())));
+        self.set_phase(Phase::Stopped { reason }).await
+    }
+
+    fn request(&self, call: PeerCall) -> PeerRequest {
+        PeerRequest::Volume { volume: self.key, call: Box::new(call) }
+    }
+
+    pub(crate) async fn call_peer(
+        &self,
+        region: RegionId,
+        lane: Lane,
+        call: PeerCall,
+    ) -> Result<PeerReply, Failure> {
+        let link = self.gateway.link(region)?;
+        link.call(lane, &self.request(call)).await
+    }
+
+    pub(crate) async fn status_of(&self, region: RegionId) -> Result<MemberStatus, Failure> {
+        match self.call_peer(region, Lane::Urgent, PeerCall::Status).await? {
+            PeerReply::Volume(VolumeReply::Status(status)) if status.region == region => Ok(*status),
+            _ => Err(Failure::unexpected()),
+        }
+    }
+
+    fn log(&self, what: &str) {
+        self.env().note(Event::Info(format!("volume {} {what}", self.key.id.get())));
+    }
+
+    async fn pause_after(&self, attempt: &str, failure: &Failure) {
+        if *failure != Failure::Volume(VolumeError::Busy) {
+            self.gateway.warn(format!("volume {} cannot {attempt}", self.key.id.get()), failure);
+        }
+        sleep(self.env(), PAUSE).await;
+    }
+}
+
+fn progress_of(reply: VolumeReply) -> Result<Progress, Failure> {
+    match reply {
+        VolumeReply::Progress(progress) => Ok(*progress),
+        _ => Err(Failure::unexpected()),
+    }
+}
+
+/// In `strong`, programs wait for every change to reach other regions.
+pub(crate) fn lane_of_changes(mode: Mode) -> Lane {
+    if mode == Mode::Strong { Lane::Urgent } else { Lane::Bulk }
+}
+
+/// Waits while a volume does queued work.
+#[derive(Default)]
+struct BusyWait {
+    attempts: u32,
+}
+
+impl BusyWait {
+    /// About ten seconds.
+    const ATTEMPTS_MAX: u32 = 100;
+
+    /// Returns when the step should be repeated. Any other failure than `Busy` is passed on.
+    async fn after(&mut self, env: &Env, failure: Failure) -> Result<(), Failure> {
+        self.attempts += 1;
+        if failure != Failure::Volume(VolumeError::Busy) || self.attempts > Self::ATTEMPTS_MAX {
+            return Err(failure);
+        }
+        sleep(env, Duration::from_millis(2) * self.attempts).await;
+        Ok(())
+    }
+}

@@ -1,0 +1,63 @@
+//! Fetches bytes that this region lacks: for a resync, a reader of a cache, or a repair.
+
+use super::data::Suppliers;
+use super::upload::Upload;
+use super::{PAUSE, Volume};
+use crate::failure::Failure;
+use crate::link::Lane;
+use futures::stream::{self, StreamExt};
+use mooseng_core::env::sleep;
+use mooseng_volume::{Missing, Phase, Source, VolumeCommand, VolumeError};
+
+const FILLS_MAX: usize = 32;
+/// A resync starts again after this many rounds in which only bytes were left that no member has.
+const GONE_ROUNDS_MAX: u32 = 20;
+
+pub(super) async fn run(volume: &Volume) {
+    let mut gone_rounds = 0;
+    loop {
+        volume.work_where(|work| !work.missing.is_empty()).await;
+        if let Err(failure) = round(volume, &mut gone_rounds).await {
+            volume.pause_after("fetch missing data", &failure).await;
+        }
+    }
+}
+
+/// Fails only if it fills nothing.
+async fn round(volume: &Volume, gone_rounds: &mut u32) -> Result<(), Failure> {
+    let earlier = std::mem::take(gone_rounds);
+    // The watch may still list what the last round has filled.
+    let work = volume.watch(0).await?;
+    let is_resync = work.status.progress.phase == Phase::Filling;
+    let suppliers = volume.suppliers(&work.status, None, if is_resync { Lane::Bulk } else { Lane::Urgent });
+    let fills = Vec::from_iter(work.missing.iter().map(|missing| fill(volume, &suppliers, missing)));
+    let mut results: Vec<Result<(), Failure>> =
+        stream::iter(fills).buffer_unordered(FILLS_MAX).collect().await;
+    if results.contains(&Ok(())) {
+        return Ok(());
+    }
+    let Some(result) = results.pop() else {
+        sleep(volume.env(), PAUSE / 100).await;
+        return Ok(());
+    };
+    if is_resync && result == Err(Failure::Volume(VolumeError::Gone)) {
+        *gone_rounds = (earlier + 1) % GONE_ROUNDS_MAX;
+        if *gone_rounds == 0 && volume.status().await?.progress.phase == Phase::Filling {
+            volume.log("starts its resync again, because no member has the data of its image");
+            volume.set_phase(Phase::Joining).await?;
+        }
+    }
+    result
+}
+
+async fn fill(volume: &Volume, suppliers: &Suppliers, missing: &Missing) -> Result<(), Failure> {
+    let Missing { source, range, class, has_previous } = *missing;
+    let previous = match source {
+        Source::File { file, .. } if has_previous => volume.read(Source::Previous(file), range).await.ok(),
+        _ => None,
+    };
+    let bytes = volume.fetch_piece(suppliers, source, range, previous).await?;
+    let upload = Upload::begin(volume).await?;
+    let stored = upload.store(class, range.offset, bytes, false).await?;
+    upload.commit(VolumeCommand::Fill { source, stored }).await.map(drop)
+}

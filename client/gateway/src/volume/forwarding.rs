@@ -1,0 +1,160 @@
+//! Carries the requests of this region's outbox to the home, and executes those of other regions.
+//!
+//! The reply is a change, and arrives with the pulls. The home executes a request once, however often it arrives.
+
+use super::data::{READ_BYTES_MAX, Suppliers, pieces, whole};
+use super::upload::{SLICE_BYTES, Upload};
+use super::{BusyWait, Volume};
+use crate::failure::Failure;
+use crate::link::Lane;
+use crate::members::is_established;
+use crate::tasks::race;
+use bytes::Bytes;
+use futures::stream::{FuturesUnordered, StreamExt};
+use mooseng_core::class::StorageClass;
+use mooseng_core::env::sleep;
+use mooseng_core::extent::{COMMIT_SLICES_MAX, INLINE_BYTES_MAX};
+use mooseng_core::namespace::Op;
+use mooseng_net::proto::namespace as wire;
+use mooseng_volume::{
+    Epoch, Forwarded, ForwardedCall, PeerCall, Progress, Source, Stored, VolumeCommand, Work,
+};
+use prost::Message;
+use std::future::pending;
+use std::time::Duration;
+
+/// A request that the home has executed is sent again if its change takes this long.
+const REPEAT_AFTER: Duration = Duration::from_secs(2);
+/// The home fetches this much of a large payload at once.
+const FETCH_BYTES: u64 = 4 * SLICE_BYTES;
+
+pub(super) async fn run(volume: &Volume) {
+    let mut running: Vec<Forwarded> = Vec::new();
+    let mut calls = FuturesUnordered::new();
+    loop {
+        let changed = volume.changed.listen();
+        let work = volume.any_work().await;
+        let own = &work.status.progress;
+        // A new home executes its own outbox.
+        if is_established(own) && own.promised.home != work.status.region {
+            for forwarded in &work.forwarded {
+                if !running.contains(forwarded) {
+                    running.push(forwarded.clone());
+                    calls.push(forward(volume, own.promised, forwarded.clone()));
+                }
+            }
+        }
+        let ended = async {
+            match calls.next().await {
+                Some(forwarded) => running.retain(|other| *other != forwarded),
+                None => pending().await,
+            }
+        };
+        race(ended, async {
+            let _ = changed.await;
+        })
+        .await;
+    }
+}
+
+/// Repeats the request until it has its reply or the epoch ends, and then returns it.
+async fn forward(volume: &Volume, epoch: Epoch, forwarded: Forwarded) -> Forwarded {
+    let is_over =
+        |work: &Work| work.status.progress.promised != epoch || !work.forwarded.contains(&forwarded);
+    let repeat = async {
+        let mut pause = REPEAT_AFTER;
+        loop {
+            match send(volume, epoch, &forwarded).await {
+                Ok(()) => {
+                    sleep(volume.env(), pause).await;
+                    pause += REPEAT_AFTER;
+                }
+                Err(failure) => volume.pause_after("forward a request", &failure).await,
+            }
+        }
+    };
+    race(volume.work_where(is_over), repeat).await;
+    forwarded
+}
+
+fn payload_bytes(forwarded: &Forwarded) -> u64 {
+    match forwarded.call {
+        ForwardedCall::Op { payload_bytes, .. } => payload_bytes,
+        ForwardedCall::EndSession | ForwardedCall::Discard(_) => 0,
+    }
+}
+
+async fn send(volume: &Volume, epoch: Epoch, forwarded: &Forwarded) -> Result<(), Failure> {
+    let link = volume.gateway.link(epoch.home)?;
+    let endpoint = link.endpoint(Some(volume.key.id))?;
+    let payload = match payload_bytes(forwarded) {
+        length @ 1..=READ_BYTES_MAX => {
+            Some(volume.read(Source::Forwarded(forwarded.request), whole(length)).await?)
+        }
+        _ => None,
+    };
+    let request =
+        volume.request(PeerCall::Forward { epoch, forwarded: Box::new(forwarded.clone()), payload });
+    link.call_at(&endpoint, Lane::Urgent, &request).await.map(drop)
+}
+
+/// Runs in the home.
+pub(crate) async fn execute(
+    volume: &Volume,
+    epoch: Epoch,
+    forwarded: &Forwarded,
+    payload: Option<Bytes>,
+) -> Result<Progress, Failure> {
+    let length = payload_bytes(forwarded);
+    if length > SLICE_BYTES * COMMIT_SLICES_MAX as u64
+        || payload.as_ref().is_some_and(|bytes| bytes.len() as u64 != length)
+    {
+        return Err(Failure::refused("payload: has the wrong length"));
+    }
+    let class = if length == 0 { StorageClass::default() } else { class_of(volume, forwarded).await? };
+    let mut is_inline = length <= u64::from(INLINE_BYTES_MAX);
+    let mut busy = BusyWait::default();
+    loop {
+        let upload = Upload::begin(volume).await?;
+        let stored = match &payload {
+            Some(bytes) => upload.store(class, 0, bytes.clone(), is_inline).await?,
+            None => fetch(volume, &upload, class, forwarded).await?,
+        };
+        let command = VolumeCommand::Execute { epoch, forwarded: Box::new(forwarded.clone()), stored };
+        match upload.commit(command).await {
+            Err(failure) if is_inline => busy.after(volume.env(), failure).await?,
+            result => return result,
+        }
+        is_inline = false;
+    }
+}
+
+async fn fetch(
+    volume: &Volume,
+    upload: &Upload<'_>,
+    class: StorageClass,
+    forwarded: &Forwarded,
+) -> Result<Stored, Failure> {
+    let suppliers = Suppliers { regions: vec![forwarded.request.region], lane: Lane::Urgent };
+    let mut all = Stored::default();
+    for piece in pieces(whole(payload_bytes(forwarded)), FETCH_BYTES) {
+        let bytes = volume.fetch(&suppliers, Source::Forwarded(forwarded.request), piece).await?;
+        let stored = upload.store(class, piece.offset, bytes, false).await?;
+        all.slices.extend(stored.slices);
+        all.extents.extend(stored.extents);
+    }
+    Ok(all)
+}
+
+/// The leader judges the request. If it names no file of the volume, the root's class will do.
+async fn class_of(volume: &Volume, forwarded: &Forwarded) -> Result<StorageClass, Failure> {
+    let mut inodes = vec![volume.key.id.root()];
+    if let ForwardedCall::Op { op, .. } = &forwarded.call
+        && let Ok(Ok(Op::Commit { inode, .. })) = wire::Op::decode(op.clone()).map(<Op>::try_from)
+        && inode.volume() == Some(volume.key.id)
+    {
+        inodes.push(inode);
+    }
+    let classes = volume.classes(inodes.clone()).await?;
+    Ok(inodes.iter().rev().find_map(|inode| classes.get(inode).copied()).unwrap_or_default())
+}

@@ -1,0 +1,258 @@
+//! Keeps a stream of pulls open to each source that the ring names, and merges what arrives.
+
+use super::merging::{Delivery, Merger};
+use super::{PAUSE, Volume, lane_of_changes};
+use crate::election::is_working_home;
+use crate::failure::Failure;
+use crate::link::{Endpoint, Lane, Link};
+use crate::members::{UNINVITED, is_established, may_use, member_in};
+use crate::ring::{Ring, has_known};
+use crate::tasks::{lock, race};
+use futures::channel::mpsc;
+use futures::stream::{FuturesOrdered, FuturesUnordered};
+use futures::{FutureExt, SinkExt, StreamExt};
+use mooseng_core::env::sleep;
+use mooseng_core::id::RegionId;
+use mooseng_volume::{MemberStatus, Mode, PeerCall, PeerReply, Phase, Progress, VolumeError};
+use std::collections::BTreeSet;
+use std::future::pending;
+use std::sync::{Arc, Mutex};
+
+/// Pulls in flight in one stream.
+const DEPTH: usize = 8;
+/// One refusal may be due to a pull that was delayed.
+const REFUSALS_MAX: u32 = 3;
+
+#[derive(Default)]
+struct Pulling {
+    ring: Mutex<Ring>,
+    sources: Mutex<BTreeSet<RegionId>>,
+    /// The streams take turns, so a payload that several of them name is fetched once.
+    merger: futures::lock::Mutex<Merger>,
+}
+
+impl Pulling {
+    fn wants(&self, source: RegionId) -> bool {
+        lock(&self.sources).contains(&source)
+    }
+}
+
+pub(super) async fn run(volume: &Volume) {
+    let pulling = Pulling::default();
+    let mut running = BTreeSet::new();
+    let mut streams = FuturesUnordered::new();
+    loop {
+        let work = volume.any_work().await;
+        let heard = volume.heard();
+        let mut sources = lock(&pulling.ring).sources(volume.now(), &work.status, &heard);
+        sources.retain(|source| volume.gateway.link(*source).is_ok_and(|link| !link.reachable().is_empty()));
+        lock(&pulling.sources).clone_from(&sources);
+        for source in sources {
+            if running.insert(source) {
+                streams.push(follow(volume, &pulling, source));
+            }
+        }
+        let ended = async {
+            while let Some(source) = streams.next().await {
+                running.remove(&source);
+            }
+            pending().await
+        };
+        race(volume.next_change(), ended).await;
+    }
+}
+
+/// Pulls while the region is a source, and then returns it.
+async fn follow(volume: &Volume, pulling: &Pulling, source: RegionId) -> RegionId {
+    let mut refusals = 0;
+    while pulling.wants(source) {
+        let promised = volume.any_work().await.status.progress.promised;
+        // A merge must not wait for the bytes of a former home.
+        let deposed = async {
+            volume.work_where(|work| work.status.progress.promised != promised).await;
+            Ok(())
+        };
+        match race(deposed, attempt(volume, pulling, source, &mut refusals)).await {
+            Ok(()) => {}
+            // The source may be about to take over, which its next heartbeat announces.
+            Err(Failure::Volume(VolumeError::Busy)) => {
+                sleep(volume.env(), PAUSE / 10).await;
+                volume.next_change().await;
+            }
+            Err(failure) => {
+                lock(&pulling.ring).on_failure(volume.now(), source);
+                let what = format!("pull from {}", volume.gateway.view().name(source));
+                volume.pause_after(&what, &failure).await;
+            }
+        }
+    }
+    source
+}
+
+/// Runs one stream. Only the refusal of its first pull counts, because later ones carry an old progress.
+async fn attempt(
+    volume: &Volume,
+    pulling: &Pulling,
+    source: RegionId,
+    refusals: &mut u32,
+) -> Result<(), Failure> {
+    let earlier = std::mem::take(refusals);
+    let status = volume.status().await?;
+    let must_know_member = knows_member(volume, &status, source);
+    let link = volume.gateway.link(source)?;
+    let endpoint = link.endpoint(Some(volume.key.id))?;
+    let stream =
+        Stream { link, endpoint, lane: lane_of_changes(status.mode), id: volume.gateway.random_id() };
+    let error = match stream.pull(volume, status.progress.clone(), 0).await {
+        Ok(first) => match receive(volume, pulling, &stream, first).await {
+            Err(Failure::Volume(error @ VolumeError::Diverged)) => error,
+            other => return other,
+        },
+        Err(Failure::Volume(error)) => error,
+        Err(failure) => return Err(failure),
+    };
+    let is_final = match &error {
+        VolumeError::Diverged | VolumeError::Gone => true,
+        VolumeError::NotMember => must_know_member,
+        VolumeError::Refused(why) => must_know_member && why == UNINVITED,
+        _ => false,
+    };
+    if is_final && status.progress.phase == Phase::Active {
+        *refusals = earlier + 1;
+        if *refusals >= REFUSALS_MAX {
+            give_up(volume, source, &status.progress, &error).await?;
+        }
+    }
+    Err(error.into())
+}
+
+fn knows_member(volume: &Volume, status: &MemberStatus, source: RegionId) -> bool {
+    let own = &status.progress;
+    let acknowledged = member_in(status, source).and_then(|member| own.acknowledged.get(&member));
+    status.mode != Mode::Convergent
+        || acknowledged.is_some_and(|vector| has_known(own, vector))
+        || volume.heard().get(&source).is_some_and(|seen| has_known(own, &seen.progress.vector))
+}
+
+/// With a home, the member resyncs by itself. Otherwise an operator must choose the side that gives way.
+async fn give_up(
+    volume: &Volume,
+    source: RegionId,
+    refused: &Progress,
+    error: &VolumeError,
+) -> Result<(), Failure> {
+    let status = volume.status().await?;
+    let own = &status.progress;
+    let has_home = status.mode != Mode::Convergent;
+    let decides = if has_home {
+        own.promised.home == source && own.position == refused.position
+    } else {
+        // A region that has resynced since has a new member, and a removed one has no say.
+        let heard = volume.heard().get(&source).map(|seen| seen.progress.member);
+        member_in(&status, source).is_some_and(|member| {
+            heard.is_none_or(|heard| heard == member) || *error == VolumeError::NotMember
+        })
+    };
+    if !decides || own.phase != Phase::Active || own.member != refused.member {
+        return Ok(());
+    }
+    let reason = format!("{} refuses to send changes: {error}", volume.gateway.view().name(source));
+    if !has_home || matches!(error, VolumeError::Refused(_)) {
+        return volume.stop(reason).await.map(drop);
+    }
+    let home = volume.status_of(source).await?;
+    // A home that is behind its follower has lost its own changes. It stops, and the follower keeps them.
+    if is_working_home(&home)
+        && home.progress.promised == own.promised
+        && home.progress.position >= own.position
+    {
+        volume.log(&format!("resyncs, because {reason}"));
+        volume.set_phase(Phase::Joining).await?;
+    }
+    Ok(())
+}
+
+/// Pulls on while it merges. What arrives during one merge goes into the next.
+async fn receive(
+    volume: &Volume,
+    pulling: &Pulling,
+    stream: &Stream,
+    first: Delivery,
+) -> Result<(), Failure> {
+    let source = stream.link.region;
+    let (sender, mut arrived) = mpsc::channel(DEPTH);
+    let pull = async {
+        stream.pull_all(volume, sender).await;
+        pending().await
+    };
+    let merge = async {
+        let mut delivery = first;
+        loop {
+            if !delivery.batch.changes.is_empty() {
+                let mut merger = pulling.merger.lock().await;
+                merger.merge(volume, source, delivery).await?;
+            }
+            if !pulling.wants(source) {
+                return Ok(());
+            }
+            delivery = next_delivery(&mut arrived).await.map_err(Failure::unavailable)?;
+        }
+    };
+    race(pull, merge).await
+}
+
+async fn next_delivery(arrived: &mut mpsc::Receiver<Result<Delivery, Failure>>) -> Result<Delivery, Failure> {
+    let mut delivery = arrived.next().await.ok_or_else(Failure::unexpected)??;
+    while let Some(Some(next)) = arrived.next().now_or_never() {
+        let next = next?;
+        if next.batch.sender != delivery.batch.sender || next.batch.epoch != delivery.batch.epoch {
+            return Err(Failure::unavailable("the source has begun another epoch"));
+        }
+        delivery.batch.changes.extend(next.batch.changes);
+        delivery.payloads.extend(next.payloads);
+    }
+    Ok(delivery)
+}
+
+struct Stream {
+    link: Arc<Link>,
+    endpoint: Arc<Endpoint>,
+    lane: Lane,
+    id: u64,
+}
+
+impl Stream {
+    /// Ends with the first failure.
+    async fn pull_all(&self, volume: &Volume, mut results: mpsc::Sender<Result<Delivery, Failure>>) {
+        let mut pulls = FuturesOrdered::new();
+        for number in 1_u64.. {
+            let work = volume.any_work().await;
+            pulls.push_back(self.pull(volume, work.status.progress.clone(), number));
+            if pulls.len() == DEPTH
+                && let Some(result) = pulls.next().await
+            {
+                let has_failed = result.is_err();
+                if results.send(result).await.is_err() || has_failed {
+                    return;
+                }
+            }
+        }
+    }
+
+    async fn pull(&self, volume: &Volume, puller: Progress, number: u64) -> Result<Delivery, Failure> {
+        let request = volume.request(PeerCall::Pull { puller: Box::new(puller), stream: self.id, number });
+        let reply = self.link.call_at(&self.endpoint, self.lane, &request).await?;
+        let PeerReply::Changes { batch, sender, payloads } = reply else { return Err(Failure::unexpected()) };
+        let work = volume.any_work().await;
+        if batch.sender != sender.member || !may_use(&work.status, self.link.region, batch.sender) {
+            return Err(Failure::unavailable("the batch names a member of another region"));
+        }
+        if work.status.mode != Mode::Convergent
+            && (batch.epoch != sender.promised || !is_established(&sender))
+        {
+            return Err(VolumeError::Busy.into());
+        }
+        volume.observe(self.link.region, *sender);
+        Ok(Delivery { batch, payloads })
+    }
+}

@@ -1,0 +1,143 @@
+//! The first steps of a resync: the member enters the volume at a source, and loads its image. `filling` follows.
+
+use super::{PAUSE, Volume};
+use crate::election::is_working_home;
+use crate::failure::Failure;
+use crate::link::Lane;
+use bytes::Bytes;
+use futures::future::try_join;
+use mooseng_core::env::sleep;
+use mooseng_core::id::RegionId;
+use mooseng_core::plant;
+use mooseng_volume::{
+    MemberId, MemberStatus, Mode, PeerCall, PeerReply, Phase, VolumeCommand, VolumeError, VolumeReply,
+};
+use std::time::Duration;
+
+/// A call to the source is repeated for this long. It keeps an unused image for a minute.
+const RETRY_FOR: Duration = Duration::from_secs(10);
+/// A load that has not advanced for this long has lost its gateway.
+const STALLED_AFTER: Duration = Duration::from_secs(2);
+
+struct Piece {
+    bytes: Bytes,
+    is_last: bool,
+}
+
+pub(super) async fn run(volume: &Volume) {
+    loop {
+        volume
+            .work_where(|work| matches!(work.status.progress.phase, Phase::Joining | Phase::Loading { .. }))
+            .await;
+        match attempt(volume).await {
+            Ok(()) => sleep(volume.env(), PAUSE).await,
+            Err(failure) => volume.pause_after("resync", &failure).await,
+        }
+    }
+}
+
+async fn attempt(volume: &Volume) -> Result<(), Failure> {
+    let status = volume.status().await?;
+    if let Phase::Loading { .. } = status.progress.phase {
+        sleep(volume.env(), STALLED_AFTER).await;
+        if volume.status().await?.progress.phase == status.progress.phase {
+            volume.set_phase(Phase::Joining).await?;
+        }
+    }
+    if status.progress.phase != Phase::Joining {
+        return Ok(());
+    }
+    let wanted = volume.state().resync_source;
+    let source = volume.find_source(&status, wanted).await?;
+    let member = kept_id(&status, &source).unwrap_or_else(|| MemberId(volume.gateway.random_id()));
+    let image = volume.gateway.random_id();
+    if plant!("image-before-add", false, true) {
+        fetch(volume, source.region, image, 0).await?;
+        sleep(volume.env(), STALLED_AFTER).await;
+    }
+    let is_cache = status.limits.cache_bytes_max.is_some();
+    ask(volume, source.region, PeerCall::Enter { member, is_cache }).await?;
+    volume.log(&format!("loads its image from {}", volume.gateway.view().name(source.region)));
+    let mut piece = fetch(volume, source.region, image, 0).await?;
+    for number in 0_u64.. {
+        let Piece { bytes, is_last } = piece;
+        let loading = load(volume, VolumeCommand::Load { image, member, number, piece: bytes, is_last });
+        if is_last {
+            loading.await?;
+            break;
+        }
+        piece = try_join(loading, fetch(volume, source.region, image, number + 1)).await?.1;
+    }
+    volume.state().resync_source = None;
+    Ok(())
+}
+
+/// With a home, a member that has kept its vote also keeps its ID.
+fn kept_id(status: &MemberStatus, source: &MemberStatus) -> Option<MemberId> {
+    let member = status.progress.member;
+    (status.mode != Mode::Convergent && source.members.contains_key(&member)).then_some(member)
+}
+
+impl Volume {
+    /// The home, or in a convergent volume the nearest active full member.
+    pub(crate) async fn find_source(
+        &self,
+        own: &MemberStatus,
+        wanted: Option<RegionId>,
+    ) -> Result<MemberStatus, Failure> {
+        let mut links = self.gateway.all_links();
+        links.retain(|link| {
+            wanted.map_or(crate::members::admits(own, link.region), |wanted| wanted == link.region)
+        });
+        links.sort_by_cached_key(|link| link.state().round_trip);
+        let mut why = Failure::unavailable(match own.mode {
+            Mode::Convergent => "no other full member is active",
+            Mode::Home | Mode::Strong => "no other region is the home; see `mooseng volume promote`",
+        });
+        for link in links {
+            match self.status_of(link.region).await {
+                Ok(peer) if can_be_source(own, &peer) => return Ok(peer),
+                Ok(_) | Err(Failure::Volume(VolumeError::Unknown)) => {}
+                Err(failure) => why = Failure::unavailable(format!("{}: {failure}", link.name)),
+            }
+        }
+        Err(why)
+    }
+}
+
+fn can_be_source(own: &MemberStatus, peer: &MemberStatus) -> bool {
+    let is_fit = match own.mode {
+        Mode::Convergent => peer.progress.phase == Phase::Active && peer.limits.cache_bytes_max.is_none(),
+        Mode::Home | Mode::Strong => is_working_home(peer) && peer.progress.promised >= own.progress.promised,
+    };
+    is_fit && peer.mode == own.mode
+}
+
+async fn ask(volume: &Volume, source: RegionId, call: PeerCall) -> Result<PeerReply, Failure> {
+    let end = volume.now() + RETRY_FOR;
+    loop {
+        match volume.call_peer(source, Lane::Bulk, call.clone()).await {
+            Err(Failure::Unavailable(_) | Failure::Volume(VolumeError::Busy)) if volume.now() < end => {
+                sleep(volume.env(), PAUSE).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+async fn fetch(volume: &Volume, source: RegionId, image: u64, number: u64) -> Result<Piece, Failure> {
+    match ask(volume, source, PeerCall::Image { image, number }).await? {
+        PeerReply::Volume(VolumeReply::Piece { piece, is_last }) => Ok(Piece { bytes: piece, is_last }),
+        _ => Err(Failure::unexpected()),
+    }
+}
+
+/// The leader is busy until it has cleared the old tree.
+async fn load(volume: &Volume, command: VolumeCommand) -> Result<(), Failure> {
+    loop {
+        match volume.command(command.clone()).await {
+            Err(Failure::Volume(VolumeError::Busy)) => sleep(volume.env(), PAUSE).await,
+            result => return result.map(drop),
+        }
+    }
+}
