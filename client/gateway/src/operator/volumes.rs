@@ -126,7 +126,7 @@ impl Operator {
                     break self.new_member(&view, id, &entry, limits);
                 }
                 Some(_) => format!(
-                    "{path}: this region is not invited; run `mooseng volume set --regions` in a member"
+                    "{path}: this region is not invited; run `mooseng volume set --invite` in a member"
                 ),
                 None => unknown(path),
             };

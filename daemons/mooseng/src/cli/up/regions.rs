@@ -1,4 +1,4 @@
-//! `mooseng up --regions N`: several clusters, each with its own CA, whose gateways talk through relays in this process.
+//! `mooseng up --regions N`: clusters with a CA each, whose gateways talk through relays in this process.
 
 mod control;
 mod joining;

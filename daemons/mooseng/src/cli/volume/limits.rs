@@ -58,7 +58,9 @@ pub(super) async fn set(own: &RegionSession<'_>, options: &SetOptions) -> Result
     settings.backlog_bytes_max = options.backlog.unwrap_or(settings.backlog_bytes_max);
     settings.failover_after_ms = options.failover_after.unwrap_or(settings.failover_after_ms);
     for name in &options.invite {
-        settings.invited.insert(own.find_region(name).await?);
+        let region = own.find_region(name).await?;
+        settings.invited.insert(region);
+        entry.regions.insert(region);
     }
     let limits = LocalLimits {
         cache_bytes_max: options.cache_size.or(status.limits.cache_bytes_max),
@@ -76,7 +78,6 @@ pub(super) async fn set(own: &RegionSession<'_>, options: &SetOptions) -> Result
         own.order(Order::Configure { volume, settings: settings.clone() }).await?;
     }
     if !options.invite.is_empty() {
-        entry.regions.extend(&settings.invited);
         own.order(Order::Edit(TableEdit::PutVolume(entry))).await?;
     }
     let regions = own.table().await?.regions;

@@ -7,7 +7,7 @@ use crate::cli::node::hosts::parse_lifetime;
 use crate::cli::output::{count, table};
 use clap::{Args, Subcommand};
 use mooseng_admin::conflicts;
-use mooseng_core::id::{InodeId, RegionId};
+use mooseng_core::id::{InodeId, RegionId, VolumeId};
 use mooseng_volume::{ConflictKind, Order, OrderReply};
 use serde_json::json;
 use std::time::Duration;
@@ -73,8 +73,7 @@ pub(super) async fn run(
     command: &VolumeOrder,
     is_json: bool,
 ) -> Result<(), CliError> {
-    let (volume, entry) = own.find_volume(command.volume()).await?;
-    let path = entry.path;
+    let (volume, path) = command.find(own).await?;
     let mut json = json!({ "volume": volume.get(), "name": path });
     let line = match command {
         VolumeOrder::Sync(subject) => {
@@ -133,6 +132,18 @@ pub(super) async fn run(
 }
 
 impl VolumeOrder {
+    /// Returns the volume with its path. `rm` also takes the number of one that has left the table.
+    async fn find(&self, own: &RegionSession<'_>) -> Result<(VolumeId, String), CliError> {
+        let number = self.volume().parse().ok().and_then(VolumeId::new);
+        if let (Self::Rm { .. }, Some(volume)) = (self, number) {
+            let accepted = own.operator.federation().await.map_err(failed)?.accepted;
+            if accepted.iter().any(|key| key.id == volume) {
+                return Ok((volume, format!("volume {}", volume.get())));
+            }
+        }
+        own.find_volume(self.volume()).await.map(|(volume, entry)| (volume, entry.path))
+    }
+
     fn volume(&self) -> &str {
         match self {
             Self::Sync(subject)

@@ -89,7 +89,9 @@ async fn open(region: &Region) -> Result<Namespace, CliError> {
 async fn federate(regions: &[Region], sessions: &[Namespace]) -> Result<(), CliError> {
     let all = Vec::from_iter(sessions.iter().map(RegionSession::new));
     let first = &all[0];
-    first.operator.init(&regions[0].name).await.map_err(failed)?;
+    if first.operator.federation().await.map_err(failed)?.table.is_none() {
+        first.operator.init(&regions[0].name).await.map_err(failed)?;
+    }
     for (region, joiner) in regions.iter().zip(&all).skip(1) {
         if joiner.operator.federation().await.map_err(failed)?.table.is_none() {
             let token = first.operator.token(STEP_MAX).await.map_err(failed)?;
