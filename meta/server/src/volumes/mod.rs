@@ -27,9 +27,9 @@ use mooseng_net::proto::regions::{BodyOnly, VolumeProofs, VolumeTarget, Volumes}
 use mooseng_net::rpc::{Call, Code, Status};
 use mooseng_net::slot_map::wrong_group;
 use mooseng_volume::{
-    MemberCommand, Phase, Progress, VolumeCommand, VolumeError, VolumeReply, VolumeRequest,
+    Ballot, MemberCommand, Phase, Progress, VolumeCommand, VolumeError, VolumeReply, VolumeRequest,
 };
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -114,6 +114,11 @@ struct CalledVolume<'a> {
 impl CalledVolume<'_> {
     async fn serve(&self, request: VolumeRequest, session: u64) -> Result<VolumeReply, Status> {
         match request {
+            VolumeRequest::Command(VolumeCommand::Member(MemberCommand::Vote(ballot)))
+                if ballot.is_pre_vote =>
+            {
+                self.pre_vote(ballot).await
+            }
             VolumeRequest::Command(command) => {
                 self.propose(convert::session("session", session)?, command).await
             }
@@ -143,6 +148,24 @@ impl CalledVolume<'_> {
 
     async fn progress(&self, heard: Option<Box<Progress>>) -> Result<VolumeReply, Status> {
         Ok(self.handle.call_volume(self.volume, |reply| VolumeCall::Progress { heard, reply }).await?)
+    }
+
+    /// Asks a copy of the member. A candidate that cannot win repeats this without end, so it takes no log entry.
+    async fn pre_vote(&self, ballot: Ballot) -> Result<VolumeReply, Status> {
+        let (_, _, state) = self.server.confirmed(self.group).await?;
+        let slot = self.volume.slot();
+        if !state.owns_slot(slot) {
+            return Err(wrong_group(slot, state.ownership(slot)));
+        }
+        let Some(mut member) = state.volume_member(self.volume) else {
+            return Ok(VolumeReply::Failed(VolumeError::Unknown));
+        };
+        let vote =
+            member.execute(&mut BTreeMap::<Bytes, Bytes>::new(), state.time(), &MemberCommand::Vote(ballot));
+        match vote {
+            Ok(()) => self.progress(None).await,
+            Err(error) => Ok(VolumeReply::Failed(error)),
+        }
     }
 
     async fn propose(&self, session: SessionId, command: VolumeCommand) -> Result<VolumeReply, Status> {
