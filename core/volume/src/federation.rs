@@ -171,12 +171,15 @@ pub enum FederationRequest {
     Command(FederationCommand),
     /// A gateway shows that it lives.
     Report(GatewayReport),
+    /// Like `Get`, but fails if the operator of this name is revoked.
+    CheckOperator(String),
 }
 
 fields!(enum FederationRequest {
     1 => Get,
     2 => Command(inner),
     3 => Report(inner),
+    4 => CheckOperator(inner),
 });
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -6,9 +6,10 @@ use mooseng_core::identity::{Certificate, Principal, Role};
 use mooseng_core::time::Instant;
 use mooseng_meta_state::State;
 use mooseng_meta_state::command::{CommandKind, Reply};
-use mooseng_net::rpc::{Code, Status};
+use mooseng_net::rpc::{Code, REMOVED, Status};
 use mooseng_volume::{
     Contact, FederationCommand, FederationReply, FederationRequest, GatewayReport, Phase, RegionReport,
+    VolumeError,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -44,7 +45,7 @@ fn may_request(caller: &Principal, request: &FederationRequest) -> bool {
         FederationRequest::Command(command) => {
             !matches!(command, Init { .. } | CreateToken { .. } | Accept { .. })
         }
-        FederationRequest::Get => true,
+        FederationRequest::Get | FederationRequest::CheckOperator(_) => true,
     }
 }
 
@@ -89,6 +90,12 @@ impl MetaServer {
         let (handle, _, mut state) = self.confirmed(GroupId::ROOT).await?;
         let command = match request {
             FederationRequest::Get => None,
+            FederationRequest::CheckOperator(name) => {
+                if state.revoked().any(|one| one.role() == Role::Operator && one.name() == name) {
+                    return Ok(FederationReply::Failed(VolumeError::Refused(REMOVED.to_owned())));
+                }
+                None
+            }
             FederationRequest::Command(command) => Some(command),
             FederationRequest::Report(report) => self.take_gateway_report(&state, report),
         };
