@@ -27,6 +27,7 @@ const LATE_AFTER: Duration = Duration::from_millis(300);
 pub(crate) const CALL_MAX: Duration = Duration::from_secs(3_600);
 /// Max calls on one connection. The pulls of all volumes wait there.
 pub(crate) const CALLS_MAX: usize = 1 << 16;
+const ANSWERS_MAX: usize = 512;
 /// A frame of one MiB must arrive within this time.
 const FRAME_TIME_MAX: Duration = Duration::from_secs(20);
 
@@ -110,6 +111,8 @@ pub(crate) struct Link {
     state: Mutex<LinkState>,
     /// A heartbeat has had its reply.
     pub(crate) replied: Signal,
+    /// Each call that the gateway is answering holds a clone.
+    answering: Arc<()>,
 }
 
 #[derive(Default)]
@@ -132,11 +135,23 @@ pub(crate) struct LinkState {
 impl Link {
     pub(crate) fn new(env: &Env, region: RegionId, name: &str) -> Self {
         let state = Mutex::new(LinkState { replied_at: env.clock().now(), ..LinkState::default() });
-        Self { env: env.clone(), region, name: name.to_owned(), state, replied: Signal::default() }
+        Self {
+            env: env.clone(),
+            region,
+            name: name.to_owned(),
+            state,
+            replied: Signal::default(),
+            answering: Arc::default(),
+        }
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, LinkState> {
         lock(&self.state)
+    }
+
+    /// Bounds the memory for the replies to one region. The call counts until the result is dropped.
+    pub(crate) fn admit(&self) -> Option<Arc<()>> {
+        (Arc::strong_count(&self.answering) <= ANSWERS_MAX).then(|| self.answering.clone())
     }
 
     pub(crate) fn report(&self) -> LinkReport {

@@ -57,7 +57,11 @@ impl Manager {
             self.locks_end.entry(region).or_insert(now + LOCKS_KEPT_FOR);
         }
         let latest = around.heard.values().map(|seen| seen.progress.position.epoch).max().unwrap_or_default();
-        if has_home && latest > own.promised && latest.home != status.region {
+        // The winner of an election may have a lower region number than this member's candidate.
+        let has_lost = latest.number == own.promised.number
+            && latest != own.promised
+            && own.position.epoch.number < latest.number;
+        if has_home && (latest > own.promised || has_lost) && latest.home != status.region {
             return Some(Step::Follow(latest));
         }
         if own.phase != Phase::Active {

@@ -33,7 +33,7 @@ impl Observation {
     /// Ignores a report that a newer one has overtaken. Returns whether the progress has changed.
     pub(crate) fn update(&mut self, now: Instant, new: Progress) -> bool {
         let old = &*self.progress;
-        let step = |one: &Progress| (one.promised, one.position.epoch);
+        let step = |one: &Progress| (one.promised.number, one.position.epoch);
         let is_behind =
             if new.vector == old.vector { new.safe < old.safe } else { old.vector.covers(&new.vector) };
         let is_older = step(&new) < step(old) || (step(&new) == step(old) && is_behind);

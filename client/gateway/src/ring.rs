@@ -42,6 +42,7 @@ impl Ring {
         if status.mode != Mode::Convergent {
             return sources_with_home(status, &live);
         }
+        live.retain(|_, progress| status.members.contains_key(&progress.member));
         let mut predecessors = other_regions(status);
         predecessors.sort_by_key(|region| status.region.get().wrapping_sub(region.get()));
         if plant!("predecessor-only", false, true) {

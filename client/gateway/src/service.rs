@@ -18,8 +18,8 @@ use mooseng_core::identity::Role;
 use mooseng_net::proto::regions::{self as wire, BodyOnly, GatewayHandler, PackedBody, RegionHandler};
 use mooseng_net::rpc::{Admission, Call, Code, ServerConfig, Status, serve};
 use mooseng_volume::{
-    Contact, FederationCommand, FederationReply, FederationRequest, Joiner, Order, OrderReply, PeerReply,
-    PeerRequest, TableEdit, VolumeReply,
+    Contact, FederationCommand, FederationReply, FederationRequest, Joiner, Order, OrderReply, PeerCall,
+    PeerReply, PeerRequest, TableEdit, VolumeReply,
 };
 use std::sync::Arc;
 
@@ -85,6 +85,14 @@ impl wire::Region for Service {
         link.state().bytes_received += body.len() as u64;
         let request: PeerRequest = decode(&unpack(&self.gateway.env, head, body).await?)?;
         let volume = volume_of(&request);
+        // Further pulls mostly wait, and their stream answers one at a time.
+        let is_exempt = matches!(&request, PeerRequest::Volume { call, .. }
+            if matches!(**call, PeerCall::Vote(_) | PeerCall::Pull { number: 1.., .. }));
+        let _place = if is_exempt {
+            None
+        } else {
+            Some(link.admit().ok_or_else(|| Status::overloaded("too many calls"))?)
+        };
         let (reply, lane) = match answer(&self.gateway, link.region, request).await {
             Ok(answered) => answered,
             Err(failure) => (PeerReply::Volume(VolumeReply::Failed(failure.into_decision()?)), Lane::Control),

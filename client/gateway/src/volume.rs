@@ -23,6 +23,7 @@ use futures::future::join_all;
 use mooseng_client::Session;
 use mooseng_core::env::{Env, sleep, timeout};
 use mooseng_core::event::Event;
+use mooseng_core::extent::INLINE_BYTES_MAX;
 use mooseng_core::id::RegionId;
 use mooseng_core::time::Instant;
 use mooseng_volume::{
@@ -34,6 +35,7 @@ use std::time::Duration;
 
 /// A gateway vouches for a group without a leader for this long, so a local election moves no home.
 const VOUCH_FOR: Duration = Duration::from_secs(3);
+const INLINE_BACKOFF: Duration = Duration::from_secs(1);
 /// The pause after a failure, and between two looks at the clock.
 pub(crate) const PAUSE: Duration = Duration::from_millis(100);
 
@@ -52,6 +54,8 @@ pub(crate) struct VolumeState {
     work: Option<Arc<Work>>,
     watched_at: Instant,
     heard: Observations,
+    /// The leader may refuse inline bytes until then.
+    inline_after: Instant,
     pub(crate) election: Election,
     /// The operator's choice for the running resync.
     pub(crate) resync_source: Option<RegionId>,
@@ -301,6 +305,14 @@ impl Volume {
             PeerReply::Volume(VolumeReply::Status(status)) if status.region == region => Ok(*status),
             _ => Err(Failure::unexpected()),
         }
+    }
+
+    fn inline_bytes_max(&self) -> u64 {
+        if self.now() < self.state().inline_after { 0 } else { INLINE_BYTES_MAX.into() }
+    }
+
+    fn suspend_inline(&self) {
+        self.state().inline_after = self.now() + INLINE_BACKOFF;
     }
 
     fn log(&self, what: &str) {

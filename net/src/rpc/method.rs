@@ -5,6 +5,8 @@ use super::status::{Code, Status};
 use crate::convert::Malformed;
 use crate::proto::METHODS;
 use crate::proto::metadata::metadata_methods::{RECALLS, WAIT_FOR_LOCK};
+use crate::proto::regions::gateway_methods::OPERATE;
+use crate::proto::regions::region_methods::CALL_PEER;
 use bytes::Bytes;
 use futures::future::Either;
 use mooseng_core::env::{Address, Body};
@@ -44,7 +46,7 @@ impl Method {
 
     /// Such a call waits on purpose, so its duration means nothing.
     pub(super) fn is_long_poll(&self) -> bool {
-        [RECALLS.number, WAIT_FOR_LOCK.number].contains(&self.number)
+        [RECALLS.number, WAIT_FOR_LOCK.number, CALL_PEER.number, OPERATE.number].contains(&self.number)
     }
 
     /// The callers of one of `methods`. Only principals learn that a method is unknown.

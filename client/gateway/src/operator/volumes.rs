@@ -170,16 +170,17 @@ impl Operator {
         let view = self.view().await?;
         let region = view.region();
         if let Some(status) = self.status(volume).await? {
-            let is_alone = status.members.values().all(|peer| peer.region == region);
+            let is_alone = status.progress.phase == Phase::Active
+                && status.members.values().all(|peer| peer.region == region);
             if status.progress.phase != Phase::Dropped && !is_alone {
                 self.order(&Order::RemoveMember { volume, region, is_forced: false }, 2 * STEP_MAX).await?;
             }
             let entry = view.table().map_err(line)?.volumes.get(&volume);
             let path = entry.map_or_else(|| format!("/volume-{}", volume.get()), |entry| entry.path.clone());
-            let drop = VolumeCommand::Member(MemberCommand::SetPhase(Phase::Dropped));
-            self.call(volume, VolumeRequest::Command(drop)).await?;
+            let command = VolumeCommand::Member(MemberCommand::SetPhase(Phase::Dropped));
+            self.call(volume, VolumeRequest::Command(command)).await?;
             self.detach(volume, &path).await?;
-            if is_alone && !status.members.is_empty() && status.progress.phase == Phase::Active {
+            if is_alone {
                 self.edit(TableEdit::RemoveVolume(status.progress.volume)).await?;
             }
         }

@@ -4,7 +4,7 @@ use crate::election::{is_working_home, next_epoch, voters};
 use crate::failure::Failure;
 use crate::link::{Lane, SILENCE_MAX};
 use crate::members::{UNINVITED, member_in, other_regions, takes_part};
-use crate::ring::{can_relay, has_forked};
+use crate::ring::{can_relay, has_forked, has_known};
 use crate::volume::Volume;
 use futures::future::{join_all, try_join_all};
 use mooseng_core::env::timeout;
@@ -166,19 +166,37 @@ fn require_stable(volume: &Volume, leaver: &MemberStatus, members: &[MemberStatu
     }
 }
 
+/// Whether a region that refuses this member has known it before.
+fn is_removed_by(own: &MemberStatus, region: RegionId) -> bool {
+    let progress = &own.progress;
+    let acknowledged = member_in(own, region).and_then(|member| progress.acknowledged.get(&member));
+    match progress.phase {
+        Phase::Active => false,
+        Phase::Leaving if own.mode == Mode::Convergent => {
+            acknowledged.is_some_and(|vector| has_known(progress, vector))
+        }
+        _ => true,
+    }
+}
+
 /// Removes this region's own member. Another member makes that change.
 async fn leave(volume: &Volume, own: &MemberStatus, is_forced: bool) -> Result<(), Failure> {
     let mut members = Vec::new();
-    for region in other_regions(own) {
+    let mut regions = other_regions(own);
+    // A member knows the others only from its first image.
+    if regions.is_empty() && !takes_part(&own.progress) {
+        regions.extend(own.settings.invited.iter().filter(|region| **region != own.region));
+    }
+    for region in regions {
         match volume.status_of(region).await {
             Ok(peer) => members.push(peer),
             Err(Failure::Volume(VolumeError::Refused(why)))
-                if why == UNINVITED && own.progress.phase != Phase::Active =>
+                if why == UNINVITED && is_removed_by(own, region) =>
             {
                 return Ok(());
             }
             Err(Failure::Volume(VolumeError::Unknown)) => {}
-            Err(_) if is_forced => {}
+            Err(_) if is_forced || member_in(own, region).is_none() => {}
             Err(failure) => return Err(waits(volume, region, failure)),
         }
     }
@@ -211,6 +229,10 @@ pub(super) async fn promote(volume: &Volume, is_forced: bool) -> Result<(), Fail
     let own = volume.status().await?;
     if own.limits.cache_bytes_max.is_some() {
         return Err(Failure::refused("this region has only a cache of the volume; promote a full member"));
+    }
+    if is_forced && matches!(own.progress.phase, Phase::Stopped { .. }) {
+        volume.set_phase(Phase::Restored).await?;
+        return Err(waits(volume, own.region, "has not taken over yet"));
     }
     if own.mode == Mode::Convergent {
         return match own.progress.phase {

@@ -44,9 +44,8 @@ fn check(status: &MemberStatus, caller: RegionId, call: &PeerCall) -> Result<(),
     let is_member = match call {
         // A voter may lack the change that added the candidate.
         PeerCall::Status | PeerCall::Enter { .. } | PeerCall::Vote(_) => true,
-        PeerCall::Pull { puller, .. } => {
-            status.members.get(&puller.member).is_some_and(|peer| peer.region == caller)
-        }
+        // The leader refuses an unknown puller. Only it knows whether that is removed or new.
+        PeerCall::Pull { puller, .. } => may_use(status, caller, puller.member),
         PeerCall::Image { .. } if plant!("image-before-add", false, true) => true,
         _ => member_in(status, caller).is_some(),
     };

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
 use mooseng_core::class::StorageClass;
 use mooseng_core::env::sleep;
-use mooseng_core::extent::{COMMIT_SLICES_MAX, INLINE_BYTES_MAX};
+use mooseng_core::extent::COMMIT_SLICES_MAX;
 use mooseng_core::namespace::Op;
 use mooseng_net::proto::namespace as wire;
 use mooseng_volume::{
@@ -112,7 +112,7 @@ pub(crate) async fn execute(
         return Err(Failure::refused("payload: has the wrong length"));
     }
     let class = if length == 0 { StorageClass::default() } else { class_of(volume, forwarded).await? };
-    let mut is_inline = length <= u64::from(INLINE_BYTES_MAX);
+    let mut is_inline = (1..=volume.inline_bytes_max()).contains(&length);
     let mut busy = BusyWait::default();
     loop {
         let upload = Upload::begin(volume).await?;
@@ -126,6 +126,7 @@ pub(crate) async fn execute(
             result => return result,
         }
         is_inline = false;
+        volume.suspend_inline();
     }
 }
 

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use mooseng_core::class::StorageClass;
 use mooseng_core::codec::Field;
-use mooseng_core::extent::{COMMIT_SLICES_MAX, INLINE_BYTES_MAX};
+use mooseng_core::extent::COMMIT_SLICES_MAX;
 use mooseng_core::id::{InodeId, RegionId};
 use mooseng_volume::{
     BATCH_BYTES_MAX, BATCH_CHANGES_MAX, Batch, ByteRange, Change, Effect, Payload, RequestId, Source, Vector,
@@ -74,7 +74,7 @@ impl Merger {
             suppliers: volume.suppliers(status, Some(source), lane_of_changes(status.mode)),
             fetched: Mutex::new(delivery.payloads),
             changes_max: BATCH_CHANGES_MAX,
-            inline_bytes_max: INLINE_BYTES_MAX.into(),
+            inline_bytes_max: volume.inline_bytes_max(),
         };
         let mut busy = BusyWait::default();
         let mut has_stalled = false;
@@ -104,6 +104,8 @@ impl Merger {
                     busy.after(volume.env(), failure).await?;
                     if std::mem::take(&mut transfer.inline_bytes_max) == 0 {
                         transfer.changes_max = count.div_ceil(2);
+                    } else {
+                        volume.suspend_inline();
                     }
                 }
             }
@@ -151,6 +153,10 @@ impl Merger {
             needed.clear();
         }
         let classes = transfer.classes(&batch.changes, &needed).await?;
+        // Otherwise each attempt would fetch the bytes again.
+        if classes.iter().any(|class| transfer.volume.gateway.store.is_full(*class)) {
+            return Err(Failure::unavailable("the chunk servers are full"));
+        }
         if !fit_one_entry(&needed) {
             for (one, class) in std::mem::take(&mut needed).into_iter().zip(classes.clone()) {
                 self.hold(transfer, one, class).await?;

@@ -76,6 +76,7 @@ async fn follow(volume: &Volume, pulling: &Pulling, source: RegionId) -> RegionI
             Ok(()) => {}
             // The source may be about to take over, which its next heartbeat announces.
             Err(Failure::Volume(VolumeError::Busy)) => {
+                lock(&pulling.ring).on_failure(volume.now(), source);
                 sleep(volume.env(), PAUSE / 10).await;
                 volume.next_change().await;
             }
@@ -112,8 +113,7 @@ async fn attempt(
         Err(failure) => return Err(failure),
     };
     let is_final = match &error {
-        VolumeError::Diverged | VolumeError::Gone => true,
-        VolumeError::NotMember => must_know_member,
+        VolumeError::Diverged | VolumeError::Gone | VolumeError::NotMember => true,
         VolumeError::Refused(why) => must_know_member && why == UNINVITED,
         _ => false,
     };
@@ -147,11 +147,7 @@ async fn give_up(
     let decides = if has_home {
         own.promised.home == source && own.position == refused.position
     } else {
-        // A region that has resynced since has a new member, and a removed one has no say.
-        let heard = volume.heard().get(&source).map(|seen| seen.progress.member);
-        member_in(&status, source).is_some_and(|member| {
-            heard.is_none_or(|heard| heard == member) || *error == VolumeError::NotMember
-        })
+        member_in(&status, source).is_some()
     };
     if !decides || own.phase != Phase::Active || own.member != refused.member {
         return Ok(());
@@ -247,9 +243,12 @@ impl Stream {
         if batch.sender != sender.member || !may_use(&work.status, self.link.region, batch.sender) {
             return Err(Failure::unavailable("the batch names a member of another region"));
         }
-        if work.status.mode != Mode::Convergent
-            && (batch.epoch != sender.promised || !is_established(&sender))
-        {
+        let is_usable = match work.status.mode {
+            // Another source has the change that adds a new sender.
+            Mode::Convergent => work.status.members.contains_key(&batch.sender),
+            Mode::Home | Mode::Strong => batch.epoch == sender.promised && is_established(&sender),
+        };
+        if !is_usable {
             return Err(VolumeError::Busy.into());
         }
         volume.observe(self.link.region, *sender);

@@ -72,7 +72,7 @@ async fn attempt(volume: &Volume) -> Result<(), Failure> {
     Ok(())
 }
 
-/// With a home, a member that has kept its vote also keeps its ID.
+/// With a home, an ID numbers no changes, so the member keeps it. After a restore, it has no vote until it is active.
 fn kept_id(status: &MemberStatus, source: &MemberStatus) -> Option<MemberId> {
     let member = status.progress.member;
     (status.mode != Mode::Convergent && source.members.contains_key(&member)).then_some(member)
@@ -108,7 +108,9 @@ impl Volume {
 fn can_be_source(own: &MemberStatus, peer: &MemberStatus) -> bool {
     let is_fit = match own.mode {
         Mode::Convergent => peer.progress.phase == Phase::Active && peer.limits.cache_bytes_max.is_none(),
-        Mode::Home | Mode::Strong => is_working_home(peer) && peer.progress.promised >= own.progress.promised,
+        Mode::Home => is_working_home(peer) && peer.progress.promised >= own.progress.promised,
+        // The member may have promised more in an election that failed.
+        Mode::Strong => is_working_home(peer) && peer.progress.position >= own.progress.position,
     };
     is_fit && peer.mode == own.mode
 }

@@ -4,10 +4,11 @@ use super::Volume;
 use super::data::{READ_BYTES_MAX, whole};
 use crate::failure::Failure;
 use crate::members::{is_cache, is_established, takes_part};
+use crate::ring::has_forked;
 use crate::tasks::{Signal, lock};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
-use mooseng_core::env::{timeout, timeout_at};
+use mooseng_core::env::timeout;
 use mooseng_core::extent::INLINE_BYTES_MAX;
 use mooseng_core::id::RegionId;
 use mooseng_volume::{
@@ -39,6 +40,23 @@ struct Stream {
 struct Cursor {
     next: u64,
     sent: Vector,
+    is_answering: bool,
+}
+
+impl Stream {
+    /// Returns what the stream has sent. Each pull is answered once, and a failure ends the stream.
+    fn begin(&self, number: u64) -> Result<Vector, VolumeError> {
+        let mut cursor = lock(&self.cursor);
+        if cursor.next != number || std::mem::replace(&mut cursor.is_answering, true) {
+            return Err(VolumeError::Busy);
+        }
+        Ok(cursor.sent.clone())
+    }
+
+    fn advance(&self, answered: u64, sent: Vector) {
+        *lock(&self.cursor) = Cursor { next: answered.saturating_add(1), sent, is_answering: false };
+        self.advanced.notify();
+    }
 }
 
 impl Streams {
@@ -69,19 +87,23 @@ pub(crate) async fn answer(
     let stream = volume.streams.find(region, id, number)?;
     let turn = stream.advanced.until(|| lock(&stream.cursor).next >= number);
     timeout(volume.env(), TURN_MAX, turn).await.map_err(Failure::unavailable)?;
-    let mut after = lock(&stream.cursor).sent.clone();
+    let mut after = stream.begin(number)?;
     after.join(&puller.vector);
-    if number > 0 {
-        // The puller has its own changes.
-        let has_news = |work: &Work| {
-            work.status.progress.vector.latest().any(|last| last.member != puller.member && !after.has(last))
-        };
-        let _ = timeout_at(volume.env(), volume.now() + WAIT_MAX, volume.work_where(has_news)).await;
-    }
+    // The puller has its own changes.
+    let has_news = |work: &Work| {
+        work.status.progress.vector.latest().any(|last| last.member != puller.member && !after.has(last))
+    };
+    let is_idle = number > 0 && timeout(volume.env(), WAIT_MAX, volume.work_where(has_news)).await.is_err();
     let work = volume.any_work().await;
     let own = &work.status.progress;
     if !takes_part(own) || (work.status.mode != Mode::Convergent && !is_established(own)) {
         return Err(VolumeError::Busy.into());
+    }
+    // A query would wake a quiet group.
+    if is_idle && work.status.members.contains_key(&puller.member) && !has_forked(own, puller) {
+        stream.advance(number, after);
+        let batch = Batch { sender: own.member, epoch: own.promised, changes: Vec::new() };
+        return Ok(PeerReply::Changes { batch, sender: Box::new(own.clone()), payloads: BTreeMap::new() });
     }
     if number > 0 && work.status.mode == Mode::Convergent {
         skip_known(volume, region, puller, own, &mut after);
@@ -92,8 +114,7 @@ pub(crate) async fn answer(
     };
     batch.changes.iter().for_each(|change| after.advance(change.id));
     batch.changes.retain(|change| change.id.member != puller.member);
-    *lock(&stream.cursor) = Cursor { next: number.saturating_add(1), sent: after };
-    stream.advanced.notify();
+    stream.advance(number, after);
     let payloads = if is_cache(&work.status, region) {
         BTreeMap::new()
     } else {
@@ -133,4 +154,20 @@ async fn small_payloads(volume: &Volume, puller: RegionId, batch: &Batch) -> BTr
 
 async fn read_payload(volume: &Volume, version: Version, length: u64) -> Option<(Version, Bytes)> {
     Some((version, volume.read(Source::Written(version), whole(length)).await.ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::members::tests::{region, vector};
+
+    #[test]
+    fn each_pull_continues_its_own_stream_once() {
+        let streams = Streams::default();
+        let stream = streams.find(region(1), 7, 0).unwrap();
+        assert_eq!([stream.begin(0), stream.begin(0)], [Ok(Vector::default()), Err(VolumeError::Busy)]);
+        stream.advance(0, vector(0, 3));
+        assert!(streams.find(region(2), 7, 1).is_err());
+        assert_eq!(streams.find(region(1), 7, 1).unwrap().begin(1), Ok(vector(0, 3)));
+    }
 }
