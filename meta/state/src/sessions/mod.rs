@@ -119,6 +119,7 @@ pub fn is_abandoned(state: &State, session: SessionId, sequence: u64) -> bool {
 }
 
 /// Executes a request unless it was executed before, and caches the reply.
+#[allow(clippy::result_large_err, reason = "a reply is hardly larger than the outcome in its place")]
 pub(crate) fn execute_once(
     state: &mut State,
     index: u64,

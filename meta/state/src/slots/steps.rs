@@ -164,6 +164,8 @@ fn finish(state: &mut State, departure: &Departure) -> Result<Reply, Refusal> {
         departure.lines().for_each(|(slot, line)| state.set_owner(slot, line));
         state.learn_quota_version(departure.quota_version);
         state.put_slots(&departure.slots(), &mut staged);
+        plant!("numbers-per-group", (), crate::planted::restart_numbers(state, &departure.slots()));
+        plant!("clock-per-group", (), crate::planted::restart_clocks(state, &departure.slots()));
     }
     // Only a faulty source stages other slots than it releases.
     state.discard(staged);

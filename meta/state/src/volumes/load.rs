@@ -15,7 +15,7 @@ use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{FileExtent, FileKind, Name, SliceInfo};
 use mooseng_meta_regions::Member;
 use mooseng_volume::{
-    Attribute, ByteRange, Change, Effect, MemberId, Mode, Node, Phase, Place, TreeEdit, VolumeError,
+    Attribute, ByteRange, Change, Effect, MemberId, Mode, Node, Phase, Place, TreeEdit, Vector, VolumeError,
 };
 
 const KEY_BYTES_MAX: usize = 4_096;
@@ -73,7 +73,10 @@ impl Volume<'_> {
         let is_loaded = self.view().number(Number::Image) == piece.image;
         match member.phase {
             Phase::Joining if piece.number == 0 => {
-                self.begin_resync(member, &Header::from_bytes(piece.bytes).map_err(malformed)?)?;
+                let header = Header::from_bytes(piece.bytes).map_err(malformed)?;
+                // The tree must not be given up for an image that the member will refuse.
+                member.clone().adopt(&header.member, piece.member)?;
+                self.begin_resync(member, &header)?;
                 member.phase = Phase::Loading { image: piece.image, pieces: 1 };
             }
             Phase::Loading { image, pieces } if image == piece.image && piece.number < pieces => {
@@ -96,7 +99,6 @@ impl Volume<'_> {
     }
 
     fn begin_resync(&mut self, member: &Member, header: &Header) -> Result<(), VolumeError> {
-        require(header.volume == member.volume, "an image of another volume")?;
         for (region, counter) in &header.counters {
             self.set(Table::SourceCounters, &[region.get().into()], counter);
             if let Some(id) = InodeId::new(region.get(), IdKind::File, self.id.slot(), *counter) {
@@ -112,7 +114,10 @@ impl Volume<'_> {
         let were_seen = member.mode != Mode::Strong || header.forced > Some(member.position.epoch);
         let saves = were_seen && self.view().number(Number::IsDataPartial) == 0;
         if saves {
-            let unsent = member.unsent(&self.view(), &header.vector);
+            let has_home = member.mode != Mode::Convergent;
+            let merged = if has_home { Vector::default() } else { header.vector.clone() };
+            let mut unsent = member.unsent(&self.view(), &merged);
+            unsent.retain(|change| !has_home || !header.has_change(change));
             self.note_unsent(&unsent)?;
         }
         self.set_number(Number::IsDataPartial, 1);

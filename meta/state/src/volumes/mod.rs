@@ -8,6 +8,8 @@
 //! This module knows the visible tree and the bytes of each version. It knows neither the merge rules nor those of
 //! membership, and only keeps their records.
 
+#![allow(clippy::result_large_err, reason = "a reply is hardly larger than the outcome in its place")]
+
 mod border;
 mod change;
 mod clear;

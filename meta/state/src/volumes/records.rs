@@ -51,6 +51,8 @@ pub(super) enum Table {
     Openers = 0x77,
     /// One record: the last epoch that began by force.
     Forced = 0x78,
+    /// The complement of the number of a takeover, so that the latest is first: its epoch.
+    Takeovers = 0x79,
     /// Space: it has remote bytes that the resync must fetch.
     Unfilled = 0x80,
     /// Orphan: the logged change that removed it, and its bytes.

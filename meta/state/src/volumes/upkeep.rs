@@ -6,7 +6,7 @@ use super::locks::session_key;
 use super::queue::Step;
 use super::records::{Number, Table};
 use super::space::Space;
-use super::{View, Volume};
+use super::{View, Volume, is_unplaced};
 use crate::State;
 use mooseng_core::id::{InodeId, SessionId, VolumeId};
 use mooseng_core::time::WallTime;
@@ -21,7 +21,12 @@ impl View<'_> {
     fn has_work(self, member: &Member) -> bool {
         match member.phase {
             _ if self.has_steps() || !self.abandoned_requests().is_empty() => true,
-            Phase::Dropped => self.inode(self.id.root()).is_ok_and(|root| !root.is_dropped()),
+            Phase::Dropped => {
+                let id = self.id.root();
+                // No `rmdir` can remove a root that has no name.
+                !self.state.is_locked(id)
+                    && self.inode(id).is_ok_and(|root| !root.is_dropped() || is_unplaced(id, root))
+            }
             Phase::Filling => !self.has(Table::Unfilled, &[]),
             Phase::Active | Phase::Leaving => {
                 member.can_trim(&self, self.number(Number::HeldBytes))
@@ -105,7 +110,7 @@ impl Volume<'_> {
     fn trim(&mut self, member: &mut Member) -> Result<(), VolumeError> {
         let held_bytes = self.view().number(Number::HeldBytes);
         let work_max = self.work_left;
-        let mut versions = Vec::new();
+        let mut versions: Vec<Version> = Vec::new();
         for change in member.trim(self, held_bytes, work_max / 8) {
             versions.extend(change.writes().map(|write| write.version));
             change.effects.iter().filter_map(removed_by).for_each(|file| self.unpin(file, change.id));

@@ -72,7 +72,7 @@ impl View<'_> {
             later.push((current, touched(&record.write)));
             current = record.base;
         }
-        let mut segments = Vec::new();
+        let mut segments: Vec<Segment> = Vec::new();
         let mut unchanged = Vec::from_iter([range]);
         for (version, touched) in later.into_iter().rev() {
             for range in std::mem::take(&mut unchanged) {
