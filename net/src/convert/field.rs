@@ -36,8 +36,8 @@ pub fn session(field: &'static str, raw: u64) -> Result<SessionId, Malformed> {
 }
 
 pub fn slot(field: &'static str, raw: u32) -> Result<Slot, Malformed> {
-    let slot = u16::try_from(raw).ok().and_then(Slot::new);
-    slot.ok_or_else(|| Malformed::new(field, format!("slot {raw} is not below {SLOTS}")))
+    let slot = u16::try_from(raw).ok().filter(|slot| *slot != SLOTS).and_then(Slot::new);
+    slot.ok_or_else(|| Malformed::new(field, format!("{raw} is not the number of a slot")))
 }
 
 /// The group that a request names. Clients that know only one group send 0.

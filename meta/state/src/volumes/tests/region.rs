@@ -1,6 +1,6 @@
 //! One region's state, with the work of its leader and its gateway. All data are inline, so tests can compare bytes.
 
-use crate::command::{CommandKind, Plan, Reply};
+use crate::command::{Command, CommandKind, Plan, Reply};
 use crate::fixtures::{apply_next, name, with_file};
 use crate::image::{image, restore};
 use crate::volumes::{VolumeImage, VolumeStep};
@@ -8,7 +8,7 @@ use crate::{State, check};
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{InodeId, RegionId, SessionId, VolumeId};
 use mooseng_core::namespace::{Answer, Caller, CommitTerms, FileExtent, Op, Outcome, SliceInfo};
-use mooseng_core::time::WallTime;
+use mooseng_core::time::{Stamp, WallTime};
 use mooseng_meta_regions::Member;
 use mooseng_volume::{
     Batch, ByteRange, CHANGE_LEVEL, Control, ForwardedCall, LocalLimits, MemberCommand, MemberId, Missing,
@@ -85,7 +85,8 @@ impl Region {
 
     /// Each entry must leave a consistent state, which continues from its image.
     pub(super) fn apply(&mut self, kind: CommandKind) -> Reply {
-        let reply = apply_next(&mut self.state, kind);
+        let command = Command { time: WallTime(1), stamp: Stamp(1), region: 0, deleted_max: 1, kind };
+        let reply = apply_next(&mut self.state, Command::decode(command.encode()).unwrap().kind);
         assert_eq!(check(&self.state), Ok(()));
         self.state = restore(image(&self.state)).unwrap();
         reply
