@@ -3,6 +3,7 @@
 
 use super::compactors::Compactors;
 use super::servers::{CLUSTER, node_config, versions};
+use super::site::Site;
 use super::workloads::upgrades::Upgrades;
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
@@ -21,7 +22,7 @@ use mooseng_sim_machine::simulated::Simulated;
 use mooseng_sim_machine::{Fault, NodeId, Sim};
 use mooseng_sim_oracle::FinalChunkServer;
 use mooseng_sim_oracle::settings::RateInForce;
-use mooseng_sim_plan::{NodeName, Plan, WIRE_VERSION};
+use mooseng_sim_plan::{NodeName, NodeRole, Plan, WIRE_VERSION};
 use mooseng_storage::{Identity, Role, StoreConfig};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -85,15 +86,15 @@ impl ChunkProcess {
 }
 
 impl ChunkServers {
-    pub(super) fn add(sim: &mut Sim, plan: &Plan, metadata: &[Address]) -> Self {
+    pub(super) fn add(sim: &mut Sim, plan: &Plan, site: Site, metadata: &[Address]) -> Self {
         let numbers = 1..=plan.topology.chunk_servers;
         let add = |number| {
-            let node = sim.add_node(&name(number), node_config());
-            sim.certify(node, Principal::chunk(server_id(number)));
+            let node = sim.add_node(&site.node(NodeRole::Chunk, number).to_string(), node_config());
+            site.certify(sim, node, Principal::chunk(server_id(number)));
             node
         };
         let nodes = numbers.clone().map(add).collect();
-        let configs = numbers.map(|number| config(plan, number, metadata.to_vec())).collect();
+        let configs = numbers.map(|number| config(plan, site, number, metadata.to_vec())).collect();
         Self {
             nodes,
             configs,
@@ -266,11 +267,11 @@ pub(super) fn address(number: u32) -> Address {
     Address::new(format!("{}:{PORT}", name(number)))
 }
 
-fn config(plan: &Plan, number: u32, metadata: Vec<Address>) -> ChunkServerConfig {
+fn config(plan: &Plan, site: Site, number: u32, metadata: Vec<Address>) -> ChunkServerConfig {
     let data = &plan.knobs.data;
     let millis = Duration::from_millis;
     ChunkServerConfig {
-        cluster: Some(CLUSTER),
+        cluster: Some(site.cluster()),
         rack: rack(plan, number),
         metadata,
         store: StoreConfig {
@@ -291,6 +292,6 @@ fn config(plan: &Plan, number: u32, metadata: Vec<Address>) -> ChunkServerConfig
         repair_share_percent: data.repair_share_percent,
         upload_bytes_max: data.upload_bytes_max as usize,
         rebuild_window_leaves: data.rebuild_window_leaves.try_into().expect("the knobs are checked"),
-        ..ChunkServerConfig::new(server_id(number), address(number))
+        ..ChunkServerConfig::new(server_id(number), site.address(NodeRole::Chunk, number, PORT))
     }
 }

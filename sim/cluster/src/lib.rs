@@ -20,9 +20,12 @@ pub mod scaling;
 mod schedule;
 pub mod servers;
 pub mod shrink;
+mod site;
 mod timeline;
 pub mod trace;
 mod workloads;
+
+pub use workloads::regions::aims;
 
 use audit::STALE_CACHE;
 use chunks::ChunkServers;
@@ -40,6 +43,7 @@ use roster::Roster;
 use run::{Reached, Report, RunOptions, RunTrace, shortened};
 use schedule::{FaultSchedule, Roles};
 use servers::MetaServers;
+use site::Site;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use trace::TraceRecorder;
@@ -106,7 +110,7 @@ impl<'a> ClusterRun<'a> {
         if !plan.workloads.hosts {
             servers.format(&mut sim, plan);
         }
-        let chunk_servers = ChunkServers::add(&mut sim, plan, &servers.addresses());
+        let chunk_servers = ChunkServers::add(&mut sim, plan, Site::FIRST, &servers.addresses());
         if plan.has_temporary_disk_swaps() {
             chunk_servers.format(&mut sim);
         }
@@ -384,7 +388,7 @@ impl<'a> ClusterRun<'a> {
         let clients = (1..=self.machines.len() as u32).map(NodeName::Client);
         RunTrace {
             history,
-            members: servers.chain(chunk_servers).chain(clients).collect(),
+            members: servers.chain(chunk_servers).chain(clients).chain(self.monitor.regional_names()).collect(),
             lines: recorder.finish(),
             turns: lines.iter().map(ToString::to_string).collect(),
             end: self.sim.now(),

@@ -12,7 +12,7 @@ use mooseng_sim_oracle::history::{Committed, RequestId};
 use mooseng_sim_oracle::upgrades::UpgradeFact;
 use mooseng_sim_oracle::{Down, Fact};
 use mooseng_sim_plan::{Harm, Milestone, NodeName, Plan, harm};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -46,6 +46,10 @@ struct MonitorState {
     healed: bool,
     /// Empty unless the run is traced.
     file_operations: Vec<Line>,
+    /// The gateways, and all nodes outside the first region.
+    regional_names: BTreeMap<NodeId, NodeName>,
+    /// The monitors of the other regions, by their first node.
+    regions: BTreeMap<NodeId, Arc<Monitor>>,
 }
 
 /// A traced file operation. It ends when this is dropped.
@@ -195,8 +199,31 @@ impl Monitor {
         }
     }
 
+    /// Passes the events of the nodes from `first` on to another monitor, which numbers them from 0.
+    pub(super) fn add_region(&self, first: NodeId, monitor: Arc<Self>) {
+        lock(&self.record.regions).push(monitor.record.clone());
+        self.lock().regions.insert(first, monitor);
+    }
+
+    pub(super) fn add_regional_name(&self, node: NodeId, name: NodeName) {
+        self.lock().regional_names.insert(node, name);
+    }
+
+    pub(super) fn regional_names(&self) -> Vec<NodeName> {
+        self.lock().regional_names.values().copied().collect()
+    }
+
+    fn region_of(&self, node: NodeId) -> Option<(Arc<Self>, NodeId)> {
+        let inner = self.lock();
+        let (first, monitor) = inner.regions.range(..=node).next_back()?;
+        Some((monitor.clone(), NodeId(node.0 - first.0)))
+    }
+
     /// Handles an event from the simulator.
     pub(super) fn observe(&self, observation: &TimedEvent) {
+        if let Some((monitor, node)) = observation.node.and_then(|node| self.region_of(node)) {
+            return monitor.observe(&TimedEvent { node: Some(node), ..observation.clone() });
+        }
         let at = observation.time;
         let member = observation.node.map(|node| self.member(node));
         match (&observation.event, member) {
@@ -209,6 +236,9 @@ impl Monitor {
     /// Metadata servers were added to the machine first, then chunk servers, then clients.
     pub(super) fn member(&self, node: NodeId) -> NodeName {
         let inner = self.lock();
+        if let Some(name) = inner.regional_names.get(&node) {
+            return *name;
+        }
         let servers = inner.roles.servers.len() as u32;
         let before_clients = servers + inner.chunk_servers;
         match node.0 {

@@ -17,13 +17,15 @@ use mooseng_sim_oracle::{Fact, Judge, Promise, Violation};
 use mooseng_sim_plan::NodeName;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 pub(super) struct RunRecord {
     control: Control,
     pub(super) audits: Audits,
     /// The state of each group after its last command.
     pub(super) states: Mutex<BTreeMap<GroupId, State>>,
+    /// The records of the regions from the second on.
+    pub(super) regions: Mutex<Vec<Arc<Self>>>,
     inner: Mutex<RecordState>,
     /// Wakes the run loop after a violation or a change to the fault schedule.
     wakeup: AtomicBool,
@@ -71,6 +73,7 @@ impl RunRecord {
             control,
             audits,
             states: Mutex::default(),
+            regions: Mutex::default(),
             inner: Mutex::new(inner),
             wakeup,
             has_one_history: true.into(),
@@ -279,7 +282,13 @@ impl RunRecord {
     }
 
     pub(super) fn violation(&self) -> Option<Violation> {
-        self.lock().violation.clone()
+        let own = self.lock().violation.clone();
+        own.or_else(|| {
+            lock(&self.regions).iter().zip(2..).find_map(|(record, region)| {
+                let found = record.violation()?;
+                Some(Violation { what: format!("in r{region}: {}", found.what), ..found })
+            })
+        })
     }
 
     pub(super) fn wake(&self) {

@@ -5,6 +5,7 @@ use super::audit::STALE_CACHE;
 use super::record::RunRecord;
 use super::workloads::upgrades::Upgrades;
 use crate::limits;
+use crate::site::Site;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use mooseng_client::SessionConfig;
@@ -32,7 +33,7 @@ use mooseng_sim_model::{TreeDump, TreeEntry};
 use mooseng_sim_oracle::repair_order::PlannedRound;
 use mooseng_sim_oracle::snapshots::{StoredSnapshots, log_bytes_due};
 use mooseng_sim_oracle::{Fact, FinalReplica};
-use mooseng_sim_plan::{NodeName, Plan, WIRE_VERSION};
+use mooseng_sim_plan::{NodeName, NodeRole, Plan, WIRE_VERSION};
 use mooseng_storage::{JournalConfig, JournalHook, SnapshotReader, snapshot};
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -54,6 +55,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) type Handles = Arc<Mutex<BTreeMap<(NodeId, GroupId), (FileServiceHandle, Admission)>>>;
 
 pub(super) struct MetaServers {
+    site: Site,
     nodes: Vec<NodeId>,
     /// The number of initial voters.
     voters: usize,
@@ -68,6 +70,8 @@ pub(super) struct MetaServers {
 pub(super) struct MetaProcess {
     pub(super) node: NodeId,
     pub(super) config: MetaServerConfig,
+    /// Its name within its region.
+    name: NodeName,
     handles: Handles,
     record: Arc<RunRecord>,
     upgrades: Option<Arc<Upgrades>>,
@@ -75,11 +79,11 @@ pub(super) struct MetaProcess {
 
 impl MetaProcess {
     pub(super) fn start(self, env: Env) -> BoxFuture<'static, ()> {
-        let Self { node, config, handles, record, upgrades } = self;
+        let Self { node, config, name, handles, record, upgrades } = self;
         // Drop the handles of the previous incarnation.
         lock(&handles).retain(|(other, _), _| *other != node);
-        env.spawn("measured", measure(env.clone(), node, handles, record));
-        let process = upgrades.map(|upgrades| upgrades.start_build(&env, NodeName::Server(node.0 + 1)));
+        env.spawn("measured", measure(env.clone(), node, name, handles, record));
+        let process = upgrades.map(|upgrades| upgrades.start_build(&env, name));
         let process = process.unwrap_or_default();
         Box::pin(serve(env, MetaServerConfig { process, ..config }))
     }
@@ -87,6 +91,12 @@ impl MetaProcess {
 
 impl MetaServers {
     pub(super) fn add(sim: &mut Sim, plan: &Plan) -> Self {
+        Self::add_at(sim, plan, Site::FIRST)
+    }
+
+    pub(super) fn add_at(sim: &mut Sim, plan: &Plan, site: Site) -> Self {
+        let name = |number| site.node(NodeRole::Meta, number).to_string();
+        let address = |number| site.address(NodeRole::Meta, number, PORT);
         let count = plan.topology.servers + plan.topology.spares;
         let addresses: Vec<Address> = (1..=count).map(address).collect();
         let nodes: Vec<NodeId> =
@@ -94,11 +104,12 @@ impl MetaServers {
         nodes
             .iter()
             .zip(1..)
-            .for_each(|(node, number)| sim.certify(*node, Principal::meta(ServerId(number))));
+            .for_each(|(node, number)| site.certify(sim, *node, Principal::meta(ServerId(number))));
         let handles = Handles::default();
         let configs = nodes.iter().zip(1..).map(|(node, number)| {
             let (node, handles) = (*node, handles.clone());
             MetaServerConfig {
+                address: address(number),
                 join: Some(addresses.iter().filter(|other| **other != address(number)).cloned().collect()),
                 tap: Tap::new(move |group, handle, admission| {
                     lock(&handles).insert((node, group), (handle, admission));
@@ -108,6 +119,7 @@ impl MetaServers {
         });
         let configs = configs.collect();
         Self {
+            site,
             nodes,
             voters: plan.topology.servers as usize,
             configs,
@@ -131,12 +143,13 @@ impl MetaServers {
 
     /// Formats the disks of the initial voters before faults begin.
     pub(super) fn format(&self, sim: &mut Sim, plan: &Plan) {
+        let address = |number| self.site.address(NodeRole::Meta, number, PORT);
         let voters: Vec<_> = (1..=self.voters as u32)
             .map(|number| (ReplicaId(u64::from(number)), ServerId(u64::from(number)), address(number)))
             .collect();
         for (node, config) in self.nodes.iter().zip(&self.configs).take(self.voters) {
             let format = FormatConfig {
-                cluster: CLUSTER,
+                cluster: self.site.cluster(),
                 server: config.server,
                 group: GROUP,
                 voters: voters.clone(),
@@ -174,12 +187,14 @@ impl MetaServers {
             });
         });
         let processes = self.nodes.iter().zip(self.configs.clone()).map(|(&node, mut config)| {
+            let name = NodeName::Server(node.0 - self.nodes[0].0 + 1);
             config.tap.on_apply = Some(on_apply.clone());
-            config.tap.on_repair = Some(on_repair(NodeName::Server(node.0 + 1), record.clone()));
-            config.tap.on_journal = Some(on_journal(NodeName::Server(node.0 + 1), record.clone()));
+            config.tap.on_repair = Some(on_repair(name, record.clone()));
+            config.tap.on_journal = Some(on_journal(name, record.clone()));
             MetaProcess {
                 node,
                 config,
+                name,
                 handles: self.handles.clone(),
                 record: record.clone(),
                 upgrades: self.upgrades.clone(),
@@ -213,7 +228,7 @@ impl MetaServers {
             channel: ChannelConfig {
                 queue_frames_max,
                 versions: versions(WIRE_VERSION),
-                cluster: Some(CLUSTER),
+                cluster: Some(self.site.cluster()),
                 ..ChannelConfig::default()
             },
             operation_timeout: Duration::from_millis(plan.knobs.deadline_ms),
@@ -425,8 +440,7 @@ fn on_journal(node: NodeName, record: Arc<RunRecord>) -> JournalHook {
 }
 
 /// Periodically samples a server's use of bounded resources.
-async fn measure(env: Env, node: NodeId, handles: Handles, record: Arc<RunRecord>) {
-    let member = NodeName::Server(node.0 + 1);
+async fn measure(env: Env, node: NodeId, member: NodeName, handles: Handles, record: Arc<RunRecord>) {
     while record.has_one_history() {
         sleep(&env, SAMPLE_INTERVAL).await;
         let replicas = replicas_on(&handles, node);

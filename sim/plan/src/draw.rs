@@ -37,6 +37,7 @@ mod probes;
 pub mod quotas;
 mod races;
 mod recovery;
+mod regions;
 mod repair_batches;
 mod repairs;
 mod scenes;

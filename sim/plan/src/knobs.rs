@@ -15,6 +15,8 @@ use toml::{Table, Value};
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Topology {
+    /// Clusters with their own CA. Each has all of the following, but may have fewer groups.
+    pub regions: u32,
     /// Initial voters of each group.
     pub servers: u32,
     /// Raft groups. Each has a replica on every metadata server.
@@ -33,6 +35,7 @@ pub struct Topology {
 impl Default for Topology {
     fn default() -> Self {
         Self {
+            regions: 1,
             servers: 3,
             groups: 1,
             spares: 0,

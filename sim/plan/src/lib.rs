@@ -25,7 +25,7 @@ pub use data::DataKnobs;
 pub use draw::{acls, quotas};
 pub use fault::{Milestone, OperationTrigger, PlannedFault, When, renamed};
 pub use knobs::{Differences, Knobs, Topology};
-pub use member::NodeName;
+pub use member::{NodeName, NodeRole};
 pub use path::{Base, StepPath};
 pub use selection::{Disaster, FsckRuns, Workloads};
 pub use text::{BadPlan, GROUPS_MAX};

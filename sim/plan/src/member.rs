@@ -11,6 +11,51 @@ pub enum NodeName {
     /// A chunk server.
     Chunk(u32),
     Client(u32),
+    /// A gateway, or any node outside the first region. See [`NodeName::in_region`].
+    Regional { region: u32, role: NodeRole, number: u32 },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub enum NodeRole {
+    Meta,
+    Chunk,
+    Client,
+    Gateway,
+}
+
+impl NodeRole {
+    /// In the order in which a region adds its nodes.
+    pub const ALL: [Self; 4] = [Self::Meta, Self::Chunk, Self::Client, Self::Gateway];
+
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Meta => "meta",
+            Self::Chunk => "chunk",
+            Self::Client => "client",
+            Self::Gateway => "gateway",
+        }
+    }
+}
+
+impl NodeName {
+    /// The first region has the names of a single cluster.
+    pub fn in_region(region: u32, role: NodeRole, number: u32) -> Self {
+        match (region, role) {
+            (1, NodeRole::Meta) => Self::Server(number),
+            (1, NodeRole::Chunk) => Self::Chunk(number),
+            (1, NodeRole::Client) => Self::Client(number),
+            _ => Self::Regional { region, role, number },
+        }
+    }
+
+    fn parse_regional(name: &str) -> Option<Self> {
+        let (region, rest) = name.strip_prefix('r')?.split_once('-')?;
+        let (role, number) = rest.split_once('-')?;
+        let role = NodeRole::ALL.into_iter().find(|one| one.as_str() == role)?;
+        let positive = |text: &str| text.parse::<u32>().ok().filter(|number| *number > 0);
+        let node = Self::in_region(positive(region)?, role, positive(number)?);
+        (node.to_string() == name).then_some(node)
+    }
 }
 
 impl fmt::Display for NodeName {
@@ -19,6 +64,7 @@ impl fmt::Display for NodeName {
             NodeName::Server(number) => write!(f, "meta-{number}"),
             NodeName::Chunk(number) => write!(f, "chunk-{number}"),
             NodeName::Client(number) => write!(f, "client-{number}"),
+            NodeName::Regional { region, role, number } => write!(f, "r{region}-{}-{number}", role.as_str()),
         }
     }
 }
@@ -27,6 +73,9 @@ impl FromStr for NodeName {
     type Err = String;
 
     fn from_str(name: &str) -> Result<Self, String> {
+        if let Some(node) = Self::parse_regional(name) {
+            return Ok(node);
+        }
         let (kind, number) = name.split_once('-').unwrap_or((name, ""));
         let number: Option<u32> = number.parse().ok().filter(|number| *number > 0);
         match (kind, number) {

@@ -1,9 +1,9 @@
 //! Selects the workloads that a plan's steps and knobs do not imply, and says which of them go together.
 //!
-//! Hosts, exports, backups and a recovery are *scripts*: they draw their steps from the seed while they run, and have
+//! Hosts, exports, backups, volumes and a recovery are *scripts*: they draw their steps from the seed while they run, and have
 //! their own oracles. A plan with scripts has no steps, because the model of the steps must know every change.
 
-use crate::{Harm, Milestone, NodeName, Plan, PlannedFault, harm};
+use crate::{Harm, Milestone, NodeName, NodeRole, Plan, PlannedFault, harm};
 use mooseng_sim_machine::Fault;
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +20,8 @@ pub struct Workloads {
     pub exports: bool,
     /// A mount changes files while the operator takes backups.
     pub backups: bool,
+    /// Mounts in all regions change the same few names, in a volume of each mode.
+    pub volumes: bool,
     pub disaster: Disaster,
     pub fsck: FsckRuns,
     /// All chunk servers stop in the end, and the health report must name every file with data.
@@ -53,21 +55,26 @@ pub enum Disaster {
     StolenCa,
     /// One voter after another dies, and no operator replaces it.
     DeadVoters,
+    /// A region loses its metadata. The operator restores its backup, and resyncs its volumes.
+    LostRegion,
 }
 
 impl Workloads {
     pub fn is_scripted(self) -> bool {
-        self.hosts || self.exports || self.backups || self.disaster != Disaster::None
+        self.hosts || self.exports || self.backups || self.volumes || self.disaster != Disaster::None
     }
 
     /// Do the oracles of all workloads hold under this fault?
     pub fn bear(self, planned: &PlannedFault) -> bool {
+        if self.volumes && matches!(planned.fault, Fault::DiskFull { .. }) {
+            return true;
+        }
         (!self.is_scripted() || scripts_bear(planned)) && (!self.hosts || hosts_bear(&planned.fault))
     }
 }
 
 fn is_client(node: &str) -> bool {
-    matches!(node.parse(), Ok(NodeName::Client(_)))
+    matches!(node.parse(), Ok(NodeName::Client(_) | NodeName::Regional { role: NodeRole::Client, .. }))
 }
 
 /// Scripts keep their state on the clients' machines, expect their writes to succeed, and destroy disks themselves.
@@ -104,6 +111,22 @@ impl Plan {
         }
     }
 
+    pub(super) fn check_regions(&self) -> Result<(), String> {
+        let Workloads { hosts, exports, backups, volumes, disaster, .. } = self.workloads;
+        let problem = match self.topology.regions {
+            0 | 6.. => "must be 1 to 5",
+            1 | 2 if disaster == Disaster::LostRegion => "this disaster needs 3: add some",
+            regions if volumes != (regions > 1) => "several go with workloads.volumes: set both or neither",
+            1 => return Ok(()),
+            _ if hosts || exports || backups || self.topology.spares > 0 => {
+                "several go with no spares and no other script: remove those"
+            }
+            _ if self.topology.chunk_servers < 3 => "each needs 3 chunk servers: set topology.chunk_servers",
+            _ => return Ok(()),
+        };
+        Err(format!("topology.regions: {problem}"))
+    }
+
     pub(super) fn check_workloads(&self) -> Result<(), String> {
         if !self.workloads.is_scripted() {
             return Ok(());
@@ -111,7 +134,7 @@ impl Plan {
         if let Some(number) = self.faults.iter().position(|planned| !self.workloads.bear(planned)) {
             return Err(format!("faults.{number}: the workloads cannot bear this fault: remove it"));
         }
-        let Workloads { hosts, exports, backups, disaster, fsck, health_report } = self.workloads;
+        let Workloads { hosts, exports, backups, disaster, fsck, health_report, .. } = self.workloads;
         let topology = self.topology;
         let has_steps = !self.clients.is_empty()
             || self.knobs.upgrade != Default::default()

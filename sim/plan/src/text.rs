@@ -60,8 +60,11 @@ impl Plan {
             writeln!(text, "  {},", write_fault(planned))?;
         }
         writeln!(text, "]\n\n[topology]")?;
-        let Topology { servers, groups, spares, chunk_servers, racks, mounts, concurrent } = self.topology;
+        let Topology { regions, servers, groups, spares, chunk_servers, racks, mounts, concurrent } = self.topology;
         writeln!(text, "servers = {servers}\nspares = {spares}")?;
+        if regions > 1 {
+            writeln!(text, "regions = {regions}")?;
+        }
         if groups > 1 {
             writeln!(text, "groups = {groups}")?;
         }
@@ -131,6 +134,7 @@ impl Plan {
         self.check_limits()?;
         self.knobs.check()?;
         self.check_groups()?;
+        self.check_regions()?;
         self.check_workloads()?;
         self.check_fault_nodes()?;
         self.check_steps()?;
@@ -311,6 +315,11 @@ impl Plan {
                 NodeName::Server(number) => number <= servers,
                 NodeName::Chunk(number) => number <= self.topology.chunk_servers,
                 NodeName::Client(number) => number as usize <= self.client_machines(),
+                node @ NodeName::Regional { region, role, .. } => {
+                    self.workloads.volumes
+                        && region <= self.topology.regions
+                        && self.nodes_in(region, role).contains(&node.to_string())
+                }
             },
         };
         match fits {

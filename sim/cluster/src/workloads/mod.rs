@@ -13,6 +13,7 @@ mod hosts;
 pub(crate) mod layout;
 mod old_names;
 mod racks;
+pub(crate) mod regions;
 pub(crate) mod slot_moves;
 pub(crate) mod spares;
 mod steps;
@@ -66,6 +67,7 @@ pub(super) const ALL: &[fn(&mut ClusterRun<'_>) -> Selected] = &[
     upgrades::select,
     fixed_servers::select,
     hosts::select,
+    regions::select,
     // Members and slots come to rest before the clients' results are checked.
     spares::select,
     layout::select,

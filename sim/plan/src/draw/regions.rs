@@ -1,0 +1,107 @@
+//! Draws the topology and the faults of the scenario `regions`. The workload draws its steps from the seed.
+
+use crate::{Disaster, NodeName, NodeRole, Plan, PlannedFault, Topology, When};
+use mooseng_core::random::{self, Rng};
+use mooseng_sim_machine::Fault;
+use std::time::Duration;
+
+const GATEWAYS: u32 = 2;
+/// It counts from the end of the set-up.
+const FAULTS_END_MS: u64 = 6_000;
+
+impl Plan {
+    /// Regions with default settings, and without faults.
+    pub fn quiet_regions(seed: u64, regions: u32) -> Self {
+        let mut plan = Self::quiet("regions", seed);
+        plan.topology = Topology { regions, groups: 2, chunk_servers: 4, mounts: true, ..Topology::default() };
+        plan.workloads.volumes = true;
+        plan.faults_end = Duration::from_millis(FAULTS_END_MS);
+        plan.end = plan.faults_end;
+        plan.knobs.segment_bytes = 1 << 20;
+        plan.knobs.data.segment_bytes = 256 << 10;
+        plan.knobs.data.small_bytes_max = 16 << 10;
+        plan
+    }
+
+    pub fn regions(seed: u64) -> Self {
+        let rng = &mut random::stream(seed, "plan: regions", 0, 0);
+        let mut plan = Self::quiet_regions(seed, *rng.pick(&[2, 2, 3, 3, 3, 3, 3, 4, 5]));
+        plan.schedules = vec![rng.word()];
+        plan.topology.groups = *rng.pick(&[2, 2, 3]);
+        if plan.topology.regions >= 3 && rng.chance(250_000) {
+            plan.workloads.disaster = Disaster::LostRegion;
+        }
+        if rng.chance(300_000) {
+            plan.machine.buggify_point_ppm = 250_000;
+            plan.machine.buggify_fire_ppm = 10_000;
+        }
+        plan.knobs.snapshot_entries = *rng.pick(&[100, plan.knobs.snapshot_entries]);
+        plan.knobs.group_idle_ms = *rng.pick(&[0, 2_000]);
+        let data = &mut plan.knobs.data;
+        data.inline_bytes_max = *rng.pick(&[0, 4_000]);
+        data.inline_age_ms = 500;
+        data.compaction_idle_ms = 300;
+        data.compaction_live_permille = 900;
+        data.maintenance_pause_ms = 200;
+        data.put_timeout_ms = 500;
+        data.read_timeout_ms = 300;
+        data.grace_ms = 300;
+        for _ in 0..rng.below(9) {
+            let when = When::at(Duration::from_millis(rng.between(200, FAULTS_END_MS)));
+            let faults = plan.draw_regional_faults(rng);
+            plan.faults.extend(faults.into_iter().map(|fault| PlannedFault { when: when.clone(), fault }));
+        }
+        plan
+    }
+
+    /// The plan as a region's own servers follow it. Neighbours have different numbers of groups.
+    #[must_use]
+    pub fn of_region(&self, region: u32) -> Self {
+        let mut plan = self.clone();
+        plan.topology.groups = (self.topology.groups + region - 2) % self.topology.groups + 1;
+        plan
+    }
+
+    /// The names of a region's nodes with this role.
+    pub fn nodes_in(&self, region: u32, role: NodeRole) -> Vec<String> {
+        let count = match role {
+            NodeRole::Meta => self.topology.servers,
+            NodeRole::Chunk => self.topology.chunk_servers,
+            NodeRole::Client => 1,
+            NodeRole::Gateway => GATEWAYS,
+        };
+        (1..=count).map(|number| NodeName::in_region(region, role, number).to_string()).collect()
+    }
+
+    /// Draws faults that begin together.
+    fn draw_regional_faults(&self, rng: &mut impl Rng) -> Vec<Fault> {
+        let mut others = Vec::from_iter(1..=self.topology.regions);
+        rng.shuffle(&mut others);
+        let region = others.remove(0);
+        let [metadata, chunks, _, gateways] = NodeRole::ALL.map(|role| self.nodes_in(region, role));
+        let servers = [metadata.clone(), chunks.clone(), gateways.clone()].concat();
+        let peers = Vec::from_iter(others.iter().map(|other| self.nodes_in(*other, NodeRole::Gateway)));
+        let gateway = rng.pick(&gateways).clone();
+        let for_ms = Some(*rng.pick(&[100, 700, 2_000, 5_000]));
+        match rng.below(13) {
+            0..3 => vec![Fault::Partition { left: gateways, right: peers.concat(), for_ms }],
+            3 => vec![Fault::Partition { left: gateways, right: peers[0].clone(), for_ms }],
+            4 => {
+                let pairs = gateways.iter().flat_map(|source| peers[0].iter().map(move |target| (source, target)));
+                pairs.map(|(source, target)| Fault::Cut { source: source.clone(), target: target.clone(), for_ms }).collect()
+            }
+            5 => vec![Fault::Kill { node: gateway, restart_ms: for_ms }],
+            // When it resumes, two gateways drive its volumes.
+            6 => vec![Fault::Pause { node: gateway, for_ms }],
+            7 => vec![Fault::Crash { node: rng.pick(&servers).clone(), restart_ms: for_ms }],
+            8 => vec![Fault::Isolate { node: rng.pick(&metadata).clone(), for_ms }],
+            9 => vec![Fault::Kill { node: "leader".to_owned(), restart_ms: for_ms }],
+            10 => servers.into_iter().map(|node| Fault::Crash { node, restart_ms: for_ms }).collect(),
+            11 => chunks.into_iter().map(|node| Fault::DiskFull { node, free_bytes: 0, for_ms }).collect(),
+            _ => {
+                let by_ms = *rng.pick(&[-3_600_000, -2_000, 2_000, 3_600_000]);
+                servers.into_iter().map(|node| Fault::WallStep { node, by_ms }).collect()
+            }
+        }
+    }
+}
