@@ -1,0 +1,116 @@
+//! The disaster `lost-region`. A region is lost amid writes, and the others go on. It returns from an older backup.
+
+use super::region::{Region, node};
+use super::{CONVERGES, Judged, Regions, WAIT_MAX, eventually};
+use crate::ClusterRun;
+use bytes::Bytes;
+use mooseng_core::env::Env;
+use mooseng_core::id::ServerId;
+use mooseng_core::random::{self, Rng};
+use mooseng_meta_server::backup::{self, BackupError, BackupTarget, LeaderClient};
+use mooseng_meta_server::{self as server, FirstVoter, Sources};
+use mooseng_meta_state::backup::regroup::regroup;
+use mooseng_net::rpc::Channels;
+use mooseng_sim_machine::Fault;
+use mooseng_sim_plan::NodeRole;
+use mooseng_storage::Identity;
+use mooseng_volume::{Mode, Order};
+use std::sync::Arc;
+use std::time::Duration;
+
+const CALL_MAX: Duration = Duration::from_millis(1_500);
+const WRITING: Duration = Duration::from_secs(3);
+
+struct BackupFile(Vec<u8>);
+
+impl BackupTarget for BackupFile {
+    async fn append(&mut self, bytes: Bytes) -> Result<(), BackupError> {
+        self.0.extend_from_slice(&bytes);
+        Ok(())
+    }
+
+    async fn sync(&mut self) -> Result<(), BackupError> {
+        Ok(())
+    }
+
+    async fn publish(&mut self) -> Result<(), BackupError> {
+        Ok(())
+    }
+}
+
+fn leader_client(run: &ClusterRun<'_>, region: &Region) -> LeaderClient {
+    let env = run.sim.env(region.client);
+    let channels = Channels::new(env.clone(), region.session.channel);
+    LeaderClient::new(&env, channels, region.session.servers.clone(), CALL_MAX)
+}
+
+fn take_backup(run: &mut ClusterRun<'_>, region: &Region) -> Judged<BackupFile> {
+    let mut client = leader_client(run, region);
+    region.finish(run, CONVERGES, async move {
+        let mut file = BackupFile(Vec::new());
+        let taken = backup::take(&mut client, &mut file, true).await;
+        taken.map(|_| file)
+    })
+}
+
+async fn write_groups(env: Env, voter: FirstVoter, file: BackupFile) -> Result<(), String> {
+    let (info, states) = backup::file::read(&file.0[..]).map_err(|error| error.to_string())?;
+    let mut sources = Sources::default();
+    sources.add("backup", &info, states).expect("there is one cluster");
+    let new = regroup(sources.copies, None, env.clock().wall())?;
+    server::restore(&env, &voter, new.states).await.map_err(|error| error.to_string())?;
+    Ok(())
+}
+
+fn restore(run: &mut ClusterRun<'_>, region: &Region, file: BackupFile) -> Judged {
+    region.record.fork_history();
+    let servers = region.nodes(&[NodeRole::Meta]);
+    let first = node(run, &servers[0]);
+    for node in servers {
+        run.inject(&Fault::Empty { node, restart_ms: None });
+    }
+    let identity = Identity { cluster: region.site.cluster(), server: ServerId(1) };
+    let voter = FirstVoter { identity, address: region.session.servers[0].clone() };
+    let written = run.sim.run_process(first, WAIT_MAX, |env| write_groups(env, voter, file));
+    written.expect("the restore finishes").map_err(|what| (CONVERGES, what))?;
+    region.start(run, &NodeRole::ALL);
+    eventually(run, |run| {
+        let mut client = leader_client(run, region);
+        region.finish(run, CONVERGES, async move { backup::confirm(&mut client, false).await })
+    })
+}
+
+impl Regions {
+    pub(super) fn lose_region(&self, run: &mut ClusterRun<'_>, lost: &Arc<Region>) -> Judged {
+        let mut rng = random::stream(run.plan.seed, "lost region", 0, 0);
+        let end = run.sim.now() + WRITING;
+        self.start_users(run, end);
+        run.run_for(Duration::from_millis(rng.below(500)));
+        let file = eventually(run, |run| take_backup(run, lost))?;
+        run.run_for(Duration::from_millis(rng.below(1_500)));
+        // The cut leaves changes that only this region has.
+        let cut_ms = *rng.pick(&[1, 300, 900]);
+        let left = lost.nodes(&[NodeRole::Gateway]);
+        run.inject(&Fault::Partition { left, right: self.gateways_outside(lost), for_ms: Some(cut_ms + 1) });
+        run.run_for(Duration::from_millis(cut_ms));
+        lost.power_off(run);
+        let survivor = &self.regions[lost.site.0 as usize % self.regions.len()];
+        for volume in self.volumes.iter().filter(|volume| volume.mode != Mode::Strong) {
+            let was_home = volume.mode == Mode::Home && self.observer.status(lost.site, volume.id)?.is_home;
+            self.observer.excuse_unsent(lost.site, volume.id);
+            if was_home {
+                survivor.order(run, Order::Promote { volume: volume.id, is_forced: true })?;
+            }
+        }
+        self.check_writable(run, survivor)?;
+        restore(run, lost, file)?;
+        // A restored member must refuse their changes, because it has forgotten the numbers that it used.
+        let end = run.sim.now() + WRITING;
+        self.start_users(run, end);
+        run.run_for(WRITING / 3);
+        for volume in &self.volumes {
+            lost.order(run, Order::Resync { volume: volume.id, source: None })?;
+        }
+        self.check_at_rest(run)
+    }
+}

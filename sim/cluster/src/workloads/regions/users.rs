@@ -1,0 +1,197 @@
+//! The mounts of a region. Under faults any call may fail; the observer judges those that succeed.
+
+use super::observer::Seen;
+use super::{ONE_TREE, Region, Volume, WAIT_STEP};
+use mooseng_client::mount::{AccessMode, FsError, HandleId, Mount, NewFile, WriteMode};
+use mooseng_core::env::{Env, sleep};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{Answer, AttrChange, Caller, FileLock, HeldRange, LockKind, LockOwner, LockRange, Name, Op, Refusal, RenameMode};
+use mooseng_core::random::Rng;
+use mooseng_core::time::Instant;
+use mooseng_sim_machine::Simulated;
+use mooseng_sim_regions::model::{Tree, is_directory, pattern};
+use mooseng_sim_regions::{any_entry, any_place, name};
+use mooseng_volume::Place;
+use rand_chacha::ChaCha8Rng;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub(super) const ROOT: &Caller = &Caller::ROOT;
+pub(super) const READ_AND_WRITE: AccessMode =
+    AccessMode { read: true, write: true, execute: false, append: false, keeps_atime: false };
+const NAMES: u64 = 3;
+/// A write of this length is erasure-coded, and does not travel with its change.
+const STRIPED_BYTES: u64 = 140_000;
+const WHOLE_FILE: FileLock = FileLock {
+    owner: LockOwner { kind: LockKind::Flock, number: 1 },
+    held: HeldRange { range: LockRange::ALL, exclusive: true, pid: 1 },
+};
+
+pub(super) fn mkdir(parent: InodeId, name: Name) -> Op {
+    Op::Mkdir { parent, name, mode: 0o755, umasked: 0, uid: 0, gid: 0 }
+}
+
+fn draw_op(rng: &mut ChaCha8Rng, tree: &Tree, target: Place) -> Op {
+    let Place { directory: parent, name } = target;
+    let Some((source, inode)) = any_entry(rng, tree) else { return mkdir(parent, name) };
+    let set = |change| Op::SetAttr { inode, change };
+    match rng.below(10) {
+        0 | 1 => mkdir(parent, name),
+        2 | 3 if is_directory(inode) => Op::Rmdir { parent: source.directory, name: source.name },
+        2 | 3 => Op::Unlink { parent: source.directory, name: source.name },
+        4 => Op::Link { inode, parent, name },
+        5 => set(AttrChange { mode: Some(0o700 + rng.below(0o100) as u16), ..AttrChange::default() }),
+        6 => set(AttrChange { size: Some(rng.below(3_000)), ..AttrChange::default() }),
+        _ => Op::Rename {
+            source_parent: source.directory,
+            source_name: source.name,
+            target_parent: parent,
+            target_name: name,
+            mode: *rng.pick(&[RenameMode::Replace, RenameMode::Replace, RenameMode::Exchange]),
+        },
+    }
+}
+
+struct User<'a> {
+    region: &'a Region,
+    volume: Volume,
+    mount: Mount,
+    rng: ChaCha8Rng,
+    /// The data of a failed write could join those of the next one, and the model would not recognise them.
+    has_unsynced_data: bool,
+}
+
+impl<'a> User<'a> {
+    async fn new(region: &'a Region, env: &Env, volume: Volume) -> Result<Self, FsError> {
+        let mount = region.mount(env).await?;
+        let rng = env.rng("volume user", region.observer.next_write());
+        Ok(Self { region, volume, mount, rng, has_unsynced_data: false })
+    }
+
+    async fn close(self) {
+        // Otherwise its session expires.
+        let _ = self.mount.close().await;
+    }
+
+    fn tree(&self) -> Option<Arc<Tree>> {
+        self.region.observer.tree(self.region.site, self.volume.id)
+    }
+
+    fn report(&self, seen: Seen) {
+        self.region.observer.on_seen(self.volume, seen);
+    }
+
+    /// Storage classes are regional. Every second region has erasure coding.
+    async fn set_class(&self) -> Result<(), FsError> {
+        let class = if self.region.site.0 % 2 == 1 { "ec=2+1" } else { "copies=2" };
+        let op = Op::SetClass { inode: self.volume.id.root(), class: class.parse().expect("a valid class") };
+        self.mount.change(ROOT, &op).await.map(drop)
+    }
+
+    async fn change(&mut self) -> Result<(), FsError> {
+        let tree = self.tree().unwrap_or_default();
+        let place = any_place(&mut self.rng, self.volume.id.root(), &tree, NAMES);
+        if self.rng.chance(400_000) {
+            let existing = if self.rng.chance(600_000) { any_entry(&mut self.rng, &tree) } else { None };
+            let length_min = if self.rng.chance(60_000) { STRIPED_BYTES } else { 0 };
+            return self.write(existing.map_or(place, |(place, _)| place), length_min).await;
+        }
+        let op = draw_op(&mut self.rng, &tree, place);
+        if let Answer::Attr(attr) = self.mount.change(ROOT, &op).await? {
+            self.report(Seen::Inode(attr.inode));
+        }
+        Ok(())
+    }
+
+    async fn write(&mut self, place: Place, length_min: u64) -> Result<(), FsError> {
+        let (attr, handle) = self.mount.create(ROOT, NewFile::plain(place.directory, place.name), READ_AND_WRITE).await?;
+        self.report(Seen::Inode(attr.inode));
+        let written = self.write_open(attr.inode, handle, length_min).await;
+        written.and(self.mount.release(handle).await)
+    }
+
+    async fn write_open(&mut self, file: InodeId, handle: HandleId, length_min: u64) -> Result<(), FsError> {
+        if self.rng.chance(150_000) {
+            self.mount.lock(handle, WHOLE_FILE, false).await?;
+        }
+        let length = length_min + self.region.observer.next_write();
+        let mode = WriteMode { append: self.rng.chance(200_000), ..WriteMode::default() };
+        self.has_unsynced_data = true;
+        self.mount.write(handle, self.rng.below(2_000), &pattern(length), mode).await?;
+        self.mount.fsync(handle).await?;
+        self.has_unsynced_data = false;
+        self.report(Seen::SyncedWrite { file, length });
+        Ok(())
+    }
+
+    /// Looks up a name through the mount's cache. A merge must have recalled what it alters.
+    async fn look(&mut self) {
+        let Some(before) = self.tree() else { return };
+        let place = any_place(&mut self.rng, self.volume.id.root(), &before, NAMES);
+        let found = match self.mount.lookup(ROOT, place.directory, place.name.clone()).await {
+            Ok(attr) => Some(attr.inode),
+            Err(FsError::Refused(Refusal::NotFound)) => None,
+            Err(_) => return,
+        };
+        if let Some(inode) = found {
+            self.report(Seen::Inode(inode));
+        }
+        let expected = before.get(&place).copied();
+        if found != expected && self.tree().is_some_and(|after| Arc::ptr_eq(&before, &after)) {
+            let what = format!("a mount of {} finds {found:?} at {place:?} instead of {expected:?}", self.region.site);
+            self.region.observer.report(Err((ONE_TREE, what)));
+        }
+    }
+
+    async fn read(&self, file: InodeId, length: usize) -> Result<bytes::Bytes, FsError> {
+        let handle = self.mount.open_file(ROOT, file, AccessMode { read: true, ..AccessMode::default() }).await?.handle;
+        let bytes = self.mount.read(handle, 0, length).await;
+        self.mount.release(handle).await.and(bytes)
+    }
+}
+
+pub(super) async fn keep_changing(region: Arc<Region>, env: Env, volume: Volume, end: Instant) {
+    while env.true_time() < end {
+        if let Ok(mut user) = User::new(&region, &env, volume).await {
+            let _ = user.set_class().await;
+            while env.true_time() < end && !user.has_unsynced_data {
+                let _ = user.change().await;
+                let pause_ms_max = *user.rng.pick(&[5, 200, 200 * u64::from(region.plan.topology.regions)]);
+                sleep(&env, Duration::from_millis(user.rng.between(1, pause_ms_max))).await;
+            }
+            user.close().await;
+        }
+        sleep(&env, WAIT_STEP).await;
+    }
+}
+
+pub(super) async fn keep_looking(region: Arc<Region>, env: Env, volume: Volume, end: Instant) {
+    let Ok(mut user) = User::new(&region, &env, volume).await else { return };
+    while env.true_time() < end {
+        user.look().await;
+        sleep(&env, Duration::from_millis(user.rng.between(1, 50))).await;
+    }
+    user.close().await;
+}
+
+/// Writes a large file, under a name that no other region uses.
+pub(super) async fn write_once(region: Arc<Region>, env: Env, volume: Volume) -> Result<(), FsError> {
+    let mut user = User::new(&region, &env, volume).await?;
+    let place = Place { directory: volume.id.root(), name: name(&region.site.to_string()) };
+    let result = user.set_class().await.and(user.write(place, STRIPED_BYTES).await);
+    user.close().await;
+    result
+}
+
+/// Compares every byte of a member at rest with the model.
+pub(super) async fn read_all(region: Arc<Region>, env: Env, volume: Volume) -> Result<(), String> {
+    let user = User::new(&region, &env, volume).await.map_err(|error| error.to_string())?;
+    for (file, expected) in region.observer.contents(region.site, volume.id)? {
+        let found = user.read(file, expected.len() + 1).await.map_err(|error| format!("{file:?}: {error}"))?;
+        if found != expected {
+            return Err(format!("{file:?} has other bytes than the model"));
+        }
+    }
+    user.close().await;
+    Ok(())
+}

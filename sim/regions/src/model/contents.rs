@@ -1,0 +1,78 @@
+//! The bytes of files, and M8: their attributes.
+
+use super::{Turn, View};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::XattrName;
+use mooseng_core::random::mix;
+use mooseng_volume::{Attribute, Effect, FileWrite};
+use std::collections::BTreeMap;
+
+/// The permissions under `None`, and each extended attribute under its name.
+pub type Registers = BTreeMap<Option<XattrName>, Attribute>;
+
+/// The last value of each register wins.
+pub fn registers<'a>(values: impl IntoIterator<Item = &'a Attribute>) -> Registers {
+    let mut registers = Registers::new();
+    for value in values {
+        match value {
+            Attribute::Permissions { .. } => registers.insert(None, value.clone()),
+            Attribute::Xattr { name, value: Some(_) } => registers.insert(Some(name.clone()), value.clone()),
+            Attribute::Xattr { name, value: None } => registers.remove(&Some(name.clone())),
+            _ => None,
+        };
+    }
+    registers
+}
+
+/// The bytes of a written range. They follow from its length, because a change does not contain them.
+pub fn pattern(length: u64) -> Vec<u8> {
+    let words = (0..length.div_ceil(8)).map(|index| mix((length << 32) + index));
+    words.flat_map(u64::to_le_bytes).take(length as usize).collect()
+}
+
+pub fn apply_write(bytes: &mut Vec<u8>, write: &FileWrite) {
+    if let Some(hole) = write.hole {
+        bytes.iter_mut().skip(hole.offset as usize).take(hole.length as usize).for_each(|byte| *byte = 0);
+    }
+    for range in &write.ranges {
+        let end = (range.offset + range.length) as usize;
+        bytes.resize(bytes.len().max(end), 0);
+        bytes[range.offset as usize..end].copy_from_slice(&pattern(range.length));
+    }
+    bytes.resize(write.size as usize, 0);
+}
+
+impl View<'_> {
+    pub fn size(&self, file: InodeId) -> u64 {
+        self.files.writes.get(&self.version(file)).map_or(0, |written| written.write.size)
+    }
+
+    pub fn bytes(&self, file: InodeId) -> Vec<u8> {
+        let writes = &self.files.writes;
+        let newest_first = std::iter::successors(writes.get(&self.version(file)), |written| writes.get(&written.base));
+        let mut bytes = Vec::new();
+        for written in Vec::from_iter(newest_first).iter().rev() {
+            apply_write(&mut bytes, written.write);
+        }
+        bytes
+    }
+
+    pub fn registers(&self, inode: InodeId) -> Registers {
+        registers(self.values(inode, None))
+    }
+
+    /// The values that an inode's attributes have had, oldest first. A conflict copy begins with those that its writer knew.
+    fn values(&self, inode: InodeId, known_to: Option<Turn>) -> Vec<&Attribute> {
+        let first = self.files.writes.get(&inode);
+        let mut values = first.map_or_else(Vec::new, |first| self.values(first.write.file, Some(first.turn)));
+        for (turn, effect) in self.history.effects() {
+            match effect {
+                _ if known_to.is_some_and(|writer| !self.history.knew(writer, turn)) => {}
+                Effect::Create { inode: own, node } if *own == inode => values.extend(&node.attributes),
+                Effect::Set { inode: own, value, .. } if *own == inode => values.push(value),
+                _ => {}
+            }
+        }
+        values
+    }
+}
