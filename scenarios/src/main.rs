@@ -11,6 +11,7 @@ use mooseng_scenarios::source::PLANTED;
 use mooseng_scenarios::sweep::{Sweep, run_caught, shrink_counting};
 use mooseng_scenarios::variation::Variation;
 use mooseng_scenarios::{bench, determinism, errln, exhaustive, outln, output, scenarios};
+use mooseng_sim_cluster::aims::Aims;
 use mooseng_sim_cluster::run::{Report, RunOptions};
 use mooseng_sim_components::exhaustive::Groups;
 use mooseng_sim_oracle::Violation;
@@ -57,6 +58,14 @@ enum SimCommand {
     Costs(CostsArgs),
     /// Measure creates per simulated second with 1, 2, 4 and 8 groups.
     Scaling(ScalingArgs),
+    /// Measure latencies, failover and traffic between regions, and the merges after a long cut.
+    Regions {
+        /// The changes on each side of the cut.
+        #[arg(long, default_value_t = 100_000)]
+        changes: u64,
+        #[arg(long)]
+        json: bool,
+    },
     /// Check that seeds replay identically in this process, a fresh one and another environment.
     Determinism {
         #[arg(long, default_value_t = 50)]
@@ -254,6 +263,7 @@ fn dispatch(command: SimCommand) -> Result<bool, String> {
         }
         SimCommand::Costs(args) => check_costs(&args),
         SimCommand::Scaling(args) => scaling(&args),
+        SimCommand::Regions { changes, json } => regions(changes, json),
         SimCommand::Determinism { seeds, from } => {
             let result = determinism::check(from, seeds);
             outln!("{}", result.as_ref().unwrap_or_else(|differs| differs));
@@ -351,6 +361,12 @@ fn scaling(args: &ScalingArgs) -> Result<bool, String> {
         std::fs::write(path, scaling.svg()).map_err(|error| format!("{}: {error}", path.display()))?;
     }
     Ok(true)
+}
+
+fn regions(changes: u64, json: bool) -> Result<bool, String> {
+    let aims = Aims::measure(0, changes)?;
+    print_as(json, &aims);
+    Ok(aims.are_met())
 }
 
 fn sweep(args: &SweepArgs) -> Result<bool, String> {

@@ -17,6 +17,7 @@ mod output;
 mod plans;
 mod quiescence;
 mod quotas;
+mod regions;
 mod rotation;
 mod search;
 mod slot_moves;

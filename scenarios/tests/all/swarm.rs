@@ -53,6 +53,7 @@ const SEEDS: &[(&str, u64, u64)] = &[
     ("moves", 1, 2),
     ("operators", 8, 8),
     ("slots", 11, 66),
+    ("regions", 4, 100),
     ("beyond", 10, 50),
     ("cluster-beyond", 20, 150),
     ("mixed", 12, 48),
@@ -168,6 +169,14 @@ fn is_selected(scenario: &str) -> bool {
 #[ignore = "`.ci/long seeds` runs it"]
 fn long_sweep_of_components() {
     assert_pass(Variation::default(), first_new_seed(), component_seeds());
+}
+
+/// Most seeds with regions run without Raft. `long_sweep_of_clusters` has the others.
+#[test]
+#[ignore = "`.ci/long seeds` runs it"]
+fn long_sweep_of_volumes() {
+    let counts = [("volume-merges", 6_000), ("volume-ring", 2_000), ("volume-home", 2_000)];
+    assert_pass(Variation::default(), first_new_seed() + COMPONENT_SEEDS, counts);
 }
 
 #[test]

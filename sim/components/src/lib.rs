@@ -12,6 +12,7 @@ mod repair;
 mod rpc;
 mod sessions;
 mod storage;
+mod volumes;
 
 use mooseng_core::event::Event;
 use mooseng_core::random::{self, Rng};
@@ -37,7 +38,7 @@ pub struct Component {
 }
 
 pub fn all() -> impl Iterator<Item = &'static Component> {
-    [storage::ALL, consensus::ALL, membership::ALL, rpc::ALL, sessions::ALL, repair::ALL, data_path::ALL]
+    [storage::ALL, consensus::ALL, membership::ALL, rpc::ALL, sessions::ALL, repair::ALL, data_path::ALL, volumes::ALL]
         .into_iter()
         .flatten()
 }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct Archive {
     volume: VolumeId,
     regions: RegionNames,
-    /// By the running hash that they had before they were completed.
+    /// By their running hash.
     changes: BTreeMap<u128, Change>,
     hashes: BTreeMap<(Epoch, ChangeId), u128>,
 }
@@ -30,29 +30,8 @@ impl Archive {
         }
         let causes = self.select(&change.seen, change.previous)?;
         ensure!(causes.values().all(|cause| cause.stamp < change.stamp), "{:?} is older than a cause", change.id);
-        let completed = self.complete(change, causes.into_values().collect());
-        self.changes.insert(hash, completed);
+        self.changes.insert(hash, change.clone());
         Ok(())
-    }
-
-    /// A member forgets that a directory was once several. A move or a removal still means them all.
-    fn complete(&self, change: &Change, causes: Vec<&Change>) -> Change {
-        let view = std::cell::LazyCell::new(|| View::of(self.volume, causes, &self.regions));
-        let mut completed = change.clone();
-        for effect in &change.effects {
-            match effect {
-                Effect::MoveDirectory { directory: into, source: Some(_), .. } => {
-                    let unions = view.united_with(*into).into_iter().map(|directory| Effect::Unite { directory, into: *into });
-                    completed.effects.extend(unions.filter(|unite| !change.effects.contains(unite)));
-                }
-                Effect::RemoveDirectory { directory, place, node } => {
-                    let remove = |directory| Effect::RemoveDirectory { directory, place: place.clone(), node: node.clone() };
-                    completed.effects.extend(view.united_with(*directory).into_iter().map(remove));
-                }
-                _ => {}
-            }
-        }
-        completed
     }
 
     /// With a home, epochs reuse numbers, so only the hash of the `last` change identifies a history.

@@ -85,11 +85,6 @@ impl<'a> View<'a> {
         self.files.version_at(file, Turn::MAX)
     }
 
-    /// The other directories that are shown as this one.
-    pub fn united_with(&self, directory: InodeId) -> Vec<InodeId> {
-        self.names.unions.get(&directory).into_iter().flatten().copied().filter(|one| *one != directory).collect()
-    }
-
     pub fn check_tree(&self, shown: &Tree) -> Checked {
         for place in shown.keys().chain(self.tree().keys()) {
             let found = shown.get(place);

@@ -71,7 +71,8 @@ impl Attackers {
             self.topology.groups > 1
                 || !["Groups.", "Layout.", "SlotMoves."].iter().any(|name| method.name.starts_with(name))
         };
-        let has_server = |method: &Method| !method.served_by.contains(Role::Console);
+        // The workload `regions` attacks gateways.
+        let has_server = |method: &Method| !method.served_by.contains(Role::Console) && !method.served_by.contains(Role::Gateway);
         let methods: Vec<&'static Method> = METHODS
             .concat()
             .into_iter()

@@ -1,6 +1,6 @@
 //! The bytes of files, and M8: their attributes.
 
-use super::{Turn, View};
+use super::{Turn, View, is_directory};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::XattrName;
 use mooseng_core::random::mix;
@@ -58,21 +58,44 @@ impl View<'_> {
     }
 
     pub fn registers(&self, inode: InodeId) -> Registers {
-        registers(self.values(inode, None))
+        registers(&self.values(inode, None))
     }
 
     /// The values that an inode's attributes have had, oldest first. A conflict copy begins with those that its writer knew.
-    fn values(&self, inode: InodeId, known_to: Option<Turn>) -> Vec<&Attribute> {
-        let first = self.files.writes.get(&inode);
-        let mut values = first.map_or_else(Vec::new, |first| self.values(first.write.file, Some(first.turn)));
+    fn values(&self, inode: InodeId, known_to: Option<Turn>) -> Vec<Attribute> {
+        let mut values = Vec::new();
+        if let Some(first) = self.files.writes.get(&inode) {
+            values.extend(self.values(first.write.file, Some(first.turn)).iter().map(without_privileges));
+        }
         for (turn, effect) in self.history.effects() {
             match effect {
                 _ if known_to.is_some_and(|writer| !self.history.knew(writer, turn)) => {}
-                Effect::Create { inode: own, node } if *own == inode => values.extend(&node.attributes),
-                Effect::Set { inode: own, value, .. } if *own == inode => values.push(value),
+                Effect::Create { inode: own, node } if *own == inode => values.extend_from_slice(&node.attributes),
+                Effect::Set { inode: own, value, .. } if *own == inode => {
+                    values.push(if self.is_written_beside(inode, turn) { without_privileges(value) } else { value.clone() });
+                }
                 _ => {}
             }
         }
         values
     }
+
+    /// Is a write to the file, or to one of its relatives, concurrent with this change?
+    fn is_written_beside(&self, inode: InodeId, turn: Turn) -> bool {
+        !is_directory(inode)
+            && self.files.writes.values().any(|written| {
+                !self.history.knew(turn.max(written.turn), turn.min(written.turn))
+                    && self.files.original(written.base) == self.files.original(inode)
+            })
+    }
+}
+
+fn without_privileges(value: &Attribute) -> Attribute {
+    let mut value = value.clone();
+    match &mut value {
+        Attribute::Permissions { mode, .. } => *mode &= !0o6000,
+        Attribute::Xattr { name, value } if *name == XattrName::file_capabilities() => *value = None,
+        _ => {}
+    }
+    value
 }

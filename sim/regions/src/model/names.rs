@@ -9,8 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Default)]
 pub(super) struct Names {
     pub(super) tree: Tree,
-    /// All directories behind each one that is shown.
-    pub(super) unions: BTreeMap<InodeId, Vec<InodeId>>,
     /// The inodes with a conflict name.
     pub(super) displaced: BTreeSet<InodeId>,
 }
@@ -43,7 +41,6 @@ impl Rules<'_> {
         for claim in self.claims.iter().filter(|claim| united.contains(&claim.place.directory)) {
             by_name.entry(claim.place.name.clone()).or_default().push(claim);
         }
-        assert!(names.unions.insert(directory, united).is_none(), "a directory has one place");
         for (name, rivals) in &by_name {
             for entry in self.entries(rivals) {
                 let inode = entry[0].inode;

@@ -1,0 +1,80 @@
+//! Measures the merges after a long cut, in visited records. The model is too slow for so many changes.
+
+use crate::operation::Operation;
+use crate::replica::{Replica, volume};
+use crate::{Checked, ensure, name};
+use mooseng_volume::{ByteRange, Mode, Place};
+
+/// A merge may hold its group for 50 ms. This assumes 0.4 µs for a record.
+pub const LONG_CUT_WORK_MAX: u64 = 125_000;
+
+/// What both sides of the cut do.
+#[derive(Clone, Copy, Debug)]
+pub enum CutLoad {
+    DifferentNames,
+    SameNames,
+    WritesToOneFile,
+    /// An editor keeps renaming a new file over the old one.
+    SavesOfOneName,
+    MovesOfOneDirectory,
+    /// Each side creates the same directory, and fills it.
+    UnitedDirectory,
+}
+
+/// The work of both sides.
+#[derive(Clone, Copy, Debug)]
+pub struct Replay {
+    pub work: u64,
+    /// Of one change.
+    pub work_max: u64,
+}
+
+fn place(text: &str) -> Place {
+    Place { directory: volume().root(), name: name(text) }
+}
+
+impl CutLoad {
+    pub const ALL: [Self; 6] = [Self::DifferentNames, Self::SameNames, Self::WritesToOneFile, Self::SavesOfOneName, Self::MovesOfOneDirectory, Self::UnitedDirectory];
+
+    fn operation(self, replica: &Replica, number: u64) -> Operation {
+        let own = place(&format!("{}-{number}", replica.store.region.get()));
+        let write = |text: &str| Operation::Write(place(text), ByteRange { offset: number, length: 1 });
+        match self {
+            Self::DifferentNames => Operation::Create(own),
+            Self::SameNames => Operation::Create(place(&number.to_string())),
+            Self::WritesToOneFile => write("file"),
+            Self::SavesOfOneName => match number % 3 {
+                0 => Operation::Create(place("temporary")),
+                1 => write("temporary"),
+                _ => Operation::Rename(place("temporary"), place("file")),
+            },
+            Self::MovesOfOneDirectory if number % 2 == 1 => Operation::Rename(place("moved"), place("directory")),
+            Self::MovesOfOneDirectory => Operation::Rename(place("directory"), place("moved")),
+            Self::UnitedDirectory => match replica.store.tree.get(&place("new")) {
+                Some(directory) => Operation::Create(Place { directory: *directory, ..own }),
+                None => Operation::Mkdir(place("new"), 0o755),
+            },
+        }
+    }
+}
+
+/// Two members each make `changes` changes at the same times, and then merge those of the other.
+pub fn long_cut(load: CutLoad, changes: u64) -> Checked<Replay> {
+    let mut replicas = Replica::federate(Mode::Convergent, 2)?;
+    let [left, right] = &mut replicas[..] else { unreachable!("there are two members") };
+    left.operate(&Operation::Create(place("file")))?;
+    left.operate(&Operation::Mkdir(place("directory"), 0o755))?;
+    right.pull(left)?;
+    for replica in [&mut *left, &mut *right] {
+        for number in 0..changes {
+            let operation = load.operation(replica, number);
+            replica.clock_ms += 1;
+            replica.operate(&operation)?;
+            replica.made.clear();
+        }
+    }
+    let work = [left.pull(right)?, right.pull(left)?].concat();
+    ensure!(work.len() as u64 == 2 * changes, "{load:?}: only {} changes are merged", work.len());
+    ensure!(left.store.tree == right.store.tree, "{load:?}: the trees differ");
+    Ok(Replay { work: work.iter().sum(), work_max: work.iter().copied().max().unwrap_or(0) })
+}
