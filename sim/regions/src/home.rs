@@ -125,7 +125,7 @@ impl Voters<'_> {
     fn serve(&mut self, home: usize, puller: usize) -> Checked {
         let progress = self.voters[puller].progress();
         let epoch = self.voters[home].replica.member().promised;
-        if self.is_cut(home, puller) || progress.promised > epoch {
+        if self.is_cut(home, puller) || progress.promised.number > epoch.number {
             return Ok(());
         }
         if progress.phase == Phase::Joining {

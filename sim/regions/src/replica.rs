@@ -123,7 +123,7 @@ impl Replica {
         self.execute(&MemberCommand::SetPhase(Phase::Joining)).map_err(unexpected)?;
         let mut member = self.member();
         member.adopt(&source.member().shared(), id).map_err(unexpected)?;
-        member.phase = Phase::Filling;
+        member.phase = Phase::Active;
         let mut store = Store { region: self.store.region, counter: self.store.counter, ..source.store.clone() };
         store.records.retain(|key, _| key[0] >= FIRST_SHARED_TABLE);
         self.store.records.retain(|key, _| key[0] < FIRST_SHARED_TABLE);
@@ -131,7 +131,7 @@ impl Replica {
         member.save(&mut store);
         self.store = store;
         self.trimmed = source.trimmed.clone();
-        self.execute(&MemberCommand::SetPhase(Phase::Active)).map_err(unexpected)
+        Ok(())
     }
 
     /// An operation must have its POSIX effect in its own region, however contested its objects are.

@@ -47,7 +47,7 @@ struct Ring<'a> {
 
 /// Many conflicts among fixed members.
 pub fn play_merges(rng: &mut ChaCha8Rng, log: StepLog<'_>) -> Checked {
-    let exchanges = *rng.pick(&[1, 4, 10, 30]);
+    let exchanges: u32 = *rng.pick(&[1, 4, 10, 30]);
     let count = rng.between(3, 8) * u64::from(17 + exchanges);
     let weights = [(Step::Operate, 10), (Step::Exchange, exchanges), (Step::Trim, 6), (Step::Forge, 1)];
     Ring::new(rng, log)?.play(&weights, count)
@@ -136,7 +136,7 @@ impl<'a> Ring<'a> {
         let source = &self.replicas[source];
         match source.changes_for(&self.replicas[target].progress()) {
             Ok(batch) => Ok(Some(Reply { target, batch, sender: source.progress() })),
-            Err(VolumeError::NotMember) if self.members_have_changed => Ok(None),
+            Err(VolumeError::NotMember | VolumeError::Busy) if self.members_have_changed => Ok(None),
             Err(_) if !takes_part(source) || !takes_part(&self.replicas[target]) => Ok(None),
             Err(error) => Err(unexpected(error)),
         }

@@ -119,7 +119,7 @@ impl Workload for Regions {
         let region = self.rng.pick(&self.regions).clone();
         self.observer.report(match run.plan.workloads.disaster {
             Disaster::LostRegion => self.lose_region(run, &region),
-            _ => self.intrude(run),
+            _ => self.check_bypass(run).and_then(|()| self.intrude(run)),
         });
     }
 }
@@ -234,6 +234,18 @@ impl Regions {
             }
         }
         self.observer.check_states()
+    }
+
+    /// While one link of the ring is cut, changes and acknowledgements must take another way.
+    fn check_bypass(&self, run: &mut ClusterRun<'_>) -> Judged {
+        let [first, second, _, ..] = &self.regions[..] else { return Ok(()) };
+        let [left, right] = [first, second].map(|region| region.nodes(&[NodeRole::Gateway]));
+        run.inject(&Fault::Partition { left, right, for_ms: None });
+        let task = users::write_once(first.clone(), run.sim.env(first.client), self.volumes[0]);
+        first.finish(run, CONVERGES, task)?;
+        eventually(run, |_| self.observer.check_converged(self.volumes[0].id))?;
+        run.sim.heal();
+        self.wait_for_members(run)
     }
 
     fn check_writable(&self, run: &mut ClusterRun<'_>, region: &Arc<Region>) -> Judged {
