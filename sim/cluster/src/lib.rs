@@ -388,7 +388,11 @@ impl<'a> ClusterRun<'a> {
         let clients = (1..=self.machines.len() as u32).map(NodeName::Client);
         RunTrace {
             history,
-            members: servers.chain(chunk_servers).chain(clients).chain(self.monitor.regional_names()).collect(),
+            members: servers
+                .chain(chunk_servers)
+                .chain(clients)
+                .chain(self.monitor.regional_names())
+                .collect(),
             lines: recorder.finish(),
             turns: lines.iter().map(ToString::to_string).collect(),
             end: self.sim.now(),

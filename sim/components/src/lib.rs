@@ -38,9 +38,18 @@ pub struct Component {
 }
 
 pub fn all() -> impl Iterator<Item = &'static Component> {
-    [storage::ALL, consensus::ALL, membership::ALL, rpc::ALL, sessions::ALL, repair::ALL, data_path::ALL, volumes::ALL]
-        .into_iter()
-        .flatten()
+    [
+        storage::ALL,
+        consensus::ALL,
+        membership::ALL,
+        rpc::ALL,
+        sessions::ALL,
+        repair::ALL,
+        data_path::ALL,
+        volumes::ALL,
+    ]
+    .into_iter()
+    .flatten()
 }
 
 pub fn find(name: &str) -> Option<&'static Component> {

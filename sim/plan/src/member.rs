@@ -12,7 +12,11 @@ pub enum NodeName {
     Chunk(u32),
     Client(u32),
     /// A gateway, or any node outside the first region. See [`NodeName::in_region`].
-    Regional { region: u32, role: NodeRole, number: u32 },
+    Regional {
+        region: u32,
+        role: NodeRole,
+        number: u32,
+    },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

@@ -60,7 +60,8 @@ impl Plan {
             writeln!(text, "  {},", write_fault(planned))?;
         }
         writeln!(text, "]\n\n[topology]")?;
-        let Topology { regions, servers, groups, spares, chunk_servers, racks, mounts, concurrent } = self.topology;
+        let Topology { regions, servers, groups, spares, chunk_servers, racks, mounts, concurrent } =
+            self.topology;
         writeln!(text, "servers = {servers}\nspares = {spares}")?;
         if regions > 1 {
             writeln!(text, "regions = {regions}")?;

@@ -29,7 +29,11 @@ impl Archive {
             return Ok(());
         }
         let causes = self.select(&change.seen, change.previous)?;
-        ensure!(causes.values().all(|cause| cause.stamp < change.stamp), "{:?} is older than a cause", change.id);
+        ensure!(
+            causes.values().all(|cause| cause.stamp < change.stamp),
+            "{:?} is older than a cause",
+            change.id
+        );
         self.changes.insert(hash, change.clone());
         Ok(())
     }
@@ -53,7 +57,8 @@ impl Archive {
 
     /// The changes that a member has merged, by their hash. They must include their causes, and no request twice.
     pub fn merged(&self, progress: &Progress) -> Checked<BTreeMap<u128, &Change>> {
-        let merged = self.select(&progress.vector, progress.hashes.get(&MemberId::HOME).copied().unwrap_or(0))?;
+        let merged =
+            self.select(&progress.vector, progress.hashes.get(&MemberId::HOME).copied().unwrap_or(0))?;
         let mut requests = BTreeSet::new();
         for change in merged.values() {
             ensure!(progress.vector.covers(&change.seen), "{:?} is merged before its cause", change.id);

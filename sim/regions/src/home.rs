@@ -65,7 +65,10 @@ pub fn play(rng: &mut ChaCha8Rng, log: StepLog<'_>) -> Checked {
         rng,
         log,
         archive: Archive::new(volume()),
-        voters: replicas.into_iter().map(|replica| Voter { replica, heard: BTreeMap::new(), history: Vec::new() }).collect(),
+        voters: replicas
+            .into_iter()
+            .map(|replica| Voter { replica, heard: BTreeMap::new(), history: Vec::new() })
+            .collect(),
         in_flight: Vec::new(),
         cut_off: None,
         votes: BTreeMap::new(),
@@ -115,7 +118,8 @@ impl Voters<'_> {
     fn trim(&mut self, own: usize) -> Checked {
         let Voter { replica, heard, .. } = &mut self.voters[own];
         let epoch = replica.member().position.epoch;
-        for peer in heard.values().filter(|peer| peer.phase == Phase::Active && peer.position.epoch == epoch) {
+        for peer in heard.values().filter(|peer| peer.phase == Phase::Active && peer.position.epoch == epoch)
+        {
             replica.acknowledge(peer);
         }
         replica.trim(1_000)
@@ -144,7 +148,10 @@ impl Voters<'_> {
             Err(VolumeError::Diverged | VolumeError::Gone) => {
                 (self.log)(&|| format!("member {puller} begins a resync"));
                 let commands = [MemberCommand::Follow(epoch), MemberCommand::SetPhase(Phase::Joining)];
-                commands.iter().try_for_each(|command| self.voters[puller].replica.execute(command)).map_err(unexpected)
+                commands
+                    .iter()
+                    .try_for_each(|command| self.voters[puller].replica.execute(command))
+                    .map_err(unexpected)
             }
             Err(error) => Err(unexpected(error)),
         }
@@ -154,7 +161,9 @@ impl Voters<'_> {
         let member = self.voters[own].replica.member();
         let epoch = Epoch { number: member.promised.number + 1, home: member.region };
         let ballot = Ballot { epoch, position: member.position, is_pre_vote: false };
-        if member.phase == Phase::Active && self.voters[own].replica.execute(&MemberCommand::Vote(ballot)).is_ok() {
+        if member.phase == Phase::Active
+            && self.voters[own].replica.execute(&MemberCommand::Vote(ballot)).is_ok()
+        {
             self.votes.insert(epoch, BTreeSet::from([own]));
             for other in (0..self.voters.len()).filter(|other| *other != own) {
                 self.send(own, other, Body::Ask(ballot));
@@ -180,7 +189,10 @@ impl Voters<'_> {
             Body::Changes(batch) => {
                 let promised = voter.replica.member().promised;
                 if !voter.replica.merge(&batch)?.is_empty() {
-                    ensure!(batch.epoch.number >= promised.number, "a member merges from a home that it has deposed");
+                    ensure!(
+                        batch.epoch.number >= promised.number,
+                        "a member merges from a home that it has deposed"
+                    );
                     self.on_changed(target)?;
                 }
                 self.send_progress(target, source);
@@ -199,7 +211,11 @@ impl Voters<'_> {
             return Ok(());
         }
         self.votes.remove(&epoch);
-        if self.voters[candidate].replica.execute(&MemberCommand::TakeOver { epoch, removed: BTreeSet::new() }).is_ok() {
+        if self.voters[candidate]
+            .replica
+            .execute(&MemberCommand::TakeOver { epoch, removed: BTreeSet::new() })
+            .is_ok()
+        {
             self.on_changed(candidate)?;
             let earlier = self.homes.insert(epoch.number, self.voters[candidate].history.clone());
             ensure!(earlier.is_none(), "epoch {} has two homes", epoch.number);
@@ -219,7 +235,8 @@ impl Voters<'_> {
     fn check_safe(&mut self, own: usize) -> Checked {
         let voter = &self.voters[own];
         let progress = voter.progress();
-        let shown = voter.history.get(..progress.safe as usize).ok_or("a change that is not merged is safe")?;
+        let shown =
+            voter.history.get(..progress.safe as usize).ok_or("a change that is not merged is safe")?;
         for other in self.safe.values() {
             ensure!(other.starts_with(shown) || shown.starts_with(other), "two histories are safe");
         }
@@ -229,7 +246,10 @@ impl Voters<'_> {
         }
         for (epoch, safe) in &self.safe {
             for (later, history) in self.homes.range(epoch + 1..) {
-                ensure!(history.starts_with(safe), "epoch {later} lacks a change that was safe in epoch {epoch}");
+                ensure!(
+                    history.starts_with(safe),
+                    "epoch {later} lacks a change that was safe in epoch {epoch}"
+                );
             }
         }
         Ok(())

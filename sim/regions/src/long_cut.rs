@@ -34,7 +34,14 @@ fn place(text: &str) -> Place {
 }
 
 impl CutLoad {
-    pub const ALL: [Self; 6] = [Self::DifferentNames, Self::SameNames, Self::WritesToOneFile, Self::SavesOfOneName, Self::MovesOfOneDirectory, Self::UnitedDirectory];
+    pub const ALL: [Self; 6] = [
+        Self::DifferentNames,
+        Self::SameNames,
+        Self::WritesToOneFile,
+        Self::SavesOfOneName,
+        Self::MovesOfOneDirectory,
+        Self::UnitedDirectory,
+    ];
 
     fn operation(self, replica: &Replica, number: u64) -> Operation {
         let own = place(&format!("{}-{number}", replica.store.region.get()));
@@ -48,7 +55,9 @@ impl CutLoad {
                 1 => write("temporary"),
                 _ => Operation::Rename(place("temporary"), place("file")),
             },
-            Self::MovesOfOneDirectory if number % 2 == 1 => Operation::Rename(place("moved"), place("directory")),
+            Self::MovesOfOneDirectory if number % 2 == 1 => {
+                Operation::Rename(place("moved"), place("directory"))
+            }
             Self::MovesOfOneDirectory => Operation::Rename(place("directory"), place("moved")),
             Self::UnitedDirectory => match replica.store.tree.get(&place("new")) {
                 Some(directory) => Operation::Create(Place { directory: *directory, ..own }),

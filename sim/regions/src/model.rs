@@ -98,12 +98,15 @@ impl<'a> View<'a> {
     pub fn check_nothing_lost(&self, shown: &BTreeSet<Version>) -> Checked {
         let mut replaced = BTreeSet::new();
         for (_, effect) in self.history.effects() {
-            if let Effect::Write { base: version, .. } | Effect::RemoveLink { version, deletes: true, .. } = effect {
+            if let Effect::Write { base: version, .. } | Effect::RemoveLink { version, deletes: true, .. } =
+                effect
+            {
                 replaced.insert(*version);
             }
         }
         for (version, written) in &self.files.writes {
-            let is_explained = written.place.is_none() || shown.contains(version) || replaced.contains(version);
+            let is_explained =
+                written.place.is_none() || shown.contains(version) || replaced.contains(version);
             ensure!(is_explained, "the version {version:?} of {:?} is lost", written.place);
         }
         Ok(())

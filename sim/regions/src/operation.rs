@@ -33,7 +33,8 @@ pub fn any_entry(rng: &mut impl Rng, tree: &Tree) -> Option<(Place, InodeId)> {
 
 /// One of `names` names, in any directory.
 pub fn any_place(rng: &mut impl Rng, root: InodeId, tree: &Tree, names: u64) -> Place {
-    let directories = Vec::from_iter(tree.values().copied().filter(|inode| is_directory(*inode)).chain([root]));
+    let directories =
+        Vec::from_iter(tree.values().copied().filter(|inode| is_directory(*inode)).chain([root]));
     Place { directory: *rng.pick(&directories), name: name(&format!("n{}", rng.below(names))) }
 }
 
@@ -53,7 +54,8 @@ pub(crate) enum Operation {
 impl Operation {
     pub(crate) fn draw(rng: &mut impl Rng, store: &Store, mix: &Mix, names: u64) -> Self {
         let new = any_place(rng, store.volume.root(), &store.tree, names);
-        let [old, other] = [(); 2].map(|()| any_entry(rng, &store.tree).map_or(new.clone(), |(place, _)| place));
+        let [old, other] =
+            [(); 2].map(|()| any_entry(rng, &store.tree).map_or(new.clone(), |(place, _)| place));
         match rng.weighted(mix) {
             0 => Self::Create(new),
             1 => Self::Mkdir(new, *rng.pick(&[0o755, 0o755, 0o755, 0o700])),
@@ -75,21 +77,33 @@ impl Operation {
     /// `None` if any file system would refuse it.
     pub(crate) fn steps(&self, store: &mut Store, time: WallTime) -> Option<Vec<TreeEdit>> {
         let mut steps = match self {
-            Self::Create(place) | Self::Mkdir(place, _) | Self::Link(_, place) if store.tree.contains_key(place) => return None,
+            Self::Create(place) | Self::Mkdir(place, _) | Self::Link(_, place)
+                if store.tree.contains_key(place) =>
+            {
+                return None;
+            }
             Self::Create(place) => {
                 let inode = store.new_id(IdKind::File);
-                vec![TreeEdit::Create { inode, node: new_node(FileKind::Regular, 0o644, time) }, link(inode, place)]
+                vec![
+                    TreeEdit::Create { inode, node: new_node(FileKind::Regular, 0o644, time) },
+                    link(inode, place),
+                ]
             }
             Self::Mkdir(place, mode) => {
                 let inode = store.new_id(IdKind::Directory);
-                vec![TreeEdit::Create { inode, node: new_node(FileKind::Directory, *mode, time) }, link(inode, place)]
+                vec![
+                    TreeEdit::Create { inode, node: new_node(FileKind::Directory, *mode, time) },
+                    link(inode, place),
+                ]
             }
             Self::Write(place, range) => {
                 let empty = empty_write(store, place)?;
                 let size = empty.size.max(range.offset + range.length);
                 vec![TreeEdit::Write(FileWrite { ranges: vec![*range], size, ..empty })]
             }
-            Self::Truncate(place, size) => vec![TreeEdit::Write(FileWrite { size: *size, ..empty_write(store, place)? })],
+            Self::Truncate(place, size) => {
+                vec![TreeEdit::Write(FileWrite { size: *size, ..empty_write(store, place)? })]
+            }
             Self::Remove(place) => remove(store, place)?,
             Self::Rename(source, target) => rename(store, source, target)?,
             Self::Exchange(one, other) => {
@@ -101,7 +115,9 @@ impl Operation {
             Self::Set(place, value) => {
                 let inode = store.lookup(place)?;
                 let before = match (store.inodes[&inode].register(value), value) {
-                    (None, Attribute::Xattr { name, .. }) => Attribute::Xattr { name: name.clone(), value: None },
+                    (None, Attribute::Xattr { name, .. }) => {
+                        Attribute::Xattr { name: name.clone(), value: None }
+                    }
                     (before, _) => before?.clone(),
                 };
                 vec![TreeEdit::Set { inode, value: value.clone(), before: Some(Box::new(before)) }]
@@ -112,7 +128,11 @@ impl Operation {
             TreeEdit::Write(write) => Some(write.file),
             _ => None,
         }));
-        steps.extend(modified.into_iter().map(|inode| TreeEdit::Set { inode, value: Attribute::Mtime(time), before: None }));
+        steps.extend(modified.into_iter().map(|inode| TreeEdit::Set {
+            inode,
+            value: Attribute::Mtime(time),
+            before: None,
+        }));
         Some(steps)
     }
 }
@@ -145,7 +165,9 @@ fn remove(store: &Store, place: &Place) -> Option<Vec<TreeEdit>> {
 }
 
 fn movable(store: &Store, source: &Place, target: &Place) -> Option<InodeId> {
-    store.lookup(source).filter(|inode| store.lookup(target) != Some(*inode) && !store.is_within(target.directory, *inode))
+    store
+        .lookup(source)
+        .filter(|inode| store.lookup(target) != Some(*inode) && !store.is_within(target.directory, *inode))
 }
 
 fn rename(store: &Store, source: &Place, target: &Place) -> Option<Vec<TreeEdit>> {

@@ -8,7 +8,10 @@ use mooseng_core::id::{RegionId, VolumeId};
 use mooseng_core::time::WallTime;
 use mooseng_meta_merge::{self as merge, Context};
 use mooseng_meta_regions::{Member, Verdict};
-use mooseng_volume::{Batch, CHANGE_LEVEL, Change, Control, LocalLimits, MemberCommand, MemberId, MemberStatus, Mode, NewMember, Peer, Phase, Progress, Settings, TreeEdit, Vector, VolumeError, VolumeKey};
+use mooseng_volume::{
+    Batch, CHANGE_LEVEL, Change, Control, LocalLimits, MemberCommand, MemberId, MemberStatus, Mode,
+    NewMember, Peer, Phase, Progress, Settings, TreeEdit, Vector, VolumeError, VolumeKey,
+};
 
 const REGIONS_MAX: u8 = 5;
 /// An image has the records whose keys begin with this byte or a higher one.
@@ -24,7 +27,11 @@ fn peer(region: RegionId) -> Peer {
 }
 
 fn context(member: &Member) -> Context<'_> {
-    Context { volume: volume(), keeps_history: member.mode == Mode::Convergent, region_names: &member.region_names }
+    Context {
+        volume: volume(),
+        keeps_history: member.mode == Mode::Convergent,
+        region_names: &member.region_names,
+    }
 }
 
 pub(crate) fn unexpected(error: VolumeError) -> String {
@@ -70,7 +77,12 @@ impl Replica {
             mode,
             id: MemberId(u64::from(number) + 1),
             peer: peer(region),
-            settings: Settings { invited, backlog_bytes_max: 1 << 30, failover_after_ms: 400, level: CHANGE_LEVEL },
+            settings: Settings {
+                invited,
+                backlog_bytes_max: 1 << 30,
+                failover_after_ms: 400,
+                level: CHANGE_LEVEL,
+            },
             limits: LocalLimits { cache_bytes_max: None, held_bytes_max: 1 << 30 },
             is_first: number == 0,
         });
@@ -124,7 +136,8 @@ impl Replica {
         let mut member = self.member();
         member.adopt(&source.member().shared(), id).map_err(unexpected)?;
         member.phase = Phase::Active;
-        let mut store = Store { region: self.store.region, counter: self.store.counter, ..source.store.clone() };
+        let mut store =
+            Store { region: self.store.region, counter: self.store.counter, ..source.store.clone() };
         store.records.retain(|key, _| key[0] >= FIRST_SHARED_TABLE);
         self.store.records.retain(|key, _| key[0] < FIRST_SHARED_TABLE);
         store.records.append(&mut self.store.records);
@@ -147,7 +160,9 @@ impl Replica {
         }
         store.execute(&steps)?;
         let intended = Vec::from_iter(steps.iter().filter_map(|step| match step {
-            TreeEdit::Link { place, .. } | TreeEdit::Unlink { place, .. } => Some((place, store.tree.get(place).copied())),
+            TreeEdit::Link { place, .. } | TreeEdit::Unlink { place, .. } => {
+                Some((place, store.tree.get(place).copied()))
+            }
             _ => None,
         }));
         let effects = merge::describe(store, &context(&member), &steps).map_err(unexpected)?;
@@ -155,7 +170,10 @@ impl Replica {
         let merged = merge::record(store, &context(&member), &change).map_err(unexpected)?;
         store.execute(&merged.edits)?;
         for (place, inode) in intended {
-            ensure!(store.tree.get(place).copied() == inode, "after {operation:?}, {place:?} is not {inode:?}");
+            ensure!(
+                store.tree.get(place).copied() == inode,
+                "after {operation:?}, {place:?} is not {inode:?}"
+            );
         }
         member.save(store);
         self.made.push(change);
@@ -201,7 +219,10 @@ impl Replica {
     fn merge_next(&mut self, member: &mut Member, change: &Change) -> Checked<u64> {
         let id = change.id;
         ensure!(member.vector.covers(&change.seen), "{id:?} is merged before its cause");
-        ensure!(change.stamp > member.horizon && change.seen.covers(&self.trimmed), "{id:?} is concurrent with deleted history");
+        ensure!(
+            change.stamp > member.horizon && change.seen.covers(&self.trimmed),
+            "{id:?} is concurrent with deleted history"
+        );
         if id.member == MemberId::HOME {
             let last = member.progress().hashes.get(&id.member).copied().unwrap_or(0);
             ensure!(change.previous == last, "{id:?} is merged after a change that its home did not have");
@@ -230,13 +251,15 @@ impl Replica {
             self.trimmed.advance(change.id);
             versions.extend(change.writes().map(|write| write.version));
         }
-        versions.extend(merge::forget(store, &context(&member), member.horizon, work_max).map_err(unexpected)?);
+        versions
+            .extend(merge::forget(store, &context(&member), member.horizon, work_max).map_err(unexpected)?);
         for version in versions {
             if !member.has_logged(&*store, version) && !merge::needs_version(&*store, version) {
                 store.held.remove(&version);
             }
         }
-        let orphans = store.inodes.iter().filter(|(inode, own)| own.parents.is_empty() && !is_directory(**inode));
+        let orphans =
+            store.inodes.iter().filter(|(inode, own)| own.parents.is_empty() && !is_directory(**inode));
         let orphans = Vec::from_iter(orphans.map(|(inode, _)| *inode));
         for orphan in orphans {
             if !merge::has_history(&*store, orphan) {
@@ -258,7 +281,11 @@ impl Replica {
         for inode in view.inodes() {
             let own = &self.store.inodes[&inode];
             let version = own.writes.last().map_or(inode, |write| write.version);
-            ensure!(version == view.version(inode), "{inode:?} has {version:?} instead of {:?}", view.version(inode));
+            ensure!(
+                version == view.version(inode),
+                "{inode:?} has {version:?} instead of {:?}",
+                view.version(inode)
+            );
             ensure!(own.bytes() == view.bytes(inode), "{inode:?} has other bytes than the model");
             let found = registers(&own.node.attributes);
             let expected = view.registers(inode);

@@ -56,7 +56,14 @@ pub fn play_merges(rng: &mut ChaCha8Rng, log: StepLog<'_>) -> Checked {
 /// Members are removed, and join again, while messages are under way.
 pub fn play_members(rng: &mut ChaCha8Rng, log: StepLog<'_>) -> Checked {
     let churn = *rng.pick(&[0, 1, 3]);
-    let weights = [(Step::Operate, 24), (Step::Pull, 80), (Step::Deliver, 100), (Step::Trim, 40), (Step::Remove, churn), (Step::Resync, churn)];
+    let weights = [
+        (Step::Operate, 24),
+        (Step::Pull, 80),
+        (Step::Deliver, 100),
+        (Step::Trim, 40),
+        (Step::Remove, churn),
+        (Step::Resync, churn),
+    ];
     Ring::new(rng, log)?.play(&weights, 400)
 }
 
@@ -75,7 +82,16 @@ impl<'a> Ring<'a> {
         }
         let mix = *rng.pick(MIXES);
         let names = rng.between(2, 4);
-        Ok(Self { rng, log, archive, replicas, in_flight: Vec::new(), mix, names, members_have_changed: false })
+        Ok(Self {
+            rng,
+            log,
+            archive,
+            replicas,
+            in_flight: Vec::new(),
+            mix,
+            names,
+            members_have_changed: false,
+        })
     }
 
     fn play(mut self, steps: &[(Step, u32)], count: u64) -> Checked {
@@ -91,7 +107,10 @@ impl<'a> Ring<'a> {
             }
         }
         self.heal(&order)?;
-        self.replicas.iter().filter(|replica| takes_part(replica)).try_for_each(|replica| self.check_converged(replica))
+        self.replicas
+            .iter()
+            .filter(|replica| takes_part(replica))
+            .try_for_each(|replica| self.check_converged(replica))
     }
 
     fn step(&mut self, step: Step, own: usize, other: usize) -> Checked {
@@ -116,11 +135,14 @@ impl<'a> Ring<'a> {
                 self.in_flight.push(reply);
                 Ok(())
             }
-            Step::Deliver => take_any(self.rng, &mut self.in_flight).map_or(Ok(()), |reply| self.deliver(&reply)),
+            Step::Deliver => {
+                take_any(self.rng, &mut self.in_flight).map_or(Ok(()), |reply| self.deliver(&reply))
+            }
             Step::Trim => self.replicas[own].trim(*self.rng.pick(&[1, 20, ALL_WORK])),
             Step::Remove => {
                 let member = self.replicas[other].member().id;
-                self.members_have_changed |= self.replicas[own].execute(&MemberCommand::Control(Control::Remove { member })).is_ok();
+                self.members_have_changed |=
+                    self.replicas[own].execute(&MemberCommand::Control(Control::Remove { member })).is_ok();
                 self.check(own)
             }
             Step::Resync => self.resync(other, own),
@@ -184,7 +206,11 @@ impl<'a> Ring<'a> {
         let mut links = Vec::new();
         for (index, one) in order.iter().enumerate().skip(1) {
             let earlier = &order[..index];
-            let peers = if self.members_have_changed { earlier } else { std::slice::from_ref(self.rng.pick(earlier)) };
+            let peers = if self.members_have_changed {
+                earlier
+            } else {
+                std::slice::from_ref(self.rng.pick(earlier))
+            };
             links.extend(peers.iter().flat_map(|other| [(*one, *other), (*other, *one)]));
         }
         for _ in 0..3 * order.len() {
@@ -193,7 +219,10 @@ impl<'a> Ring<'a> {
                     self.deliver(&reply)?;
                 }
             }
-            self.replicas.iter_mut().filter(|replica| takes_part(replica)).try_for_each(|replica| replica.trim(ALL_WORK))?;
+            self.replicas
+                .iter_mut()
+                .filter(|replica| takes_part(replica))
+                .try_for_each(|replica| replica.trim(ALL_WORK))?;
         }
         order.iter().try_for_each(|own| self.check(*own))
     }
@@ -210,7 +239,10 @@ impl<'a> Ring<'a> {
             ensure!(peer.progress().vector == status.progress.vector, "connected members differ");
             for inode in replica.store.tree.values().chain(&[volume().root()]) {
                 let [own, other] = [replica, peer].map(|one| &one.store.inodes[inode].node.attributes);
-                ensure!(own.iter().all(|value| other.contains(value)), "{inode:?} has both {own:?} and {other:?}");
+                ensure!(
+                    own.iter().all(|value| other.contains(value)),
+                    "{inode:?} has both {own:?} and {other:?}"
+                );
             }
         }
         ensure!(status.backlog_changes == 0, "{} changes stay in the log", status.backlog_changes);

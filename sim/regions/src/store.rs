@@ -6,7 +6,9 @@ use bytes::Bytes;
 use mooseng_core::id::{IdKind, InodeId, RegionId, VolumeId};
 use mooseng_core::namespace::{FileKind, Name};
 use mooseng_core::time::WallTime;
-use mooseng_volume::{Attribute, FileWrite, Node, Place, Records, RecordsMut, TreeEdit, Version, VolumeStore};
+use mooseng_volume::{
+    Attribute, FileWrite, Node, Place, Records, RecordsMut, TreeEdit, Version, VolumeStore,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::discriminant;
 
@@ -58,7 +60,12 @@ pub(crate) fn permissions(mode: u16) -> Attribute {
 }
 
 pub(crate) fn new_node(kind: FileKind, mode: u16, time: WallTime) -> Node {
-    Node { kind, rdev: 0, target: None, attributes: vec![permissions(mode), Attribute::Mtime(time), Attribute::Ctime(time)] }
+    Node {
+        kind,
+        rdev: 0,
+        target: None,
+        attributes: vec![permissions(mode), Attribute::Mtime(time), Attribute::Ctime(time)],
+    }
 }
 
 #[derive(Clone)]
@@ -77,7 +84,15 @@ impl Store {
     pub(crate) fn new(volume: VolumeId, region: RegionId) -> Self {
         let root = Inode::new(new_node(FileKind::Directory, 0o755, WallTime(0)));
         let inodes = BTreeMap::from([(volume.root(), root)]);
-        Self { volume, region, counter: 1, records: BTreeMap::new(), tree: Tree::new(), inodes, held: BTreeSet::new() }
+        Self {
+            volume,
+            region,
+            counter: 1,
+            records: BTreeMap::new(),
+            tree: Tree::new(),
+            inodes,
+            held: BTreeSet::new(),
+        }
     }
 
     pub(crate) fn new_id(&mut self, kind: IdKind) -> InodeId {
@@ -135,7 +150,10 @@ impl Store {
             }
             TreeEdit::Fork { source, copy } => {
                 let writes = self.inode(*source)?.writes.clone();
-                ensure!(std::mem::replace(&mut self.inode(*copy)?.writes, writes).is_empty(), "the copy has contents");
+                ensure!(
+                    std::mem::replace(&mut self.inode(*copy)?.writes, writes).is_empty(),
+                    "the copy has contents"
+                );
             }
         }
         Ok(())

@@ -194,7 +194,11 @@ impl Scene {
         let mut builder = SceneBuilder { members: &timeline.members, end, ..SceneBuilder::default() };
         timeline.lines.iter().for_each(|line| builder.line(line));
         let operations = bars(timeline, &builder, end);
-        let servers = timeline.members.iter().filter(|one| matches!(one, NodeName::Server(_) | NodeName::Chunk(_))).count();
+        let servers = timeline
+            .members
+            .iter()
+            .filter(|one| matches!(one, NodeName::Server(_) | NodeName::Chunk(_)))
+            .count();
         let SceneBuilder { open, mut bands, marks, mut arrows, .. } = builder;
         bands.extend(open.into_values());
         arrows.drain(..arrows.len().saturating_sub(ARROWS_MAX));

@@ -72,7 +72,9 @@ impl Attackers {
                 || !["Groups.", "Layout.", "SlotMoves."].iter().any(|name| method.name.starts_with(name))
         };
         // The workload `regions` attacks gateways.
-        let has_server = |method: &Method| !method.served_by.contains(Role::Console) && !method.served_by.contains(Role::Gateway);
+        let has_server = |method: &Method| {
+            !method.served_by.contains(Role::Console) && !method.served_by.contains(Role::Gateway)
+        };
         let methods: Vec<&'static Method> = METHODS
             .concat()
             .into_iter()

@@ -90,7 +90,11 @@ impl Workload for Regions {
         for region in &self.regions {
             let env = run.sim.env(region.client);
             if region.plan.topology.groups > 1 && self.rng.chance(500_000) {
-                self.spawn(run, region, operator::keep_moving(region.clone(), env.clone(), self.volumes.clone(), end));
+                self.spawn(
+                    run,
+                    region,
+                    operator::keep_moving(region.clone(), env.clone(), self.volumes.clone(), end),
+                );
             }
             if self.rng.chance(150_000) {
                 let volume = *self.rng.pick(&self.volumes[1..]);
@@ -149,7 +153,13 @@ impl Regions {
             for target in self.gateways_outside(region) {
                 for source in region.nodes(&[NodeRole::Gateway]) {
                     let target = target.clone();
-                    run.inject(&Fault::SlowLink { source, target, extra_us: DISTANCE_US, bytes_per_second: None, for_ms: None });
+                    run.inject(&Fault::SlowLink {
+                        source,
+                        target,
+                        extra_us: DISTANCE_US,
+                        bytes_per_second: None,
+                        for_ms: None,
+                    });
                 }
             }
         }
@@ -171,13 +181,18 @@ impl Regions {
             let name = region.site.to_string();
             region.operate(run, move |operator| async move { operator.join(&name, &token).await })?;
         }
-        for (path, mode) in [("/shared", Mode::Convergent), ("/mirror", Mode::Home), ("/strong", Mode::Strong)] {
-            let id = first.operate(run, move |operator| async move { operator.create_volume(path, mode, &[], FULL_MEMBER).await })?;
+        for (path, mode) in
+            [("/shared", Mode::Convergent), ("/mirror", Mode::Home), ("/strong", Mode::Strong)]
+        {
+            let id = first.operate(run, move |operator| async move {
+                operator.create_volume(path, mode, &[], FULL_MEMBER).await
+            })?;
             self.volumes.push(Volume { id, mode });
             for region in others {
                 let is_cache = has_cache && mode == Mode::Convergent && region.site == Site(2);
                 let limits = if is_cache { CACHE } else { FULL_MEMBER };
-                region.operate(run, move |operator| async move { operator.join_volume(path, limits).await })?;
+                region
+                    .operate(run, move |operator| async move { operator.join_volume(path, limits).await })?;
             }
         }
         self.wait_for_members(run)
@@ -194,7 +209,12 @@ impl Regions {
         Ok(())
     }
 
-    fn spawn(&self, run: &mut ClusterRun<'_>, region: &Region, task: impl Future<Output = ()> + Send + 'static) {
+    fn spawn(
+        &self,
+        run: &mut ClusterRun<'_>,
+        region: &Region,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
         let running = self.running.clone();
         run.sim.spawn(region.client, "volumes", async move {
             task.await;
@@ -213,7 +233,9 @@ impl Regions {
     }
 
     fn wait_for_members(&self, run: &mut ClusterRun<'_>) -> Judged {
-        eventually(run, |_| self.volumes.iter().try_for_each(|volume| self.observer.check_converged(volume.id)))
+        eventually(run, |_| {
+            self.volumes.iter().try_for_each(|volume| self.observer.check_converged(volume.id))
+        })
     }
 
     fn check_at_rest(&self, run: &mut ClusterRun<'_>) -> Judged {
@@ -243,9 +265,12 @@ impl Regions {
         run.inject(&Fault::Partition { left, right, for_ms: None });
         let task = users::write_once(first.clone(), run.sim.env(first.client), self.volumes[0]);
         first.finish(run, CONVERGES, task)?;
+        self.merge_without_data(run)?;
         eventually(run, |_| self.observer.check_converged(self.volumes[0].id))?;
         run.sim.heal();
-        self.wait_for_members(run)
+        self.wait_for_members(run)?;
+        let task = users::read_all(second.clone(), run.sim.env(second.client), self.volumes[0]);
+        second.finish(run, ONE_TREE, task)
     }
 
     fn check_writable(&self, run: &mut ClusterRun<'_>, region: &Arc<Region>) -> Judged {

@@ -38,7 +38,11 @@ impl Owners {
         if self.is_single() {
             return GroupId::ROOT;
         }
-        let turn = (slot().get() + SLOTS - InodeId::ROOT.slot().get()) % SLOTS;
+        let slot = slot();
+        if slot.volume().is_some() {
+            return GroupId::ROOT;
+        }
+        let turn = (slot.get() + SLOTS - InodeId::ROOT.slot().get()) % SLOTS;
         GroupId(GroupId::ROOT.0 + u64::from(turn) % (self.others - self.added + 1))
     }
 }

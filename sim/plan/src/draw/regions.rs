@@ -13,7 +13,8 @@ impl Plan {
     /// Regions with default settings, and without faults.
     pub fn quiet_regions(seed: u64, regions: u32) -> Self {
         let mut plan = Self::quiet("regions", seed);
-        plan.topology = Topology { regions, groups: 2, chunk_servers: 4, mounts: true, ..Topology::default() };
+        plan.topology =
+            Topology { regions, groups: 2, chunk_servers: 4, mounts: true, ..Topology::default() };
         plan.workloads.volumes = true;
         plan.faults_end = Duration::from_millis(FAULTS_END_MS);
         plan.end = plan.faults_end;
@@ -87,8 +88,15 @@ impl Plan {
             0..3 => vec![Fault::Partition { left: gateways, right: peers.concat(), for_ms }],
             3 => vec![Fault::Partition { left: gateways, right: peers[0].clone(), for_ms }],
             4 => {
-                let pairs = gateways.iter().flat_map(|source| peers[0].iter().map(move |target| (source, target)));
-                pairs.map(|(source, target)| Fault::Cut { source: source.clone(), target: target.clone(), for_ms }).collect()
+                let pairs =
+                    gateways.iter().flat_map(|source| peers[0].iter().map(move |target| (source, target)));
+                pairs
+                    .map(|(source, target)| Fault::Cut {
+                        source: source.clone(),
+                        target: target.clone(),
+                        for_ms,
+                    })
+                    .collect()
             }
             5 => vec![Fault::Kill { node: gateway, restart_ms: for_ms }],
             // When it resumes, two gateways drive its volumes.

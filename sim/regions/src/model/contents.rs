@@ -49,7 +49,8 @@ impl View<'_> {
 
     pub fn bytes(&self, file: InodeId) -> Vec<u8> {
         let writes = &self.files.writes;
-        let newest_first = std::iter::successors(writes.get(&self.version(file)), |written| writes.get(&written.base));
+        let newest_first =
+            std::iter::successors(writes.get(&self.version(file)), |written| writes.get(&written.base));
         let mut bytes = Vec::new();
         for written in Vec::from_iter(newest_first).iter().rev() {
             apply_write(&mut bytes, written.write);
@@ -70,9 +71,15 @@ impl View<'_> {
         for (turn, effect) in self.history.effects() {
             match effect {
                 _ if known_to.is_some_and(|writer| !self.history.knew(writer, turn)) => {}
-                Effect::Create { inode: own, node } if *own == inode => values.extend_from_slice(&node.attributes),
+                Effect::Create { inode: own, node } if *own == inode => {
+                    values.extend_from_slice(&node.attributes)
+                }
                 Effect::Set { inode: own, value, .. } if *own == inode => {
-                    values.push(if self.is_written_beside(inode, turn) { without_privileges(value) } else { value.clone() });
+                    values.push(if self.is_written_beside(inode, turn) {
+                        without_privileges(value)
+                    } else {
+                        value.clone()
+                    });
                 }
                 _ => {}
             }

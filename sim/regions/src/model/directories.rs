@@ -44,7 +44,9 @@ impl Directories {
                     uses.extend([(*directory, turn), (*into, turn)]);
                     all.place(*directory, *into, None, turn);
                 }
-                Effect::RemoveDirectory { directory, .. } => all.removals.entry(turn).or_default().push(*directory),
+                Effect::RemoveDirectory { directory, .. } => {
+                    all.removals.entry(turn).or_default().push(*directory)
+                }
                 _ => {}
             }
         }
@@ -76,8 +78,10 @@ impl Directories {
     }
 
     fn find_alive(&mut self, files: &[Claim]) {
-        let mut needed = Vec::from_iter(self.stays.keys().copied().filter(|one| !self.removed_by.contains_key(one)));
-        needed.extend(files.iter().filter(|claim| claim.removed.is_empty()).map(|claim| claim.place.directory));
+        let mut needed =
+            Vec::from_iter(self.stays.keys().copied().filter(|one| !self.removed_by.contains_key(one)));
+        needed
+            .extend(files.iter().filter(|claim| claim.removed.is_empty()).map(|claim| claim.place.directory));
         while let Some(directory) = needed.pop() {
             if self.alive.insert(directory) {
                 needed.extend(self.parent(directory));
@@ -110,7 +114,12 @@ impl Directories {
     pub(super) fn claims(&self, files: &[Claim]) -> Vec<Claim> {
         let claims = self.all_stays().filter_map(|(inode, stay)| {
             let place = Place { directory: stay.parent, name: stay.name.clone()? };
-            Some(Claim { place, inode, added: stay.added, removed: Vec::from_iter(self.end_of(inode, stay, files)) })
+            Some(Claim {
+                place,
+                inode,
+                added: stay.added,
+                removed: Vec::from_iter(self.end_of(inode, stay, files)),
+            })
         });
         claims.collect()
     }
@@ -119,7 +128,11 @@ impl Directories {
     pub(super) fn union_of(&self, directory: InodeId) -> Vec<InodeId> {
         let mut all = vec![directory];
         for (child, stay) in self.all_stays() {
-            if stay.parent == directory && stay.name.is_none() && stay.ended.is_none() && self.alive.contains(&child) {
+            if stay.parent == directory
+                && stay.name.is_none()
+                && stay.ended.is_none()
+                && self.alive.contains(&child)
+            {
                 all.extend(self.union_of(child));
             }
         }
@@ -128,7 +141,8 @@ impl Directories {
 
     /// Were both created with the same permissions, and never moved?
     pub(super) fn are_equal(&self, one: InodeId, other: InodeId) -> bool {
-        let is_unmoved = |directory: InodeId| self.stays.get(&directory).is_some_and(|stays| stays.len() == 1);
+        let is_unmoved =
+            |directory: InodeId| self.stays.get(&directory).is_some_and(|stays| stays.len() == 1);
         is_unmoved(one) && is_unmoved(other) && self.created.get(&one) == self.created.get(&other)
     }
 

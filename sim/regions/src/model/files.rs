@@ -32,7 +32,11 @@ struct Link {
 
 impl Link {
     fn new(inode: InodeId, tag: Tag, place: &Place, added: Turn) -> Self {
-        Self { claim: Claim { place: place.clone(), inode, added, removed: Vec::new() }, tag, restored_by: None }
+        Self {
+            claim: Claim { place: place.clone(), inode, added, removed: Vec::new() },
+            tag,
+            restored_by: None,
+        }
     }
 }
 
@@ -61,7 +65,9 @@ impl<'a> Files<'a> {
                 }
                 Effect::Write { write, base, place } => {
                     files.originals.insert(write.version, files.original(*base));
-                    files.writes.insert(write.version, Written { turn, write, base: *base, place: place.as_ref() });
+                    files
+                        .writes
+                        .insert(write.version, Written { turn, write, base: *base, place: place.as_ref() });
                     if *files.successors.entry(*base).or_insert(write.version) != write.version {
                         inodes.push(write.version);
                     }
@@ -86,7 +92,9 @@ impl<'a> Files<'a> {
             let mut own = relinkings.remove(&file).unwrap_or_default();
             if let Some(first) = files.writes.get(&file) {
                 // A user who deleted the original, knowing this version, has deleted the copy.
-                if deleted.contains(&files.version_at(file, Turn::MAX)) && own.values().all(|one| one.added.is_empty()) {
+                if deleted.contains(&files.version_at(file, Turn::MAX))
+                    && own.values().all(|one| one.added.is_empty())
+                {
                     continue;
                 }
                 let link = first.place.map(|place| Link::new(file, file, place, first.turn));
@@ -116,8 +124,15 @@ impl<'a> Files<'a> {
         self.writes.get(&claim.inode).is_some_and(|first| first.turn == claim.added)
     }
 
-    fn replay_links(&self, history: &History<'_>, file: InodeId, mut steps: BTreeMap<Turn, Relinking>) -> Vec<Link> {
-        for version in std::iter::successors(self.successors.get(&file), |version| self.successors.get(*version)) {
+    fn replay_links(
+        &self,
+        history: &History<'_>,
+        file: InodeId,
+        mut steps: BTreeMap<Turn, Relinking>,
+    ) -> Vec<Link> {
+        for version in
+            std::iter::successors(self.successors.get(&file), |version| self.successors.get(*version))
+        {
             steps.entry(self.writes[version].turn).or_default();
         }
         let mut links = Vec::<Link>::new();

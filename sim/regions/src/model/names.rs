@@ -26,7 +26,13 @@ struct Rules<'a> {
 }
 
 impl Names {
-    pub(super) fn of(root: InodeId, history: &History<'_>, files: &Files<'_>, directories: &Directories, regions: &RegionNames) -> Self {
+    pub(super) fn of(
+        root: InodeId,
+        history: &History<'_>,
+        files: &Files<'_>,
+        directories: &Directories,
+        regions: &RegionNames,
+    ) -> Self {
         let mut claims = [files.claims.clone(), directories.claims(&files.claims)].concat();
         claims.sort_by_key(|claim| claim.added);
         let mut names = Self::default();
@@ -49,7 +55,8 @@ impl Rules<'_> {
                     names.displaced.insert(inode);
                     for attempt in 0.. {
                         place.name = self.conflict_name(name, inode, attempt);
-                        let is_taken = by_name.get(&place.name).is_some_and(|others| self.is_taken(&entry, others));
+                        let is_taken =
+                            by_name.get(&place.name).is_some_and(|others| self.is_taken(&entry, others));
                         if !is_taken && !names.tree.contains_key(&place) {
                             break;
                         }
@@ -90,7 +97,10 @@ impl Rules<'_> {
         let latest = entry[entry.len() - 1];
         let displaces = |other: &&Claim| {
             let was_removed_as_one = is_directory(other.inode)
-                && other.removed.iter().any(|turn| entry.iter().any(|own| self.directories.removes(*turn, own.inode)));
+                && other
+                    .removed
+                    .iter()
+                    .any(|turn| entry.iter().any(|own| self.directories.removes(*turn, own.inode)));
             other.added > latest.added
                 && entry.iter().all(|own| own.inode != other.inode)
                 && !self.files.begins_copy(other)

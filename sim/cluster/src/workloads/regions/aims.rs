@@ -6,15 +6,15 @@ use super::{CONVERGES, Judged, Region, Regions};
 use crate::ClusterRun;
 use crate::run::RunOptions;
 use crate::workloads::fixed_servers;
-use mooseng_client::mount::{FsError, NewFile, WriteMode};
 use mooseng_client::Session;
+use mooseng_client::mount::{FsError, NewFile, WriteMode};
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Op, Query};
 use mooseng_sim_machine::{SimEvent, Simulated};
 use mooseng_sim_plan::{NodeRole, Plan};
 use mooseng_sim_regions::model::pattern;
-use mooseng_sim_regions::{LONG_CUT_WORK_MAX, CutLoad, long_cut, name};
+use mooseng_sim_regions::{CutLoad, LONG_CUT_WORK_MAX, long_cut, name};
 use serde::Serialize;
 use std::fmt;
 use std::sync::Arc;
@@ -56,7 +56,11 @@ impl Aims {
         let mut aims = measured.map_err(|(_, what)| what)?;
         for workload in CutLoad::ALL {
             let what = format!("records that one merge visits after a long cut: {workload:?}");
-            aims.push(Aim::new(&what, long_cut(workload, changes)?.work_max as f64, LONG_CUT_WORK_MAX as f64));
+            aims.push(Aim::new(
+                &what,
+                long_cut(workload, changes)?.work_max as f64,
+                LONG_CUT_WORK_MAX as f64,
+            ));
         }
         Ok(Self(aims))
     }
@@ -69,7 +73,9 @@ impl Aims {
 impl fmt::Display for Aims {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "  measured    at most")?;
-        self.0.iter().try_for_each(|aim| writeln!(f, "{:10.2} {:10.2}  {}", aim.value, aim.value_max, aim.what))
+        self.0
+            .iter()
+            .try_for_each(|aim| writeln!(f, "{:10.2} {:10.2}  {}", aim.value, aim.value_max, aim.what))
     }
 }
 
@@ -92,7 +98,10 @@ async fn sample(region: Arc<Region>, env: Env, parent: InodeId, count: usize) ->
     for _ in 0..count {
         let name = name(&region.observer.next_write().to_string());
         let began = env.true_time();
-        session.mutate(&Op::Create { parent, name: name.clone(), mode: 0o644, umasked: 0, uid: 0, gid: 0 }).await?.outcome?;
+        session
+            .mutate(&Op::Create { parent, name: name.clone(), mode: 0o644, umasked: 0, uid: 0, gid: 0 })
+            .await?
+            .outcome?;
         let written = env.true_time();
         session.query(&Query::Lookup { parent, name }).await?.outcome?;
         writes.push(written.since(began));
@@ -133,11 +142,19 @@ impl Regions {
             Aim::new("times a write outside volumes", local.write / plain.write, 1.25),
             Aim::new("ms for a write in `home`, at the home", latency(run, 0, mirror, SAMPLES)?.write, 3.0),
             Aim::new("ms for a write in `home`, elsewhere", latency(run, 1, mirror, SAMPLES)?.write, 25.0),
-            Aim::new("ms for a write in `strong`, at the home", latency(run, 0, strong, SAMPLES)?.write, 25.0),
+            Aim::new(
+                "ms for a write in `strong`, at the home",
+                latency(run, 0, strong, SAMPLES)?.write,
+                25.0,
+            ),
             Aim::new("ms for a write in `strong`, elsewhere", remote.write, 25.0),
             Aim::new("ms for a read in `convergent`", local.read, 0.3),
             Aim::new("ms for a read in `strong`, elsewhere", remote.read, 0.3),
-            Aim::new("bytes that a member receives for each written byte", self.measure_traffic(run, shared)?, 1.1),
+            Aim::new(
+                "bytes that a member receives for each written byte",
+                self.measure_traffic(run, shared)?,
+                1.1,
+            ),
         ];
         self.regions[0].power_off(run);
         let pause = latency(run, 1, strong, 1)?.write;
@@ -159,7 +176,11 @@ impl Regions {
             let own = nodes(region.nodes(&[NodeRole::Gateway]));
             let peers = nodes(self.gateways_outside(region));
             let frames = lines.iter().map(|line| match (&line.what, &line.node) {
-                (SimEvent::Sent { target, bytes, .. }, Some(source)) if own.contains(target) && peers.contains(source) => *bytes,
+                (SimEvent::Sent { target, bytes, .. }, Some(source))
+                    if own.contains(target) && peers.contains(source) =>
+                {
+                    *bytes
+                }
                 _ => 0,
             });
             frames.sum::<u64>()

@@ -1,21 +1,24 @@
 //! Thieves of credentials try to reach what is not theirs. The target is the first region.
 
 use super::users::mkdir;
-use super::{CONFINED, FULL_MEMBER, Judged, Region, Regions};
+use super::{CONFINED, CONVERGES, FULL_MEMBER, Judged, Region, Regions};
 use crate::ClusterRun;
 use crate::site::Site;
 use bytes::Bytes;
-use mooseng_client::{Session, SessionConfig};
+use mooseng_client::mount::FsError;
+use mooseng_client::{ClientError, Session, SessionConfig};
 use mooseng_core::codec::Field;
 use mooseng_core::env::{Body, Env};
 use mooseng_core::id::{InodeId, VolumeId};
 use mooseng_core::identity::{Principal, Role};
-use mooseng_core::namespace::Query;
+use mooseng_core::namespace::{Answer, Op, Query};
 use mooseng_net::proto::regions::{PackedBody, RegionClient};
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use mooseng_sim_machine::Simulated;
 use mooseng_sim_regions::name;
-use mooseng_volume::{MemberId, Mode, PeerCall, PeerReply, PeerRequest, VolumeReply};
+use mooseng_volume::{
+    MemberId, Mode, PeerCall, PeerReply, PeerRequest, VolumeCommand, VolumeQuery, VolumeReply, VolumeRequest,
+};
 use std::time::Duration;
 
 const CALL_MAX: Duration = Duration::from_secs(1);
@@ -31,12 +34,23 @@ fn thief(run: &ClusterRun<'_>, region: &Region, role: Role) -> Env {
     env
 }
 
+async fn create_local_file(env: Env, config: SessionConfig) -> Result<InodeId, FsError> {
+    let op =
+        Op::Create { parent: InodeId::ROOT, name: name("local"), mode: 0o666, umasked: 0, uid: 0, gid: 0 };
+    let session = Session::open(&env, config).await?;
+    let Answer::Attr(attr) = session.mutate(&op).await?.outcome? else {
+        unreachable!("a new file has attributes")
+    };
+    Ok(attr.inode)
+}
+
 /// Fails if a call outside the volumes succeeds.
-async fn leave_volumes(env: Env, config: SessionConfig) -> Result<(), String> {
+async fn leave_volumes(env: Env, config: SessionConfig, file: InodeId) -> Result<(), String> {
     let Ok(session) = Session::open(&env, config).await else { return Ok(()) };
-    let read = session.query(&Query::GetAttr { inode: InodeId::ROOT }).await;
+    let read = session.query(&Query::GetAttr { inode: file }).await;
+    let granted = session.mutate(&Op::GrantSlices { inode: file, count: 1 }).await;
     let op = mkdir(InodeId::ROOT, name("intruder"));
-    for answered in [read, session.mutate(&op).await].into_iter().flatten() {
+    for answered in [read, granted, session.mutate(&op).await].into_iter().flatten() {
         if let Ok(answer) = answered.outcome {
             return Err(format!("an intruder gets {answer:?} outside the volumes"));
         }
@@ -48,9 +62,11 @@ impl Regions {
     pub(super) fn intrude(&self, run: &mut ClusterRun<'_>) -> Judged {
         let target = &self.regions[0];
         let foreign = &self.regions[1];
+        let task = create_local_file(run.sim.env(target.client), target.session.clone());
+        let file = target.finish(run, CONFINED, task)?;
         for (region, role) in [(target, Role::Gateway), (foreign, Role::Gateway), (foreign, Role::Operator)] {
             let config = SessionConfig { operation_timeout: CALL_MAX, ..target.session.clone() };
-            let task = leave_volumes(thief(run, region, role), config);
+            let task = leave_volumes(thief(run, region, role), config, file);
             region.finish(run, CONFINED, task)?;
         }
         let shared = self.volumes[0].id;
@@ -66,7 +82,12 @@ impl Regions {
         // The gateways learn of it.
         run.run_for(CALL_MAX);
         let enter = PeerCall::Enter { member: MemberId(777), is_cache: false };
-        for call in [PeerCall::Status, enter, PeerCall::Image { image: 1, number: 0 }, PeerCall::Digests { after: None }] {
+        for call in [
+            PeerCall::Status,
+            enter,
+            PeerCall::Image { image: 1, number: 0 },
+            PeerCall::Digests { after: None },
+        ] {
             self.check_refused(run, Role::Gateway, private, call)?;
         }
         target.operate(run, |operator| async move { operator.remove_region("r2").await })?;
@@ -74,13 +95,45 @@ impl Regions {
         self.check_refused(run, Role::Gateway, shared, PeerCall::Status)
     }
 
-    fn check_refused(&self, run: &mut ClusterRun<'_>, role: Role, volume: VolumeId, call: PeerCall) -> Judged {
+    /// A faulty gateway of the second region proposes the changes that it lacks, without their bytes.
+    pub(super) fn merge_without_data(&self, run: &mut ClusterRun<'_>) -> Judged {
+        let region = &self.regions[1];
+        let volume = self.volumes[0].id;
+        let puller = Box::new(self.observer.status(region.site, volume)?.progress);
+        let query = VolumeQuery::Changes { after: puller.vector.clone(), puller };
+        let batch = match self.observer.state(Site::FIRST, volume)?.query_volume(volume, &query) {
+            VolumeReply::Changes { batch, .. } => batch,
+            other => return Err((CONVERGES, format!("r1 answers a pull with {other:?}"))),
+        };
+        let request = VolumeRequest::Command(VolumeCommand::Merge { batch, payloads: Vec::new() });
+        let env = thief(run, region, Role::Gateway);
+        let config = region.session.clone();
+        region.finish(run, CONVERGES, async move {
+            let session = Session::open(&env, config).await?;
+            session.call_volume(volume, &request).await?;
+            Ok::<(), ClientError>(())
+        })
+    }
+
+    fn check_refused(
+        &self,
+        run: &mut ClusterRun<'_>,
+        role: Role,
+        volume: VolumeId,
+        call: PeerCall,
+    ) -> Judged {
         let what = format!("r1 serves {call:?} for {volume:?} to a {role:?} of r2");
         if self.is_served(run, role, volume, call)? { Err((CONFINED, what)) } else { Ok(()) }
     }
 
     /// Calls a gateway with a credential of the second region.
-    fn is_served(&self, run: &mut ClusterRun<'_>, role: Role, volume: VolumeId, call: PeerCall) -> Judged<bool> {
+    fn is_served(
+        &self,
+        run: &mut ClusterRun<'_>,
+        role: Role,
+        volume: VolumeId,
+        call: PeerCall,
+    ) -> Judged<bool> {
         let volume = self.observer.status(Site::FIRST, volume)?.progress.volume;
         let body = PeerRequest::Volume { volume, call: Box::new(call) }.to_bytes();
         let head = PackedBody { length: 0, hash: Bytes::copy_from_slice(blake3::hash(&body).as_bytes()) };
@@ -91,7 +144,9 @@ impl Regions {
             let deadline = env.clock().now() + CALL_MAX;
             let reply = client.call_peer(&head, Body::Bytes(body), deadline).await;
             // A refusal is too short to be compressed.
-            let is_refusal = |body: &[u8]| matches!(PeerReply::from_bytes(body), Ok(PeerReply::Volume(VolumeReply::Failed(_))));
+            let is_refusal = |body: &[u8]| {
+                matches!(PeerReply::from_bytes(body), Ok(PeerReply::Volume(VolumeReply::Failed(_))))
+            };
             Ok::<_, String>(reply.is_ok_and(|(_, body)| !is_refusal(&body)))
         })
     }

@@ -24,14 +24,19 @@ use std::sync::{Arc, Mutex};
 pub(super) enum Seen {
     Inode(InodeId),
     /// No two writes of a run have the same length.
-    SyncedWrite { file: InodeId, length: u64 },
+    SyncedWrite {
+        file: InodeId,
+        length: u64,
+    },
 }
 
 impl Seen {
     fn is_from(self, effect: &Effect) -> bool {
         match (self, effect) {
             (Self::Inode(seen), Effect::Create { inode, .. }) => seen == *inode,
-            (Self::SyncedWrite { length, .. }, Effect::Write { write, .. }) => write.payload_bytes() == length,
+            (Self::SyncedWrite { length, .. }, Effect::Write { write, .. }) => {
+                write.payload_bytes() == length
+            }
             _ => false,
         }
     }
@@ -127,8 +132,8 @@ impl ObservedVolume {
         let volume = progress.volume.id;
         let tree = tree_of(state, volume);
         let view = self.archive.view(progress).map_err(|what| (ONE_TREE, what))?;
-        view.check_tree(&tree).and_then(|()| check_inodes(&view, state)).map_err(|what| (ONE_TREE, what))?;
-        check_conflicts(&view, &tree, &state.volume_records(volume)).map_err(|what| (NO_LOST_WRITE, what))
+        check_conflicts(&view, &tree, &state.volume_records(volume)).map_err(|what| (NO_LOST_WRITE, what))?;
+        view.check_tree(&tree).and_then(|()| check_inodes(&view, state)).map_err(|what| (ONE_TREE, what))
     }
 }
 
@@ -145,12 +150,18 @@ impl Observed {
         {
             let is_outside = |attr: &Attr| attr.inode.volume() != Some(step.volume);
             if !before.attrs().filter(is_outside).eq(state.attrs().filter(is_outside)) {
-                return Err((CONFINED, format!("a command for {:?} alters an inode outside it", step.volume)));
+                return Err((
+                    CONFINED,
+                    format!("a command for {:?} alters an inode outside it", step.volume),
+                ));
             }
         }
         self.orphans.extend(state.orphans_from(None));
         for volume in state.volumes().into_iter().filter(|volume| state.owns(volume.root())) {
-            self.volumes.entry(volume).or_insert_with(|| ObservedVolume::new(volume)).on_state(site, volume, state)?;
+            self.volumes
+                .entry(volume)
+                .or_insert_with(|| ObservedVolume::new(volume))
+                .on_state(site, volume, state)?;
         }
         Ok(())
     }
@@ -201,7 +212,8 @@ impl Observer {
             return Err((NO_LOST_WRITE, format!("{seen:?} has made no change")));
         }
         if volume.mode == Mode::Strong {
-            let holders = |hash: &u128| own.members.values().filter(|member| member.merged.contains(hash)).count();
+            let holders =
+                |hash: &u128| own.members.values().filter(|member| member.merged.contains(hash)).count();
             causes.retain(|hash| 2 * holders(hash) > self.regions as usize);
             if causes.is_empty() && !is_orphan {
                 return Err((SAFE, format!("a client sees {seen:?}, which no majority has")));
@@ -216,9 +228,12 @@ impl Observer {
     /// Outside `strong`, a lost region takes along what it has not sent.
     pub(super) fn excuse_unsent(&self, lost: Site, volume: VolumeId) {
         let mut inner = lock(&self.inner);
-        let ObservedVolume { members, promised, .. } = inner.volumes.get_mut(&volume).expect("the volume was created");
+        let ObservedVolume { members, promised, .. } =
+            inner.volumes.get_mut(&volume).expect("the volume was created");
         members.remove(&lost);
-        promised.retain(|_, causes| causes.iter().any(|hash| members.values().any(|member| member.merged.contains(hash))));
+        promised.retain(|_, causes| {
+            causes.iter().any(|hash| members.values().any(|member| member.merged.contains(hash)))
+        });
     }
 
     /// The tree that a member shows. It is another `Arc` after each change.
@@ -226,8 +241,9 @@ impl Observer {
         Some(lock(&self.inner).volumes.get(&volume)?.members.get(&site)?.checked.as_ref()?.1.clone())
     }
 
-    fn state(&self, site: Site, volume: VolumeId) -> Judged<State> {
-        let state = lock(&self.inner).volumes.get(&volume).and_then(|own| own.members.get(&site)?.state.clone());
+    pub(super) fn state(&self, site: Site, volume: VolumeId) -> Judged<State> {
+        let state =
+            lock(&self.inner).volumes.get(&volume).and_then(|own| own.members.get(&site)?.state.clone());
         state.ok_or_else(|| (CONVERGES, format!("{site} has no member of {volume:?}")))
     }
 

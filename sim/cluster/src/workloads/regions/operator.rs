@@ -19,12 +19,14 @@ const CALL_MAX: Duration = Duration::from_secs(2);
 pub(super) async fn keep_moving(region: Arc<Region>, env: Env, volumes: Vec<Volume>, end: Instant) {
     let mut rng = env.rng("volume moves", 0);
     let pause_ms = *rng.pick(&[100, 1_500]);
-    let mut route = LeaderRoute::new(&env, region.session.servers.clone(), region.session.channel, CALL_MAX).dividing_timeout();
+    let mut route = LeaderRoute::new(&env, region.session.servers.clone(), region.session.channel, CALL_MAX)
+        .dividing_timeout();
     while env.true_time() < end {
         let volume = rng.pick(&volumes).id;
         if let Some(source) = region.observer.owner(region.site, volume) {
             let target = source.0 % u64::from(region.plan.topology.groups) + 1;
-            let request = MoveSlotsRequest { source: source.0, target, slots: vec![volume.slot().get().into()] };
+            let request =
+                MoveSlotsRequest { source: source.0, target, slots: vec![volume.slot().get().into()] };
             let _ = move_slots(&mut route, request).await;
         }
         sleep(&env, Duration::from_millis(rng.between(1, pause_ms))).await;

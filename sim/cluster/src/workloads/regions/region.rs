@@ -127,7 +127,11 @@ impl Region {
 
     pub(super) async fn mount(&self, env: &Env) -> Result<Mount, ClientError> {
         let data = self.data();
-        Mount::open(env, MountConfig { store: data.store, file: data.file, ..MountConfig::new(self.session.clone()) }).await
+        Mount::open(
+            env,
+            MountConfig { store: data.store, file: data.file, ..MountConfig::new(self.session.clone()) },
+        )
+        .await
     }
 
     /// Runs a task on the client's node. It must succeed in time.
@@ -146,7 +150,11 @@ impl Region {
     }
 
     /// Repeats an operator's command until it succeeds.
-    pub(super) fn operate<T, F>(&self, run: &mut ClusterRun<'_>, command: impl FnOnce(Operator) -> F + Clone + Send + 'static) -> Judged<T>
+    pub(super) fn operate<T, F>(
+        &self,
+        run: &mut ClusterRun<'_>,
+        command: impl FnOnce(Operator) -> F + Clone + Send + 'static,
+    ) -> Judged<T>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, String>> + Send + 'static,
@@ -163,7 +171,11 @@ impl Region {
 }
 
 /// Runs one command in a session of its own.
-pub(super) async fn as_operator<T, F>(env: Env, config: SessionConfig, command: impl FnOnce(Operator) -> F) -> Result<T, String>
+pub(super) async fn as_operator<T, F>(
+    env: Env,
+    config: SessionConfig,
+    command: impl FnOnce(Operator) -> F,
+) -> Result<T, String>
 where
     F: Future<Output = Result<T, String>>,
 {

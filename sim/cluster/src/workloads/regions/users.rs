@@ -5,7 +5,10 @@ use super::{ONE_TREE, Region, Volume, WAIT_STEP};
 use mooseng_client::mount::{AccessMode, FsError, HandleId, Mount, NewFile, WriteMode};
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Answer, AttrChange, Caller, FileLock, HeldRange, LockKind, LockOwner, LockRange, Name, Op, Refusal, RenameMode};
+use mooseng_core::namespace::{
+    Answer, AttrChange, Caller, FileLock, HeldRange, LockKind, LockOwner, LockRange, Name, Op, Refusal,
+    RenameMode,
+};
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use mooseng_sim_machine::Simulated;
@@ -104,7 +107,8 @@ impl<'a> User<'a> {
     }
 
     async fn write(&mut self, place: Place, length_min: u64) -> Result<(), FsError> {
-        let (attr, handle) = self.mount.create(ROOT, NewFile::plain(place.directory, place.name), READ_AND_WRITE).await?;
+        let (attr, handle) =
+            self.mount.create(ROOT, NewFile::plain(place.directory, place.name), READ_AND_WRITE).await?;
         self.report(Seen::Inode(attr.inode));
         let written = self.write_open(attr.inode, handle, length_min).await;
         written.and(self.mount.release(handle).await)
@@ -138,13 +142,20 @@ impl<'a> User<'a> {
         }
         let expected = before.get(&place).copied();
         if found != expected && self.tree().is_some_and(|after| Arc::ptr_eq(&before, &after)) {
-            let what = format!("a mount of {} finds {found:?} at {place:?} instead of {expected:?}", self.region.site);
+            let what = format!(
+                "a mount of {} finds {found:?} at {place:?} instead of {expected:?}",
+                self.region.site
+            );
             self.region.observer.report(Err((ONE_TREE, what)));
         }
     }
 
     async fn read(&self, file: InodeId, length: usize) -> Result<bytes::Bytes, FsError> {
-        let handle = self.mount.open_file(ROOT, file, AccessMode { read: true, ..AccessMode::default() }).await?.handle;
+        let handle = self
+            .mount
+            .open_file(ROOT, file, AccessMode { read: true, ..AccessMode::default() })
+            .await?
+            .handle;
         let bytes = self.mount.read(handle, 0, length).await;
         self.mount.release(handle).await.and(bytes)
     }
@@ -187,7 +198,8 @@ pub(super) async fn write_once(region: Arc<Region>, env: Env, volume: Volume) ->
 pub(super) async fn read_all(region: Arc<Region>, env: Env, volume: Volume) -> Result<(), String> {
     let user = User::new(&region, &env, volume).await.map_err(|error| error.to_string())?;
     for (file, expected) in region.observer.contents(region.site, volume.id)? {
-        let found = user.read(file, expected.len() + 1).await.map_err(|error| format!("{file:?}: {error}"))?;
+        let found =
+            user.read(file, expected.len() + 1).await.map_err(|error| format!("{file:?}: {error}"))?;
         if found != expected {
             return Err(format!("{file:?} has other bytes than the model"));
         }
