@@ -1,7 +1,7 @@
 //! Selects the workloads that a plan's steps and knobs do not imply, and says which of them go together.
 //!
-//! Hosts, exports, backups, volumes and a recovery are *scripts*: they draw their steps from the seed while they run, and have
-//! their own oracles. A plan with scripts has no steps, because the model of the steps must know every change.
+//! Hosts, exports, backups, volumes and a recovery are *scripts*: they draw their steps from the seed while they run,
+//! and have their own oracles. A plan with scripts has no steps, because their model must know every change.
 
 use crate::{Harm, Milestone, NodeName, NodeRole, Plan, PlannedFault, harm};
 use mooseng_sim_machine::Fault;

@@ -1,4 +1,4 @@
-//! One member with its tree. Each method does what one log entry does in a group, and keeps nothing outside the records.
+//! One member with its tree. Each method stands for a log entry, and loads the member from its records.
 
 use crate::model::{is_directory, registers};
 use crate::operation::Operation;

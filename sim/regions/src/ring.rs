@@ -1,4 +1,4 @@
-//! The members of a `convergent` volume. Batches and acknowledgements arrive late, twice or never, and clocks are wrong.
+//! The members of a `convergent` volume. Messages arrive late, twice or never, and clocks are wrong.
 //!
 //! After each step, a member must equal the model, although it deletes history and the model does not. In the end only
 //! the links of a spanning tree heal. The members must then become equal, and keep no history.

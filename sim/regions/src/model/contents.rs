@@ -62,7 +62,7 @@ impl View<'_> {
         registers(&self.values(inode, None))
     }
 
-    /// The values that an inode's attributes have had, oldest first. A conflict copy begins with those that its writer knew.
+    /// All values of an inode's attributes, oldest first. A conflict copy begins with those that its writer knew.
     fn values(&self, inode: InodeId, known_to: Option<Turn>) -> Vec<Attribute> {
         let mut values = Vec::new();
         if let Some(first) = self.files.writes.get(&inode) {
