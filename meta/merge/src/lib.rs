@@ -34,7 +34,7 @@ use mooseng_volume::{Change, TreeEdit, VolumeError, VolumeStore};
 use pass::Pass;
 use std::collections::BTreeMap;
 
-type Result<T> = std::result::Result<T, VolumeError>;
+type Result<T, E = VolumeError> = std::result::Result<T, E>;
 
 pub struct Context<'a> {
     pub volume: VolumeId,

@@ -190,7 +190,7 @@ impl Pass<'_> {
     }
 
     pub(crate) fn update_absorbed(&mut self, stay: &Stay) -> Result<()> {
-        let present = self.first::<Stay>(&Table::Stays.of(stay.directory))?;
+        let present = self.first::<Stay>(&Table::Stays.of(stay.directory))?.filter(|last| last.end.is_none());
         let is_absorbed = present.is_some_and(|present| present.name.is_none() && present.parent == stay.parent);
         let needed = stay.end.as_ref().map_or(stay.dot, |end| end.dot);
         self.pending.directories.insert(stay.parent);
