@@ -69,7 +69,8 @@ pub(crate) fn set_attribute(node: &mut Node, value: &Attribute) {
 
 fn set_register(node: &mut Node, register: &Bytes, value: Option<&Attribute>) {
     node.attributes.retain(|old| register_of(old) != *register);
-    node.attributes.extend(value.filter(|value| !matches!(value, Attribute::Xattr { value: None, .. })).cloned());
+    node.attributes
+        .extend(value.filter(|value| !matches!(value, Attribute::Xattr { value: None, .. })).cloned());
     node.attributes.sort_by_cached_key(register_of);
 }
 
@@ -89,7 +90,12 @@ fn privilege_key(original: InodeId, inode: InodeId, register: &[u8]) -> Key {
 }
 
 impl Pass<'_> {
-    pub(crate) fn assign(&mut self, inode: InodeId, value: &Attribute, before: Option<&Attribute>) -> Result<()> {
+    pub(crate) fn assign(
+        &mut self,
+        inode: InodeId,
+        value: &Attribute,
+        before: Option<&Attribute>,
+    ) -> Result<()> {
         let original = match inode.kind() {
             IdKind::File => self.find_file(inode)?.map(|file| file.original),
             IdKind::Directory => self.find_directory(inode)?.and(Some(inode)),
@@ -99,7 +105,11 @@ impl Pass<'_> {
             return self.show_attribute(inode, value.clone());
         }
         let is_time = matches!(value, Attribute::Mtime(_) | Attribute::Ctime(_));
-        let marker = if is_time { self.log_time(inode, value)? } else { self.log_value(inode, original, value, before)? };
+        let marker = if is_time {
+            self.log_time(inode, value)?
+        } else {
+            self.log_value(inode, original, value, before)?
+        };
         let mut register = LWWReg { val: None, marker };
         register.update(Some(value), self.event.dot);
         let Some(value) = plant!("attribute-by-arrival", register.val, Some(value)) else { return Ok(()) };
@@ -135,17 +145,27 @@ impl Pass<'_> {
     }
 
     /// Returns the register's marker before the present change.
-    fn log_value(&mut self, inode: InodeId, original: InodeId, value: &Attribute, before: Option<&Attribute>) -> Result<Dot> {
+    fn log_value(
+        &mut self,
+        inode: InodeId,
+        original: InodeId,
+        value: &Attribute,
+        before: Option<&Attribute>,
+    ) -> Result<Dot> {
         let dot = self.event.dot;
         let register = register_of(value);
         let prefix = Table::Registers.of(inode).bytes(&register);
         let marker = self.first::<Assignment>(&prefix)?.map(|newest| newest.dot);
         if marker.is_none() {
             // The maker knew no assignment that this member lacks, so it replaced the stable value.
-            let stable = Assignment { register: register.clone(), dot: Dot::default(), value: before.cloned() };
+            let stable =
+                Assignment { register: register.clone(), dot: Dot::default(), value: before.cloned() };
             self.put(&prefix.clone().newest_first(stable.dot), &stable);
         }
-        self.put(&prefix.newest_first(dot), &Assignment { register: register.clone(), dot, value: Some(value.clone()) });
+        self.put(
+            &prefix.newest_first(dot),
+            &Assignment { register: register.clone(), dot, value: Some(value.clone()) },
+        );
         self.schedule(dot, Due::Register { inode, original, register });
         Ok(marker.unwrap_or_default())
     }
@@ -207,7 +227,13 @@ impl Pass<'_> {
     }
 
     /// A merged write that did not know a stable assignment can still become a copy, so the older values wait for it.
-    pub(crate) fn forget_privilege(&mut self, inode: InodeId, original: InodeId, register: Bytes, stable: Dot) -> Result<()> {
+    pub(crate) fn forget_privilege(
+        &mut self,
+        inode: InodeId,
+        original: InodeId,
+        register: Bytes,
+        stable: Dot,
+    ) -> Result<()> {
         let key = privilege_key(original, inode, &register);
         if self.get::<Privilege>(&key)?.is_some_and(|privilege| privilege.dot <= stable) {
             self.delete(&key);

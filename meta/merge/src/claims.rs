@@ -92,7 +92,9 @@ impl Claim {
     }
 
     fn has_conflict_name(&self) -> bool {
-        self.shown.as_ref().is_some_and(|entry| entry.inode == self.id.inode && entry.place.name != self.id.place.name)
+        self.shown
+            .as_ref()
+            .is_some_and(|entry| entry.inode == self.id.inode && entry.place.name != self.id.place.name)
     }
 }
 
@@ -104,7 +106,12 @@ impl Pass<'_> {
         }
     }
 
-    pub(crate) fn claims_in(&self, table: Table, directories: &BTreeSet<InodeId>, name: &Name) -> Result<Vec<Claim>> {
+    pub(crate) fn claims_in(
+        &self,
+        table: Table,
+        directories: &BTreeSet<InodeId>,
+        name: &Name,
+    ) -> Result<Vec<Claim>> {
         let mut claims = Vec::new();
         for directory in directories {
             claims.extend(self.all::<Claim>(table.of(*directory).name(name))?);
@@ -119,7 +126,14 @@ impl Pass<'_> {
                 self.erase_claim(&mut old)?;
                 Claim { ends, ..old }
             }
-            None => Claim { id: id.clone(), is_copy, ends, shown: None, is_displaced: false, blocked: BTreeSet::new() },
+            None => Claim {
+                id: id.clone(),
+                is_copy,
+                ends,
+                shown: None,
+                is_displaced: false,
+                blocked: BTreeSet::new(),
+            },
         };
         if let Some(end) = claim.first_end() {
             self.put(&id.end_key(end), end);
@@ -201,7 +215,8 @@ impl Pass<'_> {
             self.keep_outcome(&claim, table, &union)?;
         }
         if !parent.removals.is_empty() {
-            parent.forgotten_end = parent.forgotten_end.iter().chain(claim.first_end()).max_by_key(|end| end.dot).cloned();
+            parent.forgotten_end =
+                parent.forgotten_end.iter().chain(claim.first_end()).max_by_key(|end| end.dot).cloned();
             self.put(&Table::Directories.of(parent_id), &parent);
             self.schedule(stable, Due::Directory(parent_id));
         }

@@ -7,10 +7,16 @@ use crate::pass::Pass;
 use crate::table::Table;
 use crate::{Context, Result, malformed, require};
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_volume::{Attribute, Effect, FileWrite, Node, Place, TreeEdit, Version, VolumeError, VolumeStore};
+use mooseng_volume::{
+    Attribute, Effect, FileWrite, Node, Place, TreeEdit, Version, VolumeError, VolumeStore,
+};
 
 /// The tree shows the steps already. No record is altered; new tags come from the store's counter.
-pub fn describe(store: &mut dyn VolumeStore, context: &Context<'_>, steps: &[TreeEdit]) -> Result<Vec<Effect>> {
+pub fn describe(
+    store: &mut dyn VolumeStore,
+    context: &Context<'_>,
+    steps: &[TreeEdit],
+) -> Result<Vec<Effect>> {
     let mut description = Description { pass: Pass::new(store, context)?, steps, effects: Vec::new() };
     for step in steps {
         description.add_step(step)?;
@@ -27,8 +33,12 @@ struct Description<'a> {
 impl Description<'_> {
     fn add_step(&mut self, step: &TreeEdit) -> Result<()> {
         match step {
-            TreeEdit::Create { inode, node } => self.effects.push(Effect::Create { inode: *inode, node: node.clone() }),
-            TreeEdit::Unlink { inode, place } if inode.kind() == IdKind::File => self.unlink(*inode, place)?,
+            TreeEdit::Create { inode, node } => {
+                self.effects.push(Effect::Create { inode: *inode, node: node.clone() })
+            }
+            TreeEdit::Unlink { inode, place } if inode.kind() == IdKind::File => {
+                self.unlink(*inode, place)?
+            }
             TreeEdit::Unlink { .. } => {}
             TreeEdit::Link { inode, place } if inode.kind() == IdKind::File => self.link(*inode, place)?,
             TreeEdit::Link { inode, place } => self.move_directory(*inode, place)?,
@@ -62,7 +72,9 @@ impl Description<'_> {
         let mut found: Vec<ClaimId> = Vec::new();
         for name in names {
             let claims = self.pass.claims_in(Table::Claims, &union, &name)?;
-            found.extend(claims.into_iter().filter(|claim| claim.shown.as_ref() == Some(entry)).map(|claim| claim.id));
+            found.extend(
+                claims.into_iter().filter(|claim| claim.shown.as_ref() == Some(entry)).map(|claim| claim.id),
+            );
         }
         found.sort_by_key(|claim| claim.tag);
         Ok(found)
@@ -72,7 +84,8 @@ impl Description<'_> {
         let has_had_name = self.pass.find_file(file)?.is_some_and(|record| record.has_had_name(file));
         let is_first = !has_had_name && self.target_of(file).as_ref() == Some(place);
         let tag = if is_first { Some(file) } else { self.pass.store.allocate() };
-        let tag = tag.ok_or_else(|| VolumeError::Refused("the volume has no inode numbers left".to_owned()))?;
+        let tag =
+            tag.ok_or_else(|| VolumeError::Refused("the volume has no inode numbers left".to_owned()))?;
         self.effects.push(Effect::AddLink { file, tag, place: place.clone() });
         Ok(())
     }

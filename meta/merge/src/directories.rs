@@ -58,8 +58,11 @@ impl Directory {
 impl Pass<'_> {
     pub(crate) fn create_directory(&mut self, id: InodeId, node: &Node) {
         let permissions = node.attributes.iter().find(|value| matches!(value, Attribute::Permissions { .. }));
-        let directory =
-            Directory { created: self.event.clone(), first_permissions: permissions.cloned(), ..Directory::default() };
+        let directory = Directory {
+            created: self.event.clone(),
+            first_permissions: permissions.cloned(),
+            ..Directory::default()
+        };
         self.put(&Table::Directories.of(id), &directory);
         if !self.is_local {
             // It enters the tree like a removed directory that comes back.
@@ -139,7 +142,11 @@ impl Pass<'_> {
 
     fn list_removal(&mut self, id: InodeId, dot: Dot) -> Result<()> {
         let Some(claim) = claim_of(self.records(), id)? else { return Ok(()) };
-        self.set_conflict(id, Reason { kind: ConflictKind::UndoneRemoval, tag: id, dot, wanted: claim.place }, true)
+        self.set_conflict(
+            id,
+            Reason { kind: ConflictKind::UndoneRemoval, tag: id, dot, wanted: claim.place },
+            true,
+        )
     }
 
     pub(crate) fn decide_presence(&mut self, id: InodeId) -> Result<()> {
@@ -164,7 +171,8 @@ impl Pass<'_> {
         } else if let Some(dot) = directory.removals.iter().map(|removal| removal.dot).max() {
             self.list_removal(id, dot)?;
         }
-        let stay = self.first::<Stay>(&Table::Stays.of(id))?.ok_or_else(|| malformed("a directory has no place"))?;
+        let stay =
+            self.first::<Stay>(&Table::Stays.of(id))?.ok_or_else(|| malformed("a directory has no place"))?;
         self.save_stay(&stay)
     }
 

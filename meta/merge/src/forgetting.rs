@@ -52,7 +52,12 @@ impl Due {
 }
 
 /// Deletes history up to the horizon, until it has read `work_max` records. Returns the versions that it has dropped.
-pub fn forget(store: &mut dyn VolumeStore, context: &Context<'_>, horizon: Stamp, work_max: u64) -> Result<Vec<Version>> {
+pub fn forget(
+    store: &mut dyn VolumeStore,
+    context: &Context<'_>,
+    horizon: Stamp,
+    work_max: u64,
+) -> Result<Vec<Version>> {
     let mut pass = Pass::new(store, context)?;
     let versions = pass.forget_up_to(horizon, work_max)?;
     pass.save_summary();
@@ -99,8 +104,12 @@ impl Pass<'_> {
                 Due::Claim(claim) => self.forget_claim(&claim, stable)?,
                 Due::Directory(directory) => self.forget_directory(directory, stable)?,
                 Due::Times(inode) => self.delete(&Table::Times.of(inode)),
-                Due::Register { inode, original, register } => self.forget_privilege(inode, original, register, stable)?,
-                Due::Values { inode, register, assigned } => self.forget_values(inode, &register, assigned)?,
+                Due::Register { inode, original, register } => {
+                    self.forget_privilege(inode, original, register, stable)?
+                }
+                Due::Values { inode, register, assigned } => {
+                    self.forget_values(inode, &register, assigned)?
+                }
             }
             if self.work.get() >= work_max {
                 break;

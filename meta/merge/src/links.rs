@@ -166,7 +166,8 @@ impl Pass<'_> {
     }
 
     pub(crate) fn save_link(&mut self, link: &Link) -> Result<()> {
-        let ends: Vec<Event> = if link.is_discarded { vec![Event::default()] } else { link.ends().cloned().collect() };
+        let ends: Vec<Event> =
+            if link.is_discarded { vec![Event::default()] } else { link.ends().cloned().collect() };
         if ends.is_empty() {
             self.delete(&link.key(Table::RemovedLinks));
             self.put(&link.key(Table::Links), link);
@@ -187,7 +188,13 @@ impl Pass<'_> {
         self.save_link(&link)
     }
 
-    pub(crate) fn remove_link(&mut self, file: InodeId, tag: Tag, place: &Place, removal: Removal) -> Result<()> {
+    pub(crate) fn remove_link(
+        &mut self,
+        file: InodeId,
+        tag: Tag,
+        place: &Place,
+        removal: Removal,
+    ) -> Result<()> {
         let mut found = self.link(file, tag)?;
         if plant!("unlink-by-name", false, true)
             && let Some(claim) = self.first::<Claim>(&Table::Claims.of(place.directory).name(&place.name))?
@@ -201,7 +208,8 @@ impl Pass<'_> {
         self.alter_file(file, |record| record.last_unlink = record.last_unlink.max(unlink))?;
         self.pending.files.insert(file);
         if let Some(version) = removal.deleted {
-            let owner = self.get::<Written>(&Table::Versions.of(version))?.map_or(file, |written| written.owner);
+            let owner =
+                self.get::<Written>(&Table::Versions.of(version))?.map_or(file, |written| written.owner);
             if self.find_file(owner)?.is_some_and(|record| record.version == version) {
                 self.alter_file(owner, |record| record.is_version_deleted = true)?;
                 self.pending.files.insert(owner);
@@ -224,7 +232,9 @@ impl Pass<'_> {
             self.save_link(&Link { is_discarded, ..link })?;
         }
         let may_have_gap = file.last_unlink > file.stable || !file.gaps.is_empty();
-        if may_have_gap && (file.gaps.last().is_some_and(|gap| gap.dot >= dot) || !self.has_link_since(id, dot)?) {
+        if may_have_gap
+            && (file.gaps.last().is_some_and(|gap| gap.dot >= dot) || !self.has_link_since(id, dot)?)
+        {
             self.replay_links(id, &mut file)?;
         }
         if is_discarded || !file.gaps.is_empty() {
@@ -276,7 +286,8 @@ impl Pass<'_> {
             }
         }
         steps.entry(stable).or_default();
-        let mut existing: BTreeSet<usize> = (0..links.len()).filter(|index| links[*index].exists_at(stable)).collect();
+        let mut existing: BTreeSet<usize> =
+            (0..links.len()).filter(|index| links[*index].exists_at(stable)).collect();
         let mut versions: Vec<(Dot, Version)> = Vec::new();
         while let Some((dot, indexes)) = steps.pop_first() {
             for &index in &indexes {
@@ -290,8 +301,13 @@ impl Pass<'_> {
                 continue;
             }
             for link in indexes.iter().map(|index| &links[*index]) {
-                let unlinks = link.removals.iter().filter(|removal| removal.deletes && removal.event.dot == dot);
-                file.gaps.extend(unlinks.map(|removal| Gap { dot, tag: link.id.tag, deleted: removal.deleted }));
+                let unlinks =
+                    link.removals.iter().filter(|removal| removal.deletes && removal.event.dot == dot);
+                file.gaps.extend(unlinks.map(|removal| Gap {
+                    dot,
+                    tag: link.id.tag,
+                    deleted: removal.deleted,
+                }));
             }
             let Some(tag) = file.gaps.last().map(|gap| gap.tag) else { continue };
             if versions.is_empty() {
@@ -332,7 +348,8 @@ impl Pass<'_> {
         }
         for tag in tags {
             let Some(link) = self.link(id, tag)? else { continue };
-            let is_open = link.changes().any(|dot| dot > stable) || file.gaps.iter().any(|gap| gap.tag == tag);
+            let is_open =
+                link.changes().any(|dot| dot > stable) || file.gaps.iter().any(|gap| gap.tag == tag);
             if file.is_gone || (!is_open && link.ends().next().is_some()) {
                 self.delete(&link.key(Table::RemovedLinks));
                 self.schedule(stable, Due::Claim(link.id));

@@ -74,7 +74,8 @@ impl Pass<'_> {
         self.note_use(stay.parent)?;
         let directory = self.directory(stay.directory)?;
         if directory.created.dot == stay.dot {
-            let is_placed = stay.parent == self.context.volume.root() || self.has(&Table::Stays.of(stay.parent));
+            let is_placed =
+                stay.parent == self.context.volume.root() || self.has(&Table::Stays.of(stay.parent));
             require(is_placed, "the parent of a new directory")?;
             return self.save_stay(&stay);
         }
@@ -128,7 +129,9 @@ impl Pass<'_> {
             let Some(next) = self.stay_before(above, stay)? else { return Ok(false) };
             require(visited.insert(above), "directories form a cycle")?;
             if self.context.keeps_history {
-                self.alter_directory(above, |record| record.above_target = record.above_target.max(Some(stay.dot)))?;
+                self.alter_directory(above, |record| {
+                    record.above_target = record.above_target.max(Some(stay.dot))
+                })?;
             }
             above = next.parent;
         }
@@ -137,7 +140,9 @@ impl Pass<'_> {
 
     /// Where `directory` was just before `stay` began.
     fn stay_before(&self, directory: InodeId, stay: &Stay) -> Result<Option<Stay>> {
-        self.scan_from::<Stay>(Table::Stays.of(directory), stay.key_in(directory).successor()).next().transpose()
+        self.scan_from::<Stay>(Table::Stays.of(directory), stay.key_in(directory).successor())
+            .next()
+            .transpose()
     }
 
     fn previous_stay(&self, stay: &Stay) -> Result<Stay> {
@@ -191,7 +196,8 @@ impl Pass<'_> {
 
     pub(crate) fn update_absorbed(&mut self, stay: &Stay) -> Result<()> {
         let present = self.first::<Stay>(&Table::Stays.of(stay.directory))?.filter(|last| last.end.is_none());
-        let is_absorbed = present.is_some_and(|present| present.name.is_none() && present.parent == stay.parent);
+        let is_absorbed =
+            present.is_some_and(|present| present.name.is_none() && present.parent == stay.parent);
         let needed = stay.end.as_ref().map_or(stay.dot, |end| end.dot);
         self.pending.directories.insert(stay.parent);
         self.pending.unions.insert(stay.parent);

@@ -84,7 +84,8 @@ impl Pass<'_> {
 
     fn is_displaced(&self, contest: &Contest<'_>, claim: &Claim) -> Result<bool> {
         let id = &claim.id;
-        if claim.is_copy || claim.is_displaced || contest.rivals.iter().rev().any(|rival| rival.displaces(id)) {
+        if claim.is_copy || claim.is_displaced || contest.rivals.iter().rev().any(|rival| rival.displaces(id))
+        {
             return Ok(true);
         }
         for &directory in contest.union {
@@ -165,7 +166,9 @@ impl Pass<'_> {
         let claims = self.all::<Claim>(Table::Claims.of(id))?;
         let mut names: Vec<Name> = claims.into_iter().map(|claim| claim.id.place.name).collect();
         if affected.iter().any(|other| *other != id) || self.union_of(id)?.len() > 1 {
-            names.extend(self.all::<(Name, Vector)>(Table::KnownAtEnds.of(id))?.into_iter().map(|(name, _)| name));
+            names.extend(
+                self.all::<(Name, Vector)>(Table::KnownAtEnds.of(id))?.into_iter().map(|(name, _)| name),
+            );
         }
         for directory in affected {
             self.pending.names.extend(names.iter().map(|name| Place { directory, name: name.clone() }));
@@ -184,7 +187,8 @@ impl Pass<'_> {
             attempt += 1;
             is_taken = latest.blocked.contains(&name);
             for table in [Table::Claims, Table::EndedClaims] {
-                is_taken |= self.claims_in(table, contest.union, &name)?.iter().any(|other| other.blocks(&latest.id));
+                is_taken |=
+                    self.claims_in(table, contest.union, &name)?.iter().any(|other| other.blocks(&latest.id));
             }
         }
         let entry = Entry { place: Place { directory: contest.host, name }, inode: oldest.id.inode };
@@ -201,8 +205,10 @@ impl Pass<'_> {
         }
         let limit = plain.len().min(NAME_BYTES_MAX.saturating_sub(suffix.len()));
         let is_boundary = |length: &usize| plain.get(*length).is_none_or(|byte| byte & 0xc0 != 0x80);
-        let length = (limit.saturating_sub(CONTINUATION_BYTES_MAX)..=limit).rfind(is_boundary).unwrap_or(limit);
-        Name::new([&plain[..length], suffix.as_bytes()].concat()).map_err(|_| malformed("the name of a region"))
+        let length =
+            (limit.saturating_sub(CONTINUATION_BYTES_MAX)..=limit).rfind(is_boundary).unwrap_or(limit);
+        Name::new([&plain[..length], suffix.as_bytes()].concat())
+            .map_err(|_| malformed("the name of a region"))
     }
 
     fn suffix(&self, id: InodeId) -> String {
@@ -214,12 +220,18 @@ impl Pass<'_> {
 
     /// False if `name` cannot be a conflict name of the claim. A directory may be named after its host.
     pub(crate) fn may_be_named(&self, claim: &ClaimId, name: &Name) -> bool {
-        let has_suffix = |id: InodeId| marks(name).any(|at| name.as_bytes()[at..].starts_with(self.suffix(id).as_bytes()));
+        let has_suffix =
+            |id: InodeId| marks(name).any(|at| name.as_bytes()[at..].starts_with(self.suffix(id).as_bytes()));
         claim.inode.kind() == IdKind::Directory || has_suffix(claim.inode) || has_suffix(claim.tag)
     }
 
     /// The names of which `name` may be a conflict name.
-    pub(crate) fn plain_names(&self, table: Table, union: &BTreeSet<InodeId>, name: &Name) -> Result<BTreeSet<Name>> {
+    pub(crate) fn plain_names(
+        &self,
+        table: Table,
+        union: &BTreeSet<InodeId>,
+        name: &Name,
+    ) -> Result<BTreeSet<Name>> {
         let mut found = BTreeSet::new();
         for at in marks(name) {
             let stem = &name.as_bytes()[..at];

@@ -133,7 +133,10 @@ impl<'a> Pass<'a> {
             Effect::Write { write, base, place } => self.add_version(change, write, *base, place.as_ref()),
             Effect::Set { inode, value, before } => self.assign(*inode, value, before.as_deref()),
             Effect::ClearConflict { inode } => self.clear_known_conflicts(*inode),
-            Effect::Discard { .. } | Effect::Lock { .. } | Effect::EndSessions { .. } | Effect::Control(_) => Ok(()),
+            Effect::Discard { .. }
+            | Effect::Lock { .. }
+            | Effect::EndSessions { .. }
+            | Effect::Control(_) => Ok(()),
         }
     }
 

@@ -15,7 +15,9 @@ pub fn has_contested(records: &dyn Records) -> bool {
 
 /// Whether a removed link or directory can still come back. Such an orphan must not be collected.
 pub fn has_history(records: &dyn Records, inode: InodeId) -> bool {
-    [Table::RemovedLinks, Table::RemovedNodes].iter().any(|removed| table::has_any(records, &removed.of(inode)))
+    [Table::RemovedLinks, Table::RemovedNodes]
+        .iter()
+        .any(|removed| table::has_any(records, &removed.of(inode)))
 }
 
 /// Whether a merge can still undo this write.

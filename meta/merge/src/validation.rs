@@ -133,10 +133,15 @@ impl Check {
 }
 
 fn check_ranges(write: &FileWrite) -> Result<()> {
-    let ends_by = |range: &ByteRange, limit: u64| range.offset.checked_add(range.length).is_some_and(|end| end <= limit);
+    let ends_by = |range: &ByteRange, limit: u64| {
+        range.offset.checked_add(range.length).is_some_and(|end| end <= limit)
+    };
     require(write.size <= SIZE_MAX && write.payload_bytes() <= SIZE_MAX, "the size of a file")?;
     require(write.hole.is_none_or(|hole| ends_by(&hole, u64::MAX)), "the hole of a write")?;
-    require(write.ranges.iter().all(|range| range.length > 0 && ends_by(range, write.size)), "a range of a write")
+    require(
+        write.ranges.iter().all(|range| range.length > 0 && ends_by(range, write.size)),
+        "a range of a write",
+    )
 }
 
 fn check_attribute(inode: InodeId, value: &Attribute) -> Result<()> {
@@ -145,9 +150,14 @@ fn check_attribute(inode: InodeId, value: &Attribute) -> Result<()> {
         Attribute::Permissions { mode, access_acl, default_acl, .. } => {
             require(*mode <= 0o7777, "a mode")?;
             require(is_directory || default_acl.is_empty(), "a file has a default ACL")?;
-            require([access_acl, default_acl].iter().all(|acl| acl.is_empty() || Acl::decode(acl).is_ok()), "an ACL")
+            require(
+                [access_acl, default_acl].iter().all(|acl| acl.is_empty() || Acl::decode(acl).is_ok()),
+                "an ACL",
+            )
         }
-        Attribute::Quota(limits) => require(limits.is_valid() && (is_directory || limits.is_unlimited()), "a quota"),
+        Attribute::Quota(limits) => {
+            require(limits.is_valid() && (is_directory || limits.is_unlimited()), "a quota")
+        }
         Attribute::Xattr { name, value } => {
             let fits = value.as_ref().is_none_or(|value| value.len() <= XATTR_VALUE_BYTES_MAX);
             require(fits && name.acl_kind().is_none(), "an extended attribute")

@@ -24,7 +24,9 @@ impl Member {
     /// Of all members that count for the horizon.
     pub(crate) fn acknowledgements(&self) -> impl Iterator<Item = (MemberId, &Vector)> {
         let members = self.roster.members.iter();
-        members.map(move |(id, enrolled)| (*id, if *id == self.id { &self.vector } else { &enrolled.acknowledged }))
+        members.map(move |(id, enrolled)| {
+            (*id, if *id == self.id { &self.vector } else { &enrolled.acknowledged })
+        })
     }
 
     /// Whether local changes are refused. A volume with a home drops its oldest changes instead.
@@ -33,11 +35,13 @@ impl Member {
     }
 
     fn exceeds_limits(&self, history_bytes: u64, held_bytes: u64) -> bool {
-        self.log.bytes.saturating_add(history_bytes) > self.settings.backlog_bytes_max || held_bytes > self.limits.held_bytes_max
+        self.log.bytes.saturating_add(history_bytes) > self.settings.backlog_bytes_max
+            || held_bytes > self.limits.held_bytes_max
     }
 
     pub fn can_trim(&self, records: &dyn Records, held_bytes: u64) -> bool {
-        self.trims() && (!self.finished_removals().is_empty() || self.next_to_trim(records, held_bytes).is_some())
+        self.trims()
+            && (!self.finished_removals().is_empty() || self.next_to_trim(records, held_bytes).is_some())
     }
 
     /// Raises the horizon, and returns the changes that leave the log.
@@ -72,7 +76,9 @@ impl Member {
         let mut finished = Vec::new();
         for (id, enrolled) in &self.roster.members {
             let Some(removal) = &enrolled.removal else { continue };
-            let is_known = self.acknowledgements().all(|(other, vector)| self.roster.peer(other).is_none() || vector.covers(removal));
+            let is_known = self
+                .acknowledgements()
+                .all(|(other, vector)| self.roster.peer(other).is_none() || vector.covers(removal));
             if plant!("removed-member-ignored-at-once", is_known, true) {
                 finished.push(*id);
             } else if plant!("removals-judged-one-by-one", true, false) {

@@ -9,8 +9,8 @@ use mooseng_core::id::RegionId;
 use mooseng_core::time::WallTime;
 use mooseng_core::{fields, plant};
 use mooseng_volume::{
-    Ballot, Change, Control, Effect, Epoch, MemberId, Mode, Peer, Phase, Position, Progress, Records, RecordsMut,
-    VolumeError,
+    Ballot, Change, Control, Effect, Epoch, MemberId, Mode, Peer, Phase, Position, Progress, Records,
+    RecordsMut, VolumeError,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,7 +42,10 @@ impl Member {
     }
 
     pub(crate) fn follow(&mut self, epoch: Epoch) -> Result<(), VolumeError> {
-        require(self.mode != Mode::Convergent && epoch.number < COUNT_MAX && self.may_follow(epoch), VolumeError::NotHome)?;
+        require(
+            self.mode != Mode::Convergent && epoch.number < COUNT_MAX && self.may_follow(epoch),
+            VolumeError::NotHome,
+        )?;
         self.promised = epoch;
         Ok(())
     }
@@ -79,12 +82,19 @@ impl Member {
     pub(crate) fn vote(&mut self, ballot: &Ballot) -> Result<(), VolumeError> {
         let epoch = ballot.epoch;
         refuse_unless(self.mode == Mode::Strong && !self.is_cache(), "this member has no vote")?;
-        let own = self.voting_position().ok_or_else(|| VolumeError::Refused("this member has no vote".to_owned()))?;
-        refuse_unless(epoch.home != self.region || self.phase == Phase::Active, "this member is no candidate")?;
-        let is_repeated = plant!("vote-twice", epoch == self.voted, true) && epoch.number == self.promised.number;
+        let own = self
+            .voting_position()
+            .ok_or_else(|| VolumeError::Refused("this member has no vote".to_owned()))?;
+        refuse_unless(
+            epoch.home != self.region || self.phase == Phase::Active,
+            "this member is no candidate",
+        )?;
+        let is_repeated =
+            plant!("vote-twice", epoch == self.voted, true) && epoch.number == self.promised.number;
         let is_new = epoch.number > self.promised.number && epoch.number < COUNT_MAX;
         refuse_unless(is_new || is_repeated, "this member has voted in that epoch or a later one")?;
-        let is_fit = plant!("vote-compares-only-length", ballot.position >= own, ballot.position.number >= own.number);
+        let is_fit =
+            plant!("vote-compares-only-length", ballot.position >= own, ballot.position.number >= own.number);
         refuse_unless(plant!("vote-ignores-position", is_fit, true), "the candidate lacks changes")?;
         if is_new && !ballot.is_pre_vote {
             self.promised = epoch;
@@ -115,19 +125,27 @@ impl Member {
         require(is_new && epoch >= self.promised, VolumeError::NotHome)?;
         self.promised = epoch;
         self.phase = Phase::Active;
-        let others = self.roster.peers().map(|(id, _)| id).filter(|id| *id != self.id && removed.contains(id));
+        let others =
+            self.roster.peers().map(|(id, _)| id).filter(|id| *id != self.id && removed.contains(id));
         let effects = takeover_effects(others);
         self.make(records, time, effects, None);
         Ok(())
     }
 
     /// Makes a restored state the source for all. Its old id has made changes that it lacks.
-    fn start_alone(&mut self, records: &mut dyn RecordsMut, time: WallTime, id: MemberId) -> Result<(), VolumeError> {
+    fn start_alone(
+        &mut self,
+        records: &mut dyn RecordsMut,
+        time: WallTime,
+        id: MemberId,
+    ) -> Result<(), VolumeError> {
         if id == self.id && self.phase == Phase::Active {
             return Ok(());
         }
         refuse_unless(self.phase == Phase::Restored, "a convergent volume has no home")?;
-        let is_used = id == MemberId::HOME || self.roster.members.contains_key(&id) || self.roster.removed.contains(&id);
+        let is_used = id == MemberId::HOME
+            || self.roster.members.contains_key(&id)
+            || self.roster.removed.contains(&id);
         refuse_unless(!is_used, "the new member id is in use; try again")?;
         let region_name = self.region_names.get(&self.region).cloned().ok_or(VolumeError::NotMember)?;
         let peer = Peer { region: self.region, region_name, is_cache: false };
@@ -150,7 +168,10 @@ impl Member {
         }
         let agreeing = |id: MemberId| {
             let peer = heard.get(&id).filter(|peer| peer.volume == self.volume && takes_part(&peer.phase))?;
-            self.log.agrees(records, peer, MemberId::HOME).unwrap_or(peer.position.epoch == epoch).then_some(peer)
+            self.log
+                .agrees(records, peer, MemberId::HOME)
+                .unwrap_or(peer.position.epoch == epoch)
+                .then_some(peer)
         };
         // A member that has promised a later epoch may have got its last changes after its vote.
         let counted = self.majority_number(|id, region| {
@@ -173,13 +194,17 @@ impl Member {
     /// `apply` cannot ask what the leader has heard, so it goes by the logged acknowledgements.
     pub(crate) fn is_logged_as_safe(&self, number: u64) -> bool {
         let vectors: BTreeMap<_, _> = self.acknowledgements().collect();
-        let counted = self.majority_number(|id, _| vectors.get(&id).map_or(0, |vector| vector.get(MemberId::HOME)));
+        let counted =
+            self.majority_number(|id, _| vectors.get(&id).map_or(0, |vector| vector.get(MemberId::HOME)));
         counted >= number.max(self.term.first)
     }
 
     /// Voters change one at a time, so that any two majorities overlap.
     pub(crate) fn check_voters_may_change(&self) -> Result<(), VolumeError> {
-        require(self.mode != Mode::Strong || self.is_logged_as_safe(self.term.voters_changed), VolumeError::Busy)
+        require(
+            self.mode != Mode::Strong || self.is_logged_as_safe(self.term.voters_changed),
+            VolumeError::Busy,
+        )
     }
 }
 

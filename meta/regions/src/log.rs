@@ -6,8 +6,8 @@ use mooseng_core::codec::Field;
 use mooseng_core::time::{HybridClock, Stamp, WallTime};
 use mooseng_core::{fields, plant};
 use mooseng_volume::{
-    BATCH_BYTES_MAX, BATCH_CHANGES_MAX, Batch, Change, ChangeId, Effect, Epoch, FileWrite, MemberId, Mode, Origin,
-    Progress, Records, RecordsMut, Vector, Version, VolumeError,
+    BATCH_BYTES_MAX, BATCH_CHANGES_MAX, Batch, Change, ChangeId, Effect, Epoch, FileWrite, MemberId, Mode,
+    Origin, Progress, Records, RecordsMut, Vector, Version, VolumeError,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -75,7 +75,10 @@ fn read_change(records: &dyn Records, id: ChangeId) -> Option<(Change, usize)> {
 impl Log {
     /// Checks the log of an image.
     pub(crate) fn fits(&self, vector: &Vector) -> bool {
-        let lasts = self.streams.iter().map(|(maker, stream)| ChangeId { member: *maker, number: stream.last.number });
+        let lasts = self
+            .streams
+            .iter()
+            .map(|(maker, stream)| ChangeId { member: *maker, number: stream.last.number });
         let is_valid = |stream: &Stream| (stream.trimmed.number..COUNT_MAX).contains(&stream.last.number);
         self.clock.0 < COUNT_MAX && lasts.eq(vector.latest()) && self.streams.values().all(is_valid)
     }
@@ -88,13 +91,18 @@ impl Log {
     pub(crate) fn line(&self, records: &dyn Records, id: ChangeId) -> Option<Line> {
         let stream = self.streams.get(&id.member).filter(|stream| id.number <= stream.last.number)?;
         let at_hand = [stream.last, stream.trimmed].into_iter().find(|line| line.number == id.number);
-        at_hand.or_else(|| Line::from_bytes(&records.record(&key(LINES, id))?).ok().filter(|line| line.number == id.number))
+        at_hand.or_else(|| {
+            Line::from_bytes(&records.record(&key(LINES, id))?).ok().filter(|line| line.number == id.number)
+        })
     }
 
     /// The first logged change of each maker that `vector` lacks.
     pub(crate) fn heads(&self, records: &dyn Records, vector: &Vector) -> BTreeSet<(Stamp, ChangeId)> {
         let heads = self.streams.iter().filter_map(|(maker, stream)| {
-            self.next(records, ChangeId { member: *maker, number: vector.get(*maker).max(stream.trimmed.number) })
+            self.next(
+                records,
+                ChangeId { member: *maker, number: vector.get(*maker).max(stream.trimmed.number) },
+            )
         });
         heads.collect()
     }
@@ -146,7 +154,13 @@ impl Member {
     }
 
     /// Makes and appends a change. The caller has checked [`Self::makes_changes`].
-    pub fn make(&mut self, records: &mut dyn RecordsMut, time: WallTime, effects: Vec<Effect>, origin: Option<Origin>) -> Change {
+    pub fn make(
+        &mut self,
+        records: &mut dyn RecordsMut,
+        time: WallTime,
+        effects: Vec<Effect>,
+        origin: Option<Origin>,
+    ) -> Change {
         let member = self.maker();
         let mut clock = HybridClock::default();
         clock.witness(self.log.clock);
@@ -176,7 +190,10 @@ impl Member {
         let is_judged = self.mode == Mode::Convergent || batch.epoch == self.position.epoch;
         let is_removed = is_judged && self.roster.removed.contains(&batch.sender);
         if is_removed {
-            return refuse_unless(plant!("removed-member-still-sends", false, true), "the sender was removed from the volume");
+            return refuse_unless(
+                plant!("removed-member-still-sends", false, true),
+                "the sender was removed from the volume",
+            );
         }
         if self.mode == Mode::Convergent {
             return require(self.roster.peer(batch.sender).is_some(), VolumeError::Busy);
@@ -189,7 +206,9 @@ impl Member {
         let id = change.id;
         check((id.member == MemberId::HOME) == (self.mode != Mode::Convergent), "the maker of a change")?;
         if self.vector.has(id) {
-            require_same_history(self.log.line(records, id).is_none_or(|line| line.hash == change.running_hash()))?;
+            require_same_history(
+                self.log.line(records, id).is_none_or(|line| line.hash == change.running_hash()),
+            )?;
             return Ok(Verdict::Duplicate);
         }
         // Only a member whose disks were rolled back lacks a change of its own.
@@ -204,7 +223,10 @@ impl Member {
         let causes = change.seen.latest().filter_map(|cause| self.log.line(records, cause));
         let floor = causes.map(|cause| cause.stamp).fold(self.horizon, Stamp::max);
         check(change.stamp > floor && change.stamp.0 < COUNT_MAX, "the stamp of a change")?;
-        check(change.writes().all(|write| !self.has_logged(records, write.version)), "a version is written twice")?;
+        check(
+            change.writes().all(|write| !self.has_logged(records, write.version)),
+            "a version is written twice",
+        )?;
         if self.mode == Mode::Convergent {
             check(self.roster.members.contains_key(&id.member), "the maker of a change")?;
             check(change.epoch == Epoch::default() && change.origin.is_none(), "the volume has no home")?;
@@ -222,7 +244,8 @@ impl Member {
         let stream = self.log.streams.entry(change.id.member).or_default();
         let sent = change.writes().map(FileWrite::payload_bytes).fold(size, u64::saturating_add);
         let total_bytes = stream.last.total_bytes.saturating_add(sent);
-        stream.last = Line { number: change.id.number, stamp: change.stamp, hash: change.running_hash(), total_bytes };
+        stream.last =
+            Line { number: change.id.number, stamp: change.stamp, hash: change.running_hash(), total_bytes };
         records.set_record(&key(LINES, change.id), Some(stream.last.to_bytes()));
         records.set_record(&key(CHANGES, change.id), Some(bytes));
         for write in change.writes() {
@@ -246,7 +269,12 @@ impl Member {
     }
 
     /// The next batch for a member that has, or is about to get, the changes up to `after`.
-    pub fn changes(&self, records: &dyn Records, puller: &Progress, after: &Vector) -> Result<Batch, VolumeError> {
+    pub fn changes(
+        &self,
+        records: &dyn Records,
+        puller: &Progress,
+        after: &Vector,
+    ) -> Result<Batch, VolumeError> {
         self.check_puller(records, puller)?;
         let mut start = after.clone();
         start.join(&puller.vector);
@@ -254,7 +282,8 @@ impl Member {
         let mut changes = Vec::new();
         let mut bytes = 0;
         for id in self.log.beyond(records, &start).take(BATCH_CHANGES_MAX) {
-            let (change, size) = read_change(records, id).ok_or_else(|| malformed("a record of the change log"))?;
+            let (change, size) =
+                read_change(records, id).ok_or_else(|| malformed("a record of the change log"))?;
             bytes += size;
             if bytes > BATCH_BYTES_MAX && !changes.is_empty() {
                 break;
@@ -275,14 +304,20 @@ impl Member {
                 || (self.mode == Mode::Convergent && self.roster.removed.contains(&puller.member));
             return Err(if is_certain { VolumeError::NotMember } else { VolumeError::Busy });
         }
-        let has_tail = puller.position.epoch < self.position.epoch && puller.position.number >= self.term.first.max(1);
-        let differs = puller.vector.latest().any(|last| self.log.agrees(records, puller, last.member) == Some(false));
+        let has_tail =
+            puller.position.epoch < self.position.epoch && puller.position.number >= self.term.first.max(1);
+        let differs =
+            puller.vector.latest().any(|last| self.log.agrees(records, puller, last.member) == Some(false));
         require_same_history(!has_tail && !differs)
     }
 
     /// The logged changes that a member with the vector `source` lacks.
     pub fn unsent(&self, records: &dyn Records, source: &Vector) -> Vec<Change> {
-        self.log.beyond(records, source).filter_map(|id| read_change(records, id)).map(|(change, _)| change).collect()
+        self.log
+            .beyond(records, source)
+            .filter_map(|id| read_change(records, id))
+            .map(|(change, _)| change)
+            .collect()
     }
 }
 

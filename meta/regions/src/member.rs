@@ -10,8 +10,8 @@ use mooseng_core::fields;
 use mooseng_core::id::RegionId;
 use mooseng_core::time::{Stamp, WallTime};
 use mooseng_volume::{
-    Epoch, LocalLimits, MemberCommand, MemberId, MemberStatus, Mode, NewMember, Phase, Position, Progress, Records,
-    RecordsMut, Settings, Vector, VolumeError, VolumeKey,
+    Epoch, LocalLimits, MemberCommand, MemberId, MemberStatus, Mode, NewMember, Phase, Position, Progress,
+    Records, RecordsMut, Settings, Vector, VolumeError, VolumeKey,
 };
 use std::collections::BTreeMap;
 
@@ -87,10 +87,16 @@ impl Member {
 
     /// Whether operations run here.
     pub fn makes_changes(&self) -> bool {
-        self.phase == Phase::Active && (self.mode == Mode::Convergent || (self.is_home() && self.term.successor.is_none()))
+        self.phase == Phase::Active
+            && (self.mode == Mode::Convergent || (self.is_home() && self.term.successor.is_none()))
     }
 
-    pub fn execute(&mut self, records: &mut dyn RecordsMut, time: WallTime, command: &MemberCommand) -> Result<(), VolumeError> {
+    pub fn execute(
+        &mut self,
+        records: &mut dyn RecordsMut,
+        time: WallTime,
+        command: &MemberCommand,
+    ) -> Result<(), VolumeError> {
         match command {
             MemberCommand::Control(control) => self.control(records, time, control),
             MemberCommand::Acknowledge(vectors) => self.acknowledge(vectors),
@@ -99,7 +105,10 @@ impl Member {
             MemberCommand::TakeOver { epoch, removed } => self.take_over(records, time, *epoch, removed),
             MemberCommand::SetLimits(limits) => {
                 let keeps_kind = limits.cache_bytes_max.is_some() == self.is_cache();
-                refuse_unless(keeps_kind, "cache size: to become a cache or a full member, leave the volume and join again")?;
+                refuse_unless(
+                    keeps_kind,
+                    "cache size: to become a cache or a full member, leave the volume and join again",
+                )?;
                 self.limits = *limits;
                 Ok(())
             }
@@ -114,7 +123,10 @@ impl Member {
             (Phase::Dropped, _) => false,
             (_, Phase::Dropped | Phase::Restored) => true,
             (_, Phase::Joining) | (Phase::Active, Phase::Leaving) => {
-                refuse_unless(!is_writing_home, "this region is the home; run `mooseng volume promote` in another")?;
+                refuse_unless(
+                    !is_writing_home,
+                    "this region is the home; run `mooseng volume promote` in another",
+                )?;
                 true
             }
             (Phase::Restored, _) => false,
@@ -143,7 +155,10 @@ impl Member {
         let position = source.position;
         check(position.number == source.vector.get(MemberId::HOME), "the position of an image")?;
         check(position.epoch.number < COUNT_MAX, "the epoch of an image")?;
-        require(source.roster.peer(id).is_some_and(|peer| peer.region == self.region), VolumeError::NotMember)?;
+        require(
+            source.roster.peer(id).is_some_and(|peer| peer.region == self.region),
+            VolumeError::NotMember,
+        )?;
         // A deposed home may lack changes that this member has helped to make safe.
         let last_position = self.voting_position();
         require(self.mode != Mode::Strong || last_position <= Some(position), VolumeError::NotHome)?;
@@ -181,7 +196,8 @@ impl Member {
 
     /// The caller fills in `held_bytes` and `conflicts`.
     pub fn status(&self, records: &dyn Records) -> MemberStatus {
-        let others = self.acknowledgements().filter(|(id, _)| *id != self.id && self.roster.peer(*id).is_some());
+        let others =
+            self.acknowledgements().filter(|(id, _)| *id != self.id && self.roster.peer(*id).is_some());
         MemberStatus {
             progress: self.progress(),
             mode: self.mode,

@@ -7,8 +7,8 @@ use mooseng_core::id::RegionId;
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::time::{Stamp, WallTime};
 use mooseng_volume::{
-    CHANGE_LEVEL, Change, Control, Effect, MEMBERS_MAX, MemberId, Mode, Peer, Phase, RecordsMut, Settings, Vector,
-    VolumeError,
+    CHANGE_LEVEL, Change, Control, Effect, MEMBERS_MAX, MemberId, Mode, Peer, Phase, RecordsMut, Settings,
+    Vector, VolumeError,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,7 +50,10 @@ impl Roster {
 
     /// The members that are not removed.
     pub(crate) fn peers(&self) -> impl Iterator<Item = (MemberId, &Peer)> {
-        self.members.iter().filter(|(_, enrolled)| enrolled.removal.is_none()).map(|(id, enrolled)| (*id, &enrolled.peer))
+        self.members
+            .iter()
+            .filter(|(_, enrolled)| enrolled.removal.is_none())
+            .map(|(id, enrolled)| (*id, &enrolled.peer))
     }
 
     pub(crate) fn peer(&self, id: MemberId) -> Option<&Peer> {
@@ -73,7 +76,12 @@ pub(crate) fn is_region_name(name: &str) -> bool {
 
 impl Member {
     /// Makes a change, unless the control is in force already.
-    pub(crate) fn control(&mut self, records: &mut dyn RecordsMut, time: WallTime, control: &Control) -> Result<(), VolumeError> {
+    pub(crate) fn control(
+        &mut self,
+        records: &mut dyn RecordsMut,
+        time: WallTime,
+        control: &Control,
+    ) -> Result<(), VolumeError> {
         if matches!(control, Control::HandOver { successor } if self.term.successor == Some(*successor)) {
             return Ok(());
         }
@@ -102,15 +110,25 @@ impl Member {
     }
 
     fn check_add(&self, id: MemberId, peer: &Peer) -> Result<(), VolumeError> {
-        refuse_unless(self.settings.invited.contains(&peer.region), "the region is not invited; see `mooseng volume set`")?;
+        refuse_unless(
+            self.settings.invited.contains(&peer.region),
+            "the region is not invited; see `mooseng volume set`",
+        )?;
         refuse_unless(peer.region != self.region, "a region cannot add itself")?;
         refuse_unless(self.is_valid_add(id, peer), "the id or the region of the new member is invalid")?;
         let replaces = self.roster.peers().any(|(_, other)| other.region == peer.region);
         // A late repetition must not replace the successor of its member.
         let may_return = self.mode != Mode::Convergent && !replaces;
         require(may_return || !self.roster.removed.contains(&id), VolumeError::NotMember)?;
-        refuse_unless(replaces || self.roster.peers().count() < MEMBERS_MAX, "the volume has 16 members; remove one")?;
-        if self.roster.has_voter_in(peer.region) == peer.is_cache { self.check_voters_may_change() } else { Ok(()) }
+        refuse_unless(
+            replaces || self.roster.peers().count() < MEMBERS_MAX,
+            "the volume has 16 members; remove one",
+        )?;
+        if self.roster.has_voter_in(peer.region) == peer.is_cache {
+            self.check_voters_may_change()
+        } else {
+            Ok(())
+        }
     }
 
     fn is_valid_add(&self, id: MemberId, peer: &Peer) -> bool {
@@ -124,7 +142,11 @@ impl Member {
         refuse_unless(!is_home, "this region is the home; run `mooseng volume promote` in another")?;
         let keeps_data = self.roster.voters().any(|(other, _)| other != id);
         refuse_unless(keeps_data, "this is the last full member; run `mooseng volume rm`")?;
-        if self.roster.voters().any(|(other, _)| other == id) { self.check_voters_may_change() } else { Ok(()) }
+        if self.roster.voters().any(|(other, _)| other == id) {
+            self.check_voters_may_change()
+        } else {
+            Ok(())
+        }
     }
 
     fn check_settings(&self, settings: &Settings) -> Result<(), VolumeError> {
@@ -137,8 +159,12 @@ impl Member {
     /// Checks the effects of another member's change that concern no file.
     pub(crate) fn check_controls(&self, change: &Change) -> Result<(), VolumeError> {
         change.effects.iter().try_for_each(|effect| match effect {
-            Effect::Control(Control::Add { member, peer }) => check(self.is_valid_add(*member, peer), "a new member"),
-            Effect::Control(Control::Configure(settings)) => check(settings.level <= CHANGE_LEVEL, "the level"),
+            Effect::Control(Control::Add { member, peer }) => {
+                check(self.is_valid_add(*member, peer), "a new member")
+            }
+            Effect::Control(Control::Configure(settings)) => {
+                check(settings.level <= CHANGE_LEVEL, "the level")
+            }
             Effect::Control(Control::HandOver { .. }) | Effect::Lock { .. } | Effect::EndSessions { .. } => {
                 check(self.mode != Mode::Convergent, "the volume has no home")
             }
@@ -176,7 +202,8 @@ impl Member {
         *latest = (*latest).max((change.marker(), id));
         let winner = latest.1;
         let of_region = self.roster.peers().filter(|(_, other)| other.region == peer.region);
-        let replaced: Vec<MemberId> = of_region.map(|(other, _)| other).filter(|other| *other != winner).collect();
+        let replaced: Vec<MemberId> =
+            of_region.map(|(other, _)| other).filter(|other| *other != winner).collect();
         for other in replaced {
             self.expel(change, other);
         }
