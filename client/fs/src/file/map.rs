@@ -135,7 +135,7 @@ mod tests {
         let (mut maps, at) = (MapCache::default(), CHUNK_BYTES + (1 << 20));
         assert_eq!(maps.query_range(at, at + 1), (at, 2 * CHUNK_BYTES));
         let one_extent = |bytes| {
-            let size = crate::file::Size { bytes, version: 1 };
+            let size = crate::file::Size { bytes, version: 1, replacements: 0 };
             RangeMap { size, extents: map(1, 2).extents, slices: Vec::new(), end: CHUNK_BYTES }
         };
         maps.measure(0, &one_extent(4_096));

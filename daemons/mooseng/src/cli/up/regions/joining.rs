@@ -64,7 +64,7 @@ async fn set_up(data: &Path, regions: &[Region]) -> Result<Vec<Namespace>, CliEr
     let marker = data.join(JOINED);
     let result = if marker.exists() { Ok(()) } else { federate(regions, &sessions).await };
     for namespace in &sessions {
-        let _ = namespace.session.close().await;
+        let _ = namespace.session.clone().close().await;
     }
     result?;
     std::fs::write(&marker, "").map_err(failure_at(&marker))?;
