@@ -26,5 +26,5 @@ pub use request::{
     Forwarded, ForwardedCall, InodeDigest, ListedConflict, MemberCommand, Missing, Payload, Source, Stored,
     VolumeCommand, VolumeQuery, VolumeReply, VolumeRequest, Work,
 };
-pub use tree::{Conflict, ConflictKind, Records, RecordsMut, TreeEdit, VolumeStore};
+pub use tree::{Conflict, ConflictKind, Keep, Records, RecordsMut, TreeEdit, VolumeStore};
 pub use vector::{ChangeId, Epoch, MemberId, Position, Vector};

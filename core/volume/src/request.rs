@@ -1,7 +1,7 @@
 //! What gateways and operators ask of the leader that owns a volume.
 
 use crate::{
-    Ballot, Batch, ByteRange, Conflict, Control, Epoch, LocalLimits, MemberId, MemberStatus, NewMember,
+    Ballot, Batch, ByteRange, Conflict, Control, Epoch, Keep, LocalLimits, MemberId, MemberStatus, NewMember,
     Phase, Position, Progress, RequestId, Vector, Version, VolumeError,
 };
 use bytes::Bytes;
@@ -140,7 +140,11 @@ pub enum VolumeCommand {
         stored: Stored,
     },
     DropLocks(RegionId),
-    ClearConflict(InodeId),
+    /// Renames or removes the inode if the conflict is still listed like this, and clears the record.
+    Resolve {
+        conflict: Box<Conflict>,
+        keep: Keep,
+    },
     /// Pieces count from 0. The member takes the id `member`.
     Load {
         image: u64,
@@ -167,7 +171,7 @@ fields!(enum VolumeCommand {
     4 => Merge { batch, payloads },
     5 => Execute { epoch, forwarded, stored },
     6 => DropLocks(inner),
-    7 => ClearConflict(inner),
+    7 => Resolve { conflict, keep },
     8 => Load { image, member, number, piece, is_last },
     9 => Fill { source, stored },
     10 => Evict(inner),

@@ -143,3 +143,35 @@ pub struct Conflict {
 }
 
 fields!(struct Conflict { kind, inode, place, wanted, stamp });
+
+/// An operator's decision about a conflict.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Keep {
+    /// The listed file or directory.
+    This,
+    /// What it has lost against: another file, a removal or a move.
+    Other,
+    Both,
+}
+
+fields!(enum Keep { 1 => This, 2 => Other, 3 => Both });
+
+impl std::str::FromStr for Keep {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text {
+            "this" => Ok(Self::This),
+            "other" => Ok(Self::Other),
+            "both" => Ok(Self::Both),
+            _ => Err("use this, other or both"),
+        }
+    }
+}
+
+impl Keep {
+    /// Whether the caller must copy the file to /lost+found before it resolves the conflict.
+    pub fn needs_copy(self, conflict: &Conflict) -> bool {
+        conflict.kind == ConflictKind::Unsent && self != Self::Other
+    }
+}

@@ -47,6 +47,12 @@ pub fn conflicts(records: &dyn Records, after: Option<InodeId>, limit: usize) ->
     found
 }
 
+/// What [`conflicts`] lists for this inode.
+pub fn conflict_of(records: &dyn Records, inode: InodeId) -> Option<Conflict> {
+    let listed = table::get::<Listed>(records, &Table::Conflicts.of(inode)).ok()??;
+    Some(conflict(records, inode, listed.reasons.first()?))
+}
+
 fn conflict(records: &dyn Records, inode: InodeId, reason: &Reason) -> Conflict {
     let claim = ClaimId { place: reason.wanted.clone(), added: reason.dot, inode, tag: reason.tag };
     let shown = crate::queries::shown_at(records, &claim).or_else(|| place(records, inode));

@@ -56,9 +56,9 @@ fn decode<T: Field>(body: &[u8]) -> Result<T, Status> {
 fn may_propose(command: &VolumeCommand, is_operator: bool) -> bool {
     match command {
         VolumeCommand::Evict(_) | VolumeCommand::Continue => false,
-        VolumeCommand::Create(_) | VolumeCommand::Member(MemberCommand::SetPhase(Phase::Dropped)) => {
-            is_operator
-        }
+        VolumeCommand::Create(_)
+        | VolumeCommand::Resolve { .. }
+        | VolumeCommand::Member(MemberCommand::SetPhase(Phase::Dropped)) => is_operator,
         _ => true,
     }
 }

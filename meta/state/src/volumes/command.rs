@@ -3,7 +3,7 @@
 use super::change::edited_by;
 use super::forward::decode_op;
 use super::load::Piece;
-use super::records::{Number, Table};
+use super::records::Number;
 use super::{Volume, stop};
 use crate::command::Reply;
 use crate::{Inode, SliceState, State, data, fields};
@@ -170,8 +170,9 @@ impl Volume<'_> {
                 })?;
             }
             VolumeCommand::DropLocks(region) => self.order_lock_drop(member, *region)?,
-            VolumeCommand::ClearConflict(inode) => {
-                *altered = self.atomically(member, |volume, member| volume.clear_conflict(member, *inode))?;
+            VolumeCommand::Resolve { conflict, keep } => {
+                *altered = self
+                    .atomically(member, |volume, member| volume.resolve_conflict(member, conflict, *keep))?;
             }
             VolumeCommand::Load { image, member: id, number, piece, is_last } => {
                 let piece =
@@ -237,22 +238,5 @@ impl Volume<'_> {
             self.make_change(member, vec![Effect::EndSessions { region, session: None }], None)?;
         }
         Ok(())
-    }
-
-    fn clear_conflict(
-        &mut self,
-        member: &mut Member,
-        inode: InodeId,
-    ) -> Result<BTreeSet<InodeId>, VolumeError> {
-        if self.view().has(Table::Saved, &[inode.raw()]) {
-            self.remove(Table::Saved, &[inode.raw()]);
-            self.change_number(Number::Saved, |count| count.saturating_sub(1));
-        } else if self.view().is_inside(inode) && mooseng_meta_merge::conflicts_count(&self.view()) > 0 {
-            if !member.makes_changes() {
-                return Err(VolumeError::Refused("the volume is read-only in this region".into()));
-            }
-            return self.make_change(member, vec![Effect::ClearConflict { inode }], None);
-        }
-        Ok(BTreeSet::new())
     }
 }

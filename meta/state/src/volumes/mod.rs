@@ -29,6 +29,7 @@ mod query;
 mod queue;
 mod records;
 mod remote;
+mod resolve;
 mod space;
 #[cfg(test)]
 mod tests;

@@ -1,0 +1,108 @@
+//! Resolves a conflict. The check and the removal are one log entry, so no program can put another file in between.
+
+use super::Volume;
+use super::local::Call;
+use super::records::{Number, Table};
+use crate::apply::{ApplyContext, DataMode};
+use mooseng_core::id::{IdKind, InodeId, SessionId};
+use mooseng_core::namespace::{Caller, Op, RenameMode};
+use mooseng_meta_merge::conflict_of;
+use mooseng_meta_regions::Member;
+use mooseng_volume::{Conflict, ConflictKind, Effect, Keep, VolumeError};
+use std::collections::BTreeSet;
+
+impl Volume<'_> {
+    /// Returns the altered inodes.
+    pub(super) fn resolve_conflict(
+        &mut self,
+        member: &mut Member,
+        conflict: &Conflict,
+        keep: Keep,
+    ) -> Result<BTreeSet<InodeId>, VolumeError> {
+        let inode = conflict.inode;
+        let mut altered = BTreeSet::new();
+        if conflict.kind == ConflictKind::Unsent {
+            if self.view().has(Table::Saved, &[inode.raw()]) {
+                self.remove(Table::Saved, &[inode.raw()]);
+                self.change_number(Number::Saved, |count| count.saturating_sub(1));
+            }
+            return Ok(altered);
+        }
+        let view = self.view();
+        let op = plan(conflict, keep, view.lookup(&conflict.place), view.lookup(&conflict.wanted))?;
+        if conflict_of(&view, inode).as_ref() != Some(conflict) {
+            // A repetition finds nothing left to do.
+            return if op.is_none() { Ok(altered) } else { Err(changed()) };
+        }
+        if !member.makes_changes() {
+            return Err(VolumeError::Refused("the volume is read-only in this region".into()));
+        }
+        if let Some(op) = op {
+            altered = self.execute_as_root(member, &op)?;
+        }
+        altered.extend(self.make_change(member, vec![Effect::ClearConflict { inode }], None)?);
+        Ok(altered)
+    }
+
+    fn execute_as_root(&mut self, member: &mut Member, op: &Op) -> Result<BTreeSet<InodeId>, VolumeError> {
+        let named = self.view().inodes_of(op);
+        let caller = Caller::ROOT;
+        let ctx = ApplyContext {
+            time: self.time,
+            region: self.region.get(),
+            session: SessionId(0),
+            caller: &caller,
+            new_inode: None,
+            paths: None,
+            data: DataMode::Direct,
+        };
+        let (outcome, altered) =
+            self.execute_call(member, &Call { ctx, op, forwarded: None, payload: &[] })?;
+        if self.state.shortage.take().is_some() {
+            return Err(VolumeError::Busy);
+        }
+        outcome.map_err(|refusal| VolumeError::Refused(refusal.to_string()))?;
+        Ok(&named | &altered)
+    }
+}
+
+fn changed() -> VolumeError {
+    let line = "the names have changed since the conflict; arrange the files by hand, and then keep `both`";
+    VolumeError::Refused(line.into())
+}
+
+/// `shown` and `rival` are the inodes that the conflict's place and its wanted place have now.
+fn plan(
+    conflict: &Conflict,
+    keep: Keep,
+    shown: Option<InodeId>,
+    rival: Option<InodeId>,
+) -> Result<Option<Op>, VolumeError> {
+    let Conflict { kind, inode, place, wanted, .. } = conflict;
+    let is_shown = shown == Some(*inode);
+    let has_won = rival == Some(*inode);
+    let rename = |mode| Op::Rename {
+        source_parent: place.directory,
+        source_name: place.name.clone(),
+        target_parent: wanted.directory,
+        target_name: wanted.name.clone(),
+        mode,
+    };
+    let remove = match inode.kind() {
+        IdKind::File => Op::Unlink { parent: place.directory, name: place.name.clone() },
+        IdKind::Directory => Op::Rmdir { parent: place.directory, name: place.name.clone() },
+    };
+    match (kind, keep) {
+        (ConflictKind::Unsent, _) | (_, Keep::Both) | (ConflictKind::SkippedMove, Keep::This) => Ok(None),
+        (ConflictKind::SkippedMove, Keep::Other) if has_won => Ok(None),
+        (ConflictKind::SkippedMove, Keep::Other) if is_shown => Ok(Some(rename(RenameMode::Keep))),
+        (ConflictKind::SkippedMove, Keep::Other) => Err(changed()),
+        // A rename between two names of one file does nothing.
+        (_, Keep::This) if has_won => Ok((is_shown && place != wanted).then_some(remove)),
+        (_, Keep::This) if is_shown => Ok(Some(rename(RenameMode::Replace))),
+        (_, Keep::Other) if shown.is_none() && !has_won => Ok(None),
+        (ConflictKind::UndoneRemoval, Keep::Other) if is_shown => Ok(Some(remove)),
+        (_, Keep::Other) if is_shown && rival.is_some() && place != wanted => Ok(Some(remove)),
+        _ => Err(changed()),
+    }
+}
