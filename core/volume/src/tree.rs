@@ -85,10 +85,11 @@ pub enum TreeEdit {
     },
     /// Writes the held payload, and holds the bytes that it replaces.
     Write(FileWrite),
-    /// Takes back the file's last write.
+    /// Takes back the file's last `count` writes. The latest of them made `version`.
     Undo {
         file: InodeId,
         version: Version,
+        count: u32,
     },
     /// Gives the empty file `copy` the contents of `source`.
     Fork {
@@ -109,7 +110,7 @@ fields!(enum TreeEdit {
     4 => RemoveDirectory { directory, node },
     5 => Set { inode, value, before },
     6 => Write(inner),
-    7 => Undo { file, version },
+    7 => Undo { file, version, count },
     8 => Fork { source, copy },
     9 => Alias { directory, into },
 });

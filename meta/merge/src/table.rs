@@ -34,6 +34,8 @@ pub(crate) enum Table {
     Times,
     Writers,
     Privileges,
+    /// The versions at which a file ends, or goes on in another run.
+    RunExits,
 }
 
 impl Table {

@@ -4,7 +4,7 @@ use crate::forgetting::Due;
 use crate::links::{File, Link};
 use crate::order::{Dot, Event};
 use crate::pass::Pass;
-use crate::table::Table;
+use crate::table::{Key, Table};
 use crate::{Result, malformed, require};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Name;
@@ -20,12 +20,35 @@ pub(crate) struct Written {
     /// The file that shows this version. Valid only while no version is based on it.
     pub(crate) owner: InodeId,
     base: Version,
+    rank: Rank,
     place: Option<Place>,
     /// The attributes that the same change gave the file.
     pub(crate) attributes: Vec<Attribute>,
 }
 
-fields!(struct Written { event, named, owner, base, place, attributes });
+fields!(struct Written { event, named, owner, base, rank, place, attributes });
+
+/// A version's position in its run: versions that were merged on top of each other without a fork.
+#[derive(Clone, Copy)]
+struct Rank {
+    run: Version,
+    index: u64,
+}
+
+fields!(struct Rank { run, index });
+
+impl Rank {
+    fn exit_key(self) -> Key {
+        Table::RunExits.of(self.run).number(self.index)
+    }
+}
+
+/// The versions that follow a base in its file. If there is none, `last` is the base.
+struct Branch {
+    first: Option<Version>,
+    last: Version,
+    count: u32,
+}
 
 impl Pass<'_> {
     pub(crate) fn add_version(
@@ -41,7 +64,7 @@ impl Pass<'_> {
         require(!is_used, "a new version exists already")?;
         let named = self.alter_file(write.file, |_| {})?;
         let branch = self.branch_after(base)?;
-        let last = branch.last().copied().unwrap_or(base);
+        let last = branch.last;
         let owner = if named.version == last { write.file } else { self.written(last)?.owner };
         require(self.file(owner)?.version == last, "the base of a write")?;
 
@@ -54,10 +77,11 @@ impl Pass<'_> {
             named: write.file,
             owner,
             base,
+            rank: Rank { run: version, index: 0 },
             place: place.cloned(),
             attributes: attributes.collect(),
         };
-        if let Some(&rival) = branch.first() {
+        if let Some(rival) = branch.first {
             let other = self.written(rival)?;
             if plant!("newest-version-stays", dot < other.event.dot, dot > other.event.dot) {
                 self.fork(owner, rival, &other)?;
@@ -67,6 +91,11 @@ impl Pass<'_> {
                 self.fork(owner, version, &written)?;
                 written.owner = version;
             }
+            self.pending.edits.push(TreeEdit::Undo {
+                file: written.owner,
+                version: last,
+                count: branch.count,
+            });
         }
         let file = written.owner;
         self.alter_file(file, |record| {
@@ -74,19 +103,28 @@ impl Pass<'_> {
             record.is_version_deleted = false;
         })?;
         self.pending.files.insert(file);
-        self.pending.edits.extend(branch.into_iter().rev().map(|version| TreeEdit::Undo { file, version }));
         if !self.is_local {
             self.pending.edits.push(TreeEdit::Write(FileWrite { file, ..write.clone() }));
         }
-        if self.context.keeps_history { self.keep_version(version, &written, named.original) } else { Ok(()) }
+        if self.context.keeps_history { self.keep_version(version, written, named.original) } else { Ok(()) }
     }
 
-    fn keep_version(&mut self, version: Version, written: &Written, original: InodeId) -> Result<()> {
+    fn keep_version(&mut self, version: Version, mut written: Written, original: InodeId) -> Result<()> {
         let dot = self.event.dot;
         if written.owner != version {
-            self.put(&Table::Successors.of(written.base), &version);
+            let successor = Table::Successors.of(written.base);
+            match self.get::<Written>(&Table::Versions.of(written.base))? {
+                Some(base) if self.has(&successor) => self.put(&base.rank.exit_key(), &written.base),
+                Some(base) => {
+                    self.delete(&base.rank.exit_key());
+                    written.rank = Rank { index: base.rank.index.saturating_add(1), ..base.rank };
+                }
+                None => {}
+            }
+            self.put(&successor, &version);
         }
-        self.put(&Table::Versions.of(version), written);
+        self.put(&written.rank.exit_key(), &version);
+        self.put(&Table::Versions.of(version), &written);
         self.schedule(dot, Due::Version { version, original });
         if let Some(place) = &written.place {
             self.alter_directory(place.directory, |parent| parent.needed = parent.needed.max(dot))?;
@@ -117,15 +155,19 @@ impl Pass<'_> {
         self.get::<Written>(&Table::Versions.of(version))?.ok_or_else(|| malformed("an unknown version"))
     }
 
-    /// The versions that follow `base` in its file, oldest first.
-    fn branch_after(&self, base: Version) -> Result<Vec<Version>> {
-        let mut branch = Vec::new();
-        let mut last = base;
-        while let Some(next) = self.get::<Version>(&Table::Successors.of(last))? {
-            // Floyd's test for a cycle needs no set of a long branch.
-            require(branch.get(branch.len() / 2) != Some(&next), "versions form a cycle")?;
-            branch.push(next);
-            last = next;
+    /// Jumps from run to run, so the length of the branch costs nothing.
+    fn branch_after(&self, base: Version) -> Result<Branch> {
+        let mut branch = Branch { first: None, last: base, count: 0 };
+        let mut visited = BTreeSet::new();
+        while let Some(next) = self.get::<Version>(&Table::Successors.of(branch.last))? {
+            require(visited.insert(next), "versions form a cycle")?;
+            let entry = self.written(next)?.rank;
+            let exit = self.scan_from::<Version>(Table::RunExits.of(entry.run), entry.exit_key()).next();
+            let last = exit.ok_or_else(|| malformed("a run of versions has no end"))??;
+            let skipped = self.written(last)?.rank.index.saturating_sub(entry.index);
+            let count = u32::try_from(skipped.saturating_add(u64::from(branch.count) + 1))
+                .map_err(|_| malformed("the length of a branch"))?;
+            branch = Branch { first: branch.first.or(Some(next)), last, count };
         }
         Ok(branch)
     }
@@ -149,7 +191,9 @@ impl Pass<'_> {
 
     /// Every later write knew a stable version, so none has the same base.
     pub(crate) fn forget_version(&mut self, version: Version) -> Result<()> {
-        let successor = Table::Successors.of(self.written(version)?.base);
+        let written = self.written(version)?;
+        self.delete(&written.rank.exit_key());
+        let successor = Table::Successors.of(written.base);
         if self.get::<Version>(&successor)? == Some(version) {
             self.delete(&successor);
         }

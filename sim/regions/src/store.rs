@@ -143,10 +143,13 @@ impl Store {
                 ensure!(self.held.contains(&write.version), "its payload is freed");
                 self.inode(write.file)?.writes.push(write.clone());
             }
-            TreeEdit::Undo { file, version } => {
-                ensure!(self.held.contains(version), "the bytes that it replaced are freed");
-                let last = self.inode(*file)?.writes.pop().map(|write| write.version);
+            TreeEdit::Undo { file, version, count } => {
+                let last = self.inode(*file)?.writes.last().map(|write| write.version);
                 ensure!(last == Some(*version), "the last write is {last:?}");
+                for _ in 0..*count {
+                    let write = self.inode(*file)?.writes.pop().ok_or("it has fewer writes")?;
+                    ensure!(self.held.contains(&write.version), "the bytes that a write replaced are freed");
+                }
             }
             TreeEdit::Fork { source, copy } => {
                 let writes = self.inode(*source)?.writes.clone();

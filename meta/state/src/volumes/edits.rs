@@ -68,10 +68,10 @@ impl Volume<'_> {
                 self.share_again(write.file, edited)?.has_new_data = true;
                 self.steps.push_back(Step::Write { file: write.file, version: write.version });
             }
-            &TreeEdit::Undo { file, version } => {
+            &TreeEdit::Undo { file, version, count } => {
                 self.view().size_of(file)?;
                 self.share_again(file, edited)?.is_replaced = true;
-                self.steps.push_back(Step::Undo { file, version });
+                self.steps.push_back(Step::Undo { file, version, count });
             }
             &TreeEdit::Fork { source, copy } => {
                 require(source != copy, "a file is its own conflict copy")?;

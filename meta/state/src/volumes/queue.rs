@@ -23,6 +23,7 @@ pub(super) enum Step {
     Undo {
         file: InodeId,
         version: Version,
+        count: u32,
     },
     Fork {
         source: InodeId,
@@ -60,7 +61,7 @@ pub(super) enum Step {
 
 fields!(enum Step {
     1 => Write { file, version },
-    2 => Undo { file, version },
+    2 => Undo { file, version, count },
     3 => Fork { source, copy },
     4 => Copy { source, start, end, target, offset },
     5 => Punch { file, start, end },
@@ -153,7 +154,7 @@ impl Volume<'_> {
                 let size = self.view().size_of(file)?;
                 return self.begin_write(file, version, size);
             }
-            Step::Undo { file, version } => return self.begin_undo(file, version),
+            Step::Undo { file, version, count } => return self.begin_undo(file, version, count),
             Step::Fork { source, copy } => {
                 return Ok(Step::assign(copy, Space::File(source), self.view().size_of(source)?).into());
             }

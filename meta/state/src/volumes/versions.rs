@@ -140,14 +140,23 @@ impl Volume<'_> {
         Ok(steps)
     }
 
-    pub(super) fn begin_undo(&self, file: InodeId, version: Version) -> Result<Vec<Step>, VolumeError> {
-        let Some(VersionRecord { write, size_before: Some(size), .. }) = self.view().version_record(version)
+    pub(super) fn begin_undo(
+        &self,
+        file: InodeId,
+        version: Version,
+        count: u32,
+    ) -> Result<Vec<Step>, VolumeError> {
+        let Some(VersionRecord { write, base, size_before: Some(size) }) =
+            self.view().version_record(version)
         else {
             return Err(malformed("a write is taken back whose replaced bytes are not held"));
         };
         let mut steps = Vec::from_iter(touched(&write).into_iter().map(|range| Step::punch(file, range)));
         steps.push(Step::Resize { file, size });
         steps.push(Step::copy(Space::Replaced(version), Space::File(file), ALL_BYTES));
+        if count > 1 {
+            steps.push(Step::Undo { file, version: base, count: count - 1 });
+        }
         Ok(steps)
     }
 
