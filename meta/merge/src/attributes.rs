@@ -113,6 +113,14 @@ impl Pass<'_> {
         let mut register = LWWReg { val: None, marker };
         register.update(Some(value), self.event.dot);
         let Some(value) = plant!("attribute-by-arrival", register.val, Some(value)) else { return Ok(()) };
+        if inode.kind() == IdKind::Directory && matches!(value, Attribute::Permissions { .. }) {
+            let last = Some((self.event.dot, value.clone()));
+            self.alter_directory(inode, |directory| directory.last_permissions = last)?;
+            if self.union_of(inode)?.len() > 1 {
+                let host = self.directory(inode)?.host;
+                self.pending.permissions.extend(host);
+            }
+        }
         if !is_time && inode.kind() == IdKind::File {
             let key = privilege_key(original, inode, &register_of(value));
             self.delete(&key);
@@ -126,6 +134,24 @@ impl Pass<'_> {
             }
         }
         self.show_attribute(inode, value.clone())
+    }
+
+    /// A union shows the permissions that any of its directories got last. Else it would undo a `chmod`.
+    pub(crate) fn decide_permissions(&mut self, inode: InodeId) -> Result<()> {
+        let directory = self.directory(inode)?;
+        let mut assigned = Vec::from_iter(directory.last_permissions);
+        for other in directory.hosted {
+            assigned.extend(self.directory(other)?.last_permissions);
+        }
+        let latest = assigned.into_iter().max_by_key(|(dot, _)| *dot).map(|(_, value)| value);
+        let Some(value) = latest.or(directory.first_permissions) else { return Ok(()) };
+        if self.has(&Table::RemovedNodes.of(inode)) {
+            return self.show_attribute(inode, value);
+        }
+        if !self.edited_node(inode)?.attributes.contains(&value) {
+            self.pending.edits.push(TreeEdit::Set { inode, value, before: None });
+        }
+        Ok(())
     }
 
     /// Returns the register's marker before the present change.

@@ -21,6 +21,8 @@ const ROUNDS_MAX: u32 = 100_000;
 pub(crate) struct Directory {
     pub(crate) created: Event,
     pub(crate) first_permissions: Option<Attribute>,
+    /// The latest change of its own permissions, in a convergent volume.
+    pub(crate) last_permissions: Option<(Dot, Attribute)>,
     /// The changes that moved it or put something into it.
     uses: Vector,
     /// The removals that are not void.
@@ -44,8 +46,8 @@ pub(crate) struct Directory {
 }
 
 fields!(struct Directory {
-    created, first_permissions, uses, removals, emptied, forgotten_end, host, hosted, absorbed, parted,
-    above_target, needed
+    created, first_permissions, last_permissions, uses, removals, emptied, forgotten_end, host, hosted, absorbed,
+    parted, above_target, needed
 });
 
 impl Directory {

@@ -147,6 +147,9 @@ impl Pass<'_> {
             return Ok(());
         }
         self.note_altered(id, before)?;
+        for other in before.into_iter().chain(host).filter(|other| *other != id) {
+            self.pending.permissions.insert(other);
+        }
         let mut affected = self.union_of(id)?;
         if affected.len() > 1 {
             let parted = Some(self.event.dot);

@@ -50,6 +50,8 @@ pub(crate) struct Pending {
     /// Directories that have gained or lost one that is united with them for good.
     pub(crate) unions: BTreeSet<InodeId>,
     pub(crate) names: BTreeSet<Place>,
+    /// Present and former hosts of unions whose permissions may have changed.
+    pub(crate) permissions: BTreeSet<InodeId>,
     pub(crate) altered: BTreeMap<InodeId, Altered>,
     /// Entries that the tree loses, unless they are in `shown`.
     pub(crate) vacated: BTreeSet<Entry>,
@@ -93,6 +95,9 @@ impl<'a> Pass<'a> {
             self.decide_presence(directory)?;
         }
         self.decide_names()?;
+        while let Some(directory) = self.pending.permissions.pop_first() {
+            self.decide_permissions(directory)?;
+        }
         let edits = self.take_edits()?;
         if !self.context.keeps_history {
             self.forget_up_to(change.stamp, u64::MAX)?;

@@ -81,6 +81,11 @@ impl View<'_> {
                         value.clone()
                     });
                 }
+                Effect::Set { inode: united, value: value @ Attribute::Permissions { .. }, .. }
+                    if self.names.hosts.get(united) == Some(&inode) =>
+                {
+                    values.push(value.clone())
+                }
                 _ => {}
             }
         }

@@ -11,6 +11,8 @@ pub(super) struct Names {
     pub(super) tree: Tree,
     /// The inodes with a conflict name.
     pub(super) displaced: BTreeSet<InodeId>,
+    /// For each present directory, the one that shows its entries.
+    pub(super) hosts: BTreeMap<InodeId, InodeId>,
 }
 
 /// The claims behind one entry, oldest first. The first has its inode.
@@ -43,6 +45,7 @@ impl Names {
 
 impl Rules<'_> {
     fn list(&self, directory: InodeId, united: Vec<InodeId>, names: &mut Names) {
+        names.hosts.extend(united.iter().map(|one| (*one, directory)));
         let mut by_name = BTreeMap::<Name, Vec<&Claim>>::new();
         for claim in self.claims.iter().filter(|claim| united.contains(&claim.place.directory)) {
             by_name.entry(claim.place.name.clone()).or_default().push(claim);
