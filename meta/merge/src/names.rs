@@ -22,6 +22,8 @@ struct Contest<'a> {
     union: &'a BTreeSet<InodeId>,
     /// The standing claims that can displace others, oldest first.
     rivals: Vec<Claim>,
+    /// The conflict names given so far. Two can be equal if a region has the name of a removed one.
+    given: BTreeSet<Name>,
 }
 
 impl Pass<'_> {
@@ -54,12 +56,12 @@ impl Pass<'_> {
 
     fn decide_name(&mut self, directory: InodeId, name: &Name) -> Result<()> {
         // A directory that gets a host later has all its names decided then.
-        let Some(host) = self.directory(directory)?.host else { return Ok(()) };
-        let union = self.directory(host)?.hosted;
+        let Directory { host: Some(host), hosted, .. } = self.directory(directory)? else { return Ok(()) };
+        let union = if host == directory { hosted } else { self.directory(host)?.hosted };
         let mut claims = self.claims_in(Table::Claims, &union, name)?;
         claims.sort_by_key(|claim| claim.id.added);
         let rivals = claims.iter().filter(|claim| !claim.is_copy).cloned().collect();
-        let contest = Contest { host, union: &union, rivals };
+        let mut contest = Contest { host, union: &union, rivals, given: BTreeSet::new() };
 
         let mut files = BTreeMap::<(InodeId, bool), Vec<Claim>>::new();
         let mut directories = Vec::new();
@@ -71,13 +73,13 @@ impl Pass<'_> {
             }
         }
         for ((_, is_displaced), group) in files {
-            self.show_entry(&contest, group, is_displaced)?;
+            self.show_entry(&mut contest, group, is_displaced)?;
         }
         for group in self.unite(directories)? {
             let Some(latest) = group.last() else { continue };
             let is_displaced = self.is_displaced(&contest, latest)?;
             self.host_union(&group)?;
-            self.show_entry(&contest, group, is_displaced)?;
+            self.show_entry(&mut contest, group, is_displaced)?;
         }
         Ok(())
     }
@@ -180,7 +182,7 @@ impl Pass<'_> {
     }
 
     /// Shows claims as one entry: links of one file, or united directories.
-    fn show_entry(&mut self, contest: &Contest<'_>, group: Vec<Claim>, is_displaced: bool) -> Result<()> {
+    fn show_entry(&mut self, contest: &mut Contest<'_>, group: Vec<Claim>, is_displaced: bool) -> Result<()> {
         let Some((oldest, latest)) = group.first().zip(group.last()) else { return Ok(()) };
         let mut name = oldest.id.place.name.clone();
         let mut is_taken = is_displaced;
@@ -188,7 +190,7 @@ impl Pass<'_> {
         while is_taken {
             name = self.conflict_name(&oldest.id, attempt)?;
             attempt += 1;
-            is_taken = latest.blocked.contains(&name);
+            is_taken = latest.blocked.contains(&name) || !contest.given.insert(name.clone());
             for table in [Table::Claims, Table::EndedClaims] {
                 is_taken |=
                     self.claims_in(table, contest.union, &name)?.iter().any(|other| other.blocks(&latest.id));
