@@ -25,7 +25,8 @@ pub use conflict_list::{conflict_of, conflicts};
 pub use describing::describe;
 pub use forgetting::{can_forget, forget};
 pub use queries::{
-    conflicts_count, has_contested, has_history, history_bytes, needs_version, on_collected, place, version,
+    collected_with, conflicts_count, has_contested, has_history, history_bytes, needs_version, on_collected,
+    place, version,
 };
 pub use validation::validate;
 

@@ -51,6 +51,12 @@ pub fn on_collected(records: &mut dyn RecordsMut, file: InodeId) {
     records.set_record(&Table::Files.of(file).0, None);
 }
 
+/// The file whose collection drops the record with this key. An image without that file omits the record.
+pub fn collected_with(key: &[u8]) -> Option<InodeId> {
+    let id = key.strip_prefix(&[Table::Files as u8])?;
+    InodeId::from_raw(u64::from_be_bytes(id.try_into().ok()?))
+}
+
 pub(crate) fn shown_at(records: &dyn Records, claim: &ClaimId) -> Option<Place> {
     table::get::<Claim>(records, &claim.key(Table::Claims)).ok()??.shown.map(|entry| entry.place)
 }

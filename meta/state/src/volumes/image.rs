@@ -165,6 +165,11 @@ impl VolumeImage {
     }
 }
 
+/// A removed file that cannot come back is regional.
+fn is_shared(view: View<'_>, inode: InodeId) -> bool {
+    !view.is_removed(inode) || mooseng_meta_merge::has_history(&view, inode)
+}
+
 fn is_xattr(value: &Attribute) -> bool {
     matches!(value, Attribute::Xattr { .. })
 }
@@ -183,7 +188,9 @@ impl Walk {
                 let (key, bytes) = view.part_from(next)?;
                 if SHARED_TABLES.contains(key.0.first()?) {
                     self.cursors.push(Cursor::Parts((key.0.clone(), key.1.checked_add(1)?)));
-                    self.items.push_back(Item::Part { key: key.clone(), bytes: bytes.clone() });
+                    if mooseng_meta_merge::collected_with(&key.0).is_none_or(|file| is_shared(view, file)) {
+                        self.items.push_back(Item::Part { key: key.clone(), bytes: bytes.clone() });
+                    }
                 }
             }
             Cursor::Entries { directory, cookie } => {
@@ -201,7 +208,7 @@ impl Walk {
             Cursor::Inodes { after } => {
                 let (inode, _) = view.inodes_after(after).next()?;
                 self.cursors.push(Cursor::Inodes { after: Some(inode) });
-                if !view.is_removed(inode) || mooseng_meta_merge::has_history(&view, inode) {
+                if is_shared(view, inode) {
                     self.add_inode(view, inode)?;
                 }
             }
