@@ -14,6 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Bounds stamps and numbers from other regions, so that counting on cannot overflow.
 pub(crate) const COUNT_MAX: u64 = 1 << 61;
 
+/// Above the stamp of any wall time. From here on a clock only counts, so no change can use up the stamps.
+const WALL_STAMP_MAX: u64 = 1 << 60;
+
 const CHANGES: u8 = 0x10;
 const LINES: u8 = 0x11;
 const VERSIONS: u8 = 0x12;
@@ -222,7 +225,8 @@ impl Member {
         check(!self.log.has_trimmed_beyond(&change.seen), "a change is concurrent with a stable one")?;
         let causes = change.seen.latest().filter_map(|cause| self.log.line(records, cause));
         let floor = causes.map(|cause| cause.stamp).fold(self.horizon, Stamp::max);
-        check(change.stamp > floor && change.stamp.0 < COUNT_MAX, "the stamp of a change")?;
+        let ceiling = floor.0.saturating_add(1).clamp(WALL_STAMP_MAX, COUNT_MAX - 1);
+        check(change.stamp > floor && change.stamp.0 <= ceiling, "the stamp of a change")?;
         check(
             change.writes().all(|write| !self.has_logged(records, write.version)),
             "a version is written twice",
