@@ -21,12 +21,14 @@ pub(crate) struct Term {
     pub(crate) first: u64,
     /// The number of the last change of voters.
     pub(crate) voters_changed: u64,
+    /// The voter that this change has added, unless it has replaced another.
+    pub(crate) added_voter: Option<MemberId>,
     pub(crate) successor: Option<RegionId>,
     /// This region was its home, and has resynced since.
     pub(crate) is_ended: bool,
 }
 
-fields!(struct Term { first, voters_changed, successor, is_ended });
+fields!(struct Term { first, voters_changed, added_voter, successor, is_ended });
 
 impl Member {
     pub(crate) fn is_home(&self) -> bool {

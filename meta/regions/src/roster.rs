@@ -142,7 +142,8 @@ impl Member {
         refuse_unless(!is_home, "this region is the home; run `mooseng volume promote` in another")?;
         let keeps_data = self.roster.voters().any(|(other, _)| other != id);
         refuse_unless(keeps_data, "this is the last full member; run `mooseng volume rm`")?;
-        if self.roster.voters().any(|(other, _)| other == id) {
+        // A voter that never finishes joining must be removable. That restores the former voters, so majorities overlap.
+        if self.roster.voters().any(|(other, _)| other == id) && self.term.added_voter != Some(id) {
             self.check_voters_may_change()
         } else {
             Ok(())
@@ -184,7 +185,11 @@ impl Member {
             Control::HandOver { successor } => self.term.successor = Some(*successor),
             Control::Configure(_) | Control::Takeover => {}
         }
-        if self.roster.voters().ne(voters) {
+        if self.roster.voters().ne(voters.iter().copied()) {
+            self.term.added_voter = match control {
+                Control::Add { member, .. } if self.roster.voters().count() > voters.len() => Some(*member),
+                _ => None,
+            };
             self.term.voters_changed = self.position.number;
         }
     }
