@@ -23,7 +23,16 @@ struct Edited {
     is_new: bool,
     has_new_data: bool,
     is_replaced: bool,
+    has_new_attributes: bool,
+    links_gained: i64,
     unlinked_from: Option<InodeId>,
+}
+
+impl Edited {
+    fn is_only_moved(&self) -> bool {
+        let is_altered = self.is_new || self.has_new_data || self.is_replaced || self.has_new_attributes;
+        self.unlinked_from.is_some() && self.links_gained == 0 && !is_altered
+    }
 }
 
 type EditedInodes = BTreeMap<InodeId, Edited>;
@@ -33,6 +42,8 @@ impl Volume<'_> {
     pub(super) fn apply_edits(&mut self, edits: &[TreeEdit]) -> Result<BTreeSet<InodeId>, VolumeError> {
         let mut edited = EditedInodes::new();
         edits.iter().try_for_each(|edit| self.apply_edit(edit, &mut edited))?;
+        // A union can move more files than a log entry can list as recalled. That alters only their directories.
+        edited.retain(|id, edited| id.kind() == IdKind::Directory || !edited.is_only_moved());
         edited.iter().try_for_each(|(id, edited)| self.finish_inode(*id, edited))?;
         Ok(edited.into_keys().collect())
     }
@@ -46,11 +57,14 @@ impl Volume<'_> {
             TreeEdit::Link { inode, place } => {
                 let is_new = self.share_again(*inode, edited)?.is_new;
                 self.link(*inode, place, is_new)?;
+                edited.entry(*inode).or_default().links_gained += 1;
                 edited.entry(place.directory).or_default();
             }
             TreeEdit::Unlink { inode, place } => {
                 self.unlink(*inode, place)?;
-                edited.entry(*inode).or_default().unlinked_from = Some(place.directory);
+                let unlinked = edited.entry(*inode).or_default();
+                unlinked.links_gained -= 1;
+                unlinked.unlinked_from = Some(place.directory);
                 edited.entry(place.directory).or_default();
             }
             TreeEdit::RemoveDirectory { directory, .. } => {
@@ -61,7 +75,7 @@ impl Volume<'_> {
             TreeEdit::Set { inode, value, .. } => {
                 self.set_attribute(*inode, value)?;
                 self.set_original_attribute(*inode, value);
-                edited.entry(*inode).or_default();
+                edited.entry(*inode).or_default().has_new_attributes = true;
             }
             TreeEdit::Write(write) => {
                 self.view().size_of(write.file)?;
