@@ -19,6 +19,11 @@ pub enum CutLoad {
     MovesOfOneDirectory,
     /// Each side creates the same directory, and fills it.
     UnitedDirectory,
+    /// One side writes to a file that the other removes half-way.
+    WritesToRemovedFile,
+    RenamesOfOneFile,
+    /// Each side keeps creating and removing the same directory.
+    LockDirectory,
 }
 
 /// The work of both sides.
@@ -34,16 +39,19 @@ fn place(text: &str) -> Place {
 }
 
 impl CutLoad {
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 9] = [
         Self::DifferentNames,
         Self::SameNames,
         Self::WritesToOneFile,
         Self::SavesOfOneName,
         Self::MovesOfOneDirectory,
         Self::UnitedDirectory,
+        Self::WritesToRemovedFile,
+        Self::RenamesOfOneFile,
+        Self::LockDirectory,
     ];
 
-    fn operation(self, replica: &Replica, number: u64) -> Operation {
+    fn operation(self, replica: &Replica, number: u64, changes: u64) -> Operation {
         let own = place(&format!("{}-{number}", replica.store.region.get()));
         let write = |text: &str| Operation::Write(place(text), ByteRange { offset: number, length: 1 });
         match self {
@@ -63,6 +71,13 @@ impl CutLoad {
                 Some(directory) => Operation::Create(Place { directory: *directory, ..own }),
                 None => Operation::Mkdir(place("new"), 0o755),
             },
+            Self::WritesToRemovedFile if replica.store.region.get() == 0 => write("file"),
+            Self::WritesToRemovedFile if number == changes / 2 => Operation::Remove(place("file")),
+            Self::WritesToRemovedFile => Operation::Create(own),
+            Self::RenamesOfOneFile if number % 2 == 1 => Operation::Rename(place("moved"), place("file")),
+            Self::RenamesOfOneFile => Operation::Rename(place("file"), place("moved")),
+            Self::LockDirectory if number % 2 == 1 => Operation::Remove(place("lock")),
+            Self::LockDirectory => Operation::Mkdir(place("lock"), 0o755),
         }
     }
 }
@@ -76,7 +91,7 @@ pub fn long_cut(load: CutLoad, changes: u64) -> Checked<Replay> {
     right.pull(left)?;
     for replica in [&mut *left, &mut *right] {
         for number in 0..changes {
-            let operation = load.operation(replica, number);
+            let operation = load.operation(replica, number, changes);
             replica.clock_ms += 1;
             replica.operate(&operation)?;
             replica.made.clear();
