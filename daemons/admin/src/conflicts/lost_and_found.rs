@@ -7,7 +7,9 @@ use mooseng_client::mount::{
 use mooseng_client::{Session, SessionConfig};
 use mooseng_core::env::Env;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Attr, AttrChange, Caller, FileKind, Name, NewTime, Op, Refusal};
+use mooseng_core::namespace::{
+    Answer, Attr, AttrChange, Caller, FileKind, Name, NewTime, Op, Query, Refusal, XattrMode, XattrName,
+};
 use mooseng_machine::calendar::utc;
 use mooseng_volume::ListedConflict;
 
@@ -60,7 +62,20 @@ impl LostAndFound {
         self.mount.setattr(&Caller::ROOT, created.inode, Some(target), change).await?;
         self.mount.fsync(target).await?;
         self.mount.release(target).await?;
-        Ok(self.mount.release(source).await?)
+        self.mount.release(source).await?;
+        self.copy_xattrs(attr.inode, created.inode).await
+    }
+
+    /// Includes the ACL. Like the set-ID bits, file capabilities stay behind.
+    async fn copy_xattrs(&self, source: InodeId, target: InodeId) -> Result<(), ConflictError> {
+        let listed = self.session.query(&Query::ListXattr { inode: source }).await?.outcome?;
+        let Answer::XattrNames(names) = listed else { return Err(ConflictError::Unexpected) };
+        for name in names.into_iter().filter(|name| *name != XattrName::file_capabilities()) {
+            let value = self.mount.getxattr(&Caller::ROOT, source, name.clone()).await?;
+            let op = Op::SetXattr { inode: target, name, value, mode: XattrMode::Set };
+            self.session.mutate(&op).await?.outcome?;
+        }
+        Ok(())
     }
 
     /// The copies have lost the protection of their directories, so only root may reach them.
