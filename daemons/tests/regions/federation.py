@@ -2,6 +2,7 @@
 import contextlib
 import json
 import os
+import re
 import subprocess
 import sys
 import tempfile
@@ -47,7 +48,7 @@ class Federation(contextlib.ExitStack):
     def __exit__(self, *error):
         for log in self.data.glob("r?/gateway-*.log") if error[0] else []:
             print(log, *log.read_text().splitlines()[-3:], sep="\n", file=sys.stderr)
-        panicked = [log for log in self.data.glob("r?/*.log") if "panicked" in log.read_text()]
+        panicked = {lines for log in self.data.glob("r?/*.log") for lines in re.findall(r"panicked.*\n.*", log.read_text())}
         super().__exit__(*error)
         assert not panicked, panicked
 
