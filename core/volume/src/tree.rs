@@ -155,7 +155,7 @@ pub enum Keep {
     Both,
 }
 
-fields!(enum Keep { 1 => This, 2 => Other, 3 => Both });
+fields!(enum Keep { 1 => This, 2 => Other, 3 => Both, });
 
 impl std::str::FromStr for Keep {
     type Err = &'static str;
