@@ -108,7 +108,7 @@ pub trait Net: Send + Sync + 'static {
     fn adopt(&self, credential: &Credential) -> Result<(), IdentityError>;
 
     /// Also accepts the gateways of exactly these regions, as `region/NAME`. The process's own CAs take precedence.
-    /// Dropping a CA or revoking a gateway withdraws [`Conn::trust`]. By default, a network accepts no region.
+    /// Dropping a CA or revoking a gateway withdraws [`Trust::in_peer`]. By default, a network accepts no region.
     fn trust_regions(&self, _regions: Vec<ForeignRegion>) {}
 
     /// The CAs of the adopted credential. Only a network that accepts regions needs them.

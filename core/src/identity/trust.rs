@@ -1,18 +1,39 @@
 //! Ends the connections that a process has authenticated under a CA that it no longer trusts.
 
-use super::{Certificate, ForeignRegion};
+use super::{Certificate, Claims, ForeignRegion, Role};
 use crate::plant;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// Stands for the CAs that a process trusted when a handshake began.
 #[derive(Clone, Debug, Default)]
-pub struct Trust(Arc<AtomicBool>);
+pub struct Trust {
+    own: Withdrawal,
+    /// By name. Each region has its own, so it can end only its own connections.
+    regions: Arc<BTreeMap<String, Withdrawal>>,
+    peer: Option<Withdrawal>,
+}
+
+type Withdrawal = Arc<AtomicBool>;
 
 impl Trust {
+    /// Adds the CAs of the peer's region. If that became trusted only during the handshake, it must connect again.
+    #[must_use]
+    pub fn in_peer(mut self, peer: Option<&Claims>) -> Self {
+        if let Some(claims) = peer
+            && claims.principal.role() == Role::Region
+        {
+            let known = self.regions.get(claims.principal.name()).cloned();
+            self.peer = Some(known.unwrap_or_else(|| Arc::new(AtomicBool::new(true))));
+        }
+        self
+    }
+
     /// Whether the process has dropped a CA since. The peer's certificate then proves nothing.
     pub fn is_withdrawn(&self) -> bool {
-        self.0.load(Ordering::Acquire)
+        self.own.load(Ordering::Acquire)
+            || self.peer.as_ref().is_some_and(|peer| peer.load(Ordering::Acquire))
     }
 }
 
@@ -38,8 +59,12 @@ impl TrustedAuthorities {
 
     pub fn replace_regions(&self, new: Vec<ForeignRegion>) {
         let Trusted { regions, trust, .. } = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if !regions.iter().all(|old| new.iter().any(|region| region.includes(old))) {
-            std::mem::take(trust).0.store(true, Ordering::Release);
+        let withdrawals = Arc::make_mut(&mut trust.regions);
+        for old in regions.iter().filter(|old| !new.iter().any(|region| region.includes(old))) {
+            withdrawals.remove(&old.name).unwrap_or_default().store(true, Ordering::Release);
+        }
+        for region in &new {
+            withdrawals.entry(region.name.clone()).or_default();
         }
         *regions = Arc::new(new);
     }
@@ -48,7 +73,7 @@ impl TrustedAuthorities {
     pub fn replace(&self, authorities: &[Certificate]) {
         let Trusted { own: trusted, trust, .. } = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if trusted.iter().any(|old| !authorities.contains(old)) {
-            let Trust(is_withdrawn) = std::mem::take(trust);
+            let is_withdrawn = std::mem::take(&mut trust.own);
             is_withdrawn.store(plant!("connection-outlives-its-root", true, false), Ordering::Release);
         }
         *trusted = authorities.to_vec();
@@ -58,6 +83,8 @@ impl TrustedAuthorities {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::identity::{Principal, Validity};
+    use crate::time::WallTime;
 
     fn region(authorities: &[u8], revoked: &[&str]) -> Vec<ForeignRegion> {
         vec![ForeignRegion {
@@ -68,19 +95,26 @@ mod tests {
     }
 
     #[test]
-    fn connections_end_when_a_region_loses_trust() {
+    fn a_region_that_loses_trust_ends_only_its_own_connections() {
         let trusted = TrustedAuthorities::default();
+        let trust_in = |role| {
+            let validity = Validity { not_before: WallTime(0), not_after: WallTime(1) };
+            let principal = Principal::new(role, "east").unwrap();
+            trusted.trust().in_peer(Some(&Claims { principal, validity, serial: 1 }))
+        };
+        let local = trust_in(Role::Operator);
         for (regions, ends) in [
-            (region(&[1], &[]), false),
+            (region(&[1], &[]), true),
             (region(&[1, 2], &[]), false),
             (region(&[2], &[]), true),
             (region(&[2], &["a"]), true),
             (region(&[2], &["a"]), false),
             (Vec::new(), true),
         ] {
-            let trust = trusted.trust();
+            let trust = trust_in(Role::Region);
             trusted.replace_regions(regions);
             assert_eq!(trust.is_withdrawn(), ends);
+            assert!(!local.is_withdrawn());
         }
     }
 }

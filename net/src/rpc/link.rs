@@ -172,7 +172,7 @@ pub(super) async fn handshake(
 ) -> Result<Connected, Disconnect> {
     let conn = env.net().connect_timed(address, anonymous, round_trip).await?;
     let peer = conn.who().cloned().ok_or_else(|| Disconnect::untrusted("the server has no certificate"))?;
-    let trust = conn.trust();
+    let trust = conn.trust().in_peer(Some(&peer));
     let (mut sender, mut receiver) = conn.split();
     sender.send(Frame { head: ours.head(), body: Body::Empty }).await?;
     let Some(first) = receiver.recv().await? else {

@@ -55,7 +55,7 @@ pub async fn serve<H: Handler>(
             env: env.clone(),
             peer,
             who,
-            trust: conn.trust(),
+            trust: conn.trust().in_peer(conn.who()),
             handler: handler.clone(),
             config,
             admission: admission.clone(),
