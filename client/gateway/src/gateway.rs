@@ -33,8 +33,6 @@ pub(crate) struct Gateway {
     pub(crate) view_changed: Signal,
     /// Held during a call to the root group, so that an older view never replaces a newer one.
     federating: futures::lock::Mutex<()>,
-    /// Makes heartbeats leave at once.
-    pub(crate) urgent: Signal,
     pub(crate) links: Mutex<BTreeMap<RegionId, Arc<Link>>>,
     /// Their tasks own them.
     pub(crate) volumes: Mutex<BTreeMap<VolumeId, Weak<Volume>>>,
@@ -55,7 +53,6 @@ impl Gateway {
             view: Mutex::default(),
             view_changed: Signal::default(),
             federating: futures::lock::Mutex::new(()),
-            urgent: Signal::default(),
             links: Mutex::default(),
             volumes: Mutex::default(),
             warned_at: Mutex::default(),
@@ -100,10 +97,14 @@ impl Gateway {
         let _turn = self.federating.lock().await;
         let session = self.worker.current().await?;
         let view = Arc::new(View::after(&self.env, &session, &request).await?);
-        if view != self.view() {
+        let before = self.view();
+        if view != before {
             self.env.net().trust_regions(view.foreign_regions());
             *lock(&self.view) = view.clone();
             self.view_changed.notify();
+        }
+        if view.position() != before.position() {
+            self.all_links().iter().for_each(|link| link.urgent.notify());
         }
         Ok(view)
     }

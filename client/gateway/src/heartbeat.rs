@@ -2,6 +2,7 @@
 //!
 //! Only a reply shows that a peer is alive. A peer that can call but cannot be called supplies nothing.
 
+use crate::cadence;
 use crate::failure::Failure;
 use crate::gateway::Gateway;
 use crate::link::{Endpoint, Lane, Link, SILENCE_MAX};
@@ -15,14 +16,13 @@ use mooseng_core::id::{RegionId, VolumeId};
 use mooseng_core::time::Instant;
 use mooseng_net::proto::regions::BodyOnly;
 use mooseng_volume::{
-    CHANGE_LEVEL, FederationCommand, Heartbeat, PeerReply, PeerRequest, Position, Progress,
+    CHANGE_LEVEL, FederationCommand, Heartbeat, KnownRegion, PeerReply, PeerRequest, Progress,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-const INTERVAL: Duration = Duration::from_millis(100);
 /// Unchanged progress is repeated this often, for a peer that has just started.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 const IN_FLIGHT_MAX: usize = 64;
@@ -42,7 +42,9 @@ pub(crate) async fn send(gateway: Arc<Gateway>, link: Arc<Link>, endpoint: Arc<E
             // A failover has no time for a handshake.
             endpoint.client(Lane::Urgent).channel().keep_open();
         }
-        let urgent = gateway.urgent.listen();
+        let urgent = link.urgent.listen();
+        let interval = interval(&gateway, link.region);
+        link.state().interval = interval;
         let heartbeat =
             compose(&gateway, link.region, |progress| sent.get(&progress.volume.id) != Some(progress));
         sent.extend(heartbeat.changed.iter().map(|progress| (progress.volume.id, progress.clone())));
@@ -57,12 +59,17 @@ pub(crate) async fn send(gateway: Arc<Gateway>, link: Arc<Link>, endpoint: Arc<E
             }
             pending().await
         };
-        let _ = race(replies, timeout_at(&gateway.env, now + INTERVAL, urgent)).await;
+        let _ = race(replies, timeout_at(&gateway.env, now + interval, urgent)).await;
         if let Some(failure) = failure {
             sent.clear();
             gateway.warn(format!("the gateway of {} at {}", link.name, endpoint.address), &failure);
         }
     }
+}
+
+fn interval(gateway: &Gateway, target: RegionId) -> Duration {
+    let volumes = gateway.all_volumes().into_iter().filter_map(|volume| volume.recent_work());
+    volumes.map(|work| cadence::interval(&work.status, target)).min().unwrap_or(cadence::INTERVAL_MAX)
 }
 
 async fn exchange(
@@ -75,7 +82,8 @@ async fn exchange(
     let body = plain(&heartbeat);
     let bytes_sent = body.len();
     let client = endpoint.client(Lane::Control);
-    let (_, body) = client.heartbeat(&BodyOnly {}, body, sent_at + SILENCE_MAX).await?;
+    let result = client.heartbeat(&BodyOnly {}, body, sent_at + SILENCE_MAX).await;
+    let (_, body) = result.inspect_err(|_| endpoint.on_failure())?;
     let reply: Heartbeat = decode(&body).map_err(Failure::unavailable)?;
     let now = gateway.now();
     {
@@ -90,17 +98,21 @@ async fn exchange(
         state.table = reply.table;
         state.description_hash = reply.description_hash;
     }
+    endpoint.on_reply(reply.alive.clone());
     observe(&gateway, link.region, reply.changed);
     for volume in gateway.all_volumes().iter().filter(|volume| reply.alive.contains(&volume.key.id)) {
         volume.on_vouched(link.region);
     }
-    endpoint.on_reply(reply.alive);
     link.replied.notify();
     Ok(())
 }
 
 /// The reply has this region's progress in the volumes that the heartbeat names.
-pub(crate) fn answer(gateway: &Gateway, caller: RegionId, heartbeat: Heartbeat) -> Heartbeat {
+pub(crate) fn answer(gateway: &Gateway, link: &Link, heartbeat: Heartbeat) -> Heartbeat {
+    let caller = link.region;
+    if heartbeat.table > gateway.view().position() {
+        link.urgent.notify();
+    }
     let named = BTreeSet::from_iter(heartbeat.changed.iter().map(|progress| progress.volume));
     observe(gateway, caller, heartbeat.changed);
     compose(gateway, caller, |progress| named.contains(&progress.volume))
@@ -136,15 +148,18 @@ fn compose(gateway: &Gateway, target: RegionId, is_wanted: impl Fn(&Progress) ->
 #[derive(Default)]
 struct Exchanged {
     description_hash: u64,
-    table: Position,
+    /// The resulting record. A restore may bring back an older one.
+    known: Option<KnownRegion>,
     own_addresses: Vec<Address>,
 }
 
 /// Fetches the peer's table and contact when its heartbeats announce new ones, and sends this region's addresses.
 pub(crate) async fn exchange_descriptions(gateway: Arc<Gateway>, link: Arc<Link>) {
     let mut exchanged = Exchanged::default();
+    let mut replied = link.replied.listen();
     loop {
-        let _ = link.replied.listen().await;
+        let _ = replied.await;
+        replied = link.replied.listen();
         let result = timeout(&gateway.env, DESCRIBE_MAX, describe(&gateway, &link, &mut exchanged)).await;
         if let Ok(Err(failure)) = result {
             gateway.warn(format!("cannot exchange tables and CAs with {}", link.name), &failure);
@@ -162,7 +177,10 @@ async fn describe(gateway: &Gateway, link: &Link, exchanged: &mut Exchanged) -> 
     }
     let hash = link.state().description_hash;
     let position = link.state().table;
-    if hash == exchanged.description_hash && (position <= view.position() || position == exchanged.table) {
+    if hash == exchanged.description_hash
+        && position <= view.position()
+        && view.peer(link.region) == exchanged.known.as_ref()
+    {
         return Ok(());
     }
     let PeerReply::Description { table, contact, trusts } = link.call_any(&PeerRequest::Describe).await?
@@ -174,10 +192,9 @@ async fn describe(gateway: &Gateway, link: &Link, exchanged: &mut Exchanged) -> 
         gateway.command(FederationCommand::Announce { region: link.region, contact, trusts }).await?;
     }
     exchanged.description_hash = hash;
-    let position = table.position;
-    if position > view.position() {
+    exchanged.known = gateway.view().peer(link.region).cloned();
+    if table.position > view.position() {
         gateway.command(FederationCommand::Adopt(table)).await?;
     }
-    exchanged.table = position;
     Ok(())
 }

@@ -3,6 +3,7 @@
 //! It keeps nothing that safety needs. The leader of a volume checks each of its commands, so a gateway may die,
 //! repeat itself, or run beside another one. `ring`, `election`, `manager` and `rate` are pure, and make the decisions.
 
+mod cadence;
 mod election;
 mod failure;
 mod gateway;

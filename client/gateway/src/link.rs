@@ -22,8 +22,8 @@ use std::time::Duration;
 
 /// A gateway that has not replied for this long is unreachable.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(2);
-/// New calls avoid a gateway whose last reply is this much older than another one's.
-const LATE_AFTER: Duration = Duration::from_millis(300);
+/// New calls avoid a gateway whose last reply is older than another one's by this much and a heartbeat.
+const LATE_AFTER: Duration = Duration::from_millis(200);
 pub(crate) const CALL_MAX: Duration = Duration::from_secs(3_600);
 /// Max calls on one connection. The pulls of all volumes wait there.
 pub(crate) const CALLS_MAX: usize = 1 << 16;
@@ -92,6 +92,11 @@ impl Endpoint {
         state.alive = alive;
     }
 
+    /// New calls then prefer another gateway.
+    pub(crate) fn on_failure(&self) {
+        lock(&self.state).alive.clear();
+    }
+
     fn reachable_until(&self) -> Instant {
         lock(&self.state).reachable_until
     }
@@ -111,6 +116,8 @@ pub(crate) struct Link {
     state: Mutex<LinkState>,
     /// A heartbeat has had its reply.
     pub(crate) replied: Signal,
+    /// Makes heartbeats leave at once.
+    pub(crate) urgent: Signal,
     /// Each call that the gateway is answering holds a clone.
     answering: Arc<()>,
 }
@@ -122,6 +129,8 @@ pub(crate) struct LinkState {
     rate: Rate,
     /// Each volume reserves time for one bulk message at once, so the volumes take turns.
     turns: BTreeMap<VolumeId, Arc<futures::lock::Mutex<()>>>,
+    /// Between two heartbeats.
+    pub(crate) interval: Duration,
     pub(crate) replied_at: Instant,
     pub(crate) round_trip: Duration,
     pub(crate) clock_offset_ms: i64,
@@ -141,6 +150,7 @@ impl Link {
             name: name.to_owned(),
             state,
             replied: Signal::default(),
+            urgent: Signal::default(),
             answering: Arc::default(),
         }
     }
@@ -180,10 +190,11 @@ impl Link {
     pub(crate) fn endpoint(&self, volume: Option<VolumeId>) -> Result<Arc<Endpoint>, Failure> {
         let reachable = self.reachable();
         let latest = reachable.iter().map(|endpoint| endpoint.reachable_until()).max().unwrap_or_default();
+        let late_after = self.state().interval + LATE_AFTER;
         let best = reachable.into_iter().min_by_key(|endpoint| {
             let state = lock(&endpoint.state);
             let serves = volume.map_or(!state.alive.is_empty(), |volume| state.alive.contains(&volume));
-            (!serves, state.reachable_until + LATE_AFTER < latest)
+            (!serves, state.reachable_until + late_after < latest)
         });
         best.ok_or_else(|| self.silent())
     }

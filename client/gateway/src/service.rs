@@ -69,7 +69,7 @@ impl wire::Region for Service {
 
     async fn heartbeat(&self, call: Call, _: BodyOnly, body: Bytes) -> Result<(BodyOnly, Body), Status> {
         let link = self.caller(&call)?;
-        let reply = plain(&heartbeat::answer(&self.gateway, link.region, decode(&body)?));
+        let reply = plain(&heartbeat::answer(&self.gateway, &link, decode(&body)?));
         link.state().bytes_received += body.len() as u64;
         link.state().bytes_sent += reply.len();
         Ok((BodyOnly {}, reply))

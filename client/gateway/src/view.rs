@@ -100,8 +100,17 @@ impl View {
 
     /// The gateway that merges for a volume. If one dies, only its own volumes move.
     pub(crate) fn driver(&self, volume: VolumeId) -> Option<&GatewayEntry> {
-        self.live_gateways.iter().max_by_key(|gateway| once(0, &gateway.name, 0, volume.get().into()))
+        self.live_gateways.iter().max_by_key(|gateway| rank(gateway, volume))
     }
+
+    /// A gateway knows that it lives, also if its last report was late.
+    pub(crate) fn would_drive(&self, own: &GatewayEntry, volume: VolumeId) -> bool {
+        self.driver(volume).is_none_or(|driver| rank(own, volume) >= rank(driver, volume))
+    }
+}
+
+fn rank(gateway: &GatewayEntry, volume: VolumeId) -> u64 {
+    once(0, &gateway.name, 0, volume.get().into())
 }
 
 pub(crate) fn description_hash(contact: &Contact, trusts: &[Certificate]) -> u64 {

@@ -11,6 +11,7 @@ pub(crate) mod streams;
 mod upkeep;
 mod upload;
 
+use crate::cadence::{has_new_role, is_awaited};
 use crate::election::Election;
 use crate::failure::Failure;
 use crate::gateway::Gateway;
@@ -36,14 +37,20 @@ use std::time::Duration;
 /// A gateway vouches for a group without a leader for this long, so a local election moves no home.
 const VOUCH_FOR: Duration = Duration::from_secs(3);
 const INLINE_BACKOFF: Duration = Duration::from_secs(1);
-/// The pause after a failure, and between two looks at the clock.
+/// A watch takes this much longer to notice that its leader hangs. An idle volume is watched less often.
+const WATCH_MS: u16 = 250;
+const IDLE_WATCH_MS: u16 = 1_000;
+const IDLE_AFTER: Duration = Duration::from_secs(1);
+/// Without news, a task looks at the clock this often.
+const TICK: Duration = Duration::from_millis(500);
+/// The pause after a failure.
 pub(crate) const PAUSE: Duration = Duration::from_millis(100);
 
 pub(crate) struct Volume {
     pub(crate) gateway: Arc<Gateway>,
     pub(crate) key: VolumeKey,
     state: Mutex<VolumeState>,
-    /// The work or a peer's progress has changed.
+    /// The work or a peer's progress has changed, or a silent peer is back.
     changed: Signal,
     streams: streams::Streams,
     slices: upload::SlicePool,
@@ -73,10 +80,17 @@ pub(crate) async fn run(volume: Arc<Volume>) {
 }
 
 async fn watch(volume: &Volume) {
+    let mut idle_at = Instant::ZERO;
     loop {
         let token = volume.work().map_or(0, |work| work.token);
-        match volume.watch(token).await {
-            Ok(work) => volume.on_work(work),
+        let wait_ms = if volume.now() < idle_at { WATCH_MS } else { IDLE_WATCH_MS };
+        match volume.watch(token, wait_ms).await {
+            Ok(work) => {
+                if work.token != token {
+                    idle_at = volume.now() + IDLE_AFTER;
+                }
+                volume.on_work(work);
+            }
             Err(Failure::Volume(VolumeError::Unknown)) => {
                 volume.state().work = None;
                 volume.changed.notify();
@@ -151,10 +165,7 @@ impl Volume {
     }
 
     fn is_driver(&self) -> bool {
-        self.gateway
-            .view()
-            .driver(self.key.id)
-            .is_some_and(|driver| driver.name == self.gateway.config.entry.name)
+        self.gateway.view().would_drive(&self.gateway.config.entry, self.key.id)
     }
 
     fn work(&self) -> Option<Arc<Work>> {
@@ -199,9 +210,15 @@ impl Volume {
             return;
         }
         self.changed.notify();
-        let has_advanced = before.is_none_or(|before| before.status.progress != work.status.progress);
-        if has_advanced && work.status.mode == Mode::Strong && self.is_driver() {
-            self.gateway.urgent.notify();
+        for link in self.gateway.all_links() {
+            let is_due = before.as_ref().is_none_or(|before| {
+                let before = &before.status.progress;
+                has_new_role(before, &work.status.progress)
+                    || (is_awaited(before, &work.status, link.region) && self.is_driver())
+            });
+            if is_due {
+                link.urgent.notify();
+            }
         }
     }
 
@@ -235,7 +252,14 @@ impl Volume {
 
     pub(crate) fn on_vouched(&self, region: RegionId) {
         let now = self.now();
-        self.state().heard.entry(region).and_modify(|seen| seen.vouched_at = Some(now));
+        let mut is_back = false;
+        if let Some(seen) = self.state().heard.get_mut(&region) {
+            is_back = !seen.is_live(now);
+            seen.vouched_at = Some(now);
+        }
+        if is_back {
+            self.changed.notify();
+        }
     }
 
     async fn call_with(&self, session: &Session, request: VolumeRequest) -> Result<VolumeReply, Failure> {
@@ -251,8 +275,8 @@ impl Volume {
         self.call_with(&session, request).await
     }
 
-    async fn watch(&self, token: u64) -> Result<Arc<Work>, Failure> {
-        match self.call(VolumeRequest::Watch { token }).await? {
+    async fn watch(&self, token: u64, wait_ms: u16) -> Result<Arc<Work>, Failure> {
+        match self.call(VolumeRequest::Watch { token, wait_ms }).await? {
             VolumeReply::Work(work) if work.status.progress.volume == self.key => Ok(Arc::from(work)),
             _ => Err(VolumeError::Unknown.into()),
         }

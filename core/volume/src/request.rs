@@ -214,9 +214,10 @@ fields!(enum VolumeQuery {
 pub enum VolumeRequest {
     Command(VolumeCommand),
     Query(VolumeQuery),
-    /// Waits for up to a second while the `Work` has this token.
+    /// Waits for up to `wait_ms` while the `Work` has this token.
     Watch {
         token: u64,
+        wait_ms: u16,
     },
     /// Reports a peer, from which the leader learns what is safe.
     Heard(Box<Progress>),
@@ -230,7 +231,7 @@ pub enum VolumeRequest {
 fields!(enum VolumeRequest {
     1 => Command(inner),
     2 => Query(inner),
-    3 => Watch { token },
+    3 => Watch { token, wait_ms },
     4 => Heard(inner),
     5 => Image { image, number },
 });

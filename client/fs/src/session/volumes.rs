@@ -12,7 +12,7 @@ use mooseng_net::proto::regions::{BodyOnly, VolumeTarget, VolumesClient};
 use mooseng_volume::{FederationReply, FederationRequest, VolumeReply, VolumeRequest};
 use std::time::Duration;
 
-/// Added to the timeout of each attempt. A leader holds a watch this long, and a merge while it recalls leases.
+/// Added to the timeout of each attempt. A leader holds a merge while it recalls leases.
 const HOLD_MAX: Duration = Duration::from_millis(250);
 
 impl Session {
@@ -23,6 +23,10 @@ impl Session {
         request: &VolumeRequest,
     ) -> Result<VolumeReply, ClientError> {
         let body = request.to_bytes();
+        let hold = match request {
+            VolumeRequest::Watch { wait_ms, .. } => Duration::from_millis(u64::from(*wait_ms)),
+            _ => HOLD_MAX,
+        };
         let call = self.shared.call_at(Target::Slot(volume.slot()), |client, deadline, owner| {
             let target = VolumeTarget {
                 volume: volume.get().into(),
@@ -31,7 +35,7 @@ impl Session {
             };
             let client = VolumesClient::new(client.channel().clone());
             let body = Body::Bytes(body.clone());
-            async move { client.call_volume(&target, body, deadline + HOLD_MAX).await }
+            async move { client.call_volume(&target, body, deadline + hold).await }
         });
         let (head, reply) = call.await?.reply;
         self.shared.keep_proofs(head.proofs);

@@ -146,7 +146,9 @@ impl Operator {
         let mut last = None;
         let mut end = self.now();
         loop {
-            let VolumeReply::Work(work) = self.call(volume, VolumeRequest::Watch { token: 0 }).await? else {
+            let VolumeReply::Work(work) =
+                self.call(volume, VolumeRequest::Watch { token: 0, wait_ms: 0 }).await?
+            else {
                 return Err(unknown(path));
             };
             match &work.status.progress.phase {

@@ -1,6 +1,6 @@
 //! A strong volume's elections, and the reports from which its leader learns what is safe.
 
-use super::{PAUSE, Volume};
+use super::{PAUSE, TICK, Volume};
 use crate::election::{claimed_position, failover_after, next_epoch, voters};
 use crate::failure::Failure;
 use futures::future::join_all;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Unchanged progress shows the leader this often that the peer is alive.
-const REPEAT_INTERVAL: Duration = Duration::from_millis(500);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after a lost election is one to three times this.
 const RETRY_MS: u64 = 30;
 /// A round of votes may take this much longer than the failover timeout.
@@ -34,14 +34,16 @@ pub(super) async fn report_peers(volume: &Volume) {
         let work = volume.work_where(is_strong).await;
         let now = volume.now();
         let own = &work.status.progress;
+        let is_unsafe = own.safe < own.position.number;
         // A new leader has forgotten the reports.
-        let interval = if own.safe < own.position.number { PAUSE } else { REPEAT_INTERVAL };
+        let interval = if is_unsafe { PAUSE } else { REPEAT_INTERVAL };
         let mut calls = Vec::new();
         for (region, seen) in volume.heard() {
             let is_member =
                 work.status.members.get(&seen.progress.member).is_some_and(|peer| peer.region == region);
             let is_due = reported.get(&region).is_none_or(|(time, progress)| {
-                *progress != seen.progress || (seen.is_live(now) && now.since(*time) >= interval)
+                (is_unsafe && *progress != seen.progress)
+                    || (seen.is_live(now) && now.since(*time) >= interval)
             });
             if is_member && is_due {
                 calls.push(volume.call(VolumeRequest::Heard(Box::new((*seen.progress).clone()))));
@@ -49,7 +51,7 @@ pub(super) async fn report_peers(volume: &Volume) {
             }
         }
         join_all(calls).await;
-        let _ = timeout(volume.env(), PAUSE, changed).await;
+        let _ = timeout(volume.env(), interval.min(TICK), changed).await;
     }
 }
 
@@ -122,9 +124,10 @@ async fn ask(volume: &Volume, voter: MemberId, region: RegionId, ballot: Ballot)
     let Ok(link) = volume.gateway.link(region) else { return false };
     // After a refusal, the round would otherwise wait for the dead home.
     let replied_at = link.state().replied_at;
+    let late_after = link.state().interval + VOTE_TIME;
     if volume
         .work()
-        .is_some_and(|work| volume.now().since(replied_at) >= failover_after(&work.status).max(VOTE_TIME))
+        .is_some_and(|work| volume.now().since(replied_at) >= failover_after(&work.status).max(late_after))
     {
         return false;
     }

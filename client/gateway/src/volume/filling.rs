@@ -27,7 +27,7 @@ pub(super) async fn run(volume: &Volume) {
 async fn round(volume: &Volume, gone_rounds: &mut u32) -> Result<(), Failure> {
     let earlier = std::mem::take(gone_rounds);
     // The watch may still list what the last round has filled.
-    let work = volume.watch(0).await?;
+    let work = volume.watch(0, 0).await?;
     let is_resync = work.status.progress.phase == Phase::Filling;
     let suppliers = volume.suppliers(&work.status, None, if is_resync { Lane::Bulk } else { Lane::Urgent });
     let fills = Vec::from_iter(work.missing.iter().map(|missing| fill(volume, &suppliers, missing)));

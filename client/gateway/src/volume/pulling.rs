@@ -1,7 +1,7 @@
 //! Keeps a stream of pulls open to each source that the ring names, and merges what arrives.
 
 use super::merging::{Delivery, Merger};
-use super::{PAUSE, Volume, lane_of_changes};
+use super::{PAUSE, TICK, Volume, lane_of_changes};
 use crate::election::is_working_home;
 use crate::failure::Failure;
 use crate::link::{Endpoint, Lane, Link};
@@ -11,7 +11,7 @@ use crate::tasks::{lock, race};
 use futures::channel::mpsc;
 use futures::stream::{FuturesOrdered, FuturesUnordered};
 use futures::{FutureExt, SinkExt, StreamExt};
-use mooseng_core::env::sleep;
+use mooseng_core::env::{sleep, timeout};
 use mooseng_core::id::RegionId;
 use mooseng_volume::{MemberStatus, Mode, PeerCall, PeerReply, Phase, Progress, VolumeError};
 use std::collections::BTreeSet;
@@ -42,6 +42,7 @@ pub(super) async fn run(volume: &Volume) {
     let mut running = BTreeSet::new();
     let mut streams = FuturesUnordered::new();
     loop {
+        let changed = volume.changed.listen();
         let work = volume.any_work().await;
         let heard = volume.heard();
         let mut sources = lock(&pulling.ring).sources(volume.now(), &work.status, &heard);
@@ -53,12 +54,12 @@ pub(super) async fn run(volume: &Volume) {
             }
         }
         let ended = async {
-            while let Some(source) = streams.next().await {
-                running.remove(&source);
+            match streams.next().await {
+                Some(source) => running.remove(&source),
+                None => pending().await,
             }
-            pending().await
         };
-        race(volume.next_change(), ended).await;
+        race(ended, timeout(volume.env(), TICK, changed).map(|result| result.is_ok())).await;
     }
 }
 

@@ -1,10 +1,10 @@
 //! Logs acknowledgements, and executes the manager's steps.
 
-use super::{PAUSE, Volume};
+use super::{PAUSE, TICK, Volume};
 use crate::failure::Failure;
 use crate::manager::{Manager, Step, Surroundings};
 use crate::ring::Acknowledgements;
-use mooseng_core::env::sleep;
+use mooseng_core::env::{sleep, timeout};
 use mooseng_volume::{Control, MemberCommand, MemberId, Mode, Progress, Settings, VolumeCommand};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,11 +14,14 @@ const ACKNOWLEDGE_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn acknowledge(volume: &Volume) {
     let mut acknowledgements = Acknowledgements::default();
     loop {
+        let changed = volume.changed.listen();
         let work = volume.any_work().await;
         let due = acknowledgements.due(&work.status, &volume.heard());
-        if !due.is_empty()
-            && let Err(failure) = volume.step(MemberCommand::Acknowledge(due)).await
-        {
+        if due.is_empty() {
+            let _ = changed.await;
+            continue;
+        }
+        if let Err(failure) = volume.step(MemberCommand::Acknowledge(due)).await {
             volume.pause_after("log acknowledgements", &failure).await;
         }
         sleep(volume.env(), ACKNOWLEDGE_INTERVAL).await;
@@ -28,6 +31,7 @@ pub(super) async fn acknowledge(volume: &Volume) {
 pub(super) async fn manage(volume: &Volume) {
     let mut manager = Manager::default();
     loop {
+        let changed = volume.changed.listen();
         match take_step(volume, &mut manager).await {
             Ok(()) => sleep(volume.env(), PAUSE).await,
             Err(failure) => {
@@ -35,6 +39,7 @@ pub(super) async fn manage(volume: &Volume) {
                 sleep(volume.env(), ACKNOWLEDGE_INTERVAL).await;
             }
         }
+        let _ = timeout(volume.env(), TICK, changed).await;
     }
 }
 

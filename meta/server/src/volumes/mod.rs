@@ -33,8 +33,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A gateway needs this much longer to notice that its leader hangs.
-const WATCH_MAX: Duration = Duration::from_millis(250);
 /// Max proposals for one request. Each further one has recalled more inodes.
 const PROPOSALS_MAX: usize = 16;
 const BUSY: VolumeReply = VolumeReply::Failed(VolumeError::Busy);
@@ -131,8 +129,10 @@ impl CalledVolume<'_> {
                     .call_volume(self.volume, |reply| VolumeCall::Query { query, requester, reply })
                     .await?)
             }
-            VolumeRequest::Watch { token } => {
-                match timeout(&self.server.env, WATCH_MAX, self.watch(token)).await {
+            VolumeRequest::Watch { token, wait_ms } => {
+                match timeout(&self.server.env, Duration::from_millis(wait_ms.into()), self.watch(token))
+                    .await
+                {
                     Ok(reply) => reply,
                     Err(_) => self.watch(0).await,
                 }
