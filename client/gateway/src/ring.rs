@@ -42,7 +42,6 @@ impl Ring {
         if status.mode != Mode::Convergent {
             return sources_with_home(status, &live);
         }
-        live.retain(|_, progress| status.members.contains_key(&progress.member));
         let mut predecessors = other_regions(status);
         predecessors.sort_by_key(|region| status.region.get().wrapping_sub(region.get()));
         if plant!("predecessor-only", false, true) {
@@ -52,7 +51,8 @@ impl Ring {
         let mut sources = BTreeSet::new();
         for region in predecessors {
             sources.insert(region);
-            if live.contains_key(&region) && !is_cache(status, region) {
+            let is_known = live.get(&region).is_some_and(|peer| status.members.contains_key(&peer.member));
+            if is_known && !is_cache(status, region) {
                 break;
             }
         }
@@ -183,6 +183,15 @@ mod tests {
         assert_eq!(sources(ring, 1_000, &first, &[&second, &third]), [1, 2]);
         third.progress.vector = vector(1, 1);
         assert_eq!(sources(ring, 11_000, &first, &[&second, &third]), [2]);
+    }
+
+    #[test]
+    fn a_new_member_supplies_the_change_that_added_it() {
+        let [own, mut new] = [0, 3].map(|number| status(Mode::Convergent, number));
+        let ring = &mut Ring::default();
+        new.progress.vector = vector(1, 1);
+        assert_eq!(sources(ring, 0, &own, &[&new]), [1, 2]);
+        assert_eq!(sources(ring, 1_000, &own, &[&new]), [1, 2, 3]);
     }
 
     #[test]

@@ -199,7 +199,10 @@ impl Member {
             );
         }
         if self.mode == Mode::Convergent {
-            return require(self.roster.peer(batch.sender).is_some(), VolumeError::Busy);
+            // A removed member may have added an unknown sender, so that relays only the changes of current members.
+            let is_current = |id| self.roster.peer(id).is_some();
+            let only_relays = || batch.changes.iter().all(|change| is_current(change.id.member));
+            return require(is_current(batch.sender) || only_relays(), VolumeError::Busy);
         }
         let followed = self.follow(batch.epoch);
         if plant!("merge-from-deposed-home", false, !self.is_home()) { Ok(()) } else { followed }

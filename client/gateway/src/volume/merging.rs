@@ -12,8 +12,8 @@ use mooseng_core::codec::Field;
 use mooseng_core::extent::COMMIT_SLICES_MAX;
 use mooseng_core::id::{InodeId, RegionId};
 use mooseng_volume::{
-    BATCH_BYTES_MAX, BATCH_CHANGES_MAX, Batch, ByteRange, Change, Effect, Payload, RequestId, Source, Vector,
-    Version, VolumeCommand, VolumeError,
+    BATCH_BYTES_MAX, BATCH_CHANGES_MAX, Batch, ByteRange, Change, Effect, MemberStatus, Mode, Payload,
+    RequestId, Source, Vector, Version, VolumeCommand, VolumeError,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -79,10 +79,12 @@ impl Merger {
         let mut busy = BusyWait::default();
         let mut has_stalled = false;
         loop {
-            self.merged.join(&volume.any_work().await.status.progress.vector);
+            let work = volume.any_work().await;
+            self.merged.join(&work.status.progress.vector);
             self.drop_merged(&mut batch);
             let Some(first) = batch.changes.first().map(|change| change.id) else { return Ok(()) };
-            let count = self.fitting(&batch.changes, transfer.changes_max, transfer.is_cache);
+            let count =
+                self.fitting(admissible(&work.status, &batch)?, transfer.changes_max, transfer.is_cache);
             let changes = batch.changes[..count].to_vec();
             match self
                 .merge_entry(&transfer, Batch { sender: batch.sender, epoch: batch.epoch, changes })
@@ -199,6 +201,17 @@ impl Merger {
             self.held.insert(version, piece.offset + piece.length);
         }
         Ok(())
+    }
+}
+
+/// Until the member has merged the change that adds the sender, it takes only those of the members that it knows.
+fn admissible<'a>(status: &MemberStatus, batch: &'a Batch) -> Result<&'a [Change], VolumeError> {
+    if status.mode != Mode::Convergent || status.members.contains_key(&batch.sender) {
+        return Ok(&batch.changes);
+    }
+    match batch.changes.iter().take_while(|change| status.members.contains_key(&change.id.member)).count() {
+        0 => Err(VolumeError::Busy),
+        count => Ok(&batch.changes[..count]),
     }
 }
 

@@ -244,12 +244,8 @@ impl Stream {
         if batch.sender != sender.member || !may_use(&work.status, self.link.region, batch.sender) {
             return Err(Failure::unavailable("the batch names a member of another region"));
         }
-        let is_usable = match work.status.mode {
-            // Another source has the change that adds a new sender.
-            Mode::Convergent => work.status.members.contains_key(&batch.sender),
-            Mode::Home | Mode::Strong => batch.epoch == sender.promised && is_established(&sender),
-        };
-        if !is_usable {
+        let is_of_home = batch.epoch == sender.promised && is_established(&sender);
+        if work.status.mode != Mode::Convergent && !is_of_home {
             return Err(VolumeError::Busy.into());
         }
         volume.observe(self.link.region, *sender);
