@@ -18,6 +18,8 @@ use std::collections::BTreeMap;
 use table::{AUTHORITIES_MAX, GATEWAYS_MAX, require, share_authority};
 
 const TOKENS_MAX: usize = 256;
+/// Max rise of the epoch or the number in one step. Otherwise a hostile region could use up the positions.
+const ADVANCE_MAX: u64 = 1 << 24;
 
 /// Executes a command, which may be a repetition. An error changes nothing.
 pub fn apply(
@@ -149,13 +151,27 @@ fn edit(federation: &mut Federation, change: &TableEdit) -> Result<(), VolumeErr
 
 fn adopt(federation: &mut Federation, offered: &FederationTable) -> Result<(), VolumeError> {
     table::check(offered)?;
-    let current = table_of(federation)?;
+    let current = table_of(federation)?.clone();
     if offered.position <= current.position {
         return Ok(());
     }
+    let is_near = offered.position.number.saturating_sub(current.position.number) <= ADVANCE_MAX
+        && offered.position.epoch.number.saturating_sub(current.position.epoch.number) <= ADVANCE_MAX;
+    require(is_near, "the table's position is too high")?;
     let mut table = offered.clone();
+    // No other region takes a volume's number or path away while this one has a member.
+    for key in &federation.accepted {
+        let Some(mut own) = current.volumes.get(&key.id).cloned() else { continue };
+        if let Some(new) = offered.volumes.get(&key.id).filter(|new| new.nonce == own.nonce) {
+            own.regions.clone_from(&new.regions);
+        }
+        table.volumes.retain(|_, other| other.path != own.path);
+        table.volumes.insert(key.id, own);
+    }
     for (region, entry) in &current.regions {
-        let is_removed = entry.is_removed || offered.regions.get(region).is_some_and(|new| new.is_removed);
+        // If two homes have given one number to different joiners, an invitation could reach the wrong one.
+        let is_gone = |new: &RegionEntry| new.is_removed || new.name != entry.name;
+        let is_removed = entry.is_removed || offered.regions.get(region).is_some_and(is_gone);
         table.regions.insert(*region, RegionEntry { is_removed, ..entry.clone() });
     }
     install(federation, table);

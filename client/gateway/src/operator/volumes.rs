@@ -171,8 +171,9 @@ impl Operator {
     pub async fn remove_volume(&self, volume: VolumeId) -> Result<(), String> {
         let view = self.view().await?;
         let region = view.region();
+        let mut is_alone = false;
         if let Some(status) = self.status(volume).await? {
-            let is_alone = status.progress.phase == Phase::Active
+            is_alone = status.progress.phase == Phase::Active
                 && status.members.values().all(|peer| peer.region == region);
             if status.progress.phase != Phase::Dropped && !is_alone {
                 self.order(&Order::RemoveMember { volume, region, is_forced: false }, 2 * STEP_MAX).await?;
@@ -182,9 +183,6 @@ impl Operator {
             let command = VolumeCommand::Member(MemberCommand::SetPhase(Phase::Dropped));
             self.call(volume, VolumeRequest::Command(command)).await?;
             self.detach(volume, &path).await?;
-            if is_alone {
-                self.edit(TableEdit::RemoveVolume(status.progress.volume)).await?;
-            }
         }
         let view = self.view().await?;
         let accepted = view.federation.accepted.iter().find(|key| key.id == volume).copied();
@@ -196,7 +194,7 @@ impl Operator {
         };
         let key = VolumeKey { id: volume, nonce: entry.nonce };
         if accepted.is_none_or(|accepted| accepted == key) && entry.regions.remove(&region) {
-            let is_last = entry.regions.is_empty();
+            let is_last = is_alone || entry.regions.is_empty();
             self.edit(if is_last { TableEdit::RemoveVolume(key) } else { TableEdit::PutVolume(entry) })
                 .await?;
         }
