@@ -213,6 +213,10 @@ async fn leave(volume: &Volume, own: &MemberStatus, is_forced: bool) -> Result<(
     }
     if !is_forced && takes_part(&own.progress) {
         require_stable(volume, own, &members)?;
+    } else if !is_forced && !members.iter().any(|peer| peer.progress.vector.covers(&own.progress.vector)) {
+        return Err(Failure::refused(
+            "only this region has some changes; save them with `mooseng volume resync` first",
+        ));
     }
     members.retain(|peer| {
         peer.progress.phase == Phase::Active && (own.mode == Mode::Convergent || is_working_home(peer))
