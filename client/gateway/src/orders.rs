@@ -15,7 +15,7 @@ use mooseng_core::codec::Field;
 use mooseng_core::env::{sleep, timeout};
 use mooseng_core::id::VolumeId;
 use mooseng_core::time::Instant;
-use mooseng_volume::{Order, OrderReply, VolumeError};
+use mooseng_volume::{Order, OrderReply, Position, VolumeError};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -39,6 +39,8 @@ struct Running {
 struct Memory {
     sync: Option<members::SyncTarget>,
     verify: verify::Comparison,
+    /// The position of the home when a promotion began.
+    promotion: Option<Position>,
     has_begun: bool,
 }
 
@@ -149,7 +151,7 @@ async fn attempt(gateway: &Gateway, order: &Order, memory: &mut Memory) -> Resul
             return memory.verify.run(&*find(gateway, *volume)?, *with_data).await;
         }
         Order::Promote { volume, is_forced } => {
-            members::promote(&*find(gateway, *volume)?, *is_forced).await?
+            members::promote(&*find(gateway, *volume)?, *is_forced, &mut memory.promotion).await?
         }
         Order::Resync { volume, source } => {
             members::resync(&*find(gateway, *volume)?, *source, &mut memory.has_begun).await?

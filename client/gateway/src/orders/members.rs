@@ -229,7 +229,11 @@ async fn leave(volume: &Volume, own: &MemberStatus, is_forced: bool) -> Result<(
         .map(drop)
 }
 
-pub(super) async fn promote(volume: &Volume, is_forced: bool) -> Result<(), Failure> {
+pub(super) async fn promote(
+    volume: &Volume,
+    is_forced: bool,
+    target: &mut Option<Position>,
+) -> Result<(), Failure> {
     let own = volume.status().await?;
     if own.limits.cache_bytes_max.is_some() {
         return Err(Failure::refused("this region has only a cache of the volume; promote a full member"));
@@ -257,6 +261,11 @@ pub(super) async fn promote(volume: &Volume, is_forced: bool) -> Result<(), Fail
     }
     // The manager or the election does the rest, also if this order ends.
     if own.successor != Some(own.region) {
+        // Writes pause from the handover on, so the backlog travels before it.
+        let home = peer_status(volume, own.progress.promised.home).await?;
+        if own.progress.position < *target.get_or_insert(home.progress.position) {
+            return Err(waits(volume, own.region, "has not merged all changes"));
+        }
         control(volume, &own, Control::HandOver { successor: own.region }).await?;
     }
     Err(waits(volume, own.region, "has not taken over yet"))

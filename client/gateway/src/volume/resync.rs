@@ -58,7 +58,16 @@ async fn attempt(volume: &Volume) -> Result<(), Failure> {
     let is_cache = status.limits.cache_bytes_max.is_some();
     ask(volume, source.region, PeerCall::Enter { member, is_cache }).await?;
     volume.log(&format!("loads its image from {}", volume.gateway.view().name(source.region)));
-    let mut piece = fetch(volume, source.region, image, 0).await?;
+    let result = load_image(volume, source.region, image, member).await;
+    if result.is_err() {
+        // Each attempt may leave a member ID behind.
+        sleep(volume.env(), STALLED_AFTER).await;
+    }
+    result
+}
+
+async fn load_image(volume: &Volume, source: RegionId, image: u64, member: MemberId) -> Result<(), Failure> {
+    let mut piece = fetch(volume, source, image, 0).await?;
     for number in 0_u64.. {
         let Piece { bytes, is_last } = piece;
         let loading = load(volume, VolumeCommand::Load { image, member, number, piece: bytes, is_last });
@@ -66,7 +75,7 @@ async fn attempt(volume: &Volume) -> Result<(), Failure> {
             loading.await?;
             break;
         }
-        piece = try_join(loading, fetch(volume, source.region, image, number + 1)).await?.1;
+        piece = try_join(loading, fetch(volume, source, image, number + 1)).await?.1;
     }
     volume.state().resync_source = None;
     Ok(())
