@@ -18,6 +18,7 @@ use mooseng_volume::{
 };
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -141,9 +142,9 @@ impl Gateway {
         let now = self.now();
         let mut warned_at = lock(&self.warned_at);
         warned_at.retain(|_, time| now.since(*time) < WARNING_INTERVAL);
-        if !warned_at.contains_key(&subject) {
-            self.env.note(Event::Note(format!("{subject}: {failure}")));
-            warned_at.insert(subject, now);
+        if let Entry::Vacant(entry) = warned_at.entry(subject) {
+            self.env.note(Event::Note(format!("{}: {failure}", entry.key())));
+            entry.insert(now);
         }
     }
 }
