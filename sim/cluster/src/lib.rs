@@ -318,6 +318,7 @@ impl<'a> ClusterRun<'a> {
             self.record
                 .report(Fact::Worked { node: self.monitor.member(node), work: self.sim.take_work(node) });
         }
+        self.monitor.report_regional_work(&self.sim);
         let mut servers = (0..self.servers.names().len() as u32).map(NodeId);
         let all_run = servers.all(|node| self.sim.control().is_up(node) || !self.sim.has_booted(node));
         if let Some(since) = self.monitor.quiet_since().filter(|_| all_run) {

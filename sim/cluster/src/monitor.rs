@@ -144,6 +144,15 @@ impl Monitor {
         Some(FileOperationGuard { monitor: self, index: lines.len() - 1 })
     }
 
+    /// Adds a workload's own line to the trace, if the run has one.
+    pub(super) fn trace_note(&self, node: NodeName, text: impl FnOnce() -> String) {
+        if self.is_tracing {
+            let what = LineKind::Event(SimEvent::Logic(Event::Info(text())));
+            let line = Line { at: self.record.now(), who: Some(node), what };
+            self.lock().file_operations.push(line);
+        }
+    }
+
     pub(super) fn file_operations(&self) -> Vec<Line> {
         self.lock().file_operations.clone()
     }
@@ -217,6 +226,18 @@ impl Monitor {
         let inner = self.lock();
         let (first, monitor) = inner.regions.range(..=node).next_back()?;
         Some((monitor.clone(), NodeId(node.0 - first.0)))
+    }
+
+    /// Reports the work of the servers outside the first region to their own judges.
+    pub(super) fn report_regional_work(&self, control: &Control) {
+        let nodes = Vec::from_iter(self.lock().regional_names.keys().copied());
+        for node in nodes {
+            if let Some((monitor, own)) = self.region_of(node) {
+                monitor
+                    .record
+                    .report(Fact::Worked { node: monitor.member(own), work: control.take_work(node) });
+            }
+        }
     }
 
     /// Handles an event from the simulator.

@@ -20,8 +20,8 @@ pub struct Workloads {
     pub exports: bool,
     /// A mount changes files while the operator takes backups.
     pub backups: bool,
-    /// Mounts in all regions change the same few names, in a volume of each mode.
-    pub volumes: bool,
+    /// Mounts in all regions change the same few names in these volumes.
+    pub volumes: Volumes,
     pub disaster: Disaster,
     pub fsck: FsckRuns,
     /// All chunk servers stop in the end, and the health report must name every file with data.
@@ -57,16 +57,49 @@ pub enum Disaster {
     DeadVoters,
     /// A region loses its metadata. The operator restores its backup, and resyncs its volumes.
     LostRegion,
+    /// A region loses the disks of all its chunk servers. The other regions repair its volumes.
+    LostChunks,
+    /// A region leaves its volumes amid writes, and joins them again.
+    Departure,
+    /// Thieves have credentials of two regions. The operator then removes one of those.
+    Intrusion,
+}
+
+impl Disaster {
+    fn regions_min(self) -> u32 {
+        match self {
+            Self::LostRegion => 3,
+            Self::LostChunks | Self::Departure | Self::Intrusion => 2,
+            _ => 1,
+        }
+    }
+}
+
+/// The volumes that all regions share, by their mode.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Volumes {
+    #[default]
+    None,
+    Convergent,
+    Home,
+    Strong,
+    /// One of each mode.
+    All,
 }
 
 impl Workloads {
+    pub fn has_volumes(self) -> bool {
+        self.volumes != Volumes::None
+    }
+
     pub fn is_scripted(self) -> bool {
-        self.hosts || self.exports || self.backups || self.volumes || self.disaster != Disaster::None
+        self.hosts || self.exports || self.backups || self.has_volumes() || self.disaster != Disaster::None
     }
 
     /// Do the oracles of all workloads hold under this fault?
     pub fn bear(self, planned: &PlannedFault) -> bool {
-        if self.volumes && matches!(planned.fault, Fault::DiskFull { .. }) {
+        if self.has_volumes() && matches!(planned.fault, Fault::DiskFull { .. }) {
             return true;
         }
         (!self.is_scripted() || scripts_bear(planned)) && (!self.hosts || hosts_bear(&planned.fault))
@@ -112,11 +145,13 @@ impl Plan {
     }
 
     pub(super) fn check_regions(&self) -> Result<(), String> {
-        let Workloads { hosts, exports, backups, volumes, disaster, .. } = self.workloads;
+        let Workloads { hosts, exports, backups, disaster, .. } = self.workloads;
         let problem = match self.topology.regions {
             0 | 6.. => "must be 1 to 5",
-            1 | 2 if disaster == Disaster::LostRegion => "this disaster needs 3: add some",
-            regions if volumes != (regions > 1) => "several go with workloads.volumes: set both or neither",
+            regions if regions < disaster.regions_min() => "this disaster needs more: add some",
+            regions if self.workloads.has_volumes() != (regions > 1) => {
+                "several go with workloads.volumes: set both or neither"
+            }
             1 => return Ok(()),
             _ if hosts || exports || backups || self.topology.spares > 0 => {
                 "several go with no spares and no other script: remove those"

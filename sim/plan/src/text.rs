@@ -317,7 +317,7 @@ impl Plan {
                 NodeName::Chunk(number) => number <= self.topology.chunk_servers,
                 NodeName::Client(number) => number as usize <= self.client_machines(),
                 node @ NodeName::Regional { region, role, .. } => {
-                    self.workloads.volumes
+                    self.workloads.has_volumes()
                         && region <= self.topology.regions
                         && self.nodes_in(region, role).contains(&node.to_string())
                 }

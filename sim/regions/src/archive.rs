@@ -69,6 +69,17 @@ impl Archive {
         Ok(merged)
     }
 
+    /// Adds these changes to `known`, with the earlier ones of their makers.
+    pub fn add_ancestors(&self, heads: impl Iterator<Item = u128>, known: &mut BTreeSet<u128>) {
+        for mut hash in heads {
+            while let Some(change) = self.changes.get(&hash)
+                && known.insert(hash)
+            {
+                hash = change.previous;
+            }
+        }
+    }
+
     pub fn view(&self, progress: &Progress) -> Checked<View<'_>> {
         Ok(View::of(self.volume, self.merged(progress)?.into_values().collect(), &self.regions))
     }

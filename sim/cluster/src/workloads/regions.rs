@@ -1,17 +1,18 @@
-//! Several regions share a volume of each mode. In each region, mounts change the same few names, and an operator
+//! Several regions share volumes. In each region, mounts change the same few names, and an operator
 //! moves slots and homes. Each region also has its own judge and audits.
 //!
 //! | oracle | property |
 //! |---|---|
 //! | `one-tree` | A member shows the tree and the bytes that the model computes from its changes. |
 //! | `no-lost-write` | A synced version stays until a change that knew it replaces it. Each conflict is listed. |
-//! | `safe` | What a client of a `strong` volume sees, a majority has, and it stays. No request takes effect twice. |
+//! | `safe` | What a client of a `strong` volume sees, a majority has, and it stays. No request takes effect twice. With a home, a lock excludes all regions. |
 //! | `converges` | After healing, all members accept writes, become equal, and delete their history. |
 //! | `confined` | A region reads and alters nothing outside its volumes. |
 
 pub mod aims;
 mod disaster;
 mod intruders;
+mod member;
 mod observer;
 mod operator;
 mod region;
@@ -23,13 +24,14 @@ use crate::site::Site;
 use mooseng_core::id::VolumeId;
 use mooseng_core::random::{self, Rng};
 use mooseng_core::time::Instant;
+use mooseng_gateway::operator::Operator;
 use mooseng_sim_machine::Fault;
 use mooseng_sim_oracle::Promise;
-use mooseng_sim_plan::{Disaster, NodeRole};
+use mooseng_sim_plan::{Disaster, NodeRole, Volumes};
 use mooseng_volume::{LocalLimits, Mode, Order, Settings};
 use observer::Observer;
 use rand_chacha::ChaCha8Rng;
-use region::Region;
+use region::{Region, as_operator};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,10 +45,11 @@ const CONFINED: &str = "confined";
 /// Half of a round trip between regions.
 const DISTANCE_US: u64 = 5_000;
 /// Max time to reach a state that the regions must reach, and the polling interval. It exceeds a session's lifetime.
-const WAIT_MAX: Duration = Duration::from_secs(90);
-const WAIT_STEP: Duration = Duration::from_millis(250);
+const WAIT_MAX: Duration = Duration::from_secs(40);
+const WAIT_STEP: Duration = Duration::from_millis(100);
 const FULL_MEMBER: LocalLimits = LocalLimits { cache_bytes_max: None, held_bytes_max: 1 << 30 };
 const CACHE: LocalLimits = LocalLimits { cache_bytes_max: Some(100_000), ..FULL_MEMBER };
+const CACHE_SITE: Site = Site(2);
 /// A cut of a few seconds fills it.
 const SMALL_BACKLOG_BYTES: u64 = 16 << 10;
 
@@ -57,6 +60,24 @@ type Judged<T = ()> = Result<T, (&'static str, String)>;
 struct Volume {
     id: VolumeId,
     mode: Mode,
+}
+
+fn modes(volumes: Volumes) -> &'static [Mode] {
+    match volumes {
+        Volumes::None => &[],
+        Volumes::Convergent => &[Mode::Convergent],
+        Volumes::Home => &[Mode::Home],
+        Volumes::Strong => &[Mode::Strong],
+        Volumes::All => &[Mode::Convergent, Mode::Home, Mode::Strong],
+    }
+}
+
+fn path_of(mode: Mode) -> &'static str {
+    match mode {
+        Mode::Convergent => "/shared",
+        Mode::Home => "/mirror",
+        Mode::Strong => "/strong",
+    }
 }
 
 struct Regions {
@@ -70,7 +91,7 @@ struct Regions {
 }
 
 pub(super) fn select(run: &mut ClusterRun<'_>) -> Selected {
-    run.plan.workloads.volumes.then(|| Box::new(Regions::new(run)) as _)
+    run.plan.workloads.has_volumes().then(|| Box::new(Regions::new(run)) as _)
 }
 
 impl Workload for Regions {
@@ -96,8 +117,12 @@ impl Workload for Regions {
                     operator::keep_moving(region.clone(), env.clone(), self.volumes.clone(), end),
                 );
             }
-            if self.rng.chance(150_000) {
-                let volume = *self.rng.pick(&self.volumes[1..]);
+            let volume = *self.rng.pick(&self.volumes);
+            let is_full = self
+                .observer
+                .status(region.site, volume.id)
+                .is_ok_and(|status| status.limits.cache_bytes_max.is_none());
+            if is_full && volume.mode != Mode::Convergent && self.rng.chance(200_000) {
                 self.spawn(run, region, operator::promote_later(region.clone(), env, volume));
             }
         }
@@ -112,19 +137,22 @@ impl Workload for Regions {
 
     fn check(&mut self, run: &mut ClusterRun<'_>) {
         self.observer.report(self.check_at_rest(run));
-        for region in &self.regions[1..] {
-            if let Some(found) = region.record.audits.finding() {
-                region.record.fail(found.oracle, found.promise, found.what);
-            }
-        }
     }
 
     fn destroy(&mut self, run: &mut ClusterRun<'_>) {
         let region = self.rng.pick(&self.regions).clone();
         self.observer.report(match run.plan.workloads.disaster {
             Disaster::LostRegion => self.lose_region(run, &region),
-            _ => self.check_bypass(run).and_then(|()| self.intrude(run)),
+            Disaster::LostChunks => self.lose_chunks(run, &region),
+            Disaster::Departure => self.leave_and_return(run, &region),
+            Disaster::Intrusion => self.intrude(run),
+            _ => self.check_bypass(run),
         });
+        for region in &self.regions[1..] {
+            if let Some(found) = region.record.audits.finding() {
+                region.record.fail(found.oracle, found.promise, found.what);
+            }
+        }
     }
 }
 
@@ -142,7 +170,7 @@ fn eventually<T>(run: &mut ClusterRun<'_>, check: impl Fn(&mut ClusterRun<'_>) -
 impl Regions {
     fn new(run: &mut ClusterRun<'_>) -> Self {
         let count = run.plan.topology.regions;
-        let observer = Arc::new(Observer::new(run.record.clone(), count));
+        let observer = Arc::new(Observer::new(run.monitor.clone(), count));
         let regions = (1..=count).map(|number| Arc::new(Region::add(run, Site(number), &observer))).collect();
         let rng = random::stream(run.plan.seed, "regions", 0, 0);
         Self { rng, observer, regions, volumes: Vec::new(), running: Arc::default() }
@@ -170,32 +198,61 @@ impl Regions {
         others.flat_map(|other| other.nodes(&[NodeRole::Gateway])).collect()
     }
 
-    /// Starts the regions, joins them and creates the volumes, with the commands of an operator.
+    /// Starts the regions and creates the volumes, with the commands of an operator. All regions join at once.
     fn federate(&mut self, run: &mut ClusterRun<'_>, has_cache: bool) -> Judged {
         self.heal(run);
-        run.run_for(Duration::from_millis(1_500));
         let (first, others) = self.regions.split_first().expect("there are regions");
         first.operate(run, |operator| async move { operator.init("r1").await })?;
         for region in others {
             let token = first.operate(run, |operator| async move { operator.token(WAIT_MAX).await })?;
             let name = region.site.to_string();
-            region.operate(run, move |operator| async move { operator.join(&name, &token).await })?;
+            self.start_command(
+                run,
+                region,
+                move |operator| async move { operator.join(&name, &token).await },
+            );
         }
-        for (path, mode) in
-            [("/shared", Mode::Convergent), ("/mirror", Mode::Home), ("/strong", Mode::Strong)]
-        {
+        self.wait_for_tasks(run)?;
+        for &mode in modes(run.plan.workloads.volumes) {
+            let path = path_of(mode);
             let id = first.operate(run, move |operator| async move {
                 operator.create_volume(path, mode, &[], FULL_MEMBER).await
             })?;
             self.volumes.push(Volume { id, mode });
             for region in others {
-                let is_cache = has_cache && mode == Mode::Convergent && region.site == Site(2);
+                let is_cache = has_cache && mode != Mode::Strong && region.site == CACHE_SITE;
                 let limits = if is_cache { CACHE } else { FULL_MEMBER };
-                region
-                    .operate(run, move |operator| async move { operator.join_volume(path, limits).await })?;
+                self.start_command(run, region, move |operator| async move {
+                    operator.join_volume(path, limits).await.map(drop)
+                });
             }
         }
-        self.wait_for_members(run)
+        self.wait_for_tasks(run)
+    }
+
+    /// Starts an operator's command that must succeed.
+    fn start_command<F>(
+        &self,
+        run: &mut ClusterRun<'_>,
+        region: &Arc<Region>,
+        command: impl FnOnce(Operator) -> F + Send + 'static,
+    ) where
+        F: Future<Output = Result<(), String>> + Send + 'static,
+    {
+        let task = as_operator(run.sim.env(region.client), region.session.clone(), command);
+        let own = region.clone();
+        self.spawn(run, region, async move {
+            if let Err(what) = task.await {
+                own.fail(CONVERGES, &what);
+            }
+        });
+    }
+
+    fn wait_for_tasks(&self, run: &mut ClusterRun<'_>) -> Judged {
+        eventually(run, |_| match Arc::strong_count(&self.running) {
+            1 => Ok(()),
+            _ => Err((CONVERGES, "a call hangs".to_owned())),
+        })
     }
 
     fn limit_backlogs(&mut self, run: &mut ClusterRun<'_>) -> Judged {
@@ -232,6 +289,12 @@ impl Regions {
         }
     }
 
+    /// Waits until all members have the same changes.
+    fn wait_for_merges(&self, run: &mut ClusterRun<'_>) -> Judged {
+        eventually(run, |_| self.volumes.iter().try_for_each(|volume| self.observer.check_merged(volume.id)))
+    }
+
+    /// Also waits until they have deleted their history.
     fn wait_for_members(&self, run: &mut ClusterRun<'_>) -> Judged {
         eventually(run, |_| {
             self.volumes.iter().try_for_each(|volume| self.observer.check_converged(volume.id))
@@ -239,18 +302,20 @@ impl Regions {
     }
 
     fn check_at_rest(&self, run: &mut ClusterRun<'_>) -> Judged {
-        eventually(run, |_| match Arc::strong_count(&self.running) {
-            1 => Ok(()),
-            _ => Err((CONVERGES, "a call hangs".to_owned())),
-        })?;
-        self.wait_for_members(run)?;
+        self.wait_for_tasks(run)?;
+        self.wait_for_merges(run)?;
         for region in &self.regions {
-            self.check_writable(run, region)?;
+            self.volumes.iter().try_for_each(|volume| check_writable(run, region, *volume))?;
         }
         self.wait_for_members(run)?;
         for region in &self.regions {
             for volume in &self.volumes {
                 self.observer.check_at_rest(region.site, volume.id)?;
+            }
+        }
+
+        for region in &self.regions {
+            for volume in &self.volumes {
                 let task = users::read_all(region.clone(), run.sim.env(region.client), *volume);
                 region.finish(run, ONE_TREE, task)?;
             }
@@ -261,25 +326,25 @@ impl Regions {
     /// While one link of the ring is cut, changes and acknowledgements must take another way.
     fn check_bypass(&self, run: &mut ClusterRun<'_>) -> Judged {
         let [first, second, _, ..] = &self.regions[..] else { return Ok(()) };
+        if self.volumes[0].mode != Mode::Convergent {
+            return Ok(());
+        }
         let [left, right] = [first, second].map(|region| region.nodes(&[NodeRole::Gateway]));
         run.inject(&Fault::Partition { left, right, for_ms: None });
         let task = users::write_once(first.clone(), run.sim.env(first.client), self.volumes[0]);
         first.finish(run, CONVERGES, task)?;
         self.merge_without_data(run)?;
         eventually(run, |_| self.observer.check_converged(self.volumes[0].id))?;
-        run.sim.heal();
-        self.wait_for_members(run)?;
+
         let task = users::read_all(second.clone(), run.sim.env(second.client), self.volumes[0]);
         second.finish(run, ONE_TREE, task)
     }
+}
 
-    fn check_writable(&self, run: &mut ClusterRun<'_>, region: &Arc<Region>) -> Judged {
-        for volume in &self.volumes {
-            eventually(run, |run| {
-                let task = users::write_once(region.clone(), run.sim.env(region.client), *volume);
-                region.finish(run, CONVERGES, task)
-            })?;
-        }
-        Ok(())
-    }
+/// A full backlog or the lock of an ended mount may refuse the first attempts.
+fn check_writable(run: &mut ClusterRun<'_>, region: &Arc<Region>, volume: Volume) -> Judged {
+    eventually(run, |run| {
+        let task = users::write_once(region.clone(), run.sim.env(region.client), volume);
+        region.finish(run, CONVERGES, task)
+    })
 }

@@ -1,6 +1,6 @@
 //! Draws the topology and the faults of the scenario `regions`. The workload draws its steps from the seed.
 
-use crate::{Disaster, NodeName, NodeRole, Plan, PlannedFault, Topology, When};
+use crate::{Disaster, NodeName, NodeRole, Plan, PlannedFault, Topology, Volumes, When};
 use mooseng_core::random::{self, Rng};
 use mooseng_sim_machine::Fault;
 use std::time::Duration;
@@ -15,7 +15,7 @@ impl Plan {
         let mut plan = Self::quiet("regions", seed);
         plan.topology =
             Topology { regions, groups: 2, chunk_servers: 4, mounts: true, ..Topology::default() };
-        plan.workloads.volumes = true;
+        plan.workloads.volumes = Volumes::All;
         plan.faults_end = Duration::from_millis(FAULTS_END_MS);
         plan.end = plan.faults_end;
         plan.knobs.segment_bytes = 1 << 20;
@@ -29,9 +29,19 @@ impl Plan {
         let mut plan = Self::quiet_regions(seed, *rng.pick(&[2, 2, 3, 3, 3, 3, 3, 4, 5]));
         plan.schedules = vec![rng.word()];
         plan.topology.groups = *rng.pick(&[2, 2, 3]);
-        if plan.topology.regions >= 3 && rng.chance(250_000) {
-            plan.workloads.disaster = Disaster::LostRegion;
-        }
+        // A single volume lets the other groups quiesce.
+        plan.workloads.volumes =
+            *rng.pick(&[Volumes::All, Volumes::Convergent, Volumes::Home, Volumes::Strong]);
+        plan.workloads.disaster = match rng.below(8) {
+            0 | 1 if plan.topology.regions >= 3 => Disaster::LostRegion,
+            2 => Disaster::LostChunks,
+            3 => Disaster::Departure,
+            4 => Disaster::Intrusion,
+            _ => Disaster::None,
+        };
+        plan.knobs.small_limits_ppm = *rng.pick(&[0, 0, 500_000]);
+        plan.knobs.session_lifetime_ms = *rng.pick(&[4_000, 10_000]);
+        plan.knobs.cache_lease_ms = *rng.pick(&[1_000, plan.knobs.cache_lease_ms]);
         if rng.chance(300_000) {
             plan.machine.buggify_point_ppm = 250_000;
             plan.machine.buggify_fire_ppm = 10_000;

@@ -96,7 +96,7 @@ async fn sample(region: Arc<Region>, env: Env, parent: InodeId, count: usize) ->
     let mut writes = Vec::new();
     let mut reads = Vec::new();
     for _ in 0..count {
-        let name = name(&region.observer.next_write().to_string());
+        let name = name(&region.observer.next_number().to_string());
         let began = env.true_time();
         session
             .mutate(&Op::Create { parent, name: name.clone(), mode: 0o644, umasked: 0, uid: 0, gid: 0 })
@@ -128,6 +128,7 @@ async fn write_large_file(region: Arc<Region>, env: Env, parent: InodeId) -> Res
 impl Regions {
     fn measure(&mut self, run: &mut ClusterRun<'_>) -> Judged<Vec<Aim>> {
         self.federate(run, false)?;
+        self.wait_for_members(run)?;
         let [shared, mirror, strong] = [0, 1, 2].map(|index| self.volumes[index].id.root());
         let latency = |run: &mut ClusterRun<'_>, index: usize, parent: InodeId, count: usize| {
             let region = &self.regions[index];

@@ -1,7 +1,10 @@
-//! The disaster `lost-region`. A region is lost amid writes, and the others go on. It returns from an older backup.
+//! The disasters that strike one region once the volumes are at rest.
 
 use super::region::{Region, node};
-use super::{CONVERGES, Judged, Regions, WAIT_MAX, eventually};
+use super::{
+    CONVERGES, FULL_MEMBER, Judged, NO_LOST_WRITE, Regions, SMALL_BACKLOG_BYTES, Volume, WAIT_MAX,
+    eventually, path_of, users,
+};
 use crate::ClusterRun;
 use bytes::Bytes;
 use mooseng_core::env::Env;
@@ -81,6 +84,54 @@ fn restore(run: &mut ClusterRun<'_>, region: &Region, file: BackupFile) -> Judge
 }
 
 impl Regions {
+    fn next_after(&self, region: &Region) -> &Arc<Region> {
+        &self.regions[region.site.0 as usize % self.regions.len()]
+    }
+
+    fn may_be_full(&self, region: &Region, volume: Volume) -> bool {
+        let status = self.observer.status(region.site, volume.id);
+        volume.mode == Mode::Convergent
+            && status.is_ok_and(|status| status.settings.backlog_bytes_max == SMALL_BACKLOG_BYTES)
+    }
+
+    /// No operator takes part in the repair.
+    pub(super) fn lose_chunks(&self, run: &mut ClusterRun<'_>, region: &Arc<Region>) -> Judged {
+        for node in region.nodes(&[NodeRole::Chunk]) {
+            run.inject(&Fault::Empty { node, restart_ms: Some(0) });
+        }
+        for volume in &self.volumes {
+            eventually(run, |run| {
+                run.run_for(CALL_MAX);
+                let task = users::read_all(region.clone(), run.sim.env(region.client), *volume);
+                region.finish(run, NO_LOST_WRITE, task)
+            })?;
+        }
+        self.observer.check_states()
+    }
+
+    /// A planned removal loses no write.
+    pub(super) fn leave_and_return(&self, run: &mut ClusterRun<'_>, region: &Arc<Region>) -> Judged {
+        let mut rng = random::stream(run.plan.seed, "departure", 0, 0);
+        let volume = rng.pick(&self.volumes).id;
+        let status = self.observer.status(region.site, volume)?;
+        let other = self.next_after(region);
+        let end = run.sim.now() + WRITING;
+        self.start_users(run, end);
+        run.run_for(Duration::from_millis(rng.below(1_000)));
+        if status.is_home {
+            other.order(run, Order::Promote { volume, is_forced: false })?;
+        }
+        self.observer.remove_voter(volume);
+        region.operate(run, move |operator| async move { operator.remove_volume(volume).await })?;
+        self.observer.check_states()?;
+        let path = path_of(status.mode);
+        other.order(run, Order::Sync(volume))?;
+        other.order(run, Order::Configure { volume, settings: status.settings })?;
+        region.operate(run, move |operator| async move { operator.join_volume(path, FULL_MEMBER).await })?;
+        self.check_at_rest(run)
+    }
+
+    /// The region is lost amid writes, and the others go on. It returns from an older backup.
     pub(super) fn lose_region(&self, run: &mut ClusterRun<'_>, lost: &Arc<Region>) -> Judged {
         let mut rng = random::stream(run.plan.seed, "lost region", 0, 0);
         let end = run.sim.now() + WRITING;
@@ -94,7 +145,7 @@ impl Regions {
         run.inject(&Fault::Partition { left, right: self.gateways_outside(lost), for_ms: Some(cut_ms + 1) });
         run.run_for(Duration::from_millis(cut_ms));
         lost.power_off(run);
-        let survivor = &self.regions[lost.site.0 as usize % self.regions.len()];
+        let survivor = self.next_after(lost);
         for volume in self.volumes.iter().filter(|volume| volume.mode != Mode::Strong) {
             let was_home = volume.mode == Mode::Home && self.observer.status(lost.site, volume.id)?.is_home;
             self.observer.excuse_unsent(lost.site, volume.id);
@@ -102,7 +153,10 @@ impl Regions {
                 survivor.order(run, Order::Promote { volume: volume.id, is_forced: true })?;
             }
         }
-        self.check_writable(run, survivor)?;
+        // A full backlog waits for the lost region.
+        for volume in self.volumes.iter().filter(|volume| !self.may_be_full(survivor, **volume)) {
+            super::check_writable(run, survivor, *volume)?;
+        }
         restore(run, lost, file)?;
         // A restored member must refuse their changes, because it has forgotten the numbers that it used.
         let end = run.sim.now() + WRITING;

@@ -1,20 +1,20 @@
 //! Follows the committed state of each member and what its clients see, and compares both with the model.
 
+use super::member::Shown;
 use super::{CONFINED, CONVERGES, Judged, NO_LOST_WRITE, ONE_TREE, PROMISE, SAFE, Volume};
-use crate::record::RunRecord;
+use crate::monitor::Monitor;
 use crate::site::Site;
-use bytes::Bytes;
 use mooseng_core::id::{GroupId, InodeId, VolumeId};
-use mooseng_core::namespace::{Attr, Name};
+use mooseng_core::namespace::Attr;
 use mooseng_core::visits::uncounted;
 use mooseng_meta_service::ApplyHook;
-use mooseng_meta_state::command::{Command, CommandKind};
+use mooseng_meta_state::command::{Applied, Command, CommandKind};
 use mooseng_meta_state::volumes::Availability;
 use mooseng_meta_state::{State, check};
 use mooseng_sim_machine::lock;
-use mooseng_sim_regions::model::{Tree, View, is_directory};
-use mooseng_sim_regions::{Archive, Checked, check_conflicts, check_without_history};
-use mooseng_volume::{Attribute, Effect, MemberStatus, Mode, Phase, Place, Progress, VolumeQuery};
+use mooseng_sim_plan::NodeRole;
+use mooseng_sim_regions::{Archive, Checked, check_without_history};
+use mooseng_volume::{Effect, MemberId, MemberStatus, Mode, Phase, VolumeQuery};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -43,67 +43,57 @@ impl Seen {
 }
 
 pub(super) struct Observer {
-    record: Arc<RunRecord>,
+    monitor: Arc<Monitor>,
     regions: u32,
-    writes: AtomicU64,
+    numbers: AtomicU64,
     inner: Mutex<Observed>,
 }
 
 #[derive(Default)]
 struct Observed {
-    states: BTreeMap<(Site, GroupId), State>,
+    states: BTreeMap<(Site, GroupId), Arc<State>>,
     volumes: BTreeMap<VolumeId, ObservedVolume>,
     /// Writes to an orphan make no change.
     orphans: BTreeSet<InodeId>,
+    /// For each file, the last request for its lock that was granted.
+    lock_requests: BTreeMap<InodeId, u64>,
 }
+
+/// The hash of each maker's last change. They identify a set of changes.
+type Heads = BTreeMap<MemberId, u128>;
 
 struct ObservedVolume {
     archive: Archive,
     members: BTreeMap<Site, ObservedMember>,
     /// What must stay, with the changes that could have caused it. Several homes may have tried one request.
     promised: BTreeMap<Seen, Vec<u128>>,
+    /// What has matched the model. Most members pass through the same sets of changes, and the model is slow.
+    verified: BTreeMap<Heads, Arc<Shown>>,
+    removed_voters: u32,
 }
 
 #[derive(Default)]
 struct ObservedMember {
     /// The state of the group that has owned it last.
-    state: Option<State>,
+    state: Option<Arc<State>>,
     /// The hashes of all changes that it has ever had.
     merged: BTreeSet<u128>,
     /// The tree that was last compared with the model. `None` while calls wait.
-    checked: Option<(Progress, Arc<Tree>)>,
-}
-
-fn tree_of(state: &State, volume: VolumeId) -> Tree {
-    let names = state.names().filter(|(directory, ..)| directory.volume() == Some(volume));
-    let entries = names.map(|(directory, name, inode)| {
-        let name = Name::new(Bytes::copy_from_slice(name)).expect("stored names are valid");
-        (Place { directory, name }, inode)
-    });
-    entries.collect()
-}
-
-fn check_inodes(view: &View<'_>, state: &State) -> Checked {
-    for file in view.inodes().into_iter().filter(|inode| !is_directory(*inode)) {
-        let Some(Attribute::Permissions { mode, .. }) = view.registers(file).remove(&None) else {
-            return Err(format!("{file:?} was created without permissions"));
-        };
-        let links = view.tree().values().filter(|inode| **inode == file).count() as u32;
-        let expected = (view.size(file), mode, links);
-        let found = state.attr(file).map(|attr| (attr.size, attr.mode, attr.links));
-        if found != Some(expected) {
-            return Err(format!("{file:?} has the size, mode and links {found:?} instead of {expected:?}"));
-        }
-    }
-    Ok(())
+    checked: Option<(Heads, Arc<Shown>)>,
 }
 
 impl ObservedVolume {
     fn new(volume: VolumeId) -> Self {
-        Self { archive: Archive::new(volume), members: BTreeMap::new(), promised: BTreeMap::new() }
+        Self {
+            archive: Archive::new(volume),
+            members: BTreeMap::new(),
+            promised: BTreeMap::new(),
+            verified: BTreeMap::new(),
+            removed_voters: 0,
+        }
     }
 
-    fn on_state(&mut self, site: Site, volume: VolumeId, state: &State) -> Judged {
+    fn on_state(&mut self, site: Site, volume: VolumeId, state: &Arc<State>) -> Judged {
         let Some(member) = state.volume_member(volume) else { return Ok(()) };
         let of_history = if member.mode == Mode::Convergent { ONE_TREE } else { SAFE };
         for (_, change) in state.last_changes().iter().filter(|(other, _)| *other == volume) {
@@ -116,35 +106,33 @@ impl ObservedVolume {
             return Ok(());
         }
         let progress = member.progress();
-        if checked.as_ref().is_some_and(|(before, _)| *before == progress) {
+        if checked.as_ref().is_some_and(|(before, _)| *before == progress.hashes) {
             own.checked = checked;
             return Ok(());
         }
-        own.merged.extend(self.archive.merged(&progress).map_err(|what| (of_history, what))?.into_keys());
-        if state.availability(volume) != Availability::Waits {
-            own.checked = Some((progress.clone(), Arc::new(tree_of(state, volume))));
-            self.check_member(&progress, state)?;
+        self.archive.add_ancestors(progress.hashes.values().copied(), &mut own.merged);
+        if state.availability(volume) == Availability::Waits {
+            return Ok(());
         }
+        let shown = Arc::new(Shown::of(state, volume));
+        if self.verified.get(&progress.hashes) != Some(&shown) {
+            shown.check(&self.archive.view(&progress).map_err(|what| (of_history, what))?)?;
+            self.verified.insert(progress.hashes.clone(), shown.clone());
+        }
+        own.checked = Some((progress.hashes, shown));
         Ok(())
-    }
-
-    fn check_member(&self, progress: &Progress, state: &State) -> Judged {
-        let volume = progress.volume.id;
-        let tree = tree_of(state, volume);
-        let view = self.archive.view(progress).map_err(|what| (ONE_TREE, what))?;
-        check_conflicts(&view, &tree, &state.volume_records(volume)).map_err(|what| (NO_LOST_WRITE, what))?;
-        view.check_tree(&tree).and_then(|()| check_inodes(&view, state)).map_err(|what| (ONE_TREE, what))
     }
 }
 
 impl Observed {
-    fn on_apply(&mut self, site: Site, command: &Command, state: &State) -> Judged {
-        let key = (site, state.group());
+    /// Is this the first replica that reaches this state?
+    fn is_new(&self, site: Site, state: &State) -> bool {
         let position = |state: &State| (state.generation(), state.applied());
-        if self.states.get(&key).is_some_and(|newest| position(newest) >= position(state)) {
-            return Ok(());
-        }
-        if let Some(before) = self.states.insert(key, state.clone())
+        self.states.get(&(site, state.group())).is_none_or(|newest| position(newest) < position(state))
+    }
+
+    fn on_apply(&mut self, site: Site, command: &Command, state: &Arc<State>) -> Judged {
+        if let Some(before) = self.states.insert((site, state.group()), state.clone())
             && before.generation() == state.generation()
             && let CommandKind::Volume(step) = &command.kind
         {
@@ -168,34 +156,48 @@ impl Observed {
 }
 
 impl Observer {
-    pub(super) fn new(record: Arc<RunRecord>, regions: u32) -> Self {
-        Self { record, regions, writes: AtomicU64::new(1), inner: Mutex::default() }
+    pub(super) fn new(monitor: Arc<Monitor>, regions: u32) -> Self {
+        Self { monitor, regions, numbers: AtomicU64::new(1), inner: Mutex::default() }
     }
 
     pub(super) fn hook(self: &Arc<Self>, site: Site) -> ApplyHook {
         let observer = self.clone();
-        Arc::new(move |_, command, _, state, _| {
-            let result = lock(&observer.inner).on_apply(site, command, state);
-            observer.report(result.map_err(|(oracle, what)| (oracle, format!("in {site}: {what}"))));
-        })
+        Arc::new(move |_, command, applied, state, _| observer.on_apply(site, command, applied, state))
+    }
+
+    fn on_apply(&self, site: Site, command: &Command, applied: &Applied, state: &State) {
+        if !lock(&self.inner).is_new(site, state) {
+            return;
+        }
+        self.trace(site, || format!("{} executes {:?}: {:?}", state.group(), command.kind, applied.reply));
+        for (volume, change) in state.last_changes() {
+            self.trace(site, || format!("volume {} has {change:?}", volume.get()));
+        }
+        let result = lock(&self.inner).on_apply(site, command, &Arc::new(state.clone()));
+        self.report(result.map_err(|(oracle, what)| (oracle, format!("in {site}: {what}"))));
+    }
+
+    /// The trace shows all that happens to a region's volumes at its client.
+    pub(super) fn trace(&self, site: Site, text: impl FnOnce() -> String) {
+        self.monitor.trace_note(site.node(NodeRole::Client, 1), text);
     }
 
     pub(super) fn report(&self, result: Judged) {
         // A wait also ends with an error when another region's judge has found the cause.
         if let Err((oracle, what)) = result
-            && self.record.violation().is_none()
+            && self.monitor.record.violation().is_none()
         {
-            self.record.fail(oracle, PROMISE, what);
+            self.monitor.record.fail(oracle, PROMISE, what);
         }
     }
 
-    /// Numbers the writes of the run, from 1.
-    pub(super) fn next_write(&self) -> u64 {
-        self.writes.fetch_add(1, Ordering::Relaxed)
+    /// Numbers the writes, mounts and lock requests of the run, from 1.
+    pub(super) fn next_number(&self) -> u64 {
+        self.numbers.fetch_add(1, Ordering::Relaxed)
     }
 
     pub(super) fn on_seen(&self, volume: Volume, seen: Seen) {
-        self.record.count_checked();
+        self.monitor.record.count_checked();
         self.report(self.promise(volume, seen));
     }
 
@@ -214,7 +216,7 @@ impl Observer {
         if volume.mode == Mode::Strong {
             let holders =
                 |hash: &u128| own.members.values().filter(|member| member.merged.contains(hash)).count();
-            causes.retain(|hash| 2 * holders(hash) > self.regions as usize);
+            causes.retain(|hash| 2 * holders(hash) > (self.regions - own.removed_voters) as usize);
             if causes.is_empty() && !is_orphan {
                 return Err((SAFE, format!("a client sees {seen:?}, which no majority has")));
             }
@@ -223,6 +225,26 @@ impl Observer {
             own.promised.entry(seen).or_insert(causes);
         }
         Ok(())
+    }
+
+    pub(super) fn on_locked(&self, file: InodeId, request: u64) {
+        let mut inner = lock(&self.inner);
+        let last = inner.lock_requests.entry(file).or_default();
+        *last = request.max(*last);
+    }
+
+    /// Was the lock granted to a request with a higher number?
+    pub(super) fn is_locked_after(&self, file: InodeId, number: u64) -> bool {
+        lock(&self.inner).lock_requests.get(&file).is_some_and(|last| *last > number)
+    }
+
+    /// The locks and writes of an orphan are regional.
+    pub(super) fn was_orphan(&self, file: InodeId) -> bool {
+        lock(&self.inner).orphans.contains(&file)
+    }
+
+    pub(super) fn remove_voter(&self, volume: VolumeId) {
+        lock(&self.inner).volumes.get_mut(&volume).expect("the volume was created").removed_voters += 1;
     }
 
     /// Outside `strong`, a lost region takes along what it has not sent.
@@ -236,12 +258,12 @@ impl Observer {
         });
     }
 
-    /// The tree that a member shows. It is another `Arc` after each change.
-    pub(super) fn tree(&self, site: Site, volume: VolumeId) -> Option<Arc<Tree>> {
+    /// What a member shows. It is another `Arc` after each change.
+    pub(super) fn shown(&self, site: Site, volume: VolumeId) -> Option<Arc<Shown>> {
         Some(lock(&self.inner).volumes.get(&volume)?.members.get(&site)?.checked.as_ref()?.1.clone())
     }
 
-    pub(super) fn state(&self, site: Site, volume: VolumeId) -> Judged<State> {
+    pub(super) fn state(&self, site: Site, volume: VolumeId) -> Judged<Arc<State>> {
         let state =
             lock(&self.inner).volumes.get(&volume).and_then(|own| own.members.get(&site)?.state.clone());
         state.ok_or_else(|| (CONVERGES, format!("{site} has no member of {volume:?}")))
@@ -256,25 +278,36 @@ impl Observer {
         Ok(uncounted(|| state.volume_status(volume)).expect("the state has the member"))
     }
 
-    /// The bytes that each file of a member must have.
-    pub(super) fn contents(&self, site: Site, volume: VolumeId) -> Checked<BTreeMap<InodeId, Vec<u8>>> {
+    /// The bytes that these files of a member must have.
+    pub(super) fn contents(&self, site: Site, volume: VolumeId, files: &[InodeId]) -> Checked<Vec<Vec<u8>>> {
         let progress = self.status(site, volume).map_err(|(_, what)| what)?.progress;
         let inner = lock(&self.inner);
         let view = inner.volumes[&volume].archive.view(&progress)?;
-        let files = view.inodes().into_iter().filter(|inode| !is_directory(*inode));
-        Ok(files.map(|file| (file, view.bytes(file))).collect())
+        Ok(files.iter().map(|file| view.bytes(*file)).collect())
+    }
+
+    pub(super) fn check_merged(&self, volume: VolumeId) -> Judged {
+        let first = self.status(Site::FIRST, volume)?.progress;
+        for site in (1..=self.regions).map(Site) {
+            let progress = self.status(site, volume)?.progress;
+            let what = if progress.phase != Phase::Active {
+                format!("it is {:?}", progress.phase)
+            } else if progress.vector != first.vector || progress.hashes != first.hashes {
+                format!("it has {:?}, and r1 has {:?}", progress.vector, first.vector)
+            } else {
+                continue;
+            };
+            return Err((CONVERGES, format!("{volume:?} in {site}: {what}")));
+        }
+        Ok(())
     }
 
     pub(super) fn check_converged(&self, volume: VolumeId) -> Judged {
-        let first = self.status(Site::FIRST, volume)?.progress;
+        self.check_merged(volume)?;
         for site in (1..=self.regions).map(Site) {
             let state = self.state(site, volume)?;
-            let MemberStatus { progress, backlog_changes, held_bytes, .. } = self.status(site, volume)?;
-            let result = if progress.phase != Phase::Active {
-                Err(format!("it is {:?}", progress.phase))
-            } else if progress.vector != first.vector || progress.position.epoch != first.position.epoch {
-                Err(format!("it has {:?}, and r1 has {:?}", progress.vector, first.vector))
-            } else if backlog_changes > 0 || held_bytes > 0 {
+            let MemberStatus { backlog_changes, held_bytes, .. } = self.status(site, volume)?;
+            let result = if backlog_changes > 0 || held_bytes > 0 {
                 Err(format!("{backlog_changes} changes and {held_bytes} held bytes remain"))
             } else if !state.forwarded(volume, 1).is_empty() {
                 Err("a forwarded request has no reply".to_owned())
@@ -291,12 +324,13 @@ impl Observer {
         let status = self.status(site, volume)?;
         // They also cover the times, which the model leaves out.
         let digests = |state: &State| state.query_volume(volume, &VolumeQuery::Digests { after: None });
-        if digests(&state) != digests(&self.state(Site::FIRST, volume)?) {
+        if digests(&state) != digests(&*self.state(Site::FIRST, volume)?) {
             return Err((ONE_TREE, format!("the inodes of {volume:?} differ between {site} and r1")));
         }
         let inner = lock(&self.inner);
         let own = &inner.volumes[&volume];
-        own.check_member(&status.progress, &state)?;
+        Shown::of(&state, volume)
+            .check(&own.archive.view(&status.progress).map_err(|what| (ONE_TREE, what))?)?;
         let oracle = if status.mode == Mode::Strong { SAFE } else { NO_LOST_WRITE };
         let merged = own.archive.merged(&status.progress).map_err(|what| (oracle, what))?;
         for (seen, causes) in &own.promised {

@@ -39,11 +39,10 @@ pub(super) async fn promote_later(region: Arc<Region>, env: Env, volume: Volume)
     loop {
         let order = Order::Promote { volume: volume.id, is_forced: false };
         let promotion = as_operator(env.clone(), region.session.clone(), move |operator| async move {
-            operator.order(&order, WAIT_MAX / 10).await
+            operator.order(&order, WAIT_MAX / 4).await
         });
-        if promotion.await.is_ok() {
-            return;
-        }
+        let Err(why) = promotion.await else { return };
+        region.observer.trace(region.site, || format!("the promotion fails: {why}"));
         sleep(&env, WAIT_STEP).await;
     }
 }

@@ -1,6 +1,6 @@
 //! The nodes of one region. The first region is the run's own cluster, and only gains its gateways here.
 
-use super::{CONVERGES, Judged, Observer, WAIT_MAX, eventually};
+use super::{CONVERGES, Judged, Observer, WAIT_MAX};
 use crate::ClusterRun;
 use crate::chunks::ChunkServers;
 use crate::compactors::Compactors;
@@ -149,24 +149,26 @@ impl Region {
         Err((oracle, format!("in {}: {what}", self.site)))
     }
 
-    /// Repeats an operator's command until it succeeds.
+    /// Runs an operator's command, which must succeed at the first attempt.
     pub(super) fn operate<T, F>(
         &self,
         run: &mut ClusterRun<'_>,
-        command: impl FnOnce(Operator) -> F + Clone + Send + 'static,
+        command: impl FnOnce(Operator) -> F + Send + 'static,
     ) -> Judged<T>
     where
         T: Send + 'static,
         F: Future<Output = Result<T, String>> + Send + 'static,
     {
-        eventually(run, |run| {
-            let task = as_operator(run.sim.env(self.client), self.session.clone(), command.clone());
-            self.finish(run, CONVERGES, task)
-        })
+        let task = as_operator(run.sim.env(self.client), self.session.clone(), command);
+        self.finish(run, CONVERGES, task)
+    }
+
+    pub(super) fn fail(&self, oracle: &'static str, what: &str) {
+        self.observer.report(Err((oracle, format!("in {}: {what}", self.site))));
     }
 
     pub(super) fn order(&self, run: &mut ClusterRun<'_>, order: Order) -> Judged {
-        self.operate(run, move |operator| async move { operator.order(&order, WAIT_MAX / 4).await.map(drop) })
+        self.operate(run, move |operator| async move { operator.order(&order, WAIT_MAX / 2).await.map(drop) })
     }
 }
 

@@ -1,20 +1,22 @@
 //! The mounts of a region. Under faults any call may fail; the observer judges those that succeed.
 
+use super::member::Shown;
 use super::observer::Seen;
-use super::{ONE_TREE, Region, Volume, WAIT_STEP};
-use mooseng_client::mount::{AccessMode, FsError, HandleId, Mount, NewFile, WriteMode};
+use super::{ONE_TREE, Region, SAFE, Volume, WAIT_STEP};
+use bytes::Bytes;
+use mooseng_client::mount::{AccessMode, FsError, HandleId, Mount, NewFile, Reserve, WriteMode};
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{
     Answer, AttrChange, Caller, FileLock, HeldRange, LockKind, LockOwner, LockRange, Name, Op, Refusal,
-    RenameMode,
+    RenameMode, XattrMode, XattrName,
 };
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use mooseng_sim_machine::Simulated;
 use mooseng_sim_regions::model::{Tree, is_directory, pattern};
 use mooseng_sim_regions::{any_entry, any_place, name};
-use mooseng_volume::Place;
+use mooseng_volume::{Mode, Place};
 use rand_chacha::ChaCha8Rng;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,13 +40,19 @@ fn draw_op(rng: &mut ChaCha8Rng, tree: &Tree, target: Place) -> Op {
     let Place { directory: parent, name } = target;
     let Some((source, inode)) = any_entry(rng, tree) else { return mkdir(parent, name) };
     let set = |change| Op::SetAttr { inode, change };
-    match rng.below(10) {
+    match rng.below(11) {
         0 | 1 => mkdir(parent, name),
         2 | 3 if is_directory(inode) => Op::Rmdir { parent: source.directory, name: source.name },
         2 | 3 => Op::Unlink { parent: source.directory, name: source.name },
         4 => Op::Link { inode, parent, name },
         5 => set(AttrChange { mode: Some(0o700 + rng.below(0o100) as u16), ..AttrChange::default() }),
         6 => set(AttrChange { size: Some(rng.below(3_000)), ..AttrChange::default() }),
+        7 => Op::SetXattr {
+            inode,
+            name: XattrName::new("user.a").expect("a valid name"),
+            value: pattern(rng.below(20)).into(),
+            mode: XattrMode::Set,
+        },
         _ => Op::Rename {
             source_parent: source.directory,
             source_name: source.name,
@@ -57,6 +65,8 @@ fn draw_op(rng: &mut ChaCha8Rng, tree: &Tree, target: Place) -> Op {
 
 struct User<'a> {
     region: &'a Region,
+    env: &'a Env,
+    number: usize,
     volume: Volume,
     mount: Mount,
     rng: ChaCha8Rng,
@@ -65,19 +75,30 @@ struct User<'a> {
 }
 
 impl<'a> User<'a> {
-    async fn new(region: &'a Region, env: &Env, volume: Volume) -> Result<Self, FsError> {
+    async fn new(region: &'a Region, env: &'a Env, volume: Volume) -> Result<Self, FsError> {
         let mount = region.mount(env).await?;
-        let rng = env.rng("volume user", region.observer.next_write());
-        Ok(Self { region, volume, mount, rng, has_unsynced_data: false })
+        let number = region.observer.next_number() as usize;
+        let rng = env.rng("volume user", number as u64);
+        region.record.audits.caches().watch(number, env, mount.cache());
+        Ok(Self { region, env, number, volume, mount, rng, has_unsynced_data: false })
     }
 
     async fn close(self) {
+        self.region.record.audits.caches().forget(self.number);
         // Otherwise its session expires.
         let _ = self.mount.close().await;
     }
 
-    fn tree(&self) -> Option<Arc<Tree>> {
-        self.region.observer.tree(self.region.site, self.volume.id)
+    fn shown(&self) -> Option<Arc<Shown>> {
+        self.region.observer.shown(self.region.site, self.volume.id)
+    }
+
+    fn still_shows(&self, before: &Arc<Shown>) -> bool {
+        self.shown().is_some_and(|after| Arc::ptr_eq(before, &after))
+    }
+
+    fn trace(&self, text: impl FnOnce() -> String) {
+        self.region.observer.trace(self.region.site, || format!("mount {} {}", self.number + 1, text()));
     }
 
     fn report(&self, seen: Seen) {
@@ -92,14 +113,19 @@ impl<'a> User<'a> {
     }
 
     async fn change(&mut self) -> Result<(), FsError> {
-        let tree = self.tree().unwrap_or_default();
-        let place = any_place(&mut self.rng, self.volume.id.root(), &tree, NAMES);
+        let shown = self.shown().unwrap_or_default();
+        let place = any_place(&mut self.rng, self.volume.id.root(), &shown.tree, NAMES);
+        if self.rng.chance(30_000) {
+            return self.write_unnamed(place).await;
+        }
         if self.rng.chance(400_000) {
-            let existing = if self.rng.chance(600_000) { any_entry(&mut self.rng, &tree) } else { None };
+            let existing =
+                if self.rng.chance(600_000) { any_entry(&mut self.rng, &shown.tree) } else { None };
             let length_min = if self.rng.chance(60_000) { STRIPED_BYTES } else { 0 };
             return self.write(existing.map_or(place, |(place, _)| place), length_min).await;
         }
-        let op = draw_op(&mut self.rng, &tree, place);
+        let op = draw_op(&mut self.rng, &shown.tree, place);
+        self.trace(|| format!("calls {op:?}"));
         if let Answer::Attr(attr) = self.mount.change(ROOT, &op).await? {
             self.report(Seen::Inode(attr.inode));
         }
@@ -107,50 +133,105 @@ impl<'a> User<'a> {
     }
 
     async fn write(&mut self, place: Place, length_min: u64) -> Result<(), FsError> {
+        self.trace(|| format!("writes to {place:?}"));
         let (attr, handle) =
             self.mount.create(ROOT, NewFile::plain(place.directory, place.name), READ_AND_WRITE).await?;
         self.report(Seen::Inode(attr.inode));
-        let written = self.write_open(attr.inode, handle, length_min).await;
+        let written = if self.rng.chance(250_000) {
+            self.write_locked(attr.inode, handle, length_min).await
+        } else {
+            self.write_open(attr.inode, handle, length_min).await
+        };
         written.and(self.mount.release(handle).await)
     }
 
-    async fn write_open(&mut self, file: InodeId, handle: HandleId, length_min: u64) -> Result<(), FsError> {
-        if self.rng.chance(150_000) {
-            self.mount.lock(handle, WHOLE_FILE, false).await?;
+    /// Writes a file with O_TMPFILE, and may then give it a name.
+    async fn write_unnamed(&mut self, place: Place) -> Result<(), FsError> {
+        self.trace(|| format!("writes an unnamed file for {place:?}"));
+        let Place { directory: parent, name } = place;
+        let op = Op::CreateUnnamed { parent, mode: 0o644, umasked: 0, uid: 0, gid: 0 };
+        let (attr, handle) = self.mount.create_unnamed(ROOT, &op, READ_AND_WRITE).await?;
+        let mut result = self.write_open(attr.inode, handle, 0).await;
+        if result.is_ok() && self.rng.chance(700_000) {
+            result = self.mount.change(ROOT, &Op::Link { inode: attr.inode, parent, name }).await.map(drop);
         }
-        let length = length_min + self.region.observer.next_write();
+        result.and(self.mount.release(handle).await)
+    }
+
+    /// With a home, a holder may lose its lock to another region. Its later writes must then fail.
+    async fn write_locked(
+        &mut self,
+        file: InodeId,
+        handle: HandleId,
+        length_min: u64,
+    ) -> Result<(), FsError> {
+        let region = self.region;
+        let request = region.observer.next_number();
+        self.mount.lock(handle, WHOLE_FILE, false).await?;
+        region.observer.on_locked(file, request);
+        let granted = region.observer.next_number();
+        sleep(self.env, Duration::from_millis(*self.rng.pick(&[0, 20, 300]))).await;
+        let is_lost = region.observer.is_locked_after(file, granted);
+        self.write_open(file, handle, length_min).await?;
+        if is_lost && self.volume.mode != Mode::Convergent && !region.observer.was_orphan(file) {
+            region.fail(SAFE, &format!("a mount writes {file:?} under a lock that another one has taken"));
+        }
+        Ok(())
+    }
+
+    async fn write_open(&mut self, file: InodeId, handle: HandleId, length_min: u64) -> Result<(), FsError> {
+        let length = length_min + self.region.observer.next_number();
         let mode = WriteMode { append: self.rng.chance(200_000), ..WriteMode::default() };
         self.has_unsynced_data = true;
         self.mount.write(handle, self.rng.below(2_000), &pattern(length), mode).await?;
         self.mount.fsync(handle).await?;
         self.has_unsynced_data = false;
         self.report(Seen::SyncedWrite { file, length });
+        if self.rng.chance(100_000) {
+            self.mount.reserve(ROOT, handle, self.rng.below(2_000), 500, Reserve::Punch).await?;
+        }
         Ok(())
     }
 
-    /// Looks up a name through the mount's cache. A merge must have recalled what it alters.
+    /// Looks up a name through the mount's cache, and may read the file. A merge must have recalled what it alters.
     async fn look(&mut self) {
-        let Some(before) = self.tree() else { return };
-        let place = any_place(&mut self.rng, self.volume.id.root(), &before, NAMES);
+        let Some(before) = self.shown() else { return };
+        let place = any_place(&mut self.rng, self.volume.id.root(), &before.tree, NAMES);
         let found = match self.mount.lookup(ROOT, place.directory, place.name.clone()).await {
             Ok(attr) => Some(attr.inode),
             Err(FsError::Refused(Refusal::NotFound)) => None,
             Err(_) => return,
         };
-        if let Some(inode) = found {
-            self.report(Seen::Inode(inode));
+        let expected = before.tree.get(&place).copied();
+        if found != expected && self.still_shows(&before) {
+            self.region
+                .fail(ONE_TREE, &format!("a mount finds {found:?} at {place:?} instead of {expected:?}"));
         }
-        let expected = before.get(&place).copied();
-        if found != expected && self.tree().is_some_and(|after| Arc::ptr_eq(&before, &after)) {
-            let what = format!(
-                "a mount of {} finds {found:?} at {place:?} instead of {expected:?}",
-                self.region.site
-            );
-            self.region.observer.report(Err((ONE_TREE, what)));
+        let Some(inode) = found else { return };
+        self.report(Seen::Inode(inode));
+        if !is_directory(inode) && self.rng.chance(150_000) && self.still_shows(&before) {
+            let _ = self.compare(&[inode], || self.still_shows(&before)).await;
         }
     }
 
-    async fn read(&self, file: InodeId, length: usize) -> Result<bytes::Bytes, FsError> {
+    /// Reads files. Each must have the bytes of the model, for as long as the member `is_unchanged`.
+    async fn compare(&self, files: &[InodeId], is_unchanged: impl Fn() -> bool) -> Result<(), String> {
+        let contents = self.region.observer.contents(self.region.site, self.volume.id, files)?;
+        for (file, expected) in files.iter().zip(contents) {
+            let found =
+                self.read(*file, expected.len() + 1).await.map_err(|error| format!("{file:?}: {error}"))?;
+            if found != expected && is_unchanged() {
+                let equal = found.iter().zip(&expected).take_while(|(left, right)| left == right).count();
+                self.region.fail(
+                    ONE_TREE,
+                    &format!("{file:?} differs from the model at byte {equal} of {}", expected.len()),
+                );
+            }
+        }
+        Ok(())
+    }
+
+    async fn read(&self, file: InodeId, length: usize) -> Result<Bytes, FsError> {
         let handle = self
             .mount
             .open_file(ROOT, file, AccessMode { read: true, ..AccessMode::default() })
@@ -166,7 +247,8 @@ pub(super) async fn keep_changing(region: Arc<Region>, env: Env, volume: Volume,
         if let Ok(mut user) = User::new(&region, &env, volume).await {
             let _ = user.set_class().await;
             while env.true_time() < end && !user.has_unsynced_data {
-                let _ = user.change().await;
+                let result = user.change().await;
+                user.trace(|| format!("gets {result:?}"));
                 let pause_ms_max = *user.rng.pick(&[5, 200, 200 * u64::from(region.plan.topology.regions)]);
                 sleep(&env, Duration::from_millis(user.rng.between(1, pause_ms_max))).await;
             }
@@ -197,13 +279,8 @@ pub(super) async fn write_once(region: Arc<Region>, env: Env, volume: Volume) ->
 /// Compares every byte of a member at rest with the model.
 pub(super) async fn read_all(region: Arc<Region>, env: Env, volume: Volume) -> Result<(), String> {
     let user = User::new(&region, &env, volume).await.map_err(|error| error.to_string())?;
-    for (file, expected) in region.observer.contents(region.site, volume.id)? {
-        let found =
-            user.read(file, expected.len() + 1).await.map_err(|error| format!("{file:?}: {error}"))?;
-        if found != expected {
-            return Err(format!("{file:?} has other bytes than the model"));
-        }
-    }
+    let files = user.shown().ok_or("the member is not active")?.files();
+    let result = user.compare(&files, || true).await;
     user.close().await;
-    Ok(())
+    result
 }
