@@ -158,6 +158,8 @@ pub enum Control {
     },
     /// The first change of an epoch.
     Takeover,
+    /// Marks a takeover that may lack acknowledged changes.
+    Forced,
 }
 
 fields!(enum Control {
@@ -166,6 +168,7 @@ fields!(enum Control {
     3 => Configure(inner),
     4 => HandOver { successor },
     5 => Takeover,
+    6 => Forced,
 });
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]

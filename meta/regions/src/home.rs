@@ -125,11 +125,14 @@ impl Member {
         require(self.roster.peer(self.id).is_some(), VolumeError::NotMember)?;
         let is_new = epoch.number > self.position.epoch.number && epoch.number < COUNT_MAX;
         require(is_new && epoch >= self.promised, VolumeError::NotHome)?;
+        let has_all_changes = self.voted == epoch || self.term.successor == Some(self.region);
+        let is_forced = self.phase == Phase::Restored || !has_all_changes || !removed.is_empty();
         self.promised = epoch;
         self.phase = Phase::Active;
         let others =
             self.roster.peers().map(|(id, _)| id).filter(|id| *id != self.id && removed.contains(id));
-        let effects = takeover_effects(others);
+        let mut effects = takeover_effects(others);
+        effects.extend(is_forced.then_some(Effect::Control(Control::Forced)));
         self.make(records, time, effects, None);
         Ok(())
     }
@@ -152,7 +155,7 @@ impl Member {
         let region_name = self.region_names.get(&self.region).cloned().ok_or(VolumeError::NotMember)?;
         let peer = Peer { region: self.region, region_name, is_cache: false };
         let mut effects = takeover_effects(self.roster.peers().map(|(other, _)| other));
-        effects.push(Effect::Control(Control::Add { member: id, peer }));
+        effects.extend([Control::Add { member: id, peer }, Control::Forced].map(Effect::Control));
         self.id = id;
         self.phase = Phase::Active;
         self.make(records, time, effects, None);

@@ -318,12 +318,13 @@ impl Member {
         require_same_history(!has_tail && !differs)
     }
 
-    /// The logged changes that a member with the vector `source` lacks.
-    pub fn unsent(&self, records: &dyn Records, source: &Vector) -> Vec<Change> {
+    /// The first logged changes that a member with the vector `source` lacks.
+    pub fn unsent(&self, records: &dyn Records, source: &Vector, limit: usize) -> Vec<Change> {
         self.log
             .beyond(records, source)
             .filter_map(|id| read_change(records, id))
             .map(|(change, _)| change)
+            .take(limit)
             .collect()
     }
 }

@@ -103,7 +103,9 @@ impl Member {
                 let is_fit = *successor != self.region && self.roster.has_voter_in(*successor);
                 refuse_unless(is_fit, "the next home must be another full member")?;
             }
-            Control::Takeover => return Err(VolumeError::Refused("a takeover needs an epoch".to_owned())),
+            Control::Takeover | Control::Forced => {
+                return Err(VolumeError::Refused("a takeover needs an epoch".to_owned()));
+            }
         }
         self.make(records, time, vec![Effect::Control(control.clone())], None);
         Ok(())
@@ -183,7 +185,7 @@ impl Member {
                 self.settings = settings.clone();
             }
             Control::HandOver { successor } => self.term.successor = Some(*successor),
-            Control::Configure(_) | Control::Takeover => {}
+            Control::Configure(_) | Control::Takeover | Control::Forced => {}
         }
         if self.roster.voters().ne(voters.iter().copied()) {
             self.term.added_voter = match control {

@@ -68,7 +68,7 @@ fn check(status: &MemberStatus, caller: RegionId, call: &PeerCall) -> Result<(),
         PeerCall::Control(control) => match control {
             Control::HandOver { successor } => *successor == caller,
             Control::Remove { .. } | Control::Configure(_) => true,
-            Control::Add { .. } | Control::Takeover => false,
+            Control::Add { .. } | Control::Takeover | Control::Forced => false,
         },
         PeerCall::Digests { after } => after.is_none_or(|inode| inode.volume() == Some(own.volume.id)),
         PeerCall::Status | PeerCall::Image { .. } | PeerCall::Leave => true,

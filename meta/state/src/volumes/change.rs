@@ -129,14 +129,8 @@ impl Volume<'_> {
             Effect::Lock { region, session, op } => self.apply_lock(*region, *session, op)?,
             Effect::EndSessions { region, session: Some(session) } => self.end_session(*region, *session)?,
             Effect::EndSessions { region, session: None } => self.drop_locks(*region),
-            Effect::Control(Control::Takeover) => {
-                self.set(Table::Takeovers, &[!change.id.number], &change.epoch)
-            }
-            Effect::Control(Control::Remove { .. })
-                if change.effects.contains(&Effect::Control(Control::Takeover)) =>
-            {
-                self.set(Table::Forced, &[], &change.epoch);
-            }
+            Effect::Control(Control::Takeover) => self.note_takeover(change),
+            Effect::Control(Control::Forced) => self.note_forced_takeover(change),
             _ => {}
         }
         Ok(())

@@ -71,13 +71,6 @@ impl View<'_> {
         let all = self.scan::<Previous>(Table::Previous, &[], 0);
         all.filter_map(|(inode, _)| InodeId::from_raw(inode)).take(limit).collect()
     }
-
-    /// The counters also find the versions that a full log has dropped.
-    fn is_unsent(self, file: InodeId) -> bool {
-        let version = mooseng_meta_merge::version(&self, file);
-        let merged = self.get::<u64>(Table::SourceCounters, &[version.region().into()]).unwrap_or(0);
-        version.counter() > merged || self.has(Table::UnsentVersions, &[version.raw()])
-    }
 }
 
 impl Volume<'_> {

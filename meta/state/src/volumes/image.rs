@@ -11,6 +11,7 @@ use super::forward::encode_op;
 use super::locks::owner_of;
 use super::records::{PartKey, SHARED_TABLES, Table};
 use super::space::Space;
+use super::unsent::History;
 use super::versions::VersionRecord;
 use super::{View, is_root, is_unplaced};
 use crate::{Field, State, fields};
@@ -20,8 +21,8 @@ use mooseng_core::id::{IdKind, InodeId, RegionId, SessionId, VolumeId};
 use mooseng_core::limit;
 use mooseng_core::namespace::{FileKind, Op};
 use mooseng_meta_regions::Member;
-use mooseng_volume::{Attribute, ByteRange, Change, Epoch, Mode, Node, Phase, TreeEdit, Vector, VolumeError};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use mooseng_volume::{Attribute, ByteRange, Mode, Node, Phase, TreeEdit, VolumeError};
+use std::collections::{BTreeSet, VecDeque};
 
 /// A piece takes no further item beyond this length. No item has 128 KiB.
 const VOLUME_PIECE_BYTES: usize = 128 << 10;
@@ -29,27 +30,10 @@ const VOLUME_PIECE_BYTES: usize = 128 << 10;
 const VISITS_MAX: usize = 2_048;
 /// Max extents that one range joins.
 const JOINED_MAX: usize = 256;
-/// Max epochs in a header. The changes of earlier ones count as unsent.
-const TAKEOVERS_MAX: usize = 1_024;
 
-/// What the source has merged.
 pub(super) struct Header {
     pub(super) member: Bytes,
-    pub(super) vector: Vector,
-    pub(super) counters: BTreeMap<RegionId, u64>,
-    /// The last epoch that began by force.
-    pub(super) forced: Option<Epoch>,
-    /// The latest epochs, by the number of their first change.
-    takeovers: BTreeMap<u64, Epoch>,
-}
-
-impl Header {
-    /// With a home, equal numbers of different epochs are different changes.
-    pub(super) fn has_change(&self, change: &Change) -> bool {
-        let epoch = self.takeovers.range(..=change.id.number).next_back();
-        self.vector.has(change.id)
-            && epoch.map_or(change.epoch.number == 1, |(_, epoch)| *epoch == change.epoch)
-    }
+    pub(super) history: History,
 }
 
 pub(super) enum Item {
@@ -76,7 +60,7 @@ pub(super) enum Item {
     Member(Bytes),
 }
 
-fields!(struct Header { member, vector, counters, forced, takeovers });
+fields!(struct Header { member, history });
 fields!(enum Item {
     1 => Part { key, bytes },
     2 => Edits(edits),
@@ -122,17 +106,7 @@ impl VolumeImage {
         if view.has_steps() || !matches!(member.phase, Phase::Active | Phase::Leaving) {
             return Err(VolumeError::Busy);
         }
-        let counters = view.scan::<u64>(Table::Counters, &[], 0);
-        let counters =
-            counters.filter_map(|(region, counter)| Some((RegionId::new(region as u8)?, counter))).collect();
-        let takeovers = view.scan::<Epoch>(Table::Takeovers, &[], 0).take(TAKEOVERS_MAX);
-        let header = Header {
-            member: member.shared(),
-            takeovers: takeovers.map(|(number, epoch)| (!number, epoch)).collect(),
-            vector: member.vector.clone(),
-            counters,
-            forced: view.get(Table::Forced, &[]),
-        };
+        let header = Header { member: member.shared(), history: view.history(&member) };
         let cursors = vec![
             Cursor::Member,
             Cursor::Versions { first: 0 },

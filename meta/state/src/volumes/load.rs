@@ -1,27 +1,20 @@
 //! Loads the image of another member. It is untrusted, so its tree passes the same checks as a merge.
 
-use super::clear::Purpose;
 use super::image::{Header, Item};
 use super::queue::Step;
 use super::records::{Number, PART_BYTES, PartKey, RecordPart, SHARED_TABLES, Table};
 use super::space::{ALL_BYTES, Space};
+use super::unsent::History;
 use super::versions::bounds;
 use super::{View, Volume, malformed, require};
 use crate::{Field, Reader};
 use bytes::Bytes;
 use mooseng_core::class::CHUNK_BYTES;
-use mooseng_core::extent::INLINE_BYTES_MAX;
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::namespace::{FileExtent, FileKind, Name, SliceInfo};
 use mooseng_meta_regions::Member;
-use mooseng_volume::{
-    Attribute, ByteRange, Change, Effect, MemberId, Mode, Node, Phase, Place, TreeEdit, Vector, VolumeError,
-};
+use mooseng_volume::{ByteRange, MemberId, Phase, TreeEdit, VolumeError};
 
 const KEY_BYTES_MAX: usize = 4_096;
-const LIST_NAME: &str = "unsent-changes.txt";
-/// The list is one inline slice, with space for its last line.
-const LIST_BYTES_MAX: usize = INLINE_BYTES_MAX as usize - 64;
 
 pub(super) struct Piece<'a> {
     pub(super) image: u64,
@@ -38,34 +31,6 @@ impl View<'_> {
         previous.size == record.size()
             && previous.contents == Some((mooseng_meta_merge::version(&self, file), record.mtime))
     }
-
-    /// One line for the operator. Writes need none, because their files are saved.
-    fn describe_unsent(self, effect: &Effect) -> Option<String> {
-        let path = |place: &Place| String::from_utf8_lossy(&self.path(place)).escape_debug().to_string();
-        Some(match effect {
-            Effect::Create { inode, node: Node { target: Some(target), .. } } => {
-                format!("symlink: inode {} {target:?}", inode.raw())
-            }
-            Effect::AddLink { file, place, .. } => format!("link: {} (inode {})", path(place), file.raw()),
-            Effect::RemoveLink { file, place, .. } => {
-                format!("unlink: {} (inode {})", path(place), file.raw())
-            }
-            Effect::MoveDirectory { source: None, target, .. } => format!("mkdir: {}", path(target)),
-            Effect::MoveDirectory { source: Some(source), target, .. } => {
-                format!("move: {} to {}", path(source), path(target))
-            }
-            Effect::RemoveDirectory { place, .. } => format!("rmdir: {}", path(place)),
-            Effect::Set { inode, before: Some(_), .. } => {
-                let place = mooseng_meta_merge::place(&self, *inode);
-                format!(
-                    "attributes: {} (inode {})",
-                    place.as_ref().map(path).unwrap_or_default(),
-                    inode.raw()
-                )
-            }
-            _ => return None,
-        })
-    }
 }
 
 impl Volume<'_> {
@@ -76,7 +41,7 @@ impl Volume<'_> {
                 let header = Header::from_bytes(piece.bytes).map_err(malformed)?;
                 // The tree must not be given up for an image that the member will refuse.
                 member.clone().adopt(&header.member, piece.member)?;
-                self.begin_resync(member, &header)?;
+                self.begin_resync(member, &header.history);
                 member.phase = Phase::Loading { image: piece.image, pieces: 1 };
             }
             Phase::Loading { image, pieces } if image == piece.image && piece.number < pieces => {
@@ -98,9 +63,8 @@ impl Volume<'_> {
         self.run_steps()
     }
 
-    fn begin_resync(&mut self, member: &Member, header: &Header) -> Result<(), VolumeError> {
-        for (region, counter) in &header.counters {
-            self.set(Table::SourceCounters, &[region.get().into()], counter);
+    fn begin_resync(&mut self, member: &Member, source: &History) {
+        for (region, counter) in &source.counters {
             if let Some(id) = InodeId::new(region.get(), IdKind::File, self.id.slot(), *counter) {
                 self.skip_past(id);
             }
@@ -110,62 +74,9 @@ impl Volume<'_> {
         }
         let replacements = self.change_number(Number::ReplacementsMax, |count| count + 1);
         self.set_number(Number::ReplacementsMin, replacements);
-        // After an election, no client has seen the unsent changes. An interrupted resync has saved them already.
-        let were_seen = member.mode != Mode::Strong || header.forced > Some(member.position.epoch);
-        let saves = were_seen && self.view().number(Number::IsDataPartial) == 0;
-        if saves {
-            let has_home = member.mode != Mode::Convergent;
-            let merged = if has_home { Vector::default() } else { header.vector.clone() };
-            let mut unsent = member.unsent(&self.view(), &merged);
-            unsent.retain(|change| !has_home || !header.has_change(change));
-            self.note_unsent(&unsent)?;
-        }
+        let purpose = self.begin_saving(member, source);
         self.set_number(Number::IsDataPartial, 1);
-        self.begin_clearing(if saves { Purpose::SavingResync } else { Purpose::Resync });
-        Ok(())
-    }
-
-    fn note_unsent(&mut self, unsent: &[Change]) -> Result<(), VolumeError> {
-        let effects = || unsent.iter().flat_map(|change| &change.effects);
-        for effect in effects() {
-            match effect {
-                Effect::Create { inode, .. } => self.set(Table::UnsentVersions, &[inode.raw()], &()),
-                Effect::Write { write, .. } => self.set(Table::UnsentVersions, &[write.version.raw()], &()),
-                _ => {}
-            }
-        }
-        let mut list = String::new();
-        for line in effects().filter_map(|effect| self.view().describe_unsent(effect)) {
-            if list.len() + line.len() >= LIST_BYTES_MAX {
-                list += &format!("and more, of {} changes in all\n", unsent.len());
-                break;
-            }
-            list += &line;
-            list.push('\n');
-        }
-        if list.is_empty() { Ok(()) } else { self.save_list(list.into()) }
-    }
-
-    fn save_list(&mut self, inline: Bytes) -> Result<(), VolumeError> {
-        let permissions = Attribute::Permissions {
-            uid: 0,
-            gid: 0,
-            mode: 0o600,
-            access_acl: Bytes::new(),
-            default_acl: Bytes::new(),
-        };
-        let attributes = vec![permissions, Attribute::Mtime(self.time), Attribute::Ctime(self.time)];
-        let node = Node { kind: FileKind::Regular, rdev: 0, target: None, attributes };
-        let place = Place { directory: self.id.root(), name: Name::new(LIST_NAME).expect("a valid name") };
-        let file = self.save_file(node, place, LIST_NAME.into())?;
-        let length = inline.len() as u32;
-        self.resize(file, length.into())?;
-        let slice = self.allocate_slice()?;
-        let class = self.view().class_of(file);
-        self.state.make_live(&SliceInfo { inline, ..SliceInfo::stored(slice, class, length, Vec::new()) });
-        let result = self.put(Space::File(file), FileExtent { offset: 0, length, slice, slice_offset: 0 });
-        self.state.release(slice);
-        result
+        self.begin_clearing(purpose);
     }
 
     fn load_item(&mut self, member: &mut Member, piece: &Piece<'_>, item: Item) -> Result<(), VolumeError> {

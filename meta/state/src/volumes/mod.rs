@@ -33,6 +33,7 @@ mod resolve;
 mod space;
 #[cfg(test)]
 mod tests;
+mod unsent;
 mod upkeep;
 mod versions;
 

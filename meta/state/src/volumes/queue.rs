@@ -5,6 +5,7 @@
 use super::clear::{ClearStep, Purpose};
 use super::records::Table;
 use super::space::{ALL_BYTES, Space};
+use super::unsent::Listing;
 use super::{View, Volume};
 use crate::fields;
 use mooseng_core::id::InodeId;
@@ -57,6 +58,7 @@ pub(super) enum Step {
         purpose: Purpose,
         step: ClearStep,
     },
+    ListUnsent(Listing),
 }
 
 fields!(enum Step {
@@ -70,6 +72,7 @@ fields!(enum Step {
     8 => Survey(space),
     9 => Evict { file, offset },
     10 => Clear { purpose, step },
+    11 => ListUnsent(listing),
 });
 
 impl Step {
@@ -175,6 +178,7 @@ impl Volume<'_> {
             }
             Step::Survey(space) => self.survey(space, 0),
             Step::Evict { file, offset } => return self.evict_from(file, offset),
+            Step::ListUnsent(listing) => return self.list_unsent(listing).map(Vec::from_iter),
             Step::Clear { purpose, step } => return self.clear(purpose, step),
         }
         Ok(Vec::new())
