@@ -170,7 +170,8 @@ impl Namespace<'_> {
                     true => 2 + subdirectories.get(id).unwrap_or(&0),
                     false => self.names_of_file(*id),
                 };
-                let gained = links as i32 - i32::from(inode.links);
+                let gained =
+                    links as i32 - self.states[position].surplus_links(*id) as i32 - i32::from(inode.links);
                 let parent = self.directories.get(id).map(|name| name.directory);
                 if gained == 0 && parent.is_none_or(|parent| parent == inode.parent()) {
                     continue;

@@ -164,7 +164,7 @@ fn has_all_names(state: &State) -> bool {
 
 fn check_inode(state: &State, id: InodeId, record: &Inode, count: &LinkCounts) -> Result<(), String> {
     let names = count.names;
-    let links = u32::from(record.links);
+    let links = u32::from(record.links).saturating_add(state.surplus_links(id));
     if !state.owns(id) {
         return Err(format!("{id:?} belongs to another group"));
     }

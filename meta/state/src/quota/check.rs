@@ -153,7 +153,7 @@ impl State {
         }
         for (&file, record) in self.inodes.iter().filter(|(_, record)| !record.is_directory()) {
             let names: u32 = self.names_of(file).map(|(_, count)| count).sum();
-            if names != u32::from(record.links) {
+            if names != u32::from(record.links).saturating_add(self.surplus_links(file)) {
                 return Err(format!("{file:?} records {names} names, and has {} links", record.links));
             }
         }

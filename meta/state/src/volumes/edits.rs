@@ -12,8 +12,8 @@ use mooseng_core::time::WallTime;
 use mooseng_volume::{Node, Place, TreeEdit, VolumeError};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The largest link count that an inode can store. Programs are refused earlier.
-const STORED_LINKS_MAX: u16 = u16::MAX - 1;
+/// How far above the limit for programs an inode counts its own links. One operation cannot use up this margin.
+const LINKS_MARGIN: u32 = 2;
 /// Max aliases in a row.
 const ALIASES_MAX: usize = 64;
 
@@ -182,7 +182,6 @@ impl Volume<'_> {
             return Err(malformed("a name is not free"));
         };
         let counting = if record.is_directory() { place.directory } else { id };
-        require(self.view().inode(counting)?.links < STORED_LINKS_MAX, "more links than an inode can count")?;
         if record.is_directory() {
             require(is_unplaced(id, &record) && !is_root(id), "a directory gets a second name")?;
             require(!self.is_at_or_below(place.directory, id), "a directory is moved into itself")?;
@@ -194,7 +193,7 @@ impl Volume<'_> {
         }
         self.state.forget_orphan(id);
         self.state.add_entry(key, &place.name, id, record.kind);
-        self.state.inodes.change(&counting, |record| record.add_links(1));
+        self.count_links(counting, 1);
         Ok(())
     }
 
@@ -219,8 +218,24 @@ impl Volume<'_> {
             self.state.inodes.change(&id, |record| record.set_parent(id));
         }
         let counting = if is_directory { place.directory } else { id };
-        self.state.inodes.change(&counting, |record| record.add_links(-1));
+        self.count_links(counting, -1);
         Ok(())
+    }
+
+    /// No limit refuses a merge, so the links that an inode cannot count are in a record of their own.
+    pub(super) fn count_links(&mut self, id: InodeId, gained: i32) {
+        let Some(before) = self.state.inodes.get(&id).map(|record| record.links) else { return };
+        let surplus = self.state.surplus_links(id);
+        let total = surplus.saturating_add(before.into()).saturating_add_signed(gained);
+        let links = total.min(self.state.config.links_max + LINKS_MARGIN);
+        if links != u32::from(before) {
+            self.state.inodes.change(&id, |record| record.add_links(links as i32 - i32::from(before)));
+        }
+        if total > links {
+            self.set(Table::SurplusLinks, &[id.raw()], &(total - links));
+        } else if surplus > 0 {
+            self.remove(Table::SurplusLinks, &[id.raw()]);
+        }
     }
 
     /// Removes an inode that has no name and no extent.
@@ -239,6 +254,14 @@ impl Volume<'_> {
 }
 
 impl State {
+    /// The links or subdirectories that merges have added beyond an inode's own count.
+    pub(crate) fn surplus_links(&self, id: InodeId) -> u32 {
+        let Some(volume) = id.volume() else { return 0 };
+        let is_full =
+            self.inodes.get(&id).is_some_and(|record| u32::from(record.links) >= self.config.links_max);
+        if is_full { self.view(volume).get(Table::SurplusLinks, &[id.raw()]).unwrap_or(0) } else { 0 }
+    }
+
     /// The directory that takes the calls for this one, because a merge has united them.
     pub fn alias_of(&self, directory: InodeId) -> Option<InodeId> {
         let view = self.view(directory.volume()?);

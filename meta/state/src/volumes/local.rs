@@ -223,6 +223,9 @@ impl Volume<'_> {
             effects.push(Effect::Lock { region, session, op: encode_op(call.op) });
         } else if let Ok(answer) = &outcome {
             let answered = if let Answer::Attr(attr) = answer { Some(attr.inode) } else { None };
+            if matches!(call.op, Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. }) {
+                observation.inodes().for_each(|inode| self.count_links(inode, 0));
+            }
             let write = self.write_data(call, size_before)?;
             let directory_version = observation.directory_version;
             let edits = observation.edits(self.view(), answered, write);

@@ -59,6 +59,10 @@ impl Observation {
         Self { names, attributes, xattr, directory, directory_version }
     }
 
+    pub(super) fn inodes(&self) -> impl Iterator<Item = InodeId> {
+        self.attributes.keys().copied()
+    }
+
     /// `answered` is the inode in the operation's reply.
     pub(super) fn edits(
         self,

@@ -69,6 +69,8 @@ pub(super) enum Table {
     SourceCounters = 0x86,
     /// Unnamed file: it was closed here, and the home has not discarded it yet.
     Discards = 0x87,
+    /// Inode: the links beyond its own count.
+    SurplusLinks = 0x88,
     /// A [`Number`].
     Numbers = 0x90,
     /// Space, end of a range: where the held file has that range.
