@@ -75,6 +75,11 @@ pub(crate) fn is_region_name(name: &str) -> bool {
 }
 
 impl Member {
+    /// Whether changes or requests of a region can still arrive.
+    pub fn has_member_in(&self, region: RegionId) -> bool {
+        self.roster.members.values().any(|enrolled| enrolled.peer.region == region)
+    }
+
     /// Makes a change, unless the control is in force already.
     pub(crate) fn control(
         &mut self,

@@ -88,7 +88,7 @@ impl Volume<'_> {
     /// Call this after the change's edits.
     pub(super) fn finish_change(&mut self, member: &Member, change: Change) -> Result<(), VolumeError> {
         for effect in &change.effects {
-            self.apply_effect(&change, effect)?;
+            self.apply_effect(member, &change, effect)?;
             if member.mode != Mode::Convergent
                 && let Some(file) = removed_by(effect).filter(|file| self.view().is_removed(*file))
             {
@@ -109,7 +109,7 @@ impl Volume<'_> {
         Ok(())
     }
 
-    fn apply_effect(&mut self, change: &Change, effect: &Effect) -> Result<(), VolumeError> {
+    fn apply_effect(&mut self, member: &Member, change: &Change, effect: &Effect) -> Result<(), VolumeError> {
         match effect {
             Effect::Create { inode, .. }
                 if self.view().inode(*inode).is_ok_and(|record| record.links == 0) =>
@@ -130,6 +130,10 @@ impl Volume<'_> {
             Effect::EndSessions { region, session: Some(session) } => self.end_session(*region, *session)?,
             Effect::EndSessions { region, session: None } => self.drop_locks(*region),
             Effect::Control(Control::Takeover) => self.note_takeover(change),
+            Effect::Control(Control::Remove { .. }) if member.mode != Mode::Convergent => {
+                let removed = member.region_names.keys().filter(|region| !member.has_member_in(**region));
+                removed.for_each(|region| self.drop_locks(*region));
+            }
             Effect::Control(Control::Forced) => self.note_forced_takeover(change),
             _ => {}
         }

@@ -290,7 +290,7 @@ impl Volume<'_> {
         if member.mode == Mode::Convergent || !member.makes_changes() || epoch != member.position.epoch {
             return Err(VolumeError::NotHome);
         }
-        if !member.status(&self.view()).members.values().any(|peer| peer.region == region) {
+        if !member.has_member_in(region) {
             return Err(VolumeError::NotMember);
         }
         let local =

@@ -6,7 +6,7 @@ use super::records::{Number, Table};
 use super::space::{ALL_BYTES, Space};
 use super::{Availability, View, Volume, stop};
 use crate::{Inode, State, fields};
-use mooseng_core::id::InodeId;
+use mooseng_core::id::{InodeId, RegionId};
 use mooseng_core::namespace::FileKind;
 use mooseng_meta_regions::Member;
 use mooseng_volume::{Attribute, ChangeId, Effect, Node, RequestId, VolumeError};
@@ -50,13 +50,14 @@ impl View<'_> {
                 || self.has(Table::Saved, &key)
                 || mooseng_meta_merge::has_history(&self, file);
         }
-        let is_own = match self.get::<RequestId>(Table::Openers, &key) {
-            Some(opener) => {
-                opener.region == member.region
-                    && !self.has(Table::Outbox, &[opener.session.0, opener.sequence])
-            }
-            None => file.region() == member.region.get(),
-        };
+        let opener = self.get::<RequestId>(Table::Openers, &key);
+        let region = opener.map(|opener| opener.region).or(RegionId::new(file.region()));
+        if !region.is_some_and(|region| member.has_member_in(region)) {
+            // The opener will never close it.
+            return availability != Availability::Writes;
+        }
+        let is_own = region == Some(member.region)
+            && opener.is_none_or(|opener| !self.has(Table::Outbox, &[opener.session.0, opener.sequence]));
         let is_forwarded = availability == Availability::Forwards && self.has(Table::Discards, &key);
         !is_own || is_forwarded || availability == Availability::ReadOnly
     }
