@@ -28,7 +28,7 @@ use mooseng_meta_regions::Member;
 use mooseng_net::convert::SEQUENCE_RANGE_BITS;
 use mooseng_net::proto::namespace as proto;
 use mooseng_volume::{
-    Effect, Epoch, Forwarded, ForwardedCall, Mode, Origin, Position, RequestId, Stored, VolumeError,
+    Effect, Epoch, Forwarded, ForwardedCall, Mode, Origin, Phase, Position, RequestId, Stored, VolumeError,
 };
 use prost::Message;
 use std::collections::BTreeSet;
@@ -61,6 +61,11 @@ fn reply_key(request: RequestId) -> [u64; 3] {
 /// Each group has its own range of sequences, with its own low water mark.
 fn low_water_key(request: RequestId) -> [u64; 3] {
     reply_key(RequestId { sequence: request.sequence >> SEQUENCE_RANGE_BITS, ..request })
+}
+
+/// Can a reply still arrive without an operator's help?
+fn merges(member: &Member) -> bool {
+    matches!(member.phase, Phase::Active | Phase::Leaving)
 }
 
 fn payload_bytes(op: &Op) -> u64 {
@@ -218,6 +223,8 @@ impl Volume<'_> {
         let ctx = ApplyContext { caller, ..*ctx };
         let outcome = match self.view().reply(forwarded.request) {
             _ if availability == Availability::Waits => return Err(Reply::Forwarded),
+            // The request stays until its client has given up, so that a repetition gets no other answer.
+            None if !merges(member) => return Err(Reply::AnswerGone),
             None if availability != Availability::Writes => return Err(Reply::Forwarded),
             None if self.view().has(Table::Fenced, &[ctx.session.0]) => return Err(Reply::HasToWait),
             None | Some(Err(Refusal::Stale)) if self.is_on_removed_file(&op) => {
@@ -369,8 +376,9 @@ impl State {
     /// The calls that a gateway must take to the home.
     pub fn forwarded(&self, volume: VolumeId, limit: usize) -> Vec<Forwarded> {
         let view = self.view(volume);
-        let member =
-            self.volume_member(volume).filter(|member| view.availability(member) == Availability::Forwards);
+        let member = self
+            .volume_member(volume)
+            .filter(|member| merges(member) && !member.makes_changes() && member.mode != Mode::Convergent);
         let Some(Member { region, position, .. }) = member else { return Vec::new() };
         let notice = |session: u64, sequence: u64, call: ForwardedCall| {
             let request = RequestId { region, session: SessionId(session), sequence };
@@ -395,6 +403,7 @@ impl State {
         Some(match view.availability(&member) {
             Availability::Waits => false,
             Availability::Writes => true,
+            _ if !merges(&member) => true,
             _ => view.reply(RequestId { region: member.region, session, sequence }).is_some(),
         })
     }
