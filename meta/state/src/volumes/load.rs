@@ -98,7 +98,8 @@ impl Volume<'_> {
                 }
                 if self.view().is_unchanged(file) {
                     self.steps.push_back(Step::copy(Space::Previous(file), Space::File(file), ALL_BYTES));
-                    self.steps.extend(fetches.then_some(Step::Survey(Space::File(file))));
+                    self.steps
+                        .extend(fetches.then_some(Step::Survey { space: Space::File(file), offset: 0 }));
                 }
             }
             Item::Data { space, range } => self.load_data(space, range, fetches)?,
@@ -148,7 +149,7 @@ impl Volume<'_> {
         require(is_known && (1..=CHUNK_BYTES).contains(&range.length), "an invalid range in an image")?;
         self.put_remote(space, bounds(range))?;
         if fetches && !self.view().has(Table::Unfilled, &space.key()) {
-            self.survey(space, 0);
+            self.set(Table::Unfilled, &space.key(), &(space, range.offset));
         }
         Ok(())
     }

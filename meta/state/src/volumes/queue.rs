@@ -49,7 +49,10 @@ pub(super) enum Step {
     },
     Release(Space),
     /// Lists a space for the resync if it has remote bytes.
-    Survey(Space),
+    Survey {
+        space: Space,
+        offset: u64,
+    },
     Evict {
         file: InodeId,
         offset: u64,
@@ -69,7 +72,7 @@ fields!(enum Step {
     5 => Punch { file, start, end },
     6 => Resize { file, size },
     7 => Release(space),
-    8 => Survey(space),
+    8 => Survey { space, offset },
     9 => Evict { file, offset },
     10 => Clear { purpose, step },
     11 => ListUnsent(listing),
@@ -176,7 +179,7 @@ impl Volume<'_> {
             Step::Release(space) => {
                 return Ok(Vec::from_iter(self.release_run(space).then_some(Step::Release(space))));
             }
-            Step::Survey(space) => self.survey(space, 0),
+            Step::Survey { space, offset } => return Ok(Vec::from_iter(self.survey(space, offset))),
             Step::Evict { file, offset } => return self.evict_from(file, offset),
             Step::ListUnsent(listing) => return self.list_unsent(listing).map(Vec::from_iter),
             Step::Clear { purpose, step } => return self.clear(purpose, step),

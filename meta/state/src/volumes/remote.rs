@@ -4,7 +4,7 @@
 use super::queue::Step;
 use super::records::{Number, Table};
 use super::space::{Space, joined, span};
-use super::{View, Volume, malformed};
+use super::{VOLUME_WORK_MAX, View, Volume, malformed};
 use crate::data::slice::REMOTE_DIGEST;
 use crate::{Inode, Live, SliceCounter, State};
 use mooseng_core::class::{SLICE_BYTES_MAX, StorageClass};
@@ -40,7 +40,7 @@ impl View<'_> {
     ) -> Vec<Range<u64>> {
         let remote = self.remote_slice();
         let mut ranges: Vec<Range<u64>> = Vec::new();
-        let extents = self.extents(space, offset..u64::MAX);
+        let extents = self.extents(space, offset..u64::MAX).take(VOLUME_WORK_MAX);
         for extent in extents.filter(|extent| Some(extent.slice) == remote || lost.contains(&extent.slice)) {
             let mut start = extent.offset;
             while start < extent.end() {
@@ -111,14 +111,23 @@ impl Volume<'_> {
         result
     }
 
-    /// Notes where the first remote byte of a space is. It has none before `offset`.
-    pub(super) fn survey(&mut self, space: Space, offset: u64) {
+    /// Notes where the first remote byte of a space is. It has none before `offset`. Returns the step that continues.
+    pub(super) fn survey(&mut self, space: Space, offset: u64) -> Option<Step> {
         let remote = self.view().remote_slice();
-        let first = self.view().extents(space, offset..u64::MAX).find(|extent| Some(extent.slice) == remote);
-        match first {
+        let mut passed = 0;
+        let found = self.view().extents(space, offset..u64::MAX).find(|extent| {
+            passed += 1;
+            Some(extent.slice) == remote || passed > self.work_left + 1
+        });
+        self.work_left = self.work_left.saturating_sub(passed);
+        match found {
+            Some(extent) if Some(extent.slice) != remote => {
+                return Some(Step::Survey { space, offset: extent.offset });
+            }
             Some(extent) => self.set(Table::Unfilled, &space.key(), &(space, extent.offset)),
             None => self.remove(Table::Unfilled, &space.key()),
         }
+        None
     }
 
     /// A file's later writes may have moved the bytes, so this fills them wherever they are now.
@@ -132,7 +141,7 @@ impl Volume<'_> {
                 }
             }
             if let Some((_, offset)) = self.view().get::<(Space, u64)>(Table::Unfilled, &space.key()) {
-                self.survey(space, offset);
+                self.steps.push_back(Step::Survey { space, offset });
             }
         }
         Ok(())
