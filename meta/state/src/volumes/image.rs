@@ -8,6 +8,7 @@
 //! The tree is whole after each item, so a piece may end after any.
 
 use super::forward::encode_op;
+use super::key::RecordKey;
 use super::locks::owner_of;
 use super::records::{PartKey, SHARED_TABLES, Table};
 use super::space::Space;
@@ -112,7 +113,7 @@ impl VolumeImage {
             Cursor::Versions { first: 0 },
             Cursor::Inodes { after: None },
             Cursor::Entries { directory: volume.root(), cookie: 0 },
-            Cursor::Parts((Bytes::copy_from_slice(&[SHARED_TABLES.start]), 0)),
+            Cursor::Parts((RecordKey::new(&[SHARED_TABLES.start]), 0)),
         ];
         let walk = Walk { member, cursors, items: VecDeque::new(), linked: BTreeSet::new() };
         Ok(Self { state: state.clone(), header: Some(header.to_bytes()), walk })
@@ -160,7 +161,7 @@ impl Walk {
         match cursor {
             Cursor::Parts(next) => {
                 let (key, bytes) = view.part_from(next)?;
-                if SHARED_TABLES.contains(key.0.first()?) {
+                if SHARED_TABLES.contains(&key.0.table()) {
                     self.cursors.push(Cursor::Parts((key.0.clone(), key.1.checked_add(1)?)));
                     if mooseng_meta_merge::collected_with(&key.0).is_none_or(|file| is_shared(view, file)) {
                         self.items.push_back(Item::Part { key: key.clone(), bytes: bytes.clone() });

@@ -127,8 +127,8 @@ impl Volume<'_> {
         let is_full = |number: u32| {
             parts.get(&(slot, (key.0.clone(), number))).is_some_and(|part| part.0.len() == PART_BYTES)
         };
-        let is_valid = key.0.first().is_some_and(|table| SHARED_TABLES.contains(table))
-            && key.0.len() <= KEY_BYTES_MAX
+        let is_valid = SHARED_TABLES.contains(&key.0.table())
+            && key.0.with_bytes(<[u8]>::len) <= KEY_BYTES_MAX
             && bytes.len() <= PART_BYTES
             && key.1.checked_sub(1).is_none_or(is_full);
         require(

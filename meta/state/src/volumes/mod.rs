@@ -18,6 +18,7 @@ mod edits;
 mod federation;
 mod forward;
 mod image;
+mod key;
 mod load;
 mod local;
 mod locks;

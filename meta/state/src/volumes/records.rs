@@ -9,6 +9,7 @@
 //!   0x90 - 0xff             this module              kept
 //! ```
 
+use super::key::RecordKey;
 use super::{View, Volume};
 use crate::store::field::keyed_records;
 use crate::{Field, fields};
@@ -22,13 +23,13 @@ pub(super) const PART_BYTES: usize = 32 << 10;
 pub(super) const SHARED_TABLES: Range<u8> = 0x10..0x80;
 
 /// A record's key, and the number of a part of its value.
-pub(super) type PartKey = (Bytes, u32);
+pub(super) type PartKey = (RecordKey, u32);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct RecordPart(pub(super) Bytes);
 
 fields!(struct RecordPart { 0 });
-keyed_records! { 200 => RecordPart: (Slot, (Bytes, u32)), }
+keyed_records! { 200 => RecordPart: (Slot, (RecordKey, u32)), }
 
 /// The first byte of a key. Big-endian numbers of 64 bits follow, which each comment names first.
 #[derive(Clone, Copy)]
@@ -125,7 +126,7 @@ impl<'a> View<'a> {
         Some((found, &part.0))
     }
 
-    fn value(self, key: &Bytes, first: &Bytes) -> Bytes {
+    fn value(self, key: &RecordKey, first: &Bytes) -> Bytes {
         if first.len() < PART_BYTES {
             return first.clone();
         }
@@ -140,8 +141,9 @@ impl<'a> View<'a> {
 
     /// Does any key begin with these numbers?
     pub(super) fn has(self, table: Table, numbers: &[u64]) -> bool {
-        let prefix = Bytes::from(key_of(table, numbers));
-        self.part_from((prefix.clone(), 0)).is_some_and(|((key, _), _)| key.starts_with(&prefix))
+        let prefix = key_of(table, numbers);
+        self.part_from((RecordKey::new(&prefix), 0))
+            .is_some_and(|((key, _), _)| key.with_bytes(|key| key.starts_with(&prefix)))
     }
 
     /// The records whose keys have `prefix` and then a number from `first` on, each with that number.
@@ -195,8 +197,8 @@ impl Volume<'_> {
 
     /// Removes the first stored part between two keys. Returns whether there was one.
     pub(super) fn remove_first(&mut self, start: &[u8], end: &[u8]) -> bool {
-        let first = self.view().part_from((Bytes::copy_from_slice(start), 0)).map(|(key, _)| key.clone());
-        let Some(key) = first.filter(|(key, _)| key[..] < *end) else { return false };
+        let first = self.view().part_from((RecordKey::new(start), 0)).map(|(key, _)| key.clone());
+        let Some(key) = first.filter(|(key, _)| *key < RecordKey::new(end)) else { return false };
         self.state.volume_parts.remove(&(self.id.slot(), key)).is_some()
     }
 
@@ -213,13 +215,14 @@ impl Volume<'_> {
 
 impl Records for View<'_> {
     fn record(&self, key: &[u8]) -> Option<Bytes> {
-        let ((found, _), first) = self.part_from((Bytes::copy_from_slice(key), 0))?;
-        (found[..] == *key).then(|| self.value(found, first))
+        let key = (self.id.slot(), (RecordKey::new(key), 0));
+        let first = self.state.volume_parts.get(&key)?;
+        Some(self.value(&key.1.0, &first.0))
     }
 
     fn record_from(&self, key: &[u8]) -> Option<(Bytes, Bytes)> {
-        let ((found, _), first) = self.part_from((Bytes::copy_from_slice(key), 0))?;
-        Some((found.clone(), self.value(found, first)))
+        let ((found, _), first) = self.part_from((RecordKey::new(key), 0))?;
+        Some((found.with_bytes(Bytes::copy_from_slice), self.value(found, first)))
     }
 }
 
@@ -235,7 +238,7 @@ impl Records for Volume<'_> {
 
 impl RecordsMut for Volume<'_> {
     fn set_record(&mut self, key: &[u8], value: Option<Bytes>) {
-        let key = Bytes::copy_from_slice(key);
+        let key = RecordKey::new(key);
         let mut rest = value.as_deref();
         for number in 0..u32::MAX {
             let key = (self.id.slot(), (key.clone(), number));
