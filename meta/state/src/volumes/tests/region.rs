@@ -138,7 +138,7 @@ impl Region {
         })
     }
 
-    fn run_as(&mut self, session: SessionId, sequence: u64, op: &Op) -> Outcome {
+    pub(super) fn run_as(&mut self, session: SessionId, sequence: u64, op: &Op) -> Outcome {
         let plan = Plan { recalled: self.state.attrs().map(|attr| attr.inode).collect(), ..Plan::default() };
         let reply = self.request(session, sequence, op, plan);
         let Reply::Outcome { outcome, .. } = reply else { panic!("{reply:?}") };
