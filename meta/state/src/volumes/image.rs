@@ -163,7 +163,11 @@ impl Walk {
                 let (key, bytes) = view.part_from(next)?;
                 if SHARED_TABLES.contains(&key.0.table()) {
                     self.cursors.push(Cursor::Parts((key.0.clone(), key.1.checked_add(1)?)));
-                    if mooseng_meta_merge::collected_with(&key.0).is_none_or(|file| is_shared(view, file)) {
+                    if key
+                        .0
+                        .with_bytes(mooseng_meta_merge::collected_with)
+                        .is_none_or(|file| is_shared(view, file))
+                    {
                         self.items.push_back(Item::Part { key: key.clone(), bytes: bytes.clone() });
                     }
                 }
