@@ -277,6 +277,8 @@ impl Regions {
             task.await;
             drop(running);
         });
+        // Sessions that one node opens at the same instant would draw the same nonce.
+        run.run_for(Duration::from_micros(20));
     }
 
     fn start_users(&self, run: &mut ClusterRun<'_>, end: Instant) {
