@@ -25,7 +25,7 @@ pub use xattr::{
 };
 
 use crate::class::StorageClass;
-use crate::id::{InodeId, SessionId, SliceId, Slot};
+use crate::id::{InodeId, SessionId, SliceId, Slot, VolumeId};
 use crate::time::WallTime;
 use bytes::Bytes;
 
@@ -396,6 +396,18 @@ impl Op {
                 times.first().map_or(Slot::default(), |time| time.inode.slot())
             }
             _ => Slot::default(),
+        }
+    }
+
+    /// The volume whose other regions the operation may have to wait for.
+    pub fn shared_volume(&self) -> Option<VolumeId> {
+        match self {
+            Op::GrantSlices { .. }
+            | Op::AbandonSlices { .. }
+            | Op::Compact { .. }
+            | Op::StoreInline { .. }
+            | Op::SetAccessTimes { .. } => None,
+            _ => self.slot().volume(),
         }
     }
 

@@ -10,6 +10,7 @@ mod lock;
 mod op;
 mod outcome;
 mod quota;
+mod sequence;
 mod table;
 
 pub use data::{
@@ -22,9 +23,7 @@ pub use field::{
     Malformed, NONCE_BYTES, count, group, inode, inodes, nonce, put_group, required, session, sessions, slot,
 };
 pub use op::{access, caller, write_caller};
-
-/// Each group has its own range of sequence numbers, so that a number names one request in the logs of all groups.
-pub const SEQUENCE_RANGE_BITS: u32 = 48;
+pub use sequence::{FailureDomain, SEQUENCE_RANGE_BITS, volume_of_sequence};
 
 #[cfg(test)]
 mod tests;

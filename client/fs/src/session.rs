@@ -36,6 +36,7 @@ use mooseng_core::namespace::{Caller, Op, Outcome};
 use mooseng_core::random::Rng;
 use mooseng_core::slot_table::Ownership;
 use mooseng_core::time::Instant;
+use mooseng_net::convert::FailureDomain;
 use mooseng_net::proto::cluster::{ChunkServersReply, ChunkServersRequest, ClusterClient};
 use mooseng_net::proto::metadata::{self as wire, MetadataClient};
 use mooseng_net::rpc::backoff::RetryConfig;
@@ -65,7 +66,7 @@ pub struct SessionConfig {
     pub operation_timeout: Duration,
     /// Timeout for one server before the next is tried.
     pub attempt_timeout: Duration,
-    /// Max changes in flight in each group. The server caches at least as many replies.
+    /// Max changes in flight in each group and each volume. The server caches at least as many replies.
     pub window: u64,
     /// Limits the load that retries add to failing servers.
     pub retries: RetryConfig,
@@ -155,7 +156,7 @@ struct Inherited {
 struct SessionInner {
     links: BTreeMap<GroupId, GroupLink>,
     /// They outlive the links, because a group remembers the numbers that it has seen.
-    numbers: BTreeMap<GroupId, numbers::GroupNumbers>,
+    numbers: BTreeMap<FailureDomain, numbers::DomainNumbers>,
     /// Groups on the same server share its channel.
     channels: BTreeMap<Address, Channel>,
     rng: ChaCha8Rng,
@@ -317,8 +318,9 @@ impl Session {
     pub async fn begin(&self, op: &Op) -> Result<NumberedChange, ClientError> {
         let end = self.shared.end();
         let group = self.shared.slots.owner(op.slot());
-        let sequence = self.shared.take_number(group, end).await?;
-        Ok(NumberedChange::new(self.shared.clone(), group, sequence, end))
+        let volume = op.shared_volume();
+        let sequence = self.shared.take_number(FailureDomain::new(group, volume), group, end).await?;
+        Ok(NumberedChange::new(self.shared.clone(), group, volume, sequence, end))
     }
 
     /// The chunk servers, as the leader sees them. Also updates the list of metadata servers.

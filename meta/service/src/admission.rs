@@ -117,7 +117,7 @@ impl FileStateMachine {
         let CommandKind::Mutate { session, sequence, .. } = kind else { return None };
         match answered(&self.group.state, *session, *sequence)? {
             known @ Reply::Outcome { index, .. } => Some(ChangeReply::cached(known, index)),
-            _ => None,
+            lost => Some(ChangeReply::cached(lost, 0)),
         }
     }
 

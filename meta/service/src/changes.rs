@@ -71,7 +71,9 @@ impl FileStateMachine {
             return Err(Denied::Unavailable("this replica has not applied the end of the session".into()));
         }
         Ok(match self.expired.fate(session, sequence, requester.map(|requester| requester.id)) {
-            RequestFate::Applied { index, .. } if !self.is_safe_in_all_volumes(index) => RequestFate::Unknown,
+            RequestFate::Applied { index, .. } if !self.is_final_reply(sequence, index) => {
+                RequestFate::Unknown
+            }
             fate => fate,
         })
     }

@@ -150,6 +150,7 @@ tables::state! {
         pub(crate) allowances: StateTable<Allowance>,
         pub(crate) quota_version: StateTable<QuotaVersion>,
         pub(crate) federation_parts: StateTable<FederationPart>,
+        pub(crate) volume_windows: StateTable<crate::sessions::VolumeWindow>,
     }
     // Derived from the tables, so neither hashed nor in an image.
     indexes {
@@ -317,7 +318,7 @@ impl State {
 
     /// Max cached replies for the current number of sessions.
     pub fn answers_max(&self) -> u64 {
-        self.config.session_window.saturating_mul(self.sessions.len() as u64)
+        self.config.session_window.saturating_mul((self.sessions.len() + self.volume_windows.len()) as u64)
     }
 
     /// The inode that a directory entry refers to. It must exist, but this does not panic: crashing every
@@ -407,8 +408,8 @@ impl State {
     }
 
     /// The key of a session's oldest cached reply.
-    pub(crate) fn oldest_answer(&self, session: SessionId) -> Option<AnswerKey> {
-        let (key, _) = self.answers.first_from(&AnswerKey { session, sequence: 0 })?;
+    pub(crate) fn oldest_answer(&self, session: SessionId, first: u64) -> Option<AnswerKey> {
+        let (key, _) = self.answers.first_from(&AnswerKey { session, sequence: first })?;
         (key.session == session).then_some(*key)
     }
 

@@ -1,10 +1,10 @@
 //! A memory budget in bytes, shared by all files of a mount. Tasks can wait for memory to be released.
 //!
-//! The files of a group without a quorum release nothing. So the other groups may exceed the budget by a quarter. Each
+//! The files of a group or volume without a quorum release nothing. So the others may exceed the budget by a quarter. Each
 //! takes at most half of what is left of that, and always gets one permit.
 
 use futures::channel::oneshot;
-use mooseng_core::id::GroupId;
+use mooseng_net::convert::FailureDomain;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -17,19 +17,19 @@ pub(super) struct MemoryBudget {
 #[derive(Debug, Default)]
 struct BudgetState {
     used: usize,
-    used_by: BTreeMap<GroupId, usize>,
+    used_by: BTreeMap<FailureDomain, usize>,
     waiting: VecDeque<oneshot::Sender<()>>,
 }
 
 impl BudgetState {
-    fn add(&mut self, group: GroupId, bytes: usize) {
+    fn add(&mut self, domain: FailureDomain, bytes: usize) {
         self.used += bytes;
-        *self.used_by.entry(group).or_default() += bytes;
+        *self.used_by.entry(domain).or_default() += bytes;
     }
 
-    fn subtract(&mut self, group: GroupId, bytes: usize) {
+    fn subtract(&mut self, domain: FailureDomain, bytes: usize) {
         self.used -= bytes;
-        *self.used_by.entry(group).or_default() -= bytes;
+        *self.used_by.entry(domain).or_default() -= bytes;
     }
 }
 
@@ -37,7 +37,7 @@ impl BudgetState {
 #[derive(Debug)]
 pub(super) struct MemoryPermit {
     budget: Arc<MemoryBudget>,
-    group: GroupId,
+    domain: FailureDomain,
     bytes: usize,
 }
 
@@ -46,17 +46,17 @@ impl MemoryBudget {
         Arc::new(Self { bytes_max, inner: Mutex::default() })
     }
 
-    /// Reserves `bytes` for a file of this group, if they are available.
-    pub(super) fn try_acquire(self: &Arc<Self>, group: GroupId, bytes: usize) -> Option<MemoryPermit> {
+    /// Reserves `bytes` for a file of this domain, if they are available.
+    pub(super) fn try_acquire(self: &Arc<Self>, domain: FailureDomain, bytes: usize) -> Option<MemoryPermit> {
         let mut inner = self.lock();
-        let own = inner.used_by.get(&group).copied().unwrap_or(0);
+        let own = inner.used_by.get(&domain).copied().unwrap_or(0);
         let excess = (inner.used + bytes).saturating_sub(self.bytes_max);
         let is_first = own == 0 && bytes <= self.bytes_max;
         if excess > 0 && !is_first && excess + own + bytes > self.bytes_max / 4 {
             return None;
         }
-        inner.add(group, bytes);
-        Some(MemoryPermit { budget: self.clone(), group, bytes })
+        inner.add(domain, bytes);
+        Some(MemoryPermit { budget: self.clone(), domain, bytes })
     }
 
     pub(super) fn used(&self) -> usize {
@@ -101,11 +101,11 @@ impl MemoryPermit {
     /// Merges another permit into this one.
     pub(super) fn join(&mut self, mut other: MemoryPermit) {
         // The file's slot has moved.
-        if self.group != other.group {
+        if self.domain != other.domain {
             let mut inner = self.budget.lock();
-            inner.subtract(self.group, self.bytes);
-            inner.add(other.group, self.bytes);
-            self.group = other.group;
+            inner.subtract(self.domain, self.bytes);
+            inner.add(other.domain, self.bytes);
+            self.domain = other.domain;
         }
         self.bytes += std::mem::take(&mut other.bytes);
     }
@@ -114,14 +114,14 @@ impl MemoryPermit {
     pub(super) fn split(&mut self, bytes: usize) -> MemoryPermit {
         let bytes = bytes.min(self.bytes);
         self.bytes -= bytes;
-        MemoryPermit { budget: self.budget.clone(), group: self.group, bytes }
+        MemoryPermit { budget: self.budget.clone(), domain: self.domain, bytes }
     }
 
     fn release(&self, bytes: usize) {
         if bytes == 0 {
             return;
         }
-        self.budget.lock().subtract(self.group, bytes);
+        self.budget.lock().subtract(self.domain, bytes);
         self.budget.wake();
     }
 }
@@ -136,11 +136,14 @@ impl Drop for MemoryPermit {
 mod tests {
     use super::*;
     use futures::FutureExt;
+    use mooseng_core::id::GroupId;
 
     #[test]
     fn groups_that_release_nothing_leave_memory_for_the_next() {
         let budget = MemoryBudget::new(64);
-        let fill = |group| Vec::from_iter(std::iter::from_fn(|| budget.try_acquire(GroupId(group), 1)));
+        let fill = |group| {
+            Vec::from_iter(std::iter::from_fn(|| budget.try_acquire(FailureDomain::Group(GroupId(group)), 1)))
+        };
         let permits = [1, 2, 3, 4, 5, 6, 7].map(fill);
         assert_eq!(permits.map(|permits| permits.len()), [64, 8, 4, 2, 1, 1, 1]);
     }
@@ -148,16 +151,16 @@ mod tests {
     #[test]
     fn split_and_joined_permits_release_all_their_bytes() {
         let budget = MemoryBudget::new(100);
-        let mut permit = budget.try_acquire(GroupId::ROOT, 80).unwrap();
-        assert!(budget.try_acquire(GroupId::ROOT, 21).is_none());
+        let mut permit = budget.try_acquire(FailureDomain::Group(GroupId::ROOT), 80).unwrap();
+        assert!(budget.try_acquire(FailureDomain::Group(GroupId::ROOT), 21).is_none());
         let receiver = budget.released();
         permit.shrink(50);
         assert_eq!(receiver.now_or_never(), Some(Ok(())));
         let other = permit.split(20);
-        permit.join(budget.try_acquire(GroupId::ROOT, 50).unwrap());
+        permit.join(budget.try_acquire(FailureDomain::Group(GroupId::ROOT), 50).unwrap());
         drop(permit);
-        assert!(budget.try_acquire(GroupId::ROOT, 81).is_none());
+        assert!(budget.try_acquire(FailureDomain::Group(GroupId::ROOT), 81).is_none());
         drop(other);
-        assert!(budget.try_acquire(GroupId::ROOT, 100).is_some());
+        assert!(budget.try_acquire(FailureDomain::Group(GroupId::ROOT), 100).is_some());
     }
 }

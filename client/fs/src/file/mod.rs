@@ -37,10 +37,11 @@ use losses::Losses;
 use mooseng_core::class::StorageClass;
 use mooseng_core::env::Env;
 use mooseng_core::extent::INLINE_BYTES_MAX;
-use mooseng_core::id::{GroupId, InodeId};
+use mooseng_core::id::InodeId;
 use mooseng_core::limit;
 use mooseng_core::namespace::{Attr, InodeFlags, without_set_id};
 use mooseng_core::time::WallTime;
+use mooseng_net::convert::FailureDomain;
 use shared::{MountContext, SharedFile};
 use state::CommittedSize;
 use std::collections::BTreeMap;
@@ -400,10 +401,10 @@ impl OpenFileSet {
 
     /// Starts write-back in a group because a writer there needs memory. Fails if all memory belongs to
     /// files that wait for space.
-    fn free_memory(&self, group: GroupId) -> Result<(), FileError> {
+    fn free_memory(&self, domain: FailureDomain) -> Result<(), FileError> {
         let (mut stuck, mut moving) = (Ok(()), false);
         for file in self.all() {
-            if file.group() == group {
+            if file.domain() == domain {
                 file.start_write_back();
             }
             match file.with(|state| state.has_space().map(|()| state.unwritten_bytes())) {

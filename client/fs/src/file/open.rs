@@ -255,7 +255,7 @@ impl OpenFile {
         stream.blocks.retain(|block| block.to > keep_from);
         for (from, to) in stream.ahead.read(offset, length, size, mount.config.ahead_bytes_max) {
             // When memory is short, nothing is read ahead.
-            let Some(permit) = mount.ahead.try_acquire(self.file.group(), (to - from) as usize) else {
+            let Some(permit) = mount.ahead.try_acquire(self.file.domain(), (to - from) as usize) else {
                 break;
             };
             let permit = Arc::new(permit);
@@ -397,7 +397,7 @@ impl OpenFile {
                 Ok(accepted) => return Ok(Some(accepted)),
                 Err(Blocked::EndUnknown) => return Ok(None),
                 Err(Blocked::FileLimit) => self.file.start_write_back(),
-                Err(Blocked::MountLimit) => self.files.free_memory(self.file.group())?,
+                Err(Blocked::MountLimit) => self.files.free_memory(self.file.domain())?,
                 Err(Blocked::Cluster(error)) => return Err(error),
             }
             // Register for a wakeup, then check again, so that no wakeup is missed.

@@ -14,11 +14,12 @@ use futures::channel::oneshot;
 use mooseng_core::class::{CHUNK_BYTES, StorageClass};
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::extent::{INLINE_BYTES_MAX, SIZE_MAX};
-use mooseng_core::id::{GroupId, InodeId};
+use mooseng_core::id::InodeId;
 use mooseng_core::limit;
 use mooseng_core::namespace::{AttrChange, Caller, Op};
 use mooseng_core::telemetry::{Family, Span};
 use mooseng_core::time::Instant;
+use mooseng_net::convert::FailureDomain;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -139,8 +140,8 @@ impl SharedFile {
         }
     }
 
-    pub(super) fn group(&self) -> GroupId {
-        self.mount.service.group_of(self.inode.slot())
+    pub(super) fn domain(&self) -> FailureDomain {
+        FailureDomain::new(self.mount.service.group_of(self.inode.slot()), self.inode.volume())
     }
 
     pub(super) fn with<T>(&self, f: impl FnOnce(&mut FileState) -> T) -> T {
@@ -219,7 +220,7 @@ impl SharedFile {
         {
             return Err(Blocked::FileLimit);
         }
-        let Some(mut permit) = self.mount.unwritten.try_acquire(self.group(), bytes) else {
+        let Some(mut permit) = self.mount.unwritten.try_acquire(self.domain(), bytes) else {
             return Err(Blocked::MountLimit);
         };
         let fits = inner.state.fits_commit(bytes, &config.commit, config.slice_bytes_max);

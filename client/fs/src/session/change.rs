@@ -12,7 +12,7 @@ use mooseng_core::namespace::{Answer, AttrChange, Caller, Op, Outcome, Refusal};
 use mooseng_core::slot_table::Ownership;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
-use mooseng_net::convert::{put_group, write_caller};
+use mooseng_net::convert::{FailureDomain, put_group, write_caller};
 use mooseng_net::proto::metadata as wire;
 use mooseng_net::slot_map::put_line;
 use std::sync::Arc;
@@ -33,6 +33,8 @@ pub struct NumberedChange {
     slot: Slot,
     /// The group of the number. No other one may have applied the change.
     pub(super) group: GroupId,
+    /// The volume whose window has the number.
+    volume: Option<VolumeId>,
     /// Set if the number is pinned: see [`Self::keep_sequence`].
     on_move: Option<Box<dyn Fn(u64) + Send + Sync>>,
     /// A withdrawal was sent under this number: see [`Self::withdraw`].
@@ -46,12 +48,19 @@ pub struct NumberedChange {
 }
 
 impl NumberedChange {
-    pub(super) fn new(shared: Arc<SessionShared>, group: GroupId, sequence: u64, end: Instant) -> Self {
+    pub(super) fn new(
+        shared: Arc<SessionShared>,
+        group: GroupId,
+        volume: Option<VolumeId>,
+        sequence: u64,
+        end: Instant,
+    ) -> Self {
         Self {
             shared,
             sequence,
             slot: Slot::default(),
             group,
+            volume,
             on_move: None,
             is_withdrawn: false,
             uncertain: false,
@@ -67,13 +76,17 @@ impl NumberedChange {
         self.sequence
     }
 
+    fn domain(&self) -> FailureDomain {
+        FailureDomain::new(self.group, self.volume)
+    }
+
     /// Queues for a number in this group, unless the change has one.
     async fn take_number(&mut self, group: GroupId) -> Result<(), ClientError> {
         if self.sequence == 0 || self.group != group {
             self.release_number();
             self.group = group;
             self.is_withdrawn = false;
-            self.sequence = self.shared.take_number(group, self.end).await?;
+            self.sequence = self.shared.take_number(self.domain(), group, self.end).await?;
             self.on_move.iter().for_each(|on_move| on_move(self.sequence));
         }
         Ok(())
@@ -82,7 +95,7 @@ impl NumberedChange {
     /// Lets the session's window of sequence numbers move past this change.
     fn release_number(&mut self) {
         if self.sequence != 0 {
-            self.shared.release_number(self.group, std::mem::take(&mut self.sequence));
+            self.shared.release_number(self.domain(), std::mem::take(&mut self.sequence));
         }
     }
 
@@ -185,14 +198,14 @@ impl NumberedChange {
         request.uncertain = self.uncertain;
         request.group = put_group(self.group);
         request.slot_moves = retry.owner.moves();
-        request.low_water = self.shared.low_water(self.group);
+        request.low_water = self.shared.low_water(self.domain());
         retry.send(|client, deadline, _| async move { client.mutate(&request, deadline).await }).await
     }
 
     fn holds_up_others(&self, began: Instant) -> bool {
         self.on_move.is_none()
             && self.shared.env.clock().now() >= began + WITHDRAW_AFTER
-            && self.shared.is_short_of_numbers(self.group)
+            && self.shared.is_short_of_numbers(self.domain())
             && plant!("uncertain-change-holds-the-window", true, false)
     }
 

@@ -1,4 +1,4 @@
-//! Allocates sequence numbers. Each group has its own window, so one that does not answer holds up only its changes.
+//! Allocates sequence numbers. Each group and each volume has its own window, so it can hold up only its own changes.
 
 use super::SessionShared;
 use crate::error::ClientError;
@@ -8,25 +8,31 @@ use mooseng_core::env::timeout;
 use mooseng_core::id::GroupId;
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
+use mooseng_net::convert::FailureDomain;
 
-pub(super) struct GroupNumbers {
+pub(super) struct DomainNumbers {
     window: Window,
     /// Changes waiting for a sequence number, in order.
     waiting: Vec<oneshot::Sender<()>>,
 }
 
 impl SessionShared {
-    fn with_numbers<R>(&self, group: GroupId, work: impl FnOnce(&mut GroupNumbers) -> R) -> R {
-        let group = plant!("groups-share-one-window", group, GroupId::ROOT);
-        let new = || GroupNumbers { window: Window::new(group, self.config.window), waiting: Vec::new() };
-        work(self.lock().numbers.entry(group).or_insert_with(new))
+    fn with_numbers<R>(&self, domain: FailureDomain, work: impl FnOnce(&mut DomainNumbers) -> R) -> R {
+        let domain = plant!("groups-share-one-window", domain, FailureDomain::Group(GroupId::ROOT));
+        let new = || DomainNumbers { window: Window::new(domain, self.config.window), waiting: Vec::new() };
+        work(self.lock().numbers.entry(domain).or_insert_with(new))
     }
 
-    /// Allocates a sequence number, waiting while the group's window is full.
-    pub(super) async fn take_number(&self, group: GroupId, end: Instant) -> Result<u64, ClientError> {
+    /// Allocates a sequence number, waiting while the window is full.
+    pub(super) async fn take_number(
+        &self,
+        domain: FailureDomain,
+        group: GroupId,
+        end: Instant,
+    ) -> Result<u64, ClientError> {
         loop {
-            let taken = self.with_numbers(group, |numbers| {
-                numbers.window.take().ok_or_else(|| {
+            let taken = self.with_numbers(domain, |numbers| {
+                numbers.window.take(group).ok_or_else(|| {
                     let (wake, woken) = oneshot::channel();
                     numbers.waiting.retain(|waiting| !waiting.is_canceled());
                     numbers.waiting.push(wake);
@@ -45,8 +51,8 @@ impl SessionShared {
         }
     }
 
-    pub(super) fn release_number(&self, group: GroupId, sequence: u64) {
-        let woken = self.with_numbers(group, |numbers| {
+    pub(super) fn release_number(&self, domain: FailureDomain, sequence: u64) {
+        let woken = self.with_numbers(domain, |numbers| {
             numbers.window.done(sequence);
             std::mem::take(&mut numbers.waiting)
         });
@@ -55,8 +61,8 @@ impl SessionShared {
         }
     }
 
-    pub(super) fn low_water(&self, group: GroupId) -> u64 {
-        self.with_numbers(group, |numbers| numbers.window.low_water())
+    pub(super) fn low_water(&self, domain: FailureDomain) -> u64 {
+        self.with_numbers(domain, |numbers| numbers.window.low_water())
     }
 
     /// Is the group closed, and has this session no change in flight there? It then never needs the group again.
@@ -65,7 +71,7 @@ impl SessionShared {
         self.slots.is_closed(group)
             && plant!(
                 "group-left-with-a-change-in-flight",
-                self.lock().numbers.get(&group).is_none_or(|numbers| numbers.window.is_empty()),
+                !self.lock().numbers.values().any(|numbers| numbers.window.waits_for(group)),
                 true
             )
     }
@@ -76,8 +82,8 @@ impl SessionShared {
         if closed.iter().all(|group| self.has_left(*group)) { closed.len() as u64 } else { 0 }
     }
 
-    /// Do other changes wait for a number in this group?
-    pub(super) fn is_short_of_numbers(&self, group: GroupId) -> bool {
-        self.with_numbers(group, |numbers| !numbers.waiting.is_empty())
+    /// Do other changes wait for a number in this window?
+    pub(super) fn is_short_of_numbers(&self, domain: FailureDomain) -> bool {
+        self.with_numbers(domain, |numbers| !numbers.waiting.is_empty())
     }
 }

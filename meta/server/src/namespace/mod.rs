@@ -5,7 +5,7 @@ pub(crate) mod locations;
 
 use super::exports::{no_export, requester};
 use crate::MetaServer;
-use crate::volumes::{attachment, volume_of_change};
+use crate::volumes::attachment;
 use futures::TryFutureExt;
 use mooseng_core::id::{SessionId, Slot};
 use mooseng_core::lease::Poll;
@@ -265,7 +265,7 @@ impl Metadata for MetadataService {
         let may_open = requester.is_none() || matches!(op, Op::Create { .. } | Op::CreateUnnamed { .. });
         let session = convert::session("session", request.session)?;
         let group = self.server.named_group(request.group);
-        let volume = volume_of_change(&op);
+        let volume = op.shared_volume();
         let plan = attachment(request.attached_volume, &op, requester.is_none())?;
         let kind = CommandKind::Mutate {
             session,

@@ -12,7 +12,7 @@ use mooseng_core::time::Instant;
 use mooseng_meta_raft::handle::Denied;
 use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_service::request::{ChangeReply, ClientState, ReadReply};
-use mooseng_meta_service::volumes::{Shown, VolumeCall, is_regional};
+use mooseng_meta_service::volumes::{Shown, VolumeCall};
 use mooseng_meta_state::command::{CommandKind, Plan, Reply};
 use mooseng_net::rpc::{Code, Status};
 use std::collections::BTreeMap;
@@ -22,12 +22,6 @@ use std::time::Duration;
 const ATTEMPT_MAX: Duration = Duration::from_millis(250);
 /// The time that the group's task gets even after a slow request.
 const CHECK_MIN: Duration = Duration::from_millis(30);
-
-/// The volume whose other members a change concerns.
-pub(crate) fn volume_of_change(op: &Op) -> Option<VolumeId> {
-    let volume = op.slot().volume()?;
-    (!is_regional(op)).then_some(volume)
-}
 
 /// The plan of a mkdir that attaches the volume with this number. 0 is none.
 pub(crate) fn attachment(number: u32, op: &Op, is_operator: bool) -> Result<Option<Box<Plan>>, Status> {
@@ -67,7 +61,7 @@ impl MetaServer {
             };
             match &done.reply {
                 Reply::Outcome { index, .. } if plant!("reply-before-safe", true, false) => {
-                    let shown = Shown { index: *index, inodes: None };
+                    let shown = Shown { index: *index, inodes: None, request: kind.request() };
                     return match self.await_safety(handle, volume, shown, began).await {
                         Ok(()) => Ok(done),
                         Err(denied @ Denied::Refused(..)) => Err(denied.into()),
@@ -118,7 +112,7 @@ impl MetaServer {
         }
         let shows_any_inode = matches!(outcome, Ok(Answer::Lock { .. } | Answer::Usage { .. }));
         for (volume, inodes) in volumes {
-            let shown = Shown { index: *index, inodes: (!shows_any_inode).then_some(inodes) };
+            let shown = Shown { index: *index, inodes: (!shows_any_inode).then_some(inodes), request: None };
             let awaited = Box::pin(self.await_safety(handle, volume, shown, self.env.clock().now())).await;
             awaited.map_err(|_| Status::overloaded("the volume waits for a majority of its regions"))?;
         }

@@ -5,12 +5,13 @@
 //! session. The replies that it does know are final, because an expired session changes nothing.
 
 use mooseng_core::capability::PrincipalId;
-use mooseng_core::id::SessionId;
+use mooseng_core::id::{SessionId, Slot, VolumeId};
 use mooseng_core::namespace::RequestFate;
 use mooseng_core::{limit, plant};
 use mooseng_meta_state::exports::owner_of;
 use mooseng_meta_state::{AnswerKey, CachedReply, State};
-use std::collections::VecDeque;
+use mooseng_net::convert::volume_of_sequence;
+use std::collections::{BTreeMap, VecDeque};
 
 /// Max remembered sessions and replies together: about 8 MiB.
 const RECORDS_MAX: usize = 65_536;
@@ -21,8 +22,17 @@ struct ExpiredSession {
     /// Replies below this sequence number were dropped before the session expired.
     low_water: u64,
     answers: Vec<(u64, CachedReply)>,
-    /// The requests that the home of a volume may still execute.
-    forwarded: Vec<u64>,
+    /// Like `low_water`, for each volume.
+    volume_low_waters: BTreeMap<Slot, u64>,
+    /// The requests that may take effect in another region.
+    uncertain: Vec<u64>,
+}
+
+impl ExpiredSession {
+    fn low_water(&self, sequence: u64) -> u64 {
+        let of_volume = |volume: VolumeId| self.volume_low_waters.get(&volume.slot()).copied().unwrap_or(0);
+        volume_of_sequence(sequence).map_or(self.low_water, of_volume)
+    }
 }
 
 #[derive(Default)]
@@ -40,12 +50,15 @@ impl ExpiredSessions {
         let own = answers.take_while(|(key, _)| key.session == id);
         let answers: Vec<_> = own.map(|(key, answer)| (key.sequence, answer.clone())).collect();
         self.records += 1 + answers.len();
+        let mut uncertain = state.outbox_of(id);
+        uncertain.extend(state.windows_of(id).flat_map(|(_, window)| &window.lost));
         self.sessions.push_back(ExpiredSession {
             id,
             owner: owner_of(&session.nonce),
             low_water: session.low_water,
             answers,
-            forwarded: state.outbox_of(id),
+            volume_low_waters: state.windows_of(id).map(|(slot, window)| (slot, window.low_water)).collect(),
+            uncertain,
         });
         while self.records > limit!(RECORDS_MAX, 1)
             && let Some(oldest) = self.sessions.pop_front()
@@ -60,7 +73,8 @@ impl ExpiredSessions {
         let is_own = |session: &&ExpiredSession| asker.is_none_or(|asker| asker == session.owner);
         let session = session.filter(is_own);
         let Some(session) = session.filter(|session| {
-            plant!("fate-at-low-water-unknown", sequence >= session.low_water, sequence > session.low_water)
+            let low_water = session.low_water(sequence);
+            plant!("fate-at-low-water-unknown", sequence >= low_water, sequence > low_water)
         }) else {
             return RequestFate::Unknown;
         };
@@ -69,7 +83,7 @@ impl ExpiredSessions {
             Some((_, CachedReply { index, result })) => {
                 RequestFate::Applied { outcome: result.outcome(), index: *index }
             }
-            None if session.forwarded.contains(&sequence) => RequestFate::Unknown,
+            None if session.uncertain.contains(&sequence) => RequestFate::Unknown,
             None => RequestFate::NeverApplied,
         }
     }

@@ -7,8 +7,9 @@ use crate::FileStateMachine;
 use crate::exports::{Gate, Requester};
 use mooseng_core::checksum::crc32c;
 use mooseng_core::codec::Field;
-use mooseng_core::id::{InodeId, VolumeId};
+use mooseng_core::id::{InodeId, SessionId, VolumeId};
 use mooseng_meta_raft::handle::{Denied, Responder};
+use mooseng_net::convert::volume_of_sequence;
 use mooseng_net::rpc::Code;
 use mooseng_volume::{Mode, Phase, Progress, VolumeError, VolumeQuery, VolumeReply, Work};
 use std::sync::Arc;
@@ -55,6 +56,8 @@ pub struct Shown {
     pub index: u64,
     /// `None`: it may depend on any inode.
     pub inodes: Option<Vec<InodeId>>,
+    /// The session and sequence number of a change.
+    pub request: Option<(SessionId, u64)>,
 }
 
 impl VolumeCall {
@@ -192,27 +195,38 @@ impl FileStateMachine {
     /// The change that a reply has to wait for, if any.
     fn awaited_number(&self, volume: VolumeId, shown: &Shown) -> Result<Option<u64>, Denied> {
         let state = &self.group.state;
+        // A resync leaves a reply in a volume's window only if it keeps the changes that this shows.
+        let request = shown.request.filter(|(session, sequence)| {
+            volume_of_sequence(*sequence) == Some(volume) && state.has_session(*session)
+        });
+        if request.is_some_and(|(session, sequence)| state.is_reply_lost(session, sequence)) {
+            return Err(RESYNCED);
+        }
         let Some(safety) = self.safety(volume) else {
-            return if self.is_resyncing_strong(volume) { Err(Denied::Overloaded) } else { Ok(None) };
+            let is_resyncing = self.volumes.led.get(&volume).is_some_and(|led| led.is_resyncing_strong);
+            return if is_resyncing { Err(Denied::Overloaded) } else { Ok(None) };
         };
-        if state.ownership(volume.slot()).position(shown.index) < state.resynced_at(volume) {
+        if request.is_none()
+            && state.ownership(volume.slot()).position(shown.index) < state.resynced_at(volume)
+        {
             return Err(RESYNCED);
         }
         let needed = safety.needed(shown.index, shown.inodes.as_deref());
         Ok((needed > safety.safe()).then_some(needed))
     }
 
-    fn is_resyncing_strong(&self, volume: VolumeId) -> bool {
-        self.volumes.led.get(&volume).is_some_and(|led| !led.makes_changes)
-            && self.group.state.volume_member(volume).is_some_and(|member| {
-                member.mode == Mode::Strong
-                    && matches!(member.phase, Phase::Joining | Phase::Loading { .. } | Phase::Filling)
-            })
-    }
-
-    /// Is the reply at this log index final, whichever volume it may be about?
-    pub(crate) fn is_safe_in_all_volumes(&self, index: u64) -> bool {
-        let shown = Shown { index, inodes: None };
-        self.volumes.led.keys().all(|volume| self.awaited_number(*volume, &shown) == Ok(None))
+    /// Does the reply at this log index still hold? Its session has expired, so no resync has checked it.
+    pub(crate) fn is_final_reply(&self, sequence: u64, index: u64) -> bool {
+        let Some(volume) = volume_of_sequence(sequence) else { return true };
+        let state = &self.group.state;
+        let Some(member) = state.volume_member(volume) else { return false };
+        let resynced_at = state.resynced_at(volume);
+        let is_comparable =
+            resynced_at == 0 || state.ownership(volume.slot()).index_at(resynced_at).is_some();
+        let shown = Shown { index, inodes: None, request: None };
+        member.mode != Mode::Strong
+            || (is_comparable
+                && self.safety(volume).is_some()
+                && self.awaited_number(volume, &shown) == Ok(None))
     }
 }

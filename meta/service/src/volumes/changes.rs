@@ -22,18 +22,6 @@ pub(super) struct DroppedInodes {
     pub(super) inodes: Vec<InodeId>,
 }
 
-/// Is the operation neither replicated, nor does it show anything that is?
-pub fn is_regional(op: &Op) -> bool {
-    matches!(
-        op,
-        Op::GrantSlices { .. }
-            | Op::AbandonSlices { .. }
-            | Op::Compact { .. }
-            | Op::StoreInline { .. }
-            | Op::SetAccessTimes { .. }
-    )
-}
-
 /// `None` unless the change is in an outbox. True: the home's reply is here.
 fn forward_stage(state: &State, kind: &CommandKind) -> Option<bool> {
     let CommandKind::Mutate { session, sequence, op, .. } = kind else { return None };
@@ -61,8 +49,8 @@ impl FileStateMachine {
     /// The volume of a client's change, unless it is regional.
     pub(crate) fn changed_volume(&self, kind: &CommandKind) -> Option<VolumeId> {
         let CommandKind::Mutate { op, .. } = kind else { return None };
-        let volume = op.slot().volume()?;
-        (self.group.leads() && !is_regional(op)).then_some(volume)
+        let volume = op.shared_volume()?;
+        self.group.leads().then_some(volume)
     }
 
     /// Rewrites a change by the state of its volume, before the gate sees it.

@@ -11,7 +11,7 @@ mod safety;
 
 pub use cache::LostRange;
 pub use calls::{Shown, VolumeCall};
-pub use changes::is_regional;
+
 pub(crate) use commands::{new_extents_max, new_inline_memory};
 
 use crate::FileStateMachine;
@@ -50,6 +50,8 @@ pub(crate) struct LedVolumes {
 struct LedVolume {
     /// Only in mode `strong`.
     safety: Option<Safety>,
+    /// It has no `safety` for now.
+    is_resyncing_strong: bool,
     /// The replies that wait until the change with this number is safe.
     unsafe_replies: Vec<(u64, Responder<()>)>,
     /// The gateways that wait for work with another token.
@@ -103,8 +105,11 @@ impl LedVolumes {
     /// The replies to changes stay in this group, so their volume may leave only when all of them are final.
     pub(crate) fn may_release(&self, state: &State, slots: &SlotSet) -> bool {
         slots.iter().filter_map(|slot| slot.volume()).all(|volume| {
-            let safety = self.led.get(&volume).and_then(|led| led.safety.as_ref());
-            safety.is_none_or(Safety::is_all_safe) && !state.has_outbox(volume.slot())
+            let is_final = self.led.get(&volume).is_none_or(|led| match &led.safety {
+                Some(safety) => safety.is_all_safe(),
+                None => !led.is_resyncing_strong || !state.has_shown(volume),
+            });
+            is_final && !state.has_outbox(volume.slot())
         })
     }
 }
@@ -144,6 +149,8 @@ impl FileStateMachine {
         };
         self.volumes.changed.insert(volume);
         let led = self.volumes.led.entry(volume).or_default();
+        led.is_resyncing_strong = member.mode == Mode::Strong
+            && matches!(member.phase, Phase::Joining | Phase::Loading { .. } | Phase::Filling);
         let has_history = matches!(member.phase, Phase::Active | Phase::Leaving | Phase::Stopped { .. });
         if member.mode == Mode::Strong && has_history {
             let safety = led.safety.get_or_insert_with(|| Safety::new(member.position.number, now));

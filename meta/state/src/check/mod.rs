@@ -293,11 +293,14 @@ fn check_sessions(state: &State) -> Result<(), String> {
     if let Some((id, _)) = state.caching.iter().find(|(id, _)| state.sessions.get(id).is_none()) {
         return Err(format!("{id:?} is marked as caching but does not exist"));
     }
+    if let Some((key, _)) = state.volume_windows.iter().find(|(key, _)| !state.has_session(key.0)) {
+        return Err(format!("{:?} has a window for a volume but does not exist", key.0));
+    }
     for (key, cached) in state.answers.iter() {
-        let Some(session) = state.sessions.get(&key.session) else {
+        let Some(low_water) = state.low_water(key.session, key.sequence) else {
             return Err(format!("a cached reply of {:?}, which does not exist", key.session));
         };
-        let within = key.sequence.checked_sub(session.low_water);
+        let within = key.sequence.checked_sub(low_water);
         if within.is_none_or(|ahead| ahead >= state.config.session_window) {
             return Err(format!("{:?} caches reply {} outside its window", key.session, key.sequence));
         }

@@ -11,12 +11,16 @@
 //! This module has no clock: session expiry is a separate command.
 
 pub(crate) mod records;
+mod volume_windows;
+
+pub use volume_windows::VolumeWindow;
 
 use crate::command::{Effect, Reply};
 use crate::{AnswerKey, CachedOutcome, CachedReply, CachingSession, Nonce, SessionRecord, State};
 use mooseng_core::id::{SessionId, SliceId};
 use mooseng_core::namespace::{Outcome, Refusal};
 use mooseng_core::{plant, probe};
+use mooseng_net::convert::{FailureDomain, volume_of_sequence};
 
 /// Identifies a request across retries.
 pub(crate) struct SessionRequest {
@@ -79,7 +83,8 @@ pub(crate) fn end(state: &mut State, session: SessionId) -> bool {
     let nonce = state.nonces.remove(&record.nonce);
     assert_eq!(nonce, Some(session), "every session is indexed by its nonce");
     state.caching.remove(&session);
-    drop_replies(state, session, None);
+    drop_replies(state, session, 0, None);
+    state.remove_windows(session);
     state.release_locks(session);
     state.end_in_volumes(session);
     plant!("pending-slices-never-collected", forget_pending(state, session), ());
@@ -107,15 +112,18 @@ fn forget_pending(state: &mut State, session: SessionId) {
     }
 }
 
-/// The cached reply to an executed request. A lagging replica may not have it yet, but a reply never changes.
+/// The cached reply to an executed request. A lagging replica may not have it yet, and only a resync takes it back.
 pub fn answered(state: &State, session: SessionId, sequence: u64) -> Option<Reply> {
+    if state.is_reply_lost(session, sequence) {
+        return Some(Reply::AnswerGone);
+    }
     let cached = state.answers.get(&AnswerKey { session, sequence })?;
     Some(Reply::Outcome { outcome: cached.result.outcome(), index: cached.index })
 }
 
 /// Has the client abandoned this request? If so, it can no longer be executed.
 pub fn is_abandoned(state: &State, session: SessionId, sequence: u64) -> bool {
-    state.sessions.get(&session).is_none_or(|record| sequence < record.low_water)
+    state.low_water(session, sequence).is_none_or(|low_water| sequence < low_water)
 }
 
 /// Executes a request unless it was executed before, and caches the reply.
@@ -137,19 +145,28 @@ pub(crate) fn execute_or_defer(
     execute: impl FnOnce(&mut State) -> Result<Outcome, Reply>,
 ) -> Reply {
     let SessionRequest { session, sequence, low_water } = *request;
-    let Some(record) = state.sessions.get(&session) else {
+    let Some(known) = state.low_water(session, sequence) else {
         probe!("request of a session that is gone");
         return Reply::UnknownSession;
     };
+    let volume = volume_of_sequence(sequence);
+    if volume.is_some_and(|volume| !state.may_have_window(session, volume)) {
+        return Reply::Outcome { outcome: Err(Refusal::Stale), index };
+    }
     // A client whose low water mark is above its own request wants no reply to it.
-    let lowest = record.low_water.max(low_water);
+    let lowest = known.max(low_water);
     if sequence < lowest {
         probe!("request below the low water mark");
         return Reply::AnswerGone;
     }
-    if low_water > record.low_water {
-        state.sessions.change(&session, |record| record.low_water = low_water);
-        plant!("answers-never-forgotten", drop_replies(state, session, Some(low_water)), ());
+    if low_water > known {
+        if let Some(volume) = volume {
+            state.advance_window(session, volume, low_water);
+        } else {
+            state.sessions.change(&session, |record| record.low_water = low_water);
+        }
+        let first = volume.map_or(0, |volume| FailureDomain::Volume(volume).range_start());
+        plant!("answers-never-forgotten", drop_replies(state, session, first, Some(low_water)), ());
     }
     if let Some(answer) = answered(state, session, sequence) {
         probe!("answer served from the table");
@@ -171,9 +188,9 @@ pub(crate) fn execute_or_defer(
     Reply::Outcome { outcome, index }
 }
 
-/// Drops the cached replies below a sequence number, or all of them: at most one window.
-fn drop_replies(state: &mut State, session: SessionId, below: Option<u64>) {
-    while let Some(key) = state.oldest_answer(session)
+/// Drops the cached replies from `first` on, up to a sequence number or to the end.
+fn drop_replies(state: &mut State, session: SessionId, first: u64, below: Option<u64>) {
+    while let Some(key) = state.oldest_answer(session, first)
         && below.is_none_or(|below| key.sequence < below)
     {
         state.answers.remove(&key);

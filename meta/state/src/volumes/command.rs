@@ -222,6 +222,9 @@ impl Volume<'_> {
         let time = self.time;
         let before = member.vector.clone();
         member.execute(self, time, command)?;
+        if member.phase == Phase::Dropped {
+            self.state.lose_replies(self.id, |_| true);
+        }
         if member.vector != before
             && let Some(change) = member.last_change(&self.view())
         {

@@ -58,7 +58,7 @@ fn reply_key(request: RequestId) -> [u64; 3] {
     [request.region.get().into(), request.session.0, request.sequence]
 }
 
-/// Each group has its own range of sequences, with its own low water mark.
+/// Each window has its own range of sequences, with its own low water mark.
 fn low_water_key(request: RequestId) -> [u64; 3] {
     reply_key(RequestId { sequence: request.sequence >> SEQUENCE_RANGE_BITS, ..request })
 }

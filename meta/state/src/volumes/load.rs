@@ -72,6 +72,7 @@ impl Volume<'_> {
         for session in self.lock_holders(self.region) {
             self.fence(session);
         }
+        self.state.lose_replies(self.id, |position| !source.has_position(position));
         let replacements = self.change_number(Number::ReplacementsMax, |count| count + 1);
         self.set_number(Number::ReplacementsMin, replacements);
         let purpose = self.begin_saving(member, source);

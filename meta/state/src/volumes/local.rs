@@ -49,6 +49,9 @@ pub(crate) fn mutate(
             Some(outgoing) => volume.answer(&mut member, ctx, &outgoing, plan)?,
             None => volume.route(&mut member, request, ctx, op, plan)?,
         };
+        if member.mode == Mode::Strong && state.shortage.is_none() {
+            state.record_shown(request.session, request.sequence, member.position);
+        }
         let Ok(Answer::Attr(mut attr)) = outcome else { return Ok(outcome) };
         // The caller knows a united directory by the id that it has named.
         attr.inode =

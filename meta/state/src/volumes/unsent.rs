@@ -12,7 +12,7 @@ use mooseng_core::id::{InodeId, RegionId};
 use mooseng_core::namespace::{FileExtent, FileKind, Name, SliceInfo};
 use mooseng_meta_regions::Member;
 use mooseng_volume::{
-    Attribute, Change, ChangeId, Effect, Epoch, MemberId, Mode, Node, Place, Vector, VolumeError,
+    Attribute, Change, ChangeId, Effect, Epoch, MemberId, Mode, Node, Place, Position, Vector, VolumeError,
 };
 use std::collections::BTreeMap;
 
@@ -66,6 +66,11 @@ impl History {
             vector.advance(ChangeId { member: MemberId::HOME, number });
         }
         vector
+    }
+
+    pub(super) fn has_position(&self, position: Position) -> bool {
+        let epoch = if position.epoch.number == 1 { Epoch::default() } else { position.epoch };
+        position.number <= self.vector.get(MemberId::HOME) && self.epoch_at(position.number) == Some(epoch)
     }
 
     /// The first epoch has no takeover, and counts as the default one.
