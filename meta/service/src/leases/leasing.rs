@@ -384,6 +384,7 @@ impl FileStateMachine {
             let entry = DeferredPoll { waiting: PendingPoll { reply, until }, poll, proposed: false };
             return self.defer_poll(session, entry);
         }
+        self.recall_deposed_claims(&poll, now);
         if self.leasing.table.is_overdue(session, now) {
             return self.refuse_renewal(session, reply);
         }

@@ -462,7 +462,7 @@ impl LeaseTable {
     }
 
     /// Recalls the inode from all sessions except `own`. Returns true if no other holder is left.
-    fn recall_all(&mut self, inode: InodeId, own: Option<SessionId>, now: Instant) -> bool {
+    pub(crate) fn recall_all(&mut self, inode: InodeId, own: Option<SessionId>, now: Instant) -> bool {
         let holders: Vec<SessionId> = self.holders.get(&inode).collect();
         let mut free = true;
         for session in holders {

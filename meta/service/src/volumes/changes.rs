@@ -63,17 +63,6 @@ impl FileStateMachine {
         if forwards || self.is_forwarded(kind) {
             client.epoch = 0;
         }
-        let CommandKind::Mutate { op, .. } = kind else { return };
-        if let Op::Commit { terms, .. } = op
-            && forwards
-            && let Some(led) = self.volumes.led.get(&volume)
-            && let Some(index) = state.ownership(volume.slot()).index_at(terms.delegated_since)
-            && (1..led.deposed_at).contains(&index)
-        {
-            // The new home may have newer data. No file has this version, so the buffered ones are fenced.
-            terms.version = Some(u64::MAX);
-            terms.delegated_since = 0;
-        }
     }
 
     /// Must a change that has no cached reply stay out of the log for now?

@@ -63,8 +63,6 @@ struct LedVolume {
     /// Only for a cache.
     eviction: Option<Eviction>,
     makes_changes: bool,
-    /// The log index at which this region last stopped making changes, or 0.
-    deposed_at: u64,
     /// A `Continue` is on its way through the log.
     is_continuing: bool,
 }
@@ -167,7 +165,6 @@ impl FileStateMachine {
         }
         let made_changes = std::mem::replace(&mut led.makes_changes, member.makes_changes());
         if made_changes && !led.makes_changes {
-            led.deposed_at = state.applied();
             self.leasing.table.recall_slots(&SlotSet::from([volume.slot()]), now);
         }
     }

@@ -4,6 +4,7 @@ use super::{HELD_MAX, HOLD_MAX, Held};
 use crate::FileStateMachine;
 use crate::request::{PendingRead, ReadReply, ReadRequest};
 use mooseng_core::id::{InodeId, SessionId, VolumeId};
+use mooseng_core::lease::Poll;
 use mooseng_core::namespace::Query;
 use mooseng_core::time::Instant;
 use mooseng_meta_raft::handle::Denied;
@@ -106,6 +107,16 @@ impl FileStateMachine {
     /// Buffered writes outside the home would make a merge wait for a reply that is behind it.
     fn may_buffer(&self, file: InodeId) -> bool {
         file.volume().is_none_or(|volume| self.group.state.availability(volume) == Availability::Writes)
+    }
+
+    /// Recalls the claimed leases that an earlier leader has granted while this region was the home.
+    pub(crate) fn recall_deposed_claims(&mut self, poll: &Poll, now: Instant) {
+        let state = &self.group.state;
+        for (inode, since) in poll.claims.iter().flatten() {
+            if state.is_lease_deposed(*inode, state.ownership(inode.slot()).position(*since)) {
+                self.leasing.table.recall_all(*inode, None, now);
+            }
+        }
     }
 
     /// A reader's delegation only lets it cache.

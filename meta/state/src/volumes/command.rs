@@ -81,6 +81,7 @@ pub(crate) fn apply(state: &mut State, time: WallTime, step: &VolumeStep) -> Rep
     };
     let before = state.clone();
     let mut volume = Volume::new(state, &member, time);
+    let made_changes = member.makes_changes();
     let slices = volume.take_slices(step);
     let mut altered = BTreeSet::new();
     let result = volume.execute(&mut member, &step.command, &slices, &mut altered);
@@ -96,6 +97,10 @@ pub(crate) fn apply(state: &mut State, time: WallTime, step: &VolumeStep) -> Rep
     // The last step of a drop may have removed the member.
     if volume.state.inodes.contains(&step.volume.root()) {
         member.save(&mut volume);
+        if made_changes && !member.makes_changes() {
+            let position = volume.state.ownership(slot).position(volume.state.applied());
+            volume.set_number(Number::DeposedAt, position);
+        }
     }
     Reply::Volume(result)
 }

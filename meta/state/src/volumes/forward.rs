@@ -172,6 +172,10 @@ impl Volume<'_> {
             return Err(Refusal::Invalid);
         }
         let record = self.state.linked_inode(*inode)?;
+        // The new home may have newer data than those that a client of the old one has buffered.
+        if self.state.is_lease_deposed(*inode, terms.delegated_since) {
+            return Err(Refusal::Conflict);
+        }
         terms.replacements = None;
         if terms.version.take().is_some_and(|version| !record.has_contents_of(version)) {
             return Err(Refusal::Conflict);

@@ -187,6 +187,11 @@ impl State {
         self.last_changes.as_deref().map(Vec::as_slice).unwrap_or_default()
     }
 
+    /// Did a lease on the inode begin, at this position, before its region last stopped making changes?
+    pub fn is_lease_deposed(&self, inode: InodeId, since: u64) -> bool {
+        inode.volume().is_some_and(|volume| (1..self.view(volume).number(Number::DeposedAt)).contains(&since))
+    }
+
     /// The position in the slot's log at which the volume has last loaded a piece of an image, or 0.
     pub fn resynced_at(&self, volume: VolumeId) -> u64 {
         self.view(volume).number(Number::ResyncedAt)

@@ -112,6 +112,7 @@ pub(super) enum Number {
     IsDataPartial = 9,
     /// The records in [`Table::Saved`].
     Saved = 10,
+    DeposedAt = 20,
 }
 
 fn key_of(table: Table, numbers: &[u64]) -> Vec<u8> {
