@@ -184,8 +184,8 @@ impl Adapter {
                 Ok(opened) => opened,
                 Err(error) => return reply.error(error),
             };
-            let mut reply_flags =
-                cache_flags(flags.0, always_bypasses || (file.has_other_writer && may_bypass));
+            let avoids_pages = file.has_other_writer || file.has_stale_handles;
+            let mut reply_flags = cache_flags(flags.0, always_bypasses || (avoids_pages && may_bypass));
             reply_flags.set(FopenFlags::FOPEN_KEEP_CACHE, keeps_pages);
             if !file.has_other_writer {
                 return reply.opened(FileHandle(file.handle.0), reply_flags);

@@ -449,7 +449,7 @@ impl OpenFile {
         if size > SIZE_MAX {
             return Err(FileError::TooLarge);
         }
-        self.file.truncate(caller, size).await
+        self.file.truncate(caller, size, self.replacements).await
     }
 
     /// Extends the file to at least `size`. Never shrinks it, even if another client has extended it further.
@@ -460,7 +460,7 @@ impl OpenFile {
         }
         // Fail instead of queuing behind data that wait for space.
         self.file.flush().await?;
-        self.file.grow(caller, Op::Lengthen { inode: self.inode(), size }).await
+        self.file.grow(caller, Op::Lengthen { inode: self.inode(), size }, vec![self.replacements]).await
     }
 
     /// Copies up to `length` bytes at `offset` by reference, to another file or within this one. Returns the
@@ -486,6 +486,9 @@ impl OpenFile {
         target.file.flush().await?;
         // One change copies at most the range that one map reply covers.
         let map = self.file.mount.service.map(source, offset, length).await?;
+        if map.size.replacements != self.replacements {
+            return Err(Refusal::Stale.into());
+        }
         let length = map.end.min(map.size.bytes).saturating_sub(offset);
         if length == 0 {
             return Ok(0);
@@ -497,7 +500,7 @@ impl OpenFile {
             offset: target_offset,
             length,
         };
-        match target.file.grow(caller, copy).await {
+        match target.file.grow(caller, copy, vec![target.replacements, self.replacements]).await {
             Ok(()) => Ok(length),
             // The source has changed, the servers are at their extent limit, or they are too old for this
             // operation.
@@ -506,6 +509,11 @@ impl OpenFile {
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// Has the file been open on this mount since before its contents were replaced?
+    pub(crate) fn follows_stale_handles(&self) -> bool {
+        self.file.first_replacements != self.replacements
     }
 
     /// Fails once another region's contents have taken the place of those that this handle has seen.

@@ -12,6 +12,16 @@ pub trait FileService: Send + Sync + 'static {
     /// If `caller` is not root, a change of the contents also clears the set-id bits.
     fn change<'a>(&'a self, caller: &'a Caller, op: &'a Op) -> PendingAnswer<'a>;
 
+    /// Like [`Self::change`], through handles. A mount makes it depend on their [`Size::replacements`], the target's first.
+    fn change_through<'a>(
+        &'a self,
+        caller: &'a Caller,
+        op: &'a Op,
+        _replacements: &'a [u32],
+    ) -> PendingAnswer<'a> {
+        self.change(caller, op)
+    }
+
     fn ask<'a>(&'a self, query: &'a Query) -> PendingAnswer<'a>;
 
     /// The file's current delegation. Without one, each write commits before it returns, and each read
@@ -84,8 +94,13 @@ impl dyn FileService + '_ {
     }
 
     /// Changes a file's contents or size. Returns the new size.
-    pub(super) async fn change_file(&self, caller: &Caller, op: &Op) -> Result<Size, FileError> {
-        match self.change(caller, op).await? {
+    pub(super) async fn change_file(
+        &self,
+        caller: &Caller,
+        op: &Op,
+        replacements: &[u32],
+    ) -> Result<Size, FileError> {
+        match self.change_through(caller, op, replacements).await? {
             Answer::Attr(attr) => Ok((&attr).into()),
             other => Err(unexpected_reply(&other)),
         }

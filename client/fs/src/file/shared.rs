@@ -48,6 +48,8 @@ pub(super) struct MountContext {
 pub(super) struct SharedFile {
     pub(super) mount: Arc<MountContext>,
     pub(super) inode: InodeId,
+    /// [`Size::replacements`] at the first open.
+    pub(super) first_replacements: u32,
     inner: Mutex<SharedFileState>,
     /// See [`super::OpenFile::pause_writes`].
     pub(super) write_pause: futures::lock::Mutex<()>,
@@ -135,6 +137,7 @@ impl SharedFile {
         Self {
             mount,
             inode,
+            first_replacements: size.replacements,
             write_pause: Default::default(),
             inner: Mutex::new(SharedFileState { state, class, permit, permits, timer }),
         }
@@ -380,7 +383,12 @@ impl SharedFile {
 
     /// Sets the file size after all earlier writes. Runs even if the caller stops waiting, because later
     /// changes queue behind it.
-    pub(super) async fn truncate(self: &Arc<Self>, caller: &Caller, size: u64) -> Result<(), FileError> {
+    pub(super) async fn truncate(
+        self: &Arc<Self>,
+        caller: &Caller,
+        size: u64,
+        replacements: u32,
+    ) -> Result<(), FileError> {
         // Fail instead of queuing behind data that wait for space: meanwhile the kernel would block removing
         // the file.
         if self.with(|state| state.has_unwritten_below(size)) {
@@ -394,29 +402,41 @@ impl SharedFile {
         // The set-id bits stay cleared even if the truncation discards the writes that cleared them.
         let caller = if clears_set_id && caller.is_root() { UNPRIVILEGED } else { caller.clone() };
         let change = AttrChange { size: Some(size), by_handle: true, ..AttrChange::default() };
-        self.resize(number, caller, Op::SetAttr { inode: self.inode, change }).await
+        self.resize(number, caller, Op::SetAttr { inode: self.inode, change }, vec![replacements]).await
     }
 
     /// Queues a change that never shortens the file, like a truncation, and waits for it.
-    pub(super) async fn grow(self: &Arc<Self>, caller: &Caller, op: Op) -> Result<(), FileError> {
+    pub(super) async fn grow(
+        self: &Arc<Self>,
+        caller: &Caller,
+        op: Op,
+        replacements: Vec<u32>,
+    ) -> Result<(), FileError> {
         let number = {
             let mut inner = self.lock();
             inner.state.has_space()?;
             inner.seal();
             inner.state.queue_lengthening()
         };
-        self.resize(number, caller.clone(), op).await
+        self.resize(number, caller.clone(), op, replacements).await
     }
 
     /// Changes the size in its turn.
-    async fn resize(self: &Arc<Self>, number: u64, caller: Caller, op: Op) -> Result<(), FileError> {
+    async fn resize(
+        self: &Arc<Self>,
+        number: u64,
+        caller: Caller,
+        op: Op,
+        replacements: Vec<u32>,
+    ) -> Result<(), FileError> {
         self.start_uploads();
         let (report, reported) = oneshot::channel();
         let file = self.clone();
         self.mount.env.spawn("resize", async move {
             file.wait_for_turn(number).await;
             let span = Span::begin(&file.mount.env, Family::Background, "resize", Some(file.inode));
-            let outcome = span.run(pin!(file.mount.service.change_file(&caller, &op))).await.map(|size| {
+            let changed = pin!(file.mount.service.change_file(&caller, &op, &replacements));
+            let outcome = span.run(changed).await.map(|size| {
                 if matches!(op, Op::SetAttr { .. }) {
                     return Some(size);
                 }

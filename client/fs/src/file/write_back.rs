@@ -200,7 +200,7 @@ impl SharedFile {
         let (inline, class) = (inline::runs(&slices, &extents), slices.first().map(|slice| slice.class));
         let commit = Op::Commit { inode: self.inode, slices, extents: extents.clone(), mtime, terms };
         let before = self.with(|state| state.committed().size());
-        match service.change_file(&Caller::ROOT, &commit).await {
+        match service.change_file(&Caller::ROOT, &commit, &[]).await {
             Err(FileError::SessionLost) => {
                 self.release(granted, &FileError::SessionLost).await;
                 // It may have taken effect before the session was lost, and the leader does not remember.

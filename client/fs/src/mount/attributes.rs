@@ -46,9 +46,6 @@ impl Mount {
             }
         }
         let Some(size) = change.size else { return self.set(caller, inode, change).await };
-        if let Some(file) = &file {
-            self.check_contents(file).await?;
-        }
         // A queued truncation discards buffered data, even if the leader refuses it later.
         self.check_flags(inode, InodeFlags::IMMUTABLE.and(InodeFlags::APPEND_ONLY)).await?;
         // Order the truncation with local writes to the file.

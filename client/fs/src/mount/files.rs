@@ -80,6 +80,8 @@ pub struct OpenResult {
     pub keep_cache: bool,
     /// Another client may write to the file, so cached pages would not last.
     pub has_other_writer: bool,
+    /// Handles of replaced contents may be open. They would read the pages that this one caches.
+    pub has_stale_handles: bool,
 }
 
 pub(super) struct MountFile {
@@ -114,7 +116,8 @@ impl Mount {
         if keep_cache && (mode.read || mode.execute) && !mode.keeps_atime {
             self.record_read(attr, at);
         }
-        Ok(OpenResult { handle, keep_cache, has_other_writer })
+        let has_stale_handles = self.files.get(handle)?.open.follows_stale_handles();
+        Ok(OpenResult { handle, keep_cache, has_other_writer, has_stale_handles })
     }
 
     pub(super) async fn hold(
@@ -136,7 +139,7 @@ impl Mount {
         op: &Op,
         writes: bool,
     ) -> Result<Option<(Attr, Hold)>, FsError> {
-        let (outcome, hold) = self.sessions.mutate(caller, op, true).await?;
+        let (outcome, hold) = self.sessions.mutate(caller, op, &[], true).await?;
         let created = attr(outcome?)?;
         if let Some(hold) = hold {
             return Ok(Some((created, hold)));

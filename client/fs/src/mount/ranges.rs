@@ -67,7 +67,7 @@ impl Mount {
         }
         let end = offset.checked_add(length).filter(|_| length > 0);
         let end = end.ok_or(FsError::Refused(Refusal::Invalid))?;
-        self.check_contents(&file).await?;
+        file.open.check_not_replaced()?;
         // Growth comes first: if a quota or a lack of space refuses it, the data must still be there.
         if matches!(mode, Reserve::Grow | Reserve::Zero) {
             // Another client may have truncated the file.
@@ -85,7 +85,8 @@ impl Mount {
             file.open.commit().await?;
             let inode = file.open.inode();
             let op = Op::Punch { inode, offset, length };
-            let attr = attr(self.sessions.change(caller, &op).await?)?;
+            let (outcome, _) = self.sessions.mutate(caller, &op, &[file.open.replacements], false).await?;
+            let attr = attr(outcome?)?;
             self.open_files.on_local_change(inode, (&attr).into());
         } else if !caller.is_root() || self.sessions.is_squashed() {
             let Attr { mode, .. } = self.getattr(caller, file.open.inode()).await?;

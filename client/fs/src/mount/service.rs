@@ -33,7 +33,16 @@ impl Authorizer for MountSessions {
 
 impl FileService for MountSessions {
     fn change<'a>(&'a self, caller: &'a Caller, op: &'a Op) -> PendingAnswer<'a> {
-        Box::pin(async move { Ok(self.mutate(caller, op, false).await?.0?) })
+        self.change_through(caller, op, &[])
+    }
+
+    fn change_through<'a>(
+        &'a self,
+        caller: &'a Caller,
+        op: &'a Op,
+        replacements: &'a [u32],
+    ) -> PendingAnswer<'a> {
+        Box::pin(async move { Ok(self.mutate(caller, op, replacements, false).await?.0?) })
     }
 
     fn ask<'a>(&'a self, query: &'a Query) -> PendingAnswer<'a> {

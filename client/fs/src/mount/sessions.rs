@@ -236,7 +236,7 @@ impl MountSessions {
     }
 
     pub(super) async fn change(&self, caller: &Caller, op: &Op) -> Result<Answer, FsError> {
-        Ok(self.mutate(caller, op, false).await?.0?)
+        Ok(self.mutate(caller, op, &[], false).await?.0?)
     }
 
     /// Applies a change once, under as many sessions as that takes. `opens`: also open the created file. If
@@ -245,12 +245,16 @@ impl MountSessions {
         &self,
         caller: &Caller,
         op: &Op,
+        replacements: &[u32],
         opens: bool,
     ) -> Result<(Outcome, Option<Hold>), ClientError> {
         let mut refused = None;
         let (outcome, hold) = loop {
             let mut change = self.current().await?.begin(op).await?;
             self.check_fence(op)?;
+            if op.shared_volume().is_some() {
+                change.replacements = replacements.to_vec();
+            }
             let result = match opens {
                 true => change.create_open_as(caller, op).await,
                 false => change.execute_as(caller, op).await.map(|answered| (answered, None)),

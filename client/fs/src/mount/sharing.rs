@@ -119,14 +119,6 @@ impl Mount {
         self.request_lease(file).await
     }
 
-    /// Precedes a change through a handle that is no commit, and so does not name the contents that it is meant for.
-    pub(super) async fn check_contents(&self, file: &MountFile) -> Result<(), FsError> {
-        if file.open.inode().volume().is_some() && !file.open.is_delegated() {
-            self.request_lease(file).await?;
-        }
-        Ok(file.open.check_not_replaced()?)
-    }
-
     /// A request to the inode's group that begins now.
     pub(super) fn lease_request(&self, inode: InodeId) -> LeaseRequest {
         LeaseRequest {

@@ -43,6 +43,8 @@ pub struct NumberedChange {
     pub(super) uncertain: bool,
     /// The volume whose root this mkdir attaches.
     pub(super) attached_volume: Option<VolumeId>,
+    /// See [`crate::file::FileService::change_through`].
+    pub(crate) replacements: Vec<u32>,
     /// The deadline.
     end: Instant,
 }
@@ -65,6 +67,7 @@ impl NumberedChange {
             is_withdrawn: false,
             uncertain: false,
             attached_volume: None,
+            replacements: Vec::new(),
             end,
         }
     }
@@ -253,6 +256,7 @@ impl NumberedChange {
             hold_low_water,
             proofs: self.shared.proofs.op_tags(op),
             attached_volume: self.attached_volume.map_or(0, |volume| volume.get().into()),
+            replacements: self.replacements.clone(),
             ..wire::MutateRequest::default()
         };
         guard.describe(&mut request);

@@ -5,7 +5,7 @@ pub(crate) mod locations;
 
 use super::exports::{no_export, requester};
 use crate::MetaServer;
-use crate::volumes::attachment;
+use crate::volumes::given_plan;
 use futures::TryFutureExt;
 use mooseng_core::id::{SessionId, Slot};
 use mooseng_core::lease::Poll;
@@ -266,7 +266,7 @@ impl Metadata for MetadataService {
         let session = convert::session("session", request.session)?;
         let group = self.server.named_group(request.group);
         let volume = op.shared_volume();
-        let plan = attachment(request.attached_volume, &op, requester.is_none())?;
+        let plan = given_plan(request.attached_volume, request.replacements, &op, requester.is_none())?;
         let kind = CommandKind::Mutate {
             session,
             sequence: convert::count("sequence", request.sequence)?,

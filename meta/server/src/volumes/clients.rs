@@ -23,10 +23,18 @@ const ATTEMPT_MAX: Duration = Duration::from_millis(250);
 /// The time that the group's task gets even after a slow request.
 const CHECK_MIN: Duration = Duration::from_millis(30);
 
-/// The plan of a mkdir that attaches the volume with this number. 0 is none.
-pub(crate) fn attachment(number: u32, op: &Op, is_operator: bool) -> Result<Option<Box<Plan>>, Status> {
+/// The plan that a request brings along. Unless `number` is 0, its mkdir attaches that volume.
+pub(crate) fn given_plan(
+    number: u32,
+    replacements: Vec<u32>,
+    op: &Op,
+    is_operator: bool,
+) -> Result<Option<Box<Plan>>, Status> {
+    if replacements.len() > op.inodes().len() {
+        return Err(Status::new(Code::Invalid, "replacements: send at most one for each inode"));
+    }
     if number == 0 {
-        return Ok(None);
+        return Ok((!replacements.is_empty()).then(|| Box::new(Plan { replacements, ..Plan::default() })));
     }
     if !is_operator {
         return Err(Status::new(Code::Denied, "attached_volume: only an operator may attach a volume"));

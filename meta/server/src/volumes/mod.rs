@@ -4,7 +4,7 @@ mod clients;
 mod federation;
 mod images;
 
-pub(crate) use clients::attachment;
+pub(crate) use clients::given_plan;
 pub(crate) use federation::GatewayReports;
 pub(crate) use images::VolumeImages;
 

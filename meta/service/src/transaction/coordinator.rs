@@ -69,6 +69,7 @@ impl Change {
             let plan = &mut self.attempt.plan;
             plan.new_inode = given.new_inode.filter(|inode| inode.volume().is_some()).or(plan.new_inode);
             plan.recalled.clone_from(&given.recalled);
+            plan.replacements.clone_from(&given.replacements);
         }
     }
 

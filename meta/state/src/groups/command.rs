@@ -92,6 +92,8 @@ pub struct Plan {
     pub parents: BTreeMap<InodeId, InodeId>,
     /// The inodes of a volume that the leader has recalled, beyond those of the operation.
     pub recalled: BTreeSet<InodeId>,
+    /// The counts of replacements that the inodes of the operation must still have, in their order.
+    pub replacements: Vec<u32>,
 }
 
 impl Plan {
@@ -125,15 +127,16 @@ fields!(enum GroupCommand {
 fields!(struct Prepare { call, age, items, new_inode });
 fields!(struct Resolution { transaction, intent, commit });
 
-/// A plan is never part of another value, so an empty `recalled` can be left out.
+/// A plan is never part of another value, so empty fields at its end can be left out.
 impl Field for Plan {
     fn write<S: Sink>(&self, sink: &mut S) {
         self.new_inode.write(sink);
         self.transaction.write(sink);
         self.evidence.write(sink);
         self.parents.write(sink);
-        if !self.recalled.is_empty() {
+        if !self.recalled.is_empty() || !self.replacements.is_empty() {
             self.recalled.write(sink);
+            self.replacements.write(sink);
         }
     }
 
@@ -144,6 +147,7 @@ impl Field for Plan {
             evidence: Field::read(reader)?,
             parents: Field::read(reader)?,
             recalled: if reader.is_empty() { BTreeSet::new() } else { Field::read(reader)? },
+            replacements: if reader.is_empty() { Vec::new() } else { Field::read(reader)? },
         })
     }
 }

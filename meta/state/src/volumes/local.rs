@@ -94,10 +94,7 @@ impl Volume<'_> {
         }
         let resolved = self.resolve_aliases(op, plan)?;
         let op = resolved.as_ref().unwrap_or(op);
-        if let Op::Commit { inode, terms, .. } = op
-            && terms.replacements.is_some()
-            && terms.replacements != self.state.attr(*inode).map(|attr| attr.replacements)
-        {
+        if self.is_for_replaced_contents(op, plan) {
             return Ok(Err(Refusal::Stale));
         }
         if is_regional(op) || self.is_on_removed_file(op) || (is_lock(op) && member.mode == Mode::Convergent)
@@ -112,6 +109,16 @@ impl Volume<'_> {
             _ if matches!(op, Op::Unlock { .. }) => self.execute_regionally(ctx, op),
             _ => Ok(Err(Refusal::ReadOnly)),
         }
+    }
+
+    /// Does the operation come through a handle whose contents a merge or a resync has replaced?
+    fn is_for_replaced_contents(&self, op: &Op, plan: &Plan) -> bool {
+        let counts = match op {
+            Op::Commit { terms, .. } => terms.replacements.as_slice(),
+            _ => plan.replacements.as_slice(),
+        };
+        let mut expected = op.inodes().into_iter().flatten().zip(counts);
+        expected.any(|(inode, count)| self.state.attr(inode).is_none_or(|attr| attr.replacements != *count))
     }
 
     /// These operations change no contents, so they run in every phase, and also for the held file.
