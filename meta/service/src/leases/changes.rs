@@ -106,11 +106,12 @@ impl LeaseTable {
         self.changes.track(Vec::new())
     }
 
-    /// Like [`Self::may_propose`], for such a command.
+    /// Like [`Self::may_propose`], for such a command. `writers` wait for the home to take their pages of a file.
     pub(crate) fn may_merge(
         &mut self,
         number: u64,
         inodes: &[(InodeId, Option<KeptLease>)],
+        writers: &[(SessionId, InodeId)],
         now: Instant,
     ) -> bool {
         let is_new = self.changes.in_flight.get(&number).is_some_and(|change| change.inodes.is_empty());
@@ -125,9 +126,33 @@ impl LeaseTable {
             let awaited = kept.filter(|kept| {
                 self.sessions.get(&kept.session).is_some_and(|entry| kept.given_up >= entry.given_up)
             });
-            is_free &= self.recall_all(*inode, awaited.map(|kept| kept.session), now);
+            let own = awaited.map(|kept| kept.session);
+            if self.recall_all(*inode, own, now) {
+                continue;
+            }
+            for holder in Vec::from_iter(self.holders.get(inode).filter(|holder| own != Some(*holder))) {
+                if writers.contains(&(holder, *inode)) {
+                    self.overtake_recall(holder, *inode);
+                } else {
+                    is_free = false;
+                }
+            }
         }
         is_free
+    }
+
+    fn overtake_recall(&mut self, session: SessionId, inode: InodeId) {
+        if let Some(entry) = self.sessions.get_mut(&session)
+            && let Some(number) = entry.recalled.get(&inode)
+        {
+            entry.recalls.entry(*number).and_modify(|recall| recall.is_overtaken = true);
+        }
+    }
+
+    /// May the session still have pages from before a merge in this volume?
+    pub(crate) fn is_overtaken(&self, session: SessionId, volume: VolumeId) -> bool {
+        let mut recalls = self.sessions.get(&session).into_iter().flat_map(|entry| entry.recalls.values());
+        recalls.any(|recall| recall.is_overtaken && recall.inode.volume() == Some(volume))
     }
 
     /// Marks a change as one of the whole volume, for which its held file stands.

@@ -125,6 +125,8 @@ struct Lease {
 struct Recall {
     inode: InodeId,
     at: Instant,
+    /// A merge has gone ahead, because the write-back that this recall waits for is behind that merge.
+    is_overtaken: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -483,7 +485,7 @@ impl LeaseTable {
             return false;
         }
         entry.number += 1;
-        entry.recalls.insert(entry.number, Recall { inode, at: now });
+        entry.recalls.insert(entry.number, Recall { inode, at: now, is_overtaken: false });
         entry.recalled.insert(inode, entry.number);
         self.unnotified.insert(session);
         true

@@ -20,6 +20,8 @@ use mooseng_meta_state::volumes::Availability;
 pub(super) struct DroppedInodes {
     pub(super) given_up: u64,
     pub(super) inodes: Vec<InodeId>,
+    /// The file whose mapped pages the change writes back. Its client keeps the lease until the reply.
+    pub(super) mapped_file: Option<InodeId>,
 }
 
 /// `None` unless the change is in an outbox. True: the home's reply is here.
@@ -104,8 +106,19 @@ impl FileStateMachine {
             return drop(call.reply.send(Err(Denied::Overloaded)));
         };
         if is_forwarded && let Some(request) = call.kind.request() {
-            let dropped =
-                || DroppedInodes { given_up: call.client.given_up, inodes: call.client.inodes.clone() };
+            let mapped_file = match &call.kind {
+                CommandKind::Mutate { op: Op::Commit { inode, terms, .. }, .. }
+                    if terms.delegated_since != 0 =>
+                {
+                    Some(*inode)
+                }
+                _ => None,
+            };
+            let dropped = || DroppedInodes {
+                given_up: call.client.given_up,
+                inodes: call.client.inodes.clone(),
+                mapped_file,
+            };
             led.dropped.entry(request).or_insert_with(dropped);
         }
         led.changes.push(Held { call, until: self.group.now() + HOLD_MAX });

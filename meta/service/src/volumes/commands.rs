@@ -107,7 +107,11 @@ impl FileStateMachine {
         }
         let kept = self.leases_of_requesters(step);
         let inodes = step.recalled.iter().map(|inode| (*inode, kept.get(inode).copied().flatten()));
-        self.leasing.table.may_merge(change.number, &Vec::from_iter(inodes), now)
+        let forwarded = self.volumes.led.get(&volume).into_iter().flat_map(|led| &led.dropped);
+        let writers = Vec::from_iter(
+            forwarded.filter_map(|((session, _), dropped)| Some((*session, dropped.mapped_file?))),
+        );
+        self.leasing.table.may_merge(change.number, &Vec::from_iter(inodes), &writers, now)
     }
 
     /// The inodes that a merge alters only for one session, which has invalidated them and waits for its replies. Its
