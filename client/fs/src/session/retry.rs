@@ -22,6 +22,10 @@ const ARRIVAL_WAIT_MAX: Duration = Duration::from_millis(100);
 /// The pause before a pending change is repeated. During a resync, the leader does not hold it.
 const PENDING_WAIT: Duration = Duration::from_millis(20);
 
+/// How often the timeout of an attempt doubles while a volume refuses the call. A read in `strong` starts again with each
+/// attempt, so one of them must outlast the round trip to another region.
+const DOUBLINGS_MAX: u32 = 3;
+
 /// The retry state of one call, which tries one server after another.
 pub(super) struct RetryState<'a> {
     shared: &'a SessionShared,
@@ -41,6 +45,8 @@ pub(super) struct RetryState<'a> {
     pub(super) outlives_session: bool,
     /// The leader has refused an attempt because of overload or lack of space.
     was_refused: bool,
+    /// See [`DOUBLINGS_MAX`].
+    doublings: u32,
     last: String,
 }
 
@@ -61,6 +67,7 @@ impl<'a> RetryState<'a> {
             maybe_executed: false,
             outlives_session: false,
             was_refused: false,
+            doublings: 0,
             last,
         }
     }
@@ -137,7 +144,7 @@ impl<'a> RetryState<'a> {
         // Leave enough time to try every server.
         let share =
             self.end.since(now) / shared.with_link(group, |link, _| link.route.members().len()) as u32;
-        let max = shared.config.attempt_timeout;
+        let max = shared.config.attempt_timeout * (1 << self.doublings);
         let limit = plant!("attempt-leaves-others-no-time", max.min(share.max(ATTEMPT_MIN)), max);
         let deadline = self.end.min(now + limit);
         self.wait = match shared.classify(call(client, deadline, self.owner).await) {
@@ -192,6 +199,9 @@ impl<'a> RetryState<'a> {
     /// for space would delay every retry in its group.
     fn pause(&mut self, group: GroupId, server: &Address, miss: Miss) -> Duration {
         self.is_refused = miss == Miss::Overloaded;
+        let is_in_volume = matches!(self.target, Target::Slot(slot) if slot.volume().is_some());
+        self.doublings =
+            if self.is_refused && is_in_volume { DOUBLINGS_MAX.min(self.doublings + 1) } else { 0 };
         let is_refused_again = self.is_refused && std::mem::replace(&mut self.was_refused, true);
         self.shared.offer_relay(server, &miss);
         self.shared.reroute(group, |link, rng| {

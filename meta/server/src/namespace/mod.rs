@@ -57,6 +57,7 @@ impl MetadataService {
     /// Like [`read_at`], for a request that may name directories.
     async fn read(
         &self,
+        call: &Call,
         group: FileServiceHandle,
         session: SessionId,
         request: ReadRequest,
@@ -70,7 +71,7 @@ impl MetadataService {
         let send = |request| read_at(group.clone(), session, request, requester.clone());
         let asked = request.inode();
         let (reply, attach_term) = self.server.until_decided(requester.as_deref(), request, send).await?;
-        self.server.await_safe_read(&group, asked, &reply).await?;
+        self.server.await_safe_read(&group, asked, &reply, call.deadline).await?;
         Ok((reply, attach_term))
     }
 
@@ -334,7 +335,7 @@ impl Metadata for MetadataService {
         siblings.truncate(ENTRIES_MAX as usize);
         let map_offset = if let Query::Map { offset, .. } = query { Some(offset) } else { None };
         let read = ReadRequest::Query { caller, query, lease_wanted, attrs_wanted, siblings };
-        match self.read(group, session, read, requester.clone()).await? {
+        match self.read(&call, group, session, read, requester.clone()).await? {
             (ReadReply::Outcome(mut outcome, index, granted), attach_term) => {
                 if let Some(offset) = map_offset
                     && let Ok(answer) = &mut outcome
@@ -399,7 +400,10 @@ impl Metadata for MetadataService {
         };
         let requester = requester(&call, request.proofs.as_ref())?;
         let group = self.server.named_group(request.group)?;
-        match self.read(self.server.with_session(group, session).await?, session, read, requester).await? {
+        match self
+            .read(&call, self.server.with_session(group, session).await?, session, read, requester)
+            .await?
+        {
             (ReadReply::Outcome(outcome, index, granted), _) => {
                 let (lease_epoch, leased) = leased(&granted);
                 let slot_map =
@@ -422,7 +426,10 @@ impl Metadata for MetadataService {
         let read = ReadRequest::LockWait(WaitRequest { session, number: request.number, inode, lock });
         let requester = requester(&call, request.proofs.as_ref())?;
         let group = self.server.named_group(request.group)?;
-        match self.read(self.server.with_session(group, session).await?, session, read, requester).await? {
+        match self
+            .read(&call, self.server.with_session(group, session).await?, session, read, requester)
+            .await?
+        {
             (ReadReply::Outcome(outcome, ..), _) => {
                 if outcome == Err(Refusal::Locked) && lock.owner.kind == LockKind::Fcntl {
                     self.server.search_deadlocks(convert::group(request.group));
@@ -449,7 +456,7 @@ impl Metadata for MetadataService {
         };
         let requester = requester(&call, request.proofs.as_ref())?;
         let group = self.server.with_session(self.server.named_group(request.group)?, session).await?;
-        match self.read(group, session, ReadRequest::Recalls(poll), requester).await? {
+        match self.read(&call, group, session, ReadRequest::Recalls(poll), requester).await? {
             (ReadReply::Recalls(recalls), attach_term) => {
                 let inodes = recalls.inodes.iter().map(|inode| inode.raw()).collect();
                 let (epoch, number, lease_ms) = (recalls.epoch, recalls.number, milliseconds(recalls.lease));

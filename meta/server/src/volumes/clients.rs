@@ -20,6 +20,9 @@ use std::time::Duration;
 
 /// A client gives up an attempt after 300 ms.
 const ATTEMPT_MAX: Duration = Duration::from_millis(250);
+/// A read is refused this long before its client would give up, and suspect the leader.
+const REPLY_MARGIN: Duration = Duration::from_millis(50);
+const READ_WAIT_MAX: Duration = Duration::from_secs(3);
 /// The time that the group's task gets even after a slow request.
 const CHECK_MIN: Duration = Duration::from_millis(30);
 
@@ -70,7 +73,7 @@ impl MetaServer {
             match &done.reply {
                 Reply::Outcome { index, .. } if plant!("reply-before-safe", true, false) => {
                     let shown = Shown { index: *index, inodes: None, request: kind.request() };
-                    return match self.await_safety(handle, volume, shown, began).await {
+                    return match self.await_safety(handle, volume, shown, began + ATTEMPT_MAX).await {
                         Ok(()) => Ok(done),
                         Err(denied @ Denied::Refused(..)) => Err(denied.into()),
                         Err(_) => Ok(pending()),
@@ -102,6 +105,7 @@ impl MetaServer {
         handle: &FileServiceHandle,
         asked: Option<InodeId>,
         reply: &ReadReply,
+        deadline: Instant,
     ) -> Result<(), Status> {
         let ReadReply::Outcome(outcome, index, granted) = reply else { return Ok(()) };
         let found = match outcome {
@@ -121,7 +125,9 @@ impl MetaServer {
         let shows_any_inode = matches!(outcome, Ok(Answer::Lock { .. } | Answer::Usage { .. }));
         for (volume, inodes) in volumes {
             let shown = Shown { index: *index, inodes: (!shows_any_inode).then_some(inodes), request: None };
-            let awaited = Box::pin(self.await_safety(handle, volume, shown, self.env.clock().now())).await;
+            let now = self.env.clock().now();
+            let until = now + deadline.since(now).saturating_sub(REPLY_MARGIN).min(READ_WAIT_MAX);
+            let awaited = Box::pin(self.await_safety(handle, volume, shown, until)).await;
             awaited.map_err(|_| Status::overloaded("the volume waits for a majority of its regions"))?;
         }
         Ok(())
@@ -132,9 +138,9 @@ impl MetaServer {
         handle: &FileServiceHandle,
         volume: VolumeId,
         shown: Shown,
-        began: Instant,
+        until: Instant,
     ) -> Result<(), Denied> {
-        let deadline = (began + ATTEMPT_MAX).max(self.env.clock().now() + CHECK_MIN);
+        let deadline = until.max(self.env.clock().now() + CHECK_MIN);
         let call = handle.call_volume(volume, |reply| VolumeCall::AwaitSafety { shown, reply });
         timeout_at(&self.env, deadline, call).await.unwrap_or(Err(Denied::Overloaded))
     }
