@@ -104,8 +104,8 @@ impl SharedFile {
         let requested = self.mount.env.clock().now();
         let (generation, (mut start, mut boundary)) =
             self.with(|state| (state.generation, state.maps.query_range(from, to)));
-        if !self.is_delegated() {
-            // The map of a shared file serves one read only.
+        if !self.is_delegated() || self.inode.volume().is_some() {
+            // The map of a shared file serves one read only. In a volume, earlier bytes may be in another region.
             start = from;
         }
         let mut map = self.mount.service.map(self.inode, start, boundary - start).await?;
