@@ -13,8 +13,14 @@ use mooseng_meta_state::data::map_memory::used;
 use mooseng_meta_state::volumes::{Availability, VolumeStep, changed_inodes, named_inodes};
 use mooseng_meta_state::{INLINE_RECORD_BYTES, SlotSet};
 use mooseng_net::memory::MemoryLevel;
-use mooseng_volume::{Control, MemberCommand, Phase, Stored, VolumeCommand};
+use mooseng_net::rpc::Code;
+use mooseng_volume::{BATCH_BYTES_MAX, Control, MemberCommand, Phase, Stored, VolumeCommand};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// A log entry must take a batch or a piece of an image from any other region, with the recalled inodes.
+const ENTRY_BYTES_MIN: usize = BATCH_BYTES_MAX * 3 / 2;
+const SMALL_ENTRIES: Denied =
+    Denied::Refused(Code::Unimplemented, "volumes need journal segments of at least 512 KiB");
 
 fn new_data(command: &VolumeCommand) -> Vec<&Stored> {
     match command {
@@ -55,6 +61,11 @@ impl FileStateMachine {
     pub(crate) fn step_refusal(&self, step: &VolumeStep) -> Option<Denied> {
         let state = &self.group.state;
         let command = &step.command;
+        if matches!(command, VolumeCommand::Create(_))
+            && self.group.config().group.entry_bytes_max() < ENTRY_BYTES_MIN
+        {
+            return Some(SMALL_ENTRIES);
+        }
         let is_draining = Handover::drains(self.handover.as_ref(), step.volume.slot());
         let waits = match command {
             VolumeCommand::Execute { .. } => {
