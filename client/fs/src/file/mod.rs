@@ -399,7 +399,7 @@ impl OpenFileSet {
         self.table().find(inode)
     }
 
-    /// Starts write-back in a group because a writer there needs memory. Fails if all memory belongs to
+    /// Starts write-back in a domain because a writer there needs memory. Fails if all memory belongs to
     /// files that wait for space.
     fn free_memory(&self, domain: FailureDomain) -> Result<(), FileError> {
         let (mut stuck, mut moving) = (Ok(()), false);

@@ -34,7 +34,7 @@ impl State {
 
     /// Only a volume that exists gets a window. That limits the cached replies of a session.
     pub(super) fn may_have_window(&self, session: SessionId, volume: VolumeId) -> bool {
-        self.volume_windows.contains(&(session, volume.slot())) || self.inodes.contains(&volume.root())
+        self.volume_windows.get(&(session, volume.slot())).is_some() || self.inodes.contains(&volume.root())
     }
 
     pub(super) fn advance_window(&mut self, session: SessionId, volume: VolumeId, low_water: u64) {
