@@ -350,6 +350,8 @@ impl FileStateMachine {
         if self.leasing.table.is_idle() {
             return Grant::default();
         }
+        // The attributes of another volume would make the reply wait for its regions.
+        let listed = listed.filter(|inode| inode.volume() == queried.volume());
         let inodes = listed.filter(|inode| self.group.state.attr(*inode).is_some());
         let inodes = std::iter::once(queried).chain(inodes).collect();
         let mut granted = self.grant_leases(session, inodes, self.group.replica().applied());
