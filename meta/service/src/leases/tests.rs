@@ -3,7 +3,7 @@
 use super::touched::{covering, keys, touched};
 use super::{ClientChange, LeaseTable, LeasesConfig, PollAction, RECALLS_MAX};
 use crate::sessions::opens::Opens;
-use mooseng_core::id::{InodeId, SessionId};
+use mooseng_core::id::{InodeId, SessionId, VolumeId};
 use mooseng_core::lease::{CLAIMS_MAX, Poll};
 use mooseng_core::namespace::{Answer, Op, Query, Refusal, RenameMode, XattrMode, XattrName};
 use mooseng_core::time::Instant;
@@ -570,4 +570,23 @@ fn a_file_is_withheld_only_until_its_transaction_commits() {
     assert!(!is_leased_after_prepare(&mut leases));
     leases.end_withholding(&[Item { inode: file, aspect: Aspect::Whole }]);
     assert!(is_leased_after_prepare(&mut leases));
+}
+
+#[test]
+fn a_merge_passes_only_the_recall_that_waits_for_it() {
+    let mut leases = two_sessions();
+    let volume = VolumeId::new(1).unwrap();
+    let file = volume.held_file();
+    assert!(grant(&mut leases, ONE, file.raw(), 0) && grant(&mut leases, TWO, file.raw(), 0));
+    let number = leases.track_merge();
+    let acknowledge = |leases: &mut LeaseTable, session| {
+        let recalls = leases.answer(session, at(1));
+        poll(leases, session, recalls.epoch, recalls.number, 1);
+    };
+    assert!(!leases.may_merge(number, &[(file, None)], &[(ONE, file)], at(1)));
+    acknowledge(&mut leases, TWO);
+    assert!(leases.may_merge(number, &[(file, None)], &[(ONE, file)], at(1)));
+    assert!(leases.is_overtaken(ONE, volume));
+    acknowledge(&mut leases, ONE);
+    assert!(!leases.is_overtaken(ONE, volume));
 }

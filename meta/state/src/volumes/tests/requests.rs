@@ -1,0 +1,84 @@
+//! Requests that outlast a cut, a home or the contents of their file.
+
+use super::region::{MOUNT, Region, mkdir, root, volume};
+use super::{pair, truncate};
+use crate::command::{CommandKind, Plan, Reply};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{CommitTerms, Op, Refusal};
+use mooseng_net::convert::FailureDomain;
+use mooseng_volume::{Epoch, MemberCommand, Mode};
+use std::collections::BTreeSet;
+
+fn first_sequence() -> u64 {
+    FailureDomain::Volume(volume()).range_start() + 1
+}
+
+fn depose(home: &mut Region, successor: &mut Region) {
+    let epoch = Epoch { number: 2, home: successor.member().region };
+    successor.order(MemberCommand::TakeOver { epoch, removed: BTreeSet::new() });
+    home.order(MemberCommand::Follow(epoch));
+}
+
+#[test]
+fn the_window_of_the_group_moves_past_a_forwarded_request() {
+    let (mut home, mut other, _) = pair(Mode::Home, 1);
+    let op = mkdir(root(), "d");
+    assert_eq!(other.request(MOUNT, first_sequence(), &op, Plan::default()), Reply::Forwarded);
+    other.run(&mkdir(InodeId::ROOT, "local")).unwrap();
+    other.deliver(&mut home);
+    other.pull(&home);
+    other.run_as(MOUNT, first_sequence(), &op).unwrap();
+    other.apply(CommandKind::CloseSession { session: MOUNT });
+    assert_eq!(other.state.windows_of(MOUNT).count(), 0);
+}
+
+#[test]
+fn a_resync_keeps_a_cached_reply_only_with_its_change() {
+    for is_sent in [false, true] {
+        let (mut home, mut other, _) = pair(Mode::Strong, 1);
+        let op = mkdir(root(), "d");
+        let first = home.request(MOUNT, first_sequence(), &op, Plan::default());
+        assert!(matches!(first, Reply::Outcome { outcome: Ok(_), .. }));
+        if is_sent {
+            other.pull(&home);
+        }
+        depose(&mut home, &mut other);
+        home.load_from(&mut other);
+        home.fill_from(&other);
+        let expected = if is_sent { first } else { Reply::AnswerGone };
+        assert_eq!(home.request(MOUNT, first_sequence(), &op, Plan::default()), expected);
+    }
+}
+
+#[test]
+fn a_deposed_home_forwards_no_data_that_were_buffered_before() {
+    let (mut home, mut other, file) = pair(Mode::Strong, 1);
+    let terms =
+        |region: &Region| CommitTerms { delegated_since: region.state.applied(), ..CommitTerms::default() };
+    let buffered = home.commit(file, 0, b"old", terms(&home));
+    depose(&mut home, &mut other);
+    assert_eq!(home.run(&buffered), Err(Refusal::Conflict));
+    let mapped = home.commit(file, 0, b"new", terms(&home));
+    assert_eq!(home.request(MOUNT, first_sequence(), &mapped, Plan::default()), Reply::Forwarded);
+}
+
+#[test]
+fn a_handle_of_replaced_contents_changes_nothing() {
+    let (mut first, mut second, inode) = pair(Mode::Convergent, 1);
+    let old = second.state.attr(inode).unwrap().replacements;
+    second.load_from(&mut first);
+    second.fill_from(&first);
+    let new = second.state.attr(inode).unwrap().replacements;
+    let copy = Op::CopyRange { source: inode, source_offset: 0, inode, offset: 8, length: 1 };
+    for (op, replacements, refusal) in [
+        (truncate(inode, 0), vec![old], Some(Refusal::Stale)),
+        (copy.clone(), vec![new, old], Some(Refusal::Stale)),
+        (copy, vec![new, new], None),
+    ] {
+        let reply =
+            second.request(MOUNT, second.next_sequence(), &op, Plan { replacements, ..Plan::default() });
+        let Reply::Outcome { outcome, .. } = reply else { panic!("{reply:?}") };
+        assert_eq!(outcome.err(), refusal);
+    }
+    assert_eq!(second.read(inode), b"originalo");
+}
