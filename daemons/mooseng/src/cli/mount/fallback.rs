@@ -18,6 +18,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const CONNECT_PAUSE: Duration = Duration::from_secs(30);
 const PROBE_MAX: Duration = Duration::from_secs(2);
 /// The first mount never gets this far.
 const FIRST_HANDLE: u64 = 1 << 62;
@@ -77,10 +78,12 @@ impl Fallback {
         role: &MountRole,
         current: &mut Arc<Mount>,
     ) {
-        let connected = connect(&self.env, &self.request, Arc::new(MountRole::new(place.clone()))).await;
-        let (other, subtree) = match connected {
-            Ok(connected) => connected,
-            Err(error) => return self.env.log(LogLevel::Error, format_args!("fallback: {error}")),
+        let (other, subtree) = loop {
+            match connect(&self.env, &self.request, Arc::new(MountRole::new(place.clone()))).await {
+                Ok(connected) => break connected,
+                Err(error) => self.env.log(LogLevel::Error, format_args!("fallback: {error}")),
+            }
+            sleep(CONNECT_PAUSE).await;
         };
         self.standby = Some(other.clone());
         if let Err(why) = mounted.check_fallback(&subtree) {
