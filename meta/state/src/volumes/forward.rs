@@ -369,7 +369,11 @@ impl Volume<'_> {
             return Err(Refusal::Invalid);
         }
         let has_ended = !super::is_foreign(session) && !self.state.has_session(session);
-        if has_ended || self.view().has(Table::Evicted, session_key) || self.is_on_removed_file(&op) {
+        if has_ended
+            || self.is_uninvolved(session)
+            || self.view().has(Table::Evicted, session_key)
+            || self.is_on_removed_file(&op)
+        {
             return Err(Refusal::Stale);
         }
         Ok(op)

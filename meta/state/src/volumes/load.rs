@@ -107,7 +107,7 @@ impl Volume<'_> {
             Item::Lock { region, session, op } => {
                 self.apply_lock(region, session, &op)?;
                 // Its handle is stale, so the holder might never unlock the file.
-                if region == self.region {
+                if region == self.region && !self.is_uninvolved(session) {
                     self.fence(session);
                 }
             }

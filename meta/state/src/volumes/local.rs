@@ -230,6 +230,9 @@ impl Volume<'_> {
         let mut effects = Vec::new();
         if outcome.is_ok() && is_lock(call.op) {
             let (region, session) = self.owner_of_locks(call.ctx.session);
+            if call.forwarded.is_none() {
+                self.track_session(session);
+            }
             effects.push(Effect::Lock { region, session, op: encode_op(call.op) });
         } else if let Ok(answer) = &outcome {
             let answered = if let Answer::Attr(attr) = answer { Some(attr.inode) } else { None };

@@ -58,6 +58,9 @@ impl Volume<'_> {
             _ => return Err(malformed("a lock is another operation")),
         };
         self.view().size_of(inode)?;
+        if self.is_uninvolved(session) {
+            return Ok(());
+        }
         // The home releases the locks of its own ended sessions before it logs that.
         let others = lock.into_iter().flat_map(|lock| self.state.conflicting_locks(inode, session, lock));
         let others = Vec::from_iter(others);
@@ -70,6 +73,11 @@ impl Volume<'_> {
             self.state.change_locks(inode, session, owner, &change);
         }
         Ok(())
+    }
+
+    /// Is this an open session that has neither locked nor forwarded anything? No other region may get it evicted.
+    pub(super) fn is_uninvolved(&self, session: SessionId) -> bool {
+        self.state.has_session(session) && !self.view().has(Table::Sessions, &[session.0])
     }
 
     /// Makes sure that the home learns of the end of an own session. Returns whether it is still open.
