@@ -18,7 +18,7 @@ use crate::sessions::{self, SessionRequest};
 use crate::{SliceState, State, data, fields};
 use bytes::Bytes;
 use mooseng_core::export::{Operation, Operations, Squash};
-use mooseng_core::extent::COMMIT_EXTENTS_MAX;
+use mooseng_core::extent::{COMMIT_EXTENTS_MAX, SIZE_MAX};
 use mooseng_core::id::{IdKind, InodeId, SessionId, VolumeId};
 use mooseng_core::namespace::{
     AclKind, Answer, Attr, FileExtent, FileKind, NewTime, Op, Outcome, Refusal, RenameMode, SET_GID, SET_UID,
@@ -99,6 +99,7 @@ impl<'a> View<'a> {
         let wire = proto::Outcome::decode(self.get::<Bytes>(Table::Replies, &reply_key(request))?).ok();
         let fits = |attr: &Attr| {
             self.is_inside(attr.inode)
+                && attr.size <= SIZE_MAX
                 && (attr.kind == FileKind::Directory) == (attr.inode.kind() == IdKind::Directory)
         };
         Some(match wire.and_then(|wire| Outcome::try_from(wire).ok()) {
@@ -264,7 +265,8 @@ impl Volume<'_> {
         if let Op::Commit { slices, terms, .. } = op {
             slices.iter().for_each(|info| self.abandon(ctx.session, info.slice));
             if terms.append {
-                attr.size = recorded.size;
+                // The client subtracts its length from this untrusted size.
+                attr.size = recorded.size.max(payload_bytes(op));
             }
         }
         Answer::Attr(attr)

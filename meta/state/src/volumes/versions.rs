@@ -9,6 +9,7 @@ use crate::{State, fields};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, FileKind};
 use mooseng_volume::{ByteRange, FileWrite, Source, Version, VolumeError};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 /// Max later versions through which an old one is read.
@@ -63,10 +64,12 @@ impl View<'_> {
     fn locate_version(self, file: InodeId, version: Version, range: Range<u64>) -> Option<Vec<Segment>> {
         self.size_of(file).ok()?;
         let mut later = Vec::new();
+        // The versions of a forged image may form a cycle.
+        let mut visited = BTreeSet::new();
         let mut current = mooseng_meta_merge::version(&self, file);
         while current != version {
             let record = self.version_record(current)?;
-            if record.size_before.is_none() || later.len() == LATER_VERSIONS_MAX {
+            if record.size_before.is_none() || later.len() == LATER_VERSIONS_MAX || !visited.insert(current) {
                 return None;
             }
             later.push((current, touched(&record.write)));
