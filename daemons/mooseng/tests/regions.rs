@@ -135,7 +135,7 @@ async fn attack(data: &Path) {
         "volume resync /shared --wait 5m",
         "volume sync /shared --wait 5m",
         "ns stat /shared/later",
-        "region remove r2",
+        "region remove r2 --yes",
     ] {
         binary::stdout(run(line));
     }

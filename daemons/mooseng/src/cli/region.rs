@@ -55,7 +55,12 @@ enum RegionChange {
         fingerprint: Fingerprint,
     },
     /// End the trust in another region, and remove it from all volumes
-    Remove { name: String },
+    Remove {
+        name: String,
+        /// Confirm the removal
+        #[arg(long)]
+        yes: bool,
+    },
     /// Edit the table of regions and volumes here, after the loss of the region that did
     Promote {
         /// Accept the loss of the edits that this region has not received
@@ -124,7 +129,11 @@ async fn execute(own: &RegionSession<'_>, change: RegionChange) -> Result<Printo
             own.order(Order::Trust { region: own.find_region(&name).await?, authority: fingerprint }).await?;
             (format!("{name} is trusted with the CA {text}"), json!({ "region": name, "fingerprint": text }))
         }
-        RegionChange::Remove { name } => {
+        RegionChange::Remove { name, yes: false } => {
+            let loss = "the changes that it has not sent never arrive";
+            return Err(CliError::Usage(format!("this removes {name} for good, and {loss}; pass --yes")));
+        }
+        RegionChange::Remove { name, yes: true } => {
             own.operator.remove_region(&name).await.map_err(failed)?;
             (format!("region {name} is removed"), json!({ "removed": name }))
         }

@@ -120,7 +120,8 @@ pub(super) async fn run(
         }
         VolumeOrder::Rm { yes: false, .. } => {
             return Err(CliError::Usage(
-                "this deletes all files of the volume in this region; pass --yes".to_owned(),
+                "this deletes the volume's files here, also those that no other region has; pass --yes"
+                    .to_owned(),
             ));
         }
         VolumeOrder::Rm { .. } => {
