@@ -41,6 +41,12 @@ class Federation(contextlib.ExitStack):
         wait_until("the regions are ready", lambda: self.up.poll() is not None or "\nready" in log.read_text())
         assert self.up.poll() is None, "`up` has ended"
 
+    def keep_home(self):
+        """On a busy machine, /strong would change its home, which ends the locks of the old one."""
+        self.run("volume set /strong --failover-after 20s")
+        self.run("volume promote /strong --wait 5m")
+        self.sync("strong")
+
     def stop(self):
         self.up.terminate()
         self.up.wait()
