@@ -61,11 +61,11 @@ pub(super) async fn trust(
     let known = view
         .peer(region)
         .ok_or_else(|| Failure::refused("region: must be another region of `mooseng region ls`"))?;
-    if find(gateway, &known.contact.authorities, authority).is_some() {
-        return Ok(());
+    let mut offered = known.contact.authorities.clone();
+    if find(gateway, &offered, authority).is_none() {
+        let reply = call(gateway, &known.contact.gateways, authority, &LIST_AUTHORITIES, Body::Empty).await?;
+        offered = decode(&reply).map_err(Failure::unavailable)?;
     }
-    let reply = call(gateway, &known.contact.gateways, authority, &LIST_AUTHORITIES, Body::Empty).await?;
-    let offered: Vec<Certificate> = decode(&reply).map_err(Failure::unavailable)?;
     let certificate = find(gateway, &offered, authority).ok_or_else(Failure::unexpected)?;
     let contact = Contact { authorities: vec![certificate], ..known.contact.clone() };
     gateway

@@ -35,16 +35,17 @@ impl GatewayReports {
     }
 }
 
-/// A gateway speaks only for itself, and cannot admit its region or another one to anything.
+/// A gateway reports only itself, and makes no operator's decision. It relays tables and CAs, which only it can verify.
 fn may_request(caller: &Principal, request: &FederationRequest) -> bool {
-    use FederationCommand::{Accept, AddGateway, CreateToken, Init};
+    use FederationCommand::{Accept, AddGateway, CreateToken, Distrust, Init, SetRate, TakeOver};
     match request {
         _ if caller.role() == Role::Operator => true,
         FederationRequest::Report(GatewayReport { gateway, .. })
         | FederationRequest::Command(AddGateway(gateway)) => gateway.name == caller.name(),
-        FederationRequest::Command(command) => {
-            !matches!(command, Init { .. } | CreateToken { .. } | Accept { .. })
-        }
+        FederationRequest::Command(command) => !matches!(
+            command,
+            Init { .. } | CreateToken { .. } | Accept { .. } | Distrust(_) | SetRate { .. } | TakeOver
+        ),
         FederationRequest::Get | FederationRequest::CheckOperator(_) => true,
     }
 }
