@@ -119,6 +119,7 @@ impl<'a> Ring<'a> {
                 let operation = Operation::draw(self.rng, &self.replicas[own].store, &self.mix, self.names);
                 (self.log)(&|| format!("{operation:?}"));
                 self.replicas[own].operate(&operation)?;
+                (self.log)(&|| format!("{:?}", self.replicas[own].made));
                 self.check(own)
             }
             Step::Exchange | Step::Pull => {
@@ -171,7 +172,15 @@ impl<'a> Ring<'a> {
         if count == 0 {
             return Ok(());
         }
-        (self.log)(&|| format!("r{} merges {count} changes", reply.target + 1));
+        (self.log)(&|| {
+            let member = replica.member();
+            format!(
+                "r{} merges up to {:?}; its horizon is {:?}",
+                reply.target + 1,
+                member.vector,
+                member.horizon
+            )
+        });
         self.check(reply.target)
     }
 
