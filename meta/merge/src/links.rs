@@ -17,6 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Default)]
 pub(crate) struct File {
     pub(crate) version: Version,
+    /// The change that wrote `version`.
+    pub(crate) written: Dot,
     /// The file itself, unless it is a conflict copy.
     pub(crate) original: InodeId,
     /// Whether a program has ever given it a name.
@@ -35,13 +37,15 @@ pub(crate) struct File {
 }
 
 fields!(struct File {
-    version, original, was_linked, is_version_deleted, is_gone, last_change, last_unlink, stable, gaps, deleted
+    version, written, original, was_linked, is_version_deleted, is_gone, last_change, last_unlink, stable, gaps,
+    deleted
 });
 
 impl File {
     pub(crate) fn copy_of(source: &Self) -> Self {
         Self {
             version: source.version,
+            written: source.written,
             original: source.original,
             is_version_deleted: source.is_version_deleted,
             last_change: source.last_change,
@@ -311,7 +315,7 @@ impl Pass<'_> {
             }
             let Some(tag) = file.gaps.last().map(|gap| gap.tag) else { continue };
             if versions.is_empty() {
-                versions = self.versions_since(file.version, dot)?;
+                versions = self.versions_since(file, dot)?;
             }
             let (later, earlier) = versions.split_at(versions.partition_point(|(written, _)| *written > dot));
             let &(written, version) = earlier.first().ok_or_else(|| malformed("the order of versions"))?;
@@ -340,7 +344,7 @@ impl Pass<'_> {
             file.gaps.clear();
             tags.extend(self.all::<Link>(Table::RemovedLinks.of(id))?.iter().map(|link| link.id.tag));
         } else if file.gaps.last().is_some_and(|gap| gap.dot <= stable) && self.has_link_since(id, stable)? {
-            let version = self.versions_since(file.version, stable)?.last().map(|(_, version)| *version);
+            let version = self.versions_since(&file, stable)?.last().map(|(_, version)| *version);
             file.deleted = version.filter(|version| file.was_deleted(*version));
             tags.extend(file.gaps.drain(..).map(|gap| gap.tag));
         } else if (!has_name || !file.gaps.is_empty()) && file.last_change > stable {

@@ -20,13 +20,15 @@ pub(crate) struct Written {
     /// The file that shows this version. Valid only while no version is based on it.
     pub(crate) owner: InodeId,
     base: Version,
+    /// The change that wrote `base`. It may be stable before a removal that did not know it.
+    base_written: Dot,
     rank: Rank,
     place: Option<Place>,
     /// The attributes that the same change gave the file.
     pub(crate) attributes: Vec<Attribute>,
 }
 
-fields!(struct Written { event, named, owner, base, rank, place, attributes });
+fields!(struct Written { event, named, owner, base, base_written, rank, place, attributes });
 
 /// A version's position in its run: versions that were merged on top of each other without a fork.
 #[derive(Clone, Copy)]
@@ -66,7 +68,8 @@ impl Pass<'_> {
         let branch = self.branch_after(base)?;
         let last = branch.last;
         let owner = if named.version == last { write.file } else { self.written(last)?.owner };
-        require(self.file(owner)?.version == last, "the base of a write")?;
+        let current = self.file(owner)?;
+        require(current.version == last, "the base of a write")?;
 
         let attributes = change.effects.iter().filter_map(|effect| match effect {
             Effect::Set { inode, value, .. } if *inode == write.file => Some(value.clone()),
@@ -77,12 +80,14 @@ impl Pass<'_> {
             named: write.file,
             owner,
             base,
+            base_written: current.written,
             rank: Rank { run: version, index: 0 },
             place: place.cloned(),
             attributes: attributes.collect(),
         };
         if let Some(rival) = branch.first {
             let other = self.written(rival)?;
+            written.base_written = other.base_written;
             if plant!("newest-version-stays", dot < other.event.dot, dot > other.event.dot) {
                 self.fork(owner, rival, &other)?;
                 let moved = Written { owner: rival, ..self.written(last)? };
@@ -100,6 +105,7 @@ impl Pass<'_> {
         let file = written.owner;
         self.alter_file(file, |record| {
             record.version = version;
+            record.written = dot;
             record.is_version_deleted = false;
         })?;
         self.pending.files.insert(file);
@@ -172,11 +178,12 @@ impl Pass<'_> {
         Ok(branch)
     }
 
-    /// The versions that lead to `last`, newest first, down to the one that the file had at `time`.
-    pub(crate) fn versions_since(&self, last: Version, time: Dot) -> Result<Vec<(Dot, Version)>> {
+    /// The versions of a file, newest first, down to the one that it had at `time`, or to the last stable one.
+    pub(crate) fn versions_since(&self, file: &File, time: Dot) -> Result<Vec<(Dot, Version)>> {
         let mut found = Vec::new();
         let mut visited = BTreeSet::new();
-        let mut version = last;
+        let mut version = file.version;
+        let mut dot = file.written;
         while let Some(written) = self.get::<Written>(&Table::Versions.of(version))? {
             require(visited.insert(version), "versions form a cycle")?;
             found.push((written.event.dot, version));
@@ -184,8 +191,9 @@ impl Pass<'_> {
                 return Ok(found);
             }
             version = written.base;
+            dot = written.base_written;
         }
-        found.push((Dot::default(), version));
+        found.extend([(dot, version), (Dot::default(), version)]);
         Ok(found)
     }
 
