@@ -8,7 +8,7 @@ use crate::replica::{Replica, unexpected, volume};
 use crate::{Archive, Checked, StepLog, check_without_history, ensure};
 use mooseng_core::codec::Field;
 use mooseng_core::random::Rng;
-use mooseng_volume::{Batch, Change, Control, MemberCommand, MemberId, Mode, Progress, VolumeError};
+use mooseng_volume::{Batch, Change, Control, MemberCommand, MemberId, Mode, Progress, Vector, VolumeError};
 use rand_chacha::ChaCha8Rng;
 
 const YEAR_MS: i64 = 365 * 86_400_000;
@@ -22,6 +22,8 @@ enum Step {
     Pull,
     Deliver,
     Trim,
+    /// Uses every acknowledgement that it may, and trims.
+    TrimEarly,
     Remove,
     Resync,
     Forge,
@@ -40,6 +42,8 @@ struct Ring<'a> {
     archive: Archive,
     replicas: Vec<Replica>,
     in_flight: Vec<Reply>,
+    /// Each vector that a member has had, oldest first.
+    vectors: Vec<(MemberId, Vector)>,
     mix: Mix,
     names: u64,
     members_have_changed: bool,
@@ -48,9 +52,9 @@ struct Ring<'a> {
 /// Many conflicts among fixed members.
 pub fn play_merges(rng: &mut ChaCha8Rng, log: StepLog<'_>) -> Checked {
     let exchanges: u32 = *rng.pick(&[1, 4, 10, 30]);
-    let count = rng.between(3, 8) * u64::from(17 + exchanges);
-    let weights = [(Step::Operate, 10), (Step::Exchange, exchanges), (Step::Trim, 6), (Step::Forge, 1)];
-    Ring::new(rng, log)?.play(&weights, count)
+    let count = rng.between(2, 6) * u64::from(17 + exchanges);
+    let weights = [(Step::Operate, 10), (Step::Exchange, exchanges), (Step::TrimEarly, 6), (Step::Forge, 1)];
+    Ring::new(rng, log, &[2, 2, 3, 3, 3, 4, 5])?.play(&weights, count)
 }
 
 /// Members are removed, and join again, while messages are under way.
@@ -64,7 +68,7 @@ pub fn play_members(rng: &mut ChaCha8Rng, log: StepLog<'_>) -> Checked {
         (Step::Remove, churn),
         (Step::Resync, churn),
     ];
-    Ring::new(rng, log)?.play(&weights, 400)
+    Ring::new(rng, log, &[2, 3, 4, 4, 5, 5])?.play(&weights, 400)
 }
 
 fn takes_part(replica: &Replica) -> bool {
@@ -73,21 +77,26 @@ fn takes_part(replica: &Replica) -> bool {
 }
 
 impl<'a> Ring<'a> {
-    fn new(rng: &'a mut ChaCha8Rng, log: StepLog<'a>) -> Checked<Self> {
-        let mut replicas = Replica::federate(Mode::Convergent, rng.between(2, 5) as u8)?;
+    fn new(rng: &'a mut ChaCha8Rng, log: StepLog<'a>, sizes: &[u8]) -> Checked<Self> {
+        let mut replicas = Replica::federate(Mode::Convergent, *rng.pick(sizes))?;
         let mut archive = Archive::new(volume());
         for replica in &mut replicas {
             replica.check(&mut archive)?;
             replica.clock_ms = *rng.pick(&[0, 0, 0, 30, -30, YEAR_MS]);
         }
-        let mix = *rng.pick(MIXES);
-        let names = rng.between(2, 4);
+        let mut mix = *rng.pick(MIXES);
+        if rng.chance(500_000) {
+            // With few new inodes, each has a long history.
+            mix[2..].iter_mut().for_each(|weight| *weight *= 3);
+        }
+        let names = rng.between(1, 3);
         Ok(Self {
             rng,
             log,
             archive,
             replicas,
             in_flight: Vec::new(),
+            vectors: Vec::new(),
             mix,
             names,
             members_have_changed: false,
@@ -115,13 +124,7 @@ impl<'a> Ring<'a> {
 
     fn step(&mut self, step: Step, own: usize, other: usize) -> Checked {
         match step {
-            Step::Operate => {
-                let operation = Operation::draw(self.rng, &self.replicas[own].store, &self.mix, self.names);
-                (self.log)(&|| format!("{operation:?}"));
-                self.replicas[own].operate(&operation)?;
-                (self.log)(&|| format!("{:?}", self.replicas[own].made));
-                self.check(own)
-            }
+            Step::Operate => self.operate(own),
             Step::Exchange | Step::Pull => {
                 let Some(mut reply) = self.pull(own, other)? else { return Ok(()) };
                 let changes = &mut reply.batch.changes;
@@ -140,6 +143,14 @@ impl<'a> Ring<'a> {
                 take_any(self.rng, &mut self.in_flight).map_or(Ok(()), |reply| self.deliver(&reply))
             }
             Step::Trim => self.replicas[own].trim(*self.rng.pick(&[1, 20, ALL_WORK])),
+            Step::TrimEarly => {
+                let merged = self.replicas[own].member().vector;
+                let usable = self.vectors.iter().filter(|(_, vector)| merged.covers(vector)).cloned();
+                self.replicas[own]
+                    .execute(&MemberCommand::Acknowledge(usable.collect()))
+                    .map_err(unexpected)?;
+                self.step(Step::Trim, own, other)
+            }
             Step::Remove => {
                 let member = self.replicas[other].member().id;
                 self.members_have_changed |=
@@ -151,7 +162,23 @@ impl<'a> Ring<'a> {
         }
     }
 
+    /// Draws again if any file system would refuse the operation.
+    fn operate(&mut self, own: usize) -> Checked {
+        for _ in 0..3 {
+            let operation = Operation::draw(self.rng, &self.replicas[own].store, &self.mix, self.names);
+            (self.log)(&|| format!("{operation:?}"));
+            self.replicas[own].operate(&operation)?;
+            if let Some(change) = self.replicas[own].made.last() {
+                (self.log)(&|| format!("{change:?}"));
+                return self.check(own);
+            }
+        }
+        Ok(())
+    }
+
     fn check(&mut self, own: usize) -> Checked {
+        let member = self.replicas[own].member();
+        self.vectors.push((member.id, member.vector));
         self.replicas[own].check(&mut self.archive).map_err(|what| format!("r{}: {what}", own + 1))
     }
 
