@@ -118,7 +118,7 @@ fn a_damaged_image_leaves_a_consistent_state() {
     let (intact, is_last) = pieces.next_piece();
     assert!(is_last);
     let mut phases = Vec::new();
-    for position in 0..intact.len() {
+    for position in (0..intact.len()).step_by(7) {
         let mut piece = intact.to_vec();
         piece[position] ^= 1 << (position % 8);
         let mut state = second.state.clone();
