@@ -83,6 +83,9 @@ impl Volume<'_> {
                 self.steps.push_back(Step::Write { file: write.file, version: write.version });
             }
             &TreeEdit::Undo { file, version, count } => {
+                // The versions of a forged image may form a cycle.
+                let records = self.state.volume_parts.summary_of(self.id.slot()).records;
+                require(count as usize <= records, "more writes are taken back than exist")?;
                 self.view().size_of(file)?;
                 self.share_again(file, edited)?.is_replaced = true;
                 self.steps.push_back(Step::Undo { file, version, count });

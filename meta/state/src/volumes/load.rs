@@ -15,6 +15,8 @@ use mooseng_meta_regions::Member;
 use mooseng_volume::{ByteRange, MemberId, Phase, TreeEdit, VolumeError};
 
 const KEY_BYTES_MAX: usize = 4_096;
+/// Every read of a record joins its parts. No change, and so no honest record, has that many.
+const PARTS_MAX: u32 = 256;
 
 pub(super) struct Piece<'a> {
     pub(super) image: u64,
@@ -131,6 +133,7 @@ impl Volume<'_> {
         let is_valid = SHARED_TABLES.contains(&key.0.table())
             && key.0.with_bytes(<[u8]>::len) <= KEY_BYTES_MAX
             && bytes.len() <= PART_BYTES
+            && key.1 < PARTS_MAX
             && key.1.checked_sub(1).is_none_or(is_full);
         require(
             is_valid && parts.insert((slot, key), RecordPart(bytes)).is_none(),
