@@ -144,6 +144,9 @@ impl Volume<'_> {
             && self.view().is_unsent(inode)
             && let Some(node) = self.view().node(inode).filter(|node| node.kind == FileKind::Regular)
         {
+            // No region may still have the bytes that a cache has not fetched. They become holes.
+            let is_partial = self.view().has_remote_bytes(inode);
+            let path = if is_partial { [&path[..], &b".partial"[..]].concat().into() } else { path };
             return Ok(Some(Step::Fork { source: inode, copy: self.save_file(node, place, path)? }));
         }
         Ok(None)

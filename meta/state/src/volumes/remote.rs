@@ -3,7 +3,7 @@
 
 use super::queue::Step;
 use super::records::{Number, Table};
-use super::space::{Space, joined, span};
+use super::space::{ALL_BYTES, Space, joined, span};
 use super::{VOLUME_WORK_MAX, View, Volume, malformed};
 use crate::data::slice::REMOTE_DIGEST;
 use crate::{Inode, Live, SliceCounter, State};
@@ -29,6 +29,11 @@ impl View<'_> {
 
     fn remote_slice(self) -> Option<SliceId> {
         SliceId::from_raw(self.number(Number::RemoteSlice)).filter(|slice| self.state.is_remote(*slice))
+    }
+
+    pub(super) fn has_remote_bytes(self, file: InodeId) -> bool {
+        let mut extents = self.extents(Space::File(file), ALL_BYTES);
+        self.remote_slice().is_some_and(|remote| extents.any(|extent| extent.slice == remote))
     }
 
     fn missing_ranges(

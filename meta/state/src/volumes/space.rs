@@ -173,7 +173,9 @@ impl Volume<'_> {
     pub(super) fn put(&mut self, space: Space, extent: FileExtent) -> Result<(), VolumeError> {
         if let Space::File(file) = space {
             require(extent.end() <= self.view().size_of(file)?, "data beyond the end of a file")?;
-            self.overwrite(file, extent);
+            if !self.state.is_remote(extent.slice) || !self.view().has(Table::Saved, &[file.raw()]) {
+                self.overwrite(file, extent);
+            }
             return Ok(());
         }
         require(extent.end() <= SIZE_MAX, "data beyond the largest file")?;

@@ -188,3 +188,11 @@ fn a_volume_survives_a_slot_move_and_is_read_only_after_a_restore() {
     assert_eq!(restored.availability(volume()), Availability::ReadOnly);
     assert_eq!(restored.query_volume(volume(), &query), digests);
 }
+
+#[test]
+fn a_cache_saves_what_it_has_of_an_unsent_file() {
+    let (mut full, mut cache, file) = pair(Mode::Convergent, 2);
+    cache.write(file, 2, b"mine");
+    cache.load_from(&mut full);
+    assert_eq!(saved(&cache)["f.partial"], "\0\0mine\0\0");
+}
