@@ -4,11 +4,12 @@ use super::region::{MOUNT, Region, mkdir, root, volume};
 use super::{conflicts, lock, pair};
 use crate::backup::regroup::{GroupCopy, regroup};
 use crate::command::{CommandKind, Plan, Reply};
-use crate::fixtures::slots::{move_slots, second_group};
+use crate::fixtures::slots::{log, move_slots, prepare, second_group};
 use crate::fixtures::{apply_next, name};
 use crate::volumes::{Availability, VolumeImage, VolumeStep};
 use crate::{SlotSet, check};
 use mooseng_core::namespace::{Answer, Op};
+use mooseng_core::plant::with_bug;
 use mooseng_core::time::WallTime;
 use mooseng_volume::{Ballot, Control, Epoch, MemberCommand, Mode, Phase, VolumeCommand, VolumeQuery};
 use std::collections::{BTreeMap, BTreeSet};
@@ -195,4 +196,35 @@ fn a_cache_saves_what_it_has_of_an_unsent_file() {
     cache.write(file, 2, b"mine");
     cache.load_from(&mut full);
     assert_eq!(saved(&cache)["f.partial"], "\0\0mine\0\0");
+}
+
+#[test]
+fn a_new_home_repeats_no_request_of_a_third_region() {
+    let is_repeated = || {
+        let (mut home, mut other, _) = pair(Mode::Home, 1);
+        let mut successor = home.invite(3);
+        other.request(MOUNT, other.next_sequence(), &mkdir(root(), "d"), Plan::default());
+        other.deliver(&mut home);
+        successor.pull(&home);
+        take_over(&mut successor);
+        let before = successor.member().position;
+        other.deliver(&mut successor);
+        successor.member().position != before
+    };
+    assert!(!is_repeated());
+    assert!(with_bug("replies-not-replicated", is_repeated));
+}
+
+#[test]
+fn a_slot_is_not_released_without_its_last_merge() {
+    let is_released = || {
+        let (mut first, mut second, _) = pair(Mode::Convergent, 1);
+        let mut target = second_group(&first.state);
+        let release = prepare(&mut first.state, &mut target, &SlotSet::from([volume().slot()]));
+        second.run(&mkdir(root(), "d")).unwrap();
+        first.pull(&second);
+        matches!(log(&mut first.state, release), Reply::SlotsMoved(_))
+    };
+    assert!(!is_released());
+    assert!(with_bug("release-ignores-merges", is_released));
 }

@@ -45,7 +45,7 @@ impl Region {
             region_name: format!("r{number}"),
             is_cache: number == 2,
         };
-        let invited = (0..3).filter_map(RegionId::new).collect();
+        let invited = (0..4).filter_map(RegionId::new).collect();
         let new = NewMember {
             volume: VolumeKey { id: volume(), nonce: 1 },
             mode,
