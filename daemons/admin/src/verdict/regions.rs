@@ -37,7 +37,7 @@ fn judge_link(topic: &mut Topic, link: &Link) {
     if !link.is_up() {
         let time = link.report.as_ref().map(|report| format!(" for {}", human_duration(report.silent_ms)));
         topic.warn(format!(
-            "{name} has been silent{}; check its gateways and the link",
+            "region {name} has been silent{}; check its gateways and the link",
             time.unwrap_or_default()
         ));
     } else if link.clock_error_ms() >= CLOCK_ERROR_MS_MAX {
@@ -105,8 +105,10 @@ fn judge_backlog(topic: &mut Topic, volume: &Volume, status: &MemberStatus) {
     if used < BACKLOG_WARNING_PERCENT {
         for lag in volume.lags.iter().filter(|lag| lag.age_ms > LAG_MS_MAX) {
             let age = human_duration(lag.age_ms);
-            topic
-                .warn(format!("{} is {age} behind in volume {name}; run `mooseng status` there", lag.region));
+            topic.warn(format!(
+                "region {} is {age} behind in volume {name}; run `mooseng status` there",
+                lag.region
+            ));
         }
         return;
     }
