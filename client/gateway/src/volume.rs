@@ -41,6 +41,8 @@ const INLINE_BACKOFF: Duration = Duration::from_secs(1);
 const WATCH_MS: u16 = 250;
 const IDLE_WATCH_MS: u16 = 1_000;
 const IDLE_AFTER: Duration = Duration::from_secs(1);
+/// No call waits for a convergent change to travel, and sending each alone costs several times as much as making it.
+const GATHER_FOR: Duration = Duration::from_millis(10);
 /// Without news, a task looks at the clock this often.
 const TICK: Duration = Duration::from_millis(500);
 /// The pause after a failure.
@@ -89,7 +91,12 @@ async fn watch(volume: &Volume) {
                 if work.token != token {
                     idle_at = volume.now() + IDLE_AFTER;
                 }
+                let gathers =
+                    work.token != token && work.status.mode == Mode::Convergent && work.missing.is_empty();
                 volume.on_work(work);
+                if gathers {
+                    sleep(volume.env(), GATHER_FOR).await;
+                }
             }
             Err(Failure::Volume(VolumeError::Unknown)) => {
                 volume.state().work = None;
