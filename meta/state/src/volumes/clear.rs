@@ -8,7 +8,7 @@ use crate::{Orphan, data, fields};
 use bytes::Bytes;
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::namespace::{FileKind, InodeFlags, QuotaLimits, TARGET_BYTES_MAX};
+use mooseng_core::namespace::{FileKind, InodeFlags, NAME_BYTES_MAX, QuotaLimits, TARGET_BYTES_MAX};
 use mooseng_core::time::WallTime;
 use mooseng_volume::{
     Conflict, ConflictKind, ListedConflict, Node, Place, TreeEdit, Version, VolumeError, VolumeStore,
@@ -60,6 +60,13 @@ pub(super) fn child_path(path: &[u8], name: &[u8]) -> Bytes {
     } else {
         [path, name].join(&b'/').into()
     }
+}
+
+/// Adds a suffix to a path that ends with `name`. A long name loses its end.
+fn partial_path(path: &[u8], name: &[u8]) -> Bytes {
+    let suffix = &b".partial"[..];
+    let excess = (name.len() + suffix.len()).saturating_sub(NAME_BYTES_MAX);
+    [&path[..path.len() - excess], suffix].concat().into()
 }
 
 impl View<'_> {
@@ -146,7 +153,7 @@ impl Volume<'_> {
         {
             // No region may still have the bytes that a cache has not fetched. They become holes.
             let is_partial = self.view().has_remote_bytes(inode);
-            let path = if is_partial { [&path[..], &b".partial"[..]].concat().into() } else { path };
+            let path = if is_partial { partial_path(&path, place.name.as_bytes()) } else { path };
             return Ok(Some(Step::Fork { source: inode, copy: self.save_file(node, place, path)? }));
         }
         Ok(None)
