@@ -85,7 +85,7 @@ const OF_CLUSTERS: &[Scenario] = &[
     row("operators", Several, Plan::operators),
     // Operators and the balancer move slots between groups.
     row("slots", Several, Plan::slots),
-    // Two to five regions share a volume of each mode.
+    // Two to five regions share volumes.
     row("regions", Several, Plan::regions),
     // Faults that no replica can detect.
     row("beyond", One, |seed| Plan::draw(seed, &Weights::beyond())),

@@ -11,7 +11,7 @@ use mooseng_client::mount::{FsError, NewFile, WriteMode};
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Op, Query};
-use mooseng_sim_machine::{SimEvent, Simulated};
+use mooseng_sim_machine::{NanosRange, SimEvent, Simulated};
 use mooseng_sim_plan::{NodeRole, Plan};
 use mooseng_sim_regions::model::pattern;
 use mooseng_sim_regions::{CutLoad, LONG_CUT_WORK_MAX, long_cut, name};
@@ -20,6 +20,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// The mean of the calm network. If each link drew its own, a read would take 0.16 to 0.32 ms, by the seed.
+const LINK_NS: u64 = 100_000;
 const SAMPLES: usize = 21;
 const WRITE_BYTES: u64 = 1 << 20;
 const WRITES: u64 = 16;
@@ -44,7 +46,8 @@ pub struct Aims(pub Vec<Aim>);
 impl Aims {
     /// Each side of the long cuts makes `changes` changes.
     pub fn measure(seed: u64, changes: u64) -> Result<Self, String> {
-        let plan = Plan::quiet_regions(seed, 3);
+        let mut plan = Plan::quiet_regions(seed, 3);
+        plan.machine.network.latency_base_ns = NanosRange::new(LINK_NS, LINK_NS);
         let options = RunOptions::default();
         let mut run = ClusterRun::new(&plan, 0, &options);
         let mut regions = Regions::new(&mut run);

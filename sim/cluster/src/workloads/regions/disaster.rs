@@ -17,7 +17,7 @@ use mooseng_net::rpc::Channels;
 use mooseng_sim_machine::Fault;
 use mooseng_sim_plan::NodeRole;
 use mooseng_storage::Identity;
-use mooseng_volume::{Mode, Order};
+use mooseng_volume::{Mode, Order, TableEdit};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -115,6 +115,8 @@ impl Regions {
         let volume = rng.pick(&self.volumes).id;
         let status = self.observer.status(region.site, volume)?;
         let other = self.next_after(region);
+        let federation = other.operate(run, |operator| async move { operator.federation().await })?;
+        let entry = federation.table.expect("the region has joined").volumes[&volume].clone();
         let end = run.sim.now() + WRITING;
         self.start_users(run, end);
         run.run_for(Duration::from_millis(rng.below(1_000)));
@@ -127,6 +129,7 @@ impl Regions {
         let path = path_of(status.mode);
         other.order(run, Order::Sync(volume))?;
         other.order(run, Order::Configure { volume, settings: status.settings })?;
+        other.order(run, Order::Edit(TableEdit::PutVolume(entry)))?;
         region.operate(run, move |operator| async move { operator.join_volume(path, FULL_MEMBER).await })?;
         self.check_at_rest(run)
     }
