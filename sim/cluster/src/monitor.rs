@@ -274,6 +274,11 @@ impl Monitor {
             let request = request.map(|(session, sequence)| RequestId { session, sequence });
             let entry = Committed { term: *term, request, outcome: None };
             self.record.check(|judge| judge.committed(at, *group, *index, &entry));
+            if let NodeName::Server(number) = node
+                && self.lock().roles.leads(*group, number as usize - 1)
+            {
+                mooseng_sim_machine::lock(&self.record.served).insert(*group, *index);
+            }
         }
         if let Event::Recovered { group, waits: true, .. } = event {
             self.lock().uncertain.insert((node, *group));

@@ -24,6 +24,8 @@ pub(super) struct RunRecord {
     pub(super) audits: Audits,
     /// The state of each group after its last command.
     pub(super) states: Mutex<BTreeMap<GroupId, State>>,
+    /// The last index that the leader of each group has applied. With a slow disk, it lags behind its followers.
+    pub(super) served: Mutex<BTreeMap<GroupId, u64>>,
     /// The records of the regions from the second on.
     pub(super) regions: Mutex<Vec<Arc<Self>>>,
     inner: Mutex<RecordState>,
@@ -73,6 +75,7 @@ impl RunRecord {
             control,
             audits,
             states: Mutex::default(),
+            served: Mutex::default(),
             regions: Mutex::default(),
             inner: Mutex::new(inner),
             wakeup,

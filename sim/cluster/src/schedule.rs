@@ -25,6 +25,10 @@ impl Roles {
         Self { servers, groups, seed, leaders: BTreeMap::new() }
     }
 
+    pub(super) fn leads(&self, group: GroupId, server: usize) -> bool {
+        self.leaders.get(&group).is_some_and(|(_, leader)| *leader == server)
+    }
+
     pub(super) fn elected(&mut self, group: GroupId, term: u64, server: usize) {
         if self.leaders.get(&group).is_none_or(|(latest, _)| term >= *latest) {
             self.leaders.insert(group, (term, server));

@@ -13,7 +13,7 @@ use mooseng_core::namespace::{
 };
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
-use mooseng_sim_machine::Simulated;
+use mooseng_sim_machine::{Simulated, lock};
 use mooseng_sim_regions::model::{Tree, is_directory, pattern};
 use mooseng_sim_regions::{any_entry, any_place, name};
 use mooseng_volume::{Mode, Place};
@@ -91,6 +91,12 @@ impl<'a> User<'a> {
 
     fn shown(&self) -> Option<Arc<Shown>> {
         self.region.observer.shown(self.region.site, self.volume.id)
+    }
+
+    /// Has the leader applied all that the observer has seen?
+    fn is_served(&self) -> bool {
+        let Ok(state) = self.region.observer.state(self.region.site, self.volume.id) else { return false };
+        lock(&self.region.record.served).get(&state.group()) >= Some(&state.applied())
     }
 
     fn still_shows(&self, before: &Arc<Shown>) -> bool {
@@ -196,6 +202,7 @@ impl<'a> User<'a> {
     /// Looks up a name through the mount's cache, and may read the file. A merge must have recalled what it alters.
     async fn look(&mut self) {
         let Some(before) = self.shown() else { return };
+        let is_served = self.is_served();
         let place = any_place(&mut self.rng, self.volume.id.root(), &before.tree, NAMES);
         let found = match self.mount.lookup(ROOT, place.directory, place.name.clone()).await {
             Ok(attr) => Some(attr.inode),
@@ -203,13 +210,13 @@ impl<'a> User<'a> {
             Err(_) => return,
         };
         let expected = before.tree.get(&place).copied();
-        if found != expected && self.still_shows(&before) {
+        if found != expected && is_served && self.still_shows(&before) {
             self.region
                 .fail(ONE_TREE, &format!("a mount finds {found:?} at {place:?} instead of {expected:?}"));
         }
         let Some(inode) = found else { return };
         self.report(Seen::Inode(inode));
-        if !is_directory(inode) && self.rng.chance(150_000) && self.still_shows(&before) {
+        if !is_directory(inode) && self.rng.chance(150_000) && is_served && self.still_shows(&before) {
             let _ = self.compare(&[inode], || self.still_shows(&before)).await;
         }
     }
