@@ -99,7 +99,7 @@ impl FileStateMachine {
             (Ok(()), ReadRequest::Admit) => Ok(Answer::Done),
             // An export's root is its own parent.
             (Ok(()), ReadRequest::Query { caller, query: inner @ Query::Parent { directory }, .. })
-                if gate.root() == Some(*directory) =>
+                if gate.root() == state.alias_of(*directory).or(Some(*directory)) =>
             {
                 query(state, caller, inner).map(|_| Answer::Parent(*directory))
             }

@@ -47,7 +47,7 @@ impl<'a> Gate<'a> {
     }
 
     pub(crate) fn root(&self) -> Option<InodeId> {
-        self.export.map(|export| export.root)
+        self.export.map(|export| self.state.alias_of(export.root).unwrap_or(export.root))
     }
 
     /// Checks a change, and rewrites it by the export's rule. A second call changes nothing more.
@@ -255,7 +255,6 @@ impl<'a> Gate<'a> {
         if inode.kind() == IdKind::File {
             return self.has_tag(Tagged::File(inode));
         }
-        let inode = self.state.alias_of(inode).unwrap_or(inode);
         let Climb { end, is_closed } = Climb::above(self.state, export, inode, &self.steps_left);
         match end {
             ClimbEnd::ExportRoot => {}

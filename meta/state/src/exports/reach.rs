@@ -63,18 +63,20 @@ fields!(struct Climb { end, is_closed });
 impl Climb {
     /// Climbs as far as this state allows. Only the ancestors of `start` must be searchable.
     pub fn above(state: &State, export: &Export, start: InodeId, steps_left: &Cell<u32>) -> Self {
-        let mut at = if start == export.root { start } else { state.alias_of(start).unwrap_or(start) };
+        // An export follows its root into a union of directories.
+        let root = state.alias_of(export.root).unwrap_or(export.root);
+        let mut at = state.alias_of(start).unwrap_or(start);
         let mut is_closed = false;
         let end = loop {
-            if at == InodeId::ROOT && at != export.root {
+            if at == InodeId::ROOT && at != root {
                 break ClimbEnd::ClusterRoot;
             }
             // An export follows its root, wherever a transaction moves that.
-            let is_own_root = at == export.root && state.attr(at).is_some();
+            let is_own_root = at == root && state.attr(at).is_some();
             if let Some(why) = undecided(state, at).filter(|_| !is_own_root) {
                 break ClimbEnd::Undecided(why);
             }
-            if at == export.root {
+            if at == root {
                 break ClimbEnd::ExportRoot;
             }
             let (Some(steps), Some(parent)) = (steps_left.get().checked_sub(1), state.recorded_parent(at))
