@@ -274,10 +274,11 @@ pub(super) async fn keep_looking(region: Arc<Region>, env: Env, volume: Volume, 
     user.close().await;
 }
 
-/// Writes a large file, under a name that no other region uses.
+/// Writes a large file, under a new name. An exchange may have made an earlier one a directory.
 pub(super) async fn write_once(region: Arc<Region>, env: Env, volume: Volume) -> Result<(), FsError> {
     let mut user = User::new(&region, &env, volume).await?;
-    let place = Place { directory: volume.id.root(), name: name(&region.site.to_string()) };
+    let place =
+        Place { directory: volume.id.root(), name: name(&format!("{}-{}", region.site, user.number)) };
     let result = user.set_class().await.and(user.write(place, STRIPED_BYTES).await);
     user.close().await;
     result
