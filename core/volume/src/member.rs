@@ -1,6 +1,7 @@
 //! One region's replica of a volume.
 
 use crate::{Change, Epoch, MemberId, Position, Vector};
+use mooseng_core::class::StorageClass;
 use mooseng_core::fields;
 use mooseng_core::id::{RegionId, VolumeId};
 use mooseng_core::time::Stamp;
@@ -103,10 +104,12 @@ pub struct NewMember {
     pub peer: Peer,
     pub settings: Settings,
     pub limits: LocalLimits,
+    /// Of its root, and so of the files of its first image.
+    pub class: StorageClass,
     pub is_first: bool,
 }
 
-fields!(struct NewMember { volume, mode, id, peer, settings, limits, is_first });
+fields!(struct NewMember { volume, mode, id, peer, settings, limits, class, is_first });
 
 /// How far a member is. All of it is committed in its region.
 #[derive(Clone, PartialEq, Eq, Debug)]

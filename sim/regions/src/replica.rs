@@ -73,6 +73,7 @@ impl Replica {
         let region = RegionId::new(number).expect("a valid number");
         let invited = (0..REGIONS_MAX).filter_map(RegionId::new).collect();
         let member = Member::new(&NewMember {
+            class: Default::default(),
             volume: VolumeKey { id: volume(), nonce: 1 },
             mode,
             id: MemberId(u64::from(number) + 1),

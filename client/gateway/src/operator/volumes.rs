@@ -4,6 +4,7 @@ use super::{Operator, STEP_MAX, line};
 use crate::gateway::random_id;
 use crate::tasks::lock;
 use crate::view::View;
+use mooseng_core::class::StorageClass;
 use mooseng_core::id::{InodeId, RegionId, VolumeId};
 use mooseng_core::namespace::{Answer, Name, Op, Query, Refusal};
 use mooseng_volume::{
@@ -25,6 +26,8 @@ struct Site {
     parent: InodeId,
     name: Name,
     occupant: Option<InodeId>,
+    /// Of the parent.
+    class: StorageClass,
 }
 
 impl Site {
@@ -107,7 +110,11 @@ impl Operator {
         if is_unfinished {
             entry.regions = regions;
             let status = self
-                .add_member(NewMember { is_first: true, ..self.new_member(&view, id, &entry, limits) })
+                .add_member(NewMember {
+                    is_first: true,
+                    class: site.class,
+                    ..self.new_member(&view, id, &entry, limits)
+                })
                 .await?;
             self.attach(id, &site).await?;
             self.edit(TableEdit::PutVolume(VolumeEntry { regions: status.settings.invited, ..entry }))
@@ -135,7 +142,7 @@ impl Operator {
         let id = new.volume.id;
         let site = self.site(path).await?;
         site.require_free(Some(id))?;
-        self.add_member(new).await?;
+        self.add_member(NewMember { class: site.class, ..new }).await?;
         self.wait_for_resync(id, path).await?;
         self.attach(id, &site).await?;
         Ok(id)
@@ -241,6 +248,7 @@ impl Operator {
                 level: CHANGE_LEVEL,
             },
             limits,
+            class: StorageClass::default(),
             is_first: false,
         }
     }
@@ -282,7 +290,10 @@ impl Operator {
             }
         }
         let occupant = self.lookup(&path, parent, name.clone()).await?;
-        Ok(Site { path, parent, name, occupant })
+        match self.session.query(&Query::GetAttr { inode: parent }).await.map_err(line)?.outcome {
+            Ok(Answer::Attr(attr)) => Ok(Site { path, parent, name, occupant, class: attr.class }),
+            _ => Err(format!("{path}: its parent does not exist; create that first")),
+        }
     }
 
     async fn lookup(&self, path: &str, parent: InodeId, name: Name) -> Result<Option<InodeId>, String> {

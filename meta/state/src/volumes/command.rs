@@ -114,6 +114,9 @@ fn create(state: &mut State, time: WallTime, new: &NewMember) -> Result<(), Volu
     held.add_links(-1);
     state.inodes.insert(new.volume.id.held_file(), held);
     state.inodes.insert(root, Inode::directory(root, 0o755, 0, 0, WallTime(0)));
+    for inode in [root, new.volume.id.held_file()] {
+        state.inodes.change(&inode, |record| record.set_class(new.class));
+    }
     let member = Member::new(new);
     member.save(&mut Volume::new(state, &member, time));
     Ok(())

@@ -47,6 +47,7 @@ impl Region {
         };
         let invited = (0..4).filter_map(RegionId::new).collect();
         let new = NewMember {
+            class: Default::default(),
             volume: VolumeKey { id: volume(), nonce: 1 },
             mode,
             id: MemberId(u64::from(number) + 1),
