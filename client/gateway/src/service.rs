@@ -30,6 +30,8 @@ struct Service {
 }
 
 pub(crate) async fn run(gateway: Arc<Gateway>, listener: Box<dyn Listener>) {
+    // Until the first view, the gateway would refuse the certificates of all other regions.
+    gateway.view_changed.until(|| *gateway.view() != View::default()).await;
     let env = gateway.env.clone();
     let mut config = ServerConfig { deadline_max: CALL_MAX, ..ServerConfig::default() };
     config.clients.connection_calls_max = crate::link::CALLS_MAX;
