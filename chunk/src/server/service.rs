@@ -292,7 +292,7 @@ impl Chunk for ChunkService {
         let (page, complete) = match request.slot.map(summary::slot) {
             None => self.server.store.inventory(after, limit),
             Some(Some(slot)) => self.server.store.inventory_in(slot, after, limit),
-            Some(None) => return Err(invalid("slot: must be below 4096")),
+            Some(None) => return Err(invalid("slot: must be below 8192")),
         };
         let entry = |info: mooseng_storage::store::PartInfo| PartEntry {
             slice: info.part.slice.raw(),
