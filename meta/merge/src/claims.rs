@@ -80,7 +80,7 @@ impl Claim {
 
     /// Whether this claim keeps another one from being shown under this claim's name.
     pub(crate) fn blocks(&self, other: &ClaimId) -> bool {
-        !self.is_copy && self.ends.iter().all(|end| end.knew(other.added) && self.id.inode != other.inode)
+        !self.is_copy && self.ends.iter().all(|end| end.knew(other.added))
     }
 
     fn key(&self) -> Key {

@@ -113,12 +113,11 @@ impl Rules<'_> {
         self.files.begins_copy(latest) || rivals.iter().any(displaces)
     }
 
-    /// Does another claim stand under a conflict name? Or did those who knew the entry remove another inode there?
+    /// Does another claim stand under a conflict name? Or did those who knew the entry remove one there?
     fn is_taken(&self, entry: &[&Claim], others: &[&Claim]) -> bool {
         others.iter().any(|other| {
             self.history.all_knew(&other.removed, entry[entry.len() - 1].added)
                 && !self.files.begins_copy(other)
-                && (other.removed.is_empty() || entry.iter().all(|own| own.inode != other.inode))
         })
     }
 
