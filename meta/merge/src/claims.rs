@@ -5,6 +5,7 @@
 use crate::Result;
 use crate::conflict_list::Reason;
 use crate::forgetting::Due;
+use crate::moves::Stay;
 use crate::order::{Dot, Event};
 use crate::pass::Pass;
 use crate::table::{Key, Table};
@@ -60,13 +61,13 @@ pub(crate) struct Claim {
     /// The changes that ended it. None while it stands.
     pub(crate) ends: Vec<Event>,
     pub(crate) shown: Option<Entry>,
-    /// A forgotten claim has displaced it.
-    pub(crate) is_displaced: bool,
-    /// The conflict names that forgotten claims have blocked.
-    pub(crate) blocked: BTreeSet<Name>,
+    /// The directories in which a forgotten claim displaces it, while they are united with its own.
+    pub(crate) displaced_in: BTreeSet<InodeId>,
+    /// The conflict names that forgotten claims block, likewise.
+    pub(crate) blocked: BTreeSet<Place>,
 }
 
-fields!(struct Claim { id, is_copy, ends, shown, is_displaced, blocked });
+fields!(struct Claim { id, is_copy, ends, shown, displaced_in, blocked });
 
 impl Claim {
     /// M2: a later claim displaces an earlier one while it stands, or if all who ended it knew the earlier one.
@@ -131,7 +132,7 @@ impl Pass<'_> {
                 is_copy,
                 ends,
                 shown: None,
-                is_displaced: false,
+                displaced_in: BTreeSet::new(),
                 blocked: BTreeSet::new(),
             },
         };
@@ -208,9 +209,7 @@ impl Pass<'_> {
             return Ok(());
         }
         self.erase_claim(&mut claim)?;
-        let mut union = self.union_of(parent_id)?;
-        union.extend(parent.partners());
-        union.insert(parent_id);
+        let union = self.possible_union(parent_id, stable)?;
         for table in [Table::Claims, Table::EndedClaims] {
             self.keep_outcome(&claim, table, &union)?;
         }
@@ -223,21 +222,57 @@ impl Pass<'_> {
         Ok(())
     }
 
+    /// The directories that are united with this one, or may be later because they were created at the same path.
+    fn possible_union(&self, id: InodeId, stable: Dot) -> Result<BTreeSet<InodeId>> {
+        let mut union = self.relatives(id)?;
+        if !self.summary.has_concurrent && !self.has(&Table::Contested.key()) {
+            return Ok(union);
+        }
+        let mut path = Vec::new();
+        let mut visited = BTreeSet::new();
+        let mut top = id;
+        while visited.insert(top)
+            && let Some(stay) = self.up_to::<Stay>(Table::Stays.of(top), stable).next().transpose()?
+            && stay.dot == self.directory(top)?.created.dot
+        {
+            path.extend(stay.name);
+            top = stay.parent;
+        }
+        let mut level = self.relatives(top)?;
+        for name in path.iter().rev() {
+            for parent in std::mem::take(&mut level) {
+                for table in [Table::Claims, Table::EndedClaims] {
+                    for claim in self.up_to::<Claim>(table.of(parent).name(name), stable) {
+                        level.extend(self.relatives(claim?.id.inode)?);
+                    }
+                }
+            }
+        }
+        union.extend(level);
+        Ok(union)
+    }
+
+    /// A directory, and those that are united or were removed with it. None for another inode.
+    fn relatives(&self, id: InodeId) -> Result<BTreeSet<InodeId>> {
+        let Some(directory) = self.find_directory(id)? else { return Ok(BTreeSet::new()) };
+        Ok(self.union_of(id)?.into_iter().chain(directory.partners()).chain([id]).collect())
+    }
+
     fn keep_outcome(&mut self, ended: &Claim, table: Table, union: &BTreeSet<InodeId>) -> Result<()> {
         let name = &ended.id.place.name;
         for directory in union {
-            let prefix = table.of(*directory).name(name);
-            let start = prefix.clone().newest_first(ended.id.added);
-            let earlier = self.scan_from::<Claim>(prefix, start).collect::<Result<Vec<_>>>()?;
+            let earlier = self
+                .up_to::<Claim>(table.of(*directory).name(name), ended.id.added)
+                .collect::<Result<Vec<_>>>()?;
             for mut other in earlier.into_iter().filter(|other| ended.displaces(&other.id)) {
-                other.is_displaced = true;
+                other.displaced_in.insert(ended.id.place.directory);
                 self.put(&other.key(), &other);
             }
         }
         for plain in self.plain_names(table, union, name)? {
             for mut other in self.claims_in(table, union, &plain)? {
                 if ended.blocks(&other.id) && self.may_be_named(&other.id, name) {
-                    other.blocked.insert(name.clone());
+                    other.blocked.insert(ended.id.place.clone());
                     self.put(&other.key(), &other);
                 }
             }

@@ -86,7 +86,9 @@ impl Pass<'_> {
 
     fn is_displaced(&self, contest: &Contest<'_>, claim: &Claim) -> Result<bool> {
         let id = &claim.id;
-        if claim.is_copy || claim.is_displaced || contest.rivals.iter().rev().any(|rival| rival.displaces(id))
+        if claim.is_copy
+            || !claim.displaced_in.is_disjoint(contest.union)
+            || contest.rivals.iter().rev().any(|rival| rival.displaces(id))
         {
             return Ok(true);
         }
@@ -190,7 +192,11 @@ impl Pass<'_> {
         while is_taken {
             name = self.conflict_name(&oldest.id, attempt)?;
             attempt += 1;
-            is_taken = latest.blocked.contains(&name) || !contest.given.insert(name.clone());
+            is_taken = !contest.given.insert(name.clone());
+            is_taken |= latest
+                .blocked
+                .iter()
+                .any(|place| place.name == name && contest.union.contains(&place.directory));
             for table in [Table::Claims, Table::EndedClaims] {
                 is_taken |=
                     self.claims_in(table, contest.union, &name)?.iter().any(|other| other.blocks(&latest.id));

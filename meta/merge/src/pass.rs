@@ -8,7 +8,7 @@
 use crate::claims::{ClaimId, Entry};
 use crate::links::Removal;
 use crate::moves::Stay;
-use crate::order::Event;
+use crate::order::{Dot, Event};
 use crate::table::{self, Key, Table};
 use crate::{Context, Merged, Result, require};
 use bytes::Bytes;
@@ -193,6 +193,11 @@ impl<'a> Pass<'a> {
 
     pub(crate) fn scan<T: Field>(&self, prefix: Key) -> impl Iterator<Item = Result<T>> {
         self.scan_from::<T>(prefix.clone(), prefix)
+    }
+
+    /// Scans records that are sorted newest first, without those of changes after `last`.
+    pub(crate) fn up_to<T: Field>(&self, prefix: Key, last: Dot) -> impl Iterator<Item = Result<T>> {
+        self.scan_from::<T>(prefix.clone(), prefix.newest_first(last))
     }
 
     pub(crate) fn scan_from<T: Field>(&self, prefix: Key, start: Key) -> impl Iterator<Item = Result<T>> {
