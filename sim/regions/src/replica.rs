@@ -4,12 +4,12 @@ use crate::model::{is_directory, registers};
 use crate::operation::Operation;
 use crate::store::Store;
 use crate::{Archive, Checked, check_conflicts, ensure};
-use mooseng_core::id::{RegionId, VolumeId};
+use mooseng_core::id::{InodeId, RegionId, VolumeId};
 use mooseng_core::time::WallTime;
 use mooseng_meta_merge::{self as merge, Context};
 use mooseng_meta_regions::{Member, Verdict};
 use mooseng_volume::{
-    Batch, CHANGE_LEVEL, Change, Control, LocalLimits, MemberCommand, MemberId, MemberStatus, Mode,
+    Batch, CHANGE_LEVEL, Change, Control, Effect, LocalLimits, MemberCommand, MemberId, MemberStatus, Mode,
     NewMember, Peer, Phase, Progress, Settings, TreeEdit, Vector, VolumeError, VolumeKey,
 };
 
@@ -32,6 +32,20 @@ fn context(member: &Member) -> Context<'_> {
         keeps_history: member.mode == Mode::Convergent,
         region_names: &member.region_names,
     }
+}
+
+/// Whether a change empties a removed directory (M6) that thus leaves a union (M7). Only the model can judge the result.
+fn regroups(change: &Change, edits: &[TreeEdit]) -> bool {
+    let is_named = |id: &InodeId| {
+        change
+            .effects
+            .iter()
+            .any(|effect| matches!(effect, Effect::RemoveDirectory { directory, .. } if directory == id))
+    };
+    edits.iter().any(|edit| matches!(edit, TreeEdit::Alias { .. }))
+        && edits
+            .iter()
+            .any(|edit| matches!(edit, TreeEdit::RemoveDirectory { directory, .. } if !is_named(directory)))
 }
 
 pub(crate) fn unexpected(error: VolumeError) -> String {
@@ -170,9 +184,10 @@ impl Replica {
         let change = member.make(store, time, effects, None);
         let merged = merge::record(store, &context(&member), &change).map_err(unexpected)?;
         store.execute(&merged.edits)?;
+        let is_regrouped = regroups(&change, &merged.edits);
         for (place, inode) in intended {
             ensure!(
-                store.tree.get(place).copied() == inode,
+                is_regrouped || store.tree.get(place).copied() == inode,
                 "after {operation:?}, {place:?} is not {inode:?}"
             );
         }
