@@ -7,6 +7,7 @@ use crate::replica::{Replica, unexpected, volume};
 use crate::ring::take_any;
 use crate::{Archive, Checked, StepLog, ensure};
 use mooseng_core::random::Rng;
+use mooseng_core::time::WallTime;
 use mooseng_volume::{Ballot, Batch, Epoch, MemberCommand, MemberId, Mode, Phase, Progress, VolumeError};
 use rand_chacha::ChaCha8Rng;
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,7 +60,7 @@ struct Voters<'a> {
 
 pub fn play(rng: &mut ChaCha8Rng, log: StepLog<'_>) -> Checked {
     let replicas = Replica::federate(Mode::Strong, *rng.pick(&[3, 3, 5]))?;
-    let weights = [10, *rng.pick(&[10, 40]), 90, *rng.pick(&[1, 4]), 2, 2];
+    let weights = [10, *rng.pick(&[10, 40]), 60, *rng.pick(&[1, 4]), 2, 2];
     let mut order = Vec::from_iter(0..replicas.len());
     let mut all = Voters {
         rng,
@@ -219,6 +220,10 @@ impl Voters<'_> {
             self.on_changed(candidate)?;
             let earlier = self.homes.insert(epoch.number, self.voters[candidate].history.clone());
             ensure!(earlier.is_none(), "epoch {} has two homes", epoch.number);
+            if self.rng.chance(400_000) {
+                // Its takeover then reaches no other member.
+                self.cut_off = Some(candidate);
+            }
         }
         Ok(())
     }
@@ -232,6 +237,16 @@ impl Voters<'_> {
         Ok(())
     }
 
+    /// Asks copies of all members for their votes in a new epoch.
+    fn could_win(&self, candidate: &Voter) -> bool {
+        let member = candidate.replica.member();
+        let epoch = Epoch { number: u64::from(STEPS) + 2, home: member.region };
+        let vote = MemberCommand::Vote(Ballot { epoch, position: member.position, is_pre_vote: false });
+        let grants =
+            |voter: &&Voter| voter.replica.member().execute(&mut BTreeMap::new(), WallTime(0), &vote).is_ok();
+        2 * self.voters.iter().filter(grants).count() > self.voters.len()
+    }
+
     fn check_safe(&mut self, own: usize) -> Checked {
         let voter = &self.voters[own];
         let progress = voter.progress();
@@ -243,6 +258,9 @@ impl Voters<'_> {
         let longest = self.safe.entry(progress.promised.number).or_default();
         if shown.len() > longest.len() {
             *longest = shown.to_vec();
+            for candidate in self.voters.iter().filter(|other| !other.history.starts_with(shown)) {
+                ensure!(!self.could_win(candidate), "a member without a safe change could win an election");
+            }
         }
         for (epoch, safe) in &self.safe {
             for (later, history) in self.homes.range(epoch + 1..) {
