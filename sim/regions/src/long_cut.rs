@@ -2,7 +2,7 @@
 
 use crate::operation::Operation;
 use crate::replica::{Replica, volume};
-use crate::{Checked, ensure, name};
+use crate::{Checked, check_without_history, ensure, name};
 use mooseng_volume::{ByteRange, Mode, Place};
 
 /// A merge may hold its group for 50 ms. This assumes 0.4 µs for a record.
@@ -100,5 +100,8 @@ pub fn long_cut(load: CutLoad, changes: u64) -> Checked<Replay> {
     let work = [left.pull(right)?, right.pull(left)?].concat();
     ensure!(work.len() as u64 == 2 * changes, "{load:?}: only {} changes are merged", work.len());
     ensure!(left.store.tree == right.store.tree, "{load:?}: the trees differ");
+    left.acknowledge(&right.progress());
+    left.trim(u64::MAX)?;
+    check_without_history(&left.store)?;
     Ok(Replay { work: work.iter().sum(), work_max: work.iter().copied().max().unwrap_or(0) })
 }
