@@ -203,8 +203,7 @@ impl Pass<'_> {
     pub(crate) fn forget_claim(&mut self, id: &ClaimId, stable: Dot) -> Result<()> {
         let Some(mut claim) = self.get::<Claim>(&id.key(Table::EndedClaims))? else { return Ok(()) };
         let parent_id = id.place.directory;
-        let mut parent = self.directory(parent_id)?;
-        if let Some(parted) = parent.parted.filter(|parted| *parted > stable) {
+        if let Some(parted) = self.directory(parent_id)?.parted.filter(|parted| *parted > stable) {
             self.schedule(parted, Due::Claim(id.clone()));
             return Ok(());
         }
@@ -213,6 +212,7 @@ impl Pass<'_> {
         for table in [Table::Claims, Table::EndedClaims] {
             self.keep_outcome(&claim, table, &union)?;
         }
+        let mut parent = self.directory(parent_id)?;
         if !parent.removals.is_empty() {
             parent.forgotten_end =
                 parent.forgotten_end.iter().chain(claim.first_end()).max_by_key(|end| end.dot).cloned();
@@ -258,6 +258,24 @@ impl Pass<'_> {
         Ok(self.union_of(id)?.into_iter().chain(directory.partners()).chain([id]).collect())
     }
 
+    fn save_outcome(&mut self, ended: &Claim, other: &Claim) -> Result<()> {
+        self.put(&other.key(), other);
+        let id = ended.id.place.directory;
+        self.alter_directory(id, |directory| directory.is_remembered |= other.id.place.directory != id)
+    }
+
+    /// Marks the names in a union on which a forgotten claim has an effect.
+    pub(crate) fn note_outcomes(&mut self, host: InodeId) -> Result<()> {
+        for directory in self.directory(host)?.hosted {
+            for claim in self.all::<Claim>(Table::Claims.of(directory))? {
+                if !claim.displaced_in.is_empty() || !claim.blocked.is_empty() {
+                    self.pending.names.insert(claim.id.place);
+                }
+            }
+        }
+        Ok(())
+    }
+
     fn keep_outcome(&mut self, ended: &Claim, table: Table, union: &BTreeSet<InodeId>) -> Result<()> {
         let name = &ended.id.place.name;
         for directory in union {
@@ -266,14 +284,14 @@ impl Pass<'_> {
                 .collect::<Result<Vec<_>>>()?;
             for mut other in earlier.into_iter().filter(|other| ended.displaces(&other.id)) {
                 other.displaced_in.insert(ended.id.place.directory);
-                self.put(&other.key(), &other);
+                self.save_outcome(ended, &other)?;
             }
         }
         for plain in self.plain_names(table, union, name)? {
             for mut other in self.claims_in(table, union, &plain)? {
                 if ended.blocks(&other.id) && self.may_be_named(&other.id, name) {
                     other.blocked.insert(ended.id.place.clone());
-                    self.put(&other.key(), &other);
+                    self.save_outcome(ended, &other)?;
                 }
             }
         }

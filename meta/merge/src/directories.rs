@@ -39,6 +39,8 @@ pub(crate) struct Directory {
     pub(crate) absorbed: BTreeSet<InodeId>,
     /// The latest change that split its union. A concurrent change may restore the union.
     pub(crate) parted: Option<Dot>,
+    /// Whether a claim in another directory remembers a forgotten one in this.
+    pub(crate) is_remembered: bool,
     /// The latest move into its subtree.
     pub(crate) above_target: Option<Dot>,
     /// Until this change is stable, something may appear in it that has no claim yet, such as a conflict copy.
@@ -47,7 +49,7 @@ pub(crate) struct Directory {
 
 fields!(struct Directory {
     created, first_permissions, last_permissions, uses, removals, emptied, forgotten_end, host, hosted, absorbed,
-    parted, above_target, needed
+    parted, is_remembered, above_target, needed
 });
 
 impl Directory {

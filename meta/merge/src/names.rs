@@ -146,13 +146,16 @@ impl Pass<'_> {
 
     /// Moves a directory to another union. Its names are decided again in both.
     pub(crate) fn set_host(&mut self, id: InodeId, host: Option<InodeId>) -> Result<()> {
-        let before = self.directory(id)?.host;
+        let Directory { host: before, is_remembered, .. } = self.directory(id)?;
         if before == host {
             return Ok(());
         }
         self.note_altered(id, before)?;
         for other in before.into_iter().chain(host).filter(|other| *other != id) {
             self.pending.permissions.insert(other);
+            if is_remembered {
+                self.note_outcomes(other)?;
+            }
         }
         let mut affected = self.union_of(id)?;
         if affected.len() > 1 {
