@@ -60,7 +60,7 @@ struct Voters<'a> {
 
 pub fn play(rng: &mut ChaCha8Rng, log: StepLog<'_>) -> Checked {
     let replicas = Replica::federate(Mode::Strong, *rng.pick(&[3, 3, 5]))?;
-    let weights = [10, *rng.pick(&[10, 40]), 60, *rng.pick(&[1, 4]), 2, 2];
+    let weights = [10, *rng.pick(&[15, 40]), 90, *rng.pick(&[2, 8]), 1, 2];
     let mut order = Vec::from_iter(0..replicas.len());
     let mut all = Voters {
         rng,
@@ -141,7 +141,7 @@ impl Voters<'_> {
         }
         match self.voters[home].replica.changes_for(&progress) {
             Ok(mut batch) => {
-                batch.changes.truncate(*self.rng.pick(&[1, 1_000]));
+                batch.changes.truncate(*self.rng.pick(&[1, 1, 1_000]));
                 self.send(home, puller, Body::Changes(batch));
                 self.send_progress(home, puller);
                 Ok(())
@@ -220,7 +220,7 @@ impl Voters<'_> {
             self.on_changed(candidate)?;
             let earlier = self.homes.insert(epoch.number, self.voters[candidate].history.clone());
             ensure!(earlier.is_none(), "epoch {} has two homes", epoch.number);
-            if self.rng.chance(400_000) {
+            if self.rng.chance(600_000) {
                 // Its takeover then reaches no other member.
                 self.cut_off = Some(candidate);
             }
