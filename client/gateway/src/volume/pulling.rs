@@ -154,6 +154,16 @@ async fn give_up(
         return Ok(());
     }
     let reason = format!("{} refuses to send changes: {error}", volume.gateway.view().name(source));
+    // A second gateway has entered under another ID during the last resync. Another resync loses nothing.
+    if !has_home && *error == VolumeError::NotMember && own.vector.get(own.member) == 0 {
+        let peer = volume.status_of(source).await?;
+        if member_in(&peer, status.region).is_some_and(|member| member != own.member)
+            && peer.progress.vector.covers(&own.vector)
+        {
+            volume.log("resyncs, because this region has entered twice");
+            return volume.set_phase(Phase::Joining).await.map(drop);
+        }
+    }
     if !has_home || matches!(error, VolumeError::Refused(_)) {
         return volume.stop(reason).await.map(drop);
     }

@@ -49,6 +49,10 @@ async fn attempt(volume: &Volume) -> Result<(), Failure> {
     }
     let wanted = volume.state().resync_source;
     let source = volume.find_source(&status, wanted).await?;
+    // Otherwise this would replace the member that another gateway has loaded meanwhile.
+    if volume.status().await?.progress.phase != Phase::Joining {
+        return Ok(());
+    }
     let member = kept_id(&status, &source).unwrap_or_else(|| MemberId(volume.gateway.random_id()));
     let image = volume.gateway.random_id();
     if plant!("image-before-add", false, true) {
