@@ -277,7 +277,7 @@ impl Monitor {
             if let NodeName::Server(number) = node
                 && self.lock().roles.leads(*group, number as usize - 1)
             {
-                mooseng_sim_machine::lock(&self.record.served).insert(*group, *index);
+                lock(&self.record.served).insert(*group, *index);
             }
         }
         if let Event::Recovered { group, waits: true, .. } = event {

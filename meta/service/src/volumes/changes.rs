@@ -6,8 +6,9 @@
 use super::{HELD_MAX, HOLD_MAX, Held, LedVolume};
 use crate::FileStateMachine;
 use crate::data::maps::Turn;
-use crate::request::{ChangeReply, PendingChange};
+use crate::request::{ChangeReply, ClientState, PendingChange};
 use crate::slots::handover::Handover;
+use futures::channel::oneshot;
 use mooseng_core::id::{InodeId, VolumeId};
 use mooseng_core::namespace::Op;
 use mooseng_core::time::Instant;
@@ -15,6 +16,10 @@ use mooseng_meta_raft::handle::Denied;
 use mooseng_meta_state::State;
 use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_meta_state::volumes::Availability;
+use std::time::Duration;
+
+/// A client that still waits asks again several times within this time.
+const CLAIM_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// What a client has invalidated for a forwarded change. It caches none of that before the reply.
 pub(super) struct DroppedInodes {
@@ -122,6 +127,22 @@ impl FileStateMachine {
             led.dropped.entry(request).or_insert_with(dropped);
         }
         led.changes.push(Held { call, until: self.group.now() + HOLD_MAX });
+    }
+
+    /// Moves a reply from the outbox to the cached ones if its client has given up. It would keep the volume from moving.
+    pub(super) fn claim_overdue_reply(&mut self, volume: VolumeId) {
+        let now = self.group.now();
+        let Some(led) = self.volumes.led.get_mut(&volume) else { return };
+        let Some(kind) = self.group.state.first_unclaimed_reply(volume) else { return };
+        let Some(request) = kind.request() else { return };
+        led.unclaimed.take_if(|held| held.call != request);
+        let held = led.unclaimed.get_or_insert(Held { call: request, until: now + CLAIM_WAIT_MAX });
+        if now >= held.until {
+            let slot_moves = self.group.state.ownership(volume.slot()).moves();
+            let client = ClientState { slot_moves, uncertain: true, ..ClientState::default() };
+            let (reply, _) = oneshot::channel();
+            self.on_proposal(PendingChange { kind, client, open: None, reply }, Turn::Arrived);
+        }
     }
 
     pub(super) fn resume_held_changes(&mut self, volume: VolumeId) {

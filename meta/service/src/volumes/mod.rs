@@ -59,6 +59,8 @@ struct LedVolume {
     changes: Vec<Held<PendingChange>>,
     reads: Vec<Held<PendingRead>>,
     dropped: BTreeMap<RequestId, DroppedInodes>,
+    /// The first request of the outbox, if it has its reply.
+    unclaimed: Option<Held<RequestId>>,
     demands: Demands,
     /// Only for a cache.
     eviction: Option<Eviction>,
@@ -97,6 +99,7 @@ impl LedVolumes {
                 || !led.demands.is_empty()
                 || led.eviction.as_ref().is_some_and(|eviction| eviction.excess(state, *volume) > 0)
                 || state.volume_has_work(*volume)
+                || state.has_outbox(volume.slot())
         })
     }
 
@@ -252,6 +255,7 @@ impl FileStateMachine {
             self.volumes.led.entry(volume).and_modify(|led| led.is_continuing = false);
             self.continue_volume(volume);
             self.evict_files(volume);
+            self.claim_overdue_reply(volume);
         }
     }
 }

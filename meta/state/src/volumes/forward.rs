@@ -13,7 +13,7 @@ use super::records::Table;
 use super::space::{gaps, in_a_row, span};
 use super::{Availability, View, Volume, malformed};
 use crate::apply::{ApplyContext, DataMode};
-use crate::command::{Plan, Reply};
+use crate::command::{CommandKind, Plan, Reply};
 use crate::sessions::{self, SessionRequest};
 use crate::{SliceState, State, data, fields};
 use bytes::Bytes;
@@ -416,6 +416,20 @@ impl State {
             _ if !merges(&member) => true,
             _ => view.reply(RequestId { region: member.region, session, sequence }).is_some(),
         })
+    }
+
+    /// The command with which a client would take the first reply out of a volume's outbox.
+    pub fn first_unclaimed_reply(&self, volume: VolumeId) -> Option<CommandKind> {
+        let view = self.view(volume);
+        let (_, Outgoing { forwarded, op }) = view.scan::<Outgoing>(Table::Outbox, &[], 0).next()?;
+        let RequestId { session, sequence, .. } = forwarded.request;
+        let ForwardedCall::Op { caller, .. } = forwarded.call else { return None };
+        let op = decode_op(&op).ok()?;
+        let plan = Some(Box::new(Plan { recalled: view.cached_inodes_of(&op), ..Plan::default() }));
+        let low_water = forwarded.low_water;
+        let kind = CommandKind::Mutate { session, sequence, low_water, slot: op.slot(), op, caller, plan };
+        (merges(&self.volume_member(volume)?) && self.forward_stage(volume, session, sequence)?)
+            .then_some(kind)
     }
 
     /// The sequences of a session's requests in all outboxes.

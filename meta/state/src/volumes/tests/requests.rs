@@ -82,3 +82,16 @@ fn a_handle_of_replaced_contents_changes_nothing() {
     }
     assert_eq!(second.read(inode), b"originalo");
 }
+
+#[test]
+fn the_leader_can_end_a_request_in_the_place_of_its_client() {
+    let (mut home, mut other, _) = pair(Mode::Home, 1);
+    let op = mkdir(root(), "d");
+    other.request(MOUNT, first_sequence(), &op, Plan::default());
+    assert!(other.state.first_unclaimed_reply(volume()).is_none());
+    other.deliver(&mut home);
+    other.pull(&home);
+    let reply = other.apply(other.state.first_unclaimed_reply(volume()).unwrap());
+    assert!(!other.state.has_outbox(volume().slot()));
+    assert_eq!(other.request(MOUNT, first_sequence(), &op, Plan::default()), reply);
+}
