@@ -204,12 +204,14 @@ impl Observer {
     fn promise(&self, volume: Volume, seen: Seen) -> Judged {
         let inner = &mut *lock(&self.inner);
         let own = inner.volumes.get_mut(&volume.id).expect("the volume was created");
-        let mut causes = own.archive.find(|effect| seen.is_from(effect));
         let is_orphan = match seen {
-            Seen::Inode(_) if volume.mode != Mode::Strong => return Ok(()),
+            Seen::Inode(_) if volume.mode != Mode::Strong || own.promised.contains_key(&seen) => {
+                return Ok(());
+            }
             Seen::Inode(_) => false,
             Seen::SyncedWrite { file, .. } => inner.orphans.contains(&file),
         };
+        let mut causes = own.archive.find(|effect| seen.is_from(effect));
         if causes.is_empty() && !is_orphan {
             return Err((NO_LOST_WRITE, format!("{seen:?} has made no change")));
         }
