@@ -5,8 +5,8 @@ use crate::replica::{Replica, volume};
 use crate::{Checked, check_without_history, ensure, name};
 use mooseng_volume::{ByteRange, Mode, Place};
 
-/// A merge may hold its group for 50 ms. This assumes 0.4 µs for a record.
-pub const LONG_CUT_WORK_MAX: u64 = 125_000;
+/// A merge may hold its group for 50 ms. A record takes about 1.4 µs, with its share of the edits.
+pub const LONG_CUT_WORK_MAX: u64 = 35_000;
 
 /// What both sides of the cut do.
 #[derive(Clone, Copy, Debug)]
