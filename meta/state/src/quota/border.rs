@@ -295,6 +295,7 @@ impl State {
             batch.differences.iter().for_each(|(directory, amount)| self.add_difference(*directory, *amount));
             let mut receipt = Receipt { number: batch.number, ..Receipt::default() };
             for claim in &batch.claims {
+                self.learn_of_quotas();
                 let granted = self.grant_allowance(*claim, restrictions, time, &mut shortages);
                 receipt.grants.extend(granted.map(|allowance| (claim.purpose, allowance)));
             }

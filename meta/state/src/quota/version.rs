@@ -42,6 +42,14 @@ impl State {
         }
     }
 
+    /// A claim can arrive before the version of the cluster's first quota. A group that knows of no quota would grant a
+    /// huge allowance, which stops all growth below that quota until it is returned.
+    pub(super) fn learn_of_quotas(&mut self) {
+        if self.quota_version.is_empty() {
+            self.quota_version.insert(GroupId::ROOT, QuotaVersion::default());
+        }
+    }
+
     pub(super) fn outdate_allowances(&mut self) {
         if self.group() == GroupId::ROOT {
             return self.learn_quota_version(self.quota_version().saturating_add(1));

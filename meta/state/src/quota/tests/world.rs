@@ -76,7 +76,7 @@ fn index(group: GroupId) -> usize {
 }
 
 impl World {
-    pub(super) fn new() -> Self {
+    pub(super) fn without_quotas() -> Self {
         let mut states =
             Vec::from_iter((1..=3).map(|group| State::of_group(StateConfig::default(), GroupId(group), 3)));
         states.iter_mut().for_each(|state| _ = sessions::open(state, [1; 16], false, &mut Vec::new()));
@@ -86,15 +86,23 @@ impl World {
                 world.finish(mkdir(world.directories[parent], &number.to_string()), group).unwrap();
             world.directories.push(directory);
         }
+        world
+    }
+
+    pub(super) fn new() -> Self {
+        let mut world = Self::without_quotas();
         for (directory, hard) in QUOTAS {
-            let directory = world.directories[directory];
-            let [bytes, inodes] = hard.map(|hard| Limit { soft: None, hard: Some(hard) });
-            let limits = QuotaLimits { bytes, inodes, ..QuotaLimits::default() };
-            world.finish(Op::SetQuota { directory, limits }, 0).unwrap();
-            world.limits.insert(directory, hard);
+            world.set_quota(world.directories[directory], hard);
         }
         world.rest().unwrap();
         world
+    }
+
+    pub(super) fn set_quota(&mut self, directory: InodeId, hard: [u64; 2]) {
+        let [bytes, inodes] = hard.map(|hard| Limit { soft: None, hard: Some(hard) });
+        let limits = QuotaLimits { bytes, inodes, ..QuotaLimits::default() };
+        self.finish(Op::SetQuota { directory, limits }, 0).unwrap();
+        self.limits.insert(directory, hard);
     }
 
     pub(super) fn names(&self) -> Names {
