@@ -199,16 +199,21 @@ impl State {
         time: WallTime,
     ) -> Result<Allowance, Option<Shortage>> {
         let needed = wanted + Resources::SHARE;
+        let places = self.places_over(directory);
         let ceiling = self.ceiling(directory, time).map_err(|border| {
-            let wanted = if within.is_some() { Resources::SHARE } else { needed };
-            Shortage::Claims(vec![Claim::for_growth(border, wanted)])
+            // A quota of this group may refuse a rename or change its purpose, so the ceiling must come first.
+            let claim = if within.is_some() && places != [border] {
+                Claim::for_growth(border, Resources::SHARE)
+            } else {
+                Claim { purpose: Purpose { directory: border, within }, wanted: needed }
+            };
+            Shortage::Claims(vec![claim])
         })?;
         let (inner, common) =
             ceiling.split_at(ceiling.iter().take_while(|quota| Some(quota.directory) != within).count());
         if inner.iter().any(|quota| quota.forbids(wanted)) {
             return Err(None);
         }
-        let places = self.places_over(directory);
         let demand = Demand {
             places: places.iter().map(|place| (*place, needed)).collect(),
             common: common.iter().map(|quota| quota.directory).collect(),
