@@ -98,6 +98,10 @@ impl Claim {
         Self { purpose: Purpose { directory, within: None }, wanted }
     }
 
+    pub(super) fn within_root(directory: InodeId, wanted: Resources) -> Self {
+        Self { purpose: Purpose { directory, within: Some(InodeId::ROOT) }, wanted }
+    }
+
     pub fn directory(&self) -> InodeId {
         self.purpose.directory
     }

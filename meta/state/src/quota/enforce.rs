@@ -132,12 +132,12 @@ impl State {
         net: Resources,
         time: WallTime,
     ) -> Result<(), Refusal> {
-        let mut claims = Vec::new();
+        let mut unknown = Vec::new();
         let mut quotas = Vec::new();
         let mut sums: BTreeMap<InodeId, Resources> = BTreeMap::new();
         for &(place, gain) in places {
             let Some(ceiling) = self.quotas_at(place, time) else {
-                claims.push(Claim::for_growth(place, gain.bound().positive().at_most(net)));
+                unknown.push((place, gain.bound().positive()));
                 continue;
             };
             for quota in ceiling {
@@ -146,9 +146,18 @@ impl State {
                 quotas.push(quota);
             }
         }
-        if !claims.is_empty() {
-            claims.truncate(CLAIMS_MAX);
-            return self.wait_for(Shortage::Claims(claims));
+        if !unknown.is_empty() {
+            // If one parent of a rename is only below the root's quota, both share exactly that one. So a single claim
+            // can bring the ceiling and the allowance.
+            let is_within_root = !net.grows() && sums.keys().eq([&InodeId::ROOT]);
+            let claims = unknown.into_iter().take(CLAIMS_MAX).map(|(border, gain)| {
+                if is_within_root && gain.grows() {
+                    Claim::within_root(border, gain)
+                } else {
+                    Claim::for_growth(border, gain.at_most(net))
+                }
+            });
+            return self.wait_for(Shortage::Claims(claims.collect()));
         }
         quotas.truncate(plant!("outer-quota-ignored", usize::MAX, 1));
         if quotas.iter().any(|quota| quota.forbids(sums[&quota.directory])) {
