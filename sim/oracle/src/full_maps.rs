@@ -55,7 +55,7 @@ impl FullMaps {
 
 /// Did `waiter` need the end of `blocker` to get a sequence number? A change in the history keeps its number through
 /// all retries, unlike that of a mount.
-fn blocks(blocker: &Operation, waiter: &Operation, history: &History, window: u64) -> bool {
+pub(super) fn blocks(blocker: &Operation, waiter: &Operation, history: &History, window: u64) -> bool {
     let Some(RequestId { session, sequence }) = blocker.request else { return false };
     let last = RequestId { session, sequence: sequence + window - 1 };
     let is_outside = match waiter.request {

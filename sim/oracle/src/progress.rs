@@ -2,7 +2,7 @@
 //! serves, and all replicas reach the same index. A change may wait or fail while the memory for file maps is
 //! full. The call through which a client learns of its eviction fails, too.
 
-use super::full_maps::FullMaps;
+use super::full_maps::{FullMaps, blocks};
 use crate::history::{Ending, History, Operation};
 use crate::{Fact, FinalState, Observation, Oracle, Promise, Violation, seconds};
 use mooseng_core::id::{InodeId, SessionId};
@@ -62,6 +62,15 @@ impl Progress {
             && history.operations().iter().any(|other| other.called <= ended && may_set_inner_quota(other))
     }
 
+    /// Has such a rename kept this change out of the session's window?
+    fn waits_behind_rename(&self, operation: &Operation, history: &History) -> bool {
+        history.operations().iter().any(|other| {
+            other.answered().is_none()
+                && other.ended().is_some_and(|at| self.is_given_up_early(other, at, history))
+                && blocks(other, operation, history, self.window)
+        })
+    }
+
     fn stuck(&self, operation: &Operation, healed: Instant, end: &FinalState<'_>) -> Option<String> {
         let delayed = self.maps.delayed_last(operation, end.history, self.window);
         let waits_from = operation.called.max(healed).max(delayed.unwrap_or(healed));
@@ -81,7 +90,8 @@ impl Progress {
             }
             Ending::Unknown { at } if self.meets_eviction(operation, at) => None,
             Ending::NotExecuted { at } | Ending::Unknown { at }
-                if self.is_given_up_early(operation, at, end.history) =>
+                if self.is_given_up_early(operation, at, end.history)
+                    || self.waits_behind_rename(operation, end.history) =>
             {
                 None
             }
