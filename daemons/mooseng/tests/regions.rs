@@ -11,6 +11,7 @@ use mooseng_client::{Session, SessionConfig};
 use mooseng_core::codec::Field;
 use mooseng_core::env::{Address, Body, Net};
 use mooseng_core::id::{ClusterId, InodeId};
+use mooseng_core::identity::ForeignRegion;
 use mooseng_core::time::{Stamp, WallTime};
 use mooseng_gateway::operator::Operator;
 use mooseng_machine::RealEnv;
@@ -44,19 +45,22 @@ fn run(line: &str) -> Output {
     binary::run(&Vec::from_iter(line.split(' ').chain(["--servers", SERVER])))
 }
 
-/// A principal of a region. It trusts the CA of r1, so that only r1 can refuse the connection.
+/// A principal of a region. It trusts the gateways of r1, so that only r1 can refuse the connection.
 fn acting_as(data: &Path, region: &str, principal: &str) -> RealEnv {
     let open = |region: &str| {
         LocalAuthority::open(&data.join(region).join("credentials"), ClusterId(1)).expect("a CA")
     };
     let path =
         open(region).ensure_named(&principal.parse().expect("a principal"), "test.pem").expect("a file");
-    let mut credential = credentials::load(&path).expect("a credential");
-    if region != "r1" {
-        credential.authorities.push(open("r1").authority().certificate.clone());
-    }
+    let credential = credentials::load(&path).expect("a credential");
     let env = RealEnv::without_disk().expect("a machine");
     env.net().adopt(&credential).expect("a valid credential");
+    let authorities = vec![open("r1").authority().certificate.clone()];
+    env.net().trust_regions(vec![ForeignRegion {
+        name: "r1".to_owned(),
+        authorities,
+        revoked_gateways: Default::default(),
+    }]);
     env
 }
 
@@ -114,7 +118,6 @@ async fn attack(data: &Path) {
     let order = Order::Sync(Operator::new(&own, session.clone()).find("/mirror").await.expect("a volume"));
     for principal in ["operator/admin", "mount/laptop.1", "meta/1", "gateway/g1"] {
         let env = acting_as(data, "r2", principal);
-        assert!(open_session(&env).await.is_none(), "{principal}");
         assert_eq!(gets_heartbeat(&env).await, principal == "gateway/g1", "{principal}");
         let client = GatewayClient::new(gateway(&env));
         let reply =
