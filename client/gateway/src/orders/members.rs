@@ -139,6 +139,10 @@ pub(super) async fn remove(volume: &Volume, region: RegionId, is_forced: bool) -
 
 fn refuse_home(own: &MemberStatus, region: RegionId) -> Result<(), Failure> {
     if own.mode != Mode::Convergent && own.progress.promised.home == region {
+        // `promote` may end before this member hears of the takeover.
+        if own.successor.is_some() {
+            return Err(Failure::unavailable("the next home has not taken over yet"));
+        }
         return Err(Failure::refused("the region is the home; run `mooseng volume promote` in another one"));
     }
     Ok(())
