@@ -2,7 +2,7 @@
 
 use super::region::{Region, node};
 use super::{
-    CONVERGES, FULL_MEMBER, Judged, NO_LOST_WRITE, Regions, SMALL_BACKLOG_BYTES, Volume, WAIT_MAX,
+    CONVERGES, FULL_MEMBER, Judged, NO_LOST_WRITE, Regions, SAFE, SMALL_BACKLOG_BYTES, Volume, WAIT_MAX,
     eventually, path_of, users,
 };
 use crate::ClusterRun;
@@ -17,7 +17,7 @@ use mooseng_net::rpc::Channels;
 use mooseng_sim_machine::Fault;
 use mooseng_sim_plan::NodeRole;
 use mooseng_storage::Identity;
-use mooseng_volume::{Mode, Order, TableEdit};
+use mooseng_volume::{Mode, Order, Phase, TableEdit};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -166,6 +166,10 @@ impl Regions {
         self.start_users(run, end);
         run.run_for(WRITING / 3);
         for volume in &self.volumes {
+            eventually(run, |_| match self.observer.status(lost.site, volume.id)?.progress.phase {
+                Phase::Restored => Ok(()),
+                phase => Err((SAFE, format!("a restored member of {:?} is {phase:?}", volume.id))),
+            })?;
             lost.order(run, Order::Resync { volume: volume.id, source: None })?;
         }
         self.check_at_rest(run)
