@@ -114,6 +114,9 @@ impl Volume<'_> {
                 let is_unwanted =
                     |space: &Space| purpose == Purpose::Drop || !matches!(space, Space::Previous(_));
                 let Some(space) = self.view().first_held_space().filter(is_unwanted) else {
+                    if purpose == Purpose::Drop {
+                        self.raise_counter_above_versions();
+                    }
                     return Ok(steps);
                 };
                 self.release_run(space);
@@ -210,6 +213,18 @@ impl Volume<'_> {
             IdKind::File => steps.push(Step::Clear { purpose, step: ClearStep::File(inode) }),
         }
         steps
+    }
+
+    /// Mounts remember the versions and replacements of files, which return if the region joins again. Only the slot's
+    /// counter outlasts a drop, so the next member counts on from there.
+    fn raise_counter_above_versions(&mut self) {
+        let view = self.view();
+        let root = view.inode(self.id.root()).map_or(0, |root| root.version() + 1);
+        let highest =
+            root.max(view.number(Number::FirstInodeVersion)).max(view.number(Number::ReplacementsMax));
+        if let Some(id) = InodeId::new(self.region.get(), IdKind::File, self.id.slot(), highest) {
+            self.skip_past(id);
+        }
     }
 
     fn finish_clearing(&mut self, purpose: Purpose) {

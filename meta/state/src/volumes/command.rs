@@ -118,7 +118,15 @@ fn create(state: &mut State, time: WallTime, new: &NewMember) -> Result<(), Volu
         state.inodes.change(&inode, |record| record.set_class(new.class));
     }
     let member = Member::new(new);
-    member.save(&mut Volume::new(state, &member, time));
+    let counter = state.counters.get(&root.slot().get()).map(|counter| counter.0);
+    let mut volume = Volume::new(state, &member, time);
+    // An earlier member has left it above all that mounts may remember.
+    if let Some(counter) = counter {
+        volume.set_number(Number::FirstInodeVersion, counter);
+        volume.set_number(Number::ReplacementsMax, counter);
+        volume.state.inodes.change(&root, |record| record.raise_version(counter));
+    }
+    member.save(&mut volume);
     Ok(())
 }
 

@@ -8,6 +8,7 @@ use crate::fixtures::slots::{log, move_slots, prepare, second_group};
 use crate::fixtures::{apply_next, name};
 use crate::volumes::{Availability, VolumeImage, VolumeStep};
 use crate::{SlotSet, check};
+use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Op};
 use mooseng_core::plant::with_bug;
 use mooseng_core::time::WallTime;
@@ -227,4 +228,18 @@ fn a_slot_is_not_released_without_its_last_merge() {
     };
     assert!(!is_released());
     assert!(with_bug("release-ignores-merges", is_released));
+}
+
+#[test]
+fn versions_keep_rising_when_a_region_leaves_and_joins_again() {
+    let (mut first, mut second, file) = pair(Mode::Home, 1);
+    first.write(file, 0, b"O");
+    first.sync(&mut second);
+    let before = second.state.attr(file).unwrap();
+    second.order(MemberCommand::SetPhase(Phase::Dropped));
+    second.run(&Op::Rmdir { parent: InodeId::ROOT, name: name("shared") }).unwrap();
+    let mut second = Region::in_state(second.state, 1, Mode::Home);
+    second.load_from(&mut first);
+    let after = second.state.attr(file).unwrap();
+    assert!(after.version > before.version && after.replacements > before.replacements);
 }

@@ -40,6 +40,10 @@ pub(super) struct Region {
 impl Region {
     /// Region 0 has the first member, and region 2 a cache. The volume is `/shared`.
     pub(super) fn new(number: u8, mode: Mode) -> Self {
+        Self::in_state(with_file().0, number, mode)
+    }
+
+    pub(super) fn in_state(state: State, number: u8, mode: Mode) -> Self {
         let peer = Peer {
             region: RegionId::new(number).unwrap(),
             region_name: format!("r{number}"),
@@ -64,11 +68,11 @@ impl Region {
             },
             is_first: number == 0,
         };
-        let mut region = Self { state: with_file().0, peer };
+        let mut region = Self { state, peer };
         region.apply(CommandKind::OpenSession { nonce: [2; 16], caches: false });
         region.command(VolumeCommand::Create(Box::new(new))).unwrap();
         let plan = Plan { new_inode: Some(root()), ..Plan::default() };
-        region.request(MOUNT, 1_000, &mkdir(InodeId::ROOT, "shared"), plan);
+        region.request(MOUNT, region.next_sequence(), &mkdir(InodeId::ROOT, "shared"), plan);
         assert_eq!(region.state.recorded_parent(root()), Some(InodeId::ROOT));
         region
     }
