@@ -94,7 +94,8 @@ pub(crate) async fn answer(
         work.status.progress.vector.latest().any(|last| last.member != puller.member && !after.has(last))
     };
     let is_idle = number > 0 && timeout(volume.env(), WAIT_MAX, volume.work_where(has_news)).await.is_err();
-    let work = volume.any_work().await;
+    // After a drop, no further work would end a wait.
+    let work = volume.work().ok_or(VolumeError::Busy)?;
     let own = &work.status.progress;
     if !takes_part(own) || (work.status.mode != Mode::Convergent && !is_established(own)) {
         return Err(VolumeError::Busy.into());
