@@ -341,6 +341,20 @@ impl State {
         }
     }
 
+    /// Adds to a directory what has reached it while it was a border. Rounds skip locked directories, so the attempts
+    /// of a rename could otherwise hold back the returned allowances for which it waits.
+    pub(super) fn take_back_unsent(&mut self, directory: InodeId) {
+        let slot = directory.slot();
+        // A returned share must not overtake what its allowance has paid for.
+        let is_sent = self.batches.get(&slot).is_some_and(|batch| batch.differences.contains_key(&directory));
+        if !is_sent
+            && !self.is_border(directory)
+            && let Some(unsent) = self.unsent.remove(&(slot, directory))
+        {
+            self.add_difference(directory, unsent.0);
+        }
+    }
+
     /// What has reached a border, but is not in its last ceiling.
     pub(super) fn unconfirmed(&self, border: InodeId) -> Amount {
         let slot = border.slot();

@@ -189,6 +189,7 @@ impl State {
             self.names_by_place.remove(&(inode, place));
         }
         if self.recorded_parent(inode).is_some() || self.recounts.get(&inode).is_some() {
+            self.take_back_unsent(inode);
             self.before_border_change();
         }
     }
