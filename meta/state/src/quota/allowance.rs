@@ -79,6 +79,8 @@ pub(super) struct Demand {
     /// The quotas over both parents of a rename. They gain only `net`.
     pub(super) common: BTreeSet<InodeId>,
     pub(super) net: Resources,
+    /// It is for a rename that adds nothing to the root directory's total.
+    pub(super) only_moves: bool,
 }
 
 fields!(struct Purpose { directory, within });
@@ -98,6 +100,7 @@ impl Claim {
         Self { purpose: Purpose { directory, within: None }, wanted }
     }
 
+    /// All quotas but the root's limit this allowance. So it serves a rename whichever quotas its parents share.
     pub(super) fn within_root(directory: InodeId, wanted: Resources) -> Self {
         Self { purpose: Purpose { directory, within: Some(InodeId::ROOT) }, wanted }
     }
@@ -159,9 +162,20 @@ impl State {
             }
         }
         price.retain(|claim| claim.wanted.grows());
+        if demand.only_moves {
+            // Without net growth, each border has one claim. So no allowance pays twice.
+            price.iter_mut().for_each(|claim| *claim = self.payer_of_move(*claim));
+        }
         let missing =
             Vec::from_iter(price.iter().copied().filter(|claim| !self.is_satisfied(claim)).take(CLAIMS_MAX));
         if missing.is_empty() { Ok(price) } else { Err(Shortage::Claims(missing)) }
+    }
+
+    /// A rename may use any allowance that all the quotas which it enters have limited.
+    fn payer_of_move(&self, claim: Claim) -> Claim {
+        let Claim { purpose: Purpose { directory, .. }, wanted } = claim;
+        let payers = [claim, Claim::within_root(directory, wanted), Claim::for_growth(directory, wanted)];
+        payers.into_iter().find(|payer| self.is_satisfied(payer)).unwrap_or(claim)
     }
 
     pub(super) fn pay(&mut self, price: &[Claim]) {
@@ -205,9 +219,9 @@ impl State {
         let needed = wanted + Resources::SHARE;
         let places = self.places_over(directory);
         let ceiling = self.ceiling(directory, time).map_err(|border| {
-            // A quota of this group may refuse a rename or change its purpose, so the ceiling must come first.
+            // A quota of this group may be the one that the rename stays within. The groups above do not know it.
             let claim = if within.is_some() && places != [border] {
-                Claim::for_growth(border, Resources::SHARE)
+                Claim::within_root(border, needed)
             } else {
                 Claim { purpose: Purpose { directory: border, within }, wanted: needed }
             };
@@ -222,6 +236,7 @@ impl State {
             places: places.iter().map(|place| (*place, needed)).collect(),
             common: common.iter().map(|quota| quota.directory).collect(),
             net: Resources::default(),
+            only_moves: within.is_some(),
         };
         let price = self.price(&demand, time)?;
         for &place in places.iter().filter(|place| !self.is_border(**place)) {

@@ -100,6 +100,7 @@ impl State {
         self.cache_use(places.iter().map(|(place, _)| *place));
         let net = gains.iter().fold(Resources::default(), |sum, (_, gain)| sum + gain.bound()).positive();
         self.check_use(&places, net, time)?;
+        let only_moves = crossing.is_some() && !net.grows();
         let mut common = BTreeSet::new();
         if let Some(Crossing { parents, shared_out }) = crossing {
             let [first, second] = parents.map(|parent| {
@@ -118,7 +119,7 @@ impl State {
             common = &first & &second;
         }
         let places = places.into_iter().map(|(place, gain)| (place, gain.bound().positive())).collect();
-        match self.price(&Demand { places, common, net }, time) {
+        match self.price(&Demand { places, common, net, only_moves }, time) {
             Ok(price) => self.pay(&price),
             Err(shortage) => self.wait_for(shortage)?,
         }
@@ -147,14 +148,12 @@ impl State {
             }
         }
         if !unknown.is_empty() {
-            // If one parent of a rename is only below the root's quota, both share exactly that one. So a single claim
-            // can bring the ceiling and the allowance.
-            let is_within_root = !net.grows() && sums.keys().eq([&InodeId::ROOT]);
+            // One claim brings both the ceiling and the allowance, unless a rename stays within a full quota.
             let claims = unknown.into_iter().take(CLAIMS_MAX).map(|(border, gain)| {
-                if is_within_root && gain.grows() {
-                    Claim::within_root(border, gain)
-                } else {
+                if net.grows() {
                     Claim::for_growth(border, gain.at_most(net))
+                } else {
+                    Claim::within_root(border, gain)
                 }
             });
             return self.wait_for(Shortage::Claims(claims.collect()));
