@@ -21,6 +21,8 @@ use std::time::Duration;
 const WAIT_MAX: Duration = Duration::from_millis(150);
 /// The least time from a second claim to the next. It doubles with each further one.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
+/// Max attempts of a claim that takes longer than [`WAIT_MAX`].
+const SLOW_ATTEMPTS_MAX: u32 = 3;
 /// For how long grants are restricted after a change had to wait for them. It outlasts a client's backoff.
 const RESTRICTED_FOR: Duration = Duration::from_secs(3);
 /// A rename's restriction is shorter by a random time up to this.
@@ -185,7 +187,7 @@ impl MetaServer {
                 let end = table.in_flight.entry(key).or_insert_with(|| {
                     let (running, end) = oneshot::channel();
                     self.env.spawn("allowance claimed", async move {
-                        let _ = server.claim(group, claims).await;
+                        let _ = server.pursue(group, claims).await;
                         server.tables(group).claims().in_flight.remove(&key);
                         drop(running);
                     });
@@ -211,6 +213,24 @@ impl MetaServer {
             self.start_rounds(0, version).await;
         }
         Some(())
+    }
+
+    /// A group answers without a grant if its own claim takes too long. By then the change has stopped waiting here, so
+    /// nothing else would fetch the allowance before its next attempt has failed, too.
+    async fn pursue(self: &Arc<Self>, group: GroupId, mut claims: Vec<Claim>) -> Result<(), Status> {
+        for _ in 0..SLOW_ATTEMPTS_MAX {
+            let start = self.env.clock().now();
+            self.claim(group, claims.clone()).await?;
+            if self.env.clock().now().since(start) < WAIT_MAX {
+                break;
+            }
+            let state = self.led_state(group).await?;
+            claims.retain(|claim| !state.is_answered(claim));
+            if claims.is_empty() {
+                break;
+            }
+        }
+        Ok(())
     }
 
     async fn claim(self: &Arc<Self>, group: GroupId, mut claims: Vec<Claim>) -> Result<(), Status> {
