@@ -129,7 +129,9 @@ fn unknown_inode_ids_are_stale() {
             Op::SetAttr { inode, change: AttrChange::default() },
         ];
         for op in ops {
-            assert_eq!(shard.run(1, op), Err(Refusal::Stale));
+            // The ids alone show the border of a volume.
+            let crosses = inode.volume().is_some() && matches!(op, Op::Link { .. });
+            assert_eq!(shard.run(1, op), Err(if crosses { Refusal::CrossesVolumes } else { Refusal::Stale }));
         }
         let queries = [
             Query::GetAttr { inode },
