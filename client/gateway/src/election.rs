@@ -1,6 +1,6 @@
 //! The timing of a strong volume's elections. Pure. The rules that make them safe are in each member's log.
 
-use crate::members::{Observations, acts_as_home};
+use crate::members::{Observations, acts_as_home, takes_part};
 use mooseng_core::id::RegionId;
 use mooseng_core::time::Instant;
 use mooseng_volume::{Epoch, MemberId, MemberStatus, Phase, Position};
@@ -83,6 +83,15 @@ pub(crate) fn is_working_home(status: &MemberStatus) -> bool {
     status.is_home && acts_as_home(status.region, &status.progress) && status.successor.is_none()
 }
 
+/// Whether a voter that has forgotten its votes can rule out a later home. `others` are the further voters that reply.
+pub(crate) fn is_confirmed_home(home: &MemberStatus, others: &[MemberStatus]) -> bool {
+    let count = voters(home).len();
+    let confirming = || others.iter().filter(|other| other.progress.promised <= home.progress.promised);
+    // A voter that takes no part may be restored, too. It counts only if no voter is left that could know more.
+    let remembering = 1 + confirming().filter(|other| takes_part(&other.progress)).count();
+    2 * remembering > count || confirming().count() + 2 == count
+}
+
 pub(crate) fn failover_after(status: &MemberStatus) -> Duration {
     Duration::from_millis(status.settings.failover_after_ms)
 }
@@ -111,7 +120,7 @@ pub(crate) fn claimed_position(status: &MemberStatus) -> Position {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::members::tests::{at, heard, region, status};
+    use crate::members::tests::{at, heard, member, region, status};
     use mooseng_volume::Mode;
 
     #[test]
@@ -138,6 +147,24 @@ mod tests {
         voter.progress.promised = Epoch { number: 5, home: region(1) };
         assert!(!is_due(1_100, &voter) && is_due(1_400, &voter));
         assert_eq!(next_epoch(&home, &heard(at(0), &[&voter])).number, 6);
+    }
+
+    #[test]
+    fn a_restored_voter_needs_a_majority_without_itself_or_all_others() {
+        let is_confirmed = |count: u8, others: &[&MemberStatus]| {
+            let mut home = status(Mode::Strong, 0);
+            let peer = home.members[&member(0)].clone();
+            home.members = (0..count).map(|number| (member(number), peer.clone())).collect();
+            is_confirmed_home(&home, &Vec::from_iter(others.iter().copied().cloned()))
+        };
+        let [active, mut restored, mut later] = [1, 2, 3].map(|number| status(Mode::Strong, number));
+        restored.progress.phase = Phase::Restored;
+        later.progress.promised.number = 2;
+        assert!(is_confirmed(2, &[]));
+        assert!(is_confirmed(3, &[&active]) && is_confirmed(3, &[&restored]));
+        assert!(!is_confirmed(3, &[]) && !is_confirmed(3, &[&later]));
+        assert!(!is_confirmed(4, &[&active]), "a deposed home may have added the fourth voter");
+        assert!(is_confirmed(5, &[&active, &active]) && !is_confirmed(5, &[&active, &restored]));
     }
 
     #[test]

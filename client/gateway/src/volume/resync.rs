@@ -1,16 +1,17 @@
 //! The first steps of a resync: the member enters the volume at a source, and loads its image. `filling` follows.
 
 use super::{PAUSE, Volume};
-use crate::election::is_working_home;
+use crate::election::{is_confirmed_home, is_working_home, voters};
 use crate::failure::Failure;
 use crate::link::Lane;
 use bytes::Bytes;
-use futures::future::try_join;
+use futures::future::{join_all, try_join};
 use mooseng_core::env::sleep;
 use mooseng_core::id::RegionId;
 use mooseng_core::plant;
 use mooseng_volume::{
-    MemberId, MemberStatus, Mode, PeerCall, PeerReply, Phase, VolumeCommand, VolumeError, VolumeReply,
+    Ballot, Epoch, MemberCommand, MemberId, MemberStatus, Mode, PeerCall, PeerReply, Phase, VolumeCommand,
+    VolumeError, VolumeReply,
 };
 use std::time::Duration;
 
@@ -109,12 +110,41 @@ impl Volume {
         });
         for link in links {
             match self.status_of(link.region).await {
-                Ok(peer) if can_be_source(own, &peer) => return Ok(peer),
+                Ok(peer) if can_be_source(own, &peer) => match self.confirm_source(own, &peer).await {
+                    Ok(()) => return Ok(peer),
+                    Err(failure) => why = failure,
+                },
                 Ok(_) | Err(Failure::Volume(VolumeError::Unknown)) => {}
                 Err(failure) => why = Failure::unavailable(format!("{}: {failure}", link.name)),
             }
         }
         Err(why)
+    }
+
+    /// A restored voter may have helped to depose the source. Together they would be a majority that lacks safe changes.
+    async fn confirm_source(&self, own: &MemberStatus, source: &MemberStatus) -> Result<(), Failure> {
+        let mut regions = Vec::from_iter(voters(source).into_values());
+        if own.mode != Mode::Strong || !regions.contains(&own.region) {
+            return Ok(());
+        }
+        // Only a member that remembers its votes and acknowledgements grants a pre-vote. Its own rules then suffice.
+        let epoch = Epoch { number: own.progress.promised.number.saturating_add(1), home: source.region };
+        let ballot = Ballot { epoch, position: source.progress.position, is_pre_vote: true };
+        match self.step(MemberCommand::Vote(ballot)).await {
+            Err(Failure::Volume(VolumeError::Refused(_))) => {}
+            result => return result.map(drop),
+        }
+        regions.retain(|region| *region != own.region && *region != source.region);
+        let calls = Vec::from_iter(regions.into_iter().map(|region| self.status_of(region)));
+        let replies = join_all(calls).await;
+        if is_confirmed_home(source, &Vec::from_iter(replies.into_iter().flatten())) {
+            return Ok(());
+        }
+        Err(Failure::unavailable(format!(
+            "too few regions confirm that {} is still the home; if the others are lost, run \
+             `mooseng volume promote --force` there",
+            self.gateway.view().name(source.region)
+        )))
     }
 }
 
