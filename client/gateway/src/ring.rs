@@ -119,7 +119,9 @@ impl Acknowledgements {
         for (region, seen) in heard {
             let peer = &*seen.progress;
             let is_member = status.members.get(&peer.member).is_some_and(|member| member.region == *region);
-            if is_member && takes_part(peer) && peer.position.epoch == self.epoch && !has_forked(own, peer) {
+            // A member that has promised a later epoch may have got its last changes after its vote.
+            let is_of_epoch = peer.position.epoch == self.epoch && is_established(peer);
+            if is_member && takes_part(peer) && is_of_epoch && !has_forked(own, peer) {
                 offered.push((peer.member, peer.vector.clone()));
                 offered.extend(peer.acknowledged.clone());
             }
@@ -203,6 +205,17 @@ mod tests {
         assert_eq!(sources(ring, 0, &own, &[&other]), [0, 2]);
         other.progress.promised.number = 2;
         assert_eq!(sources(ring, 0, &own, &[&other]), [0]);
+    }
+
+    #[test]
+    fn a_voter_acknowledges_nothing_to_a_home_that_it_has_deposed() {
+        let [mut home, mut voter] = [0, 1].map(|number| status(Mode::Strong, number));
+        home.progress.vector = vector(0, 5);
+        voter.progress.vector = vector(0, 5);
+        let mut acknowledgements = Acknowledgements::default();
+        assert_eq!(acknowledgements.due(&home, &heard(at(0), &[&voter])).len(), 1);
+        voter.progress.promised.number = 2;
+        assert!(acknowledgements.due(&home, &heard(at(0), &[&voter])).is_empty());
     }
 
     #[test]
