@@ -286,9 +286,20 @@ async fn force(volume: &Volume, own: &MemberStatus) -> Result<(), Failure> {
     epoch.number =
         peers.iter().map(|peer| peer.progress.promised.number.saturating_add(1)).fold(epoch.number, u64::max);
     peers.retain(|peer| peer.progress.phase != Phase::Restored);
+    let mut silent = voters(own);
+    silent.retain(|member, region| {
+        own.mode == Mode::Strong
+            && *region != own.region
+            && peers.iter().all(|peer| peer.progress.member != *member)
+    });
     if own.progress.phase == Phase::Active {
-        if peers.iter().any(|peer| is_working_home(peer) && peer.progress.promised == own.progress.promised)
-            && own.mode == Mode::Home
+        // A home that can still acknowledge changes must stop first. In `strong`, it would not wait for a backlog.
+        let has_majority = 2 * silent.len() < voters(own).len();
+        let home = peers
+            .iter()
+            .find(|peer| is_working_home(peer) && peer.progress.promised == own.progress.promised);
+        if let Some(home) = home
+            && (own.mode == Mode::Home || (has_majority && home.progress.position <= own.progress.position))
         {
             control(volume, own, Control::HandOver { successor: own.region }).await?;
             return Err(waits(volume, own.region, "has not taken over yet"));
@@ -304,12 +315,6 @@ async fn force(volume: &Volume, own: &MemberStatus) -> Result<(), Failure> {
             return Err(waits(volume, peer.region, format!("has changes that this region lacks{remedy}")));
         }
     }
-    let mut silent = voters(own);
-    silent.retain(|member, region| {
-        own.mode == Mode::Strong
-            && *region != own.region
-            && peers.iter().all(|peer| peer.progress.member != *member)
-    });
     if is_working_home(own) && silent.is_empty() {
         return Ok(());
     }
