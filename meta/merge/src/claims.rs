@@ -92,7 +92,7 @@ impl Claim {
         self.ends.iter().min_by_key(|end| end.dot)
     }
 
-    fn has_conflict_name(&self) -> bool {
+    pub(crate) fn has_conflict_name(&self) -> bool {
         self.shown
             .as_ref()
             .is_some_and(|entry| entry.inode == self.id.inode && entry.place.name != self.id.place.name)

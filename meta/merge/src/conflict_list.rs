@@ -1,7 +1,8 @@
 //! The list of conflicts. It only reports: no rule reads it.
 
-use crate::claims::ClaimId;
+use crate::claims::{Claim, ClaimId};
 use crate::directories::Directory;
+use crate::links::File;
 use crate::order::Dot;
 use crate::pass::Pass;
 use crate::table::{self, Table};
@@ -16,13 +17,15 @@ pub(crate) struct Reason {
     pub(crate) tag: Tag,
     pub(crate) dot: Dot,
     pub(crate) wanted: Place,
+    /// Whether a program has given `wanted` to an inode after the conflict.
+    pub(crate) is_name_reused: bool,
 }
 
-fields!(struct Reason { kind, tag, dot, wanted });
+fields!(struct Reason { kind, tag, dot, wanted, is_name_reused });
 
 impl Reason {
     pub(crate) fn of(kind: ConflictKind, claim: &ClaimId) -> Self {
-        Self { kind, tag: claim.tag, dot: claim.added, wanted: claim.place.clone() }
+        Self { kind, tag: claim.tag, dot: claim.added, wanted: claim.place.clone(), is_name_reused: false }
     }
 }
 
@@ -53,6 +56,19 @@ pub fn conflict_of(records: &dyn Records, inode: InodeId) -> Option<Conflict> {
     Some(conflict(records, inode, listed.reasons.first()?))
 }
 
+/// Whether the listed inode has lost against `holder`, which has the wanted place now. False if that is uncertain.
+pub fn has_lost_against(records: &dyn Records, inode: InodeId, holder: InodeId) -> bool {
+    let Ok(Some(listed)) = table::get::<Listed>(records, &Table::Conflicts.of(inode)) else { return false };
+    let original = |id: InodeId| {
+        table::get::<File>(records, &Table::Files.of(id)).ok().flatten().map(|file| file.original)
+    };
+    listed.reasons.first().is_some_and(|reason| match reason.kind {
+        ConflictKind::DisplacedName => !reason.is_name_reused,
+        ConflictKind::ConcurrentWrite => original(inode).is_some_and(|id| original(holder) == Some(id)),
+        ConflictKind::UndoneRemoval | ConflictKind::SkippedMove | ConflictKind::Unsent => false,
+    })
+}
+
 fn conflict(records: &dyn Records, inode: InodeId, reason: &Reason) -> Conflict {
     let claim = ClaimId { place: reason.wanted.clone(), added: reason.dot, inode, tag: reason.tag };
     let shown = crate::queries::shown_at(records, &claim).or_else(|| place(records, inode));
@@ -81,6 +97,25 @@ impl Pass<'_> {
                 _ => {}
             }
         })
+    }
+
+    /// If the present change makes one of these claims to a name, it is no party to the conflicts that it knew.
+    pub(crate) fn note_reused_name(&mut self, claims: &[Claim]) -> Result<()> {
+        let dot = self.event.dot;
+        if claims.iter().all(|claim| claim.id.added != dot) {
+            return Ok(());
+        }
+        for claim in claims {
+            let id = &claim.id;
+            if id.added != dot && self.event.knew(id.added) && claim.has_conflict_name() {
+                self.alter_reasons(id.inode, |reasons| {
+                    for reason in reasons {
+                        reason.is_name_reused |= reason.tag == id.tag;
+                    }
+                })?;
+            }
+        }
+        Ok(())
     }
 
     pub(crate) fn clear_known_conflicts(&mut self, inode: InodeId) -> Result<()> {

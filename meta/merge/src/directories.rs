@@ -148,7 +148,13 @@ impl Pass<'_> {
         let Some(claim) = claim_of(self.records(), id)? else { return Ok(()) };
         self.set_conflict(
             id,
-            Reason { kind: ConflictKind::UndoneRemoval, tag: id, dot, wanted: claim.place },
+            Reason {
+                kind: ConflictKind::UndoneRemoval,
+                tag: id,
+                dot,
+                wanted: claim.place,
+                is_name_reused: false,
+            },
             true,
         )
     }

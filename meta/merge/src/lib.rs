@@ -21,7 +21,7 @@ mod tests;
 mod validation;
 mod versions;
 
-pub use conflict_list::{conflict_of, conflicts};
+pub use conflict_list::{conflict_of, conflicts, has_lost_against};
 pub use describing::describe;
 pub use forgetting::{can_forget, forget};
 pub use queries::{

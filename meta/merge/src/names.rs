@@ -62,6 +62,7 @@ impl Pass<'_> {
         claims.sort_by_key(|claim| claim.id.added);
         let rivals = claims.iter().filter(|claim| !claim.is_copy).cloned().collect();
         let mut contest = Contest { host, union: &union, rivals, given: BTreeSet::new() };
+        self.note_reused_name(&contest.rivals)?;
 
         let mut files = BTreeMap::<(InodeId, bool), Vec<Claim>>::new();
         let mut directories = Vec::new();

@@ -12,7 +12,7 @@ const FILES = { both: "Keep both files", this: "Replace the other file with this
 const KINDS = {
   name: ["Another file took its name", FILES],
   write: ["Two regions wrote it", FILES],
-  removal: ["Removed while in use", { both: "Keep it as it is", this: "Give it its old name, and replace what has that name", other: "Delete it" }],
+  removal: ["Removed while in use", { both: "Keep it as it is", this: "Give it its old name, if that is free", other: "Delete it" }],
   move: ["A move was skipped", { both: "Leave it where it is", other: "Move it to the other path" }],
   unsent: ["Not sent before a resync", { both: "Copy it to /lost+found", other: "Delete it" }],
 };

@@ -6,7 +6,7 @@ use super::records::{Number, Table};
 use crate::apply::{ApplyContext, DataMode};
 use mooseng_core::id::{IdKind, InodeId, SessionId};
 use mooseng_core::namespace::{Caller, Op, RenameMode};
-use mooseng_meta_merge::conflict_of;
+use mooseng_meta_merge::{conflict_of, has_lost_against};
 use mooseng_meta_regions::Member;
 use mooseng_volume::{Conflict, ConflictKind, Effect, Keep, VolumeError};
 use std::collections::BTreeSet;
@@ -29,7 +29,9 @@ impl Volume<'_> {
             return Ok(altered);
         }
         let view = self.view();
-        let op = plan(conflict, keep, view.lookup(&conflict.place), view.lookup(&conflict.wanted))?;
+        let holder = view.lookup(&conflict.wanted);
+        let is_rival = holder.is_some_and(|holder| has_lost_against(&view, inode, holder));
+        let op = plan(conflict, keep, view.lookup(&conflict.place), holder, is_rival)?;
         if conflict_of(&view, inode).as_ref() != Some(conflict) {
             // A repetition finds nothing left to do.
             return if op.is_none() { Ok(altered) } else { Err(changed()) };
@@ -67,20 +69,23 @@ impl Volume<'_> {
 }
 
 fn changed() -> VolumeError {
-    let line = "the names have changed since the conflict; arrange the files by hand, and then keep `both`";
+    let line = "a version has been moved, removed or replaced since the conflict; compare the files and use `mv` or \
+                `rm`, or keep `both`";
     VolumeError::Refused(line.into())
 }
 
-/// `shown` and `rival` are the inodes that the conflict's place and its wanted place have now.
+/// `shown` and `holder` are the inodes that the conflict's place and its wanted place have now.
+/// `is_rival` says that `holder` is the other version. Only then may one of the two go for the sake of the other.
 fn plan(
     conflict: &Conflict,
     keep: Keep,
     shown: Option<InodeId>,
-    rival: Option<InodeId>,
+    holder: Option<InodeId>,
+    is_rival: bool,
 ) -> Result<Option<Op>, VolumeError> {
     let Conflict { kind, inode, place, wanted, .. } = conflict;
     let is_shown = shown == Some(*inode);
-    let has_won = rival == Some(*inode);
+    let has_won = holder == Some(*inode);
     let rename = |mode| Op::Rename {
         source_parent: place.directory,
         source_name: place.name.clone(),
@@ -99,10 +104,12 @@ fn plan(
         (ConflictKind::SkippedMove, Keep::Other) => Err(changed()),
         // A rename between two names of one file does nothing.
         (_, Keep::This) if has_won => Ok((is_shown && place != wanted).then_some(remove)),
-        (_, Keep::This) if is_shown => Ok(Some(rename(RenameMode::Replace))),
+        (_, Keep::This) if is_shown && (is_rival || holder.is_none()) => {
+            Ok(Some(rename(RenameMode::Replace)))
+        }
         (_, Keep::Other) if shown.is_none() && !has_won => Ok(None),
         (ConflictKind::UndoneRemoval, Keep::Other) if is_shown => Ok(Some(remove)),
-        (_, Keep::Other) if is_shown && rival.is_some() && place != wanted => Ok(Some(remove)),
+        (_, Keep::Other) if is_shown && (is_rival || has_won) && place != wanted => Ok(Some(remove)),
         _ => Err(changed()),
     }
 }
