@@ -5,7 +5,7 @@ use super::local::Call;
 use super::records::{Number, Table};
 use crate::apply::{ApplyContext, DataMode};
 use mooseng_core::id::{IdKind, InodeId, SessionId};
-use mooseng_core::namespace::{Caller, Op, RenameMode};
+use mooseng_core::namespace::{Caller, Op, Refusal, RenameMode};
 use mooseng_meta_merge::{conflict_of, has_lost_against};
 use mooseng_meta_regions::Member;
 use mooseng_volume::{Conflict, ConflictKind, Effect, Keep, VolumeError};
@@ -63,9 +63,20 @@ impl Volume<'_> {
         if self.state.shortage.take().is_some() {
             return Err(VolumeError::Busy);
         }
-        outcome.map_err(|refusal| VolumeError::Refused(refusal.to_string()))?;
+        outcome.map_err(explain)?;
         Ok(&named | &altered)
     }
+}
+
+fn explain(refusal: Refusal) -> VolumeError {
+    VolumeError::Refused(match refusal {
+        Refusal::NotEmpty => {
+            "this would delete a directory that is not empty; move its entries to a directory that \
+                              stays and try again, or keep `both`"
+                .into()
+        }
+        other => format!("{other}; use `mv` or `rm`, or keep `both`"),
+    })
 }
 
 fn changed() -> VolumeError {

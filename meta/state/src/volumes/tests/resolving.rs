@@ -2,6 +2,8 @@
 
 use super::region::{Region, root};
 use super::{conflicts, pair, rename};
+use crate::fixtures::name;
+use mooseng_core::namespace::Op;
 use mooseng_volume::{ConflictKind, Keep, Mode, VolumeCommand, VolumeError};
 
 const KINDS: [ConflictKind; 2] = [ConflictKind::ConcurrentWrite, ConflictKind::DisplacedName];
@@ -53,5 +55,19 @@ fn a_new_file_with_the_name_is_not_the_other_version() {
             resolve(region, Keep::Both).unwrap();
             assert_eq!(region.find(root(), "f"), unrelated);
         }
+    }
+}
+
+#[test]
+fn directories_with_different_modes_stay_apart_and_keep_their_entries() {
+    let (mut first, mut second, _) = pair(Mode::Convergent, 1);
+    for (region, mode) in [(&mut first, 0o755), (&mut second, 0o775)] {
+        region.run(&Op::Mkdir { parent: root(), name: name("u"), mode, umasked: 0, uid: 0, gid: 0 }).unwrap();
+        let directory = region.find(root(), "u");
+        region.create(directory, "entry", b"bytes");
+    }
+    first.sync(&mut second);
+    for keep in [Keep::This, Keep::Other] {
+        assert!(resolve(&mut first, keep).unwrap_err().to_string().contains("move its entries"));
     }
 }
