@@ -61,6 +61,7 @@ fn judge_member(topic: &mut Topic, regions: &Regions, volume: &Volume, status: &
         Phase::Active => {
             judge_home(topic, regions, volume, status);
             judge_backlog(topic, volume, status);
+            judge_unsent(topic, volume);
         }
         Phase::Joining | Phase::Loading { .. } | Phase::Filling => {
             topic.warn(format!("volume {name} copies the state of another region; calls in it wait until then"));
@@ -76,6 +77,18 @@ fn judge_member(topic: &mut Topic, regions: &Regions, volume: &Volume, status: &
             let reason = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
             topic.error(format!("volume {name} merges nothing{reason}; run {resync}"));
         }
+    }
+}
+
+/// A volume with a home resyncs without an operator, and has no other kind of conflict.
+fn judge_unsent(topic: &mut Topic, volume: &Volume) {
+    if volume.mode != Mode::Convergent && volume.conflicts() > 0 {
+        let name = argument(volume);
+        let files = count(volume.conflicts(), "unsent file");
+        topic.warn(format!(
+            "volume {name} keeps {files} that only this region has; see `mooseng conflict ls {name}`, and copy each \
+             to /lost+found with `mooseng conflict resolve PATH --keep this`"
+        ));
     }
 }
 

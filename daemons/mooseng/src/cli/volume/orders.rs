@@ -12,6 +12,9 @@ use mooseng_volume::{ConflictKind, Order, OrderReply};
 use serde_json::json;
 use std::time::Duration;
 
+const UNSENT_NOTE: &str = "files that another region has not sent stay only there; when it is back, run \
+                           `mooseng status` and `mooseng conflict ls` in that region";
+
 #[derive(Args)]
 pub(super) struct Subject {
     /// The path or number of the volume
@@ -95,7 +98,12 @@ pub(super) async fn run(
         }
         VolumeOrder::Promote { subject, force } => {
             subject.order(own, Order::Promote { volume, is_forced: *force }).await?;
-            format!("writes to {path} run in this region")
+            let mut line = format!("writes to {path} run in this region");
+            if *force {
+                json["note"] = json!(UNSENT_NOTE);
+                line = format!("{line}; {UNSENT_NOTE}");
+            }
+            line
         }
         VolumeOrder::Resync { subject, from } => {
             let source = match from {

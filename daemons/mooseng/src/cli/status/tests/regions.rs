@@ -100,10 +100,16 @@ fn a_volume_that_takes_no_writes_is_an_error_with_a_remedy() {
     for (mode, phrase) in [(Mode::Home, "its home r2 is silent"), (Mode::Strong, "most of its regions")] {
         expect(Level::Error, phrase, |regions| {
             regions.volumes[0].mode = mode;
+            status(regions).conflicts = 0;
             regions.volumes[0].home = Some("r2".into());
             link(regions).silent_ms = 9_000;
         });
     }
+}
+
+#[test]
+fn unsent_files_give_a_warning() {
+    expect(Level::Warning, "/shared keeps 2 unsent files", |regions| regions.volumes[0].mode = Mode::Home);
 }
 
 #[test]
