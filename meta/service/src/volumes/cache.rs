@@ -3,7 +3,7 @@
 use mooseng_core::id::{InodeId, SliceId, VolumeId};
 use mooseng_core::time::Instant;
 use mooseng_meta_state::State;
-use mooseng_volume::Missing;
+use mooseng_volume::{Missing, Phase};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -13,8 +13,8 @@ const DEMANDS_MAX: usize = 32;
 const AHEAD_BYTES: u64 = 16 << 20;
 /// Longer than a client's longest backoff.
 const DEMAND_LIFETIME: Duration = Duration::from_secs(2);
-/// Other regions may have deleted an orphan, so its reads fail after this long.
-const ORPHAN_WAIT_MAX: Duration = Duration::from_secs(10);
+/// Other regions may have deleted an orphan, or removed this member. Such reads fail after this long.
+const UNCERTAIN_WAIT_MAX: Duration = Duration::from_secs(10);
 /// A file stays this long after a read. Otherwise one that is larger than the cache could never be read.
 const KEPT_MIN: Duration = Duration::from_secs(10);
 /// Max files whose last read is known.
@@ -43,6 +43,13 @@ struct Demand {
     until: Instant,
 }
 
+/// Whether the other regions may never send the file. A member is not always told of its removal.
+fn is_uncertain(state: &State, file: InodeId) -> bool {
+    let member = file.volume().and_then(|volume| state.volume_member(volume));
+    state.is_orphan(file)
+        || member.is_some_and(|member| matches!(member.phase, Phase::Leaving | Phase::Stopped { .. }))
+}
+
 impl Demands {
     pub(super) fn is_empty(&self) -> bool {
         self.reads.is_empty() && self.lost.is_empty()
@@ -58,7 +65,7 @@ impl Demands {
         let until = now + DEMAND_LIFETIME;
         let demand = self.reads.entry((file, offset)).or_insert(Demand { since: now, until });
         demand.until = until;
-        let may_succeed = !state.is_orphan(file) || now < demand.since + ORPHAN_WAIT_MAX;
+        let may_succeed = now < demand.since + UNCERTAIN_WAIT_MAX || !is_uncertain(state, file);
         if self.reads.len() > DEMANDS_MAX
             && let Some(oldest) =
                 self.reads.iter().min_by_key(|(_, demand)| demand.until).map(|(key, _)| *key)
