@@ -28,6 +28,8 @@ use token::Token;
 const STEP_MAX: Duration = Duration::from_secs(30);
 const CALL_MAX: Duration = Duration::from_secs(5);
 const NO_GATEWAY: &str = "this cluster has no gateway; start `mooseng gateway`";
+const WAY_BACK: &str =
+    "; if the region is `leaving` now, repeat this command, or undo it there with `mooseng volume join`";
 
 /// Each error is one line for the operator.
 #[derive(Clone)]
@@ -120,12 +122,15 @@ impl Operator {
 
     async fn order_until(&self, order: &Order, end: Instant) -> Result<OrderReply, String> {
         loop {
-            let why = match self.ask_gateway(order).await {
+            let mut why = match self.ask_gateway(order).await {
                 Ok(OrderReply::Failed(error)) => return Err(line(error)),
                 Ok(OrderReply::Waiting(why)) => why,
                 Ok(reply) => return Ok(reply),
                 Err(failure) => line(failure),
             };
+            if let Order::RemoveMember { .. } = order {
+                why.push_str(WAY_BACK);
+            }
             self.pause(end, &why).await?;
         }
     }

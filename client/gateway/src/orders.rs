@@ -34,6 +34,13 @@ struct Running {
     ended: Signal,
 }
 
+impl Running {
+    /// Whether an operator waits for the reply now. The order outlives a command that has given up.
+    fn is_awaited(&self, now: Instant) -> bool {
+        now + UNASKED_MAX < *lock(&self.wanted_until) + REPLY_WITHIN
+    }
+}
+
 /// What an order remembers between its attempts.
 #[derive(Default)]
 struct Memory {
@@ -85,7 +92,7 @@ async fn run(gateway: Arc<Gateway>, order: Order, running: Arc<Running>) {
     let work = async {
         let mut memory = Memory::default();
         let reply = loop {
-            match attempt(&gateway, &order, &mut memory).await {
+            match attempt(&gateway, &order, &running, &mut memory).await {
                 Ok(reply) => break reply,
                 Err(
                     failure @ (Failure::Unavailable(_)
@@ -117,6 +124,7 @@ pub(crate) fn volume_of(order: &Order) -> Option<VolumeId> {
     match order {
         Order::Join { .. } | Order::Trust { .. } | Order::Edit(_) => None,
         Order::Sync(volume)
+        | Order::Stay(volume)
         | Order::Configure { volume, .. }
         | Order::RemoveMember { volume, .. }
         | Order::Verify { volume, .. }
@@ -131,7 +139,12 @@ fn find(gateway: &Gateway, id: VolumeId) -> Result<Arc<Volume>, VolumeError> {
     gateway.volume(*key).map_err(|_| VolumeError::Busy)
 }
 
-async fn attempt(gateway: &Gateway, order: &Order, memory: &mut Memory) -> Result<OrderReply, Failure> {
+async fn attempt(
+    gateway: &Gateway,
+    order: &Order,
+    running: &Running,
+    memory: &mut Memory,
+) -> Result<OrderReply, Failure> {
     match order {
         Order::Join { name, secret, authority, gateways } => {
             joining::join(gateway, name, *secret, *authority, gateways).await?
@@ -144,8 +157,10 @@ async fn attempt(gateway: &Gateway, order: &Order, memory: &mut Memory) -> Resul
             members::configure(&*find(gateway, *volume)?, settings, &mut memory.has_begun).await?
         }
         Order::RemoveMember { volume, region, is_forced } => {
-            members::remove(&*find(gateway, *volume)?, *region, *is_forced).await?
+            let removal = members::Removal { running, has_begun: &mut memory.has_begun };
+            members::remove(&*find(gateway, *volume)?, *region, *is_forced, removal).await?
         }
+        Order::Stay(volume) => members::stay(&*find(gateway, *volume)?).await?,
         Order::Sync(volume) => members::sync(&*find(gateway, *volume)?, &mut memory.sync).await?,
         Order::Verify { volume, with_data } => {
             return memory.verify.run(&*find(gateway, *volume)?, *with_data).await;

@@ -145,6 +145,7 @@ pub enum Order {
     Verify { volume: VolumeId, with_data: bool },
     Promote { volume: VolumeId, is_forced: bool },
     Resync { volume: VolumeId, source: Option<RegionId> },
+    Stay(VolumeId),
 }
 
 fields!(enum Order {
@@ -157,6 +158,7 @@ fields!(enum Order {
     7 => Verify { volume, with_data },
     8 => Promote { volume, is_forced },
     9 => Resync { volume, source },
+    10 => Stay(inner),
 });
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -123,7 +123,7 @@ impl Operator {
         Ok(id)
     }
 
-    /// Accepts an invitation, and returns when the volume is complete here.
+    /// Accepts an invitation, or undoes an unfinished removal. Returns when the volume is complete here.
     pub async fn join_volume(&self, path: &str, limits: LocalLimits) -> Result<VolumeId, String> {
         let end = self.now() + ARRIVAL_MAX;
         let new = loop {
@@ -142,7 +142,10 @@ impl Operator {
         let id = new.volume.id;
         let site = self.site(path).await?;
         site.require_free(Some(id))?;
-        self.add_member(NewMember { class: site.class, ..new }).await?;
+        let status = self.add_member(NewMember { class: site.class, ..new }).await?;
+        if status.progress.phase == Phase::Leaving {
+            self.order(&Order::Stay(id), STEP_MAX).await?;
+        }
         self.wait_for_resync(id, path).await?;
         self.attach(id, &site).await?;
         Ok(id)

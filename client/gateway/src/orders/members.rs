@@ -1,5 +1,6 @@
 //! The orders about a volume's members, its home and its settings. Each function is one attempt.
 
+use super::Running;
 use crate::election::{is_working_home, next_epoch, voters};
 use crate::failure::Failure;
 use crate::link::{Lane, SILENCE_MAX};
@@ -14,6 +15,8 @@ use mooseng_volume::{
     Vector, VolumeCommand, VolumeError,
 };
 use std::collections::BTreeSet;
+
+const LAST_COPY: &str = "the region is the last full member; add another, or remove the caches first";
 
 /// All that any member had when a sync began.
 #[derive(Default)]
@@ -103,23 +106,55 @@ pub(super) async fn configure(
     Err(waits(volume, own.region, "has not merged the new settings"))
 }
 
-pub(super) async fn remove(volume: &Volume, region: RegionId, is_forced: bool) -> Result<(), Failure> {
+/// The order that removes a member.
+pub(super) struct Removal<'a> {
+    pub(super) running: &'a Running,
+    /// The order has seen the member leaving.
+    pub(super) has_begun: &'a mut bool,
+}
+
+impl Removal<'_> {
+    /// A member must not become read-only after its operator has given up, or has taken it back.
+    fn require_wanted(&self, volume: &Volume) -> Result<(), Failure> {
+        if *self.has_begun {
+            Err(Failure::refused("the region has joined again; to remove it, repeat this command"))
+        } else if self.running.is_awaited(volume.now()) {
+            Ok(())
+        } else {
+            Err(Failure::unavailable("the removal has not begun"))
+        }
+    }
+}
+
+pub(super) async fn remove(
+    volume: &Volume,
+    region: RegionId,
+    is_forced: bool,
+    removal: Removal<'_>,
+) -> Result<(), Failure> {
     let own = volume.status().await?;
     if region == own.region {
-        return leave(volume, &own, is_forced).await;
+        return leave(volume, &own, is_forced, removal).await;
     }
     require_part(volume, &own)?;
     if let Some(member) = member_in(&own, region) {
+        refuse_last_copy(&own, region)?;
         refuse_home(&own, region)?;
         if !is_forced {
             let leaver = peer_status(volume, region).await?;
+            *removal.has_begun |= leaver.progress.phase == Phase::Leaving;
+            let mut members = peer_statuses(volume, &own).await?;
+            members.push(own.clone());
             if leaver.progress.phase == Phase::Active {
+                require_other_copy(&members, region)?;
+                removal.require_wanted(volume)?;
                 volume.call_peer(region, Lane::Urgent, PeerCall::Leave).await?;
                 return Err(waits(volume, region, "still accepts writes"));
             }
-            let mut members = peer_statuses(volume, &own).await?;
-            members.push(own.clone());
             require_stable(volume, &leaver, &members)?;
+            if members.iter().any(|peer| peer.region == region && peer.progress.phase == Phase::Active) {
+                return Err(waits(volume, region, "still accepts writes"));
+            }
         }
         control(volume, &own, Control::Remove { member }).await?;
     } else if own.settings.invited.contains(&region) {
@@ -135,6 +170,26 @@ pub(super) async fn remove(volume: &Volume, region: RegionId, is_forced: bool) -
         let _ = timeout(volume.env(), SILENCE_MAX, volume.gateway.edit(TableEdit::PutVolume(entry))).await;
     }
     Ok(())
+}
+
+fn refuse_last_copy(own: &MemberStatus, region: RegionId) -> Result<(), Failure> {
+    if own.members.values().all(|peer| peer.region == region || peer.is_cache) {
+        return Err(Failure::refused(LAST_COPY));
+    }
+    Ok(())
+}
+
+fn is_active_and_full(member: &MemberStatus) -> bool {
+    member.limits.cache_bytes_max.is_none() && member.progress.phase == Phase::Active
+}
+
+/// Writes end in the leaver only if its removal can end, too.
+fn require_other_copy(members: &[MemberStatus], leaver: RegionId) -> Result<(), Failure> {
+    if members.iter().any(|member| member.region != leaver && is_active_and_full(member)) {
+        Ok(())
+    } else {
+        Err(Failure::unavailable("no other full member is active"))
+    }
 }
 
 fn refuse_home(own: &MemberStatus, region: RegionId) -> Result<(), Failure> {
@@ -158,11 +213,8 @@ fn require_stable(volume: &Volume, leaver: &MemberStatus, members: &[MemberStatu
         return Err(waits(volume, member.region, "lacks changes of the leaving region"));
     }
     // The leaver may have relayed changes of a lost region, with the only copy of their bytes.
-    let has_all = |member: &MemberStatus| {
-        member.limits.cache_bytes_max.is_none()
-            && member.progress.phase == Phase::Active
-            && member.progress.vector.covers(&own.vector)
-    };
+    let has_all =
+        |member: &MemberStatus| is_active_and_full(member) && member.progress.vector.covers(&own.vector);
     if others().any(has_all) {
         Ok(())
     } else {
@@ -184,7 +236,13 @@ fn is_removed_by(own: &MemberStatus, region: RegionId) -> bool {
 }
 
 /// Removes this region's own member. Another member makes that change.
-async fn leave(volume: &Volume, own: &MemberStatus, is_forced: bool) -> Result<(), Failure> {
+async fn leave(
+    volume: &Volume,
+    own: &MemberStatus,
+    is_forced: bool,
+    removal: Removal<'_>,
+) -> Result<(), Failure> {
+    *removal.has_begun |= own.progress.phase == Phase::Leaving;
     let mut members = Vec::new();
     let mut regions = other_regions(own);
     // A member knows the others only from its first image.
@@ -207,11 +265,15 @@ async fn leave(volume: &Volume, own: &MemberStatus, is_forced: bool) -> Result<(
     if members.is_empty() {
         return Ok(());
     }
+    if takes_part(&own.progress) {
+        refuse_last_copy(own, own.region)?;
+    }
     if own.progress.phase == Phase::Active {
         refuse_home(own, own.region)?;
-        if !is_forced && members.iter().all(|member| member.limits.cache_bytes_max.is_some()) {
-            return Err(Failure::refused("this is the last full member; remove the caches first"));
+        if !is_forced {
+            require_other_copy(&members, own.region)?;
         }
+        removal.require_wanted(volume)?;
         volume.set_phase(Phase::Leaving).await?;
         return Err(waits(volume, own.region, "still accepts writes"));
     }
@@ -231,6 +293,31 @@ async fn leave(volume: &Volume, own: &MemberStatus, is_forced: bool) -> Result<(
         .call_peer(maker.region, Lane::Urgent, PeerCall::Control(Control::Remove { member }))
         .await
         .map(drop)
+}
+
+/// Takes a leaving member back. It may not have heard of its removal, so it asks all that could have made that.
+pub(super) async fn stay(volume: &Volume) -> Result<(), Failure> {
+    let own = volume.status().await?;
+    if own.progress.phase != Phase::Leaving {
+        return Ok(());
+    }
+    let mut is_removed = !own.members.contains_key(&own.progress.member);
+    let mut regions = other_regions(&own);
+    regions.retain(|region| volume.gateway.view().peer(*region).is_some());
+    for region in regions {
+        is_removed |= match volume.status_of(region).await {
+            Ok(peer) => takes_part(&peer.progress) && !peer.members.contains_key(&own.progress.member),
+            Err(Failure::Volume(VolumeError::Refused(why))) if why == UNINVITED => true,
+            Err(Failure::Volume(VolumeError::Unknown)) => false,
+            Err(failure) => return Err(waits(volume, region, failure)),
+        };
+    }
+    if is_removed {
+        return Err(Failure::refused(
+            "this region is removed already; run `mooseng volume rm`, and then join",
+        ));
+    }
+    volume.set_phase(Phase::Active).await.map(drop)
 }
 
 pub(super) async fn promote(

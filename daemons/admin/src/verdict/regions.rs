@@ -66,7 +66,15 @@ fn judge_member(topic: &mut Topic, regions: &Regions, volume: &Volume, status: &
         Phase::Joining | Phase::Loading { .. } | Phase::Filling => {
             topic.warn(format!("volume {name} copies the state of another region; calls in it wait until then"));
         }
-        Phase::Leaving | Phase::Dropped => {
+        Phase::Leaving => {
+            // `volume join` takes no number.
+            let path = if name.starts_with('/') { name.as_str() } else { "PATH" };
+            topic.warn(format!(
+                "volume {name} is leaving this region, and read-only; keep it with `mooseng volume join {path}` \
+                 unless it is removed already, or delete this copy with `mooseng volume rm {name}`"
+            ));
+        }
+        Phase::Dropped => {
             topic.warn(format!("volume {name} is leaving this region; finish with `mooseng volume rm {name} --yes`"));
         }
         Phase::Restored => topic.error(format!(
