@@ -148,7 +148,7 @@ impl State {
             }
         }
         if !unknown.is_empty() {
-            // One claim brings both the ceiling and the allowance, unless a rename stays within a full quota.
+            // One claim brings both the ceiling and the allowance, unless a quota is nearly full.
             let claims = unknown.into_iter().take(CLAIMS_MAX).map(|(border, gain)| {
                 if net.grows() {
                     Claim::for_growth(border, gain.at_most(net))
