@@ -50,7 +50,7 @@ pub(super) enum Table {
     Evicted = 0x76,
     /// Unnamed file: the forwarded request that created it.
     Openers = 0x77,
-    /// One record: the last takeover by force.
+    /// One record: the latest takeovers by force, oldest first.
     Forced = 0x78,
     /// The complement of the number of a takeover, so that the latest is first: its epoch.
     Takeovers = 0x79,

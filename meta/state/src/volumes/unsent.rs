@@ -18,6 +18,8 @@ use std::collections::BTreeMap;
 
 /// Max epochs in a history. The changes of earlier ones count as unsent.
 const TAKEOVERS_MAX: usize = 1_024;
+/// Max forced takeovers in a history. A member that has missed as many may also save files that it has sent.
+pub(super) const FORCED_TAKEOVERS_MAX: usize = 16;
 /// Each file of the list is one inline slice.
 const LIST_BYTES_MAX: usize = INLINE_BYTES_MAX as usize;
 
@@ -28,7 +30,8 @@ type Counters = BTreeMap<RegionId, u64>;
 pub(super) struct History {
     vector: Vector,
     pub(super) counters: Counters,
-    forced: Option<ForcedTakeover>,
+    /// The oldest is first.
+    forced: Vec<ForcedTakeover>,
     /// The latest epochs, by the number of their first change.
     takeovers: BTreeMap<u64, Epoch>,
 }
@@ -86,14 +89,18 @@ impl View<'_> {
         History {
             vector: member.vector.clone(),
             counters: self.counters(),
-            forced: self.get(Table::Forced, &[]),
+            forced: self.forced_takeovers(),
             takeovers: takeovers.map(|(number, epoch)| (!number, epoch)).collect(),
         }
     }
 
     /// A forced home may have acknowledged changes while the other members elected another one.
     fn loses_forced_takeover(self, kept: &Vector) -> bool {
-        self.get::<ForcedTakeover>(Table::Forced, &[]).is_some_and(|forced| !kept.has(forced.change))
+        self.forced_takeovers().last().is_some_and(|forced| !kept.has(forced.change))
+    }
+
+    fn forced_takeovers(self) -> Vec<ForcedTakeover> {
+        self.get(Table::Forced, &[]).unwrap_or_default()
     }
 
     fn counters(self) -> Counters {
@@ -147,7 +154,13 @@ impl Volume<'_> {
     }
 
     pub(super) fn note_forced_takeover(&mut self, change: &Change) {
-        let forced = ForcedTakeover { change: change.id, counters: self.view().counters() };
+        let mut forced = self.view().forced_takeovers();
+        forced.push(ForcedTakeover { change: change.id, counters: self.view().counters() });
+        if forced.len() > FORCED_TAKEOVERS_MAX {
+            // The next one stands for both. Lower counters only save more files.
+            let oldest = forced.remove(0);
+            forced[0].counters = oldest.counters;
+        }
         self.set(Table::Forced, &[], &forced);
     }
 
@@ -159,7 +172,8 @@ impl Volume<'_> {
         };
         let is_merged =
             |forced: &ForcedTakeover| after.has(forced.change) && member.vector.has(forced.change);
-        let forced = source.forced.as_ref().filter(|forced| !is_merged(forced));
+        // The first missed takeover counts: the counters of later ones may have passed the lost ids.
+        let forced = source.forced.iter().rev().take_while(|forced| !is_merged(forced)).last();
         // After an election, no client has seen the unsent changes. An interrupted resync has saved them already.
         let was_elected =
             member.mode == Mode::Strong && forced.is_none() && !self.view().loses_forced_takeover(&after);

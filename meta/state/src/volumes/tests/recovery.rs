@@ -6,6 +6,7 @@ use crate::backup::regroup::{GroupCopy, regroup};
 use crate::command::{CommandKind, Plan, Reply};
 use crate::fixtures::slots::{log, move_slots, prepare, second_group};
 use crate::fixtures::{apply_next, name};
+use crate::volumes::unsent::FORCED_TAKEOVERS_MAX;
 use crate::volumes::{Availability, VolumeImage, VolumeStep};
 use crate::{SlotSet, check};
 use mooseng_core::id::InodeId;
@@ -73,6 +74,31 @@ fn stable_files_that_a_promoted_backup_lacks_are_saved() {
         second.fill_from(&first);
         assert_eq!(second.read(file), b"original");
         assert_eq!(saved(&second)["f"], "Original", "{mode:?}");
+    }
+}
+
+#[test]
+fn later_forced_takeovers_hide_no_lost_file() {
+    for later_takeovers in [1, FORCED_TAKEOVERS_MAX as u64] {
+        let (mut first, mut second, file) = pair(Mode::Home, 1);
+        first.create(root(), "common", b"in the backup");
+        first.sync(&mut second);
+        let backup = first.state.clone();
+        first.write(file, 0, b"O");
+        first.sync(&mut second);
+        first.state = backup;
+        first.state.mark_members_restored();
+        take_over(&mut first);
+        first.create(root(), "later", b"its ids are above the lost one");
+        for _ in 0..later_takeovers {
+            let mut epoch = first.member().position.epoch;
+            epoch.number += 1;
+            first.order(MemberCommand::TakeOver { epoch, removed: BTreeSet::new() });
+        }
+        second.load_from(&mut first);
+        second.fill_from(&first);
+        assert_eq!(saved(&second)["f"], "Original");
+        assert!(!saved(&second).contains_key("common"));
     }
 }
 
