@@ -4,6 +4,7 @@
 //! repeat itself, or run beside another one. `ring`, `election`, `manager` and `rate` are pure, and make the decisions.
 
 mod cadence;
+mod copies;
 mod election;
 mod failure;
 mod gateway;

@@ -2,6 +2,7 @@
 
 use super::merging::{Delivery, Merger};
 use super::{PAUSE, TICK, Volume, lane_of_changes};
+use crate::copies::is_dispensable;
 use crate::election::is_working_home;
 use crate::failure::Failure;
 use crate::link::{Endpoint, Lane, Link};
@@ -173,6 +174,12 @@ async fn give_up(
         && home.progress.promised == own.promised
         && home.progress.position >= own.position
     {
+        if !is_dispensable(&status, &home, &volume.heard()) {
+            return Err(Failure::unavailable(
+                "the resync waits until more regions have caught up with that home; if they are lost, run \
+                 `mooseng volume promote --force` there",
+            ));
+        }
         volume.log(&format!("resyncs, because {reason}"));
         volume.set_phase(Phase::Joining).await?;
     }
