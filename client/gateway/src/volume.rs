@@ -312,6 +312,11 @@ impl Volume {
         self.step(MemberCommand::SetPhase(phase)).await
     }
 
+    /// Does nothing if the member has advanced since `seen`.
+    async fn begin_resync(&self, seen: &Progress) -> Result<Progress, Failure> {
+        self.step(MemberCommand::Resync { phase: seen.phase.clone(), position: seen.position }).await
+    }
+
     async fn stop(&self, reason: String) -> Result<Progress, Failure> {
         self.env().note(Event::Note(format!("volume {} stops merging: {reason}", self.key.id.get())));
         self.set_phase(Phase::Stopped { reason }).await

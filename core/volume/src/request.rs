@@ -111,6 +111,11 @@ pub enum MemberCommand {
     },
     SetLimits(LocalLimits),
     SetPhase(Phase),
+    /// Begins a resync, unless the member has left this phase or position. Its newer copy may be needed.
+    Resync {
+        phase: Phase,
+        position: Position,
+    },
 }
 
 fields!(enum MemberCommand {
@@ -121,6 +126,7 @@ fields!(enum MemberCommand {
     5 => TakeOver { epoch, removed },
     6 => SetLimits(inner),
     7 => SetPhase(inner),
+    8 => Resync { phase, position },
 });
 
 /// One log entry. Each may be repeated.

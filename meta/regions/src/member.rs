@@ -113,6 +113,10 @@ impl Member {
                 Ok(())
             }
             MemberCommand::SetPhase(phase) => self.set_phase(phase),
+            MemberCommand::Resync { phase, position } => {
+                let is_current = self.phase == *phase && self.position == *position;
+                if is_current { self.set_phase(&Phase::Joining) } else { Ok(()) }
+            }
         }
     }
 

@@ -44,7 +44,7 @@ async fn round(volume: &Volume, gone_rounds: &mut u32) -> Result<(), Failure> {
         *gone_rounds = (earlier + 1) % GONE_ROUNDS_MAX;
         if *gone_rounds == 0 && volume.status().await?.progress.phase == Phase::Filling {
             volume.log("starts its resync again, because no member has the data of its image");
-            volume.set_phase(Phase::Joining).await?;
+            volume.begin_resync(&work.status.progress).await?;
         }
     }
     result

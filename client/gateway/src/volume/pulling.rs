@@ -181,7 +181,7 @@ async fn give_up(
             ));
         }
         volume.log(&format!("resyncs, because {reason}"));
-        volume.set_phase(Phase::Joining).await?;
+        volume.begin_resync(own).await?;
     }
     Ok(())
 }

@@ -42,7 +42,7 @@ async fn attempt(volume: &Volume) -> Result<(), Failure> {
     if let Phase::Loading { .. } = status.progress.phase {
         sleep(volume.env(), STALLED_AFTER).await;
         if volume.status().await?.progress.phase == status.progress.phase {
-            volume.set_phase(Phase::Joining).await?;
+            volume.begin_resync(&status.progress).await?;
         }
     }
     if status.progress.phase != Phase::Joining {

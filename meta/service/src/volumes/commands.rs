@@ -52,6 +52,7 @@ fn ends_all_leases(command: &VolumeCommand) -> bool {
     matches!(
         command,
         MemberCommand::SetPhase(Phase::Joining | Phase::Leaving | Phase::Dropped)
+            | MemberCommand::Resync { .. }
             | MemberCommand::Control(Control::HandOver { .. })
     )
 }
