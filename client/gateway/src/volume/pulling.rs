@@ -125,6 +125,10 @@ async fn attempt(
             give_up(volume, source, &status.progress, &error).await?;
         }
     }
+    // This error advises an operator's resync, which would not wait for the other voters.
+    if status.mode == Mode::Strong && error == VolumeError::Diverged {
+        return Err(Failure::unavailable("the members have different histories"));
+    }
     Err(error.into())
 }
 
