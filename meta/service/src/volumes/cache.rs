@@ -43,7 +43,7 @@ struct Demand {
     until: Instant,
 }
 
-/// Whether the other regions may never send the file. A member is not always told of its removal.
+/// Whether the other regions may never send the file. They do not always notify a member of its removal.
 fn is_uncertain(state: &State, file: InodeId) -> bool {
     let member = file.volume().and_then(|volume| state.volume_member(volume));
     state.is_orphan(file)
