@@ -1,6 +1,6 @@
 //! One region's replica of a volume.
 
-use crate::{Change, Epoch, MemberId, Position, Vector};
+use crate::{ByteRange, Change, Epoch, MemberId, Position, Vector};
 use mooseng_core::class::StorageClass;
 use mooseng_core::fields;
 use mooseng_core::id::{RegionId, VolumeId};
@@ -204,6 +204,9 @@ pub enum VolumeError {
     Malformed(String),
     #[error("{0}")]
     Refused(String),
+    /// The first range of a read whose slice has too few parts.
+    #[error("this member has lost these bytes")]
+    Lost(ByteRange),
 }
 
 fields!(enum VolumeError {
@@ -215,4 +218,5 @@ fields!(enum VolumeError {
     6 => Busy,
     7 => Malformed(inner),
     8 => Refused(inner),
+    9 => Lost(inner),
 });

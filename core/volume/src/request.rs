@@ -168,6 +168,11 @@ pub enum VolumeCommand {
     Evict(Vec<InodeId>),
     /// Does a limited amount of queued work. Only the leader proposes it.
     Continue,
+    /// Lets a resync end without remote bytes that no member has.
+    MarkLost {
+        source: Source,
+        range: ByteRange,
+    },
 }
 
 fields!(enum VolumeCommand {
@@ -182,6 +187,7 @@ fields!(enum VolumeCommand {
     9 => Fill { source, stored },
     10 => Evict(inner),
     11 => Continue,
+    12 => MarkLost { source, range },
 });
 
 /// A question that the state alone answers.

@@ -112,6 +112,10 @@ impl Volume {
         Suppliers { regions, lane }
     }
 
+    pub(super) fn reaches(&self, region: RegionId) -> bool {
+        self.gateway.link(region).is_ok_and(|link| !link.reachable().is_empty())
+    }
+
     pub(super) async fn fetch(
         &self,
         suppliers: &Suppliers,
@@ -126,7 +130,8 @@ impl Volume {
         Ok(read.concat().into())
     }
 
-    /// The bytes travel only if they differ from `previous`. `Gone` means that no reachable member has them.
+    /// The bytes travel only if they differ from `previous`. `Gone` means that no reachable member has them, and
+    /// `Lost` that one of those still needs them itself.
     pub(super) async fn fetch_piece(
         &self,
         suppliers: &Suppliers,
@@ -139,8 +144,9 @@ impl Volume {
             None => None,
         };
         let mut outcome = None;
+        let mut refusal = None;
         for region in &suppliers.regions {
-            if !self.gateway.link(*region).is_ok_and(|link| !link.reachable().is_empty()) {
+            if !self.reaches(*region) {
                 continue;
             }
             match self.call_peer(*region, suppliers.lane, PeerCall::Read { source, range, known }).await {
@@ -150,10 +156,13 @@ impl Volume {
                 Err(failure @ (Failure::Unavailable(_) | Failure::Volume(VolumeError::Busy))) => {
                     outcome = Some(failure)
                 }
-                Err(Failure::Volume(_)) => outcome = outcome.or(Some(Failure::Volume(VolumeError::Gone))),
+                Err(Failure::Volume(lost @ VolumeError::Lost(_))) => refusal = Some(lost),
+                Err(Failure::Volume(_)) => refusal = refusal.or(Some(VolumeError::Gone)),
             }
         }
-        Err(outcome.unwrap_or_else(|| Failure::unavailable("no other member can be reached")))
+        Err(outcome
+            .or(refusal.map(Failure::Volume))
+            .unwrap_or_else(|| Failure::unavailable("no other member can be reached")))
     }
 }
 

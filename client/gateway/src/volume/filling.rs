@@ -7,7 +7,7 @@ use crate::failure::Failure;
 use crate::link::Lane;
 use futures::stream::{self, StreamExt};
 use mooseng_core::env::sleep;
-use mooseng_volume::{Missing, Phase, Source, VolumeCommand, VolumeError};
+use mooseng_volume::{ByteRange, Missing, Phase, Source, VolumeCommand, VolumeError};
 
 const FILLS_MAX: usize = 32;
 /// A resync starts again after this many rounds in which only bytes were left that no member has.
@@ -29,8 +29,11 @@ async fn round(volume: &Volume, gone_rounds: &mut u32) -> Result<(), Failure> {
     // The watch may still list what the last round has filled.
     let work = volume.watch(0, 0).await?;
     let is_resync = work.status.progress.phase == Phase::Filling;
-    let suppliers = volume.suppliers(&work.status, None, if is_resync { Lane::Bulk } else { Lane::Urgent });
-    let fills = Vec::from_iter(work.missing.iter().map(|missing| fill(volume, &suppliers, missing)));
+    let mut suppliers =
+        volume.suppliers(&work.status, None, if is_resync { Lane::Bulk } else { Lane::Urgent });
+    suppliers.regions.retain(|region| volume.gateway.link(*region).is_ok());
+    let fills =
+        Vec::from_iter(work.missing.iter().map(|missing| fill(volume, &suppliers, missing, is_resync)));
     let mut results: Vec<Result<(), Failure>> =
         stream::iter(fills).buffer_unordered(FILLS_MAX).collect().await;
     if results.contains(&Ok(())) {
@@ -50,14 +53,39 @@ async fn round(volume: &Volume, gone_rounds: &mut u32) -> Result<(), Failure> {
     result
 }
 
-async fn fill(volume: &Volume, suppliers: &Suppliers, missing: &Missing) -> Result<(), Failure> {
+async fn fill(
+    volume: &Volume,
+    suppliers: &Suppliers,
+    missing: &Missing,
+    is_resync: bool,
+) -> Result<(), Failure> {
     let Missing { source, range, class, has_previous } = *missing;
     let previous = match source {
         Source::File { file, .. } if has_previous => volume.read(Source::Previous(file), range).await.ok(),
         _ => None,
     };
-    let bytes = volume.fetch_piece(suppliers, source, range, previous).await?;
+    let reaches_all = || suppliers.regions.iter().all(|region| volume.reaches(*region));
+    let asks_all = reaches_all();
+    let bytes = match volume.fetch_piece(suppliers, source, range, previous).await {
+        // A newer image would lack these bytes, too.
+        Err(Failure::Volume(VolumeError::Lost(lost))) if is_resync && contains(range, lost) => {
+            if !asks_all || !reaches_all() {
+                return Err(Failure::unavailable(
+                    "only a silent region may still have some data; if it is lost, run `mooseng region remove`",
+                ));
+            }
+            return volume.command(VolumeCommand::MarkLost { source, range: lost }).await.map(drop);
+        }
+        result => result?,
+    };
     let upload = Upload::begin(volume).await?;
     let stored = upload.store(class, range.offset, bytes, false).await?;
     upload.commit(VolumeCommand::Fill { source, stored }).await.map(drop)
+}
+
+fn contains(outer: ByteRange, inner: ByteRange) -> bool {
+    inner
+        .offset
+        .checked_sub(outer.offset)
+        .is_some_and(|start| start.saturating_add(inner.length) <= outer.length)
 }

@@ -101,7 +101,9 @@ impl Merger {
                 }
                 Ok(()) => has_stalled = true,
                 // The changes before the one without bytes can still be merged.
-                Err(Failure::Volume(VolumeError::Gone)) if count > 1 => transfer.changes_max = count / 2,
+                Err(Failure::Volume(VolumeError::Gone | VolumeError::Lost(_))) if count > 1 => {
+                    transfer.changes_max = count / 2
+                }
                 Err(failure) => {
                     busy.after(volume.env(), failure).await?;
                     if std::mem::take(&mut transfer.inline_bytes_max) == 0 {

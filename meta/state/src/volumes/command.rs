@@ -196,6 +196,7 @@ impl Volume<'_> {
                 self.atomically(member, |volume, member| volume.load(member, &piece))?;
             }
             VolumeCommand::Fill { source, stored } => self.fill(*source, &slices.extents(stored))?,
+            VolumeCommand::MarkLost { source, range } => self.mark_lost(member, *source, *range)?,
             VolumeCommand::Evict(files) => self.evict(member, files),
         }
         Ok(())

@@ -8,11 +8,12 @@ use super::{View, is_root, is_unplaced};
 use crate::query::{EXTENTS_MAX, INLINE_BYTES, query_tables};
 use crate::{Field, Inode, State};
 use bytes::Bytes;
-use mooseng_core::id::{InodeId, SliceId, VolumeId};
+use mooseng_core::id::{InodeId, VolumeId};
 use mooseng_core::namespace::{Answer, Caller, FileExtent, FileKind, Outcome, Query, Refusal, SliceInfo};
 use mooseng_meta_regions::Member;
 use mooseng_volume::{
-    InodeDigest, ListedConflict, Place, Source, Stored, Version, VolumeError, VolumeQuery, VolumeReply,
+    ByteRange, InodeDigest, ListedConflict, Place, Source, Stored, Version, VolumeError, VolumeQuery,
+    VolumeReply,
 };
 use std::ops::Range;
 
@@ -47,7 +48,7 @@ fn hash_of(value: &impl Field) -> u128 {
 fn map_page(
     extents: impl Iterator<Item = FileExtent>,
     end: u64,
-    readable: impl Fn(SliceId) -> Option<SliceInfo>,
+    readable: impl Fn(FileExtent) -> Result<SliceInfo, VolumeError>,
 ) -> Result<VolumeReply, VolumeError> {
     let mut stored = Stored::default();
     let mut bytes = 0;
@@ -56,13 +57,13 @@ fn map_page(
             return Ok(VolumeReply::Map { stored, end: extent.offset });
         }
         if stored.slices.iter().all(|info| info.slice != extent.slice) {
-            match readable(extent.slice) {
-                Some(info) => {
+            match readable(extent) {
+                Ok(info) => {
                     bytes += info.inline.len() + size_of_val(&info.parts[..]);
                     stored.slices.push(info);
                 }
-                None if stored.extents.is_empty() => return Err(VolumeError::Gone),
-                None => return Ok(VolumeReply::Map { stored, end: extent.offset }),
+                Err(error) if stored.extents.is_empty() => return Err(error),
+                Err(_) => return Ok(VolumeReply::Map { stored, end: extent.offset }),
             }
         }
         stored.extents.push(extent);
@@ -103,8 +104,8 @@ impl View<'_> {
             Source::Forwarded(request) => {
                 let Stored { slices, extents } = self.forwarded_payload(request).ok_or(VolumeError::Gone)?;
                 let extents = extents.iter().filter_map(|extent| extent.clipped(range.start, end));
-                return map_page(extents, end, |slice| {
-                    slices.iter().find(|info| info.slice == slice).cloned()
+                return map_page(extents, end, |extent| {
+                    slices.iter().find(|info| info.slice == extent.slice).cloned().ok_or(VolumeError::Gone)
                 });
             }
             // A payload has no holes, so none may be reported while it is loaded or freed.
@@ -120,7 +121,13 @@ impl View<'_> {
         let is_readable = |info: &SliceInfo| {
             info.is_inline() || info.parts.iter().flatten().count() >= usize::from(info.class.data())
         };
-        map_page(extents, end, |slice| self.state.slice(slice).filter(is_readable))
+        map_page(extents, end, |extent| match self.state.slice(extent.slice) {
+            Some(info) if is_readable(&info) => Ok(info),
+            Some(_) if !self.state.is_remote(extent.slice) => {
+                Err(VolumeError::Lost(ByteRange { offset: extent.offset, length: extent.length.into() }))
+            }
+            _ => Err(VolumeError::Gone),
+        })
     }
 
     fn has_payload(self, version: Version, range: Range<u64>) -> bool {

@@ -4,6 +4,7 @@
 use super::queue::Step;
 use super::records::{Number, Table};
 use super::space::{ALL_BYTES, Space, joined, span};
+use super::versions::bounds;
 use super::{VOLUME_WORK_MAX, View, Volume, malformed};
 use crate::data::slice::REMOTE_DIGEST;
 use crate::{Inode, Live, SliceCounter, State};
@@ -150,6 +151,38 @@ impl Volume<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Gives the remote bytes of a range a slice without parts. Reads of it fail, and the repair keeps looking for it.
+    pub(super) fn mark_lost(
+        &mut self,
+        member: &Member,
+        source: Source,
+        range: ByteRange,
+    ) -> Result<(), VolumeError> {
+        if member.phase != Phase::Filling || !(1..=BLOCK_BYTES).contains(&range.length) {
+            return Err(VolumeError::Refused(
+                "only a resync marks bytes as lost, at most 1 MiB at once".into(),
+            ));
+        }
+        let view = self.view();
+        let segments = view.locate(source, bounds(range)).ok_or(VolumeError::Gone)?;
+        let extents = segments.into_iter().flat_map(|(space, range)| view.extents(space, range));
+        let mut lost = Vec::from_iter(extents.filter(|extent| view.state.is_remote(extent.slice)));
+        if lost.is_empty() {
+            return Ok(());
+        }
+        let class = view.class_of(if let Source::File { file, .. } = source { file } else { self.id.root() });
+        let slice = self.allocate_slice()?;
+        for extent in &mut lost {
+            extent.slice = slice;
+            extent.slice_offset = (extent.offset - range.offset) as u32;
+        }
+        let parts = vec![None; usize::from(class.parts())];
+        self.state.make_live(&SliceInfo::stored(slice, class, range.length as u32, parts));
+        let result = self.fill(source, &lost);
+        self.state.release(slice);
+        result
     }
 
     /// The bytes of a changed orphan that are still remote are those of its original.

@@ -13,7 +13,10 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Op};
 use mooseng_core::plant::with_bug;
 use mooseng_core::time::WallTime;
-use mooseng_volume::{Ballot, Control, Epoch, MemberCommand, Mode, Phase, VolumeCommand, VolumeQuery};
+use mooseng_volume::{
+    Ballot, ByteRange, Control, Epoch, MemberCommand, Mode, Phase, VolumeCommand, VolumeError, VolumeQuery,
+    VolumeReply,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 fn next_epoch(region: &Region) -> Epoch {
@@ -268,4 +271,29 @@ fn versions_keep_rising_when_a_region_leaves_and_joins_again() {
     second.load_from(&mut first);
     let after = second.state.attr(file).unwrap();
     assert!(after.version > before.version && after.replacements > before.replacements);
+}
+
+#[test]
+fn a_resync_ends_without_lost_bytes_and_a_repair_can_still_fetch_them() {
+    let mut home = Region::new(0, Mode::Home);
+    let file = home.create(root(), "f", b"original");
+    home.finish_work();
+    let mut other = Region::new(1, Mode::Home);
+    other.load_from(&mut home);
+    let source = other.state.missing_at(file, 0, &BTreeSet::new())[0].source;
+    let range = ByteRange { offset: 2, length: 3 };
+    let map = VolumeQuery::Map { source, range };
+    assert_eq!(other.ask(&map), VolumeReply::Failed(VolumeError::Gone));
+    for _ in 0..2 {
+        other.command(VolumeCommand::MarkLost { source, range }).unwrap();
+    }
+    other.fill_from(&home);
+    assert_eq!(other.ask(&map), VolumeReply::Failed(VolumeError::Lost(range)));
+    assert_eq!(other.read_source(source, ByteRange { offset: 5, length: 3 }), b"nal");
+
+    let lost = BTreeSet::from_iter(other.state.extents_in(file, 3, 4).map(|extent| extent.slice));
+    let missing = other.state.missing_at(file, 0, &lost);
+    other.fetch(&home, &missing);
+    assert!(other.command(VolumeCommand::MarkLost { source, range }).is_err());
+    assert_eq!(other.read(file), b"original");
 }
