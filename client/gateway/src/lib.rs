@@ -18,6 +18,7 @@ mod packing;
 mod rate;
 mod ring;
 mod service;
+mod setbacks;
 mod supervisor;
 mod tasks;
 mod view;

@@ -30,7 +30,12 @@ pub(crate) async fn report(gateway: Arc<Gateway>) {
             .iter()
             .filter_map(|volume| Some(volume.recent_work()?.status.clone()))
             .collect();
-        let report = GatewayReport { gateway: gateway.config.entry.clone(), links, volumes };
+        let obstacles = gateway
+            .all_volumes()
+            .iter()
+            .filter_map(|volume| Some((volume.key, volume.obstacle()?)))
+            .collect();
+        let report = GatewayReport { gateway: gateway.config.entry.clone(), links, volumes, obstacles };
         if let Err(failure) = gateway.federate(FederationRequest::Report(report)).await {
             gateway.warn("cannot report to the metadata servers".to_owned(), &failure);
         }

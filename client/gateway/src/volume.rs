@@ -17,6 +17,7 @@ use crate::failure::Failure;
 use crate::gateway::Gateway;
 use crate::link::Lane;
 use crate::members::{Observation, Observations, admits, may_use, takes_part};
+use crate::setbacks::Setbacks;
 use crate::supervisor::REPORT_INTERVAL;
 use crate::tasks::{Signal, lock, race};
 use futures::FutureExt;
@@ -68,6 +69,7 @@ pub(crate) struct VolumeState {
     pub(crate) election: Election,
     /// The operator's choice for the running resync.
     pub(crate) resync_source: Option<RegionId>,
+    setbacks: Setbacks,
 }
 
 pub(crate) async fn run(volume: Arc<Volume>) {
@@ -212,6 +214,12 @@ impl Volume {
         state.watched_at = now;
         state.heard.retain(|region, _| admits(&work.status, *region) && view.peer(*region).is_some());
         let before = state.work.replace(work.clone());
+        let own = &work.status.progress;
+        if let Some(before) = before.as_ref().map(|before| &before.status.progress)
+            && (before.phase != own.phase || before.position != own.position)
+        {
+            state.setbacks.on_progress();
+        }
         drop(state);
         if before.as_ref().is_some_and(|before| before.token == work.token) {
             return;
@@ -315,6 +323,17 @@ impl Volume {
     /// Does nothing if the member has advanced since `seen`.
     async fn begin_resync(&self, seen: &Progress) -> Result<Progress, Failure> {
         self.step(MemberCommand::Resync { phase: seen.phase.clone(), position: seen.position }).await
+    }
+
+    fn note_obstacle(&self, failure: &Failure) {
+        if *failure != Failure::Volume(VolumeError::Busy) {
+            self.state().setbacks.on_failure(self.now(), failure.to_string());
+        }
+    }
+
+    /// Why a due or running resync does not advance.
+    pub(crate) fn obstacle(&self) -> Option<String> {
+        self.state().setbacks.obstacle(self.now())
     }
 
     async fn stop(&self, reason: String) -> Result<Progress, Failure> {

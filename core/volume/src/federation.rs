@@ -222,9 +222,11 @@ pub struct GatewayReport {
     pub gateway: GatewayEntry,
     pub links: Vec<LinkReport>,
     pub volumes: Vec<MemberStatus>,
+    /// Why the resyncs of these volumes do not advance.
+    pub obstacles: BTreeMap<VolumeKey, String>,
 }
 
-fields!(struct GatewayReport { gateway, links, volumes });
+fields!(struct GatewayReport { gateway, links, volumes, obstacles });
 
 /// Has the last report of each live gateway.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -41,6 +41,8 @@ pub struct Volume {
     /// `None` if no gateway reports a member in this region.
     pub status: Option<MemberStatus>,
     pub lags: Vec<RegionLag>,
+    /// Why its resync does not advance. Empty for a caller who may see no paths.
+    pub obstacle: Option<String>,
 }
 
 /// What another region has not acknowledged.
@@ -93,6 +95,7 @@ impl Regions {
                     .map(|epoch| region_name(table, epoch.home)),
                 lags: status.map(|status| lags(table, status, now)).unwrap_or_default(),
                 status: status.cloned(),
+                obstacle: report.gateways.iter().find_map(|gateway| gateway.obstacles.get(&key)).cloned(),
             }
         });
         Self {
@@ -199,6 +202,7 @@ impl Volume {
     pub fn state(&self) -> &'static str {
         match self.phase() {
             None => "not reported",
+            Some(Phase::Active) if self.obstacle.is_some() => "awaits resync",
             Some(Phase::Active) => "active",
             Some(Phase::Joining | Phase::Loading { .. } | Phase::Filling) => "resyncing",
             Some(Phase::Leaving) => "leaving",
@@ -244,6 +248,7 @@ impl Volume {
             "name": self.name,
             "mode": mode_name(self.mode),
             "state": self.state(),
+            "resync_obstacle": self.obstacle,
             "home": self.home,
             "lags": lags.collect::<Value>(),
             "conflicts": self.conflicts(),

@@ -37,12 +37,18 @@ async fn round(volume: &Volume, gone_rounds: &mut u32) -> Result<(), Failure> {
     let mut results: Vec<Result<(), Failure>> =
         stream::iter(fills).buffer_unordered(FILLS_MAX).collect().await;
     if results.contains(&Ok(())) {
+        if is_resync {
+            volume.state().setbacks.on_progress();
+        }
         return Ok(());
     }
     let Some(result) = results.pop() else {
         sleep(volume.env(), PAUSE / 100).await;
         return Ok(());
     };
+    if is_resync && let Err(failure) = &result {
+        volume.note_obstacle(failure);
+    }
     if is_resync && result == Err(Failure::Volume(VolumeError::Gone)) {
         *gone_rounds = (earlier + 1) % GONE_ROUNDS_MAX;
         if *gone_rounds == 0 && volume.status().await?.progress.phase == Phase::Filling {

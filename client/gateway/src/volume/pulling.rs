@@ -179,10 +179,13 @@ async fn give_up(
         && home.progress.position >= own.position
     {
         if !is_dispensable(&status, &home, &volume.heard()) {
-            return Err(Failure::unavailable(
-                "the resync waits until more regions have caught up with that home; if they are lost, run \
-                 `mooseng volume promote --force` there",
+            let failure = Failure::unavailable(format!(
+                "more regions must catch up with {} before this copy is replaced; if they are lost, run \
+                 `mooseng volume promote --force` in that home",
+                volume.gateway.view().name(source)
             ));
+            volume.note_obstacle(&failure);
+            return Err(failure);
         }
         volume.log(&format!("resyncs, because {reason}"));
         volume.begin_resync(own).await?;

@@ -32,7 +32,10 @@ pub(super) async fn run(volume: &Volume) {
             .await;
         match attempt(volume).await {
             Ok(()) => sleep(volume.env(), PAUSE).await,
-            Err(failure) => volume.pause_after("resync", &failure).await,
+            Err(failure) => {
+                volume.note_obstacle(&failure);
+                volume.pause_after("resync", &failure).await;
+            }
         }
     }
 }
@@ -108,17 +111,19 @@ impl Volume {
             Mode::Convergent => "no other full member is active",
             Mode::Home | Mode::Strong => "no other region is the home; see `mooseng volume promote`",
         });
+        // This failure has the remedy, so a silent region must not hide it.
+        let mut unconfirmed = None;
         for link in links {
             match self.status_of(link.region).await {
                 Ok(peer) if can_be_source(own, &peer) => match self.confirm_source(own, &peer).await {
                     Ok(()) => return Ok(peer),
-                    Err(failure) => why = failure,
+                    Err(failure) => unconfirmed = Some(failure),
                 },
                 Ok(_) | Err(Failure::Volume(VolumeError::Unknown)) => {}
                 Err(failure) => why = Failure::unavailable(format!("{}: {failure}", link.name)),
             }
         }
-        Err(why)
+        Err(unconfirmed.unwrap_or(why))
     }
 
     /// A restored voter may have helped to depose the source. Together they would be a majority that lacks safe changes.

@@ -57,6 +57,10 @@ fn argument(volume: &Volume) -> String {
 fn judge_member(topic: &mut Topic, regions: &Regions, volume: &Volume, status: &MemberStatus) {
     let name = argument(volume);
     let resync = format!("`mooseng volume resync {name}`");
+    if let Some(why) = &volume.obstacle {
+        let why = if why.is_empty() { "an operator's `mooseng status` has the reason" } else { why.as_str() };
+        topic.warn(format!("the resync of volume {name} waits: {why}"));
+    }
     match &status.progress.phase {
         Phase::Active => {
             judge_home(topic, regions, volume, status);

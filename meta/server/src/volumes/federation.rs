@@ -76,6 +76,7 @@ fn without_names(mut report: RegionReport) -> RegionReport {
             reason.clear();
         }
     }
+    report.gateways.iter_mut().flat_map(|gateway| gateway.obstacles.values_mut()).for_each(String::clear);
     report
 }
 

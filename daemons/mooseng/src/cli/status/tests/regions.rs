@@ -69,6 +69,7 @@ fn expect(level: Level, phrase: &str, fault: impl FnOnce(&mut Regions)) {
         home: None,
         status: Some(member(id)),
         lags,
+        obstacle: None,
     };
     let mut regions = Regions {
         name: "r1".into(),
@@ -117,5 +118,12 @@ fn a_foreign_path_cannot_put_a_command_into_a_remedy() {
     expect(Level::Error, "`mooseng volume resync 1`", |regions| {
         regions.volumes[0].name = "/a;reboot".into();
         status(regions).progress.phase = Phase::Stopped { reason: "malformed".into() };
+    });
+}
+
+#[test]
+fn a_waiting_resync_shows_although_its_member_is_active() {
+    expect(Level::Warning, "resync of volume /shared waits: r3 is behind", |regions| {
+        regions.volumes[0].obstacle = Some("r3 is behind".into());
     });
 }
