@@ -17,7 +17,7 @@ use crate::failure::Failure;
 use crate::gateway::Gateway;
 use crate::link::Lane;
 use crate::members::{Observation, Observations, admits, may_use, takes_part};
-use crate::setbacks::Setbacks;
+use crate::setbacks::{OUTRUN, Setbacks};
 use crate::supervisor::REPORT_INTERVAL;
 use crate::tasks::{Signal, lock, race};
 use futures::FutureExt;
@@ -129,6 +129,7 @@ async fn drive(volume: &Volume) {
             join_all(tasks).await;
         })
         .await;
+        volume.forget_setbacks();
     }
 }
 
@@ -219,6 +220,10 @@ impl Volume {
             && (before.phase != own.phase || before.position != own.position)
         {
             state.setbacks.on_progress();
+        }
+        // A home never pulls.
+        if work.status.is_home {
+            state.setbacks = Setbacks::default();
         }
         drop(state);
         if before.as_ref().is_some_and(|before| before.token == work.token) {
@@ -323,6 +328,23 @@ impl Volume {
     /// Does nothing if the member has advanced since `seen`.
     async fn begin_resync(&self, seen: &Progress) -> Result<Progress, Failure> {
         self.step(MemberCommand::Resync { phase: seen.phase.clone(), position: seen.position }).await
+    }
+
+    /// Resyncs because the source has dropped what the member needs. If that keeps happening, it stops, so calls end.
+    async fn restart_resync(&self, status: &MemberStatus) -> Result<(), Failure> {
+        let gives_up = self.state().setbacks.gives_up(self.now(), status.mode);
+        if gives_up {
+            self.stop(OUTRUN.to_owned()).await?;
+            self.forget_setbacks();
+        } else {
+            self.begin_resync(&status.progress).await?;
+            self.state().setbacks.on_restart(self.now());
+        }
+        Ok(())
+    }
+
+    fn forget_setbacks(&self) {
+        self.state().setbacks = Setbacks::default();
     }
 
     fn note_obstacle(&self, failure: &Failure) {

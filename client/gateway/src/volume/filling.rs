@@ -52,8 +52,8 @@ async fn round(volume: &Volume, gone_rounds: &mut u32) -> Result<(), Failure> {
     if is_resync && result == Err(Failure::Volume(VolumeError::Gone)) {
         *gone_rounds = (earlier + 1) % GONE_ROUNDS_MAX;
         if *gone_rounds == 0 && volume.status().await?.progress.phase == Phase::Filling {
-            volume.log("starts its resync again, because no member has the data of its image");
-            volume.begin_resync(&work.status.progress).await?;
+            volume.log("gives up its image, because no member has its data any more");
+            volume.restart_resync(&work.status).await?;
         }
     }
     result

@@ -188,6 +188,9 @@ async fn give_up(
             return Err(failure);
         }
         volume.log(&format!("resyncs, because {reason}"));
+        if *error == VolumeError::Gone {
+            return volume.restart_resync(&status).await;
+        }
         volume.begin_resync(own).await?;
     }
     Ok(())
@@ -213,6 +216,7 @@ async fn receive(
                 let mut merger = pulling.merger.lock().await;
                 merger.merge(volume, source, delivery).await?;
             }
+            volume.forget_setbacks();
             if !pulling.wants(source) {
                 return Ok(());
             }
