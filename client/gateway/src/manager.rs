@@ -12,7 +12,7 @@ use std::time::Duration;
 const LOCKS_KEPT_FOR: Duration = Duration::from_secs(60);
 
 const REMOVED: &str = "this region was removed from the volume";
-const ROLLED_BACK: &str = "another region has changes of this one that are missing here";
+pub(crate) const ROLLED_BACK: &str = "another region has changes of this one that are missing here";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Step {

@@ -207,6 +207,8 @@ pub enum VolumeError {
     /// The first range of a read whose slice has too few parts.
     #[error("this member has lost these bytes")]
     Lost(ByteRange),
+    #[error("the source has lost changes that it had sent, and has made others in their place")]
+    RolledBack,
 }
 
 fields!(enum VolumeError {
@@ -219,4 +221,5 @@ fields!(enum VolumeError {
     7 => Malformed(inner),
     8 => Refused(inner),
     9 => Lost(inner),
+    10 => RolledBack,
 });

@@ -311,6 +311,8 @@ impl Member {
                 || (self.mode == Mode::Convergent && self.roster.removed.contains(&puller.member));
             return Err(if is_certain { VolumeError::NotMember } else { VolumeError::Busy });
         }
+        // Only its maker can have given one number to two changes. With a home, no member's ID numbers any.
+        require(self.log.agrees(records, puller, self.id) != Some(false), VolumeError::RolledBack)?;
         let has_tail =
             puller.position.epoch < self.position.epoch && puller.position.number >= self.term.first.max(1);
         let differs =

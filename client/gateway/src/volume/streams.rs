@@ -3,6 +3,7 @@
 use super::Volume;
 use super::data::{READ_BYTES_MAX, whole};
 use crate::failure::Failure;
+use crate::manager::ROLLED_BACK;
 use crate::members::{is_cache, is_established, takes_part};
 use crate::ring::has_forked;
 use crate::tasks::{Signal, lock};
@@ -110,7 +111,11 @@ pub(crate) async fn answer(
         skip_known(volume, region, puller, own, &mut after);
     }
     let query = VolumeQuery::Changes { puller: Box::new(puller.clone()), after: after.clone() };
-    let VolumeReply::Changes { mut batch, sender } = volume.query(query).await? else {
+    let reply = volume.query(query).await;
+    if matches!(reply, Err(Failure::Volume(VolumeError::RolledBack))) {
+        volume.stop(ROLLED_BACK.to_owned()).await?;
+    }
+    let VolumeReply::Changes { mut batch, sender } = reply? else {
         return Err(Failure::unexpected());
     };
     batch.changes.iter().for_each(|change| after.advance(change.id));
