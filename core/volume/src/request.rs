@@ -66,16 +66,16 @@ pub struct Missing {
 
 fields!(struct Missing { source, range, class, has_previous });
 
-/// `position` is that of the forwarding region when it accepted the call.
+/// The ends of a region's sessions count in rounds. The sender has merged all ends before `round`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Forwarded {
     pub request: RequestId,
     pub low_water: u64,
-    pub position: Position,
+    pub round: u64,
     pub call: ForwardedCall,
 }
 
-fields!(struct Forwarded { request, low_water, position, call });
+fields!(struct Forwarded { request, low_water, round, call });
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ForwardedCall {

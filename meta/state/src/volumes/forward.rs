@@ -28,7 +28,7 @@ use mooseng_meta_regions::Member;
 use mooseng_net::convert::SEQUENCE_RANGE_BITS;
 use mooseng_net::proto::namespace as proto;
 use mooseng_volume::{
-    Effect, Epoch, Forwarded, ForwardedCall, Mode, Origin, Phase, Position, RequestId, Stored, VolumeError,
+    Effect, Epoch, Forwarded, ForwardedCall, Mode, Origin, Phase, RequestId, Stored, VolumeError,
 };
 use prost::Message;
 use std::collections::BTreeSet;
@@ -133,7 +133,6 @@ impl Volume<'_> {
     /// Puts a request into the outbox, unless this region refuses it.
     pub(super) fn forward(
         &mut self,
-        member: &Member,
         request: &SessionRequest,
         ctx: &ApplyContext<'_>,
         op: &Op,
@@ -158,7 +157,7 @@ impl Volume<'_> {
             payload_bytes: payload_bytes(&op),
         };
         let request = RequestId { region: self.region, session, sequence };
-        let forwarded = Forwarded { request, low_water, position: member.position, call };
+        let forwarded = Forwarded { request, low_water, round: self.view().round(self.region), call };
         self.track_session(session);
         self.set(Table::Outbox, &[session.0, sequence], &Outgoing { forwarded, op: with_slices });
         Err(Reply::Forwarded)
@@ -300,12 +299,7 @@ impl Volume<'_> {
         payload: &[FileExtent],
     ) -> Result<BTreeSet<InodeId>, VolumeError> {
         let RequestId { region, session, .. } = forwarded.request;
-        if member.mode == Mode::Convergent || !member.makes_changes() || epoch != member.position.epoch {
-            return Err(VolumeError::NotHome);
-        }
-        if !member.has_member_in(region) {
-            return Err(VolumeError::NotMember);
-        }
+        self.admit_sender(member, epoch, forwarded)?;
         let local =
             self.local_session(region, session).map_err(|error| VolumeError::Refused(error.to_string()))?;
         let key = session_key(region, session);
@@ -356,6 +350,21 @@ impl Volume<'_> {
         Ok(if outcome.is_ok() { altered } else { BTreeSet::new() })
     }
 
+    fn admit_sender(&self, member: &Member, epoch: Epoch, forwarded: &Forwarded) -> Result<(), VolumeError> {
+        let region = forwarded.request.region;
+        if member.mode == Mode::Convergent || !member.makes_changes() || epoch != member.position.epoch {
+            return Err(VolumeError::NotHome);
+        }
+        if !member.has_member_in(region) {
+            return Err(VolumeError::NotMember);
+        }
+        // Its session may be ended and forgotten. If not, the region sends it again in a later round.
+        if forwarded.round < self.view().oldest_round(region) {
+            return Err(VolumeError::Busy);
+        }
+        Ok(())
+    }
+
     /// Decodes a forwarded operation, and confines it to what the regions share of this volume.
     fn admit_op(&self, op: &Bytes, session_key: &[u64], session: SessionId) -> Result<Op, Refusal> {
         let op = decode_op(op).map_err(|_| Refusal::Invalid)?;
@@ -389,18 +398,18 @@ impl State {
         let member = self
             .volume_member(volume)
             .filter(|member| merges(member) && !member.makes_changes() && member.mode != Mode::Convergent);
-        let Some(Member { region, position, .. }) = member else { return Vec::new() };
+        let Some(Member { region, .. }) = member else { return Vec::new() };
+        let round = view.round(region);
         let notice = |session: u64, sequence: u64, call: ForwardedCall| {
             let request = RequestId { region, session: SessionId(session), sequence };
-            // A notice must not look new after each merge.
-            Forwarded { request, low_water: 0, position: Position { number: 0, ..position }, call }
+            Forwarded { request, low_water: 0, round, call }
         };
         let ends = view.members(Table::Closed).map(|session| notice(session, 0, ForwardedCall::EndSession));
         let files = view.members(Table::Discards).filter_map(InodeId::from_raw);
         let discards = files.map(|file| notice(0, file.raw(), ForwardedCall::Discard(file)));
         let open =
             view.outbox().filter(|call| !view.was_executed(call.request) && !view.is_abandoned(call.request));
-        ends.chain(open).chain(discards).take(limit).collect()
+        ends.chain(open.map(|call| Forwarded { round, ..call })).chain(discards).take(limit).collect()
     }
 
     /// `None` unless the request is in the outbox. True if its `Mutate` would now end it.

@@ -105,7 +105,7 @@ impl Volume<'_> {
             Availability::Writes => {
                 self.execute_with_recall(member, &Call { ctx: *ctx, op, forwarded: None, payload: &[] }, plan)
             }
-            Availability::Forwards => self.forward(member, request, ctx, op),
+            Availability::Forwards => self.forward(request, ctx, op),
             _ if matches!(op, Op::Unlock { .. }) => self.execute_regionally(ctx, op),
             _ => Ok(Err(Refusal::ReadOnly)),
         }

@@ -2,17 +2,20 @@
 
 use super::forward::decode_op;
 use super::records::Table;
-use super::{Volume, malformed, require};
+use super::{View, Volume, malformed, require};
 use crate::locks::records::LockKey;
 use crate::{SlotSet, State};
 use bytes::Bytes;
 use mooseng_core::id::{InodeId, RegionId, SessionId};
+use mooseng_core::limit;
 use mooseng_core::namespace::Op;
 use mooseng_volume::VolumeError;
 use std::collections::BTreeSet;
 
 /// Above these bits, the session of another region's lock has that region's number plus 1.
 const SESSION_BITS: u32 = 55;
+/// The ends of a region's sessions count in rounds of this length. Only the last two rounds keep their records.
+pub(super) const ENDS_PER_ROUND: u64 = 256;
 
 pub(crate) fn is_foreign(session: SessionId) -> bool {
     session.0 >> SESSION_BITS != 0
@@ -26,6 +29,21 @@ pub(super) fn owner_of(own: RegionId, session: SessionId) -> (RegionId, SessionI
 
 pub(super) fn session_key(region: RegionId, session: SessionId) -> [u64; 2] {
     [region.get().into(), session.0]
+}
+
+impl View<'_> {
+    fn ends_count(self, region: RegionId) -> u64 {
+        self.get(Table::EndCounts, &[region.get().into()]).unwrap_or(0)
+    }
+
+    pub(super) fn round(self, region: RegionId) -> u64 {
+        self.ends_count(region) / limit!(ENDS_PER_ROUND, 4)
+    }
+
+    /// The first round whose ended sessions are still known.
+    pub(super) fn oldest_round(self, region: RegionId) -> u64 {
+        self.round(region).saturating_sub(1)
+    }
 }
 
 impl Volume<'_> {
@@ -118,7 +136,7 @@ impl Volume<'_> {
         self.remove_range(Table::Replies, &key, 0..u64::MAX);
         self.remove_range(Table::LowWaters, &key, 0..u64::MAX);
         self.remove(Table::Evicted, &key);
-        self.set(Table::Ended, &key, &());
+        self.record_end(region, session);
         if region == self.region {
             self.remove(Table::Closed, &[session.0]);
             if self.view().has(Table::Sessions, &[session.0]) {
@@ -126,6 +144,23 @@ impl Volume<'_> {
             }
         }
         Ok(())
+    }
+
+    fn record_end(&mut self, region: RegionId, session: SessionId) {
+        let prefix = [u64::from(region.get())];
+        let round = self.view().round(region);
+        let count = self.view().ends_count(region).saturating_add(1);
+        self.set(Table::Ended, &session_key(region, session), &round);
+        self.set(Table::EndCounts, &prefix, &count);
+        if self.view().round(region) == round {
+            return;
+        }
+        let oldest = self.view().oldest_round(region);
+        let ended = self.view().scan::<u64>(Table::Ended, &prefix, 0);
+        let expired = Vec::from_iter(ended.filter(|(_, round)| *round < oldest));
+        for (session, _) in expired {
+            self.remove(Table::Ended, &session_key(region, SessionId(session)));
+        }
     }
 
     /// The holders may still act as if they had their locks, so the home refuses all their further requests.

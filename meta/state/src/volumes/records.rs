@@ -44,7 +44,7 @@ pub(super) enum Table {
     Replies = 0x73,
     /// Region, session, range of sequences: the low water mark.
     LowWaters = 0x74,
-    /// Region, session: it has ended, so its late requests are ignored.
+    /// Region, session: the round in which it has ended. Its late requests are ignored.
     Ended = 0x75,
     /// Region, session: the home has dropped its locks.
     Evicted = 0x76,
@@ -54,6 +54,8 @@ pub(super) enum Table {
     Forced = 0x78,
     /// The complement of the number of a takeover, so that the latest is first: its epoch.
     Takeovers = 0x79,
+    /// Region: how many of its sessions have ended.
+    EndCounts = 0x7a,
     /// Space: it has remote bytes that the resync must fetch.
     Unfilled = 0x80,
     /// Orphan: the logged change that removed it, and its bytes.

@@ -3,10 +3,13 @@
 use super::region::{MOUNT, Region, mkdir, root, volume};
 use super::{pair, truncate};
 use crate::command::{CommandKind, Plan, Reply};
-use mooseng_core::id::InodeId;
+use crate::volumes::Volume;
+use crate::volumes::locks::ENDS_PER_ROUND;
+use crate::volumes::records::Table;
+use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{CommitTerms, Op, Refusal};
 use mooseng_net::convert::FailureDomain;
-use mooseng_volume::{Epoch, MemberCommand, Mode};
+use mooseng_volume::{Epoch, MemberCommand, Mode, Stored, VolumeCommand, VolumeError};
 use std::collections::BTreeSet;
 
 fn first_sequence() -> u64 {
@@ -94,4 +97,28 @@ fn the_leader_can_end_a_request_in_the_place_of_its_client() {
     let reply = other.apply(other.state.first_unclaimed_reply(volume()).unwrap());
     assert!(!other.state.has_outbox(volume().slot()));
     assert_eq!(other.request(MOUNT, first_sequence(), &op, Plan::default()), reply);
+}
+
+#[test]
+fn ended_sessions_are_forgotten_and_requests_from_their_time_must_be_sent_again() {
+    let (mut home, mut other, _) = pair(Mode::Home, 1);
+    let region = other.member().region;
+    let op = mkdir(root(), "d");
+    other.request(MOUNT, first_sequence(), &op, Plan::default());
+    let forwarded = Box::new(other.state.forwarded(volume(), 1).remove(0));
+    for replica in [&mut home, &mut other] {
+        let member = replica.member();
+        let time = replica.state.time();
+        let mut volume = Volume::new(&mut replica.state, &member, time);
+        for number in 0..2 * ENDS_PER_ROUND {
+            volume.end_session(region, SessionId(100 + number)).unwrap();
+        }
+        let kept = volume.view().scan::<u64>(Table::Ended, &[region.get().into()], 0).count();
+        assert_eq!(kept as u64, ENDS_PER_ROUND);
+    }
+    let late = VolumeCommand::Execute { epoch: home.member().promised, forwarded, stored: Stored::default() };
+    assert_eq!(home.command(late), Err(VolumeError::Busy));
+    other.deliver(&mut home);
+    other.pull(&home);
+    other.run_as(MOUNT, first_sequence(), &op).unwrap();
 }
