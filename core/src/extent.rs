@@ -19,6 +19,8 @@ pub const GRANT_MAX: u32 = 256;
 /// Max slices and max extents per commit, which must fit in one log entry.
 pub const COMMIT_SLICES_MAX: usize = 256;
 pub const COMMIT_EXTENTS_MAX: usize = 1_024;
+/// Max bytes per commit. The home of a volume stores a forwarded one with one log entry.
+pub const COMMIT_BYTES_MAX: usize = 1 << 30;
 /// Max inline bytes per commit.
 pub const INLINE_BYTES_MAX: u32 = 64 << 10;
 /// Max ranges of one `ReadMany` call to a chunk server, and max bytes of each range.

@@ -36,7 +36,7 @@ use grants::Grants;
 use losses::Losses;
 use mooseng_core::class::StorageClass;
 use mooseng_core::env::Env;
-use mooseng_core::extent::INLINE_BYTES_MAX;
+use mooseng_core::extent::{COMMIT_BYTES_MAX, INLINE_BYTES_MAX};
 use mooseng_core::id::InodeId;
 use mooseng_core::limit;
 use mooseng_core::namespace::{Attr, InodeFlags, without_set_id};
@@ -91,7 +91,9 @@ impl FileConfig {
 
     /// The longest run that fits one commit. Writes up to this size become visible atomically.
     pub fn commit_bytes_max(&self) -> usize {
-        self.slice_bytes_max.saturating_mul(self.commit.extents_max.min(self.commit.slices_max))
+        self.slice_bytes_max
+            .saturating_mul(self.commit.extents_max.min(self.commit.slices_max))
+            .min(COMMIT_BYTES_MAX)
     }
 }
 

@@ -20,7 +20,7 @@ use super::service::{Delegation, Size};
 use super::shared::{WriteKind, WritePiece};
 use bytes::Bytes;
 use futures::channel::oneshot;
-use mooseng_core::extent::{COMMIT_EXTENTS_MAX, COMMIT_SLICES_MAX};
+use mooseng_core::extent::{COMMIT_BYTES_MAX, COMMIT_EXTENTS_MAX, COMMIT_SLICES_MAX};
 use mooseng_core::namespace::{CommitTerms, Refusal};
 use mooseng_core::time::WallTime;
 use mooseng_core::{limit, plant, probe};
@@ -47,7 +47,9 @@ impl CommitLimits {
     /// Do this many runs and bytes fit? Each run is an extent, and one more wherever a slice ends within a run.
     fn allows(&self, runs: usize, bytes: usize, slice_bytes_max: usize) -> bool {
         let slices = bytes.div_ceil(slice_bytes_max);
-        slices <= self.slices_max && runs + slices.saturating_sub(1) <= self.extents_max
+        bytes <= COMMIT_BYTES_MAX
+            && slices <= self.slices_max
+            && runs + slices.saturating_sub(1) <= self.extents_max
     }
 }
 

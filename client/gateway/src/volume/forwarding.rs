@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
 use mooseng_core::class::StorageClass;
 use mooseng_core::env::sleep;
-use mooseng_core::extent::COMMIT_SLICES_MAX;
+use mooseng_core::extent::{COMMIT_BYTES_MAX, COMMIT_SLICES_MAX};
 use mooseng_core::namespace::Op;
 use mooseng_net::proto::namespace as wire;
 use mooseng_volume::{
@@ -27,6 +27,7 @@ use std::time::Duration;
 const REPEAT_AFTER: Duration = Duration::from_secs(2);
 /// The home fetches this much of a large payload at once.
 const FETCH_BYTES: u64 = 4 * SLICE_BYTES;
+const _: () = assert!(COMMIT_BYTES_MAX as u64 <= SLICE_BYTES * COMMIT_SLICES_MAX as u64);
 
 pub(super) async fn run(volume: &Volume) {
     let mut running: Vec<Forwarded> = Vec::new();
@@ -106,8 +107,7 @@ pub(crate) async fn execute(
     payload: Option<Bytes>,
 ) -> Result<Progress, Failure> {
     let length = payload_bytes(forwarded);
-    if length > SLICE_BYTES * COMMIT_SLICES_MAX as u64
-        || payload.as_ref().is_some_and(|bytes| bytes.len() as u64 != length)
+    if length > COMMIT_BYTES_MAX as u64 || payload.as_ref().is_some_and(|bytes| bytes.len() as u64 != length)
     {
         return Err(Failure::refused("payload: has the wrong length"));
     }

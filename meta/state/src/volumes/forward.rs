@@ -18,7 +18,7 @@ use crate::sessions::{self, SessionRequest};
 use crate::{SliceState, State, data, fields};
 use bytes::Bytes;
 use mooseng_core::export::{Operation, Operations, Squash};
-use mooseng_core::extent::{COMMIT_EXTENTS_MAX, SIZE_MAX};
+use mooseng_core::extent::{COMMIT_BYTES_MAX, COMMIT_EXTENTS_MAX, SIZE_MAX};
 use mooseng_core::id::{IdKind, InodeId, SessionId, VolumeId};
 use mooseng_core::namespace::{
     AclKind, Answer, Attr, FileExtent, FileKind, NewTime, Op, Outcome, Refusal, RenameMode, SET_GID, SET_UID,
@@ -165,6 +165,10 @@ impl Volume<'_> {
 
     /// Checks the slices and conditions that mean nothing in another region.
     fn check_commit(&self, ctx: &ApplyContext<'_>, op: &mut Op) -> Result<(), Refusal> {
+        // No home would take it, so it would stay in the outbox.
+        if payload_bytes(op) > COMMIT_BYTES_MAX as u64 {
+            return Err(Refusal::Invalid);
+        }
         let Op::Commit { inode, slices, extents, terms, .. } = op else { return Ok(()) };
         data::check_file(self.state, *inode)?;
         data::rules::check(self.state, ctx.session, *inode, slices, extents)?;

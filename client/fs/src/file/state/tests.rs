@@ -471,3 +471,10 @@ fn a_set_keeps_the_count_of_replacements_under_which_it_was_written() {
     state.seal();
     assert_eq!(state.first_replacements(), Some(0));
 }
+
+#[test]
+fn large_slices_make_no_commit_that_cannot_be_forwarded() {
+    let limits = CommitLimits::default();
+    assert!(limits.allows(1, COMMIT_BYTES_MAX, 64 << 20));
+    assert!(!limits.allows(1, COMMIT_BYTES_MAX + 1, 64 << 20));
+}
