@@ -123,8 +123,8 @@ impl Operator {
         Ok(id)
     }
 
-    /// Accepts an invitation, or undoes an unfinished removal. Returns when the volume is complete here.
-    pub async fn join_volume(&self, path: &str, limits: LocalLimits) -> Result<VolumeId, String> {
+    /// Waits until the table invites this region.
+    async fn invitation(&self, path: &str, limits: LocalLimits) -> Result<(NewMember, Site), String> {
         let end = self.now() + ARRIVAL_MAX;
         let new = loop {
             let view = self.view().await?;
@@ -139,9 +139,21 @@ impl Operator {
             };
             self.pause(end, &why).await?;
         };
-        let id = new.volume.id;
         let site = self.site(path).await?;
-        site.require_free(Some(id))?;
+        site.require_free(Some(new.volume.id))?;
+        Ok((new, site))
+    }
+
+    /// The volume that [`Self::join_volume`] would load. `None` if this region has a member already.
+    pub async fn unjoined_volume(&self, path: &str, limits: LocalLimits) -> Result<Option<VolumeId>, String> {
+        let (new, _) = self.invitation(path, limits).await?;
+        Ok(self.status(new.volume.id).await?.is_none().then_some(new.volume.id))
+    }
+
+    /// Accepts an invitation, or undoes an unfinished removal. Returns when the volume is complete here.
+    pub async fn join_volume(&self, path: &str, limits: LocalLimits) -> Result<VolumeId, String> {
+        let (new, site) = self.invitation(path, limits).await?;
+        let id = new.volume.id;
         let status = self.add_member(NewMember { class: site.class, ..new }).await?;
         if status.progress.phase == Phase::Leaving {
             self.order(&Order::Stay(id), STEP_MAX).await?;

@@ -72,6 +72,14 @@ pub(in crate::cli) async fn join(
     let JoinOptions { path, cache_size, group } = options;
     let group = choose_group(own, *group).await?;
     let limits = default_limits(own, *cache_size).await?;
+    // The slot moves while it is empty, so group 1 needs no memory for the volume.
+    if let Some(volume) = own.operator.unjoined_volume(path, limits).await.map_err(failed)?
+        && let Err(problem) = move_slot(own, volume, group).await
+    {
+        return Err(failed(format!(
+            "group {group} cannot take volume {path}: {problem}; choose another with --group"
+        )));
+    }
     let volume = own.operator.join_volume(path, limits).await.map_err(failed)?;
     place(own, volume, path, group).await?;
     let line = format!("this region has joined volume {path}");
@@ -105,7 +113,7 @@ async fn choose_group(own: &RegionSession<'_>, requested: Option<u64>) -> Result
         .map_or(GroupId::ROOT.0, |size| size.group))
 }
 
-async fn place(own: &RegionSession<'_>, volume: VolumeId, path: &str, group: u64) -> Result<(), CliError> {
+async fn move_slot(own: &RegionSession<'_>, volume: VolumeId, group: u64) -> Result<(), String> {
     if own.namespace.session.slot_map().slots.owner(volume.slot()).0 == group {
         return Ok(());
     }
@@ -113,7 +121,11 @@ async fn place(own: &RegionSession<'_>, volume: VolumeId, path: &str, group: u64
         Ok(moved) => moved.staying.into_values().next(),
         Err(error) => Some(error.to_string()),
     };
-    let Some(problem) = problem else { return Ok(()) };
+    problem.map_or(Ok(()), Err)
+}
+
+async fn place(own: &RegionSession<'_>, volume: VolumeId, path: &str, group: u64) -> Result<(), CliError> {
+    let Err(problem) = move_slot(own, volume, group).await else { return Ok(()) };
     Err(failed(format!(
         "volume {path} works, but has not moved: {problem}; run `mooseng slot move {path} --to {group}`"
     )))

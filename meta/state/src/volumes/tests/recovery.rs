@@ -5,7 +5,7 @@ use super::{conflicts, lock, pair};
 use crate::backup::regroup::{GroupCopy, regroup};
 use crate::command::{CommandKind, Plan, Reply};
 use crate::fixtures::slots::{log, move_slots, prepare, second_group};
-use crate::fixtures::{apply_next, name};
+use crate::fixtures::{apply_next, name, with_file};
 use crate::volumes::unsent::FORCED_TAKEOVERS_MAX;
 use crate::volumes::{Availability, VolumeImage, VolumeStep};
 use crate::{SlotSet, check};
@@ -296,4 +296,14 @@ fn a_resync_ends_without_lost_bytes_and_a_repair_can_still_fetch_them() {
     other.fetch(&home, &missing);
     assert!(other.command(VolumeCommand::MarkLost { source, range }).is_err());
     assert_eq!(other.read(file), b"original");
+}
+
+#[test]
+fn the_slot_of_a_volume_moves_before_it_has_a_member() {
+    let mut source = with_file().0;
+    let mut target = second_group(&source);
+    let slot = volume().slot();
+    move_slots(&mut source, &mut target, &SlotSet::from([slot]));
+    assert!(target.owns_slot(slot) && !source.owns_slot(slot));
+    assert_eq!(check(&target), Ok(()));
 }
