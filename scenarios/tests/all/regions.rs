@@ -3,7 +3,7 @@
 use mooseng_scenarios::draw;
 use mooseng_sim_cluster::aims::Aims;
 use mooseng_sim_cluster::run::{RunOptions, run};
-use mooseng_sim_plan::{NodeName, Plan};
+use mooseng_sim_plan::{Disaster, NodeName, Plan, Volumes};
 
 #[test]
 fn plans_with_regions_are_valid_and_round_trip_through_text() {
@@ -34,4 +34,14 @@ fn groups_erasure_coding_and_the_ring_work_in_one_seed() {
 fn regions_meet_their_aims() {
     let aims = Aims::measure(0, 500).unwrap();
     assert!(aims.are_met(), "\n{aims}");
+}
+
+#[test]
+fn a_strong_volume_survives_disasters_of_two_voters() {
+    for disaster in [Disaster::RestoreBehindCut, Disaster::LostResyncSource] {
+        let mut plan = Plan::quiet_regions(0, 3);
+        plan.workloads.volumes = Volumes::Strong;
+        plan.workloads.disaster = disaster;
+        assert_eq!(run(&plan, &RunOptions::default()).failure, None, "{disaster:?}");
+    }
 }

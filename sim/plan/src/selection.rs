@@ -63,12 +63,16 @@ pub enum Disaster {
     Departure,
     /// Thieves have credentials of two regions. The operator then removes one of those.
     Intrusion,
+    /// One of three voters of a `strong` volume is restored, and reaches only the home that it has helped to depose.
+    RestoreBehindCut,
+    /// One of three voters of a `strong` volume resyncs, and meanwhile the home falls silent.
+    LostResyncSource,
 }
 
 impl Disaster {
     fn regions_min(self) -> u32 {
         match self {
-            Self::LostRegion => 3,
+            Self::LostRegion | Self::RestoreBehindCut | Self::LostResyncSource => 3,
             Self::LostChunks | Self::Departure | Self::Intrusion => 2,
             _ => 1,
         }

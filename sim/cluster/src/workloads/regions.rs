@@ -17,6 +17,7 @@ mod observer;
 mod operator;
 mod region;
 mod users;
+mod voters;
 
 use super::{Selected, Workload};
 use crate::ClusterRun;
@@ -146,6 +147,8 @@ impl Workload for Regions {
             Disaster::LostChunks => self.lose_chunks(run, &region),
             Disaster::Departure => self.leave_and_return(run, &region),
             Disaster::Intrusion => self.intrude(run),
+            Disaster::RestoreBehindCut => self.restore_behind_cut(run),
+            Disaster::LostResyncSource => self.lose_resync_source(run),
             _ => self.check_bypass(run),
         });
         for region in &self.regions[1..] {

@@ -32,11 +32,14 @@ impl Plan {
         // A single volume lets the other groups quiesce.
         plan.workloads.volumes =
             *rng.pick(&[Volumes::All, Volumes::Convergent, Volumes::Home, Volumes::Strong]);
+        let has_three_voters = plan.topology.regions == 3 && plan.workloads.volumes == Volumes::Strong;
         plan.workloads.disaster = match rng.below(8) {
             0 | 1 if plan.topology.regions >= 3 => Disaster::LostRegion,
             2 => Disaster::LostChunks,
             3 => Disaster::Departure,
             4 => Disaster::Intrusion,
+            5 if has_three_voters => Disaster::RestoreBehindCut,
+            6 if has_three_voters => Disaster::LostResyncSource,
             _ => Disaster::None,
         };
         plan.knobs.small_limits_ppm = *rng.pick(&[0, 0, 500_000]);

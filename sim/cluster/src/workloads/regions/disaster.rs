@@ -24,7 +24,7 @@ use std::time::Duration;
 const CALL_MAX: Duration = Duration::from_millis(1_500);
 const WRITING: Duration = Duration::from_secs(3);
 
-struct BackupFile(Vec<u8>);
+pub(super) struct BackupFile(Vec<u8>);
 
 impl BackupTarget for BackupFile {
     async fn append(&mut self, bytes: Bytes) -> Result<(), BackupError> {
@@ -47,7 +47,7 @@ fn leader_client(run: &ClusterRun<'_>, region: &Region) -> LeaderClient {
     LeaderClient::new(&env, channels, region.session.servers.clone(), CALL_MAX)
 }
 
-fn take_backup(run: &mut ClusterRun<'_>, region: &Region) -> Judged<BackupFile> {
+pub(super) fn take_backup(run: &mut ClusterRun<'_>, region: &Region) -> Judged<BackupFile> {
     let mut client = leader_client(run, region);
     region.finish(run, CONVERGES, async move {
         let mut file = BackupFile(Vec::new());
@@ -65,7 +65,7 @@ async fn write_groups(env: Env, voter: FirstVoter, file: BackupFile) -> Result<(
     Ok(())
 }
 
-fn restore(run: &mut ClusterRun<'_>, region: &Region, file: BackupFile) -> Judged {
+pub(super) fn restore(run: &mut ClusterRun<'_>, region: &Region, file: BackupFile) -> Judged {
     region.record.fork_history();
     let servers = region.nodes(&[NodeRole::Meta]);
     let first = node(run, &servers[0]);
@@ -84,7 +84,7 @@ fn restore(run: &mut ClusterRun<'_>, region: &Region, file: BackupFile) -> Judge
 }
 
 impl Regions {
-    fn next_after(&self, region: &Region) -> &Arc<Region> {
+    pub(super) fn next_after(&self, region: &Region) -> &Arc<Region> {
         &self.regions[region.site.0 as usize % self.regions.len()]
     }
 
