@@ -7,7 +7,13 @@ import { count, dateTime, duration, number, percent, quoted, size } from "../for
 import { state } from "../state.js";
 import { action, actionColumn, badge, card, empty, fromLeader, loaded, notice, table } from "../widgets.js";
 
-const LEVELS = { active: "healthy", resyncing: "warning", restored: "error", stopped: "error" };
+const LEVELS = {
+  active: "healthy",
+  "awaits resync": "warning",
+  resyncing: "warning",
+  restored: "error",
+  stopped: "error",
+};
 const FILES = { both: "Keep both files", this: "Replace the other file with this one", other: "Delete this file" };
 const KINDS = {
   name: ["Another file took its name", FILES],
