@@ -76,8 +76,11 @@ impl TransactionLeader {
                 watch.due = watch.due.min(watch.earliest.max(cx.now + GRACE));
             }
         }
+        // An intent whose outcome is known waits only for the log.
+        let pending =
+            blockers.iter().filter(|id| self.watches.get(*id).is_none_or(|watch| !watch.is_resolving));
         // An intent of the same age is left from an earlier attempt, which waits for nothing.
-        blockers.iter().filter_map(|id| cx.state.intents.get(id)).all(|other| age <= other.age)
+        pending.filter_map(|id| cx.state.intents.get(id)).all(|other| age <= other.age)
     }
 
     pub(super) fn on_prepare(&mut self, cx: &mut Context<'_>, prepare: Prepare, allocates: bool) {

@@ -3,13 +3,14 @@
 use super::workload::rename;
 use crate::transaction::GroupSizes;
 use crate::transaction::placement::Allocator;
-use crate::transaction::{Message, place};
+use crate::transaction::{Context, Message, Obstacle, Output, TransactionLeader, place};
 use mooseng_core::id::{GroupId, IdKind, InodeId, SLOTS, SessionId, Slot};
 use mooseng_core::namespace::{Caller, Op, Refusal, RenameMode};
-use mooseng_meta_state::command::{CommandKind, GroupCommand, Plan, Reply};
+use mooseng_core::time::{Instant, Stamp};
+use mooseng_meta_state::command::{CommandKind, GroupCommand, Plan, Prepare, Reply, Resolution};
 use mooseng_meta_state::fixtures::{apply_next, create, mutate, name};
 use mooseng_meta_state::transaction::footprint::DEPTH_MAX;
-use mooseng_meta_state::{State, StateConfig, check};
+use mooseng_meta_state::{Age, Aspect, CallId, IntentId, Item, State, StateConfig, TransactionId, check};
 
 const SESSION: SessionId = SessionId(1);
 
@@ -112,6 +113,45 @@ fn only_the_top_levels_and_overfull_groups_place_directories_elsewhere() {
     };
     assert_eq!([0, 1, 2].map(|level| placed(level, [125, 75], [2, 1])), [2, 2, 1]);
     assert_eq!((placed(2, [126, 74], [1, 2]), placed(0, [74, 126], [2, 1])), (2, 1));
+}
+
+#[test]
+fn a_prepare_waits_for_an_older_intent_only_if_its_outcome_is_known() {
+    let mut state = group(1);
+    let sender = GroupId(2);
+    let [older, younger] = [1, 2].map(|number| {
+        let transaction = TransactionId { group: sender, term: 1, number };
+        Prepare {
+            call: CallId { transaction, number: 1 },
+            age: Age { stamp: Stamp(number), first: transaction },
+            items: vec![Item { inode: InodeId::ROOT, aspect: Aspect::Name(name("a")) }],
+            new_inode: None,
+        }
+    });
+    let transaction = older.call.transaction;
+    apply_next(&mut state, CommandKind::Groups(GroupCommand::Prepare(older)));
+    let intent = IntentId { group: state.group(), index: state.applied() };
+    let abort = Resolution { transaction, intent, commit: None };
+    let resolve = CommandKind::Groups(GroupCommand::Resolve(abort.clone()));
+
+    let mut outputs = Vec::new();
+    let mut cx = Context { state: &state, now: Instant::ZERO, outputs: &mut outputs };
+    let mut leader = TransactionLeader::elected(&mut cx, 1, 0, true).unwrap();
+    let prepare = Message::Prepare { prepare: younger.clone(), allocates: false };
+    for message in [prepare.clone(), Message::Resolve(abort), prepare] {
+        leader.receive(&mut cx, sender, message);
+    }
+    let reply = apply_next(&mut state, resolve.clone());
+    let mut cx = Context { state: &state, now: Instant::ZERO, outputs: &mut outputs };
+    leader.applied(&mut cx, &resolve, &reply);
+
+    let message = Message::Declined { call: younger.call, obstacle: Obstacle::Busy };
+    let expected = [
+        Output::Send { group: sender, message },
+        Output::Propose(resolve),
+        Output::Propose(CommandKind::Groups(GroupCommand::Prepare(younger))),
+    ];
+    assert_eq!(outputs, expected);
 }
 
 #[test]
