@@ -95,8 +95,9 @@ impl Progress {
             {
                 None
             }
-            // A call that began during recovery may fail.
-            Ending::NotExecuted { at } | Ending::Unknown { at } => (operation.called >= healed + self.limit)
+            // A call that began during recovery may fail, but no later than its reply was due.
+            Ending::NotExecuted { at } | Ending::Unknown { at } => (operation.called >= healed + self.limit
+                || at.since(waits_from) > self.limit)
                 .then(|| format!("failed at {at}, {} after healing", seconds(at.since(healed)))),
         }
     }
@@ -220,6 +221,20 @@ mod tests {
         script.wait(Duration::from_secs(1));
         script.history.end(number, Ending::Unknown { at: script.now });
         assert_eq!(verdict(oracle, &script, &[]).unwrap().operation, Some(number));
+    }
+
+    #[test]
+    fn a_call_during_recovery_may_fail_only_within_the_limit() {
+        for (wait, reported) in [(LIMIT, None), (LIMIT + Duration::from_millis(1), Some(0))] {
+            let mut script = Script::new();
+            let oracle = healed(&script);
+            script.wait(LIMIT / 2);
+            let number = script.call_mkdir(0, "a");
+            script.wait(wait);
+            let at = script.history.operations()[number].called + wait;
+            script.history.end(number, Ending::Unknown { at });
+            assert_eq!(verdict(oracle, &script, &[]).and_then(|violation| violation.operation), reported);
+        }
     }
 
     #[test]
