@@ -67,6 +67,16 @@ impl GroupLink {
     }
 }
 
+/// A route that starts at one of `servers`, and also tries `fallback` if they keep failing. The root group's route is
+/// no substitute: while it is idle, it does not notice that its own servers have been replaced.
+fn new_route(servers: &[Address], fallback: &[Address], start: u64) -> Route {
+    let mut route = Route::new([servers, fallback].concat(), start % servers.len() as u64);
+    let members = MemberList::default();
+    members.set(&Vec::from_iter(servers.iter().map(Address::as_str)));
+    route.learn(&members);
+    route
+}
+
 impl SessionShared {
     pub(super) fn owner_at(&self, target: Target) -> Ownership {
         match target {
@@ -149,7 +159,8 @@ impl SessionShared {
         };
         let map = self.slots.map();
         let servers = map.servers.get(&group).filter(|servers| !servers.is_empty());
-        let mut route = Route::new(servers.unwrap_or(&self.config.servers).clone(), start);
+        let fallback: &[Address] = plant!("link-keeps-replaced-servers", &self.config.servers, &[]);
+        let mut route = new_route(servers.unwrap_or(&self.config.servers), fallback, start);
         // The map keeps its version when servers are replaced.
         route.learn(&self.config.members);
         GroupLink { check_in, ..GroupLink::new(route, self.config.retries) }
@@ -233,5 +244,25 @@ impl SessionShared {
             link.rerouted.push(sender);
         });
         receiver
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mooseng_core::random::stream;
+
+    #[test]
+    fn a_link_tries_the_configured_servers_if_the_root_route_is_outdated_too() {
+        let replaced = [Address::new("a:1")];
+        let mut route = new_route(&replaced, &["b:1", "a:1"].map(Address::new), 1);
+        assert_eq!(route.current().as_str(), "a:1");
+        assert_eq!(route.members(), &replaced[..]);
+        let mut rng = stream(0, "", 0, 0);
+        for _ in 0..20 {
+            route.fall_back_on(&replaced);
+            route.miss(&replaced[0], Miss::Silent, &mut rng);
+        }
+        assert_eq!(route.current().as_str(), "b:1");
     }
 }
