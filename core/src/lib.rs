@@ -9,6 +9,7 @@ pub mod checksum;
 pub mod class;
 pub mod codec;
 pub mod cross_checksum;
+pub mod delegation;
 pub mod env;
 pub mod erasure;
 pub mod event;

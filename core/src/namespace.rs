@@ -25,6 +25,7 @@ pub use xattr::{
 };
 
 use crate::class::StorageClass;
+use crate::delegation::{BatchAnswer, LocalBatch};
 use crate::id::{InodeId, SessionId, SliceId, Slot, VolumeId};
 use crate::time::WallTime;
 use bytes::Bytes;
@@ -315,6 +316,8 @@ pub enum Op<Node = InodeId> {
         directory: Node,
         limits: QuotaLimits,
     },
+    /// Commits local changes, and obtains or returns delegations. The methods of `Op` do not show the inodes in it.
+    Batch(Box<LocalBatch>),
 }
 
 impl<Node> Op<Node> {
@@ -371,6 +374,7 @@ impl<Node> Op<Node> {
             Op::SetAccessTimes { times } => Op::SetAccessTimes { times },
             Op::SetFlags { inode, flags } => Op::SetFlags { inode: node(inode), flags },
             Op::SetQuota { directory, limits } => Op::SetQuota { directory: node(directory), limits },
+            Op::Batch(batch) => Op::Batch(batch),
         }
     }
 }
@@ -390,6 +394,7 @@ impl Op {
         match (self, self.inodes()) {
             (Op::Rename { target_parent, .. }, _) => target_parent.slot(),
             (_, [Some(inode), _]) => inode.slot(),
+            (Op::Batch(batch), _) => batch.slot,
             (Op::AbandonSlices { slices }, _) => slices.first().map_or(Slot::default(), |slice| slice.slot()),
             (Op::StoreInline { slice, .. }, _) => slice.slice.slot(),
             (Op::SetAccessTimes { times }, _) => {
@@ -407,6 +412,7 @@ impl Op {
             | Op::Compact { .. }
             | Op::StoreInline { .. }
             | Op::SetAccessTimes { .. } => None,
+            Op::Batch(batch) if batch.changes.is_empty() => None,
             _ => self.slot().volume(),
         }
     }
@@ -455,7 +461,9 @@ impl Op {
             | Op::RemoveXattr { inode, .. }
             | Op::Lock { inode, .. }
             | Op::Unlock { inode, .. } => [Some(*inode), None],
-            Op::AbandonSlices { .. } | Op::StoreInline { .. } | Op::SetAccessTimes { .. } => [None, None],
+            Op::AbandonSlices { .. } | Op::StoreInline { .. } | Op::SetAccessTimes { .. } | Op::Batch(_) => {
+                [None, None]
+            }
         }
     }
 
@@ -654,6 +662,8 @@ pub enum Answer {
     Usage { totals: Totals, quota: Option<Quota> },
     /// For Space: `None` if no quota limits it.
     Space { bytes: Option<LimitUse>, inodes: Option<LimitUse> },
+    /// For Batch.
+    Batch(Box<BatchAnswer>),
 }
 
 /// Why a request failed. A refused request changes nothing. The FUSE layer maps each variant to an errno.

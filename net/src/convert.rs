@@ -3,6 +3,7 @@
 //! are well-formed, not that they are permitted.
 
 mod data;
+mod delegation;
 mod drain;
 mod export;
 mod field;

@@ -51,6 +51,7 @@ oneof! {
             replacements: terms.replacements,
             delegated_since: terms.delegated_since,
         }),
+        Op::Batch(batch) => proto::op::Kind::Batch(proto::LocalBatch::from(&**batch)),
         Op::Unlock { inode, owner, range } => proto::op::Kind::Unlock(proto::Unlock {
             inode: inode.put(),
             owner: Some((*owner).into()),
@@ -73,6 +74,7 @@ oneof! {
                 replacements: wire.replacements,
             },
         },
+        proto::op::Kind::Batch(wire) => Op::Batch(Box::new(super::delegation::batch(wire)?)),
         proto::op::Kind::Unlock(wire) => Op::Unlock {
             inode: Field::take("unlock.inode", wire.inode)?,
             owner: required("unlock.owner", wire.owner)?.try_into()?,

@@ -12,6 +12,7 @@ impl From<&Outcome> for proto::Outcome {
         let kind = match outcome {
             Err(refusal) => Kind::Refusal(refusal.put()),
             Ok(Answer::Attr(attr)) => Kind::Attr(attr.into()),
+            Ok(Answer::Batch(answer)) => Kind::Batch(proto::BatchAnswer::from(&**answer)),
             Ok(Answer::Done) => Kind::Done(proto::Done {}),
             Ok(Answer::Entries { entries, end }) => Kind::Entries(proto::Entries {
                 entries: entries.iter().map(proto::DirEntry::from).collect(),
@@ -60,6 +61,7 @@ impl TryFrom<proto::Outcome> for Outcome {
         Ok(match required("outcome.kind", outcome.kind)? {
             Kind::Refusal(raw) => Err(Field::take("outcome.refusal", raw)?),
             Kind::Attr(attr) => Ok(Answer::Attr(attr.try_into()?)),
+            Kind::Batch(answer) => Ok(Answer::Batch(Box::new(answer.try_into()?))),
             Kind::Done(proto::Done {}) => Ok(Answer::Done),
             Kind::Entries(entries) => {
                 let end = entries.end;

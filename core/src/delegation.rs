@@ -1,0 +1,230 @@
+//! Directory delegations, and the batches in which a mount commits the changes that it has answered itself.
+//!
+//! A session has one batch in flight to each group. Only its batches obtain, use and return its delegations there, so
+//! their answers give it an exact copy of its records. The one exception is a revocation, which ends them all.
+//!
+//! A *tenure* lasts while a session has any delegation in a group. Its number is the log index at which it began.
+
+use crate::fields;
+use crate::id::{GroupId, InodeId, Slot};
+use crate::namespace::{Attr, Caller, Op, Refusal};
+use crate::time::WallTime;
+use bytes::Bytes;
+
+/// Max changes in a batch.
+pub const BATCH_CHANGES_MAX: usize = 512;
+/// Max encoded size of a batch. A group with small log entries allows less.
+pub const BATCH_BYTES_MAX: u32 = 256 << 10;
+/// Max length of each list of directories in a batch.
+pub const BATCH_DIRECTORIES_MAX: usize = 64;
+/// Max delegations of a session in a group.
+pub const DELEGATIONS_MAX: usize = 1_024;
+/// Max entries in all the directories that one batch obtains.
+pub const DELEGATED_ENTRIES_MAX: usize = 16_384;
+/// Max ids in a range.
+pub const RANGE_IDS_MAX: u32 = 1_024;
+/// The most that a directory's credit is refilled to.
+pub const CREDIT_MAX: Credit = Credit { bytes: 4 << 20, inodes: 2_048 };
+/// The most that a tenure's budget is refilled to.
+pub const BUDGET_MAX: Budget = Budget { metadata_bytes: 2 << 20, inline_bytes: 4 << 20 };
+/// What a change pays for its records, besides their values.
+const RECORD_BYTES: u64 = 512;
+
+/// One log entry of a mount's queue. The changes run first, then the returns, then the grants and refills.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LocalBatch {
+    /// Any other group refuses the batch as stale.
+    pub group: GroupId,
+    /// Routes the batch. `used` and `wanted` are in this slot's volume, or like it in none.
+    pub slot: Slot,
+    /// If this tenure has ended, the batch is stale. 0 ends the current one, and allows no changes.
+    pub tenure: u64,
+    /// The delegated directories that cover the changes.
+    pub used: Vec<InodeId>,
+    pub changes: Vec<LocalChange>,
+    pub returned: Vec<InodeId>,
+    /// Directories to delegate, or to refill.
+    pub wanted: Vec<InodeId>,
+    /// The mount also wants them in a `strong` volume.
+    pub is_forced: bool,
+}
+
+/// A change in a mount's queue, before any squashing.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LocalChange {
+    pub caller: Caller,
+    /// The mount's estimate of the leader's clock.
+    pub time: WallTime,
+    pub action: LocalAction,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum LocalAction {
+    /// `created` is the id of a new file. A mkdir has none: it comes last in its batch, and its caller waits.
+    Op {
+        op: Op,
+        created: Option<InodeId>,
+    },
+    Append(LocalAppend),
+}
+
+/// Inline data for the end of a file that has one name and no holes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LocalAppend {
+    pub inode: InodeId,
+    /// The file's size before.
+    pub offset: u64,
+    pub bytes: Bytes,
+    pub mtime: WallTime,
+    pub clear_set_id: bool,
+}
+
+/// The result of a batch whose tenure was valid. All amounts are those left after it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BatchAnswer {
+    /// 0 if the session has no delegation left.
+    pub tenure: u64,
+    /// How many changes took effect. Unless that is all of them, nothing was returned or granted.
+    pub applied: u32,
+    /// Why the next change is lost. Without a refusal, the mount sends the rest again, but a mkdir goes by itself.
+    pub refusal: Option<Refusal>,
+    /// The new files.
+    pub created: Vec<IdRange>,
+    /// The new directory.
+    pub made: Option<Attr>,
+    /// The used, wanted and new directories that are delegated now.
+    pub grants: Vec<DirectoryGrant>,
+    pub budget: Budget,
+    pub limits: BatchLimits,
+    /// The time of the log entry.
+    pub time: WallTime,
+}
+
+/// What the holder of a delegation may add to its directory.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct DirectoryGrant {
+    pub directory: InodeId,
+    /// At most two ranges. New files take their ids in order.
+    pub ids: Vec<IdRange>,
+    pub credit: Credit,
+}
+
+/// Inode ids with consecutive counters.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct IdRange {
+    pub first: InodeId,
+    pub count: u32,
+}
+
+/// Growth of one directory that no quota will refuse.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Credit {
+    pub bytes: u64,
+    pub inodes: u64,
+}
+
+/// Growth that the memory and disks of the metadata servers will not refuse.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Budget {
+    pub metadata_bytes: u64,
+    pub inline_bytes: u64,
+}
+
+/// The group's limits. They stay the same throughout a tenure.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct BatchLimits {
+    /// Max encoded size of a batch.
+    pub bytes_max: u32,
+    pub links_max: u32,
+    /// The copies that inline data have. A file's class must survive fewer losses at commit.
+    pub inline_copies: u32,
+}
+
+/// What a change takes from the credit of the directory that grows, and from the budget. Nothing is ever refunded.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Cost {
+    pub credit: Credit,
+    pub budget: Budget,
+}
+
+/// What each reply to a poll says about the session's delegations.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct TenureStatus {
+    /// The leader's applied log index.
+    pub index: u64,
+    /// The session's tenure at that index, or 0.
+    pub tenure: u64,
+    /// All directories that the session must return.
+    pub recalled: Vec<InodeId>,
+}
+
+fields!(struct DirectoryGrant { directory, ids, credit });
+fields!(struct IdRange { first, count });
+fields!(struct Credit { bytes, inodes });
+fields!(struct Budget { metadata_bytes, inline_bytes });
+fields!(struct BatchLimits { bytes_max, links_max, inline_copies });
+
+impl LocalAction {
+    /// `file_bytes` is the size of the file that a link or rename names.
+    pub fn cost(&self, file_bytes: u64) -> Cost {
+        let name = |bytes| Credit { bytes, inodes: 1 };
+        let records = |bytes| Budget { metadata_bytes: RECORD_BYTES + bytes, inline_bytes: 0 };
+        let op = match self {
+            Self::Op { op, .. } => op,
+            Self::Append(append) => {
+                let bytes = append.bytes.len() as u64;
+                let budget = Budget { metadata_bytes: 0, inline_bytes: RECORD_BYTES + bytes };
+                return Cost { credit: Credit { bytes, inodes: 0 }, budget };
+            }
+        };
+        match op {
+            Op::Create { .. } | Op::Mknod { .. } => Cost { credit: name(0), budget: records(0) },
+            Op::Symlink { target, .. } => {
+                let bytes = target.as_bytes().len() as u64;
+                Cost { credit: name(bytes), budget: records(bytes) }
+            }
+            Op::Link { .. } => Cost { credit: name(file_bytes), budget: records(0) },
+            Op::Rename { source_parent, target_parent, .. } if source_parent != target_parent => {
+                Cost { credit: name(file_bytes), budget: Budget::default() }
+            }
+            Op::SetXattr { value, .. } => {
+                Cost { credit: Credit::default(), budget: records(value.len() as u64) }
+            }
+            _ => Cost::default(),
+        }
+    }
+}
+
+impl IdRange {
+    pub fn ids(self) -> impl Iterator<Item = InodeId> {
+        let first = self.first;
+        (0..u64::from(self.count)).map_while(move |step| {
+            InodeId::new(first.region(), first.kind(), first.birth_slot(), first.counter() + step)
+        })
+    }
+}
+
+impl Credit {
+    pub fn checked_sub(self, cost: Self) -> Option<Self> {
+        Some(Self {
+            bytes: self.bytes.checked_sub(cost.bytes)?,
+            inodes: self.inodes.checked_sub(cost.inodes)?,
+        })
+    }
+}
+
+impl Budget {
+    pub fn checked_sub(self, cost: Self) -> Option<Self> {
+        Some(Self {
+            metadata_bytes: self.metadata_bytes.checked_sub(cost.metadata_bytes)?,
+            inline_bytes: self.inline_bytes.checked_sub(cost.inline_bytes)?,
+        })
+    }
+}
+
+impl TenureStatus {
+    /// Does the lease that came with this status protect the tenure? A revocation waits for older leases, too.
+    pub fn protects(&self, tenure: u64) -> bool {
+        self.tenure == tenure || self.index < tenure
+    }
+}

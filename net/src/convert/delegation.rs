@@ -1,0 +1,89 @@
+//! Batches of local changes, and their answers.
+
+use super::Malformed;
+use super::field::{group, put_group, required, slot};
+use super::op::{caller, write_caller};
+use super::table::{Field, fields, messages};
+use crate::proto::namespace as proto;
+use mooseng_core::delegation::{
+    BATCH_CHANGES_MAX, BATCH_DIRECTORIES_MAX, BatchAnswer, BatchLimits, Budget, Credit, DirectoryGrant,
+    IdRange, LocalAction, LocalAppend, LocalBatch, LocalChange, TenureStatus,
+};
+use mooseng_core::id::{GroupId, InodeId, Slot};
+use mooseng_core::namespace::{Attr, Refusal};
+use mooseng_core::time::WallTime;
+
+messages! {
+    "batch" => LocalBatch { group, slot, tenure, used, changes, returned, wanted, is_forced }
+    "batch.changes.append" => LocalAppend { inode, offset, bytes, mtime, clear_set_id }
+    "batch" => BatchAnswer { tenure, applied, refusal, created, made, grants, budget, limits, time }
+    "batch.grants" => DirectoryGrant { directory, ids, credit }
+    "batch.grants.ids" => IdRange { first, count }
+    "batch.grants.credit" => Credit { bytes, inodes }
+    "batch.budget" => Budget { metadata_bytes, inline_bytes }
+    "batch.limits" => BatchLimits { bytes_max, links_max, inline_copies }
+    "tenure" => TenureStatus { index, tenure, recalled }
+}
+
+fields! {
+    bool as bool: Clone::clone, |_, wire| Ok(wire);
+    GroupId as u64: |id| put_group(*id), |_, wire| Ok(group(wire));
+    Slot as u32: |number| u32::from(number.get()), slot;
+    LocalChange as proto::LocalChange: |change| change.into(), |_, wire| wire.try_into();
+    DirectoryGrant as proto::DirectoryGrant: |grant| grant.into(), |_, wire| wire.try_into();
+    IdRange as proto::IdRange: |range| range.into(), |_, wire| wire.try_into();
+    Credit as Option<proto::Credit>: |credit| Some(credit.into()), |field, wire| required(field, wire)?.try_into();
+    Budget as Option<proto::Budget>: |budget| Some(budget.into()), |field, wire| required(field, wire)?.try_into();
+    BatchLimits as Option<proto::BatchLimits>:
+        |limits| Some(limits.into()), |field, wire| required(field, wire)?.try_into();
+    Option<Attr> as Option<proto::Attr>:
+        |attr| attr.as_ref().map(proto::Attr::from), |_, wire| wire.map(Attr::try_from).transpose();
+    Option<Refusal> as Option<i32>:
+        |refusal| refusal.as_ref().map(Refusal::put), |field, wire| wire.map(|raw| Refusal::take(field, raw)).transpose();
+}
+
+/// Decodes a batch whose lists are within their limits.
+pub(super) fn batch(wire: proto::LocalBatch) -> Result<LocalBatch, Malformed> {
+    for (field, count, count_max) in [
+        ("batch.changes", wire.changes.len(), BATCH_CHANGES_MAX),
+        ("batch.used", wire.used.len(), BATCH_DIRECTORIES_MAX),
+        ("batch.returned", wire.returned.len(), BATCH_DIRECTORIES_MAX),
+        ("batch.wanted", wire.wanted.len(), BATCH_DIRECTORIES_MAX),
+    ] {
+        if count > count_max {
+            return Err(Malformed::new(field, format!("{count} items exceed the limit of {count_max}")));
+        }
+    }
+    wire.try_into()
+}
+
+impl From<&LocalChange> for proto::LocalChange {
+    fn from(change: &LocalChange) -> Self {
+        let common = Self { caller: write_caller(&change.caller), time: change.time.0, ..Self::default() };
+        match &change.action {
+            LocalAction::Op { op, created } => {
+                Self { op: Some(op.into()), created: created.map(InodeId::raw), ..common }
+            }
+            LocalAction::Append(append) => Self { append: Some(append.into()), ..common },
+        }
+    }
+}
+
+impl TryFrom<proto::LocalChange> for LocalChange {
+    type Error = Malformed;
+
+    fn try_from(wire: proto::LocalChange) -> Result<Self, Malformed> {
+        let action = match (wire.op, wire.append) {
+            (Some(proto::Op { kind: Some(proto::op::Kind::Batch(_)) }), _) => {
+                return Err(Malformed::new("batch.changes.op", "a batch cannot contain a batch"));
+            }
+            (Some(op), None) => LocalAction::Op {
+                op: op.try_into()?,
+                created: wire.created.map(|raw| InodeId::take("batch.changes.created", raw)).transpose()?,
+            },
+            (None, Some(append)) => LocalAction::Append(append.try_into()?),
+            _ => return Err(Malformed::new("batch.changes", "set either op or append")),
+        };
+        Ok(Self { caller: caller("batch.changes.caller", wire.caller)?, time: WallTime(wire.time), action })
+    }
+}
