@@ -11,6 +11,7 @@ mod dirty;
 mod error;
 mod grants;
 mod inline;
+mod listed;
 mod losses;
 mod map;
 mod open;
@@ -20,6 +21,7 @@ mod read_ahead;
 mod reading;
 mod service;
 mod shared;
+mod small_files;
 mod spans;
 mod state;
 mod write_back;
@@ -214,6 +216,7 @@ impl OpenFileSet {
             losses: Losses::default(),
             unwritten: MemoryBudget::new(config.unwritten_max),
             ahead: MemoryBudget::new(config.ahead_max),
+            small_files: Mutex::default(),
             inline_backoff: Mutex::default(),
             config,
         };

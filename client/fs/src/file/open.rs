@@ -90,13 +90,47 @@ struct Block {
     /// The map generation when the block was requested. Blocks of another generation are stale.
     generation: u64,
     requested: Instant,
+    is_used: bool,
     bytes: SharedFuture<BoxFuture<'static, Result<Bytes, FileError>>>,
     /// Reserves memory for as long as the bytes may be held.
     _permit: Arc<MemoryPermit>,
 }
 
-fn is_current(block: &Block, generation: u64) -> bool {
-    block.generation == generation
+impl Block {
+    fn is_current(&self, generation: u64, oldest: Instant) -> bool {
+        self.generation == generation && self.requested >= oldest
+    }
+}
+
+impl Stream {
+    /// The current block that has the byte at `offset`.
+    fn use_block(&mut self, offset: u64, generation: u64, oldest: Instant) -> Option<Block> {
+        let block = self
+            .blocks
+            .iter_mut()
+            .find(|block| (block.from..block.to).contains(&offset) && block.is_current(generation, oldest))?;
+        block.is_used = true;
+        if block.bytes.peek().is_none() {
+            self.ahead.on_wait();
+        }
+        Some(block.clone())
+    }
+
+    /// Drops the blocks that are stale, or that the reader has left behind.
+    fn drop_needless(&mut self, generation: u64, oldest: Instant) {
+        for block in self.blocks.iter().filter(|block| !block.is_current(generation, oldest)) {
+            self.ahead.forget(block.from, block.to);
+        }
+        let mut has_waste = false;
+        self.blocks.retain(|block| {
+            let stays = block.is_current(generation, oldest) && self.ahead.needs(block.from, block.to);
+            has_waste |= !stays && !block.is_used;
+            stays
+        });
+        if has_waste {
+            self.ahead.on_waste();
+        }
+    }
 }
 
 impl OpenFile {
@@ -183,6 +217,9 @@ impl OpenFile {
         if offset >= end {
             return Ok(Bytes::new());
         }
+        if offset == 0 {
+            self.file.prefetch_next_files();
+        }
         self.read_ahead(offset, end - offset, size, generation);
         let mut committed = Vec::new();
         for (mut at, to) in gaps(offset, end, &runs) {
@@ -210,14 +247,7 @@ impl OpenFile {
     /// Reads committed bytes starting at `from`, from a prefetched block if possible. May stop before `to`.
     async fn read_committed(&self, from: u64, to: u64, generation: u64) -> Result<Run, FileError> {
         let oldest = self.file.mount.env.clock().now() - self.file.mount.config.ahead_age;
-        let block = {
-            let stream = self.stream();
-            let fits = |block: &&Block| {
-                let covers = block.from <= from && from < block.to;
-                covers && is_current(block, generation) && block.requested >= oldest
-            };
-            stream.blocks.iter().find(fits).cloned()
-        };
+        let block = self.stream().use_block(from, generation, oldest);
         let read_direct = |to: u64| async move {
             Ok(Run { offset: from, bytes: self.file.read_committed(from, to).await? })
         };
@@ -246,13 +276,7 @@ impl OpenFile {
         let oldest = now - mount.config.ahead_age;
         let mut stream = self.stream();
         stream.read_at = now;
-        let before = stream.blocks.len();
-        stream.blocks.retain(|block| is_current(block, generation) && block.requested >= oldest);
-        if stream.blocks.len() < before {
-            stream.ahead.clear();
-        }
-        let keep_from = stream.ahead.keep_from();
-        stream.blocks.retain(|block| block.to > keep_from);
+        stream.drop_needless(generation, oldest);
         for (from, to) in stream.ahead.read(offset, length, size, mount.config.ahead_bytes_max) {
             // When memory is short, nothing is read ahead.
             let Some(permit) = mount.ahead.try_acquire(self.file.domain(), (to - from) as usize) else {
@@ -270,7 +294,15 @@ impl OpenFile {
             let bytes = span.run(read.boxed()).boxed().shared();
             let driven = bytes.clone();
             mount.env.spawn("read-ahead", async move { drop(driven.await) });
-            stream.blocks.push_back(Block { from, to, generation, requested: now, bytes, _permit: permit });
+            stream.blocks.push_back(Block {
+                from,
+                to,
+                generation,
+                requested: now,
+                is_used: false,
+                bytes,
+                _permit: permit,
+            });
         }
         if !stream.blocks.is_empty() && !std::mem::replace(&mut stream.has_expiry_task, true) {
             self.drop_blocks_when_idle();
@@ -290,7 +322,7 @@ impl OpenFile {
                 let idle_max = if budget.available() < short { IDLE } else { age };
                 if timer.clock().now().since(stream.read_at) >= idle_max {
                     stream.blocks.clear();
-                    stream.ahead.clear();
+                    stream.ahead.forget(0, u64::MAX);
                     stream.has_expiry_task = false;
                     return;
                 }

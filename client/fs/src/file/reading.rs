@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Extents of a slice are read together if the gap between them is at most this.
-const GAP_BYTES_MAX: u32 = 16 << 10;
+pub(super) const GAP_BYTES_MAX: u32 = 16 << 10;
 /// Delay before a read is retried with an unchanged map.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Max pieces of a map that are queried at once.
@@ -75,7 +75,10 @@ impl SharedFile {
         let extents = map.in_range(from, to);
         let spans = spans(&extents, limit!(GAP_BYTES_MAX, 0));
         let ranges = spans.iter().map(|span| range_of(map, span)).collect::<Result<Vec<_>, _>>()?;
-        let read = self.mount.store.read_many(&ranges).await?;
+        let read = match self.mount.prefetched(&ranges).await {
+            Some(bytes) => vec![bytes],
+            None => self.mount.store.read_many(&ranges).await?,
+        };
         if let ([extent], [bytes]) = (&extents[..], &read[..])
             && (extent.offset, extent.end()) == (from, to)
         {
@@ -179,7 +182,7 @@ impl SharedFile {
     }
 }
 
-fn range_of<'a>(map: &'a CachedMap, span: &SliceSpan) -> Result<SliceRange<'a>, DataError> {
+pub(super) fn range_of<'a>(map: &'a CachedMap, span: &SliceSpan) -> Result<SliceRange<'a>, DataError> {
     let lost = |what: String| DataError::Lost { slice: span.slice, what };
     let info =
         map.slices.get(&span.slice).ok_or_else(|| lost("the map has no location for it".to_owned()))?;

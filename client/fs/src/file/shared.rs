@@ -8,6 +8,7 @@ use super::error::FileError;
 use super::grants::Grants;
 use super::losses::Losses;
 use super::service::{Delegation, FileService, Size};
+use super::small_files::SmallFiles;
 use super::state::FileState;
 use crate::data::SliceStore;
 use futures::channel::oneshot;
@@ -41,6 +42,7 @@ pub(super) struct MountContext {
     pub(super) losses: Losses,
     pub(super) unwritten: Arc<MemoryBudget>,
     pub(super) ahead: Arc<MemoryBudget>,
+    pub(super) small_files: Mutex<SmallFiles>,
     /// Per storage class: until when inline writes are suspended after the metadata service refused one.
     pub(super) inline_backoff: Mutex<BTreeMap<StorageClass, Instant>>,
 }

@@ -6,7 +6,7 @@ use futures::future::join;
 use futures::lock::Mutex;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Access, Answer, Attr, Caller, Name, Query, Refusal};
+use mooseng_core::namespace::{Access, Answer, Attr, Caller, FileKind, Name, Query, Refusal};
 use mooseng_core::{limit, plant, probe};
 
 /// Entries per request.
@@ -130,7 +130,11 @@ impl Mount {
                 false => self.sessions.query(&directory.caller, &query).await,
             };
             match answer {
-                Ok(Answer::Entries { entries, end }) => listing.set_page(cookie, entries, end),
+                Ok(Answer::Entries { entries, end }) => {
+                    let files = entries.iter().filter(|entry| entry.kind == FileKind::Regular);
+                    self.open_files.on_listed(directory.inode, cookie, files.map(|entry| entry.inode));
+                    listing.set_page(cookie, entries, end);
+                }
                 Ok(other) => return Err(unexpected_reply(&other)),
                 // The directory was removed, so nothing is left in it.
                 Err(FsError::Refused(Refusal::Stale)) if self.reaches_all_directories() => return Ok(listed),

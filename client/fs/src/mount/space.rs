@@ -30,6 +30,8 @@ pub struct MountStats {
     /// Accepted by `write` and not yet committed.
     pub unwritten_bytes: u64,
     pub cache_bytes: u64,
+    /// Reads that have found their small file prefetched.
+    pub small_file_hits: u64,
     /// The name and the number of entries of each table that grows with use.
     pub tables: Vec<(&'static str, usize)>,
 }
@@ -79,6 +81,7 @@ impl Mount {
             open_directories: self.directories.count(),
             unwritten_bytes: self.open_files.unwritten_bytes(),
             cache_bytes: self.cache().map_or(0, Cache::bytes) as u64,
+            small_file_hits: self.open_files.small_file_hits(),
             tables: vec![
                 ("cache", self.cache().map_or(0, Cache::entries)),
                 ("kernel cache", self.cache().map_or(0, Cache::kernel_entries)),

@@ -84,6 +84,8 @@ fn metrics(metadata_up: Option<bool>, stats: Option<MountStats>) -> Metrics {
     for (name, get) in GAUGES {
         metrics.gauge(&format!("mooseng_mount_{name}"), stats.as_ref().map(get));
     }
+    let hits = stats.as_ref().map(|stats| (Vec::new(), stats.small_file_hits));
+    metrics.add("mooseng_mount_small_file_hits_total", "counter", hits);
     let tables = stats.iter().flat_map(|stats| &stats.tables);
     let sizes = tables.map(|(name, entries)| (vec![("table", name.to_string())], *entries as u64));
     metrics.add("mooseng_mount_table_entries", "gauge", sizes);
