@@ -6,6 +6,7 @@
 
 pub mod cache;
 pub mod data;
+pub mod disk_cache;
 mod error;
 pub mod file;
 pub mod holds;

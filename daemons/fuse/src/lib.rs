@@ -16,6 +16,7 @@ mod append_order;
 mod appends;
 mod attributes;
 mod block_mount;
+mod cache_control;
 mod contention;
 mod contents;
 mod convert;
@@ -49,6 +50,7 @@ mod tracing;
 mod watchdog;
 mod xattrs;
 
+pub use cache_control::{cache_stats, cache_step};
 pub use mount_point::MountPoint;
 pub use mount_table::is_in_mount;
 pub use options::KernelOptions;

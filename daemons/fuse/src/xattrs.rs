@@ -2,6 +2,7 @@
 //! listing.
 
 use super::adapter::{Adapter, MountRef, reply_empty, reply_xattr};
+use super::cache_control::CACHE_XATTR_PREFIX;
 use super::privilege::Checked;
 use super::process::{Capability, Process};
 use super::sync::SYNC_XATTR;
@@ -28,6 +29,9 @@ impl Adapter {
         if name == SYNC_XATTR {
             return self
                 .sync_all(request, move |result| reply_xattr(reply, size, result.map(|()| Bytes::new())));
+        }
+        if let Some(command) = name.to_str().and_then(|name| name.strip_prefix(CACHE_XATTR_PREFIX)) {
+            return self.control_cache(request, number, command, size, reply);
         }
         let name = xattr_name(name);
         if let Some(kind) = name.as_ref().ok().and_then(XattrName::acl_kind) {

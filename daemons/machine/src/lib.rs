@@ -40,10 +40,11 @@ use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng;
 use rustix::rand::{GetRandomFlags, getrandom};
 use std::fmt::Display;
+use std::io;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
-use tokio::runtime::Handle;
+use tokio::runtime::{Builder, Handle, Runtime};
 
 /// Exit code of a halted server: EX_SOFTWARE from sysexits.h.
 pub const HALTED: u8 = 70;
@@ -56,6 +57,11 @@ const LONG_JOB_BYTES_MIN: usize = 16 << 20;
 pub static RECORDER: LazyLock<Arc<Recorder>> = LazyLock::new(|| {
     let seed = draw_seed().unwrap_or_default();
     Arc::new(Recorder::new(u64::from_le_bytes(std::array::from_fn(|at| seed[at]))))
+});
+
+/// Runs the tasks of disk caches. On a hung disk even `close` can block, which must stop no other task.
+static CACHE_RUNTIME: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
+    Builder::new_multi_thread().worker_threads(2).thread_name("disk cache").enable_all().build()
 });
 
 /// Why startup failed, as one line for the user.
@@ -132,6 +138,23 @@ impl RealEnv {
             log: log.clone(),
             halt: halt.clone(),
         }))
+    }
+
+    /// An `Env` for a disk cache, with a private directory and other threads. This call blocks.
+    pub fn for_cache(&self, directory: &Path) -> io::Result<Env> {
+        let runtime = CACHE_RUNTIME.as_ref().map_err(|error| io::Error::other(error.to_string()))?;
+        let RealMachine { compute, long_jobs, log, halt, .. } = &*self.machine;
+        let machine = RealMachine {
+            clock: BootClock,
+            disk: RealDisk::open_private(directory, LOCK_WAIT)?,
+            net: TcpNet::new(Tcp),
+            runtime: runtime.handle().clone(),
+            compute: compute.clone(),
+            long_jobs: long_jobs.clone(),
+            log: log.clone(),
+            halt: halt.clone(),
+        };
+        Ok(Self::on(machine).handle())
     }
 
     /// The handle that the logic takes.

@@ -4,6 +4,7 @@
 
 mod aged_mount;
 mod cache;
+mod cached_reads;
 mod calls;
 mod cluster;
 mod contacts;
@@ -42,6 +43,7 @@ pub(super) const ALL: &[Component] = &[
     calm("lost-session", Promise(13), lost_locks::play),
     calm("file-calls", Promise(5), mount_files::play),
     calm("aged-mount", Promise(10), aged_mount::play),
+    calm("cached-reads", Promise(4), cached_reads::play),
     calm("group-outage", Promise(6), group_outage::play),
     calm("hostile-client", Promise(10), hostile::play),
 ];

@@ -6,6 +6,7 @@
 //! [`shared`], [`write_back`] and [`reading`] do the I/O.
 
 mod budget;
+mod cache_control;
 pub mod compactor;
 mod dirty;
 mod error;
@@ -26,12 +27,14 @@ mod spans;
 mod state;
 mod write_back;
 
+pub use cache_control::{CacheAction, CacheStep};
 pub use error::FileError;
 pub use open::{OpenFile, WriteMode};
 pub use service::{Delegation, FileService, PendingAnswer, Size};
 pub use state::CommitLimits;
 
 use crate::data::SliceStore;
+use crate::disk_cache::DiskCache;
 use budget::MemoryBudget;
 use futures::future::join_all;
 use grants::Grants;
@@ -70,6 +73,8 @@ pub struct FileConfig {
     /// How long prefetched data stay valid unless the file is known to have changed. If too short, a slow
     /// reader prefetches the same bytes repeatedly.
     pub ahead_age: Duration,
+    /// Serves the reads that it can, and keeps the others.
+    pub disk_cache: Option<DiskCache>,
     /// Max age of a cached extent map.
     pub map_age: Duration,
     /// Min length at which part of a file is copied by reference. Shorter ranges are read and written: that
@@ -112,6 +117,7 @@ impl Default for FileConfig {
             ahead_bytes_max: 8 << 20,
             ahead_max: 256 << 20,
             ahead_age: Duration::from_secs(10),
+            disk_cache: None,
             map_age: Duration::from_secs(1),
             copy_bytes_min: 1 << 20,
             inline_bytes_max: INLINE_BYTES_MAX as usize,

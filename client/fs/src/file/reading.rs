@@ -5,10 +5,11 @@ use super::error::FileError;
 use super::map::{CachedMap, by_chunk};
 use super::pieces::Pieces;
 use super::service::RangeMap;
-use super::shared::SharedFile;
+use super::shared::{MountContext, SharedFile};
 use super::spans::{SliceSpan, spans};
 use crate::data::{DataError, SliceRange};
 use bytes::Bytes;
+use futures::FutureExt;
 use futures::future::try_join_all;
 use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
@@ -77,7 +78,7 @@ impl SharedFile {
         let ranges = spans.iter().map(|span| range_of(map, span)).collect::<Result<Vec<_>, _>>()?;
         let read = match self.mount.prefetched(&ranges).await {
             Some(bytes) => vec![bytes],
-            None => self.mount.store.read_many(&ranges).await?,
+            None => self.mount.read_slices(&ranges).await?,
         };
         if let ([extent], [bytes]) = (&extents[..], &read[..])
             && (extent.offset, extent.end()) == (from, to)
@@ -178,6 +179,15 @@ impl SharedFile {
                 });
             }
             sleep(env, RETRY_DELAY.min(spent / 8)).await;
+        }
+    }
+}
+
+impl MountContext {
+    pub(super) async fn read_slices(&self, ranges: &[SliceRange<'_>]) -> Result<Vec<Bytes>, DataError> {
+        match &self.config.disk_cache {
+            Some(cache) => cache.read(&self.store, ranges).boxed().await,
+            None => self.store.read_many(ranges).await,
         }
     }
 }

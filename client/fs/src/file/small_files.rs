@@ -87,7 +87,7 @@ impl MountContext {
             PrefetchedRange { slice: span.slice, from: span.from, to: span.to, bytes: bytes.shared() };
         self.small_files().prefetched.push_front(entry);
         self.small_files().prefetched.truncate(FILES_MAX);
-        let bytes = self.store.read_many(&[range]).await.ok()?.pop()?;
+        let bytes = self.read_slices(&[range]).await.ok()?.pop()?;
         sender.send(bytes).ok()
     }
 

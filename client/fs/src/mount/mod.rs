@@ -6,6 +6,7 @@
 
 mod access_times;
 mod attributes;
+mod cache_control;
 mod changes;
 mod directories;
 mod error;

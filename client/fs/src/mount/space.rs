@@ -3,6 +3,7 @@
 use super::{FsError, Mount};
 use crate::cache::Cache;
 use crate::data::{ListedServer, server_source};
+use crate::disk_cache::{DiskCache, DiskCacheStats};
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{Answer, Caller, LimitUse, Query};
@@ -32,6 +33,7 @@ pub struct MountStats {
     pub cache_bytes: u64,
     /// Reads that have found their small file prefetched.
     pub small_file_hits: u64,
+    pub disk_cache: Option<DiskCacheStats>,
     /// The name and the number of entries of each table that grows with use.
     pub tables: Vec<(&'static str, usize)>,
 }
@@ -82,6 +84,7 @@ impl Mount {
             unwritten_bytes: self.open_files.unwritten_bytes(),
             cache_bytes: self.cache().map_or(0, Cache::bytes) as u64,
             small_file_hits: self.open_files.small_file_hits(),
+            disk_cache: self.open_files.disk_cache().map(DiskCache::stats),
             tables: vec![
                 ("cache", self.cache().map_or(0, Cache::entries)),
                 ("kernel cache", self.cache().map_or(0, Cache::kernel_entries)),

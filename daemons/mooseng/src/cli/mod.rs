@@ -8,6 +8,7 @@ mod access;
 mod backup;
 mod bench;
 mod ca;
+mod cache;
 mod capacity;
 mod chunk;
 mod class;
@@ -104,6 +105,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (ns::command, ns::run),
     (file::command, file::run),
     (class::command, class::run),
+    (cache::command, cache::run),
     (du::command, du::run),
     (quota::command, quota::run),
     (session::command, session::run),

@@ -1,6 +1,7 @@
 //! `mooseng mount`: mounts the file system on a local directory.
 
 mod background;
+mod disk_cache;
 mod fallback;
 pub(crate) mod fstab;
 mod health;
@@ -99,6 +100,13 @@ pub(super) static SECTION: Section = Section {
             "Bypass the page cache, for files that several hosts write at once",
         ),
         key("cache-budget", "SIZE", Some("128MiB"), "Max memory for cached names and attributes"),
+        key(
+            "cache-dir",
+            "DIRECTORY",
+            None,
+            "Keep data that were read in this local directory, also for later mounts",
+        ),
+        key("cache-size", "SIZE", Some("10GiB"), "Max disk space for --cache-dir"),
         key(
             "fallback",
             "FILE",
@@ -240,6 +248,7 @@ async fn connect(
     report::start(env, role, host_name(), servers, members);
     config.session.channel.cluster = cluster;
     config.store.channel.cluster = cluster;
+    config.file.disk_cache = disk_cache::open(env, request, found.0).await;
     let deadline = Instant::now() + *limit;
     let late =
         |_| CliError::Other(format!("no metadata leader has replied within {limit:?}; see `mooseng status`"));

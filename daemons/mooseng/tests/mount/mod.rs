@@ -7,6 +7,7 @@ mod classes;
 mod conform;
 mod copies;
 mod corners;
+mod disk_cache;
 mod exports;
 mod flags;
 mod fstab;

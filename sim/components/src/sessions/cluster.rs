@@ -29,7 +29,7 @@ pub(super) const ROOT: &Caller = &Caller::ROOT;
 pub(super) const READ_WRITE: AccessMode =
     AccessMode { read: true, write: true, execute: false, append: false, keeps_atime: false };
 const WAIT_MAX: Duration = Duration::from_secs(40);
-const CLUSTER: ClusterId = ClusterId(1);
+pub(super) const CLUSTER: ClusterId = ClusterId(1);
 const SERVER: NodeName = NodeName::Server(1);
 
 pub(super) type SharedMount = Arc<Mount>;

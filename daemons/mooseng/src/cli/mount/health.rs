@@ -86,6 +86,15 @@ fn metrics(metadata_up: Option<bool>, stats: Option<MountStats>) -> Metrics {
     }
     let hits = stats.as_ref().map(|stats| (Vec::new(), stats.small_file_hits));
     metrics.add("mooseng_mount_small_file_hits_total", "counter", hits);
+    if let Some(cache) = stats.as_ref().and_then(|stats| stats.disk_cache) {
+        metrics.gauge("mooseng_mount_disk_cache_bytes", [cache.bytes]);
+        metrics.gauge("mooseng_mount_disk_cache_limit_bytes", [cache.bytes_max]);
+        for (name, value) in
+            [("hit_bytes", cache.hit_bytes), ("miss_bytes", cache.miss_bytes), ("errors", cache.errors)]
+        {
+            metrics.add(&format!("mooseng_mount_disk_cache_{name}_total"), "counter", [(Vec::new(), value)]);
+        }
+    }
     let tables = stats.iter().flat_map(|stats| &stats.tables);
     let sizes = tables.map(|(name, entries)| (vec![("table", name.to_string())], *entries as u64));
     metrics.add("mooseng_mount_table_entries", "gauge", sizes);

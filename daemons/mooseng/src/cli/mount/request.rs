@@ -28,6 +28,8 @@ pub(super) struct MountRequest {
     pub(super) directory: NsPath,
     pub(super) members_file: PathBuf,
     pub(super) log_file: Option<PathBuf>,
+    pub(super) cache_directory: Option<PathBuf>,
+    pub(super) cache_bytes_max: u64,
     /// The credential for another region.
     pub(super) fallback: Option<PathBuf>,
 }
@@ -85,6 +87,8 @@ impl MountRequest {
             directory: source.map(|source| source.directory.clone()).unwrap_or_default(),
             members_file: absolute(state_directory(&settings)?).join(members_file),
             fallback: settings.find::<String>("fallback")?.map(|path| absolute(path.into())),
+            cache_directory: settings.find::<String>("cache-dir")?.map(|path| absolute(path.into())),
+            cache_bytes_max: settings.memory_budget("cache-size")? as u64,
             log_file: settings.find::<String>("log-file")?.map(|path| absolute(path.into())),
             settings,
         })
