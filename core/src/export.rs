@@ -1,5 +1,6 @@
 //! Exports: the directory that a mount may use, and how its user IDs are rewritten.
 
+mod confine;
 mod operation;
 
 pub use operation::{Operation, Operations};

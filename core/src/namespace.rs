@@ -8,6 +8,7 @@ mod lock;
 mod name;
 mod permission;
 mod quota;
+pub mod rules;
 mod xattr;
 
 pub use access_time::{ACCESS_TIMES_MAX, AccessTime};
@@ -74,6 +75,7 @@ pub struct Attr {
     /// False if the inode has never had an extended attribute other than an ACL.
     pub may_have_xattrs: bool,
     /// Rises when a merge or a resync replaces the contents of a file in a volume. Earlier handles are then stale.
+    /// A directory has the count with which new files begin.
     pub replacements: u32,
 }
 

@@ -1,4 +1,4 @@
-//! Permission checks for reads, shared by the server and the client cache. Only the server checks mutations.
+//! Permission checks for reads, shared by the server and the client cache. `rules` has those for changes.
 
 use super::{Access, Acl, AclKind, AclSummary, Attr, Caller, FileKind, Refusal, XattrName, XattrNamespace};
 

@@ -58,7 +58,6 @@ pub use mooseng_core::fields;
 pub(crate) use namespace::acl::InodeWithAcl;
 pub(crate) use namespace::entry::{EntryKey, EntryLookup, EntryRecord};
 pub use namespace::inode::Inode;
-pub(crate) use namespace::inode::MODE_MASK;
 pub(crate) use namespace::orphan::Orphan;
 pub(crate) use namespace::target::SymlinkTarget;
 pub(crate) use namespace::xattr::{Xattr, XattrKey};

@@ -1,9 +1,9 @@
 //! Read-only queries on the state of a group. They return only what the caller may see.
 
-use crate::namespace::permission;
 use crate::{Aspect, IntentId, Item, State, XattrKey};
 use bytes::Bytes;
 use mooseng_core::id::{InodeId, SliceId};
+use mooseng_core::namespace::rules::permission;
 use mooseng_core::namespace::{
     Access, Answer, Caller, DirEntry, FileExtent, FileKind, Name, Outcome, Query, Refusal, XattrName,
     XattrNamespace,
@@ -60,7 +60,7 @@ pub(crate) fn query_tables(state: &State, caller: &Caller, query: &Query) -> Out
         }
         Query::GetXattr { inode, name } => {
             let record = state.inode_with_acl(*inode)?;
-            permission::may_get_xattr(caller, record, name)?;
+            record.rights().may_get_xattr(caller, name, record.acl)?;
             if let Some(kind) = name.acl_kind() {
                 let acl = state.acl(*inode, &record, kind).ok_or(Refusal::NoAttribute)?;
                 return Ok(Answer::Value(acl.encode()));

@@ -3,10 +3,10 @@
 use super::{check_file, clear, rules};
 use crate::State;
 use crate::apply::{ApplyContext, DataMode, update};
-use crate::namespace::permission;
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, ranges};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Answer, CommitTerms, FileExtent, NewSlice, Outcome, Refusal, without_set_id};
+use mooseng_core::namespace::rules::effects;
+use mooseng_core::namespace::{Answer, CommitTerms, FileExtent, NewSlice, Outcome, Refusal};
 use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
 
@@ -48,13 +48,8 @@ pub(crate) fn commit(
         record.set_covered((record.covered() + added).saturating_sub(cleared));
         record.set_size(record.size().max(end));
         record.mtime = mtime;
-        record.mode = permission::written_mode(ctx.caller, record.mode);
-        if terms.clear_set_id {
-            record.mode = without_set_id(record.mode);
-        }
-        // ctime is the write's time, like mtime. If the writer's clock is behind, ctime must still change.
-        let time = if mtime >= record.ctime { mtime } else { ctx.time };
-        record.contents_changed(time);
+        record.mode = effects::committed_mode(ctx.caller, record.mode, terms.clear_set_id);
+        record.contents_changed(effects::committed_ctime(mtime, record.ctime, ctx.time));
     })
 }
 

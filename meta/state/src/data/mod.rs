@@ -23,11 +23,11 @@ pub(super) use copy::{copy_across_groups, copy_range};
 pub(super) use store_inline::store_inline;
 
 use crate::apply::{ApplyContext, DataMode, update};
-use crate::namespace::permission;
 use crate::{Inode, SliceState, State};
 use mooseng_core::class::StorageClass;
 use mooseng_core::extent::{GRANT_MAX, SIZE_MAX};
 use mooseng_core::id::{InodeId, SliceId};
+use mooseng_core::namespace::rules::{effects, permission};
 use mooseng_core::namespace::{Answer, Attr, FileKind, Op, Outcome, Refusal};
 use mooseng_core::probe;
 
@@ -86,7 +86,7 @@ pub(super) fn lengthen(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId
         return Err(Refusal::Invalid);
     }
     if attr.size >= size {
-        let mode = permission::written_mode(ctx.caller, attr.mode);
+        let mode = effects::written_mode(ctx.caller, attr.mode);
         if mode == attr.mode {
             return Ok(Answer::Attr(attr));
         }
@@ -159,7 +159,7 @@ pub(super) fn set_class(
 /// Updates the times, version and set-id bits of a file whose data changed.
 fn mark_written(record: &mut Inode, ctx: &ApplyContext<'_>) {
     record.mtime = ctx.time;
-    record.mode = permission::written_mode(ctx.caller, record.mode);
+    record.mode = effects::written_mode(ctx.caller, record.mode);
     record.contents_changed(ctx.time);
 }
 

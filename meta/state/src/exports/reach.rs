@@ -3,11 +3,11 @@
 //! With several groups, a climb may end at a directory of another group. The server then asks that group, and repeats
 //! the request with the verdict. It remembers the good verdicts for [`REACH_LIFETIME`].
 
-use crate::namespace::permission;
 use crate::{State, fields};
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::export::{Export, ExportRule};
 use mooseng_core::id::{GroupId, InodeId};
+use mooseng_core::namespace::rules::permission;
 use mooseng_core::namespace::{Access, Acl, Caller, Refusal};
 use mooseng_core::time::Instant;
 use std::cell::Cell;

@@ -4,6 +4,7 @@ use super::inode::take_id;
 use crate::store::record::{Reader, Sink, StateRecord};
 use crate::{Inode, State};
 use mooseng_core::id::InodeId;
+use mooseng_core::namespace::rules::permission::WithAcl;
 use mooseng_core::namespace::{Acl, AclKind, AclSummary, FileKind, Refusal};
 use std::ops::Deref;
 
@@ -42,6 +43,12 @@ impl Deref for InodeWithAcl<'_> {
 
     fn deref(&self) -> &Inode {
         self.inode
+    }
+}
+
+impl<'a> From<InodeWithAcl<'a>> for WithAcl<'a> {
+    fn from(inode: InodeWithAcl<'a>) -> Self {
+        Self { permissions: inode.rights(), acl: inode.acl }
     }
 }
 

@@ -1,13 +1,11 @@
 //! setattr, and access times that clients report.
 
-use super::permission;
 use crate::apply::{ApplyContext, DataMode, update};
 use crate::{State, data};
 use mooseng_core::extent::SIZE_MAX;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{
-    ACCESS_TIMES_MAX, AccessTime, Answer, AttrChange, FileKind, NewTime, Outcome, Refusal,
-};
+use mooseng_core::namespace::rules::{effects, permission};
+use mooseng_core::namespace::{ACCESS_TIMES_MAX, AccessTime, Answer, AttrChange, FileKind, Outcome, Refusal};
 use mooseng_core::probe;
 
 /// Sets attributes. Always updates ctime and the version, even if `change` is empty. Setting the size, even
@@ -24,12 +22,7 @@ pub(crate) fn set(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, cha
         }
     }
     permission::may_change(ctx.caller, record, change)?;
-    let mode = permission::changed_mode(ctx.caller, &record, change);
-    let time = |time: Option<NewTime>, current| match time {
-        Some(NewTime::Now) => ctx.time,
-        Some(NewTime::At(time)) => time,
-        None => current,
-    };
+    let mode = effects::changed_mode(ctx.caller, record.rights(), change);
     if let Some(size) = change.size {
         state.check_size(inode, size, ctx.time)?;
         if ctx.data == DataMode::Direct {
@@ -47,8 +40,8 @@ pub(crate) fn set(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, cha
             record.set_size(size);
             record.mtime = ctx.time;
         }
-        record.atime = time(change.atime, record.atime);
-        record.mtime = time(change.mtime, record.mtime);
+        record.atime = effects::changed_time(change.atime, record.atime, ctx.time);
+        record.mtime = effects::changed_time(change.mtime, record.mtime, ctx.time);
         match change.size {
             Some(_) => record.contents_changed(ctx.time),
             None => record.changed(ctx.time),

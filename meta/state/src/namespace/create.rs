@@ -1,9 +1,10 @@
 //! mkdir, create, mknod, symlink, and files without a name.
 
-use super::{permission, set_acl};
+use super::set_acl;
 use crate::apply::{ApplyContext, touch};
 use crate::{Amount, EntryLookup, Inode, Orphan, State, SymlinkTarget, volumes};
 use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::namespace::rules::{effects, permission};
 use mooseng_core::namespace::{Acl, AclKind, Answer, FileKind, Name, Outcome, Refusal, Target};
 use mooseng_core::{plant, probe};
 
@@ -77,7 +78,7 @@ pub(crate) fn unnamed(
     let id = state.next_file_id(ctx.region, parent, state.applied()).ok_or(Refusal::NoSpace)?;
     state.reserve_id(id);
     if let Some(default_acl) = default_acl {
-        set_acl::inherit(state, id, &mut inode, default_acl);
+        set_acl::inherit(state, id, &inode, &default_acl);
     }
     let attr = inode.attr(id);
     state.inodes.insert(id, inode);
@@ -86,7 +87,7 @@ pub(crate) fn unnamed(
     Ok(Answer::Attr(attr))
 }
 
-/// Gives a new inode the class, group and mode that follow from its directory. Returns the ACL that it must inherit.
+/// Gives a new inode the class, group and mode that follow from its directory. Returns the default ACL.
 fn inherit(
     state: &State,
     ctx: &ApplyContext<'_>,
@@ -98,12 +99,12 @@ fn inherit(
     if plant!("subdirectory-forgets-class", true, !inode.is_directory()) {
         inode.set_class(directory.class());
     }
-    let default_acl =
-        if inode.kind == FileKind::Symlink { None } else { state.acl(parent, &directory, AclKind::Default) };
-    if default_acl.is_some() {
-        inode.mode |= umasked & 0o777;
-    }
-    (inode.gid, inode.mode) = permission::inherited(ctx.caller, &directory, inode);
+    let default_acl = state.acl(parent, &directory, AclKind::Default);
+    let inherited =
+        effects::inherited(ctx.caller, directory.rights(), default_acl.as_ref(), inode.rights(), umasked);
+    inode.gid = inherited.gid;
+    inode.mode = inherited.mode;
+    inode.acls = inherited.acls;
     Ok(default_acl)
 }
 
@@ -155,7 +156,7 @@ fn create(
     state.check_gain(parent, Amount::of(&inode), ctx.time)?;
     state.reserve_id(id);
     if let Some(default_acl) = default_acl {
-        set_acl::inherit(state, id, &mut inode, default_acl);
+        set_acl::inherit(state, id, &inode, &default_acl);
     }
     let attr = inode.attr(id);
     state.add_inode(key, name, id, inode);

@@ -1,10 +1,10 @@
 //! Inode flags: setting them, and the changes of file data that they forbid. `permission` applies them to names and
 //! attributes.
 
-use super::permission;
 use crate::State;
 use crate::apply::{ApplyContext, update};
 use mooseng_core::id::InodeId;
+use mooseng_core::namespace::rules::permission;
 use mooseng_core::namespace::{FileKind, InodeFlags, Op, Outcome, Refusal};
 
 /// Replaces an inode's flags. The owner may only set the flags that it already has. As on ext4, an inode that stays

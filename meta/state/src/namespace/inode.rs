@@ -4,6 +4,7 @@ use crate::data::slice::take_class;
 use crate::store::record::{Reader, Sink, StateRecord};
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::namespace::rules::effects::MODE_MASK;
 use mooseng_core::namespace::{AclSummary, Attr, FileKind, InodeFlags, Permissions, Target};
 use mooseng_core::time::WallTime;
 
@@ -24,9 +25,6 @@ const HAS_ACLS: u16 = 0x4000;
 const MAY_HAVE_XATTRS: u16 = 0x8000;
 /// The stored link count of a file that has never had a name.
 const UNNAMED_LINKS: u16 = u16::MAX;
-
-/// Permission bits and set-id bits.
-pub(crate) const MODE_MASK: u16 = 0o7777;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Inode {
@@ -259,6 +257,12 @@ impl Inode {
             may_have_xattrs: self.may_have_xattrs(),
             replacements: 0,
         }
+    }
+}
+
+impl From<&Inode> for Permissions {
+    fn from(inode: &Inode) -> Self {
+        inode.rights()
     }
 }
 

@@ -1,9 +1,9 @@
 //! Hard links.
 
-use super::permission;
 use crate::apply::{ApplyContext, touch};
 use crate::{Amount, EntryLookup, State};
 use mooseng_core::id::InodeId;
+use mooseng_core::namespace::rules::permission;
 use mooseng_core::namespace::{Answer, Name, Outcome, Refusal};
 use mooseng_core::{plant, probe};
 

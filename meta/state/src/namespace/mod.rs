@@ -8,7 +8,6 @@ pub(crate) mod flags;
 pub(crate) mod inode;
 pub(crate) mod link;
 pub(crate) mod orphan;
-pub(crate) mod permission;
 pub(crate) mod rename;
 mod set_acl;
 pub(crate) mod set_xattr;

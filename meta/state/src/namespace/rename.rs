@@ -1,13 +1,12 @@
 //! rename in all its modes. It is the only operation that could create a directory cycle.
 
-use super::permission;
 use super::unlink::drop_link;
 use crate::apply::{ApplyContext, touch};
 use crate::quota::names::NameChange;
 use crate::volumes::is_root;
 use crate::{EntryKey, EntryLookup, Inode, State};
-use mooseng_core::export::{Operation, Operations};
 use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::namespace::rules::{effects, permission};
 use mooseng_core::namespace::{Access, Answer, FileKind, Name, Outcome, Refusal, RenameMode};
 use mooseng_core::{plant, probe};
 use std::collections::BTreeMap;
@@ -68,8 +67,7 @@ pub(crate) fn rename(
         Some(target) => {
             check_replaced(state, &source, &target)?;
             if let Some(rule) = state.session_rule(ctx.session) {
-                let removal = if target.inode.is_directory() { Operation::Rmdir } else { Operation::Unlink };
-                rule.permit(Operations::from_iter([removal]))?;
+                rule.permit_removal(target.id)?;
             }
             check_quotas(state, ctx, &source, target_parent, Some(&target), mode)?;
             replace(state, ctx, &source, &target);
@@ -102,7 +100,7 @@ fn whiteout(
     let directory = state.directory(source_parent)?;
     let mut inode = Inode::file(0, ctx.caller.uid, ctx.caller.gid, ctx.time);
     inode.kind = FileKind::CharDevice;
-    (inode.gid, inode.mode) = permission::inherited(ctx.caller, &directory, &inode);
+    inode.gid = effects::inherited(ctx.caller, directory.rights(), None, inode.rights(), 0).gid;
     Ok((id, inode))
 }
 

@@ -1,10 +1,10 @@
 //! unlink and rmdir.
 
-use super::permission;
 use crate::apply::{ApplyContext, touch};
 use crate::command::Reply;
 use crate::{EntryKey, Orphan, State, data, volumes};
 use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::namespace::rules::permission;
 use mooseng_core::namespace::{Answer, Name, Outcome, Refusal};
 use mooseng_core::probe;
 

@@ -30,13 +30,6 @@ impl XattrKey {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Xattr(pub(crate) Box<[u8]>);
 
-impl Xattr {
-    /// The bytes that count towards the per-inode limit.
-    pub(crate) fn bytes(&self, key: &XattrKey) -> usize {
-        key.name.len() + 1 + self.0.len()
-    }
-}
-
 impl State {
     /// Takes its capabilities from a program whose contents or owner change.
     pub(crate) fn remove_file_capabilities(&mut self, inode: InodeId) {

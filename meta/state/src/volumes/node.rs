@@ -1,9 +1,10 @@
 //! Converts between the records of an inode and the attributes that regions share.
 
 use super::{View, Volume, malformed, require};
-use crate::{Inode, MODE_MASK, Xattr, XattrKey};
+use crate::{Inode, Xattr, XattrKey};
 use bytes::Bytes;
 use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::namespace::rules::effects::MODE_MASK;
 use mooseng_core::namespace::{Acl, AclKind, FileKind, Name, XATTR_VALUE_BYTES_MAX, XattrName};
 use mooseng_volume::{Attribute, Node, Place, VolumeError, VolumeStore};
 

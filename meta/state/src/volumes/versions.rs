@@ -175,7 +175,7 @@ impl State {
     #[inline]
     pub(crate) fn with_replacements(&self, mut attr: Attr) -> Attr {
         if let Some(volume) = attr.inode.volume()
-            && attr.kind == FileKind::Regular
+            && matches!(attr.kind, FileKind::Regular | FileKind::Directory)
         {
             let view = self.view(volume);
             let own = view.get::<u64>(Table::Replacements, &[attr.inode.raw()]).unwrap_or(0);
