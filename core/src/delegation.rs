@@ -164,6 +164,15 @@ fields!(struct Credit { bytes, inodes });
 fields!(struct Budget { metadata_bytes, inline_bytes });
 fields!(struct BatchLimits { bytes_max, links_max, inline_copies });
 
+impl LocalBatch {
+    pub fn appends(&self) -> impl Iterator<Item = &LocalAppend> {
+        self.changes.iter().filter_map(|change| match &change.action {
+            LocalAction::Append(append) => Some(append),
+            LocalAction::Op { .. } => None,
+        })
+    }
+}
+
 impl LocalAction {
     /// `file_bytes` is the size of the file that a link or rename names.
     pub fn cost(&self, file_bytes: u64) -> Cost {

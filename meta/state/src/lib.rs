@@ -11,6 +11,7 @@ mod chunk_servers;
 pub mod command;
 mod config;
 pub mod data;
+pub mod delegations;
 pub mod exports;
 pub mod fixtures;
 pub mod groups;

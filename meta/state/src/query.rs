@@ -35,7 +35,7 @@ pub(crate) fn query_tables(state: &State, caller: &Caller, query: &Query) -> Out
                 let kind = state.entries.get(&key).ok_or(Refusal::NotFound)?.kind();
                 return Ok(Answer::Elsewhere { inode, kind });
             }
-            Ok(Answer::Attr(state.linked_inode(inode)?.attr(inode)))
+            state.attr(inode).map(Answer::Attr).ok_or(Refusal::Stale)
         }
         Query::GetAttr { inode } => state.attr(*inode).map(Answer::Attr).ok_or(Refusal::Stale),
         Query::Map { inode, offset, length } => map(state, *inode, *offset, *length),

@@ -7,6 +7,7 @@ use crate::data::extent_table::ExtentTable;
 use crate::data::loans::{Borrowed, Loan, LoanSerial};
 use crate::data::recent::{FileChange, Recent, SliceChange};
 use crate::data::slice_sets::SliceSets;
+use crate::delegations::{AppliedChange, Delegation, Tenure};
 use crate::exports::{AccessKeys, ExportRecord};
 use crate::groups::layout;
 use crate::groups::membership::{Membership, Owners};
@@ -40,6 +41,7 @@ use crate::{
     SlotSet, StateConfig, StateRecord, StateTable, SymlinkTarget, Table, TableVisitor, Usage, Xattr,
     XattrKey,
 };
+use mooseng_core::delegation::Budget;
 use mooseng_core::id::{GroupId, IdKind, InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot, VolumeId};
 use mooseng_core::level::Level;
 use mooseng_core::namespace::{Acl, Attr, FileKind, Name, Quota, Refusal};
@@ -151,6 +153,8 @@ tables::state! {
         pub(crate) quota_version: StateTable<QuotaVersion>,
         pub(crate) federation_parts: StateTable<FederationPart>,
         pub(crate) volume_windows: StateTable<crate::sessions::VolumeWindow>,
+        pub(crate) tenures: StateTable<Tenure>,
+        pub(crate) delegations: StateTable<Delegation>,
     }
     // Derived from the tables, so neither hashed nor in an image.
     indexes {
@@ -174,6 +178,10 @@ tables::state! {
         pub(crate) names_by_place: Tree<(InodeId, Option<InodeId>), u32>,
         /// A cache of what is below each place.
         pub(crate) place_use: Tree<InodeId, Amount>,
+        /// Delegated directories by session.
+        pub(crate) delegated_to: Tree<(SessionId, InodeId), ()>,
+        /// One value: the budgets of all tenures.
+        pub(crate) budget_sum: Tree<(), Budget>,
     }
 }
 

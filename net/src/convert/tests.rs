@@ -4,8 +4,12 @@ use super::*;
 use crate::proto::{cluster, log, metadata, namespace as proto, raft, rpc};
 use bytes::Bytes;
 use mooseng_core::class::StorageClass;
+use mooseng_core::delegation::{
+    BATCH_DIRECTORIES_MAX, BUDGET_MAX, BatchAnswer, BatchLimits, CREDIT_MAX, DirectoryGrant, IdRange,
+    LocalAction, LocalAppend, LocalBatch, LocalChange,
+};
 use mooseng_core::extent::CompactionJob;
-use mooseng_core::id::{IdKind, InodeId, ServerId, SessionId, SliceId, Slot};
+use mooseng_core::id::{GroupId, IdKind, InodeId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::namespace::{
     Access, AccessTime, AclKind, AclSummary, Answer, Attr, AttrChange, Caller, CommitTerms, DirEntry,
     FileExtent, FileKind, FileLock, HeldRange, InlinePlace, InodeFlags, LockKind, LockOwner, LockRange, Name,
@@ -502,4 +506,70 @@ fn the_bytes_of_inline_slices_follow_their_job() {
     assert_eq!(bytes, "onethree");
     assert_eq!(job(message.clone(), bytes.clone()), Ok(sent));
     assert_eq!(job(message, bytes.slice(1..)).unwrap_err().field, "job.slices");
+}
+
+fn local_change(rng: &mut ChaCha8Rng) -> LocalChange {
+    let action = if rng.chance(500_000) {
+        LocalAction::Op { op: op(rng), created: maybe(rng, inode) }
+    } else {
+        LocalAction::Append(LocalAppend {
+            inode: inode(rng),
+            offset: rng.word(),
+            bytes: value(rng),
+            mtime: time(rng),
+            clear_set_id: rng.chance(500_000),
+        })
+    };
+    LocalChange { caller: Caller { uid: rng.below(2) as u32, ..Caller::ROOT }, time: time(rng), action }
+}
+
+fn local_batch(rng: &mut ChaCha8Rng) -> LocalBatch {
+    LocalBatch {
+        group: GroupId(rng.between(1, 3)),
+        slot: inode(rng).slot(),
+        tenure: rng.below(3),
+        used: several(rng, inode),
+        changes: several(rng, local_change),
+        returned: several(rng, inode),
+        wanted: several(rng, inode),
+        is_forced: rng.chance(500_000),
+    }
+}
+
+fn id_range(rng: &mut ChaCha8Rng) -> IdRange {
+    IdRange { first: inode(rng), count: rng.between(1, 1_024) as u32 }
+}
+
+#[test]
+fn batches_and_their_answers_round_trip() {
+    let rng = &mut stream(1, "batches", 0, 0);
+    for _ in 0..200 {
+        let sent = Op::Batch(Box::new(local_batch(rng)));
+        assert_eq!(Op::try_from(over_the_wire(&proto::Op::from(&sent))), Ok(sent));
+        let grant = DirectoryGrant { directory: inode(rng), ids: several(rng, id_range), credit: CREDIT_MAX };
+        let sent: Outcome = Ok(Answer::Batch(Box::new(BatchAnswer {
+            tenure: rng.below(3),
+            applied: rng.below(3) as u32,
+            refusal: maybe(rng, |rng| *rng.pick(&REFUSALS)),
+            created: several(rng, id_range),
+            made: maybe(rng, attr),
+            grants: vec![grant],
+            budget: BUDGET_MAX,
+            limits: BatchLimits { bytes_max: 1, links_max: 2, inline_copies: 3 },
+            time: time(rng),
+        })));
+        assert_eq!(Outcome::try_from(over_the_wire(&proto::Outcome::from(&sent))), Ok(sent));
+    }
+}
+
+#[test]
+fn nested_and_oversized_batches_are_malformed() {
+    let rng = &mut stream(1, "bad batches", 0, 0);
+    let action = LocalAction::Op { op: Op::Batch(Box::new(local_batch(rng))), created: None };
+    let nested =
+        LocalBatch { changes: vec![LocalChange { action, ..local_change(rng) }], ..local_batch(rng) };
+    let oversized = LocalBatch { used: vec![InodeId::ROOT; BATCH_DIRECTORIES_MAX + 1], ..local_batch(rng) };
+    for (batch, field) in [(nested, "batch.changes.op"), (oversized, "batch.used")] {
+        assert_eq!(Op::try_from(proto::Op::from(&Op::Batch(Box::new(batch)))).unwrap_err().field, field);
+    }
 }

@@ -305,10 +305,7 @@ impl Predictor<'_> {
     }
 
     fn may_add(&self, directory: &Attr) -> Option<()> {
-        self.check(directory, |caller, directory| {
-            permission::may_search(caller, directory)?;
-            permission::may_add(caller, directory)
-        })
+        self.check(directory, |caller, directory| permission::may_add(caller, directory))
     }
 
     fn may_remove(&self, directory: &Attr, inode: &Attr) -> Option<()> {

@@ -13,7 +13,7 @@ use crate::chunk_servers::set_mode;
 use crate::namespace::{attr, create, flags, link, rename, set_xattr, unlink};
 use crate::quota::set_quota;
 use crate::transaction::footprint::Paths;
-use crate::{data, groups, locks, volumes};
+use crate::{data, delegations, groups, locks, volumes};
 
 use crate::command::{Applied, Command, CommandKind, Effect, Plan, Reply};
 use crate::{AllocatedReplica, Inode, State, sessions};
@@ -28,7 +28,7 @@ pub struct ApplyContext<'a> {
     pub(crate) region: u8,
     pub(crate) session: SessionId,
     pub(crate) caller: &'a Caller,
-    /// The id that the leader has chosen for a new directory.
+    /// The id that the leader has chosen for a new directory, or that a delegation has reserved for a new file.
     pub(crate) new_inode: Option<InodeId>,
     /// The only parent links that a rename may rely on.
     pub(crate) paths: Option<&'a Paths>,
@@ -64,6 +64,7 @@ pub fn apply_in_term(state: &mut State, (index, term): (u64, u64), command: &Com
     state.scalars.stamp = state.scalars.stamp.max(command.stamp);
     state.deletable = command.deleted_max;
     state.last_changes = None;
+    state.last_batch = None;
     let mut effects = Vec::new();
     let reply = match &command.kind {
         kind if kind.level() > state.level() => Reply::Refused(Refusal::Unsupported),
@@ -98,6 +99,7 @@ pub fn apply_in_term(state: &mut State, (index, term): (u64, u64), command: &Com
             }
             Reply::Done
         }
+        CommandKind::Revoke { sessions } => delegations::revoke(state, sessions),
         CommandKind::Mutate { session, sequence, low_water, slot: _, op, caller, plan } => {
             let request =
                 sessions::SessionRequest { session: *session, sequence: *sequence, low_water: *low_water };
@@ -207,6 +209,8 @@ pub fn execute(state: &mut State, ctx: &ApplyContext<'_>, op: &Op) -> Outcome {
         Op::SetAccessTimes { times } => attr::set_access_times(state, times),
         Op::SetFlags { inode, flags } => flags::set(state, ctx, *inode, *flags),
         Op::SetQuota { directory, limits } => set_quota::set(state, ctx, *directory, *limits),
+        // Only a request of a session can be a batch.
+        Op::Batch(_) => Err(Refusal::Invalid),
     }
 }
 

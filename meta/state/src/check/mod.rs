@@ -33,6 +33,7 @@ const DEFECTS_MAX: usize = 100_000;
 /// - each ACL belongs to an inode, whose summary matches it;
 /// - the totals of each directory match its entries; a grace period runs exactly while its soft limit is exceeded;
 /// - locks that conflict have one owner; their inode and their session exist;
+/// - the files of a delegated directory have no other directory, no intent and no lock of another session;
 /// - no counter will reuse an id; every cached reply belongs to a session and is within its window;
 /// - the incremental hash equals the recomputed hash.
 ///
@@ -83,6 +84,7 @@ pub fn defects(state: &State) -> Vec<Defect> {
     defects.add(None, data::check_slices(state));
     defects.add(None, state.check_loans());
     defects.add(None, state.check_volumes());
+    defects.add(None, state.check_delegations());
     // Any other defect of the tree would show here again.
     if defects.0.is_empty() {
         defects.add(None, state.check_totals());

@@ -148,6 +148,9 @@ fn encode_kind(kind: &CommandKind) -> proto::command_record::Kind {
         CommandKind::SetCaching { sessions, caches } => {
             Kind::SetCaching(proto::SetCachingCommand { sessions: raw_ids(sessions), caches: *caches })
         }
+        CommandKind::Revoke { sessions } => {
+            Kind::Revoke(proto::RevokeDelegationsCommand { sessions: raw_ids(sessions) })
+        }
         CommandKind::Mutate { session, sequence, low_water, slot, op, caller, plan } => {
             let range = sequence >> SEQUENCE_RANGE_BITS;
             Kind::Mutate(proto::MutateCommand {
@@ -217,6 +220,9 @@ fn decode_kind(kind: proto::command_record::Kind) -> Result<CommandKind, Malform
         Kind::SetCaching(set) => {
             let sessions = sessions("set_caching.sessions", set.sessions)?;
             CommandKind::SetCaching { sessions, caches: set.caches }
+        }
+        Kind::Revoke(revoke) => {
+            CommandKind::Revoke { sessions: sessions("revoke.sessions", revoke.sessions)? }
         }
         Kind::Mutate(mutate) => decode_mutate(mutate)?,
         Kind::Groups(bytes) => CommandKind::Groups(field("groups", &bytes)?),

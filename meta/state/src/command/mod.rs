@@ -69,6 +69,10 @@ pub enum CommandKind {
         sessions: Vec<SessionId>,
         caches: bool,
     },
+    /// Ends all directory delegations of these sessions, unless they may still hold leases.
+    Revoke {
+        sessions: Vec<SessionId>,
+    },
     Mutate {
         session: SessionId,
         /// The request's number in its session, from 1.
@@ -169,8 +173,8 @@ pub enum Reply {
     /// replies and retries with the same sequence.
     TooManyInFlight,
     TooManySessions,
-    /// The file has too many cuts awaiting deletion, or its volume waits. Not executed: the client retries with the
-    /// same sequence.
+    /// The file has too many cuts awaiting deletion, its volume waits, or a delegation is in the way. Not executed: the
+    /// client retries with the same sequence.
     HasToWait,
     /// The change fits its quotas, but not the allowances. Not executed: the leader claims one, and proposes it again.
     NeedsAllowance(crate::Shortage),

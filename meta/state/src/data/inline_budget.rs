@@ -31,6 +31,9 @@ pub fn drop_bytes(op: &mut Op) {
 
 /// How much of the inline budget an op uses.
 pub fn inline_memory(op: &Op) -> u64 {
+    if let Op::Batch(batch) = op {
+        return batch.appends().map(|append| append.bytes.len() as u64 + INLINE_RECORD_BYTES).sum();
+    }
     let Op::Commit { slices, .. } = op else { return 0 };
     let inline = slices.iter().filter(|info| info.is_inline());
     inline.map(|info| info.inline.len() as u64 + INLINE_RECORD_BYTES).sum()

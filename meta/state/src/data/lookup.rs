@@ -308,6 +308,7 @@ impl State {
         self.rebuild_owners();
         self.decode_federation();
         self.rebuild_intent_indexes();
+        self.rebuild_delegation_indexes();
         self.usage = self.count_usage();
         self.rebuild_inline_index();
         self.rebuild_part_index();

@@ -1,6 +1,7 @@
 //! The commands by which groups work together.
 
 use crate::command::{CommandKind, SlotCommand};
+use crate::delegations::BatchTerms;
 use crate::exports::AccessKeys;
 use crate::{
     Age, CallId, CommitRecord, Evidence, Fact, IntentId, Item, LayoutCommand, Nonce, TransactionId, fields,
@@ -94,6 +95,8 @@ pub struct Plan {
     pub recalled: BTreeSet<InodeId>,
     /// The counts of replacements that the inodes of the operation must still have, in their order.
     pub replacements: Vec<u32>,
+    /// For a batch. `None` stands for the default terms.
+    pub batch: Option<BatchTerms>,
 }
 
 impl Plan {
@@ -134,9 +137,10 @@ impl Field for Plan {
         self.transaction.write(sink);
         self.evidence.write(sink);
         self.parents.write(sink);
-        if !self.recalled.is_empty() || !self.replacements.is_empty() {
+        if !self.recalled.is_empty() || !self.replacements.is_empty() || self.batch.is_some() {
             self.recalled.write(sink);
             self.replacements.write(sink);
+            self.batch.iter().for_each(|terms| terms.write(sink));
         }
     }
 
@@ -148,6 +152,7 @@ impl Field for Plan {
             parents: Field::read(reader)?,
             recalled: if reader.is_empty() { BTreeSet::new() } else { Field::read(reader)? },
             replacements: if reader.is_empty() { Vec::new() } else { Field::read(reader)? },
+            batch: if reader.is_empty() { None } else { Some(Field::read(reader)?) },
         })
     }
 }

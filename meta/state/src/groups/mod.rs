@@ -13,6 +13,7 @@ use crate::transaction::{prepare, view};
 
 use crate::apply::ApplyContext;
 use crate::command::{Effect, GroupCommand, Plan, Reply, SlotCommand};
+use crate::delegations::{self, BatchTerms};
 use crate::sessions::{self, SessionRequest};
 use crate::{State, volumes};
 use mooseng_core::capability::PrincipalId;
@@ -101,12 +102,27 @@ pub(super) fn mutate(
     if let Some(refusal) = volumes::border_refusal(op) {
         return sessions::execute_once(state, index, request, |_| Err(refusal));
     }
+    if let Op::Batch(batch) = op {
+        let default = BatchTerms::default();
+        return delegations::batch::apply(
+            state,
+            request,
+            ctx,
+            batch,
+            plan.batch.as_ref().unwrap_or(&default),
+        );
+    }
+    let is_new = sessions::answered(state, request.session, request.sequence).is_none()
+        && !sessions::is_abandoned(state, request.session, request.sequence);
+    let is_delegated = !state.delegations_against(Some(request.session), op).is_empty()
+        || !state.delegations_against_plan(op, plan).is_empty();
+    if is_new && is_delegated {
+        return if plan.transaction.is_some() { Reply::Again } else { Reply::HasToWait };
+    }
     if let Some(volume) = op.inodes()[0].and_then(InodeId::volume) {
         return volumes::mutate(state, volume, request, ctx, op, plan);
     }
     let footprint = Footprint::new(state, op, plan);
-    let is_new = sessions::answered(state, request.session, request.sequence).is_none()
-        && !sessions::is_abandoned(state, request.session, request.sequence);
     if is_new
         && !(is_current(state, term, ctx.region, op, plan)
             && footprint.is_complete()

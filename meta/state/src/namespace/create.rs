@@ -142,7 +142,7 @@ fn create(
     }
     let id = match is_directory {
         true => ctx.new_inode.or_else(|| state.next_id(ctx.region, IdKind::Directory, parent.slot())),
-        false => state.next_file_id(ctx.region, parent, directory.version()),
+        false => ctx.new_inode.or_else(|| state.next_file_id(ctx.region, parent, directory.version())),
     };
     let Some(id) = id else {
         probe!("inode counter exhausted");
@@ -154,7 +154,9 @@ fn create(
         return Err(Refusal::NoSpace);
     };
     state.check_gain(parent, Amount::of(&inode), ctx.time)?;
-    state.reserve_id(id);
+    if is_directory || ctx.new_inode.is_none() {
+        state.reserve_id(id);
+    }
     if let Some(default_acl) = default_acl {
         set_acl::inherit(state, id, &inode, &default_acl);
     }

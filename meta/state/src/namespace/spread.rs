@@ -5,6 +5,7 @@
 //! upload directory stays small, although all files begin there.
 
 use crate::{COUNTER_MAX, State};
+use mooseng_core::delegation::IdRange;
 use mooseng_core::id::{IdKind, InodeId, SLOTS, Slot};
 use mooseng_core::{limit, probe};
 
@@ -30,6 +31,21 @@ impl State {
             return Some(id);
         }
         self.next_id(region, IdKind::File, home)
+    }
+
+    /// Reserves the ids of a directory's next files, unless their counter is near its end.
+    pub(crate) fn reserve_file_ids(&mut self, region: u8, parent: InodeId, count: u32) -> Option<IdRange> {
+        let first = self.next_file_id(region, parent, self.inodes.get(&parent)?.version())?;
+        if !self.has_spare_ids(first.slot()) {
+            return None;
+        }
+        let range = IdRange { first, count };
+        self.reserve_id(range.ids().last()?);
+        Some(range)
+    }
+
+    pub(crate) fn has_spare_ids(&self, slot: Slot) -> bool {
+        self.next_id(0, IdKind::File, slot).is_some_and(|next| next.counter() < COUNTER_MAX - KEPT_IDS)
     }
 
     /// Leaves out departing slots: their pause does not hold back the changes of other slots' directories.

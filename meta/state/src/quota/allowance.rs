@@ -120,6 +120,12 @@ impl State {
         self.allowances_at(border).next().map(|(_, allowance)| &allowance.ceiling)
     }
 
+    /// What the allowance for growth has left, if all known quotas have limited it.
+    pub(super) fn current_allowance(&self, border: InodeId) -> Option<Resources> {
+        let allowance = self.allowances.get(&Purpose { directory: border, within: None })?;
+        (allowance.version >= self.quota_version()).then_some(allowance.left)
+    }
+
     pub(super) fn is_below_remote_quota(&self, border: InodeId) -> bool {
         self.reported_ceiling(border).is_some_and(|ceiling| !ceiling.is_empty())
     }

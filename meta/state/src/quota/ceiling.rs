@@ -55,6 +55,11 @@ impl QuotaUse {
         [self.bytes, self.inodes].map(ResourceUse::free)
     }
 
+    /// The bytes and inodes that are free below all limits, soft ones too.
+    pub(super) fn free_without_grace(self) -> [u64; 2] {
+        [self.bytes, self.inodes].map(|resource| resource.shown().map_or(u64::MAX, LimitUse::free))
+    }
+
     /// Use that does not grow is never refused, even above a limit.
     pub(super) fn forbids(self, gain: Resources) -> bool {
         self.free().into_iter().zip(gain.limited()).any(|(free, gain)| {

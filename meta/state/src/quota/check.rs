@@ -26,7 +26,8 @@ impl Sums {
     }
 }
 
-/// Makes all totals and the names that files record anew, for all groups of a new generation. They have no intents.
+/// Makes all totals and the names that files record anew, for all groups of a new generation. They have no intents
+/// and no delegations.
 pub fn count_again(states: &mut [State]) {
     let has_quotas = states.iter().any(|state| !state.quotas.is_empty());
     states.iter_mut().for_each(State::forget_all_totals);
@@ -51,7 +52,7 @@ pub fn count_again(states: &mut [State]) {
     }
 }
 
-/// Checks that each directory's inodes and allowances equal its total plus the differences on their way to it.
+/// Checks that each directory's inodes, allowances and credit equal its total plus the differences on their way to it.
 ///
 /// It takes the states of all groups one by one. They are of one instant, with committed transactions resolved.
 #[derive(Default)]
@@ -80,6 +81,7 @@ impl TotalsCheck {
         }
         let left = &mut self.left;
         state.allowances.iter().for_each(|(purpose, held)| left.add(purpose.directory, held.reservation()));
+        state.delegations.iter().for_each(|(at, held)| left.add(*at, held.credit.reserved()));
         state.totals.iter().for_each(|(at, total)| left.add(*at, -total.0));
         state.uncounted_growth().for_each(|(at, amount)| left.add(at, -amount));
         state.unpropagated.iter().for_each(|(at, amount)| left.add(*at, -amount.0));

@@ -4,6 +4,7 @@
 
 use super::allowance::{CLAIMS_MAX, Demand};
 use super::amount::Resources;
+use super::credit::counts_credits;
 use super::names::NameChange;
 use super::usage::Gain;
 use crate::{Amount, Claim, Shortage, State};
@@ -92,6 +93,9 @@ impl State {
         crossing: Option<Crossing>,
         time: WallTime,
     ) -> Result<(), Refusal> {
+        if self.is_prepaid && counts_credits() {
+            return Ok(());
+        }
         let places = self.with_outer_places(gains);
         let grows = places.iter().any(|(_, gain)| gain.bound().grows() || gain.used().grows());
         if !grows && crossing.is_none() {

@@ -5,6 +5,7 @@ pub(crate) mod amount;
 pub(crate) mod border;
 pub(crate) mod ceiling;
 mod check;
+pub(crate) mod credit;
 mod enforce;
 pub(crate) mod names;
 pub(crate) mod orphan_limit;

@@ -1,8 +1,10 @@
 //! The small records: sessions, cached replies, id counters, and allocated replica ids.
 
+use crate::Field;
 use crate::data::slice::{take_class, take_slice};
 use crate::namespace::inode::{StoredMode, kind_number, take_id, take_kind};
 use crate::store::record::{Reader, Sink, StateRecord};
+use mooseng_core::delegation::BatchAnswer;
 use mooseng_core::id::{ReplicaId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::namespace::{Answer, Attr, Outcome, Refusal};
 use mooseng_core::time::WallTime;
@@ -41,6 +43,7 @@ pub enum CachedOutcome {
     Attr(Attr),
     Refused(Refusal),
     Slices { first: SliceId, count: u32 },
+    Batch(Box<BatchAnswer>),
 }
 
 impl CachedOutcome {
@@ -49,6 +52,7 @@ impl CachedOutcome {
             Ok(Answer::Done) => Self::Done,
             Ok(Answer::Attr(attr)) => Self::Attr(*attr),
             Ok(Answer::Slices { first, count }) => Self::Slices { first: *first, count: *count },
+            Ok(Answer::Batch(answer)) => Self::Batch(answer.clone()),
             Ok(
                 Answer::Entries { .. }
                 | Answer::Map { .. }
@@ -69,6 +73,7 @@ impl CachedOutcome {
         match self {
             Self::Done => Ok(Answer::Done),
             Self::Attr(attr) => Ok(Answer::Attr(*attr)),
+            Self::Batch(answer) => Ok(Answer::Batch(answer.clone())),
             Self::Refused(refusal) => Err(*refusal),
             Self::Slices { first, count } => Ok(Answer::Slices { first: *first, count: *count }),
         }
@@ -166,6 +171,10 @@ impl StateRecord for CachedReply {
                 sink.u64(first.raw());
                 sink.u32(*count);
             }
+            CachedOutcome::Batch(answer) => {
+                sink.u8(11);
+                put_batch(answer, sink);
+            }
         }
     }
 
@@ -181,6 +190,7 @@ impl StateRecord for CachedReply {
                 let first = take_slice(reader)?;
                 CachedOutcome::Slices { first, count: reader.u32("count of slices")? }
             }
+            11 => CachedOutcome::Batch(Box::new(take_batch(reader)?)),
             _ => return Err("answer"),
         };
         Ok((AnswerKey { session, sequence }, Self { index, result }))
@@ -202,6 +212,36 @@ impl StateRecord for AllocatedReplica {
         let nonce = take_nonce(reader)?;
         Ok((server, Self { nonce, replica: ReplicaId(reader.u64("replica")?) }))
     }
+}
+
+fn put_batch<S: Sink>(answer: &BatchAnswer, sink: &mut S) {
+    sink.u64(answer.tenure);
+    sink.u32(answer.applied);
+    sink.u8(answer.refusal.map_or(0, refusal_number));
+    answer.created.write(sink);
+    answer.made.is_some().write(sink);
+    answer.made.iter().for_each(|attr| put_attr(attr, sink));
+    answer.grants.write(sink);
+    answer.budget.write(sink);
+    answer.limits.write(sink);
+    answer.time.write(sink);
+}
+
+fn take_batch(reader: &mut Reader<'_>) -> Result<BatchAnswer, &'static str> {
+    Ok(BatchAnswer {
+        tenure: reader.u64("tenure")?,
+        applied: reader.u32("applied changes")?,
+        refusal: match reader.u8("refusal")? {
+            0 => None,
+            number => Some(refusal_of(number).ok_or("refusal")?),
+        },
+        created: Field::read(reader)?,
+        made: if bool::read(reader)? { Some(take_attr(reader)?) } else { None },
+        grants: Field::read(reader)?,
+        budget: Field::read(reader)?,
+        limits: Field::read(reader)?,
+        time: Field::read(reader)?,
+    })
 }
 
 fn put_attr<S: Sink>(attr: &Attr, sink: &mut S) {

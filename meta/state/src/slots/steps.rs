@@ -92,7 +92,7 @@ fn stage(state: &mut State, id: MoveId, number: u64, edits: &[u8]) -> Result<u12
 
 fn freeze(state: &mut State, id: MoveId) -> Result<(), Refusal> {
     let departure = state.pending_departure(id).ok_or(Refusal::Conflict)?;
-    if state.has_intents_in(&departure.slots()) {
+    if state.has_intents_in(&departure.slots()) || state.has_delegations() {
         return Err(Refusal::Conflict);
     }
     state.before_border_change();

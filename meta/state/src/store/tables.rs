@@ -140,6 +140,10 @@ macro_rules! state {
             pub(crate) backups_ended_at: u64,
             /// What the last command has made or merged: neither hashed nor in an image.
             pub(crate) last_changes: Option<Arc<Vec<(VolumeId, Change)>>>,
+            /// The same for a batch of local changes.
+            pub(crate) last_batch: Option<Arc<[AppliedChange]>>,
+            /// Credit pays for the change that is being applied, so no limit on space refuses it.
+            pub(crate) is_prepaid: bool,
             /// The last field, so that a copy of the state drops it after its tables.
             pub(crate) disposal: Disposal,
         }
@@ -160,6 +164,8 @@ macro_rules! state {
                     shortage: None,
                     backups_ended_at: 0,
                     last_changes: None,
+                    last_batch: None,
+                    is_prepaid: false,
                     disposal: Disposal::default(),
                 }
             }

@@ -103,6 +103,11 @@ impl Item {
         Some(Self { inode: InodeId::new(0, IdKind::File, slot, 2)?, aspect })
     }
 
+    /// False if the inode only stands for its slot.
+    pub(crate) fn is_of_inode(&self) -> bool {
+        !matches!(self.aspect, Aspect::Loans { .. })
+    }
+
     /// May the transaction that has locked this item change what clients see of the inode?
     pub fn may_change(&self) -> bool {
         matches!(self.aspect, Aspect::Whole | Aspect::Contents | Aspect::Name(_))
@@ -135,6 +140,11 @@ impl State {
     /// May a transaction change this inode or its entries? If so, the leader must not grant a lease on it.
     pub fn is_locked(&self, inode: InodeId) -> bool {
         self.blockers(&Item::contents(inode)).any(|(held, _)| held.may_change())
+    }
+
+    /// Does a transaction change this inode, or rely on it?
+    pub(crate) fn has_intent_on(&self, inode: InodeId) -> bool {
+        !self.intents.is_empty() && self.locks_on(inode).any(|(item, _)| item.is_of_inode())
     }
 
     /// May a transaction create, move or remove this inode?

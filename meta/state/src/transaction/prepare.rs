@@ -33,6 +33,9 @@ pub(crate) fn prepare(state: &mut State, index: u64, prepare: &Prepare) -> Reply
         Err(Unprepared::Blocked(_)) => return Reply::Again,
         Err(Unprepared::Refused(refusal)) => return Reply::Refused(refusal),
     };
+    if !state.delegations_against_prepare(prepare).is_empty() {
+        return Reply::Again;
+    }
     match prepare.new_inode.filter(|id| id.volume().is_none()) {
         Some(id) if !state.may_allocate(id) => return Reply::Again,
         Some(id) => state.reserve_id(id),

@@ -79,12 +79,17 @@ pub(crate) fn apply(state: &mut State, time: WallTime, step: &VolumeStep) -> Rep
             _ => Err(VolumeError::Unknown),
         });
     };
+    let is_delegated = !state.delegations_against_step(step).is_empty();
     let before = state.clone();
     let mut volume = Volume::new(state, &member, time);
     let made_changes = member.makes_changes();
     let slices = volume.take_slices(step);
     let mut altered = BTreeSet::new();
-    let result = volume.execute(&mut member, &step.command, &slices, &mut altered);
+    let result = if is_delegated {
+        Err(VolumeError::Busy)
+    } else {
+        volume.execute(&mut member, &step.command, &slices, &mut altered)
+    };
     if let Err(recall) = before.require_recalled(altered, &step.recalled) {
         volume.roll_back(&before);
         return recall;

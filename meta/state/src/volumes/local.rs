@@ -4,7 +4,7 @@
 use super::change::context;
 use super::forward::{encode_op, encode_outcome};
 use super::observe::Observation;
-use super::records::{Number, Table};
+use super::records::Table;
 use super::space::{Space, in_a_row};
 use super::{Availability, Volume, is_root, malformed, stop};
 use crate::apply::{ApplyContext, DataMode, execute};
@@ -267,8 +267,7 @@ impl Volume<'_> {
     fn judge(&mut self, member: &Member, call: &Call<'_>) -> Outcome {
         let view = self.view();
         let next = self.state.next_id(0, IdKind::File, self.id.slot());
-        let is_full = member.mode == Mode::Convergent
-            && member.is_full(mooseng_meta_merge::history_bytes(&view), view.number(Number::HeldBytes));
+        let is_full = !self.state.is_prepaid && view.is_full(member);
         if is_full || next.is_none_or(|next| next.counter() > COUNTER_MAX - SPARE_IDS) {
             return Err(Refusal::NoSpace);
         }
@@ -282,13 +281,7 @@ impl Volume<'_> {
             None
         };
         let data = if call.payload.is_empty() { DataMode::Deferred } else { DataMode::Forwarded };
-        let ctx = ApplyContext {
-            region: self.region.get(),
-            new_inode: None,
-            paths: paths.as_ref(),
-            data,
-            ..call.ctx
-        };
+        let ctx = ApplyContext { region: self.region.get(), paths: paths.as_ref(), data, ..call.ctx };
         execute(self.state, &ctx, call.op)
     }
 

@@ -14,6 +14,7 @@ mod border;
 mod change;
 mod clear;
 mod command;
+mod delegations;
 mod edits;
 mod federation;
 mod forward;
@@ -43,6 +44,8 @@ pub(crate) use border::{attach, is_held_file, is_root, is_unplaced};
 pub use change::changed_inodes;
 pub(crate) use command::apply;
 pub use command::{VolumeStep, named_inodes};
+pub use delegations::ends_all_leases;
+pub(crate) use delegations::{ends_delegations, execute_batched};
 pub(crate) use federation::{DecodedFederation, FederationPart};
 pub use image::VolumeImage;
 pub(crate) use local::mutate;
@@ -117,6 +120,12 @@ impl View<'_> {
             Phase::Active if member.mode != Mode::Convergent => Availability::Forwards,
             _ => Availability::ReadOnly,
         }
+    }
+
+    /// Has the backlog reached a limit?
+    fn is_full(self, member: &Member) -> bool {
+        member.mode == Mode::Convergent
+            && member.is_full(mooseng_meta_merge::history_bytes(&self), self.number(Number::HeldBytes))
     }
 
     /// May an inode of the volume's tree have this id?

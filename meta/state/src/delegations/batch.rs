@@ -1,0 +1,261 @@
+//! Applies a batch: its changes by their usual rules, then its returns, then its grants and refills.
+//!
+//! The mount is not trusted. Each change is predicted again from the state, which shows whether it is local, which
+//! delegations it needs, and what it costs.
+
+#![allow(clippy::result_large_err, reason = "a reply is hardly larger than the outcome in its place")]
+
+use super::{AppliedChange, BatchTerms};
+use crate::apply::{ApplyContext, execute};
+use crate::command::Reply;
+use crate::exports::reach::may_use;
+use crate::sessions::{self, SessionRequest};
+use crate::{State, data, volumes};
+use mooseng_core::delegation::{
+    BatchAnswer, DELEGATED_ENTRIES_MAX, DirectoryGrant, IdRange, LocalAction, LocalAppend, LocalBatch,
+    LocalChange,
+};
+use mooseng_core::export::ExportRule;
+use mooseng_core::id::{IdKind, InodeId, SliceId};
+use mooseng_core::namespace::rules::predict;
+use mooseng_core::namespace::{
+    Access, Answer, Attr, CommitTerms, FileExtent, Op, Outcome, Refusal, SliceInfo,
+};
+use mooseng_core::plant;
+use std::collections::BTreeSet;
+
+/// How many ids a mkdir tries, to find one that hashes to this group.
+const MKDIR_IDS_MAX: u32 = 256;
+
+pub(crate) fn apply(
+    state: &mut State,
+    request: &SessionRequest,
+    ctx: &ApplyContext<'_>,
+    batch: &LocalBatch,
+    terms: &BatchTerms,
+) -> Reply {
+    let index = state.applied();
+    sessions::execute_or_defer(state, index, request, |state| {
+        let is_current = match batch.tenure {
+            0 => batch.changes.is_empty(),
+            _ => plant!("batch-ignores-tenure", batch.tenure == state.tenure(ctx.session), true),
+        };
+        if batch.group != state.group() || !is_current {
+            return Ok(Err(Refusal::Stale));
+        }
+        let changed_volume = if batch.changes.is_empty() { None } else { batch.slot.volume() };
+        if changed_volume.is_some_and(|volume| state.has_queued_steps(volume)) {
+            return Err(Reply::HasToWait);
+        }
+        if batch.tenure == 0 {
+            state.end_tenure(ctx.session);
+        }
+        let rule = state.session_rule(ctx.session);
+        let mut run =
+            Run { state: &mut *state, ctx: *ctx, batch, terms, rule, applied: Vec::new(), made: None };
+        let refusal = run.apply_changes().err();
+        if run.applied.len() == batch.changes.len() {
+            run.return_and_grant();
+        }
+        let answer = run.finish(refusal);
+        if let Some(volume) = changed_volume {
+            state.record_batch_shown(volume, request);
+        }
+        Ok(Ok(Answer::Batch(Box::new(answer))))
+    })
+}
+
+/// A batch while it is being applied.
+struct Run<'a> {
+    state: &'a mut State,
+    ctx: ApplyContext<'a>,
+    batch: &'a LocalBatch,
+    terms: &'a BatchTerms,
+    rule: Option<ExportRule>,
+    applied: Vec<AppliedChange>,
+    made: Option<Attr>,
+}
+
+impl Run<'_> {
+    /// Ends at the first refusal, after a mkdir, or when the volume must wait.
+    fn apply_changes(&mut self) -> Result<(), Refusal> {
+        let batch = self.batch;
+        for change in &batch.changes {
+            if batch.slot.volume().is_some_and(|volume| self.state.has_queued_steps(volume)) {
+                break;
+            }
+            if let LocalAction::Op { op: Op::Mkdir { parent, .. }, created: None } = change.action {
+                self.made = self.mkdir(change, parent);
+                break;
+            }
+            self.apply_local(change)?;
+        }
+        Ok(())
+    }
+
+    fn apply_local(&mut self, change: &LocalChange) -> Result<(), Refusal> {
+        let tenure = self.state.tenure_record(self.ctx.session);
+        let mut change = change.confined(self.rule.as_ref())?;
+        change.time = change.time.max(tenure.time).min(self.ctx.time);
+        let prediction = predict(&*self.state, self.rule.as_ref(), &tenure.limits, &change)
+            .filter(|prediction| prediction.directories.iter().all(|directory| self.is_used(*directory)))
+            .ok_or(Refusal::Invalid)?;
+        let payer = *prediction.directories.first().ok_or(Refusal::Invalid)?;
+        let mut delegation = self.state.delegations.get(&payer).cloned().ok_or(Refusal::Invalid)?;
+        if let Some(id) = created_by(&change)
+            && (delegation.take_id() != Some(id) || self.state.inodes.contains(&id))
+        {
+            return Err(Refusal::Invalid);
+        }
+        let budget = tenure.budget.checked_sub(prediction.cost.budget).ok_or(Refusal::NoSpace)?;
+        let credit = delegation.credit.left().checked_sub(prediction.cost.credit).ok_or(Refusal::NoSpace)?;
+        if let Some(directory) = prediction.removed {
+            self.state.end_delegation(directory);
+        }
+
+        self.state.is_prepaid = true;
+        let result = match &change.action {
+            LocalAction::Op { op, created } => {
+                self.execute(&change, op, *created).map(|answer| (answer, None))
+            }
+            LocalAction::Append(append) => {
+                self.append(&change, append).map(|(answer, slice)| (answer, Some(slice)))
+            }
+        };
+        self.state.is_prepaid = false;
+        let (answer, slice) = result?;
+
+        self.state.set_budget(self.ctx.session, budget);
+        self.state.lower_credit(payer, &mut delegation.credit, credit);
+        self.state.delegations.insert(payer, delegation);
+        let inodes = prediction.attrs.iter().map(|attr| attr.inode).chain(prediction.removed).collect();
+        self.applied.push(AppliedChange { change, answer, inodes, slice });
+        Ok(())
+    }
+
+    /// Commits the bytes as an inline slice, which is pending only during this call.
+    fn append(&mut self, change: &LocalChange, append: &LocalAppend) -> Result<(Answer, SliceId), Refusal> {
+        let LocalAppend { inode, offset, mtime, clear_set_id, .. } = *append;
+        if let Some(rule) = &self.rule {
+            may_use(self.state, rule, inode, Access::WRITE)?;
+        }
+        let class = data::check_file(self.state, inode)?.class;
+        let length = append.bytes.len() as u32;
+        let slice = self.state.next_slices(self.ctx.region, inode.slot(), 1).ok_or(Refusal::NoSpace)?;
+        let info =
+            SliceInfo { inline: append.bytes.clone(), ..SliceInfo::stored(slice, class, length, Vec::new()) };
+        let extents = vec![FileExtent { offset, length, slice, slice_offset: 0 }];
+        let terms = CommitTerms { clear_set_id, ..CommitTerms::default() };
+        self.state.grant(self.ctx.session, slice, 1);
+        let outcome =
+            self.execute(change, &Op::Commit { inode, slices: vec![info], extents, mtime, terms }, None);
+        self.state.take_pending(slice);
+        Ok((outcome?, slice))
+    }
+
+    /// Its caller waits, so a mkdir is not prepaid. If it fails here, the mount sends it as an ordinary change.
+    fn mkdir(&mut self, change: &LocalChange, parent: InodeId) -> Option<Attr> {
+        let volume_allows =
+            parent.volume().is_none_or(|volume| self.state.delegating_member(volume).is_some());
+        if !(self.terms.may_mkdir && self.is_used(parent) && volume_allows) {
+            return None;
+        }
+        let change = LocalChange { time: self.ctx.time, ..change.confined(self.rule.as_ref()).ok()? };
+        let LocalAction::Op { op, .. } = &change.action else { return None };
+        let id = if parent.volume().is_some() { None } else { Some(self.directory_id(parent)?) };
+        let Ok(Answer::Attr(attr)) = self.execute(&change, op, id) else { return None };
+        let inodes = vec![parent, attr.inode];
+        self.applied.push(AppliedChange { change, answer: Answer::Attr(attr), inodes, slice: None });
+        Some(attr)
+    }
+
+    fn directory_id(&self, parent: InodeId) -> Option<InodeId> {
+        let first = self.state.next_id(self.ctx.region, IdKind::Directory, parent.slot())?;
+        IdRange { first, count: MKDIR_IDS_MAX }.ids().find(|id| self.state.owns(*id))
+    }
+
+    fn execute(&mut self, change: &LocalChange, op: &Op, new_inode: Option<InodeId>) -> Outcome {
+        let ctx = ApplyContext { time: change.time, caller: &change.caller, new_inode, ..self.ctx };
+        let outcome = match self.batch.slot.volume() {
+            Some(volume) => volumes::execute_batched(self.state, volume, self.ctx.time, &ctx, op),
+            None => execute(self.state, &ctx, op),
+        };
+        // The leader must not propose the batch again: its earlier changes have taken effect.
+        self.state.shortage = None;
+        outcome
+    }
+
+    /// The leader has checked the reach only of the directories in `used`.
+    fn is_used(&self, directory: InodeId) -> bool {
+        self.holds(directory)
+            && self.batch.used.contains(&directory)
+            && directory.volume() == self.batch.slot.volume()
+    }
+
+    fn holds(&self, directory: InodeId) -> bool {
+        self.state.holder(directory) == Some(self.ctx.session)
+    }
+
+    fn return_and_grant(&mut self) {
+        let Self { ctx, batch, terms, .. } = *self;
+        for directory in &batch.returned {
+            if self.holds(*directory) {
+                self.state.end_delegation(*directory);
+            }
+        }
+        let wanted = batch.wanted.iter().copied().filter(|directory| terms.grantable.contains(directory));
+        let mut entries_left = DELEGATED_ENTRIES_MAX;
+        for directory in self.made.map(|attr| attr.inode).into_iter().chain(wanted) {
+            if directory.volume() == batch.slot.volume()
+                && self.state.delegable(ctx.session, directory, batch.is_forced, &mut entries_left).is_some()
+            {
+                self.state.delegate(&ctx, directory, terms);
+            }
+        }
+        for directory in self.answered_directories() {
+            self.state.refill_directory(&ctx, directory, terms);
+        }
+        self.state.refill_budget(ctx.session, terms.budget);
+    }
+
+    fn answered_directories(&self) -> BTreeSet<InodeId> {
+        let listed = self.batch.used.iter().chain(&self.batch.wanted).copied();
+        listed.chain(self.made.map(|attr| attr.inode)).filter(|directory| self.holds(*directory)).collect()
+    }
+
+    fn finish(self, refusal: Option<Refusal>) -> BatchAnswer {
+        let session = self.ctx.session;
+        if self.state.tenure_record(session).count == 0 {
+            self.state.end_tenure(session);
+        }
+        let tenure = self.state.tenure_record(session);
+        let grant = |directory: InodeId| {
+            let delegation = self.state.delegations.get(&directory)?;
+            Some(DirectoryGrant { directory, ids: delegation.ids.clone(), credit: delegation.credit.left() })
+        };
+        let answer = BatchAnswer {
+            tenure: tenure.index,
+            applied: self.applied.len() as u32,
+            refusal,
+            created: ranges(self.applied.iter().filter_map(|applied| created_by(&applied.change))),
+            made: self.made,
+            grants: self.answered_directories().into_iter().filter_map(grant).collect(),
+            budget: tenure.budget,
+            limits: tenure.limits,
+            time: self.ctx.time,
+        };
+        self.state.last_batch = Some(self.applied.into());
+        answer
+    }
+}
+
+fn created_by(change: &LocalChange) -> Option<InodeId> {
+    if let LocalAction::Op { created, .. } = change.action { created } else { None }
+}
+
+fn ranges(ids: impl Iterator<Item = InodeId>) -> Vec<IdRange> {
+    let mut ids = Vec::from_iter(ids);
+    ids.sort_unstable();
+    let runs = ids.chunk_by(|id, next| next.raw() - id.raw() == 1);
+    runs.map(|run| IdRange { first: run[0], count: run.len() as u32 }).collect()
+}

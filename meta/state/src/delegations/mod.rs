@@ -1,0 +1,189 @@
+//! Directory delegations and tenures: their records. They belong to the group, and never move with a slot.
+//!
+//! A delegation *covers* its directory and the files named in it. A covered file has all its names there, and is in this
+//! group. No covered inode has an intent, or a lock of another session. This module knows no lease and no open file.
+
+pub(crate) mod batch;
+mod check;
+mod conflicts;
+mod facts;
+mod grant;
+#[cfg(test)]
+pub(crate) mod tests;
+
+use crate::command::Reply;
+use crate::quota::Restrictions;
+use crate::quota::credit::DirectoryCredit;
+use crate::store::field::keyed_records;
+use crate::{State, fields};
+use mooseng_core::delegation::{BatchLimits, Budget, IdRange, LocalChange};
+use mooseng_core::id::{IdKind, InodeId, SessionId, SliceId};
+use mooseng_core::namespace::Answer;
+use mooseng_core::time::WallTime;
+use std::collections::BTreeSet;
+
+/// What the leader adds to a batch. The default grants no directory and no budget.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct BatchTerms {
+    /// The wanted directories in which no other session has a lease or an open file.
+    pub grantable: BTreeSet<InodeId>,
+    /// A new directory may be in this group.
+    pub may_mkdir: bool,
+    /// The tenure's budget is refilled up to this.
+    pub budget: Budget,
+    /// This and `inline_copies` count only for a new tenure.
+    pub bytes_max: u32,
+    pub inline_copies: u32,
+    pub restrictions: Restrictions,
+}
+
+/// A change of a batch that has taken effect.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct AppliedChange {
+    /// As it ran: squashed, and with its time clamped.
+    pub change: LocalChange,
+    pub answer: Answer,
+    /// The inodes that it has created, changed or removed.
+    pub inodes: Vec<InodeId>,
+    /// The inline slice of an append.
+    pub slice: Option<SliceId>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Tenure {
+    /// The log index and the time at which it began.
+    index: u64,
+    time: WallTime,
+    budget: Budget,
+    limits: BatchLimits,
+    /// The number of its delegations.
+    count: u32,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Delegation {
+    session: SessionId,
+    /// The unused ids. No range is empty.
+    ids: Vec<IdRange>,
+    /// The length of the last range when it was granted.
+    range_ids: u32,
+    pub(crate) credit: DirectoryCredit,
+}
+
+fields!(struct BatchTerms { grantable, may_mkdir, budget, bytes_max, inline_copies, restrictions });
+fields!(struct Tenure { index, time, budget, limits, count });
+fields!(struct Delegation { session, ids, range_ids, credit });
+keyed_records! {
+    210 => Tenure: SessionId,
+    211 => Delegation: InodeId,
+}
+
+/// Ends the tenures of those sessions whose caching is disabled. Only they are certain to have no lease left.
+pub(crate) fn revoke(state: &mut State, sessions: &[SessionId]) -> Reply {
+    for session in sessions {
+        if !state.caches(*session) {
+            state.end_tenure(*session);
+        }
+    }
+    Reply::Done
+}
+
+impl State {
+    pub fn has_delegations(&self) -> bool {
+        !self.delegations.is_empty()
+    }
+
+    /// The number of the session's tenure, or 0.
+    pub fn tenure(&self, session: SessionId) -> u64 {
+        self.tenure_record(session).index
+    }
+
+    /// All delegated directories with their holders.
+    pub fn delegations(&self) -> impl Iterator<Item = (InodeId, SessionId)> + '_ {
+        self.delegations.iter().map(|(directory, delegation)| (*directory, delegation.session))
+    }
+
+    pub fn delegations_of(&self, session: SessionId) -> impl Iterator<Item = InodeId> + '_ {
+        let all = self.delegated_to.iter_from(&(session, InodeId::default()));
+        all.map_while(move |((holder, directory), ())| (*holder == session).then_some(*directory))
+    }
+
+    pub fn holder(&self, directory: InodeId) -> Option<SessionId> {
+        self.delegations.get(&directory).map(|delegation| delegation.session)
+    }
+
+    pub fn budget_of(&self, session: SessionId) -> Budget {
+        self.tenure_record(session).budget
+    }
+
+    /// The sum of the budgets of all tenures.
+    pub fn budgets(&self) -> Budget {
+        self.budget_sum.get(&()).copied().unwrap_or_default()
+    }
+
+    /// The directory whose delegation would cover the inode. `None` for a file that has no name, or is not in this group.
+    pub fn covering_directory(&self, inode: InodeId) -> Option<InodeId> {
+        match inode.kind() {
+            IdKind::Directory => Some(self.alias_of(inode).unwrap_or(inode)),
+            IdKind::File => self.inodes.get(&inode)?.named_in(),
+        }
+    }
+
+    /// The changes of the last log entry, if that was a batch and no retry.
+    pub fn last_batch(&self) -> &[AppliedChange] {
+        self.last_batch.as_deref().unwrap_or_default()
+    }
+
+    /// The default stands for no tenure.
+    fn tenure_record(&self, session: SessionId) -> Tenure {
+        self.tenures.get(&session).copied().unwrap_or_default()
+    }
+
+    fn set_budget(&mut self, session: SessionId, budget: Budget) {
+        let before = self.budget_of(session);
+        if before != budget && self.tenures.change(&session, |tenure| tenure.budget = budget).is_some() {
+            self.count_budget(before, budget);
+        }
+    }
+
+    fn count_budget(&mut self, before: Budget, after: Budget) {
+        let sum = self.budgets().checked_sub(before).unwrap_or_default();
+        let metadata_bytes = sum.metadata_bytes.saturating_add(after.metadata_bytes);
+        let inline_bytes = sum.inline_bytes.saturating_add(after.inline_bytes);
+        self.budget_sum.insert((), Budget { metadata_bytes, inline_bytes });
+    }
+
+    fn add_delegation(&mut self, directory: InodeId, session: SessionId) {
+        let before = self.delegations.insert(directory, Delegation { session, ..Delegation::default() });
+        assert!(before.is_none(), "{directory:?} was delegated twice");
+        self.delegated_to.insert((session, directory), ());
+        let tenure = self.tenures.change(&session, |tenure| tenure.count += 1);
+        assert!(tenure.is_some(), "a delegation belongs to a tenure");
+    }
+
+    fn end_delegation(&mut self, directory: InodeId) {
+        let Some(Delegation { session, credit, .. }) = self.delegations.remove(&directory) else { return };
+        self.delegated_to.remove(&(session, directory));
+        self.tenures.change(&session, |tenure| tenure.count = tenure.count.saturating_sub(1));
+        self.return_credit(directory, &credit);
+    }
+
+    pub(crate) fn end_tenure(&mut self, session: SessionId) {
+        let Some(tenure) = self.tenures.remove(&session) else { return };
+        self.count_budget(tenure.budget, Budget::default());
+        for directory in Vec::from_iter(self.delegations_of(session)) {
+            self.end_delegation(directory);
+        }
+    }
+
+    pub(crate) fn rebuild_delegation_indexes(&mut self) {
+        self.delegated_to = Default::default();
+        self.budget_sum = Default::default();
+        for (directory, delegation) in self.delegations.clone().iter() {
+            self.delegated_to.insert((delegation.session, *directory), ());
+        }
+        for (_, tenure) in self.tenures.clone().iter() {
+            self.count_budget(Budget::default(), tenure.budget);
+        }
+    }
+}

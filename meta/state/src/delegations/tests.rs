@@ -1,0 +1,227 @@
+//! Grants, conflicts, revocations and credit.
+
+pub(crate) mod histories;
+
+use crate::command::{Command, CommandKind, GroupCommand, Prepare, Reply, SlotCommand};
+use crate::fixtures::batches::{batch, delegate, local, request, send, with_mounts};
+use crate::fixtures::{apply_next, create, mutate, name, slots};
+use crate::image::{image, restore};
+use crate::quota::{BorderCommand, Restrictions, check_sums};
+use crate::{Age, CallId, Item, Shortage, State, TransactionId, check};
+use mooseng_core::delegation::{BUDGET_MAX, BatchAnswer, Budget, LocalBatch, LocalChange};
+use mooseng_core::id::{GroupId, InodeId, SessionId};
+use mooseng_core::namespace::{Answer, Limit, Op, QuotaLimits, Refusal};
+use mooseng_core::time::{Stamp, WallTime};
+
+const HOLDER: SessionId = SessionId(1);
+const RIVAL: SessionId = SessionId(2);
+
+fn mkdir(parent: InodeId, text: &str) -> Op {
+    Op::Mkdir { parent, name: name(text), mode: 0o777, umasked: 0, uid: 0, gid: 0 }
+}
+
+fn new_file(parent: InodeId, id: InodeId) -> LocalChange {
+    let name = name(&id.raw().to_string());
+    local(Op::Create { parent, name, mode: 0o644, umasked: 0, uid: 0, gid: 0 }, Some(id))
+}
+
+fn set_quota(directory: InodeId, inodes: Limit) -> Op {
+    Op::SetQuota { directory, limits: QuotaLimits { inodes, grace_seconds: 60, ..QuotaLimits::default() } }
+}
+
+/// A state with the directory `/d`.
+fn with_directory() -> (State, InodeId) {
+    let mut state = with_mounts();
+    let Ok(Answer::Attr(attr)) = mutate(&mut state, HOLDER, mkdir(InodeId::ROOT, "d")) else {
+        panic!("no mkdir")
+    };
+    (state, attr.inode)
+}
+
+fn reply(state: &mut State, session: SessionId, op: Op) -> Reply {
+    let request = request(state, session, op);
+    apply_next(state, request)
+}
+
+fn commit(state: &mut State, changes: Vec<LocalChange>) -> BatchAnswer {
+    let batch = batch(state, HOLDER, changes);
+    let answer = send(state, HOLDER, batch).unwrap();
+    assert_eq!(check(state), Ok(()));
+    answer
+}
+
+fn return_all(state: &mut State) {
+    let empty = batch(state, HOLDER, Vec::new());
+    let answer = send(state, HOLDER, LocalBatch { returned: empty.used.clone(), ..empty }).unwrap();
+    assert_eq!((answer.tenure, state.budgets(), check(state)), (0, Budget::default(), Ok(())));
+}
+
+#[test]
+fn a_batch_takes_effect_once_also_after_a_restart() {
+    let (mut state, directory) = with_directory();
+    let ids = delegate(&mut state, HOLDER, directory).grants[0].ids[0];
+    let mut changes = Vec::from_iter(ids.ids().take(32).map(|id| new_file(directory, id)));
+    changes.push(local(mkdir(directory, "sub"), None));
+    let kind = request(&state, HOLDER, Op::Batch(Box::new(batch(&state, HOLDER, changes))));
+    let command = Command { time: WallTime(1), stamp: Stamp(1), region: 0, deleted_max: 1, kind };
+    assert_eq!(Command::decode(command.encode()).as_ref(), Ok(&command));
+
+    let first = apply_next(&mut state, command.kind.clone());
+    let Reply::Outcome { outcome: Ok(Answer::Batch(answer)), .. } = &first else { panic!("{first:?}") };
+    assert_eq!((answer.applied, answer.created[0].count, state.last_batch().len()), (33, 32, 33));
+    assert_eq!(state.holder(answer.made.unwrap().inode), Some(HOLDER));
+    let grant = answer.grants.iter().find(|grant| grant.directory == directory).unwrap();
+    assert_eq!(Vec::from_iter(grant.ids.iter().map(|range| range.count)), [32, 128]);
+
+    for mut state in [restore(image(&state)).unwrap(), state] {
+        assert_eq!(apply_next(&mut state, command.kind.clone()), first);
+        assert_eq!((state.last_batch().len(), state.budgets(), check(&state)), (0, BUDGET_MAX, Ok(())));
+    }
+}
+
+#[test]
+fn a_revocation_needs_disabled_caching_and_makes_late_batches_stale() {
+    let (mut state, directory) = with_directory();
+    let id = delegate(&mut state, HOLDER, directory).grants[0].ids[0].first;
+    let late = batch(&state, HOLDER, vec![new_file(directory, id)]);
+    let revoke = CommandKind::Revoke { sessions: vec![HOLDER] };
+    apply_next(&mut state, revoke.clone());
+    apply_next(&mut state, CommandKind::SetCaching { sessions: vec![HOLDER], caches: false });
+    assert_eq!(send(&mut state.clone(), HOLDER, late.clone()).unwrap().applied, 1);
+    apply_next(&mut state, revoke);
+    assert_eq!(delegate(&mut state, HOLDER, directory).tenure, 0);
+    apply_next(&mut state, CommandKind::SetCaching { sessions: vec![HOLDER], caches: true });
+    assert!(delegate(&mut state, HOLDER, directory).tenure > late.tenure);
+    assert_eq!(send(&mut state, HOLDER, late), Err(Refusal::Stale));
+    apply_next(&mut state, CommandKind::CloseSession { session: HOLDER });
+    assert_eq!((state.has_delegations(), check(&state)), (false, Ok(())));
+}
+
+#[test]
+fn forged_changes_are_refused() {
+    let (mut state, directory) = with_directory();
+    let foreign = delegate(&mut state, RIVAL, InodeId::ROOT).grants[0].ids[0].first;
+    let ids = Vec::from_iter(delegate(&mut state, HOLDER, directory).grants[0].ids[0].ids());
+    for (used, change) in [
+        (vec![directory], new_file(directory, ids[1])),
+        (vec![], new_file(directory, ids[0])),
+        (vec![InodeId::ROOT], new_file(InodeId::ROOT, foreign)),
+        (vec![directory], local(set_quota(directory, Limit::default()), None)),
+    ] {
+        let forged = LocalBatch { used, returned: vec![directory], ..batch(&state, HOLDER, vec![change]) };
+        let answer = send(&mut state, HOLDER, forged).unwrap();
+        assert_eq!((answer.applied, answer.refusal), (0, Some(Refusal::Invalid)));
+    }
+    let times = [i64::MIN, i64::MAX].map(WallTime);
+    let changes =
+        times.into_iter().zip(&ids).map(|(time, id)| LocalChange { time, ..new_file(directory, *id) });
+    commit(&mut state, changes.collect());
+    assert!(ids[..2].iter().all(|id| state.attr(*id).unwrap().ctime == WallTime(1)));
+}
+
+#[test]
+fn rivals_wait_and_so_does_a_holder_that_would_break_the_invariant() {
+    let (mut state, directory) = with_directory();
+    let inode = create(&mut state, directory, "f");
+    delegate(&mut state, HOLDER, directory);
+    let link = Op::Link { inode, parent: InodeId::ROOT, name: name("g") };
+    for (session, op) in [
+        (RIVAL, Op::Lengthen { inode, size: 1 }),
+        (RIVAL, mkdir(directory, "x")),
+        (HOLDER, link.clone()),
+        (HOLDER, Op::Rmdir { parent: InodeId::ROOT, name: name("d") }),
+        (HOLDER, set_quota(InodeId::ROOT, Limit { soft: None, hard: Some(9) })),
+    ] {
+        assert_eq!(state.delegations_against(Some(session), &op), [directory], "{op:?}");
+        assert_eq!(reply(&mut state, session, op), Reply::HasToWait);
+    }
+    mutate(&mut state, HOLDER, Op::Lengthen { inode, size: 1 }).unwrap();
+    mutate(&mut state, RIVAL, Op::GrantSlices { inode, count: 1 }).unwrap();
+    assert_eq!(delegate(&mut state, RIVAL, directory).tenure, 0);
+    return_all(&mut state);
+    mutate(&mut state, HOLDER, link).unwrap();
+    assert_eq!(delegate(&mut state, HOLDER, directory).tenure, 0);
+}
+
+#[test]
+fn intents_and_slot_moves_exclude_delegations() {
+    let (mut state, directory) = with_directory();
+    let items = vec![Item::whole(create(&mut state, directory, "f"))];
+    delegate(&mut state, HOLDER, directory);
+
+    let mut source = state.clone();
+    let id = slots::begin(&mut source, &slots::second_group(&state), &[directory.slot()].into());
+    assert_eq!(slots::log(&mut source, SlotCommand::Freeze(id)), Reply::Refused(Refusal::Conflict));
+    return_all(&mut source);
+    assert_eq!(delegate(&mut source, HOLDER, directory).tenure, 0);
+    assert_eq!(slots::log(&mut source, SlotCommand::Freeze(id)), Reply::Done);
+
+    let transaction = TransactionId { group: GroupId(2), term: 1, number: 1 };
+    let age = Age { stamp: Stamp(1), first: transaction };
+    let prepare = Prepare { call: CallId { transaction, number: 1 }, age, items, new_inode: None };
+    let prepare = CommandKind::Groups(GroupCommand::Prepare(prepare));
+    assert_eq!(apply_next(&mut state, prepare.clone()), Reply::Again);
+    return_all(&mut state);
+    assert!(matches!(apply_next(&mut state, prepare), Reply::Prepared(_)));
+    assert_eq!(delegate(&mut state, HOLDER, directory).tenure, 0);
+}
+
+#[test]
+fn credit_keeps_its_part_of_a_quota() {
+    let (mut state, directory) = with_directory();
+    mutate(&mut state, RIVAL, set_quota(InodeId::ROOT, Limit { soft: None, hard: Some(33) })).unwrap();
+    let grant = delegate(&mut state, HOLDER, directory).grants.remove(0);
+    assert_eq!(grant.credit.inodes, 2);
+    for number in 0..30 {
+        mutate(&mut state, RIVAL, mkdir(InodeId::ROOT, &number.to_string())).unwrap();
+    }
+    let waits = Reply::NeedsAllowance(Shortage::Reserved(InodeId::ROOT));
+    assert_eq!(reply(&mut state, RIVAL, mkdir(InodeId::ROOT, "x")), waits);
+    for restrictions in [
+        Restrictions { scarce: [InodeId::ROOT].into(), ..Restrictions::default() },
+        Restrictions { moving: [InodeId::ROOT].into(), ..Restrictions::default() },
+    ] {
+        assert_eq!(state.delegations_against_quotas(&restrictions), [directory]);
+    }
+    let answer = commit(&mut state, vec![local(mkdir(directory, "x"), None)]);
+    assert_eq!((answer.applied, answer.refusal), (0, None));
+    let answer = commit(&mut state, grant.ids[0].ids().take(3).map(|id| new_file(directory, id)).collect());
+    assert_eq!((answer.applied, answer.refusal), (2, Some(Refusal::NoSpace)));
+    assert_eq!(state.totals(InodeId::ROOT).inodes(), 33);
+    return_all(&mut state);
+}
+
+#[test]
+fn a_soft_limit_bounds_credit_and_a_new_quota_outdates_it() {
+    let (mut state, directory) = with_directory();
+    let limit = Limit { soft: Some(16), hard: None };
+    mutate(&mut state, RIVAL, set_quota(directory, limit)).unwrap();
+    assert_eq!(delegate(&mut state, HOLDER, directory).grants[0].credit.inodes, 1);
+    assert!(state.outdated_delegations().is_empty());
+    state.learn_quota_version(9);
+    assert_eq!(state.outdated_delegations(), [directory]);
+}
+
+#[test]
+fn credit_below_a_border_comes_from_the_allowance() {
+    let (mut first, directory) = with_directory();
+    mutate(&mut first, RIVAL, set_quota(InodeId::ROOT, Limit { soft: None, hard: Some(1_000) })).unwrap();
+    let mut second = slots::second_group(&first);
+    slots::move_slots(&mut first, &mut second, &[directory.slot()].into());
+    apply_next(&mut second, CommandKind::SetCaching { sessions: vec![HOLDER], caches: true });
+    assert_eq!(delegate(&mut second, HOLDER, directory).grants[0].credit.inodes, 0);
+
+    let claims = second.claims_for_limits(directory);
+    apply_next(&mut second, BorderCommand::Claim(claims).into());
+    let (_, delivery) = second.deliveries(second.batch_slots(), usize::MAX).remove(0);
+    let restrictions = Restrictions::default();
+    apply_next(&mut first, BorderCommand::Deliver { delivery: delivery.clone(), restrictions }.into());
+    apply_next(&mut second, BorderCommand::Confirm(first.receipts_for(&delivery, usize::MAX)).into());
+
+    let grant = delegate(&mut second, HOLDER, directory).grants.remove(0);
+    assert_eq!(grant.credit.inodes, 999 / 16 / 2);
+    assert_eq!(commit(&mut second, vec![new_file(directory, grant.ids[0].first)]).applied, 1);
+    assert_eq!(check_sums(&[&first, &second]), Ok(()));
+    return_all(&mut second);
+    assert_eq!(check_sums(&[&first, &second]), Ok(()));
+}
