@@ -34,3 +34,13 @@ pub enum ClientError {
     #[error("the metadata service refused the request: {what}")]
     Refused { what: String },
 }
+
+impl ClientError {
+    pub(crate) fn queue_lost() -> Self {
+        Self::Refused { what: "queued changes were lost; the mount's log names them".to_owned() }
+    }
+
+    pub(crate) fn queue_stalled() -> Self {
+        Self::NotReached { last: "earlier changes are still queued".to_owned() }
+    }
+}

@@ -32,6 +32,8 @@ struct OpenCount {
     is_fenced: bool,
     /// A leader has granted an open, so the last close must be reported.
     granted: bool,
+    /// Only its local create has it open, so the leader may not know the file.
+    is_unregistered: bool,
 }
 
 /// An update that reports closed files to the leader.
@@ -95,6 +97,7 @@ impl Holds {
         let open = self.open.entry(inode).or_default();
         (open.count, open.writes) = (open.count + 1, open.writes || writes);
         open.follows_writer |= self.closed_writers.remove(&inode);
+        open.is_unregistered = false;
         Some(self.begin_update())
     }
 
@@ -160,6 +163,22 @@ impl Holds {
         }
         self.end_create(number);
         open
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.open.len() >= OPENS_MAX
+    }
+
+    /// Counts the open of a local create. No update names the file before its next open.
+    pub(crate) fn created_locally(&mut self, inode: InodeId) {
+        let open = OpenCount {
+            count: 1,
+            writes: true,
+            is_writer: true,
+            is_unregistered: true,
+            ..OpenCount::default()
+        };
+        self.open.insert(inode, open);
     }
 
     /// Ends a create without a file. `uncertain`: it may have taken effect, or still may.
@@ -279,7 +298,9 @@ impl Holds {
     pub fn attach(&mut self, is_owned: impl Fn(InodeId) -> bool) -> (u64, Vec<InodeId>, Vec<InodeId>) {
         self.end_all_deferred(&is_owned);
         let (mut all, mut writes) = (Vec::new(), Vec::new());
-        for (inode, open) in self.open.iter_mut().filter(|(inode, _)| is_owned(**inode)) {
+        for (inode, open) in
+            self.open.iter_mut().filter(|(inode, open)| is_owned(**inode) && !open.is_unregistered)
+        {
             open.granted = true;
             all.push(*inode);
             writes.extend(open.writes.then_some(*inode));

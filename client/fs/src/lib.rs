@@ -14,6 +14,7 @@ pub mod mount;
 mod session;
 mod slots;
 mod window;
+pub mod write_behind;
 
 pub use error::ClientError;
 pub use session::{

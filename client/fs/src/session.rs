@@ -11,6 +11,7 @@ mod holding;
 mod jobs;
 mod keep_alive;
 mod link;
+mod local;
 mod locking;
 mod numbers;
 mod proofs;

@@ -32,6 +32,8 @@ pub(super) struct CachedInode {
     pub(super) directory: Option<Box<CachedDir>>,
     /// Directories only.
     pub(super) parent: Option<InodeId>,
+    /// Files only: a directory in which the file has a name.
+    pub(super) named_in: Option<InodeId>,
     target: Option<Target>,
     xattrs: Option<Box<Xattrs>>,
 }
@@ -105,8 +107,7 @@ impl CachedInode {
     /// Drops the fields that `op` may change. Called before `op` is sent.
     pub(super) fn invalidate(&mut self, op: &Op) {
         self.attr = None;
-        // Many changes remove these.
-        self.xattrs.take_if(|xattrs| xattrs.has(&XattrName::file_capabilities()));
+        self.invalidate_capabilities();
         match op {
             Op::SetAttr { .. } => self.permissions = None,
             _ if op.acl_kind().is_some() => {
@@ -121,6 +122,18 @@ impl CachedInode {
             // Safe for any other operation.
             _ => (self.permissions, self.xattrs) = (None, None),
         }
+    }
+
+    /// Many changes remove a file's capabilities.
+    pub(super) fn invalidate_capabilities(&mut self) {
+        self.xattrs.take_if(|xattrs| xattrs.has(&XattrName::file_capabilities()));
+    }
+
+    /// The sizes of all values but the ACLs. `None` unless all are cached.
+    pub(super) fn xattr_sizes(&self) -> Option<Vec<(XattrName, usize)>> {
+        let xattrs = self.xattrs.as_ref()?;
+        let names = xattrs.names.as_ref()?.iter().filter(|name| name.acl_kind().is_none());
+        names.map(|name| Some((name.clone(), xattrs.values.get(name)?.as_ref()?.len()))).collect()
     }
 
     pub(super) fn directory(&mut self) -> &mut CachedDir {

@@ -55,6 +55,16 @@ impl CachedDir {
         }
     }
 
+    pub(super) fn is_known_empty(&self) -> bool {
+        self.names_complete && self.names.values().all(|state| *state == NameState::Absent)
+    }
+
+    pub(super) fn children(&self) -> impl Iterator<Item = InodeId> {
+        self.names
+            .values()
+            .filter_map(|state| if let NameState::Present(child) = state { Some(*child) } else { None })
+    }
+
     pub(super) fn insert(&mut self, name: &Name, child: Option<InodeId>) {
         self.set(name, child.map_or(NameState::Absent, NameState::Present));
     }

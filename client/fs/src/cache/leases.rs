@@ -47,6 +47,14 @@ pub struct Granted {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ticket {
     tick: u64,
+    /// The number of the last queued change that had its answer.
+    pub(super) answered: u64,
+}
+
+impl Ticket {
+    pub(super) fn after(self, answered: u64) -> Self {
+        Self { answered, ..self }
+    }
 }
 
 /// The effect of a poll reply on the cache.
@@ -111,7 +119,7 @@ impl HeldLeases {
 
     pub(super) fn begin_request(&mut self) -> Ticket {
         *self.in_flight.entry(self.tick).or_default() += 1;
-        Ticket { tick: self.tick }
+        Ticket { tick: self.tick, answered: 0 }
     }
 
     /// Ends a request that completed or was cancelled.

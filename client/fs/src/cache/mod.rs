@@ -14,8 +14,9 @@ pub(crate) mod tests;
 
 pub use invalidation::Invalidation;
 pub use leases::{Granted, PollReply, Ticket};
-pub(crate) use owner::CacheOwner;
 pub use owner::{Cache, CacheListener, INVALIDATE_TIMEOUT};
+pub(crate) use owner::{CacheOwner, ExclusionGuard};
+pub(crate) use table::{Accepted, BatchReply, LocalCall};
 pub use table::{CacheTable, PendingChange, RETURN_MAX};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -3,10 +3,16 @@
 //!
 //! Each group in use has a table of its own, with the inodes that the group owns. All tables share one budget.
 
+mod queues;
+
+pub(crate) use queues::ExclusionGuard;
+
 use super::{CacheConfig, CacheTable, Granted, Invalidation, PendingChange, PollReply, Ticket};
 use crate::Answered;
 use crate::slots::KnownSlots;
+use crate::write_behind::MountState;
 use futures::future::{BoxFuture, FutureExt, join_all, ready};
+use mooseng_core::delegation::TenureStatus;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{Access, AccessTime, Attr, Caller, DirEntry, Name, Op, Query};
@@ -55,6 +61,7 @@ struct CacheState {
     /// The listeners: the kernel and the mount's open files.
     kernel: Option<Arc<dyn CacheListener>>,
     files: Option<Arc<dyn CacheListener>>,
+    write_behind: MountState,
 }
 
 impl CacheState {
@@ -82,8 +89,15 @@ impl CacheState {
 
 impl Cache {
     pub(crate) fn new(config: CacheConfig, slots: KnownSlots) -> Self {
-        let inner =
-            CacheState { config, slots, tables: BTreeMap::new(), owner_id: 0, kernel: None, files: None };
+        let inner = CacheState {
+            config,
+            slots,
+            tables: BTreeMap::new(),
+            owner_id: 0,
+            kernel: None,
+            files: None,
+            write_behind: MountState::default(),
+        };
         Self { inner: Arc::new(Mutex::new(inner)) }
     }
 
@@ -266,7 +280,10 @@ impl CacheOwner {
     #[must_use]
     pub(crate) fn lost(&self) -> BoxFuture<'static, ()> {
         let reset = |mut inner: MutexGuard<'_, CacheState>| {
-            inner.tables.values_mut().for_each(|table| drop(table.reset()));
+            for table in inner.tables.values_mut() {
+                table.reset();
+                table.queue.wake_sender();
+            }
             inner.kernel.clone()
         };
         match self.lock().and_then(reset) {
@@ -384,8 +401,10 @@ impl CacheOwner {
         now: Instant,
         epoch: u64,
         reply: &PollReply,
+        status: TenureStatus,
     ) -> BoxFuture<'static, ()> {
         let Some(mut inner) = self.lock() else { return ready(()).boxed() };
+        inner.table(self.group).queue.on_status(status, now);
         let dropped = inner.table(self.group).on_poll(sent_at, now, epoch, reply);
         let dropped = dropped.within(self.group, inner.slots.map());
         let (kernel, files) = (inner.kernel.clone(), inner.files.clone());

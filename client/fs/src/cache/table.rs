@@ -8,6 +8,9 @@
 //! - An abandoned change may still take effect at any time, so it clears the cache and gives up all leases.
 
 mod eviction;
+mod local;
+
+pub(crate) use local::{Accepted, BatchReply, LocalCall};
 
 use super::cached_inode::CachedInode;
 use super::directory::NameState;
@@ -15,6 +18,7 @@ use super::leases::{Granted, HeldLeases, PollEffect, PollReply, Ticket};
 use super::unused::UnusedLeases;
 use super::{CacheConfig, Invalidation};
 use crate::Answered;
+use crate::write_behind::Queue;
 use mooseng_core::id::{GroupId, IdKind, InodeId};
 use mooseng_core::lease::{CLAIMS_MAX, Poll};
 use mooseng_core::namespace::{
@@ -111,6 +115,8 @@ pub struct CacheTable {
     stamp: u64,
     bytes: usize,
     unused: UnusedLeases,
+    /// It outlives the entries and the leases.
+    pub(crate) queue: Queue,
 }
 
 impl CacheTable {
@@ -294,6 +300,7 @@ impl CacheTable {
 
     /// Handles the last close of a file, after its data are stored. Returns whether the close is deferred.
     pub fn closed(&mut self, inode: InodeId, may_defer: bool) -> bool {
+        self.queue.remove_unregistered(inode);
         self.read_leases.remove(&inode);
         self.recalled.remove(&inode);
         self.deferred_closes.remove(&inode);
@@ -329,7 +336,7 @@ impl CacheTable {
     // Queries sent to the service.
 
     pub fn begin_query(&mut self) -> Ticket {
-        self.leases.begin_request()
+        self.leases.begin_request().after(self.queue.answered)
     }
 
     /// Ends a query without caching its reply.
@@ -347,13 +354,14 @@ impl CacheTable {
         granted: &Granted,
     ) {
         let leased = self.valid_leases(ticket, granted, &[]);
+        let may_insert = self.may_insert(ticket, query, granted);
         self.leases.end_request(ticket);
         let Answered { outcome, index, .. } = answered;
         let queried = query.inode();
 
         self.delegate(queried, *index, granted, &leased);
         match (query, outcome) {
-            _ if !leased.contains(&queried) => {}
+            _ if !may_insert => {}
             (Query::Lookup { name, .. }, Ok(Answer::Attr(attr))) => {
                 self.edit(queried, *index, |cached| cached.directory().insert(name, Some(attr.inode)));
             }
@@ -389,6 +397,7 @@ impl CacheTable {
             probe!("attributes come with a listing");
         }
         self.insert_piggybacked(granted, *index, &leased);
+        self.insert_directories(query, outcome, &leased);
         granted.inodes.iter().for_each(|inode| self.offer_if_unused(*inode));
     }
 
@@ -396,6 +405,7 @@ impl CacheTable {
     fn valid_leases(&self, ticket: Ticket, granted: &Granted, own: &[InodeId]) -> BTreeSet<InodeId> {
         let is_valid = |inode: &InodeId| {
             self.leases.is_valid(ticket, granted.epoch, *inode, u32::from(own.contains(inode)))
+                && !self.queue.dirty.has_changed(*inode, ticket.answered)
         };
         granted.inodes.iter().copied().filter(is_valid).collect()
     }
@@ -448,7 +458,7 @@ impl CacheTable {
         touched.extend(children);
         touched.sort_unstable();
         touched.dedup();
-        let ticket = self.leases.begin(&touched);
+        let ticket = self.leases.begin(&touched).after(self.queue.answered);
         PendingChange { ticket, epoch: self.leases.epoch(), given_up: self.given_up, touched }
     }
 
@@ -511,6 +521,9 @@ impl CacheTable {
         {
             self.edit(created, *index, |cached| cached.init_created(op, acls));
             self.delegate(created, *index, granted, &leased);
+            if let [Some((parent, _)), _] = op.names() {
+                self.set_directory(created, parent);
+            }
         }
         granted.inodes.iter().for_each(|inode| self.offer_if_unused(*inode));
     }
@@ -534,6 +547,7 @@ impl CacheTable {
     /// the leader first recalls the next session's leases.
     pub(super) fn forget_requests(&mut self) {
         self.leases.forget_requests();
+        self.queue.return_all();
     }
 
     // Leases.
@@ -595,6 +609,7 @@ impl CacheTable {
 
     /// Claims the delegations from a new leader and drops everything else. The old leases expire at `until`.
     fn claim(&mut self, until: Instant, now: Instant) -> Invalidation {
+        self.drop_unregistered();
         // A lease that was returned before the data were stored is not held any more.
         let recalled = self.recalled.iter().filter(|(_, recall)| now < recall.at + RETURN_MAX);
         let mut inodes: BTreeMap<InodeId, u64> =

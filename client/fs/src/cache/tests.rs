@@ -1,5 +1,7 @@
 //! Tests of the cache table.
 
+mod write_behind;
+
 use super::cached_inode::ATTR_AGE_MAX;
 use super::*;
 use crate::Answered;

@@ -9,7 +9,8 @@ use super::shared::SharedFile;
 use super::state::FileState;
 use super::write_back::PreparedSet;
 use mooseng_core::class::StorageClass;
-use mooseng_core::extent::{FileExtent, NewSlice};
+use mooseng_core::delegation::LocalAppend;
+use mooseng_core::extent::{FileExtent, INLINE_BYTES_MAX, NewSlice};
 use mooseng_core::id::SliceId;
 use mooseng_core::probe;
 use std::sync::PoisonError;
@@ -19,6 +20,30 @@ use std::time::Duration;
 const INLINE_BACKOFF: Duration = Duration::from_secs(1);
 
 impl SharedFile {
+    /// Queues a small set of a new file as a local change. `None`: it needs a commit, as synchronous writes do.
+    pub(super) async fn append_locally(&self, number: u64, runs: &[Run]) -> Option<Size> {
+        let [run] = runs else { return None };
+        let service = &self.mount.service;
+        let bytes_max = self.mount.config.inline_bytes_max;
+        let is_local = run.end() <= u64::from(INLINE_BYTES_MAX)
+            && service.may_append_locally(self.inode)
+            && self.with(|state| state.is_awaited(number, bytes_max) && !state.is_write_through(number));
+        if !is_local {
+            return None;
+        }
+        self.wait_for_turn(number).await;
+        let append = self.with(|state| {
+            state.reason_to_drop(number).is_none().then(|| LocalAppend {
+                inode: self.inode,
+                offset: run.offset,
+                bytes: run.bytes.clone(),
+                mtime: state.backdated.unwrap_or(state.written),
+                clear_set_id: state.terms(None).clear_set_id,
+            })
+        })?;
+        service.append_locally(append).await
+    }
+
     /// May this set be committed inline?
     pub(super) fn may_be_inline(&self, number: u64, class: StorageClass) -> bool {
         let (bytes_max, now) = (self.mount.config.inline_bytes_max, self.mount.env.clock().now());

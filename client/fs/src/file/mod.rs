@@ -339,6 +339,20 @@ impl OpenFileSet {
         }
     }
 
+    /// Handles the loss of local changes. The files' handles fail and their buffers are dropped. The next open starts
+    /// afresh, because the known versions never came to exist.
+    pub(crate) fn undo(&self, inodes: impl IntoIterator<Item = InodeId>, error: &FileError) {
+        self.mount.losses.record(error.clone(), 0);
+        for inode in inodes {
+            let Some(entry) = self.table().entries.remove(&inode) else { continue };
+            entry.losses.record(error.clone(), 0);
+            if let Some(file) = entry.file.upgrade() {
+                file.with(|state| state.undone = Some(error.clone()));
+                file.start_write_back();
+            }
+        }
+    }
+
     /// Forgets the losses that a truncation of a closed file has removed.
     pub fn on_truncated(&self, inode: InodeId, size: u64) {
         if let Some(entry) = self.table().entries.get(&inode).filter(|entry| entry.file.strong_count() == 0) {

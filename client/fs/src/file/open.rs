@@ -549,10 +549,16 @@ impl OpenFile {
     }
 
     /// Fails once another region's contents have taken the place of those that this handle has seen.
+    /// Also fails if a loss has undone them.
     pub(crate) fn check_not_replaced(&self) -> Result<(), FileError> {
+        self.check_not_undone()?;
         let is_replaced = self.inode().volume().is_some()
             && self.file.with(|state| state.replacements()) != self.replacements;
         if is_replaced { Err(Refusal::Stale.into()) } else { Ok(()) }
+    }
+
+    pub(crate) fn check_not_undone(&self) -> Result<(), FileError> {
+        self.file.with(|state| state.check_not_undone())
     }
 
     fn check_errors(&self) -> Result<(), FileError> {

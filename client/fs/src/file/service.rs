@@ -3,6 +3,7 @@
 use super::error::FileError;
 use crate::Session;
 use futures::future::BoxFuture;
+use mooseng_core::delegation::LocalAppend;
 use mooseng_core::extent::{FileExtent, SliceInfo};
 use mooseng_core::id::{GroupId, InodeId, SliceId, Slot};
 use mooseng_core::namespace::{Answer, Attr, Caller, Op, Query};
@@ -27,6 +28,16 @@ pub trait FileService: Send + Sync + 'static {
     /// The file's current delegation. Without one, each write commits before it returns, and each read
     /// fetches the map.
     fn delegation(&self, inode: InodeId) -> Option<Delegation>;
+
+    /// Is [`Self::append_locally`] worth a try?
+    fn may_append_locally(&self, _inode: InodeId) -> bool {
+        false
+    }
+
+    /// Queues data as a local change, and returns the new size. `None`: they need a commit.
+    fn append_locally(&self, _append: LocalAppend) -> BoxFuture<'_, Option<Size>> {
+        Box::pin(std::future::ready(None))
+    }
 
     /// The group that owns a slot. Files of different groups never wait for each other.
     fn group_of(&self, _slot: Slot) -> GroupId {

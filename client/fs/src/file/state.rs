@@ -148,6 +148,8 @@ pub(super) struct FileState {
     pub(super) truncations: u64,
     pub(super) maps: MapCache,
     pub(super) losses: Losses,
+    /// Set if this state rests on local changes that are lost. Nothing more is committed.
+    pub(super) undone: Option<FileError>,
     /// The write-through sets that found no space, an immutable file or data to keep, as first and last numbers.
     /// Only their own writes fail.
     refused: VecDeque<(u64, u64, FileError)>,
@@ -528,13 +530,17 @@ impl FileState {
     /// caller gets that error, and its bytes would take the place of the lost ones.
     pub(super) fn reason_to_drop(&self, number: u64) -> Option<FileError> {
         let first = self.changes.front().filter(|first| first.number == number)?;
-        if first.refused.is_some() {
-            return first.refused.clone();
+        if let Some(error) = first.refused.as_ref().or(self.undone.as_ref()) {
+            return Some(error.clone());
         }
         if let Some(append) = &first.append {
             return self.losses.check_since(append.losses).err();
         }
         self.error_of(first.continues?).cloned()
+    }
+
+    pub(super) fn check_not_undone(&self) -> Result<(), FileError> {
+        self.undone.clone().map_or(Ok(()), Err)
     }
 
     /// The error of this change, if it has failed lately.

@@ -71,6 +71,10 @@ impl SharedFile {
         runs: &[Run],
         started: Instant,
     ) -> Result<Option<Size>, FileError> {
+        if let Some(size) = self.append_locally(number, runs).await {
+            return Ok(Some(size));
+        }
+        self.with(|state| state.check_not_undone())?;
         let packed = pack(runs, self.mount.config.slice_bytes_max);
         let mut prepared = self.prepare(number, class, &packed).await;
         let mut in_turn = false;

@@ -7,8 +7,8 @@ use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Answer, Attr, Caller, Name, Op, Query};
 use std::time::Duration;
 
-/// Max time that the move of a directory waits for buffered data in other groups, which may have no quorum.
-const OTHER_GROUPS_WAIT: Duration = Duration::from_secs(5);
+/// Max time that a change of a directory waits for unwritten changes in other groups, which may have no quorum.
+pub(super) const OTHER_GROUPS_WAIT: Duration = Duration::from_secs(5);
 
 impl Mount {
     /// Makes a change that needs no handle. Data and locks change through the methods that take one.

@@ -360,7 +360,7 @@ impl Mount {
         Ok(current.flags.refuse_if(forbidding)?)
     }
 
-    /// Waits until written data are stored on the servers, for close(2).
+    /// Waits until written data are stored on the servers or queued as a local change, for close(2).
     pub async fn flush(&self, handle: HandleId) -> Result<(), FsError> {
         let file = self.files.get(handle)?;
         // Closing a read-only handle does not wait for other handles' writes.
@@ -379,7 +379,13 @@ impl Mount {
         let file = self.files.get(handle)?;
         file.sync_pattern.lock().unwrap_or_else(PoisonError::into_inner).fsync();
         let synced = file.open.fsync().await;
-        self.check_flush(&file, file.open.report_loss().and(synced))
+        let committed = plant!(
+            "fsync-skips-queue",
+            self.sessions.sync_queue(file.open.inode()).await,
+            Ok::<(), crate::ClientError>(())
+        );
+        self.check_flush(&file, file.open.report_loss().and(synced))?;
+        Ok(committed?)
     }
 
     /// Releases the handle. Flushes data written through a mapping after the last close; no program can see

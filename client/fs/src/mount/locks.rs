@@ -219,6 +219,12 @@ impl MountLocks {
         if to.is_none() && !held.state().ranges.iter().any(|held| held.range.overlaps(range)) {
             return Ok(None);
         }
+        let _excluded = self.sessions.exclude(&change.op());
+        let flushed = self.sessions.flush_before(&change.op()).await;
+        // An unlock must take effect in any case.
+        if to.is_some() {
+            flushed?;
+        }
         let session = self.sessions.current().await?;
         let outcome = loop {
             match session.begin(&change.op()).await {

@@ -19,12 +19,14 @@ mod page_cache;
 mod pages;
 mod quota_retries;
 mod ranges;
+mod sender;
 mod service;
 mod sessions;
 mod sharing;
 mod space;
 mod sync_pattern;
 mod write_back;
+mod write_behind;
 mod xattrs;
 
 pub use crate::file::WriteMode;
@@ -39,11 +41,12 @@ pub use space::{FsSpace, Inodes, MountStats};
 use crate::cache::{Cache, CacheConfig};
 use crate::data::{SliceStore, SliceStoreConfig};
 use crate::file::{FileConfig, OpenFileSet};
+use crate::write_behind::WriteBehind;
 use crate::{ClientError, SessionConfig};
 use access_times::AccessTimes;
 use directories::OpenDir;
 use files::MountFile;
-use futures::future::select;
+use futures::future::{join_all, select};
 use handles::Handles;
 use locks::MountLocks;
 use mooseng_core::env::{Env, sleep, timeout};
@@ -118,12 +121,13 @@ pub struct Mount {
 impl Mount {
     pub async fn open(env: &Env, config: MountConfig) -> Result<Self, ClientError> {
         let operation_timeout = config.session.operation_timeout;
-        let sessions = Arc::new(MountSessions::open(env, config.session).await?);
+        let sessions = MountSessions::open(env, config.session).await?;
         let is_read_only = sessions.export.as_ref().is_some_and(|export| !export.rule.writable);
         let atime =
             if is_read_only { AtimeConfig { mode: AtimeMode::Never, ..config.atime } } else { config.atime };
         let store = SliceStore::new(env, config.store, sessions.clone());
         let open_files = OpenFileSet::new(env, config.file, store, sessions.clone());
+        sessions.files.get_or_init(|| open_files.downgrade());
         if let Some(cache) = sessions.cache() {
             cache.write_back_through(Arc::new(WriteBack {
                 files: open_files.downgrade(),
@@ -143,24 +147,37 @@ impl Mount {
         })
     }
 
-    /// Flushes all files, waiting for space if necessary. Returns the files whose data were dropped meanwhile, or
+    /// Flushes all files and queues, waiting for space if necessary. Returns the inodes whose changes were dropped meanwhile, or
     /// are still unwritten when `give_up` resolves.
     pub async fn flush_all(&self, give_up: impl Future<Output = ()>) -> Vec<InodeId> {
+        let losses = self.sessions.with_state(|state| state.losses);
         let flush = async {
             self.open_files.flush_all().await;
             while self.open_files.unwritten_bytes() > 0 {
                 sleep(&self.env, FLUSH_POLL).await;
             }
+            join_all(self.sessions.start_flushes()).await;
         };
-        self.open_files.lost_during(select(pin!(flush), pin!(give_up))).await
+        let mut lost = self.open_files.lost_during(select(pin!(flush), pin!(give_up))).await;
+        self.sessions.for_each_queue(|queue| lost.extend(queue.dirty_inodes()));
+        lost.extend(self.sessions.with_state(|state| state.lost_since(losses)));
+        lost.sort_unstable();
+        lost.dedup();
+        lost
     }
 
     /// Commits all that was written before this call. Without such data, it needs no server.
     pub async fn sync(&self) -> Result<(), FsError> {
-        Ok(self.open_files.try_flush_all().await?)
+        let losses = self.sessions.with_state(|state| state.losses);
+        let written = self.open_files.try_flush_all().await;
+        self.sessions.flush_queues().await?;
+        if self.sessions.with_state(|state| state.losses) > losses {
+            return Err(ClientError::queue_lost().into());
+        }
+        Ok(written?)
     }
 
-    /// Fails if buffered data were dropped since the last call, for syncfs(2).
+    /// Fails if buffered data or queued changes were dropped since the last call, for syncfs(2).
     pub fn report_loss(&self) -> Result<(), FsError> {
         Ok(self.open_files.report_loss()?)
     }
@@ -170,10 +187,13 @@ impl Mount {
         self.open_files.inodes()
     }
 
-    /// Reports the last access times and ends the session, which releases its resources immediately.
+    /// Commits the queues and the last access times, and ends the session, which releases its resources immediately.
     pub async fn close(&self) -> Result<(), ClientError> {
+        self.set_write_behind(WriteBehind::Off);
+        let flushed = self.sessions.flush_queues().await;
+        self.sessions.with_state(|state| state.is_closed = true);
         let _ = timeout(&self.env, REPORT_MAX, self.access_times.report()).await;
-        self.sessions.current().await?.close().await
+        self.sessions.current().await?.close().await.and(flushed)
     }
 
     /// Gives up the cluster without waiting for it. No further change is sent, so buffered data are lost.
@@ -223,6 +243,12 @@ impl Mount {
             return Duration::ZERO;
         };
         let committed = cache.attr(attr.inode).filter(|committed| self.local_attr(*committed) == *attr);
+        // A local append changes the ctime, and does not notify the kernel.
+        if committed != Some(*attr)
+            && self.sessions.with_queue(attr.inode, |queue| queue.may_append(attr.inode))
+        {
+            return Duration::ZERO;
+        }
         cache.attr_ttl(&committed.unwrap_or(*attr), self.env.clock().now())
     }
 

@@ -2,7 +2,7 @@
 
 use super::files::READ_TRIES;
 use super::{FsError, HandleId, Mount, attr, unexpected_reply};
-use mooseng_core::extent::FileExtent;
+use mooseng_core::extent::{FileExtent, INLINE_BYTES_MAX};
 use mooseng_core::namespace::{Answer, Attr, Caller, Op, Query, Refusal, without_set_id};
 use mooseng_core::plant;
 
@@ -120,6 +120,12 @@ impl Mount {
             // Only a lease shows the current flags.
             self.lease_pages(target_handle).await?;
             self.check_flags(inode, target.mode.flags_against_overwrite()).await?;
+        }
+        // As a write, a small copy into a new file needs no commit of its own.
+        let is_small = (1..=u64::from(INLINE_BYTES_MAX))
+            .contains(&length.min(source.open.size().saturating_sub(offset)));
+        if is_small && self.sessions.with_queue(inode, |queue| queue.may_append(inode)) {
+            return Err(Refusal::Unsupported.into());
         }
         // An interrupted caller keeps its cached pages of the target, although the copy may take effect.
         self.sessions.pages().invalidate(inode);

@@ -3,9 +3,10 @@
 use super::sessions::MountSessions;
 use crate::data::{Authorizer, ListedServer, ServerSource};
 use crate::error::ClientError;
-use crate::file::{Delegation, FileService, PendingAnswer};
+use crate::file::{Delegation, FileService, PendingAnswer, Size};
 use futures::future::BoxFuture;
 use mooseng_core::capability::PartAccess;
+use mooseng_core::delegation::LocalAppend;
 use mooseng_core::id::{GroupId, InodeId, Slot};
 use mooseng_core::namespace::{Caller, Op, Query};
 use mooseng_core::plant;
@@ -53,6 +54,14 @@ impl FileService for MountSessions {
 
     fn delegation(&self, inode: InodeId) -> Option<Delegation> {
         self.cache()?.delegated_at(inode, self.env.clock().now()).map(Delegation::Leased)
+    }
+
+    fn may_append_locally(&self, inode: InodeId) -> bool {
+        self.with_queue(inode, |queue| queue.may_append(inode))
+    }
+
+    fn append_locally(&self, append: LocalAppend) -> BoxFuture<'_, Option<Size>> {
+        Box::pin(async move { self.queue_append(append).await.as_ref().map(Size::from) })
     }
 
     fn group_of(&self, slot: Slot) -> GroupId {

@@ -12,9 +12,11 @@ use super::pages::PageVersions;
 use super::quota_retries::{QuotaRetries, RETRY_PAUSE};
 use super::{FsError, unexpected_reply};
 use crate::cache::{Cache, Invalidation};
+use crate::file::WeakOpenFileSet;
 use crate::holds::Holds;
 use crate::session::ProofStore;
 use crate::slots::KnownSlots;
+use crate::write_behind::Exclusion;
 use crate::{Answered, ClientError, Hold, Session, SessionConfig};
 use futures::lock::Mutex;
 use mooseng_core::env::{Env, sleep};
@@ -28,7 +30,8 @@ use mooseng_net::proto::cluster::ChunkServersReply;
 use mooseng_net::slot_map::SlotMap;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, OnceLock, PoisonError, Weak};
+use std::time::Duration;
 
 /// Max files whose page cache version is remembered.
 const PAGES_MAX: usize = 65_536;
@@ -60,6 +63,10 @@ impl Takeover {
 }
 
 pub(super) struct MountSessions {
+    /// For the tasks that send the queues.
+    pub(super) this: Weak<Self>,
+    pub(super) files: OnceLock<WeakOpenFileSet>,
+    pub(super) operation_timeout: Duration,
     pub(super) env: Env,
     pub(super) export: Option<Export>,
     pub(super) proofs: Arc<ProofStore>,
@@ -77,11 +84,15 @@ pub(super) struct MountSessions {
 }
 
 impl MountSessions {
-    pub(super) async fn open(env: &Env, config: SessionConfig) -> Result<Self, ClientError> {
+    pub(super) async fn open(env: &Env, config: SessionConfig) -> Result<Arc<Self>, ClientError> {
+        let operation_timeout = config.operation_timeout;
         let session = Session::open(env, config).await?;
         let (cache, pages) =
             (session.cache().cloned(), std::sync::Mutex::new(PageVersions::new(limit!(PAGES_MAX, 2))));
-        Ok(Self {
+        Ok(Arc::new_cyclic(|this| Self {
+            this: this.clone(),
+            files: OnceLock::new(),
+            operation_timeout,
             env: env.clone(),
             holds: session.holds(),
             export: session.export().cloned(),
@@ -95,7 +106,7 @@ impl MountSessions {
             cache,
             pages,
             locks: OwnerTable::default(),
-        })
+        }))
     }
 
     /// Are this mount's requests as root run as another user?
@@ -169,6 +180,7 @@ impl MountSessions {
 
     pub(super) async fn abandon(&self) {
         self.is_abandoned.store(true, Ordering::Relaxed);
+        self.with_state(|state| state.is_closed = true);
         let session = self.current.lock().await.session.clone();
         session.give_up().await;
     }
@@ -249,6 +261,18 @@ impl MountSessions {
         opens: bool,
     ) -> Result<(Outcome, Option<Hold>), ClientError> {
         let mut refused = None;
+        if let Some((answer, hold)) = self.change_locally(caller, op, opens).await? {
+            let outcome = Ok(answer);
+            // A removal makes the next refusal worth a wait.
+            self.waits_for_quota(op, &outcome, &mut refused);
+            self.changed(op, &outcome);
+            return Ok((outcome, hold));
+        }
+        let _excluded = self.exclude(op);
+        if let Some(made) = self.mkdir_in_batch(caller, op).await? {
+            return Ok((Ok(Answer::Attr(made)), None));
+        }
+        self.flush_before(op).await?;
         let (outcome, hold) = loop {
             let mut change = self.current().await?.begin(op).await?;
             self.check_fence(op)?;
@@ -306,6 +330,9 @@ impl MountSessions {
 
     /// Updates the kernel's caches after a change.
     fn changed(&self, op: &Op, outcome: &Outcome) {
+        if let Ok(answer) = outcome {
+            self.anticipate(op, answer);
+        }
         match (op, outcome) {
             // Pages of the target cached during the copy belong to the previous version.
             (Op::CopyRange { inode, .. }, _) => self.pages().invalidate(*inode),
@@ -342,12 +369,29 @@ impl MountSessions {
         mode: (Access, bool),
         on_attr: impl Fn(&Attr) + Copy,
     ) -> Result<(Answer, Hold), FsError> {
-        let open =
-            |session: Session| async move { session.open_inode_with(caller, inode, mode, on_attr).await };
-        let (answer, hold) = self.retry(open).await?;
+        let (answer, hold) = self.open_inode(caller, inode, mode, on_attr).await?;
         let answer = answer.outcome?;
         let hold = hold.ok_or_else(|| unexpected_reply(&answer))?;
         Ok((answer, hold))
+    }
+
+    /// Sends an open after the inode's queued changes. That registers a locally created file.
+    pub(super) async fn open_inode(
+        &self,
+        caller: &Caller,
+        inode: InodeId,
+        mode: (Access, bool),
+        on_attr: impl Fn(&Attr) + Copy,
+    ) -> Result<(Answered, Option<Hold>), ClientError> {
+        let _excluded = self.cache().map(|cache| cache.exclude([Some(Exclusion::Inode(inode)), None]));
+        self.flush_if_dirty(inode).await?;
+        let open =
+            |session: Session| async move { session.open_inode_with(caller, inode, mode, on_attr).await };
+        let (answered, hold) = self.retry(open).await?;
+        if hold.is_some() {
+            self.remove_unregistered(inode);
+        }
+        Ok((answered, hold))
     }
 
     /// Releases a hold without waiting for the leader.

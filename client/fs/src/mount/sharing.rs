@@ -106,6 +106,7 @@ impl Mount {
         if file.open.is_delegated() {
             return Ok(());
         }
+        file.open.check_not_undone()?;
         let (last, now) = (
             *file.last_request.lock().unwrap_or_else(PoisonError::into_inner),
             self.lease_request(file.open.inode()),

@@ -8,6 +8,7 @@ use super::{Answered, ProofStore, SessionShared, TimedReply, answered};
 use crate::cache::{CacheOwner, Granted, PendingChange, PollReply};
 use crate::error::ClientError;
 use futures::future::{Either, join_all, select};
+use mooseng_core::delegation::TenureStatus;
 use mooseng_core::env::{Address, sleep, timeout};
 use mooseng_core::id::{GroupId, InodeId, SessionId};
 use mooseng_core::lease::Poll;
@@ -222,7 +223,7 @@ impl SessionShared {
         self.cache_of(self.slots.owner_of(inode))
     }
 
-    pub(super) async fn query(
+    pub(super) async fn send_query(
         &self,
         caller: &Caller,
         query: &Query,
@@ -310,6 +311,8 @@ impl SessionShared {
         query: &Query,
         cache_mode: CacheMode<'_>,
     ) -> Result<Answered, ClientError> {
+        // The reply could not be cached if the flush came after the ticket.
+        self.flush_before(query).await?;
         let pending = cache_owner.begin_query();
         let (answered, granted) = self.query(caller, query, cache_mode).await?;
         if self.env.buggify("answer kept late") {
@@ -419,7 +422,10 @@ impl SessionShared {
         if reply.attach_term != 0 {
             self.sync_holds(group, Some(AttachReason::Requested(reply.attach_term)));
         }
-        let invalidated = cache_owner.on_poll(sent_at, self.env.clock().now(), epoch, &recalls);
+        // A lease without a status protects no tenure.
+        let status = reply.tenure.and_then(|status| TenureStatus::try_from(status).ok());
+        let status = status.unwrap_or(TenureStatus { index: u64::MAX, tenure: 0, recalled: Vec::new() });
+        let invalidated = cache_owner.on_poll(sent_at, self.env.clock().now(), epoch, &recalls, status);
         self.report_due_closes(cache_owner);
         let renewal = (recalls.lease / 2).clamp(POLL_PAUSE, WRITE_BACK_MAX);
         if recalls.epoch != epoch {

@@ -45,6 +45,8 @@ pub struct NumberedChange {
     pub(super) attached_volume: Option<VolumeId>,
     /// See [`crate::file::FileService::change_through`].
     pub(crate) replacements: Vec<u32>,
+    /// The leases in the reply to a batch. Its sender updates the cache.
+    pub(crate) batch_leases: Granted,
     /// The deadline.
     end: Instant,
 }
@@ -68,6 +70,7 @@ impl NumberedChange {
             uncertain: false,
             attached_volume: None,
             replacements: Vec::new(),
+            batch_leases: Granted::default(),
             end,
         }
     }
@@ -289,6 +292,9 @@ impl NumberedChange {
         if attempts == 1 {
             granted = caching::granted(reply.lease_epoch, reply.leased, reply.attrs);
             granted.delegation = reply.delegated.then_some(true);
+        }
+        if matches!(op, Op::Batch(_)) {
+            self.batch_leases = std::mem::take(&mut granted);
         }
         guard.finish_change(op, &answered, &granted);
         Ok((answered, reply.held))

@@ -49,7 +49,7 @@ pub struct Hold {
 }
 
 impl Hold {
-    fn new(shared: &Arc<SessionShared>, inode: InodeId) -> Self {
+    pub(super) fn new(shared: &Arc<SessionShared>, inode: InodeId) -> Self {
         Self {
             shared: shared.clone(),
             inode,

@@ -116,7 +116,8 @@ impl SessionShared {
         let inner = self.lock();
         let link = inner.links.get(&group).filter(|_| group != GroupId::ROOT)?;
         let is_due = is_early || inner.links.len() > POLLED_MAX && now >= link.used_at + IDLE_AFTER;
-        (is_due && !self.holds().in_use().any(self.slots.owned_by(group))).then_some(link.used_at)
+        (is_due && !self.has_sender(group) && !self.holds().in_use().any(self.slots.owned_by(group)))
+            .then_some(link.used_at)
     }
 
     /// Removes a link, unless it has been used since, or has yet to report something.

@@ -6,13 +6,14 @@ use super::link::Target;
 use super::{Session, SessionShared};
 use crate::error::ClientError;
 use mooseng_core::capability::{PartAccess, PartRight, Tagged};
+use mooseng_core::delegation::LocalAction;
 use mooseng_core::export::Export;
 use mooseng_core::id::{InodeId, ServerId, SliceId};
 use mooseng_core::namespace::{Caller, Op};
 use mooseng_net::convert::put_group;
 use mooseng_net::proto::exports::{ExportsClient, GetCapabilityRequest, Proofs};
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -108,6 +109,13 @@ impl ProofStore {
             }
             Op::StoreInline { places, .. } => {
                 places.iter().map(|place| Tagged::Slice(place.inline)).collect()
+            }
+            Op::Batch(batch) => {
+                let named = batch.changes.iter().flat_map(|change| match &change.action {
+                    LocalAction::Op { op, .. } => op.inodes(),
+                    LocalAction::Append(append) => [Some(append.inode), None],
+                });
+                BTreeSet::from_iter(named.flatten()).into_iter().map(Tagged::File).collect()
             }
             _ => Vec::new(),
         };

@@ -1,0 +1,93 @@
+//! Access to the queues of local changes. Unlike the cache's entries, they outlive their session.
+
+use super::{Cache, CacheState};
+use crate::cache::{CacheTable, Invalidation};
+use crate::write_behind::{Exclusion, MountState, Queue, QueueEvent};
+use futures::future::{BoxFuture, FutureExt, join_all};
+use mooseng_core::id::{GroupId, InodeId};
+
+/// Keeps local changes away from the inodes of a synchronous request until it is dropped.
+pub(crate) struct ExclusionGuard {
+    cache: Cache,
+    exclusions: [Option<Exclusion>; 2],
+}
+
+impl Drop for ExclusionGuard {
+    fn drop(&mut self) {
+        let mount = &mut self.cache.lock().write_behind;
+        self.exclusions.into_iter().flatten().for_each(|exclusion| mount.end_exclusion(exclusion));
+    }
+}
+
+impl Cache {
+    pub(crate) fn with_table<R>(
+        &self,
+        group: GroupId,
+        work: impl FnOnce(&mut CacheTable, &MountState) -> R,
+    ) -> R {
+        let mut inner = self.lock();
+        let CacheState { tables, write_behind, config, .. } = &mut *inner;
+        let result =
+            work(tables.entry(group).or_insert_with(|| CacheTable::new(group, *config)), write_behind);
+        inner.trim();
+        result
+    }
+
+    pub(crate) fn with_queue<R>(&self, group: GroupId, work: impl FnOnce(&mut Queue) -> R) -> R {
+        work(&mut self.lock().table(group).queue)
+    }
+
+    /// Like [`Self::with_queue`], for the group of an inode.
+    pub(crate) fn with_queue_of<R>(&self, inode: InodeId, work: impl FnOnce(&mut Queue) -> R) -> R {
+        work(&mut self.lock().table_of(inode).queue)
+    }
+
+    pub(crate) fn for_each_queue(&self, work: impl FnMut(&mut Queue)) {
+        self.lock().tables.values_mut().map(|table| &mut table.queue).for_each(work);
+    }
+
+    pub(crate) fn with_mount_state<R>(&self, work: impl FnOnce(&mut MountState) -> R) -> R {
+        work(&mut self.lock().write_behind)
+    }
+
+    pub(crate) fn exclude(&self, exclusions: [Option<Exclusion>; 2]) -> ExclusionGuard {
+        let mount = &mut self.lock().write_behind;
+        exclusions.into_iter().flatten().for_each(|exclusion| mount.exclude(exclusion));
+        ExclusionGuard { cache: self.clone(), exclusions }
+    }
+
+    pub(crate) fn notify(&self, event: &QueueEvent) {
+        let observers = self.lock().write_behind.observers.clone();
+        observers.iter().for_each(|observer| observer(event));
+    }
+
+    /// Drops a group's queue and all its entries. The future resolves once the listeners have followed.
+    #[must_use]
+    pub(crate) fn drop_queue(&self, group: GroupId) -> BoxFuture<'static, ()> {
+        let mut inner = self.lock();
+        inner.table(group).queue.end_loss();
+        let dropped = inner.table(group).reset().within(group, inner.slots.map());
+        drop(inner);
+        self.invalidate_listeners(dropped)
+    }
+
+    /// Makes the kernel drop inodes, and then writes back their data, as a recall does.
+    #[must_use]
+    pub(crate) fn invalidate_listeners(&self, dropped: Invalidation) -> BoxFuture<'static, ()> {
+        let kernel = self.lock().kernel.clone();
+        let files = self.lock().files.clone();
+        async move {
+            if let Some(kernel) = kernel {
+                kernel.invalidate(dropped.clone()).await;
+                if let Invalidation::Inodes(inodes) = &dropped {
+                    let pages: Vec<_> = inodes.iter().map(|inode| kernel.pages_dropped(*inode)).collect();
+                    join_all(pages).await;
+                }
+            }
+            if let Some(files) = files {
+                files.invalidate(dropped).await;
+            }
+        }
+        .boxed()
+    }
+}

@@ -1,0 +1,355 @@
+//! Predicts local changes from the table, and stores the predictions in it like replies.
+//!
+//! The table may drop a prediction at any time: a miss on a dirty inode flushes the queue. A directory's delegation
+//! protects its dirty inodes. A clean one needs a lease again.
+
+use super::{CacheTable, creates_inode};
+use crate::cache::directory::NameState;
+use crate::cache::{Granted, Ticket};
+use crate::write_behind::{Exclusion, Flight, MountState, Obstacle};
+use futures::channel::oneshot;
+use mooseng_core::delegation::{BATCH_DIRECTORIES_MAX, BatchAnswer, LocalAction, LocalChange};
+use mooseng_core::export::ExportRule;
+use mooseng_core::id::{IdKind, InodeId, SessionId};
+use mooseng_core::namespace::rules::{Facts, Prediction, predict};
+use mooseng_core::namespace::{Acl, AclKind, Answer, Attr, Caller, Name, Op, Outcome, Query, XattrName};
+use mooseng_core::time::Instant;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A change that a program has called for.
+pub(crate) struct LocalCall<'a> {
+    pub(crate) session: SessionId,
+    pub(crate) rule: Option<&'a ExportRule>,
+    pub(crate) caller: &'a Caller,
+    /// It has no id for a new file yet.
+    pub(crate) action: &'a LocalAction,
+    /// The call also opens the new file.
+    pub(crate) opens: bool,
+    /// Is an inode in the table's group?
+    pub(crate) is_owned: &'a dyn Fn(InodeId) -> bool,
+}
+
+/// A change that has joined the queue.
+#[derive(Debug)]
+pub(crate) struct Accepted {
+    pub(crate) number: u64,
+    pub(crate) change: LocalChange,
+    pub(crate) prediction: Prediction,
+    /// An inode whose permissions have changed in a way that the kernel cannot know.
+    pub(crate) outdated: Option<InodeId>,
+}
+
+/// The answer to a batch, with its log index and its leases.
+pub(crate) struct BatchReply {
+    pub(crate) answer: Box<BatchAnswer>,
+    pub(crate) index: u64,
+    pub(crate) granted: Granted,
+}
+
+impl Facts for CacheTable {
+    fn attr(&self, inode: InodeId) -> Option<Attr> {
+        self.cached(inode)?.attr()
+    }
+
+    fn entry(&self, parent: InodeId, name: &Name) -> Option<Option<InodeId>> {
+        match self.cached(parent)?.directory.as_ref()?.find(name) {
+            NameState::Present(inode) => Some(Some(inode)),
+            NameState::Absent => Some(None),
+            NameState::Unknown => None,
+        }
+    }
+
+    fn acl(&self, inode: InodeId, kind: AclKind) -> Option<Acl> {
+        match self.cached(inode)?.xattr(&Caller::ROOT, &XattrName::from(kind))? {
+            Ok(Answer::Value(value)) => Acl::decode(&value).ok()?,
+            _ => None,
+        }
+    }
+
+    fn xattr_sizes(&self, inode: InodeId) -> Option<Vec<(XattrName, usize)>> {
+        self.cached(inode)?.xattr_sizes()
+    }
+
+    fn directory_of(&self, file: InodeId) -> Option<InodeId> {
+        self.cached(file)?.named_in
+    }
+
+    fn is_empty(&self, directory: InodeId) -> Option<bool> {
+        self.cached(directory)?.directory.as_ref()?.is_known_empty().then_some(true)
+    }
+}
+
+impl CacheTable {
+    /// Answers a change from the cache, and queues it.
+    pub(crate) fn change_locally(
+        &mut self,
+        call: &LocalCall<'_>,
+        mount: &MountState,
+        now: Instant,
+    ) -> Result<Accepted, Obstacle> {
+        let directories = self.held_directories(call, mount, now)?;
+        let mut action = call.action.clone();
+        let named: Vec<InodeId> = match &mut action {
+            LocalAction::Op { op: Op::Mkdir { .. }, .. } => return Err(Obstacle::Synchronous),
+            LocalAction::Op { op, created } => {
+                if creates_inode(op)
+                    && let Some(parent) = directories.first()
+                {
+                    let id = self.queue.next_id(*parent).filter(|id| (call.is_owned)(*id));
+                    *created = Some(id.ok_or(Obstacle::Shortage(*parent))?);
+                }
+                let children = op.names().into_iter().flatten().filter_map(|entry| self.resolve(entry));
+                op.inodes().into_iter().flatten().chain(children).collect()
+            }
+            LocalAction::Append(append) if self.queue.may_append(append.inode) => vec![append.inode],
+            LocalAction::Append(_) => return Err(Obstacle::Synchronous),
+        };
+        if named.iter().any(|inode| self.is_excluded(*inode, mount)) {
+            return Err(Obstacle::Synchronous);
+        }
+        let estimate = self.queue.time(now);
+        let time = named
+            .iter()
+            .filter_map(|inode| self.attr(*inode))
+            .fold(estimate, |time, attr| time.max(attr.ctime));
+        let change = LocalChange { caller: call.caller.clone(), time, action };
+        let Some(prediction) = predict(&*self, call.rule, &self.queue.limits, &change) else {
+            let missing = directories.iter().find_map(|directory| self.missing_fact(*directory));
+            return Err(missing.map_or(Obstacle::Synchronous, Obstacle::Missing));
+        };
+        let number = self.queue.push(&change, &prediction, now)?;
+        let outdated = prediction.attrs.iter().find(|after| match &change.action {
+            LocalAction::Op { op, .. } => op.acl_kind().is_some(),
+            LocalAction::Append(_) => self.attr(after.inode).is_some_and(|before| before.mode != after.mode),
+        });
+        let outdated = outdated.map(|attr| attr.inode);
+        self.store_prediction(&change.action, &prediction, now);
+        if call.opens
+            && let LocalAction::Op { op: Op::Create { parent, .. }, created: Some(file) } = change.action
+        {
+            self.queue.add_unregistered(file, parent);
+            self.delegated.insert(file, self.queue.index);
+            self.delegated_max = self.delegated_max.max(self.queue.index);
+            self.unused.remove(file);
+        }
+        Ok(Accepted { number, change, prediction, outdated })
+    }
+
+    /// The directories that cover the inodes which a change names by id, if they are open to local changes.
+    fn held_directories(
+        &self,
+        call: &LocalCall<'_>,
+        mount: &MountState,
+        now: Instant,
+    ) -> Result<Vec<InodeId>, Obstacle> {
+        let inodes = match call.action {
+            LocalAction::Op { op, .. } => op.inodes(),
+            LocalAction::Append(append) => [Some(append.inode), None],
+        };
+        let covering = |inode: InodeId| {
+            if inode.kind() == IdKind::Directory { Some(inode) } else { self.directory_of(inode) }
+        };
+        let directories: Option<Vec<InodeId>> = inodes.into_iter().flatten().map(covering).collect();
+        let mut directories = directories.ok_or(Obstacle::Synchronous)?;
+        directories.dedup();
+        let links_elsewhere =
+            directories.len() > 1 && matches!(call.action, LocalAction::Op { op: Op::Link { .. }, .. });
+        let is_open =
+            |directory: &InodeId| (call.is_owned)(*directory) && !mount.has(Exclusion::Covered(*directory));
+        if links_elsewhere
+            || now >= self.leases.until()
+            || self.queue.session.is_some_and(|session| session != call.session)
+            || !directories.iter().all(is_open)
+        {
+            return Err(Obstacle::Synchronous);
+        }
+        let missing: Vec<InodeId> =
+            directories.iter().copied().filter(|directory| !self.queue.holds(*directory)).collect();
+        if missing.is_empty() { Ok(directories) } else { Err(Obstacle::NotHeld(missing)) }
+    }
+
+    fn is_excluded(&self, inode: InodeId, mount: &MountState) -> bool {
+        mount.has(Exclusion::Inode(inode))
+            || mount.has(Exclusion::Covered(inode))
+            || self.leases.is_changing(inode)
+            || self.queue.mkdir_parent == Some(inode)
+    }
+
+    /// A query for a fact that most changes in this directory need.
+    fn missing_fact(&self, inode: InodeId) -> Option<Query> {
+        let Some(attr) = self.attr(inode) else { return Some(Query::GetAttr { inode }) };
+        let kind = attr.acls.kinds().find(|kind| self.acl(inode, *kind).is_none())?;
+        Some(Query::GetXattr { inode, name: kind.into() })
+    }
+
+    fn store_prediction(&mut self, action: &LocalAction, prediction: &Prediction, now: Instant) {
+        for attr in &prediction.attrs {
+            self.edit(attr.inode, self.queue.index, |cached| {
+                match action {
+                    LocalAction::Op { op, created } if *created == Some(attr.inode) => {
+                        cached.init_created(op, attr.acls)
+                    }
+                    LocalAction::Op { op, .. } => cached.invalidate(op),
+                    LocalAction::Append(_) => cached.invalidate_capabilities(),
+                }
+                cached.insert_attr(attr, now);
+                if attr.links == 0 {
+                    cached.named_in = None;
+                }
+            });
+            if attr.links == 0 && self.deferred_closes.remove(&attr.inode).is_some() {
+                self.due_closes.push(attr.inode);
+            }
+        }
+        for (parent, name, child) in &prediction.entries {
+            self.change(*parent, |cached| {
+                cached.directory().invalidate(name);
+                cached.directory().insert(name, *child);
+            });
+            if let Some(child) = child {
+                self.set_directory(*child, *parent);
+            }
+        }
+        if let Some(removed) = prediction.removed {
+            self.remove(removed);
+        }
+    }
+
+    pub(super) fn set_directory(&mut self, file: InodeId, directory: InodeId) {
+        if file.kind() != IdKind::Directory
+            && let Some(slot) = self.slots.get_mut(&file)
+        {
+            slot.cached.named_in = Some(directory);
+        }
+    }
+
+    /// Records the queried directory as that of the leased files in the reply.
+    pub(super) fn insert_directories(
+        &mut self,
+        query: &Query,
+        outcome: &Outcome,
+        leased: &BTreeSet<InodeId>,
+    ) {
+        match (query, outcome) {
+            (Query::Lookup { parent, .. }, Ok(Answer::Attr(attr))) if leased.contains(&attr.inode) => {
+                self.set_directory(attr.inode, *parent);
+            }
+            (Query::ReadDir { directory, .. }, Ok(Answer::Entries { entries, .. })) => {
+                for entry in entries.iter().filter(|entry| leased.contains(&entry.inode)) {
+                    self.set_directory(entry.inode, *directory);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// May the answer itself be cached? A name may be, although other names of its directory are dirty.
+    pub(super) fn may_insert(&self, ticket: Ticket, query: &Query, granted: &Granted) -> bool {
+        granted.inodes.contains(&query.inode())
+            && self.leases.is_valid(ticket, granted.epoch, query.inode(), 0)
+            && !self.queue.dirty.affects(query, ticket.answered)
+    }
+
+    /// Counts a change in directories that are not held, and asks for them if more changes are likely.
+    pub(crate) fn ask_if_active(
+        &mut self,
+        directories: &[InodeId],
+        now: Instant,
+    ) -> Vec<oneshot::Receiver<()>> {
+        let mut is_due = true;
+        for directory in directories {
+            let parent = self.cached(*directory).and_then(|cached| cached.parent);
+            let is_active = self.queue.demand.on_change(*directory, now)
+                || parent.is_some_and(|parent| self.queue.holds(parent));
+            is_due &= is_active && self.queue.may_ask(*directory, now);
+        }
+        if is_due {
+            directories.iter().map(|directory| self.queue.ask(*directory)).collect()
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// Asks for the siblings of a removed directory. `rm -r` visits them next.
+    pub(crate) fn ask_ahead(&mut self, parent: InodeId, is_owned: impl Fn(InodeId) -> bool, now: Instant) {
+        const SCANNED_MAX: usize = 1_024;
+        if !self.queue.may_ask_ahead() {
+            return;
+        }
+        let Some(names) = self.cached(parent).and_then(|cached| cached.directory.as_ref()) else { return };
+        let is_wanted = |child: &InodeId| {
+            child.kind() == IdKind::Directory && is_owned(*child) && self.queue.may_ask(*child, now)
+        };
+        let siblings: Vec<InodeId> =
+            names.children().take(SCANNED_MAX).filter(is_wanted).take(BATCH_DIRECTORIES_MAX).collect();
+        for sibling in siblings {
+            drop(self.queue.ask(sibling));
+        }
+    }
+
+    /// The unregistered files that a synchronous change may affect.
+    pub(crate) fn files_to_register(&self, op: &Op) -> Vec<InodeId> {
+        let removes = matches!(op, Op::Unlink { .. } | Op::Rename { .. });
+        let mut files = Vec::new();
+        for (file, directory) in self.queue.unregistered() {
+            let may_be_named = op.names().into_iter().flatten().any(|(parent, name)| {
+                parent == directory && self.entry(parent, name).is_none_or(|child| child == Some(file))
+            });
+            if removes && may_be_named || op.inodes().contains(&Some(file)) {
+                files.push(file);
+            }
+        }
+        files
+    }
+
+    /// Applies the answer to a batch. An inode that is clean now stays only if the reply leases it as predicted.
+    pub(crate) fn on_batch_reply(
+        &mut self,
+        ticket: Ticket,
+        flight: &Flight,
+        reply: &BatchReply,
+        now: Instant,
+    ) {
+        let BatchReply { answer, index, granted } = reply;
+        let leased: BTreeSet<InodeId> = granted.inodes.iter().copied().collect();
+        let attrs: BTreeMap<InodeId, &Attr> = granted.attrs.iter().map(|attr| (attr.inode, attr)).collect();
+        let mkdir_parent = self.queue.mkdir_parent;
+        for clean in self.queue.on_answer(flight, answer, *index, now) {
+            let inode = clean.inode;
+            // The mkdir has dropped its parent's attributes already.
+            let is_parent = mkdir_parent == Some(inode);
+            let has_lease = leased.contains(&inode)
+                && self.leases.is_valid(ticket, granted.epoch, inode, u32::from(is_parent));
+            match (clean.attr, attrs.get(&inode)) {
+                (None, _) => {}
+                (Some(predicted), Some(actual))
+                    if has_lease && (is_parent || **actual == Attr { atime: actual.atime, ..predicted }) =>
+                {
+                    self.change(inode, |cached| {
+                        cached.index = cached.index.max(*index);
+                        if !is_parent {
+                            cached.insert_attr(actual, now);
+                        }
+                    });
+                }
+                _ => {
+                    self.remove(inode);
+                    self.delegated.remove(&inode);
+                    self.read_leases.remove(&inode);
+                    self.queue.add_stale(inode, clean.directory);
+                }
+            }
+            self.offer_if_unused(inode);
+        }
+    }
+
+    /// Ends the delegations that cannot be claimed, because no leader knows that the files are open.
+    pub(super) fn drop_unregistered(&mut self) {
+        for (file, directory) in self.queue.unregistered() {
+            let was_recalled = self.recalled.remove(&file).is_some();
+            if self.delegated.remove(&file).is_some() || was_recalled {
+                self.queue.add_stale(file, directory);
+            }
+        }
+    }
+}

@@ -1,0 +1,259 @@
+//! The task that sends a group's queue, one batch at a time. It runs while its session holds or wants delegations there.
+//!
+//! While changes are queued, it waits only for the leader. So any other task may wait for a flush.
+
+use super::sessions::MountSessions;
+use crate::cache::{BatchReply, Cache, Granted, Invalidation};
+use crate::write_behind::{Chores, Flight, LossCause, Next, Queue, QueueEvent};
+use crate::{Answered, ClientError, Session};
+use futures::channel::oneshot;
+use futures::future::join_all;
+use mooseng_core::delegation::LocalBatch;
+use mooseng_core::env::{sleep, timeout};
+use mooseng_core::event::Event;
+use mooseng_core::id::{GroupId, InodeId};
+use mooseng_core::namespace::{Answer, Caller, Op, Refusal, RequestFate};
+use mooseng_core::time::Instant;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Max time that a return waits for the kernel and for write-back. At twice that, the leader revokes the tenure.
+const CHORES_WAIT_MAX: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+#[derive(Clone)]
+pub(super) struct Sender {
+    pub(super) sessions: Arc<MountSessions>,
+    pub(super) session: Session,
+    pub(super) cache: Cache,
+    pub(super) group: GroupId,
+}
+
+/// Why a batch has no answer.
+enum Failure {
+    /// It has followed its slot to another group.
+    Moved,
+    NotApplied(LossCause),
+    /// It may be applied.
+    Unknown(ClientError),
+}
+
+impl Failure {
+    fn cause(&self) -> LossCause {
+        match self {
+            Self::Moved => LossCause::Stale,
+            Self::NotApplied(cause) => *cause,
+            Self::Unknown(ClientError::SessionLost) => LossCause::SessionLost,
+            Self::Unknown(_) => LossCause::Failed,
+        }
+    }
+}
+
+impl Sender {
+    pub(super) async fn run(self) {
+        while !self.session.is_lost() {
+            let now = self.now();
+            match self
+                .cache
+                .with_table(self.group, |table, mount| table.queue.next_step(self.group, mount.mode, now))
+            {
+                Next::Start(chores) => drop(self.start(chores)),
+                Next::Send(flight) => self.send(*flight).await,
+                Next::Wait(until, woken) => {
+                    let _ = timeout(&self.sessions.env, until.since(now), woken).await;
+                }
+                Next::End => return,
+            }
+        }
+        self.lose(LossCause::SessionLost).await;
+        self.cache.with_queue(self.group, Queue::end);
+    }
+
+    fn now(&self) -> Instant {
+        self.sessions.env.clock().now()
+    }
+
+    async fn send(&self, mut flight: Flight) {
+        let owner = self.session.cache_of(self.group);
+        let changing = owner.as_ref().zip(flight.mkdir()).and_then(|(owner, op)| owner.begin(op));
+        let ticket = self.cache.with_table(self.group, |table, _| table.begin_query());
+        let result = self.execute(flight.batch.clone()).await;
+        let committed = self.cache.with_table(self.group, |table, _| {
+            let before = table.queue.answered;
+            match &result {
+                Ok(reply) => table.on_batch_reply(ticket, &flight, reply, self.now()),
+                Err(_) => table.queue.end_requests(&flight.batch, self.now()),
+            }
+            table.cancel_query(ticket);
+            (table.queue.answered > before).then_some(table.queue.answered)
+        });
+        if let Some(through) = committed {
+            self.cache.notify(&QueueEvent::Committed { group: self.group, through });
+        }
+        let made = result.as_ref().ok().and_then(|reply| reply.answer.made);
+        if let Some((owner, changing)) = owner.zip(changing) {
+            match (flight.mkdir(), made, &result) {
+                (Some(op), Some(made), Ok(reply)) => {
+                    let outcome = Ok(Answer::Attr(made));
+                    let answered = Answered { outcome, group: self.group, index: reply.index, cached: false };
+                    owner.finish_change(changing, op, &answered, &reply.granted);
+                }
+                // After a failure, the loss clears the cache.
+                _ => owner.not_sent(changing),
+            }
+        }
+        if let Some(reply) = flight.mkdir_reply.take() {
+            let _ = reply.send(if let Err(Failure::Unknown(error)) = &result {
+                Err(error.clone())
+            } else {
+                Ok(made)
+            });
+        }
+        let is_stranded = self.cache.with_queue(self.group, |queue| queue.is_stranded());
+        let cause = match &result {
+            Ok(reply) => {
+                reply.answer.refusal.map(LossCause::Refused).or(is_stranded.then_some(LossCause::Failed))
+            }
+            Err(_) if flight.batch.tenure == 0 => None,
+            Err(Failure::Moved) if !flight.has_fixed_slot => None,
+            Err(failure) => Some(failure.cause()),
+        };
+        // After a lost session, `run` drops the rest.
+        if let Some(cause) = cause
+            && !self.session.is_lost()
+        {
+            self.lose(cause).await;
+            self.end_tenure(flight.batch, matches!(result, Err(Failure::Unknown(_)))).await;
+        }
+    }
+
+    /// Retries until the batch has an outcome. It is never repeated in another session.
+    async fn execute(&self, batch: LocalBatch) -> Result<BatchReply, Failure> {
+        let has_changes = !batch.changes.is_empty();
+        let op = Op::Batch(Box::new(batch));
+        let mut change = loop {
+            match self.session.begin(&op).await {
+                Ok(change) => break change.without_limit(),
+                Err(ClientError::NotReached { .. }) => {}
+                Err(error) => return Err(Failure::Unknown(error)),
+            }
+        };
+        let result = change.execute_as(&Caller::ROOT, &op).await;
+        let granted: Granted = std::mem::take(&mut change.batch_leases);
+        let fate = match (result, change.unanswered()) {
+            (Ok(answered), _) if answered.group != self.group => return Err(Failure::Moved),
+            (Ok(Answered { outcome, index, .. }), _) => RequestFate::Applied { outcome, index },
+            (Err(ClientError::SessionLost), Some(request)) if has_changes && !self.is_closed() => {
+                let found = self.sessions.retry(|session| async move { session.find_answer(request).await });
+                found.await.unwrap_or(RequestFate::Unknown)
+            }
+            (Err(ClientError::SessionLost), None) => RequestFate::NeverApplied,
+            (Err(error), _) => return Err(Failure::Unknown(error)),
+        };
+        match fate {
+            RequestFate::Applied { outcome, index } => match outcome {
+                Ok(Answer::Batch(answer)) => Ok(BatchReply { answer, index, granted }),
+                Ok(_) => Err(Failure::Unknown(ClientError::Refused {
+                    what: "malformed reply to a batch".to_owned(),
+                })),
+                Err(Refusal::Stale) => Err(Failure::NotApplied(LossCause::Stale)),
+                Err(refusal) => Err(Failure::NotApplied(LossCause::Refused(refusal))),
+            },
+            RequestFate::NeverApplied => Err(Failure::NotApplied(LossCause::SessionLost)),
+            RequestFate::Unknown => Err(Failure::Unknown(ClientError::SessionLost)),
+        }
+    }
+
+    fn is_closed(&self) -> bool {
+        self.cache.with_mount_state(|state| state.is_closed)
+    }
+
+    /// Drops the queue and all that relies on the tenure.
+    async fn lose(&self, cause: LossCause) {
+        let group = self.group;
+        if let Some(loss) = self.cache.with_queue(group, Queue::begin_loss) {
+            self.cache.with_mount_state(|state| state.record(&loss));
+            let inodes = Vec::from_iter(loss.inodes);
+            // Other contents may get the versions that were predicted.
+            inodes.iter().for_each(|inode| self.sessions.pages().invalidate(*inode));
+            if let Some(files) = self.sessions.open_files() {
+                files.undo(inodes.iter().copied(), &ClientError::queue_lost().into());
+            }
+            let count = loss.last - loss.first + 1;
+            self.sessions
+                .env
+                .note(Event::Note(format!("{count} queued changes in {group} are lost: {cause}")));
+            self.cache.notify(&QueueEvent::Lost {
+                group,
+                first: loss.first,
+                last: loss.last,
+                cause,
+                names: loss.names,
+                inodes,
+            });
+        }
+        let invalidated = self.cache.drop_queue(group);
+        if !self.is_closed() {
+            let mut tasks = vec![self.spawn(invalidated)];
+            tasks.extend(self.start(self.cache.with_queue(group, Queue::take_chores)));
+            let _ = timeout(&self.sessions.env, CHORES_WAIT_MAX, join_all(tasks)).await;
+        }
+    }
+
+    /// Returns all delegations after a failed batch. If this fails too, the leader revokes them when it needs one.
+    async fn end_tenure(&self, failed: LocalBatch, may_be_applied: bool) {
+        let batch = LocalBatch {
+            tenure: 0,
+            used: Vec::new(),
+            changes: Vec::new(),
+            returned: Vec::new(),
+            wanted: Vec::new(),
+            ..failed
+        };
+        let _ = self.execute(batch).await;
+        if may_be_applied {
+            // It may have arrived since the loss, and a batch recalls none of its own session's leases.
+            drop(self.spawn(self.cache.drop_queue(self.group)));
+        }
+    }
+
+    /// Returns a receiver for the end of each task.
+    fn start(&self, chores: Chores) -> Vec<oneshot::Receiver<()>> {
+        let mut tasks = Vec::new();
+        for (directory, inodes) in chores.stale {
+            tasks.push(self.spawn(self.clone().invalidate(directory, inodes)));
+        }
+        for file in chores.unregistered {
+            tasks.push(self.spawn(self.clone().register(file)));
+        }
+        tasks
+    }
+
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> oneshot::Receiver<()> {
+        let (sender, ended) = oneshot::channel();
+        self.sessions.env.spawn("write-behind catches up", async move {
+            task.await;
+            let _ = sender.send(());
+        });
+        ended
+    }
+
+    async fn invalidate(self, directory: InodeId, inodes: Vec<InodeId>) {
+        let invalidated = self.cache.invalidate_listeners(Invalidation::Inodes(inodes));
+        let _ = timeout(&self.sessions.env, CHORES_WAIT_MAX, invalidated).await;
+        self.cache.with_queue(self.group, |queue| queue.end_invalidation(directory));
+    }
+
+    async fn register(self, file: InodeId) {
+        let is_due = || {
+            let is_open = self.sessions.holds().is_open(file);
+            is_open
+                && !self.is_closed()
+                && self.cache.with_queue(self.group, |queue| queue.is_unregistered(file))
+        };
+        while is_due() && self.sessions.register(file).await.is_err() {
+            sleep(&self.sessions.env, RETRY_PAUSE).await;
+        }
+        self.sessions.remove_unregistered(file);
+    }
+}

@@ -1,0 +1,109 @@
+//! A session's part in write-behind: it queues local changes, and orders its queries after them.
+
+use super::caching::CacheMode;
+use super::{Answered, Hold, Session, SessionShared};
+use crate::cache::{Accepted, CacheOwner, Granted, LocalCall};
+use crate::error::ClientError;
+use crate::write_behind::{Obstacle, Queue, QueueEvent};
+use futures::channel::oneshot;
+use mooseng_core::delegation::LocalAction;
+use mooseng_core::env::timeout;
+use mooseng_core::id::{GroupId, InodeId};
+use mooseng_core::namespace::{Answer, Caller, Query};
+use mooseng_core::plant;
+
+impl Session {
+    pub(crate) fn cache_of(&self, group: GroupId) -> Option<CacheOwner> {
+        self.shared.cache_of(group)
+    }
+
+    /// Answers a change without a request. `opens`: also open the created file.
+    pub(crate) fn change_locally(
+        &self,
+        group: GroupId,
+        caller: &Caller,
+        action: &LocalAction,
+        opens: bool,
+    ) -> Result<(Answer, Option<Hold>), Obstacle> {
+        let shared = &self.shared;
+        let cache = self.cache().ok_or(Obstacle::Synchronous)?;
+        let rule = shared.export.as_ref().map(|export| &export.rule);
+        let is_owned = shared.slots.owned_by(group);
+        let call = LocalCall { session: shared.id, rule, caller, action, opens, is_owned: &is_owned };
+        // Under this lock, no other open of the new file can come first.
+        let mut holds = shared.holds();
+        if opens && holds.is_full() {
+            return Err(Obstacle::Synchronous);
+        }
+        let Accepted { number, change, prediction, outdated } = cache
+            .with_table(group, |table, mount| table.change_locally(&call, mount, shared.env.clock().now()))?;
+        let hold = match change.action {
+            LocalAction::Op { created: Some(file), .. } if opens => {
+                holds.created_locally(file);
+                Some(Hold::new(shared, file))
+            }
+            _ => None,
+        };
+        drop(holds);
+        if let Some(inode) = outdated {
+            cache.invalidate_kernel_attr(inode);
+        }
+        let answer = prediction.answer.clone();
+        cache.notify(&QueueEvent::Queued {
+            session: shared.id,
+            group,
+            number,
+            change: Box::new(change),
+            prediction: Box::new(prediction),
+        });
+        Ok((answer, hold))
+    }
+}
+
+impl SessionShared {
+    /// Asks the leader. The answer reflects all local changes that have returned, unless they are lost.
+    pub(super) async fn query(
+        &self,
+        caller: &Caller,
+        query: &Query,
+        cache_mode: CacheMode<'_>,
+    ) -> Result<(Answered, Granted), ClientError> {
+        self.flush_before(query).await?;
+        let known = self.with_queue(query.inode(), |queue| queue.answered);
+        let reply = self.send_query(caller, query, cache_mode).await?;
+        // Only the answer shows which inode a lookup describes.
+        if let (Query::Lookup { parent, .. }, Ok(Answer::Attr(found))) = (query, &reply.0.outcome)
+            && self.with_queue(*parent, |queue| queue.dirty.has_changed(found.inode, known))
+        {
+            self.wait_for_flush(self.with_queue(*parent, Queue::flush)).await?;
+            return Box::pin(self.send_query(caller, query, cache_mode)).await;
+        }
+        Ok(reply)
+    }
+
+    pub(super) async fn flush_before(&self, query: &Query) -> Result<(), ClientError> {
+        let flush =
+            self.with_queue(query.inode(), |queue| if queue.precedes(query) { queue.flush() } else { None });
+        self.wait_for_flush(flush).await
+    }
+
+    /// A loss is no error here: the leader then has the truth.
+    async fn wait_for_flush(&self, flush: Option<oneshot::Receiver<()>>) -> Result<(), ClientError> {
+        let Some(flush) = plant!("miss-skips-flush", flush, None) else { return Ok(()) };
+        timeout(&self.env, self.config.operation_timeout, flush)
+            .await
+            .map(drop)
+            .map_err(|_| ClientError::queue_stalled())
+    }
+
+    fn with_queue<R: Default>(&self, inode: InodeId, work: impl FnOnce(&mut Queue) -> R) -> R {
+        self.cache_owner.as_ref().map(|owner| owner.cache().with_queue_of(inode, work)).unwrap_or_default()
+    }
+
+    /// Does the mount hold or want delegations in the group? It then has to poll for their recalls.
+    pub(super) fn has_sender(&self, group: GroupId) -> bool {
+        self.cache_owner
+            .as_ref()
+            .is_some_and(|owner| owner.cache().with_queue(group, |queue| queue.session.is_some()))
+    }
+}

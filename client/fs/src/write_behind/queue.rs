@@ -1,0 +1,399 @@
+//! A mount's delegations and unanswered changes in one group. It knows neither the cache nor the rules.
+//!
+//! This file has the side of the programs, and `batches.rs` that of the task which sends the queue.
+
+mod batches;
+
+pub(crate) use batches::{Chores, Flight, Loss, Next};
+
+use super::demand::Demand;
+use super::dirty::DirtyTable;
+use super::{Obstacle, WriteBehindStats};
+use crate::ClientError;
+use futures::channel::oneshot;
+use mooseng_core::delegation::{
+    BatchLimits, Budget, Cost, Credit, DELEGATIONS_MAX, IdRange, LocalAction, LocalChange, TenureStatus,
+};
+use mooseng_core::id::{InodeId, SessionId};
+use mooseng_core::namespace::rules::Prediction;
+use mooseng_core::namespace::{Attr, Caller, Op, Query};
+use mooseng_core::time::{Instant, WallTime};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+/// Programs wait at these limits, which bound what a dying mount loses.
+const QUEUED_MAX: usize = 4_096;
+const QUEUED_BYTES_MAX: usize = 4 << 20;
+const AGE_MAX: Duration = Duration::from_secs(1);
+/// Min time between two requests for nothing but a refill.
+const REFILL_PAUSE: Duration = Duration::from_secs(1);
+/// Max encoded size of a batch without changes, with one returned and one wanted directory.
+const HEADER_BYTES: usize = 96;
+
+/// The new directory, or `None` if the mkdir must go by itself.
+pub(crate) type MkdirReply = Result<Option<Attr>, ClientError>;
+
+#[derive(Debug, Default)]
+pub(crate) struct Queue {
+    /// The session of the sender task, while one runs. The tenure is that session's.
+    pub(crate) session: Option<SessionId>,
+    tenure: u64,
+    /// It came with the current lease.
+    status: TenureStatus,
+    held: BTreeMap<InodeId, Held>,
+    /// What the last answer has left, minus the cost of the queue.
+    budget: Budget,
+    pub(crate) limits: BatchLimits,
+    /// The log index of the last answer, its time by the leader's clock, and its arrival.
+    pub(crate) index: u64,
+    leader_time: WallTime,
+    answered_at: Instant,
+    /// The last estimate of the leader's clock.
+    time: WallTime,
+    changes: VecDeque<Queued>,
+    bytes: usize,
+    /// The changes up to this number are committed or lost. The queue begins with the next.
+    pub(crate) answered: u64,
+    pub(crate) dirty: DirtyTable,
+    pub(crate) demand: Demand,
+    /// The directories to ask for. Dropping a sender wakes a change that waits for the answer.
+    wanted: BTreeMap<InodeId, Vec<oneshot::Sender<()>>>,
+    mkdir: Option<Mkdir>,
+    /// The parent of the mkdir in flight. Its caller may be gone.
+    pub(crate) mkdir_parent: Option<InodeId>,
+    /// The last batch had changes, so the next one serves the volume of a wanted directory.
+    prefers_wanted: bool,
+    /// The files that only their local create has open.
+    unregistered: BTreeMap<InodeId, Unregistered>,
+    /// By directory, the inodes that the kernel and the open files have yet to drop.
+    stale: BTreeMap<InodeId, Vec<InodeId>>,
+    /// The number of such invalidations that have begun and not ended.
+    invalidating: BTreeMap<InodeId, usize>,
+    /// The calls that wait for each number. A loss drops their senders.
+    flushes: Vec<(u64, oneshot::Sender<()>)>,
+    /// Dropping it wakes the sender task.
+    wake: Option<oneshot::Sender<()>>,
+    totals: WriteBehindStats,
+}
+
+#[derive(Debug, Default)]
+struct Held {
+    /// The ids of the last grant, and how many of them the queue has taken since.
+    ids: Vec<IdRange>,
+    ids_taken: usize,
+    credit: Credit,
+    last_change: u64,
+    used_at: Instant,
+    refill_after: Instant,
+    is_returning: bool,
+}
+
+#[derive(Debug)]
+struct Queued {
+    change: LocalChange,
+    inodes: Vec<InodeId>,
+    directories: Vec<InodeId>,
+    payer: InodeId,
+    cost: Cost,
+    bytes: usize,
+    at: Instant,
+}
+
+#[derive(Debug)]
+struct Mkdir {
+    parent: InodeId,
+    change: LocalChange,
+    /// The number of the last change before it.
+    after: u64,
+    reply: oneshot::Sender<MkdirReply>,
+}
+
+#[derive(Debug)]
+struct Unregistered {
+    directory: InodeId,
+    is_registering: bool,
+}
+
+impl Held {
+    fn pay(&mut self, queued: &Queued) {
+        self.credit = self.credit.checked_sub(queued.cost.credit).unwrap_or_default();
+        self.ids_taken +=
+            usize::from(matches!(queued.change.action, LocalAction::Op { created: Some(_), .. }));
+    }
+}
+
+impl Queue {
+    /// Is the directory open to local changes? The caller checks the lease.
+    pub(crate) fn holds(&self, directory: InodeId) -> bool {
+        self.held.get(&directory).is_some_and(|held| !held.is_returning)
+    }
+
+    pub(crate) fn next_id(&self, directory: InodeId) -> Option<InodeId> {
+        let held = self.held.get(&directory)?;
+        held.ids.iter().flat_map(|range| range.ids()).nth(held.ids_taken)
+    }
+
+    /// Estimates the leader's clock from below. Within a tenure, the estimate never falls.
+    pub(crate) fn time(&mut self, now: Instant) -> WallTime {
+        let passed = i64::try_from(now.since(self.answered_at).as_nanos()).unwrap_or(i64::MAX);
+        self.time = self.time.max(WallTime(self.leader_time.0.saturating_add(passed)));
+        self.time
+    }
+
+    fn last_number(&self) -> u64 {
+        self.answered + self.changes.len() as u64
+    }
+
+    /// Max encoded size of the changes in a batch.
+    fn capacity(&self) -> usize {
+        (self.limits.bytes_max as usize).saturating_sub(HEADER_BYTES)
+    }
+
+    /// Pays for a change and queues it. Returns its number. After an error, nothing has changed.
+    pub(crate) fn push(
+        &mut self,
+        change: &LocalChange,
+        prediction: &Prediction,
+        now: Instant,
+    ) -> Result<u64, Obstacle> {
+        let payer = *prediction.directories.first().ok_or(Obstacle::Synchronous)?;
+        let bytes = encoded_bytes_max(change);
+        // The leader would delete an orphan that it does not know to be open.
+        let orphans_open_file =
+            prediction.attrs.iter().any(|attr| attr.links == 0 && self.is_unregistered(attr.inode));
+        if orphans_open_file
+            || bytes > self.capacity()
+            || !prediction.directories.iter().all(|directory| self.holds(*directory))
+        {
+            return Err(Obstacle::Synchronous);
+        }
+        let is_late = self.changes.front().is_some_and(|head| now >= head.at + AGE_MAX);
+        if is_late || self.changes.len() >= QUEUED_MAX || self.bytes >= QUEUED_BYTES_MAX {
+            return Err(Obstacle::QueueFull);
+        }
+        let cost = prediction.cost;
+        let held = self.held.get_mut(&payer).ok_or(Obstacle::Synchronous)?;
+        held.credit.checked_sub(cost.credit).ok_or(Obstacle::Shortage(payer))?;
+        self.budget = self.budget.checked_sub(cost.budget).ok_or(Obstacle::Shortage(payer))?;
+        let inodes = prediction.attrs.iter().map(|attr| attr.inode).chain(prediction.removed).collect();
+        let directories = prediction.directories.clone();
+        let queued = Queued { change: change.clone(), inodes, directories, payer, cost, bytes, at: now };
+        held.pay(&queued);
+
+        let number = self.last_number() + 1;
+        for directory in &queued.directories {
+            self.held.entry(*directory).and_modify(|held| {
+                held.last_change = number;
+                held.used_at = now;
+            });
+        }
+        for inode in &queued.inodes {
+            self.unregistered.entry(*inode).and_modify(|file| file.directory = payer);
+        }
+        if let Some(removed) = prediction.removed {
+            self.held.remove(&removed);
+        }
+        self.dirty.insert(number, payer, prediction);
+        self.bytes += bytes;
+        self.changes.push_back(queued);
+        if self.changes.len() == 1 || self.fills_batch() {
+            self.wake_sender();
+        }
+        Ok(number)
+    }
+
+    /// Ends a batch with a mkdir. The caller keeps local changes out of `parent` while it has the receiver.
+    pub(crate) fn push_mkdir(
+        &mut self,
+        caller: &Caller,
+        op: &Op,
+        now: Instant,
+    ) -> Option<oneshot::Receiver<MkdirReply>> {
+        let Op::Mkdir { parent, .. } = *op else { return None };
+        // A batch has one mkdir, so further ones are faster by themselves.
+        if !self.holds(parent) || self.mkdir.is_some() {
+            return None;
+        }
+        let action = LocalAction::Op { op: op.clone(), created: None };
+        let change = LocalChange { caller: caller.clone(), time: self.time(now), action };
+        if encoded_bytes_max(&change) > self.capacity() {
+            return None;
+        }
+        self.held.get_mut(&parent)?.used_at = now;
+        let (reply, replied) = oneshot::channel();
+        self.mkdir = Some(Mkdir { parent, change, after: self.last_number(), reply });
+        self.wake_sender();
+        Some(replied)
+    }
+
+    pub(crate) fn wake_sender(&mut self) {
+        self.wake = None;
+    }
+
+    // Flushes.
+
+    pub(crate) fn is_dirty(&self, inode: InodeId) -> bool {
+        self.dirty.has_changed(inode, self.answered)
+    }
+
+    pub(crate) fn dirty_inodes(&self) -> BTreeSet<InodeId> {
+        self.changes.iter().flat_map(|queued| &queued.inodes).copied().collect()
+    }
+
+    /// Must the queue be committed before the leader can answer this query?
+    pub(crate) fn precedes(&self, query: &Query) -> bool {
+        match query {
+            _ if self.changes.is_empty() => false,
+            Query::Usage { .. } | Query::Space { .. } => true,
+            // It needs only the file's existence. A new session asks for lost locks while the sender waits for it.
+            Query::GetLock { inode, .. } => self.is_unregistered(*inode),
+            _ => self.dirty.affects(query, self.answered),
+        }
+    }
+
+    /// Sends the queue at once. The receiver is cancelled if a change is lost. `None` if the queue is empty.
+    pub(crate) fn flush(&mut self) -> Option<oneshot::Receiver<()>> {
+        self.flush_through(self.last_number())
+    }
+
+    /// Like [`Self::flush`], for the first change.
+    pub(crate) fn flush_head(&mut self) -> Option<oneshot::Receiver<()>> {
+        self.flush_through(self.answered + 1)
+    }
+
+    fn flush_through(&mut self, number: u64) -> Option<oneshot::Receiver<()>> {
+        self.changes.front()?;
+        let (sender, committed) = oneshot::channel();
+        self.flushes.retain(|(_, waiting)| !waiting.is_canceled());
+        self.flushes.push((number, sender));
+        self.wake_sender();
+        Some(committed)
+    }
+
+    // Requests and recalls.
+
+    pub(crate) fn may_ask(&self, directory: InodeId, now: Instant) -> bool {
+        !self.held.contains_key(&directory) && self.demand.may_ask(directory, now)
+    }
+
+    /// Asks for a directory. The receiver is cancelled when the leader has answered.
+    pub(crate) fn ask(&mut self, directory: InodeId) -> oneshot::Receiver<()> {
+        let (sender, answered) = oneshot::channel();
+        let waiting = self.wanted.entry(directory).or_default();
+        waiting.retain(|sender| !sender.is_canceled());
+        waiting.push(sender);
+        self.wake_sender();
+        answered
+    }
+
+    /// May the mount ask for directories that no change needs yet?
+    pub(crate) fn may_ask_ahead(&self) -> bool {
+        self.tenure != 0 && self.held.len() + self.wanted.len() < DELEGATIONS_MAX / 2
+    }
+
+    /// The receiver resolves after a batch that refills the directory. `None` if one has just failed to.
+    pub(crate) fn refill(&mut self, directory: InodeId, now: Instant) -> Option<oneshot::Receiver<()>> {
+        let held = self.held.get_mut(&directory)?;
+        if held.last_change > self.answered {
+            return self.flush();
+        }
+        if now < held.refill_after {
+            return None;
+        }
+        held.refill_after = now + REFILL_PAUSE;
+        Some(self.ask(directory))
+    }
+
+    /// Call this under the same lock as the renewal of the lease that the status came with.
+    pub(crate) fn on_status(&mut self, status: TenureStatus, now: Instant) {
+        self.status = status;
+        self.follow_status(now);
+    }
+
+    fn follow_status(&mut self, now: Instant) {
+        if self.tenure != 0 && !self.status.protects(self.tenure) {
+            self.return_all();
+        }
+        for directory in &self.status.recalled {
+            if let Some(held) = self.held.get_mut(directory).filter(|held| !held.is_returning) {
+                held.is_returning = true;
+                self.demand.back_off(*directory, now);
+                self.totals.recalls += 1;
+                self.wake = None;
+            }
+        }
+    }
+
+    pub(crate) fn return_all(&mut self) {
+        self.held.values_mut().for_each(|held| held.is_returning = true);
+        self.wanted.clear();
+        self.wake_sender();
+    }
+
+    // What delays the return of a directory.
+
+    pub(crate) fn add_unregistered(&mut self, file: InodeId, directory: InodeId) {
+        self.unregistered.insert(file, Unregistered { directory, is_registering: false });
+    }
+
+    pub(crate) fn is_unregistered(&self, file: InodeId) -> bool {
+        self.unregistered.contains_key(&file)
+    }
+
+    /// Has a delegation covered this open file ever since its creation?
+    pub(crate) fn may_append(&self, file: InodeId) -> bool {
+        self.unregistered.get(&file).is_some_and(|file| !file.is_registering)
+    }
+
+    /// Each file with its directory.
+    pub(crate) fn unregistered(&self) -> Vec<(InodeId, InodeId)> {
+        self.unregistered.iter().map(|(inode, file)| (*inode, file.directory)).collect()
+    }
+
+    /// The file is registered, closed or gone. Returns whether it was unregistered.
+    pub(crate) fn remove_unregistered(&mut self, file: InodeId) -> bool {
+        let Some(file) = self.unregistered.remove(&file) else { return false };
+        if !self.holds(file.directory) {
+            self.wake_sender();
+        }
+        true
+    }
+
+    /// The cache has dropped an inode that no lease protects. Only the delegation does, until the listeners follow.
+    pub(crate) fn add_stale(&mut self, inode: InodeId, directory: InodeId) {
+        self.stale.entry(directory).or_default().push(inode);
+        self.wake_sender();
+    }
+
+    pub(crate) fn end_invalidation(&mut self, directory: InodeId) {
+        if let Some(count @ 2..) = self.invalidating.remove(&directory) {
+            self.invalidating.insert(directory, count - 1);
+        }
+        self.wake_sender();
+    }
+
+    pub(crate) fn add_to(&self, stats: &mut WriteBehindStats) {
+        stats.delegations += self.held.len() as u64;
+        stats.queued += self.changes.len() as u64;
+        stats.local_changes += self.last_number();
+        stats.batches += self.totals.batches;
+        stats.recalls += self.totals.recalls;
+        stats.lost_changes += self.totals.lost_changes;
+    }
+}
+
+/// The most that a change adds to the encoding of a batch, with its directories.
+fn encoded_bytes_max(change: &LocalChange) -> usize {
+    const FIXED_BYTES: usize = 192;
+    const GROUP_BYTES: usize = 6;
+    let variable: usize = match &change.action {
+        LocalAction::Append(append) => append.bytes.len(),
+        LocalAction::Op { op, .. } => match op {
+            Op::Symlink { name, target, .. } => name.as_bytes().len() + target.as_bytes().len(),
+            Op::SetXattr { name, value, .. } => name.as_bytes().len() + value.len(),
+            Op::RemoveXattr { name, .. } => name.as_bytes().len(),
+            _ => op.names().into_iter().flatten().map(|(_, name)| name.as_bytes().len()).sum(),
+        },
+    };
+    FIXED_BYTES + GROUP_BYTES * change.caller.groups.len() + variable
+}

@@ -1,0 +1,346 @@
+//! Cuts a queue into batches, and applies their answers. One batch is in flight at a time.
+
+use super::{Held, MkdirReply, Queue, encoded_bytes_max};
+use crate::write_behind::WriteBehind;
+use crate::write_behind::dirty::LastChange;
+use futures::channel::oneshot;
+use mooseng_core::delegation::{
+    BATCH_CHANGES_MAX, BATCH_DIRECTORIES_MAX, BatchAnswer, DELEGATIONS_MAX, LocalAction, LocalBatch,
+};
+use mooseng_core::id::{GroupId, InodeId};
+use mooseng_core::namespace::{Name, Op};
+use mooseng_core::plant;
+use mooseng_core::time::Instant;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+/// How long a change waits for others to share its batch.
+const BATCH_DELAY: Duration = Duration::from_millis(5);
+/// A directory is returned after this long without a change, together with those that are nearly as idle.
+const IDLE_MAX: Duration = Duration::from_secs(10);
+const IDLE_MIN: Duration = Duration::from_secs(9);
+/// Max encoded size of a directory in a list.
+const DIRECTORY_BYTES: usize = 12;
+/// Max answered changes that are remembered for the replies in flight.
+const REMEMBERED_MAX: u64 = 4_096;
+
+/// The sender's next step.
+pub(crate) enum Next {
+    Start(Chores),
+    Send(Box<Flight>),
+    /// Wait until then, or until the receiver resolves.
+    Wait(Instant, oneshot::Receiver<()>),
+    End,
+}
+
+/// Work that the return of a directory waits for, but no batch.
+pub(crate) struct Chores {
+    /// The inodes to invalidate, by directory.
+    pub(crate) stale: BTreeMap<InodeId, Vec<InodeId>>,
+    pub(crate) unregistered: Vec<InodeId>,
+}
+
+/// A batch in flight. Its changes stay in the queue.
+pub(crate) struct Flight {
+    pub(crate) batch: LocalBatch,
+    /// The number of its changes without the mkdir.
+    count: usize,
+    pub(crate) mkdir_reply: Option<oneshot::Sender<MkdirReply>>,
+    /// The batch's slot has a delegation, so it cannot move during the tenure.
+    pub(crate) has_fixed_slot: bool,
+}
+
+/// The changes of a dropped queue.
+pub(crate) struct Loss {
+    pub(crate) first: u64,
+    pub(crate) last: u64,
+    pub(crate) names: Vec<(InodeId, Name)>,
+    pub(crate) inodes: BTreeSet<InodeId>,
+    pub(crate) directories: BTreeSet<InodeId>,
+}
+
+impl Flight {
+    pub(crate) fn mkdir(&self) -> Option<&Op> {
+        match &self.batch.changes.get(self.count)?.action {
+            LocalAction::Op { op, .. } => Some(op),
+            LocalAction::Append(_) => None,
+        }
+    }
+}
+
+impl Queue {
+    pub(crate) fn next_step(&mut self, group: GroupId, mode: WriteBehind, now: Instant) -> Next {
+        if mode == WriteBehind::Off {
+            self.return_all();
+        }
+        self.return_idle(now);
+        let chores = self.take_chores();
+        if !chores.stale.is_empty() || !chores.unregistered.is_empty() {
+            return Next::Start(chores);
+        }
+        if self.dirty.remembered(self.answered) > REMEMBERED_MAX {
+            self.dirty.forget(self.answered);
+        }
+        self.mkdir = self.mkdir.take().filter(|mkdir| !mkdir.reply.is_canceled() && self.holds(mkdir.parent));
+        if self.is_due(now)
+            && let Some(first) = self.first_directory()
+        {
+            return Next::Send(Box::new(self.cut(group, mode, first)));
+        }
+        if self.held.is_empty() && self.changes.is_empty() {
+            self.end();
+            return Next::End;
+        }
+        let idle_at = self.oldest_use().unwrap_or(now) + IDLE_MAX;
+        let (wake, woken) = oneshot::channel();
+        self.wake = Some(wake);
+        Next::Wait(self.changes.front().map_or(idle_at, |head| head.at + BATCH_DELAY), woken)
+    }
+
+    /// The sender task ends. The next request for a directory starts another one.
+    pub(crate) fn end(&mut self) {
+        assert!(self.changes.is_empty(), "a queued change has a sender");
+        self.session = None;
+        self.tenure = 0;
+        self.wanted.clear();
+        self.dirty.forget(self.answered);
+    }
+
+    fn oldest_use(&self) -> Option<Instant> {
+        self.held.values().filter(|held| !held.is_returning).map(|held| held.used_at).min()
+    }
+
+    fn return_idle(&mut self, now: Instant) {
+        let has_idle = self.oldest_use().is_some_and(|used_at| now >= used_at + IDLE_MAX);
+        let mut kept: Vec<&mut Held> = self.held.values_mut().filter(|held| !held.is_returning).collect();
+        if has_idle {
+            kept.into_iter().for_each(|held| held.is_returning = now >= held.used_at + IDLE_MIN);
+        } else if kept.len() > DELEGATIONS_MAX - 2 * BATCH_DIRECTORIES_MAX {
+            kept.sort_by_key(|held| held.used_at);
+            kept.into_iter().take(BATCH_DIRECTORIES_MAX).for_each(|held| held.is_returning = true);
+        }
+    }
+
+    pub(crate) fn take_chores(&mut self) -> Chores {
+        let stale = std::mem::take(&mut self.stale);
+        for directory in stale.keys() {
+            *self.invalidating.entry(*directory).or_default() += 1;
+        }
+        let mut unregistered = Vec::new();
+        for (inode, file) in &mut self.unregistered {
+            if !file.is_registering && self.held.get(&file.directory).is_none_or(|held| held.is_returning) {
+                file.is_registering = true;
+                unregistered.push(*inode);
+            }
+        }
+        Chores { stale, unregistered }
+    }
+
+    fn returning(&self) -> impl Iterator<Item = (InodeId, &Held)> {
+        self.held.iter().filter(|(_, held)| held.is_returning).map(|(directory, held)| (*directory, held))
+    }
+
+    /// The directories of which the leader knows all changes, cached inodes and open files.
+    fn returnable(&self) -> impl Iterator<Item = InodeId> {
+        let clean = self.returning().filter(|(_, held)| held.last_change <= self.answered);
+        clean.map(|(directory, _)| directory).filter(|directory| {
+            !self.invalidating.contains_key(directory)
+                && self.unregistered.values().all(|file| file.directory != *directory)
+        })
+    }
+
+    pub(super) fn fills_batch(&self) -> bool {
+        self.changes.len() >= BATCH_CHANGES_MAX || self.bytes >= self.capacity()
+    }
+
+    fn is_due(&self, now: Instant) -> bool {
+        self.changes.front().is_none_or(|head| now >= head.at + BATCH_DELAY)
+            || self.fills_batch()
+            || !self.flushes.is_empty()
+            || self.mkdir.is_some()
+            || !self.wanted.is_empty()
+            || self.returning().any(|(_, held)| held.last_change > self.answered)
+            || self.returnable().next().is_some()
+    }
+
+    /// The directory that decides the volume of the next batch. `None` if there is nothing to send.
+    fn first_directory(&self) -> Option<InodeId> {
+        let mkdir = self.mkdir.as_ref().filter(|mkdir| mkdir.after <= self.answered);
+        let changed = mkdir.map(|mkdir| mkdir.parent).or(self.changes.front().map(|head| head.payer));
+        let wanted = self.wanted.keys().next().copied();
+        let first = if self.prefers_wanted { wanted.or(changed) } else { changed.or(wanted) };
+        first.or_else(|| self.returnable().next())
+    }
+
+    fn cut(&mut self, group: GroupId, mode: WriteBehind, first: InodeId) -> Flight {
+        let is_alike = |directory: &InodeId| directory.volume() == first.volume();
+        let mut last = self.mkdir.as_ref().map_or(self.last_number(), |mkdir| mkdir.after);
+        let mut returned: Vec<InodeId> = self.returnable().collect();
+        if plant!("return-overtakes-queue", false, self.returning().next().is_some()) {
+            returned = self.returning().map(|(directory, _)| directory).collect();
+            last = self.answered;
+        }
+        let mut space = self.capacity();
+        let mut used: BTreeSet<InodeId> = BTreeSet::new();
+        let mut changes = Vec::new();
+        let count_max = BATCH_CHANGES_MAX.min(last.saturating_sub(self.answered) as usize);
+        for queued in self.changes.iter().take(count_max) {
+            let fits = queued.bytes <= space && used.len() + queued.directories.len() < BATCH_DIRECTORIES_MAX;
+            if !fits || !is_alike(&queued.payer) {
+                break;
+            }
+            space -= queued.bytes;
+            used.extend(&queued.directories);
+            changes.push(queued.change.clone());
+        }
+        let count = changes.len();
+        let through = self.answered + count as u64;
+        let mkdir = self.mkdir.take_if(|mkdir| {
+            let fits = count < BATCH_CHANGES_MAX && encoded_bytes_max(&mkdir.change) <= space;
+            fits && mkdir.after <= through && is_alike(&mkdir.parent)
+        });
+        if let Some(mkdir) = &mkdir {
+            space -= encoded_bytes_max(&mkdir.change);
+            used.insert(mkdir.parent);
+            changes.push(mkdir.change.clone());
+            self.mkdir_parent = Some(mkdir.parent);
+        }
+        let listed_max = BATCH_DIRECTORIES_MAX.min(1 + space / (2 * DIRECTORY_BYTES));
+        returned.truncate(listed_max);
+        // The leader would grant a directory again in the entry that returns it.
+        self.wanted.retain(|directory, _| !returned.contains(directory));
+        let fixed = used.iter().chain(self.held.keys()).copied().find(is_alike);
+        self.prefers_wanted = !changes.is_empty();
+        self.totals.batches += 1;
+        let batch = LocalBatch {
+            group,
+            slot: fixed.unwrap_or(first).slot(),
+            tenure: self.tenure,
+            used: used.into_iter().collect(),
+            changes,
+            returned,
+            wanted: self.wanted.keys().copied().filter(is_alike).take(listed_max).collect(),
+            is_forced: mode == WriteBehind::Forced,
+        };
+        Flight { batch, count, mkdir_reply: mkdir.map(|mkdir| mkdir.reply), has_fixed_slot: fixed.is_some() }
+    }
+
+    /// Applies the answer from log index `index`. Returns the inodes that are clean now.
+    pub(crate) fn on_answer(
+        &mut self,
+        flight: &Flight,
+        answer: &BatchAnswer,
+        index: u64,
+        now: Instant,
+    ) -> Vec<LastChange> {
+        let mut clean = Vec::new();
+        for queued in self.changes.drain(..flight.count.min(answer.applied as usize)) {
+            self.answered += 1;
+            self.bytes -= queued.bytes;
+            let last_changes = queued.inodes.iter().filter_map(|inode| self.dirty.last_change(*inode));
+            clean.extend(last_changes.filter(|last| last.number == self.answered));
+        }
+        let answered = self.answered;
+        for (_, waiting) in self.flushes.extract_if(.., |(number, _)| *number <= answered) {
+            let _ = waiting.send(());
+        }
+        if answer.tenure != self.tenure {
+            self.held.clear();
+            self.time = answer.time;
+            self.limits = answer.limits;
+        }
+        self.tenure = answer.tenure;
+        self.index = index;
+        self.leader_time = answer.time;
+        self.answered_at = now;
+        self.mkdir_parent = None;
+        self.take_grants(answer, now);
+        if answer.applied as usize == flight.batch.changes.len() {
+            for directory in &flight.batch.returned {
+                self.held.remove(directory);
+            }
+            self.end_requests(&flight.batch, now);
+        }
+        // A recall or a revocation may have overtaken this answer.
+        self.follow_status(now);
+        clean
+    }
+
+    /// The leader's amounts do not include the changes that are still queued.
+    fn take_grants(&mut self, answer: &BatchAnswer, now: Instant) {
+        let pay =
+            self.changes.iter().try_fold(answer.budget, |left, queued| left.checked_sub(queued.cost.budget));
+        self.budget = pay.unwrap_or_default();
+        for grant in &answer.grants {
+            let is_removed = self.dirty.last_change(grant.directory).is_some_and(|last| last.attr.is_none());
+            if is_removed {
+                continue;
+            }
+            let held =
+                self.held.entry(grant.directory).or_insert_with(|| Held { used_at: now, ..Held::default() });
+            held.ids.clone_from(&grant.ids);
+            held.ids_taken = 0;
+            held.credit = grant.credit;
+            self.changes
+                .iter()
+                .filter(|queued| queued.payer == grant.directory)
+                .for_each(|queued| held.pay(queued));
+        }
+    }
+
+    /// Wakes the changes that wait for the batch's wanted directories. Those that are not held count as declined.
+    pub(crate) fn end_requests(&mut self, batch: &LocalBatch, now: Instant) {
+        for directory in &batch.wanted {
+            self.wanted.remove(directory);
+            if !self.held.contains_key(directory) {
+                self.demand.back_off(*directory, now);
+            }
+        }
+        if let Some(volume) = batch.wanted.first().and_then(|directory| directory.volume()) {
+            let has_grant = self.held.keys().any(|directory| directory.volume() == Some(volume));
+            self.demand.on_volume_answer(volume, has_grant, now);
+        }
+    }
+
+    /// Has the tenure ended although changes still need it?
+    pub(crate) fn is_stranded(&self) -> bool {
+        self.tenure == 0 && !self.changes.is_empty()
+    }
+
+    /// Gives up the tenure. Flushes still wait, so that none succeeds before the loss is on record.
+    pub(crate) fn begin_loss(&mut self) -> Option<Loss> {
+        self.tenure = 0;
+        self.held.clear();
+        self.changes.front()?;
+        let mut names = Vec::new();
+        for queued in &self.changes {
+            if let LocalAction::Op { op, .. } = &queued.change.action {
+                names.extend(op.names().into_iter().flatten().map(|(parent, name)| (parent, name.clone())));
+            }
+        }
+        Some(Loss {
+            first: self.answered + 1,
+            last: self.last_number(),
+            names,
+            inodes: self.dirty_inodes(),
+            directories: self.changes.iter().flat_map(|queued| &queued.directories).copied().collect(),
+        })
+    }
+
+    /// Drops the queue and fails its flushes. The caller clears the cache under the same lock.
+    pub(crate) fn end_loss(&mut self) {
+        for inode in self.dirty_inodes() {
+            self.unregistered.remove(&inode);
+        }
+        self.totals.lost_changes += self.changes.len() as u64;
+        self.answered = self.last_number();
+        self.changes.clear();
+        self.bytes = 0;
+        self.dirty.forget(self.answered);
+        self.flushes.clear();
+        self.wanted.clear();
+        self.stale.clear();
+        self.mkdir = None;
+        self.mkdir_parent = None;
+    }
+}
