@@ -739,10 +739,11 @@ impl Filesystem for Adapter {
         });
     }
 
-    /// Directory changes are already durable when they are acknowledged. The root stands for the whole mount.
+    /// Commits the queued changes in the directory's group. The root stands for the whole mount.
     fn fsyncdir(&self, request: &Request, ino: INodeNo, _fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
         if ino != INodeNo::ROOT {
-            return reply.ok();
+            let _span = self.trace("fsync", ino);
+            return self.sync_directory(request, ino, reply);
         }
         let _span = self.trace("syncfs", ino);
         self.sync_root(request, reply);

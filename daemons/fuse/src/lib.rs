@@ -48,6 +48,7 @@ mod subtree;
 mod sync;
 mod tracing;
 mod watchdog;
+mod write_behind;
 mod xattrs;
 
 pub use cache_control::{cache_stats, cache_step};
@@ -63,6 +64,7 @@ use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::Shared;
 use mooseng_client::cache::{CacheListener, Invalidation};
+use mooseng_client::write_behind::{QueueObserver, WriteBehind};
 use mooseng_core::export::{Export, Squash};
 use mooseng_machine::{RealEnv, stderr};
 use mount_table::MountTable;
@@ -113,6 +115,8 @@ pub struct FuseConfig {
     pub options: KernelOptions,
     /// Whether to ask the kernel for sync(2) and syncfs(2). `None`: except in a container.
     pub syncfs: Option<bool>,
+    /// `None`: only if syncfs(2) reaches the mount, and not in `strong` volumes. `sync` and `dirsync` turn it off.
+    pub write_behind: Option<bool>,
     /// All reads and writes bypass the page cache.
     pub direct_io: bool,
 }
@@ -127,6 +131,7 @@ pub struct Mounted {
     /// The open /dev/fuse.
     connection: OwnedFd,
     notifier: Arc<Notifier>,
+    loss_logger: QueueObserver,
     /// Why this is no [`block_mount`].
     why_no_syncfs: Option<io::Error>,
     /// Resolves when the FUSE session ends.
@@ -163,6 +168,8 @@ impl Mounted {
         let paths = Arc::new(Paths::new(point.clone(), mount.directory()));
         let adapter =
             Adapter::new(env.clone(), mount.clone(), paths.clone(), Handle::current(), config.direct_io);
+        let loss_logger = write_behind::loss_logger(env.clone(), paths.clone());
+        mount.observe_queues(loss_logger.clone());
         env.name_files_with(move |inode| paths.find(inode));
         let kernel = adapter.kernel.clone();
         let checks_permissions = kernel_checks_permissions(mount.export());
@@ -187,6 +194,8 @@ impl Mounted {
         let clone = isolated_writer::clone_connection(&connection).map_err(failed)?;
         let notifier = Arc::new(Notifier::new(clone, kernel.reloads.clone()));
         kernel.connect(notifier.clone());
+        let choice = write_behind::Choice::new(config, why_no_syncfs.is_none());
+        choice.apply(env, &mount);
         let ended = watch(session.spawn().map_err(failed)?);
         let device = device_at(&point);
         if let Some(device) = &device {
@@ -200,9 +209,19 @@ impl Mounted {
                 point.clone(),
                 device.clone(),
             ));
-            remount::follow(env.clone(), mount.clone(), device.clone(), keeps_access_times);
+            remount::follow(env.clone(), mount.clone(), device.clone(), keeps_access_times, choice);
         }
-        Ok(Self { subtree: mount, kernel, point, device, connection, notifier, why_no_syncfs, ended })
+        Ok(Self {
+            subtree: mount,
+            kernel,
+            point,
+            device,
+            connection,
+            notifier,
+            loss_logger,
+            why_no_syncfs,
+            ended,
+        })
     }
 
     /// Checks that a directory in another region can take the place of the mounted one.
@@ -221,8 +240,15 @@ impl Mounted {
         if let Some(cache) = other.cache() {
             cache.set_listener(self.kernel.clone());
         }
+        other.observe_queues(self.loss_logger.clone());
+        other.set_write_behind(self.subtree.write_behind());
         self.subtree.fall_back(other);
         self.kernel.invalidate(Invalidation::Everything).await;
+    }
+
+    /// May calls return before their changes are committed?
+    pub fn writes_behind(&self) -> bool {
+        self.subtree.write_behind() != WriteBehind::Off
     }
 
     /// Why sync(2) and syncfs(2) do not reach this mount. `None` if they do.

@@ -2,7 +2,7 @@
 
 use super::adapter::{Adapter, MountRef, reply_empty};
 use super::process::Process;
-use fuser::{Errno, ReplyEmpty, Request};
+use fuser::{Errno, INodeNo, ReplyEmpty, Request};
 use std::io;
 use std::path::Path;
 use std::sync::mpsc;
@@ -28,9 +28,15 @@ impl Adapter {
         let reports_earlier_loss = Process::of(request).is_sync_command();
         let work = move |mount: MountRef, _| async move {
             let synced = mount.sync().await;
+            let synced = mount.report_inode_loss(mount.directory()).and(synced);
             if reports_earlier_loss { mount.report_loss().and(synced) } else { synced }
         };
         self.serve(request, work, respond);
+    }
+
+    pub(super) fn sync_directory(&self, request: &Request, number: INodeNo, reply: ReplyEmpty) {
+        let work = move |mount: MountRef, _| async move { mount.sync_directory(mount.inode(number)?).await };
+        self.serve(request, work, |result| reply_empty(reply, result));
     }
 
     /// A database stops if the fsync of its directory fails, so the quota of another file must not cause that. The
