@@ -28,7 +28,7 @@ pub const CREDIT_MAX: Credit = Credit { bytes: 4 << 20, inodes: 2_048 };
 /// The most that a tenure's budget is refilled to.
 pub const BUDGET_MAX: Budget = Budget { metadata_bytes: 2 << 20, inline_bytes: 4 << 20 };
 /// What a change pays for its records, besides their values.
-const RECORD_BYTES: u64 = 512;
+pub const RECORD_BYTES: u64 = 512;
 
 /// One log entry of a mount's queue. The changes run first, then the returns, then the grants and refills.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -60,7 +60,7 @@ pub(super) async fn list(
 }
 
 impl MetaServer {
-    /// Adds the open files and locks in the other groups to a page of the root group's sessions.
+    /// Adds the open files, locks and delegations in the other groups to a page of the root group's sessions.
     pub(crate) async fn complete_sessions(&self, mut sessions: Vec<SessionStatus>) -> ListSessionsReply {
         let mut silent_groups = Vec::new();
         let (Some(first), Some(last)) = (sessions.first(), sessions.last()) else {
@@ -81,6 +81,7 @@ impl MetaServer {
                 total.open_files =
                     total.open_files.zip(share.open_files).map(|(one, other)| one.saturating_add(other));
                 total.locks = total.locks.saturating_add(share.locks);
+                total.delegations = total.delegations.saturating_add(share.delegations);
             }
         }
         ListSessionsReply { sessions, silent_groups }

@@ -64,7 +64,9 @@ impl FileStateMachine {
             probe!("too many changes in flight");
             return Admission::Overloaded(claimant);
         }
-        if self.group.leads() {
+        // Its budget has paid for a batch, and programs have seen its changes succeed.
+        let is_batch = matches!(kind, CommandKind::Mutate { op: Op::Batch(_), .. });
+        if self.group.leads() && !is_batch {
             if let Some(objection) = self.write_objection(kind, client, turn) {
                 return objection;
             }

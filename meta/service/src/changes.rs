@@ -200,6 +200,7 @@ impl FileStateMachine {
         {
             sessions.iter().for_each(|session| self.expired.remember(&self.group.state, *session));
         }
+        self.follow_delegations(&command.kind);
         let (before, extents_before) = (self.group.state.usage(), self.group.state.extents_count());
         let applied = apply_in_term(&mut self.group.state, (index, term), &command);
         self.free_discarded();

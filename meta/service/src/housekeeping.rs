@@ -60,7 +60,7 @@ impl FileStateMachine {
         if self.is_full() {
             return;
         }
-        let sessions = self.leasing.table.begin_disable(self.group.now(), self.ids_per_command());
+        let sessions = self.leasing.begin_disable(self.group.now(), self.ids_per_command());
         if !sessions.is_empty() {
             probe!("caching disabled for idle sessions");
             self.propose_own(CommandKind::SetCaching { sessions, caches: false });
@@ -73,6 +73,7 @@ impl FileStateMachine {
         let waiting = self.queued() + self.leasing.polls() + self.lock_waits.len();
         waiting + self.reads.queries() + self.reads.keep_alives + self.transactions.questions.count() > 0
             || !self.leasing.table.is_idle()
+            || self.delegates()
             || self.contacts.has_evictions()
             || self.handover.is_some()
             || self.barrier_until.is_some()

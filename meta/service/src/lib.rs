@@ -7,6 +7,7 @@ mod admission;
 mod changes;
 mod config;
 mod data;
+mod delegations;
 pub mod exports;
 mod groups;
 mod housekeeping;
@@ -82,6 +83,7 @@ pub struct FileStateMachine {
     awaited: AwaitedSessions,
     leasing: Leasing,
     lease_share: BudgetShare,
+    delegations: delegations::Delegations,
     lock_waits: LockWaits<Responder<ReadReply>>,
     back_pressure: BackPressure,
     starvation: Starvation,
@@ -128,6 +130,7 @@ impl FileStateMachine {
             awaited: AwaitedSessions::default(),
             leasing: Leasing::new(LeaseTable::new(config.leases, drift_ppm)),
             lease_share: BudgetShare::new(lease_budget),
+            delegations: delegations::Delegations::default(),
             lock_waits: LockWaits::new(Responder::is_canceled, config.lock_calls_max),
             back_pressure: BackPressure::new(config.back_pressure),
             starvation: Starvation::default(),
@@ -265,6 +268,7 @@ impl StateMachine for FileStateMachine {
         // First, so that a deferred `Prepare` gets ahead of the next change to its name.
         self.resume_transactions();
         self.resume_volumes();
+        self.resume_delegations();
         if self.resume_handover() {
             return true;
         }
@@ -320,6 +324,7 @@ impl StateMachine for FileStateMachine {
         }
         if self.group.leads() {
             self.tick_leases();
+            self.tick_delegations();
             self.tick_lock_waits();
             self.tick_volumes();
             self.report_awaited_sessions();
@@ -345,6 +350,7 @@ impl StateMachine for FileStateMachine {
             self.evict_unattached();
             self.expire_sessions();
             self.disable_idle_caching();
+            self.maintain_delegations();
             self.collect_orphans();
             self.learn_owners();
             self.maintain_volumes();
@@ -363,6 +369,7 @@ impl StateMachine for FileStateMachine {
     fn stepped_down(&mut self, denied: &Denied) {
         (self.handover, self.barrier_until) = (None, None);
         self.leasing.refuse(denied);
+        self.delegations.refuse(denied);
         self.share_lease_budget();
         self.deletion.refuse(denied);
         self.transactions.refuse(denied);

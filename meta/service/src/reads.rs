@@ -128,7 +128,8 @@ impl FileStateMachine {
     }
 
     fn answer_read(&mut self, read: PendingRead, result: ReadReply, now: Instant) {
-        let Some(mut read) = self.pass_volume(read, &result, now) else { return };
+        let Some(read) = self.pass_volume(read, &result, now) else { return };
+        let Some(mut read) = self.pass_delegations(read, &result) else { return };
         match self.query_under_intent(&mut read) {
             Some((caller, query)) => self.wait_for_outcome(read, caller, query),
             None => self.answer_valid_read(read, result, Leases::Allowed, now),
@@ -305,6 +306,7 @@ impl FileStateMachine {
                 // Another session may have been granted a delegation while these files were already open.
                 for inode in inodes {
                     self.leasing.table.recall_for_open(&self.opens, update.session, inode, now);
+                    self.recall_against_attach(update.session, inode);
                 }
             }
             _ => {}

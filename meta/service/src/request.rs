@@ -11,6 +11,7 @@ use crate::slots::redirect::planned_slot_moves;
 use crate::transaction::Message;
 use crate::volumes::VolumeCall;
 use mooseng_core::capability::PartRight;
+use mooseng_core::delegation::TenureStatus;
 use mooseng_core::id::{GroupId, InodeId, SessionId, SliceId, Slot, VolumeId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{Access, Caller, Outcome, Query, RequestFate};
@@ -264,7 +265,7 @@ pub enum ReadReply {
     },
     /// Wraps a reply if the session must attach: the leader of this term does not know its open files.
     Unattached(Box<ReadReply>, u64),
-    Recalls(Recalls),
+    Recalls(Recalls, TenureStatus),
     /// The request is for another owner of the slot.
     Redirect {
         slot: Slot,

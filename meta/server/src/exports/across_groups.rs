@@ -3,7 +3,9 @@
 //! A group gets its copy of an export when it registers a session of it.
 
 use crate::MetaServer;
+use futures::future::try_join_all;
 use mooseng_core::capability::PrincipalId;
+use mooseng_core::delegation::BATCH_DIRECTORIES_MAX;
 use mooseng_core::env::sleep;
 use mooseng_core::export::Export;
 use mooseng_core::id::{GroupId, InodeId};
@@ -79,10 +81,16 @@ impl MetaServer {
         requester.verdicts().until = Some(now + REACH_LIFETIME);
         for _ in 0..ATTEMPTS_MAX {
             let reply = send(request.clone()).await;
-            match requester.take_undecided() {
-                None => return reply,
-                Some(why) => Box::pin(self.decide(requester, why)).await?,
+            let undecided = requester.take_undecided();
+            if undecided.is_empty() {
+                return reply;
             }
+            // One after another, the first verdicts for a batch could expire before the last.
+            let mut climbs = Vec::new();
+            for why in undecided.into_iter().take(BATCH_DIRECTORIES_MAX) {
+                climbs.push(Box::pin(self.decide(requester, why)));
+            }
+            try_join_all(climbs).await?;
         }
         Err(changing())
     }

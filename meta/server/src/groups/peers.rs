@@ -6,9 +6,10 @@ use super::LedGroup;
 use crate::MetaServer;
 use crate::upgrade::group_survey;
 use mooseng_core::env::{Address, sleep};
-use mooseng_core::id::{GroupId, ServerId};
+use mooseng_core::id::{GroupId, InodeId, ServerId};
 use mooseng_core::slot_table::Ownership;
 use mooseng_meta_raft::quiescence::Presence;
+use mooseng_meta_state::quota::Restrictions;
 use mooseng_meta_state::{GROUPS_MAX, State};
 use mooseng_net::convert;
 use mooseng_net::proto::groups::{GroupReport, GroupReports, GroupsClient, ReplicaPresence, ServerHeartbeat};
@@ -19,6 +20,16 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 /// Max reports in one message, and max slot moves.
 const REPORTS_MAX: usize = 64;
 const MOVES_MAX: usize = 512;
+/// Max restrictions of each kind in one message.
+const RESTRICTIONS_MAX: usize = 256;
+
+fn put_restricted(directories: &BTreeSet<InodeId>) -> Vec<u64> {
+    directories.iter().take(RESTRICTIONS_MAX).map(|directory| directory.raw()).collect()
+}
+
+fn restricted(raw: Vec<u64>) -> BTreeSet<InodeId> {
+    raw.into_iter().take(RESTRICTIONS_MAX).filter_map(InodeId::from_raw).collect()
+}
 
 pub(super) async fn send_heartbeats(server: Arc<MetaServer>) {
     let config = &server.config.driver.group;
@@ -73,10 +84,12 @@ impl MetaServer {
 
     /// `root` is the state of this server's replica of the root group.
     pub(super) fn send_reports(&self, led: &[LedGroup], root: Option<State>) {
+        let restrictions = self.restrictions_of(led.iter().map(|group| &group.state).chain(&root));
         let news = root.map(|root| self.known_groups.slots().news_for(&root, MOVES_MAX));
         let mut moves = Vec::from_iter(news.into_iter().flatten().map(|(slot, line)| put_line(slot, line)));
-        // Moves are sent even if no group is due.
-        let alone = (led.is_empty() && !moves.is_empty()).then_some(led);
+        // Moves and restrictions are sent even if no group is due.
+        let has_news = !moves.is_empty() || restrictions != Restrictions::default();
+        let alone = (led.is_empty() && has_news).then_some(led);
         for batch in led.chunks(REPORTS_MAX).chain(alone) {
             let groups = batch.iter().map(|LedGroup { view, state, .. }| GroupReport {
                 survey: Some(group_survey(state.group(), self.identity.server, view)),
@@ -89,6 +102,8 @@ impl MetaServer {
                 generation: self.known_groups.generation(),
                 groups: groups.collect(),
                 moves: std::mem::take(&mut moves),
+                scarce_quotas: put_restricted(&restrictions.scarce),
+                moving_directories: put_restricted(&restrictions.moving),
             };
             self.peer_clients().iter().for_each(|client| _ = client.send_reports(&reports));
             self.on_reports(reports);
@@ -103,6 +118,11 @@ impl MetaServer {
             convert::slot("slot", line.slot).ok().zip(is_valid.then_some(owner))
         });
         self.known_groups.slots().learn(lines);
+        let restrictions = Restrictions {
+            scarce: restricted(reports.scarce_quotas),
+            moving: restricted(reports.moving_directories),
+        };
+        self.known_groups.restrictions().add(restrictions, self.env.clock().now());
     }
 
     /// The running server that claims to lead a group other than the root.

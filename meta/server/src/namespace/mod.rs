@@ -457,7 +457,7 @@ impl Metadata for MetadataService {
         let requester = requester(&call, request.proofs.as_ref())?;
         let group = self.server.with_session(self.server.named_group(request.group)?, session).await?;
         match self.read(&call, group, session, ReadRequest::Recalls(poll), requester).await? {
-            (ReadReply::Recalls(recalls), attach_term) => {
+            (ReadReply::Recalls(recalls, status), attach_term) => {
                 let inodes = recalls.inodes.iter().map(|inode| inode.raw()).collect();
                 let (epoch, number, lease_ms) = (recalls.epoch, recalls.number, milliseconds(recalls.lease));
                 let claims_granted = recalls.claims_granted;
@@ -470,6 +470,7 @@ impl Metadata for MetadataService {
                     attach_term,
                     claims_granted,
                     gaining_groups,
+                    tenure: Some((&status).into()),
                 })
             }
             _ => Err(self.server.refuse_session(session).await),

@@ -96,6 +96,19 @@ impl MetaServer {
         }
     }
 
+    /// The restrictions of these groups. Unlike an allowance, credit does not age, so all leaders must learn of them.
+    pub(crate) fn restrictions_of<'a>(&self, states: impl Iterator<Item = &'a State>) -> Restrictions {
+        let now = self.env.clock().now();
+        let mut all = Restrictions::default();
+        for state in states {
+            let Restrictions { scarce, moving } =
+                self.tables(state.group()).claims().restrictions(state, now);
+            all.scarce.extend(scarce);
+            all.moving.extend(moving);
+        }
+        all
+    }
+
     /// Lets a group learn of all quotas over one of its inodes.
     pub(crate) async fn learn_limits(self: &Arc<Self>, group: GroupId, inode: InodeId) -> Result<(), Status> {
         let mut wait = Wait::default();

@@ -248,7 +248,9 @@ impl Sender<'_> {
             match self.handle.hand_over(self.id, HandoverStep::Recall).await? {
                 Some(view) => return Ok(view),
                 None if env.clock().now() >= latest => {
-                    return Err(unavailable("a client does not return its leases; see `mooseng session ls`"));
+                    return Err(unavailable(
+                        "a client does not return its leases or directories; see `mooseng session ls`",
+                    ));
                 }
                 None => {}
             }

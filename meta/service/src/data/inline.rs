@@ -48,20 +48,26 @@ impl FileStateMachine {
         if wanted == 0 || !client.uncertain {
             return;
         }
-        let held = self.group.state.inline_memory() + self.inline_in_flight();
+        let held = self.inline_taken() + self.inline_in_flight();
         if !fits_uncertain_commit(held + wanted, self.config.inline_bytes_max) {
             drop_bytes(op);
         }
     }
 
     fn has_inline_budget(&self, wanted: u64) -> bool {
-        let (held, limit) = (self.group.state.inline_memory(), self.config.inline_bytes_max);
-        // Fast path: the budget suffices even if every change in flight has the maximum size.
-        if held + wanted + self.unapplied_max() * COMMIT_MEMORY_MAX <= limit {
+        let held = self.inline_taken();
+        let limit = self.config.inline_bytes_max;
+        // Fast path: the budget suffices even if every change in flight has the maximum size. A batch may be larger.
+        if !self.delegates() && held + wanted + self.unapplied_max() * COMMIT_MEMORY_MAX <= limit {
             return true;
         }
         // The size of an earlier leader's unapplied proposals is unknown.
         self.group.is_ready_leader() && held + wanted + self.inline_in_flight() <= limit
+    }
+
+    /// The inline data in the state, and those that mounts may still add without asking.
+    pub(crate) fn inline_taken(&self) -> u64 {
+        self.group.state.inline_memory() + self.group.state.budgets().inline_bytes
     }
 
     pub(crate) fn inline_in_flight(&self) -> u64 {

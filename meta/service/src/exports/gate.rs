@@ -10,14 +10,16 @@ use super::requester::Admitted;
 use super::{Requester, operations};
 use crate::request::ReadRequest;
 use mooseng_core::capability::{PartRight, Tagged};
-use mooseng_core::export::{Export, ExportRule, Squash};
+use mooseng_core::delegation::{LocalAction, LocalBatch};
+use mooseng_core::export::Export;
 use mooseng_core::id::{IdKind, InodeId, SessionId, Slot};
-use mooseng_core::namespace::{Access, Caller, FileKind, Op, Outcome, Query, Refusal, SET_GID, SET_UID};
+use mooseng_core::namespace::{Access, Caller, Op, Outcome, Query, Refusal};
 use mooseng_core::plant;
 use mooseng_meta_state::exports::reach::{Climb, ClimbEnd, STEPS_MAX, may_use};
 use mooseng_meta_state::query::{EXTENTS_MAX, space};
 use mooseng_meta_state::{SliceState, State};
 use std::cell::Cell;
+use std::collections::BTreeSet;
 
 /// Max sessions of one principal, so that it cannot lock out the others.
 const SESSIONS_MAX: usize = 256;
@@ -56,47 +58,20 @@ impl<'a> Gate<'a> {
             return gateway_change(op);
         }
         let Some(Export { rule, .. }) = self.export else { return self.compaction(op) };
-        if !rule.writable && !is_allowed_read_only(op) {
-            return Err(Refusal::ReadOnly);
-        }
-        rule.permit(operations::of_change(op))?;
-        *caller = rule.squash_caller(caller);
+        rule.admit(caller, op)?;
         // `map` cannot omit a field, because it changes the type of each.
         let mut reached = Vec::new();
         op.clone().map(|inode| reached.push(self.reach(inode)));
         // `Stale` sorts before `AccessDenied`, so an inode outside the export always decides.
         reached.into_iter().filter_map(Result::err).min().map_or(Ok(()), Err)?;
-        self.operation(rule, op)
+        rule.restrict(op)?;
+        self.operation(op)
     }
 
-    /// The rules of each operation, beyond the reach of its inodes. `apply` checks that slices are the session's.
-    fn operation(&self, rule: &ExportRule, op: &mut Op) -> Result<(), Refusal> {
-        let squashes = rule.squash != Squash::None;
-        let plain = |mode: u16| {
-            if squashes { mode & !(SET_UID | SET_GID) } else { mode }
-        };
+    /// The rules of each operation that depend on the state. `apply` checks that slices are the session's.
+    fn operation(&self, op: &mut Op) -> Result<(), Refusal> {
         match op {
-            // The character device 0 is a whiteout, which any user may create.
-            Op::Mknod { kind: FileKind::CharDevice, rdev: 1.., .. }
-            | Op::Mknod { kind: FileKind::BlockDevice, .. }
-                if squashes =>
-            {
-                return Err(Refusal::NotPermitted);
-            }
-            Op::Create { mode, uid, gid, .. }
-            | Op::CreateUnnamed { mode, uid, gid, .. }
-            | Op::Mknod { mode, uid, gid, .. } => {
-                (*mode, *uid, *gid) = (plain(*mode), rule.squash_uid(*uid), rule.squash_gid(*gid));
-            }
-            Op::Mkdir { uid, gid, .. } | Op::Symlink { uid, gid, .. } => {
-                (*uid, *gid) = (rule.squash_uid(*uid), rule.squash_gid(*gid));
-            }
             Op::SetAttr { inode, change } => {
-                change.uid = change.uid.map(|uid| rule.squash_uid(uid));
-                change.gid = change.gid.map(|gid| rule.squash_gid(gid));
-                if inode.kind() == IdKind::File {
-                    change.mode = change.mode.map(plain);
-                }
                 if change.by_handle {
                     self.may_use(*inode, Access::WRITE)?;
                 }
@@ -115,10 +90,16 @@ impl<'a> Gate<'a> {
                 times.retain(|time| plant!("access-times-unchecked", may_read(time.inode), true));
                 times.first().ok_or(Refusal::Stale)?;
             }
-            // They replace data without a trace in the file's attributes.
-            Op::Compact { .. } | Op::StoreInline { .. } => return Err(Refusal::NotPermitted),
-            Op::SetQuota { .. } => return Err(Refusal::NotPermitted),
-            Op::Unlink { .. }
+            Op::Batch(batch) => self.batch(batch)?,
+            Op::Compact { .. } | Op::StoreInline { .. } | Op::SetQuota { .. } => {
+                return Err(Refusal::NotPermitted);
+            }
+            Op::Create { .. }
+            | Op::CreateUnnamed { .. }
+            | Op::Mknod { .. }
+            | Op::Mkdir { .. }
+            | Op::Symlink { .. }
+            | Op::Unlink { .. }
             | Op::Rmdir { .. }
             | Op::Rename { .. }
             | Op::Link { .. }
@@ -130,6 +111,61 @@ impl<'a> Gate<'a> {
             | Op::SetFlags { .. } => {}
         }
         Ok(())
+    }
+
+    /// Checks the reach of a batch. `apply` confines each change, and checks that the directories in `used` cover it.
+    fn batch(&self, batch: &mut LocalBatch) -> Result<(), Refusal> {
+        if self.export.is_some_and(Export::shows_everything) {
+            return Ok(());
+        }
+        self.batch_files(batch)?;
+        let mut reached = BTreeSet::new();
+        // It tries them all, so that the server can ask the other groups at once.
+        let missed =
+            batch.used.iter().filter(|directory| !self.reaches_next(**directory, &mut reached)).count();
+        if missed > 0 {
+            return Err(Refusal::Stale);
+        }
+        batch.wanted.retain(|directory| self.reaches_next(*directory, &mut reached));
+        // A queue must not wait for another group only to obtain a further directory.
+        if batch.tenure != 0 {
+            self.requester.take_undecided();
+        }
+        Ok(())
+    }
+
+    /// A file needs its tag unless an earlier change creates it. If that change lies, `apply` stops there.
+    fn batch_files(&self, batch: &LocalBatch) -> Result<(), Refusal> {
+        let mut known = BTreeSet::new();
+        for change in &batch.changes {
+            let (named, created) = match &change.action {
+                LocalAction::Op { op, created } => (op.inodes(), *created),
+                LocalAction::Append(append) => ([Some(append.inode), None], None),
+            };
+            for inode in named.into_iter().flatten() {
+                if inode.kind() == IdKind::File && known.insert(inode) {
+                    self.has_tag(Tagged::File(inode))?;
+                }
+            }
+            known.extend(created);
+        }
+        Ok(())
+    }
+
+    /// Checks one of many directories. `reached` collects their ancestors, so that each costs only one step.
+    fn reaches_next(&self, directory: InodeId, reached: &mut BTreeSet<InodeId>) -> bool {
+        if directory.kind() != IdKind::Directory || self.reach_below(directory, reached).is_err() {
+            return false;
+        }
+        let mut next = Some(self.state.alias_of(directory).unwrap_or(directory));
+        while let Some(at) = next
+            && Some(at) != self.root()
+            && self.state.owns(at)
+            && reached.insert(at)
+        {
+            next = self.state.recorded_parent(at);
+        }
+        true
     }
 
     /// A worker may only replace the slices of its jobs.
@@ -248,6 +284,10 @@ impl<'a> Gate<'a> {
 
     /// May a mount name this inode? A worker reaches none.
     fn reach(&self, inode: InodeId) -> Result<(), Refusal> {
+        self.reach_below(inode, &BTreeSet::new())
+    }
+
+    fn reach_below(&self, inode: InodeId, reached: &BTreeSet<InodeId>) -> Result<(), Refusal> {
         let export = self.export.ok_or(Refusal::Stale)?;
         if export.shows_everything() {
             return Ok(());
@@ -255,7 +295,7 @@ impl<'a> Gate<'a> {
         if inode.kind() == IdKind::File {
             return self.has_tag(Tagged::File(inode));
         }
-        let Climb { end, is_closed } = Climb::above(self.state, export, inode, &self.steps_left);
+        let Climb { end, is_closed } = Climb::up_to(self.state, export, inode, reached, &self.steps_left);
         match end {
             ClimbEnd::ExportRoot => {}
             ClimbEnd::ClusterRoot => return Err(Refusal::Stale),
@@ -314,24 +354,17 @@ fn in_volume(slot: Slot) -> Result<(), Refusal> {
     if plant!("gateway-leaves-volumes", slot.volume().is_some(), true) { Ok(()) } else { Err(Refusal::Stale) }
 }
 
-fn is_allowed_read_only(op: &Op) -> bool {
-    match op {
-        Op::Lock { lock, .. } => !lock.held.exclusive,
-        Op::Unlock { .. } => true,
-        _ => false,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use mooseng_core::capability::Key;
+    use mooseng_core::export::ExportRule;
     use mooseng_core::id::{ServerId, Slot};
     use mooseng_core::identity::Principal;
-    use mooseng_core::namespace::QuotaLimits;
+    use mooseng_core::namespace::{AttrChange, QuotaLimits};
     use mooseng_meta_state::command::{CommandKind, Reply};
     use mooseng_meta_state::exports::ExportCommand;
-    use mooseng_meta_state::fixtures::apply_next;
+    use mooseng_meta_state::fixtures::{apply_next, batches, name};
     use mooseng_meta_state::{ServerMode, StateConfig};
 
     /// Grants a squashed export of `/`, and returns its mount, which has no tags.
@@ -381,6 +414,36 @@ mod tests {
             Gate::new(&state, &mount).unwrap().change(&mut caller, &mut op),
             Err(Refusal::NotPermitted)
         );
+    }
+
+    #[test]
+    fn a_batch_names_only_directories_in_reach_and_files_that_it_has_created() {
+        let mut state = State::new(StateConfig::default());
+        apply_next(
+            &mut state,
+            CommandKind::Export(ExportCommand::RotateKeys { epoch: 1, key: Key([1; 32]) }),
+        );
+        let mount = grant_root(&mut state, "anna");
+        let gate = Gate::new(&state, &mount).unwrap();
+        let [file, outside] =
+            [IdKind::File, IdKind::Directory].map(|kind| InodeId::new(0, kind, Slot::default(), 7).unwrap());
+        let create = Op::Create {
+            parent: InodeId::ROOT,
+            name: name("a"),
+            mode: 0o644,
+            umasked: Default::default(),
+            uid: 0,
+            gid: 0,
+        };
+        let touch = Op::SetAttr { inode: file, change: AttrChange::default() };
+        let changes = vec![batches::local(create, Some(file)), batches::local(touch, None)];
+        let mut batch = batches::batch(&state, SessionId(1), changes);
+        batch.wanted = vec![outside, InodeId::ROOT];
+        assert_eq!(gate.batch(&mut batch), Ok(()));
+        assert_eq!(batch.wanted, [InodeId::ROOT]);
+        assert_eq!(gate.batch(&mut LocalBatch { used: vec![outside], ..batch.clone() }), Err(Refusal::Stale));
+        batch.changes.reverse();
+        assert_eq!(gate.batch(&mut batch), Err(Refusal::Stale));
     }
 
     #[test]

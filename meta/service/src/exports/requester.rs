@@ -44,8 +44,8 @@ pub(super) struct Admitted {
     pub(super) keys: Option<AccessKeys>,
     /// The request lists a directory that the export may read, but not search.
     pub(super) lists_names_only: bool,
-    /// The gate could not decide, so the reply is void.
-    pub(super) undecided: Option<Undecided>,
+    /// The gate could not decide these, so the reply is void.
+    pub(super) undecided: Vec<Undecided>,
 }
 
 impl Requester {
@@ -88,16 +88,19 @@ impl Requester {
                 return *verdict;
             }
         }
-        self.admitted().undecided = Some(why);
+        let mut admitted = self.admitted();
+        if !admitted.undecided.contains(&why) {
+            admitted.undecided.push(why);
+        }
         Err(Refusal::Stale)
     }
 
     pub(crate) fn is_undecided(&self) -> bool {
-        self.admitted().undecided.is_some()
+        !self.admitted().undecided.is_empty()
     }
 
-    pub fn take_undecided(&self) -> Option<Undecided> {
-        self.admitted().undecided.take()
+    pub fn take_undecided(&self) -> Vec<Undecided> {
+        std::mem::take(&mut self.admitted().undecided)
     }
 
     pub fn export(&self) -> Option<Export> {
@@ -118,6 +121,10 @@ impl Requester {
             Ok(Answer::Entries { .. }) if self.admitted().lists_names_only => (Vec::new(), &[][..]),
             Ok(Answer::Entries { entries, .. }) => {
                 (entries.iter().map(|entry| entry.inode).collect(), &[][..])
+            }
+            // The ids must come from the answer. A retry may name any others.
+            Ok(Answer::Batch(answer)) => {
+                (answer.created.iter().flat_map(|range| range.ids()).collect(), &[][..])
             }
             Ok(Answer::Map { slices, .. }) => (Vec::new(), &slices[..]),
             _ => (Vec::new(), &[][..]),

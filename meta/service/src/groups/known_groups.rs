@@ -2,6 +2,7 @@
 
 use super::known_memory::KnownMemory;
 use super::known_reports::KnownReports;
+use super::known_restrictions::KnownRestrictions;
 use crate::slots::known_slots::KnownSlots;
 use futures::channel::oneshot;
 use futures::task::AtomicWaker;
@@ -28,6 +29,7 @@ pub struct KnownGroups {
     memory: Mutex<KnownMemory>,
     slots: Mutex<KnownSlots>,
     reports: Mutex<KnownReports>,
+    restrictions: Mutex<KnownRestrictions>,
     /// Of each replica on this server.
     generations: Mutex<BTreeMap<GroupId, u64>>,
     /// The changes that need an allowance, until a call or a task claims it.
@@ -167,6 +169,10 @@ impl KnownGroups {
 
     pub fn reports(&self) -> MutexGuard<'_, KnownReports> {
         self.reports.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn restrictions(&self) -> MutexGuard<'_, KnownRestrictions> {
+        self.restrictions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records that the groups up to `last` exist.

@@ -3,3 +3,4 @@
 pub(crate) mod known_groups;
 mod known_memory;
 mod known_reports;
+mod known_restrictions;

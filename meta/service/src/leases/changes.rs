@@ -96,6 +96,20 @@ impl LeaseTable {
         self.changes.track(keys(op))
     }
 
+    pub(crate) fn is_tracked(&self, number: u64) -> bool {
+        self.changes.in_flight.contains_key(&number)
+    }
+
+    /// May a change in flight alter the inode?
+    pub(crate) fn is_touched(&self, inode: InodeId) -> bool {
+        self.changes.is_touched(inode)
+    }
+
+    /// How many changes the session has reported as abandoned.
+    pub(crate) fn given_up(&self, session: SessionId) -> u64 {
+        self.sessions.get(&session).map_or(0, |entry| entry.given_up)
+    }
+
     /// Adds inodes to those that a change's operation touches.
     pub(crate) fn track_replayed(&mut self, number: u64, inodes: impl Iterator<Item = InodeId>) {
         self.changes.in_flight.entry(number).and_modify(|change| change.replayed.extend(inodes));

@@ -53,6 +53,8 @@ pub struct ChangeInfo {
     pub(crate) extents: u64,
     /// Bytes that the change takes from the inline budget.
     pub(crate) inline: u64,
+    /// Bytes of metadata that a batch lets its session add.
+    pub(crate) metadata: u64,
     /// The session and sequence number of a client's change.
     pub(crate) request: Option<(SessionId, u64)>,
     /// The file to which the change may add cuts.
@@ -142,6 +144,15 @@ impl Leasing {
         }
     }
 
+    /// Like [`LeaseTable::begin_disable`]. A reply to a waiting poll would renew leases that the log then denies.
+    pub(crate) fn begin_disable(&mut self, now: Instant, count_max: usize) -> Vec<SessionId> {
+        let sessions = self.table.begin_disable(now, count_max);
+        for poll in sessions.iter().filter_map(|session| self.waiting.remove(session)) {
+            let _ = poll.reply.send(Err(caching_not_enabled()));
+        }
+        sessions
+    }
+
     fn take_polls(&mut self, session: SessionId) -> impl Iterator<Item = PendingPoll> {
         let deferred = self.deferred.remove(&session).map(|entry| entry.waiting);
         self.waiting.remove(&session).into_iter().chain(deferred)
@@ -205,6 +216,11 @@ impl FileStateMachine {
 
     /// Queues the proposal for the log, or parks it if it has to wait.
     fn propose_or_park(&mut self, mut proposal: Proposal) {
+        if let CommandKind::Volume(step) = &proposal.kind
+            && let Some(awaited) = self.recall_against_step(step)
+        {
+            return self.hold_rival(proposal, awaited);
+        }
         if let CommandKind::Volume(step) = &mut proposal.kind
             && !self.recall_for_step(step, &mut proposal.change)
         {
@@ -245,6 +261,9 @@ impl FileStateMachine {
                 ChangeInfo::new(&proposal.kind, proposal.change.open, proposal.change.slot_moves);
             return self.proposals.push(proposal);
         }
+        if let Some(awaited) = self.recall_against_change(&proposal.kind, proposal.client.given_up) {
+            return self.hold_rival(proposal, awaited);
+        }
         if proposal.change.number == 0 {
             let epoch = proposal.client.epoch;
             let number = self.leasing.table.track(op);
@@ -253,6 +272,17 @@ impl FileStateMachine {
             }
             proposal.change = ChangeInfo { number, session, epoch, ..proposal.change };
         }
+        if matches!(op, Op::Batch(_)) {
+            return self.propose_batch(proposal);
+        }
+        self.propose_after_recalls(proposal);
+    }
+
+    /// Continues with a client's change that the lease table tracks.
+    fn propose_after_recalls(&mut self, mut proposal: Proposal) {
+        let CommandKind::Mutate { session, sequence, ref op, ref plan, .. } = proposal.kind else {
+            return self.proposals.push(proposal);
+        };
         let now = self.group.now();
         let ClientState { given_up, ref inodes, .. } = proposal.client;
         let request = ClientChange { session, op, given_up, dropped: inodes };
@@ -317,6 +347,9 @@ impl FileStateMachine {
         let replied = if let Answer::Attr(attr) = answer { Some(attr.inode) } else { None };
         let created = replied.filter(|replied| !touched.contains(replied));
         let mut inodes: Vec<InodeId> = touched.into_iter().chain(created).collect();
+        if matches!(answer, Answer::Batch(_)) {
+            inodes.extend(self.changed_by_batch(index));
+        }
         inodes.retain(|inode| self.group.state.attr(*inode).is_some());
         let mut granted = self.grant_leases(change.session, inodes, index);
         let others = granted.inodes.iter().filter(|inode| replied != Some(**inode));
@@ -369,6 +402,7 @@ impl FileStateMachine {
         plant!("collecting-orphan-leased", inodes.retain(|inode| !self.opens.is_collecting(*inode)), ());
         inodes.retain(|inode| !Handover::covers(self.handover.as_ref(), *inode));
         self.limit_volume_leases(&mut inodes);
+        self.limit_delegated_leases(session, &mut inodes);
         let state = &self.group.state;
         // The resolution of an intent recalls nothing either.
         if plant!("lease-granted-under-intent", true, false) {
@@ -379,7 +413,8 @@ impl FileStateMachine {
     }
 
     /// Handles a session's poll, which acknowledges earlier recalls and waits for new ones.
-    pub(crate) fn on_poll(&mut self, session: SessionId, poll: Poll, reply: Responder<ReadReply>) {
+    pub(crate) fn on_poll(&mut self, session: SessionId, mut poll: Poll, reply: Responder<ReadReply>) {
+        self.limit_delegated_claims(session, &mut poll);
         self.reads.unpark();
         let now = self.group.now();
         let until = now + self.leasing.table.config().hold();
@@ -388,6 +423,10 @@ impl FileStateMachine {
             true => self.leasing.table.poll(session, &poll, now),
             false => PollAction::Defer,
         };
+        // A deferred poll would enable caching again, perhaps just before the revocation.
+        if self.delegations.is_overdue(session) {
+            return self.refuse_renewal(session, reply);
+        }
         if polled == PollAction::Defer {
             let entry = DeferredPoll { waiting: PendingPoll { reply, until }, poll, proposed: false };
             return self.defer_poll(session, entry);
@@ -403,15 +442,15 @@ impl FileStateMachine {
         {
             self.propose_own(CommandKind::SetCaching { sessions: vec![session], caches: true });
         }
+        let has_news = polled == PollAction::Answer || self.delegations.has_unsent_recalls(session);
         if let Some(older) = self.leasing.waiting.remove(&session) {
             probe!("a poll replaces an earlier one");
             let nothing =
                 Recalls { number: 0, inodes: Vec::new(), ..self.leasing.table.answer(session, now) };
-            let _ =
-                older.reply.send(Ok(with_attach_request(&self.opens, session, ReadReply::Recalls(nothing))));
+            self.send_poll_reply(session, older, nothing, now);
         }
         self.leasing.waiting.insert(session, PendingPoll { reply, until });
-        if polled == PollAction::Answer {
+        if has_news {
             self.reply_to_poll(session);
         }
     }
@@ -495,11 +534,12 @@ impl FileStateMachine {
         self.leasing.table.turns.expire(now);
         self.share_lease_budget();
         self.leasing.table.reclaim(|session, inode| self.opens.writes(session, inode), now);
-        let Leasing { table, parked, waiting, deferred, .. } = &mut self.leasing;
-        for (session, poll) in waiting.extract_if(.., |_, poll| poll.until <= now) {
-            let recalls = ReadReply::Recalls(table.answer(session, now));
-            let _ = poll.reply.send(Ok(with_attach_request(&self.opens, session, recalls)));
+        let late = Vec::from_iter(self.leasing.waiting.extract_if(.., |_, poll| poll.until <= now));
+        for (session, poll) in late {
+            let recalls = self.leasing.table.answer(session, now);
+            self.send_poll_reply(session, poll, recalls, now);
         }
+        let Leasing { table, parked, deferred, .. } = &mut self.leasing;
         for (_, entry) in deferred.extract_if(.., |_, entry| entry.waiting.until <= now) {
             let _ = entry.waiting.reply.send(Err(caching_not_enabled()));
         }
@@ -537,7 +577,12 @@ impl FileStateMachine {
         let Some(poll) = self.leasing.waiting.remove(&session) else { return };
         let now = self.group.now();
         let recalls = self.leasing.table.answer(session, now);
-        let _ = poll.reply.send(Ok(with_attach_request(&self.opens, session, ReadReply::Recalls(recalls))));
+        self.send_poll_reply(session, poll, recalls, now);
+    }
+
+    fn send_poll_reply(&mut self, session: SessionId, poll: PendingPoll, recalls: Recalls, now: Instant) {
+        let reply = ReadReply::Recalls(recalls, self.report_tenure(session, now));
+        let _ = poll.reply.send(Ok(with_attach_request(&self.opens, session, reply)));
     }
 
     /// Drops the leases of an ended session and fails its polls.
@@ -552,4 +597,49 @@ impl FileStateMachine {
 
 fn caching_not_enabled() -> Denied {
     Denied::Unavailable("caching is not enabled for the session yet".into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::channel::oneshot;
+    use std::time::Duration;
+
+    const HOLDER: SessionId = SessionId(1);
+    const OTHER: SessionId = SessionId(2);
+
+    /// Both sessions have a lease on the root.
+    fn two_readers() -> Leasing {
+        let mut table = LeaseTable::new(crate::leases::LeasesConfig::default(), 0);
+        for session in [HOLDER, OTHER] {
+            table.enable_caching(session, true, 0, Instant::ZERO);
+            for _ in 0..2 {
+                let poll = Poll { epoch: table.epoch(session), ..Poll::default() };
+                table.poll(session, &poll, Instant::ZERO);
+            }
+            assert_eq!(table.grant(session, [InodeId::ROOT], 1, Instant::ZERO).inodes, [InodeId::ROOT]);
+        }
+        Leasing::new(table)
+    }
+
+    #[test]
+    fn no_poll_is_left_to_renew_a_session_that_is_being_disabled() {
+        let mut leasing = two_readers();
+        let until = Instant::ZERO + Duration::from_secs(60);
+        let (reply, mut replied) = oneshot::channel();
+        leasing.waiting.insert(HOLDER, PendingPoll { reply, until });
+        assert_eq!(leasing.begin_disable(until, 1), [HOLDER]);
+        assert!(matches!(replied.try_recv(), Ok(Some(Err(_)))));
+    }
+
+    #[test]
+    fn a_grant_recalls_only_the_leases_of_others_and_starts_no_cooldown() {
+        let mut table = two_readers().table;
+        let now = Instant::ZERO;
+        assert!(!table.recall_for_grant(HOLDER, &[InodeId::ROOT], now));
+        assert!(table.answer(HOLDER, now).inodes.is_empty() && !table.is_contended(InodeId::ROOT));
+        let Recalls { epoch, number, .. } = table.answer(OTHER, now);
+        table.poll(OTHER, &Poll { epoch, acknowledged: number, ..Poll::default() }, now);
+        assert!(table.recall_for_grant(HOLDER, &[InodeId::ROOT], now));
+    }
 }

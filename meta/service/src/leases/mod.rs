@@ -341,6 +341,11 @@ impl LeaseTable {
         Recalls { epoch: entry.epoch, claims_granted: entry.claims_granted, number, inodes, lease }
     }
 
+    /// Requests a reply to the session's poll.
+    pub(crate) fn notify(&mut self, session: SessionId) {
+        self.unnotified.insert(session);
+    }
+
     /// Takes the sessions that have unsent recalls.
     pub fn take_unnotified(&mut self) -> BTreeSet<SessionId> {
         std::mem::take(&mut self.unnotified)
@@ -454,8 +459,23 @@ impl LeaseTable {
         free
     }
 
+    /// Recalls other sessions' leases for a directory delegation. Returns true if none is left. It starts no cooldown,
+    /// because the new holder needs leases itself.
+    pub(crate) fn recall_for_grant(&mut self, session: SessionId, inodes: &[InodeId], now: Instant) -> bool {
+        let mut is_free = true;
+        for inode in inodes {
+            for holder in Vec::from_iter(self.holders.get(inode).filter(|holder| *holder != session)) {
+                if !self.expire_if_due(holder, now) {
+                    self.take_back(holder, *inode, now);
+                    is_free = false;
+                }
+            }
+        }
+        is_free
+    }
+
     /// May any session still hold leases of an earlier leader?
-    fn has_inherited_leases(&mut self, now: Instant) -> bool {
+    pub(crate) fn has_inherited_leases(&mut self, now: Instant) -> bool {
         if !self.inherited.is_empty() && now >= self.inherited_until {
             probe!("leases of an earlier leader have expired");
             self.inherited.clear();

@@ -89,6 +89,12 @@ impl<R> LockWaits<R> {
         self.waiters.len()
     }
 
+    /// Does another session wait for a lock on this inode?
+    pub(crate) fn has_other(&self, session: SessionId, inode: InodeId) -> bool {
+        let mut waiters = self.by_file.get(&inode).filter_map(|ticket| self.waiters.get(&ticket));
+        waiters.any(|waiter| waiter.wait.session != session)
+    }
+
     /// Starts or resumes a wait. Returns the replies that are due.
     pub fn wait(&mut self, wait: WaitRequest, reply: R, state: &State, now: Instant) -> Vec<(R, Outcome)> {
         let known = self.by_number.get(&(wait.session, wait.number)).copied();

@@ -207,6 +207,11 @@ impl Opens {
         self.sessions.get(&session).is_some_and(|entry| entry.open.contains_key(&inode))
     }
 
+    /// Does another session have this inode open?
+    pub(crate) fn has_other(&self, session: SessionId, inode: InodeId) -> bool {
+        self.holders.get(&inode).any(|other| other != session)
+    }
+
     /// Does another session have this file open for writing?
     pub fn has_other_writer(&self, session: SessionId, inode: InodeId) -> bool {
         self.holders.get(&inode).any(|other| other != session && self.writes(other, inode))

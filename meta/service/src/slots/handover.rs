@@ -24,7 +24,7 @@ const SESSIONS_MAX: usize = 32;
 pub enum HandoverStep {
     /// Changes nothing.
     View(Responder<HandoverView>),
-    /// Recalls the leases, and grants no more. The reply is `None` while a client still has one.
+    /// Recalls the directory delegations, then the leases, and grants no more. The reply is `None` while one is left.
     Recall(Responder<Option<HandoverView>>),
     /// The reply comes once the slots are frozen.
     Pause {
@@ -94,6 +94,14 @@ impl FileStateMachine {
         let (slots, now) = (departure.slots(), self.group.now());
         if let HandoverStep::View(reply) = step {
             return drop(reply.send(Ok(self.handover_view(&slots))));
+        }
+        // A handover would park the opens that precede a return.
+        if self.group.state.has_delegations() {
+            self.recall_all_directories();
+            return match step {
+                HandoverStep::Recall(reply) => drop(reply.send(Ok(None))),
+                step => step.refuse(too_slow()),
+            };
         }
         let phase = self.handover.take().map_or(Phase::Recalling, |handover| handover.phase);
         let is_free = plant!("leases-survive-slot-move", self.leasing.table.recall_slots(&slots, now), true);

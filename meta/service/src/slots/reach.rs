@@ -25,6 +25,7 @@ pub(super) fn may_reach(state: &State, kind: &CommandKind, slots: &SlotSet) -> b
         CommandKind::Noop
         | CommandKind::OpenSession { .. }
         | CommandKind::SetCaching { .. }
+        | CommandKind::Revoke { .. }
         | CommandKind::Groups(
             GroupCommand::RegisterSession { .. }
             | GroupCommand::Resolve(_)

@@ -88,6 +88,10 @@ impl FileStateMachine {
             return false;
         }
         match state.availability(volume) {
+            // A batch must fail here. It would hold up the rest of its queue until the region makes changes again.
+            Availability::Waits | Availability::Forwards if matches!(op, Op::Batch(_)) => {
+                state.has_queued_steps(volume)
+            }
             Availability::Waits => true,
             Availability::Writes => !self.may_make_changes(volume),
             Availability::Forwards => {

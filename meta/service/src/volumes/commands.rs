@@ -10,11 +10,11 @@ use mooseng_core::plant;
 use mooseng_meta_raft::handle::Denied;
 use mooseng_meta_state::command::CommandKind;
 use mooseng_meta_state::data::map_memory::used;
-use mooseng_meta_state::volumes::{Availability, VolumeStep, changed_inodes, named_inodes};
+use mooseng_meta_state::volumes::{Availability, VolumeStep, changed_inodes, ends_all_leases, named_inodes};
 use mooseng_meta_state::{INLINE_RECORD_BYTES, SlotSet};
 use mooseng_net::memory::MemoryLevel;
 use mooseng_net::rpc::Code;
-use mooseng_volume::{BATCH_BYTES_MAX, Control, MemberCommand, Phase, Stored, VolumeCommand};
+use mooseng_volume::{BATCH_BYTES_MAX, Stored, VolumeCommand};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A log entry must take a batch or a piece of an image from any other region, with the recalled inodes.
@@ -42,19 +42,6 @@ pub(crate) fn new_inline_memory(command: &VolumeCommand) -> u64 {
 /// Each extent is held, enters its file, and may split another one.
 pub(crate) fn new_extents_max(command: &VolumeCommand) -> u64 {
     new_data(command).iter().map(|stored| 3 * stored.extents.len() as u64).sum()
-}
-
-/// Does the command replace the whole tree, or end this region's writes as planned?
-fn ends_all_leases(command: &VolumeCommand) -> bool {
-    let VolumeCommand::Member(command) = command else {
-        return matches!(command, VolumeCommand::Load { number: 0, .. });
-    };
-    matches!(
-        command,
-        MemberCommand::SetPhase(Phase::Joining | Phase::Leaving | Phase::Dropped)
-            | MemberCommand::Resync { .. }
-            | MemberCommand::Control(Control::HandOver { .. })
-    )
 }
 
 impl FileStateMachine {
@@ -96,7 +83,7 @@ impl FileStateMachine {
         let copies = self.group.replica().members().voters().len() / 2 + 1;
         let is_durable =
             inline_slices(command).all(|info| copies > usize::from(info.class.losses_at_commit()));
-        let fits = state.inline_memory() + self.inline_in_flight() + inline <= self.config.inline_bytes_max;
+        let fits = self.inline_taken() + self.inline_in_flight() + inline <= self.config.inline_bytes_max;
         (!is_durable || !fits).then_some(STORE_FIRST)
     }
 

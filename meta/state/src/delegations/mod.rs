@@ -116,6 +116,10 @@ impl State {
         self.tenure_record(session).budget
     }
 
+    pub fn limits_of(&self, session: SessionId) -> BatchLimits {
+        self.tenure_record(session).limits
+    }
+
     /// The sum of the budgets of all tenures.
     pub fn budgets(&self) -> Budget {
         self.budget_sum.get(&()).copied().unwrap_or_default()

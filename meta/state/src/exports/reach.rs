@@ -63,6 +63,17 @@ fields!(struct Climb { end, is_closed });
 impl Climb {
     /// Climbs as far as this state allows. Only the ancestors of `start` must be searchable.
     pub fn above(state: &State, export: &Export, start: InodeId, steps_left: &Cell<u32>) -> Self {
+        Self::up_to(state, export, start, &BTreeSet::new(), steps_left)
+    }
+
+    /// Like [`Self::above`], but also succeeds at one of this group's directories that is known to be in reach.
+    pub fn up_to(
+        state: &State,
+        export: &Export,
+        start: InodeId,
+        reached: &BTreeSet<InodeId>,
+        steps_left: &Cell<u32>,
+    ) -> Self {
         // An export follows its root into a union of directories.
         let root = state.alias_of(export.root).unwrap_or(export.root);
         let mut at = state.alias_of(start).unwrap_or(start);
@@ -76,7 +87,7 @@ impl Climb {
             if let Some(why) = undecided(state, at).filter(|_| !is_own_root) {
                 break ClimbEnd::Undecided(why);
             }
-            if at == root {
+            if at == root || reached.contains(&at) {
                 break ClimbEnd::ExportRoot;
             }
             let (Some(steps), Some(parent)) = (steps_left.get().checked_sub(1), state.recorded_parent(at))

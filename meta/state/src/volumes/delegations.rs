@@ -21,6 +21,7 @@ pub fn ends_all_leases(command: &VolumeCommand) -> bool {
     matches!(
         command,
         MemberCommand::SetPhase(Phase::Joining | Phase::Leaving | Phase::Dropped)
+            | MemberCommand::Resync { .. }
             | MemberCommand::Control(Control::HandOver { .. })
     )
 }

@@ -7,7 +7,7 @@ use super::{Transactions, denial};
 use crate::request::{ChangeReply, ClientState};
 use crate::transaction::{Obstacle, RequestId, place};
 use crate::{ChangeInfo, FileStateMachine, Proposal};
-use mooseng_core::id::{GroupId, SLOTS, Slot};
+use mooseng_core::id::{GroupId, InodeId, SLOTS, Slot};
 use mooseng_core::namespace::Op;
 use mooseng_core::random::Rng;
 use mooseng_core::time::Stamp;
@@ -86,6 +86,25 @@ impl FileStateMachine {
                 &self.known_groups.slots().sizes(self.config.overfull_records_min),
                 owners,
             ),
+        }
+    }
+
+    /// May a batch create a directory in `parent`? Not if the policy would draw its group.
+    pub(crate) fn keeps_new_directory(&self, parent: InodeId) -> bool {
+        let state = &self.group.state;
+        let own = state.group();
+        let owners = (0..SLOTS).filter_map(Slot::new).map(|slot| state.slot_table().owner(slot));
+        let mut others = owners.filter(|owner| *owner != own);
+        match self.config.remote_directories_percent {
+            _ if parent.volume().is_some() => true,
+            Some(percent) => {
+                let draw = self.group.env.rng("placement", state.applied()).word();
+                draw % 100 >= u64::from(percent) || others.next().is_none()
+            }
+            None => {
+                let sizes = self.known_groups.slots().sizes(self.config.overfull_records_min);
+                place(state, parent, &sizes, others) == own
+            }
         }
     }
 

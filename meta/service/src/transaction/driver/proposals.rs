@@ -114,6 +114,9 @@ impl FileStateMachine {
         if self.is_leaving(&items) {
             return Err(Obstacle::Busy);
         }
+        if self.recall_against_prepare(prepare).is_some() {
+            return Err(Obstacle::Recalling);
+        }
         let changed = items.iter().filter(|item| item.may_change());
         let inodes = changed.map(|item| item.inode).filter(|inode| Some(*inode) != prepare.new_inode);
         // If the slot of a name's inode arrives before this entry, the intent locks that inode, too.
@@ -142,7 +145,11 @@ impl FileStateMachine {
                 .and_modify(|waiting| waiting.refusal = Some(Denied::Overloaded));
             return Err(Obstacle::NoSpace);
         }
-        let (change, client) = (waiting.change, &waiting.client);
+        let change = waiting.change;
+        let client = waiting.client.clone();
+        if self.recall_against_change(kind, client.given_up).is_some() {
+            return Err(Obstacle::Recalling);
+        }
         let request =
             ClientChange { session: *session, op, given_up: client.given_up, dropped: &client.inodes };
         let inodes = touched_by_plan(&self.group.state, op, plan.as_deref());

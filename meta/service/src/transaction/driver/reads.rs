@@ -55,6 +55,7 @@ impl FileStateMachine {
             )),
             Err(obstacle) => return drop(read.reply.send(Err(denial(obstacle)))),
         };
+        let Some(read) = self.pass_delegations(read, &result) else { return };
         self.answer_valid_read(read, result, Leases::Withheld, self.group.now());
     }
 }
