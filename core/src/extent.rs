@@ -116,12 +116,21 @@ pub struct CompactionJob {
     pub extents: Vec<FileExtent>,
     /// The source slices, without duplicates.
     pub slices: Vec<SliceInfo>,
+    /// For an inline job: the positions in `slices` at which a further new slice begins.
+    pub splits: Vec<u32>,
 }
 
 impl CompactionJob {
     /// Whether the job moves inline slices to chunk servers.
     pub fn stores_inline(&self) -> bool {
         self.extents.is_empty()
+    }
+
+    /// The inline slices for each new slice.
+    pub fn inline_runs(&self) -> Vec<&[SliceInfo]> {
+        let splits = self.splits.iter().map(|split| *split as usize);
+        let bounds = std::iter::once(0).chain(splits.clone()).zip(splits.chain([self.slices.len()]));
+        bounds.filter_map(|(start, end)| self.slices.get(start..end)).collect()
     }
 }
 

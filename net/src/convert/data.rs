@@ -56,6 +56,7 @@ pub fn put_job(mut job: CompactionJob) -> (cluster::CompactionJob, Bytes) {
         class: job.class.to_raw(),
         extents: job.extents.put(),
         slices: job.slices.put(),
+        splits: job.splits,
     };
     (job, bytes.freeze())
 }
@@ -74,6 +75,7 @@ pub fn job(job: cluster::CompactionJob, mut bytes: Bytes) -> Result<CompactionJo
         class: class("job.class", job.class)?,
         extents: Field::take("job.extents", job.extents)?,
         slices,
+        splits: job.splits,
     })
 }
 

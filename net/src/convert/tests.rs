@@ -501,7 +501,8 @@ fn the_bytes_of_inline_slices_follow_their_job() {
     };
     let slices = vec![inline(b"one"), stored.clone(), inline(b"three")];
     let (inode, class) = (inode(&mut rng), stored.class);
-    let sent = CompactionJob { number: 7, inode, class, extents: vec![extent(&mut rng)], slices };
+    let sent =
+        CompactionJob { number: 7, inode, class, extents: vec![extent(&mut rng)], slices, splits: vec![2] };
     let (message, bytes) = put_job(sent.clone());
     assert_eq!(bytes, "onethree");
     assert_eq!(job(message.clone(), bytes.clone()), Ok(sent));

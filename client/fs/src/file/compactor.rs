@@ -18,6 +18,7 @@ use crate::data::SliceStore;
 use bytes::{Bytes, BytesMut};
 use futures::future::try_join_all;
 use futures::stream::{self, StreamExt};
+use mooseng_core::class::StorageClass;
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::extent::{CompactionJob, FileExtent, GRANT_MAX, NewSlice, SliceInfo};
 use mooseng_core::id::{InodeId, SliceId};
@@ -32,6 +33,8 @@ const DEAD_PERMILLE_LOW: u64 = 250;
 const DEAD_PERMILLE_HIGH: u64 = 333;
 /// Max spans read concurrently.
 const READS_MAX: usize = 4;
+/// Max new slices of an inline job that are stored concurrently.
+const STORES_MAX: usize = 16;
 /// The pause doubles with each consecutive failure, at most this many times.
 const FAILURES_MAX: u32 = 6;
 /// Max failed jobs whose slices wait for their release. Further slices are freed when the session ends.
@@ -138,9 +141,7 @@ struct Worker<'a> {
 impl Worker<'_> {
     async fn execute(&mut self, job: &CompactionJob) -> Result<(), FileError> {
         if job.stores_inline() {
-            let granted = self.grant(job.inode, 1).await?;
-            let result = self.store_inline(job, granted[0]).await;
-            return self.release_on_error(granted, result).await;
+            return self.execute_inline(job).await;
         }
         let copied = self.read(job).await;
         if copied.is_empty() {
@@ -152,6 +153,28 @@ impl Worker<'_> {
         let granted = self.grant(job.inode, packed.len()).await?;
         let result = self.replace(job, replaced, &packed, &granted).await;
         self.release_on_error(granted, result).await
+    }
+
+    /// Fails only if no new slice was stored. One file that is removed meanwhile must not pause the worker.
+    async fn execute_inline(&mut self, job: &CompactionJob) -> Result<(), FileError> {
+        let runs = job.inline_runs();
+        let granted = self.grant(job.inode, runs.len()).await?;
+        let mut stores = Vec::new();
+        for (run, slice) in runs.into_iter().zip(&granted) {
+            stores.push(self.store_inline(job.class, run, *slice));
+        }
+        let results: Vec<Result<(), FileError>> = stream::iter(stores).buffered(STORES_MAX).collect().await;
+        let has_stored = results.iter().any(Result::is_ok);
+        let mut unused = Vec::new();
+        let mut failure = Ok(());
+        for (slice, result) in granted.into_iter().zip(results) {
+            if result.is_err() {
+                unused.push(slice);
+                failure = result;
+            }
+        }
+        let result = self.release_on_error(unused, failure).await;
+        if has_stored { Ok(()) } else { result }
     }
 
     /// Releases the granted slice ids if the job failed.
@@ -173,14 +196,19 @@ impl Worker<'_> {
         }
     }
 
-    /// Concatenates the job's inline slices and stores them as one slice.
-    async fn store_inline(&self, job: &CompactionJob, slice: SliceId) -> Result<(), FileError> {
-        let (mut places, mut bytes) = (Vec::with_capacity(job.slices.len()), BytesMut::new());
-        for info in &job.slices {
+    /// Concatenates inline slices and stores them as one slice.
+    async fn store_inline(
+        &self,
+        class: StorageClass,
+        run: &[SliceInfo],
+        slice: SliceId,
+    ) -> Result<(), FileError> {
+        let (mut places, mut bytes) = (Vec::with_capacity(run.len()), BytesMut::new());
+        for info in run {
             places.push(InlinePlace { inline: info.slice, offset: bytes.len() as u32 });
             bytes.extend_from_slice(&info.inline);
         }
-        let slice = self.store.write_slice(slice, job.class, bytes.freeze()).await?;
+        let slice = self.store.write_slice(slice, class, bytes.freeze()).await?;
         probe!("inline slices are stored on chunk servers");
         self.leader.change(&Caller::ROOT, &Op::StoreInline { slice, places }).await.map(drop)
     }

@@ -2,8 +2,8 @@
 //! overwritten in that time. While they use more than half of their budget, they do not wait.
 //!
 //! A job takes slices of one slot and storage class, from any files, so that many small writes become one
-//! slice. If the cluster has exports, it takes those of one file only, and a slice that files share alone. Otherwise
-//! the new slice would be mixed, and would have to be copied again.
+//! slice. If the cluster has exports, each file gets a new slice of its own, and so does a slice that files share.
+//! Otherwise the new slice would be mixed, and would have to be copied again.
 
 use super::{CompactionConfig, CompactionJob};
 use mooseng_core::class::StorageClass;
@@ -19,6 +19,8 @@ const SAMPLES: u32 = 4;
 /// Max extents that refer to a job's slices, unless one slice alone has more: applying the job updates each
 /// of them.
 const EXTENTS_MAX: u32 = 4_096;
+/// Max new slices of a job.
+const TARGETS_MAX: u32 = 64;
 /// Backoff after two jobs in a row have failed.
 const BACKOFF: Duration = Duration::from_secs(10);
 
@@ -40,6 +42,24 @@ struct JobScope {
     slot: Slot,
     class: StorageClass,
     inode: InodeId,
+}
+
+/// The inline slices with the same target become one new slice.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Target {
+    AllFiles,
+    File(InodeId),
+    Shared(SliceId),
+}
+
+impl Target {
+    fn of(state: &State, slice: SliceId) -> Option<Self> {
+        if state.exports.is_empty() {
+            return Some(Self::AllFiles);
+        }
+        let file = state.file_of_inline(slice)?;
+        Some(if state.slice_marks.get(&slice).is_some() { Self::Shared(slice) } else { Self::File(file) })
+    }
 }
 
 impl InlinePlanner {
@@ -87,10 +107,13 @@ impl InlinePlanner {
     ) -> Option<CompactionJob> {
         let committed_max = self.committed_max(config, state, now)?;
         let after = self.after;
-        let keeps_files_apart = !state.exports.is_empty();
+        // The worker may still have pending slices of failed jobs.
+        let targets_max = (state.config().pending_max / 4).clamp(1, TARGETS_MAX) as usize;
         let rest = state.inline_from(after).filter(|(slice, _)| Some(*slice) > after);
         let before = state.inline_from(None).take_while(|(slice, _)| Some(*slice) <= after);
-        let (mut scope, mut slices) = (None::<JobScope>, Vec::<SliceInfo>::new());
+        let mut scope = None::<JobScope>;
+        let mut targets = BTreeMap::<Target, Vec<SliceInfo>>::new();
+        let mut taken = Vec::new();
         let (mut bytes, mut extents) = (0, 0);
         for (slice, committed) in rest.chain(before).take(config.scan_max) {
             self.after = Some(slice);
@@ -99,13 +122,10 @@ impl InlinePlanner {
             if committed > committed_max || has_failed || is_assigned(slice) {
                 continue;
             }
-            let is_alone = keeps_files_apart && state.slice_marks.get(&slice).is_some();
+            let Some(target) = Target::of(state, slice) else { continue };
             match &scope {
                 Some(scope) if scope.slot != slice.slot() => break,
-                Some(scope) if scope.class != live.class || is_alone => continue,
-                Some(scope) if keeps_files_apart && state.file_of_inline(slice) != Some(scope.inode) => {
-                    continue;
-                }
+                Some(scope) if scope.class != live.class => continue,
                 Some(_) => {}
                 None => {
                     // A slice without a file is about to be deleted.
@@ -114,12 +134,15 @@ impl InlinePlanner {
                 }
             }
             (bytes, extents) = (bytes + live.length, extents + live.extents);
-            let is_full = bytes > config.bytes_max || extents > EXTENTS_MAX;
-            if is_full && !slices.is_empty() {
+            let is_full = bytes > config.bytes_max
+                || extents > EXTENTS_MAX
+                || (targets.len() == targets_max && !targets.contains_key(&target));
+            if is_full && !taken.is_empty() {
                 break;
             }
-            slices.extend(state.slice(slice));
-            if slices.len() == config.extents_max || is_alone {
+            targets.entry(target).or_default().extend(state.slice(slice));
+            taken.push(slice);
+            if taken.len() == config.extents_max {
                 break;
             }
         }
@@ -129,7 +152,15 @@ impl InlinePlanner {
             *until = now + config.job_max;
         }
         // Resume after the last slice taken: the scan may have skipped others, for instance of another class.
-        self.after = slices.last().map(|info| info.slice);
-        Some(CompactionJob { number: 0, inode, class, extents: Vec::new(), slices })
+        self.after = taken.last().copied();
+        let mut slices: Vec<SliceInfo> = Vec::new();
+        let mut splits = Vec::new();
+        for run in targets.into_values() {
+            if !slices.is_empty() {
+                splits.push(slices.len() as u32);
+            }
+            slices.extend(run);
+        }
+        Some(CompactionJob { number: 0, inode, class, extents: Vec::new(), slices, splits })
     }
 }

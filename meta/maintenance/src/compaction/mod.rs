@@ -494,7 +494,7 @@ fn job_of(state: &State, inode: InodeId, mut extents: Vec<FileExtent>) -> Option
     extents.sort_unstable_by_key(|extent| extent.offset);
     let slices: BTreeSet<SliceId> = extents.iter().map(|extent| extent.slice).collect();
     let slices = slices.into_iter().filter_map(|slice| state.slice(slice)).collect();
-    Some(CompactionJob { number: 0, inode, class, extents, slices })
+    Some(CompactionJob { number: 0, inode, class, extents, slices, splits: Vec::new() })
 }
 
 fn fill_permille(live: SliceUse) -> u64 {

@@ -333,6 +333,27 @@ fn inline_slices_are_stored_together_when_they_are_old() {
 }
 
 #[test]
+fn with_exports_an_inline_job_has_a_new_slice_for_each_file() {
+    use mooseng_core::capability::Key;
+    use mooseng_core::export::{Export, ExportRule};
+    use mooseng_meta_state::command::CommandKind;
+    use mooseng_meta_state::exports::ExportCommand;
+    use mooseng_meta_state::fixtures::apply_next;
+
+    let mut files = Files::new(2);
+    let principal = "mount/anna.5f1c09ab".parse().unwrap();
+    let export = Export { principal, root: InodeId::ROOT, path: "/".into(), rule: ExportRule::default() };
+    for command in [ExportCommand::RotateKeys { epoch: 1, key: Key([1; 32]) }, ExportCommand::Grant(export)] {
+        apply_next(&mut files.state, CommandKind::Export(command));
+    }
+    let slices = [1, 2, 1].map(|number| files.inline(file(number), 10, 40, "copies=2"));
+    let mut planner = Planner::new(CompactionConfig { inline_bytes_urgent: 0, ..SMALL });
+    let job = planner.next(&files.state, at_second(1), WRITTEN).unwrap();
+    let runs = job.inline_runs().into_iter().map(|run| Vec::from_iter(run.iter().map(|info| info.slice)));
+    assert_eq!(Vec::from_iter(runs), [vec![slices[0], slices[2]], vec![slices[1]]]);
+}
+
+#[test]
 fn inline_slices_are_stored_at_once_when_they_take_much_memory() {
     let mut files = Files::new(1);
     let mut planner = Planner::new(CompactionConfig { inline_bytes_urgent: 2_000, bytes_max: 700, ..SMALL });

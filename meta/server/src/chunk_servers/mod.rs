@@ -245,13 +245,16 @@ impl MetaServer {
         let usage = state.usage();
         let (planner, term) = (self.tables(group).planner.clone(), view.answer.term);
         let (now, wall) = (self.env.clock().now(), self.env.clock().wall());
+        // Mounts that write behind fill the rest of the inline budget within a worker's usual pause.
+        let is_urgent =
+            state.has_delegations() && state.inline_memory() > self.config.compaction.inline_bytes_urgent;
         let state_copy = state.clone();
         let plan = move || {
             let mut planner = planner.lock().unwrap_or_else(PoisonError::into_inner);
             planner.lead(term);
             planner.finished(request.finished);
             let job = planner.next_for(request.session, &state, now, wall);
-            (job, planner.is_scanning(now), planner.is_awaited(now))
+            (job, planner.is_scanning(now), is_urgent || planner.is_awaited(now))
         };
         let scan_bytes = self.config.compaction.scan_max * EXTENT_BYTES as usize;
         let (mut job, scanning, awaited) = self.env.compute(scan_bytes, plan).await;
