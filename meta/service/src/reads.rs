@@ -169,7 +169,8 @@ impl FileStateMachine {
             (&read.request, &result)
             && self.opens.open(*update, *inode, *writes).is_ok()
         {
-            let free = self.leasing.table.recall_for_open(&self.opens, read.session, *inode, now);
+            let free = self.is_delegated_to(read.session, *inode)
+                || self.leasing.table.recall_for_open(&self.opens, read.session, *inode, now);
             if free {
                 self.leasing.table.waiters.end(read.session, *inode);
             } else if *writes {

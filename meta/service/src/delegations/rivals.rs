@@ -66,6 +66,15 @@ impl FileStateMachine {
         (Some(self.holder_or_grantee(directory)?) != session).then_some(directory)
     }
 
+    /// If so, no other session has a lease on the inode, not even from an earlier leader.
+    pub(crate) fn is_delegated_to(&self, session: SessionId, inode: InodeId) -> bool {
+        let state = &self.group.state;
+        state.has_delegations()
+            && state
+                .covering_directory(inode)
+                .is_some_and(|directory| state.holder(directory) == Some(session))
+    }
+
     fn recall_for(&mut self, session: Option<SessionId>, directories: Vec<InodeId>) -> Option<Awaited> {
         let mut awaited = None;
         for directory in directories {
