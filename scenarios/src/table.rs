@@ -47,6 +47,8 @@ const OF_CLUSTERS: &[Scenario] = &[
     row("exports", One, Plan::exports),
     // The same with several groups, between which slots move.
     row("group-exports", Several, Plan::group_exports),
+    // Mounts with write-behind, their rivals and a forger; or `mounts` or `races` with it, and without faults.
+    row("write-behind", Drawn, Plan::write_behind),
     // A new group starts from the last of three metadata servers, and the others return.
     row("recover", Several, Plan::recover),
     // Backups and `fsck` under faults, then the loss of all metadata servers and a restore.

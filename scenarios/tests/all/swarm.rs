@@ -35,6 +35,7 @@ const SEEDS: &[(&str, u64, u64)] = &[
     ("drains", 30, 220),
     ("exports", 6, 50),
     ("group-exports", 2, 6),
+    ("write-behind", 24, 600),
     ("recover", 10, 90),
     ("backup", 10, 60),
     ("group-backup", 6, 16),
@@ -93,6 +94,7 @@ fn passes(scenario: &str, tally: &Tally) -> bool {
     let is_as_expected = match scenario {
         // A lost leader is replaced within a second.
         "failover" => !tally.failovers_ms.is_empty() && percentile(&tally.failovers_ms, 99) < 1_000.0,
+        "write-behind" => tally.probes.contains_key("local changes are committed"),
         // Disk stalls cause no election after the first.
         "stalls" => {
             tally.elections == tally.seeds

@@ -26,7 +26,16 @@ fn one_seed_combines_hosts_exports_a_backup_and_slot_moves() {
 
 #[test]
 fn plans_with_workloads_are_valid_and_round_trip_through_text() {
-    for scenario in ["hosts", "group-exports", "group-backup", "recover", "operators", "mixed", "combined"] {
+    for scenario in [
+        "hosts",
+        "group-exports",
+        "group-backup",
+        "recover",
+        "operators",
+        "mixed",
+        "combined",
+        "write-behind",
+    ] {
         for seed in 0..100 {
             let plan = draw(scenario, seed);
             assert_eq!(Plan::from_text(&plan.to_text()), Ok(plan), "{scenario} {seed}");

@@ -13,6 +13,7 @@ mod limits;
 mod monitor;
 mod mounts;
 pub mod programs;
+mod queues;
 mod record;
 mod roster;
 pub mod run;

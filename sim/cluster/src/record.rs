@@ -13,6 +13,7 @@ use mooseng_sim_machine::{Control, lock};
 use mooseng_sim_model::contents::{ChangeId, ContentModel, DataChange, Tick};
 use mooseng_sim_oracle::history::{CallInput, Ending, RequestId};
 use mooseng_sim_oracle::operators::OperatorFact;
+use mooseng_sim_oracle::queues::QueueOracles;
 use mooseng_sim_oracle::{Fact, Judge, Promise, Violation};
 use mooseng_sim_plan::NodeName;
 use std::collections::BTreeMap;
@@ -26,6 +27,7 @@ pub(super) struct RunRecord {
     pub(super) states: Mutex<BTreeMap<GroupId, State>>,
     /// The last index that the leader of each group has applied. With a slow disk, it lags behind its followers.
     pub(super) served: Mutex<BTreeMap<GroupId, u64>>,
+    pub(super) queues: Mutex<QueueOracles>,
     /// The records of the regions from the second on.
     pub(super) regions: Mutex<Vec<Arc<Self>>>,
     inner: Mutex<RecordState>,
@@ -76,6 +78,7 @@ impl RunRecord {
             audits,
             states: Mutex::default(),
             served: Mutex::default(),
+            queues: Mutex::default(),
             regions: Mutex::default(),
             inner: Mutex::new(inner),
             wakeup,

@@ -383,13 +383,17 @@ fn on_apply(control: Control, record: Arc<RunRecord>, upgrades: Option<Arc<Upgra
                 );
             }
             let inodes = inodes_by_id(state);
-            record.report_in(group, Fact::Command { command, applied, inodes: &inodes });
+            record.report_in(
+                group,
+                Fact::Command { command, applied, inodes: &inodes, batch: state.last_batch() },
+            );
             let (audits, now) = (&record.audits, record.now());
             audits.report(STALE_CACHE, now, audits.caches().on_command(now, group, inodes, is_move));
             let (intents, commit_records) = (state.intents(), state.commit_records());
             let intents: Vec<_> = intents.map(|(id, _)| id).chain(commit_records.map(|(id, _)| id)).collect();
             record.report_in(group, Fact::Unresolved { intents: &intents });
             lock(&record.states).insert(group, state.clone());
+            record.check_queues(|oracles, states| oracles.on_command(group, &command.kind, states));
             super::workloads::layout::report_removals(&record);
             audits.on_states(now, &Vec::from_iter(lock(&record.states).values()));
             if let CommandKind::ServerMode { .. } = command.kind {

@@ -271,7 +271,9 @@ pub fn describe_ending(operation: &Operation) -> String {
 fn describe_outcome(outcome: &Outcome) -> String {
     match outcome {
         Err(refusal) => format!("refused: {refusal}"),
-        Ok(answer @ (Answer::Usage { .. } | Answer::Space { .. })) => format!("{answer:?}"),
+        Ok(answer @ (Answer::Usage { .. } | Answer::Space { .. } | Answer::Batch(_))) => {
+            format!("{answer:?}")
+        }
         Ok(Answer::Done) => "done".to_owned(),
         Ok(Answer::Target(target)) => format!("{target:?}"),
         Ok(Answer::Parent(parent)) => format!("{parent:?}"),

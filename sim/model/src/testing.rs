@@ -1,4 +1,4 @@
-//! Short forms of inodes and operations, for the tests of the model and the oracles.
+//! Short forms of inodes and operations, for workloads, and for the tests of the model and the oracles.
 
 #![allow(clippy::unwrap_used, reason = "only tests call this")]
 

@@ -42,6 +42,7 @@ pub mod parts;
 pub mod permits;
 pub mod progress;
 pub mod promises;
+pub mod queues;
 pub mod racks;
 pub mod rebalance;
 pub mod renewed;
@@ -83,6 +84,7 @@ use mooseng_core::namespace::{Attr, FileKind, FileLock, Op, RenameMode};
 use mooseng_core::time::Instant;
 use mooseng_meta_raft::Members;
 use mooseng_meta_state::command::{Applied, Command};
+use mooseng_meta_state::delegations::AppliedChange;
 use mooseng_meta_state::{IntentId, ServerMode};
 use mooseng_sim_machine::Work;
 use mooseng_sim_model::TreeDump;
@@ -226,7 +228,7 @@ pub enum Fact<'a> {
     /// The calls and bytes that count against a server's capacity for one kind of caller.
     InFlight { node: NodeName, calls: usize, bytes: usize },
     /// The first replica applied a command. `inodes` are all inodes of its group afterwards, sorted by id.
-    Command { command: &'a Command, applied: &'a Applied, inodes: &'a [Attr] },
+    Command { command: &'a Command, applied: &'a Applied, inodes: &'a [Attr], batch: &'a [AppliedChange] },
     /// The intents and commit records of a group, after each of its commands.
     Unresolved { intents: &'a [IntentId] },
     /// The live slices after repair has had its time, and the rack of each chunk server.

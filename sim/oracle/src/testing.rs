@@ -187,7 +187,11 @@ pub fn apply(
         }
         _ => Vec::new(),
     };
-    feed(oracle, script, Fact::Command { command: &command, applied: &Applied { reply, effects }, inodes })
+    feed(
+        oracle,
+        script,
+        Fact::Command { command: &command, applied: &Applied { reply, effects }, inodes, batch: &[] },
+    )
 }
 
 /// The command and the reply of a session's request.

@@ -5,10 +5,12 @@
 
 use crate::history::Tenures;
 use crate::{Fact, FinalState, Observation, Oracle, Promise, Violation, find_inode, find_whiteout};
+use mooseng_core::delegation::LocalAction;
 use mooseng_core::id::{GroupId, InodeId, Slot};
 use mooseng_core::namespace::{Answer, Attr, Name, NewTime, Op, RenameMode};
 use mooseng_core::time::WallTime;
 use mooseng_meta_state::command::{CommandKind, GroupCommand, Reply};
+use mooseng_meta_state::delegations::AppliedChange;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
@@ -101,6 +103,14 @@ impl InodeTimes {
         self.touch(inode, now, true);
     }
 
+    /// A write has the time of the mount's clock. That clock must not turn the ctime back.
+    fn written(&mut self, inode: InodeId, mtime: WallTime, now: WallTime) {
+        self.set(Some(inode), |attr| {
+            attr.ctime = if mtime < attr.ctime { now } else { mtime };
+            attr.mtime = mtime;
+        });
+    }
+
     /// Points a name at an inode, or removes it. Returns the inode that had the name.
     fn bind(
         &mut self,
@@ -167,10 +177,7 @@ impl InodeTimes {
                 attr.mtime = time(change.mtime, if change.size.is_some() { now } else { attr.mtime });
                 attr.ctime = now;
             }),
-            // A write has the time of the mount's clock. That clock must not turn the ctime back.
-            Op::Commit { inode, mtime, .. } => self.set(Some(*inode), |attr| {
-                (attr.mtime, attr.ctime) = (*mtime, if *mtime < attr.ctime { now } else { *mtime });
-            }),
+            Op::Commit { inode, mtime, .. } => self.written(*inode, *mtime, now),
             Op::Lengthen { inode, size }
                 if find_inode(&self.inodes, *inode).is_some_and(|attr| attr.size >= *size) =>
             {
@@ -197,7 +204,8 @@ impl InodeTimes {
             | Op::StoreInline { .. }
             | Op::SetQuota { .. }
             | Op::Lock { .. }
-            | Op::Unlock { .. } => {}
+            | Op::Unlock { .. }
+            | Op::Batch(_) => {}
         }
     }
 }
@@ -208,7 +216,7 @@ impl Oracle for InodeTimes {
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
-        let Fact::Command { command, applied, inodes } = seen.fact else { return Ok(()) };
+        let Fact::Command { command, applied, inodes, batch } = seen.fact else { return Ok(()) };
         self.group = seen.source.unwrap_or(GroupId::ROOT);
         if let Reply::SlotsMoved(departure) = &applied.reply {
             self.in_transit = &self.in_transit ^ &departure.slots();
@@ -222,6 +230,12 @@ impl Oracle for InodeTimes {
         {
             self.executed.insert(self.group, *index);
             self.execute(op, answer, command.time, inodes);
+            for AppliedChange { change, answer, .. } in batch {
+                match &change.action {
+                    LocalAction::Op { op, .. } => self.execute(op, answer, change.time, inodes),
+                    LocalAction::Append(append) => self.written(append.inode, append.mtime, change.time),
+                }
+            }
         }
         let decided = match &command.kind {
             CommandKind::Groups(GroupCommand::Resolve(resolution)) => resolution.commit.as_ref(),

@@ -46,6 +46,7 @@ mod slots;
 mod spares;
 mod steps;
 mod stripes;
+mod write_behind;
 
 use crate::{Action, DataKnobs, FaultBudget, Knobs, Plan, Step, StepPath, Topology, Weights};
 use mooseng_core::random::{self, Rng};

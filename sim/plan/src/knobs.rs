@@ -98,6 +98,8 @@ pub struct Knobs {
     pub cache_lease_ms: u64,
     pub recall_poll_ms: u64,
     pub uncacheable_ms: u64,
+    /// The mounts of steps and of volumes write behind. Steps then bear no fault.
+    pub write_behind: bool,
 
     /// Max extents deleted per log entry, and max memory for extents.
     pub deleted_extents_max: u32,
@@ -178,6 +180,7 @@ impl Default for Knobs {
             cache_lease_ms: 5_000,
             recall_poll_ms: 250,
             uncacheable_ms: 1_000,
+            write_behind: false,
             deleted_extents_max: 4_096,
             extent_bytes_max: 512 << 20,
             sessions_max: 100_000,

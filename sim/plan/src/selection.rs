@@ -1,6 +1,6 @@
 //! Selects the workloads that a plan's steps and knobs do not imply, and says which of them go together.
 //!
-//! Hosts, exports, backups, volumes and a recovery are *scripts*: they draw their steps from the seed while they run,
+//! Hosts, exports, trees, backups, volumes and a recovery are *scripts*: they draw their steps from the seed while they run,
 //! and have their own oracles. A plan with scripts has no steps, because their model must know every change.
 
 use crate::{Harm, Milestone, NodeName, NodeRole, Plan, PlannedFault, harm};
@@ -18,6 +18,8 @@ pub struct Workloads {
     pub hosts: bool,
     /// Mounts with exports work beside hostile clients.
     pub exports: bool,
+    /// Mounts with write-behind fill and remove trees, beside a rival and a forger.
+    pub trees: bool,
     /// A mount changes files while the operator takes backups.
     pub backups: bool,
     /// Mounts in all regions change the same few names in these volumes.
@@ -98,13 +100,25 @@ impl Workloads {
     }
 
     pub fn is_scripted(self) -> bool {
-        self.hosts || self.exports || self.backups || self.has_volumes() || self.disaster != Disaster::None
+        self.hosts
+            || self.exports
+            || self.trees
+            || self.backups
+            || self.has_volumes()
+            || self.disaster != Disaster::None
     }
 
     /// Do the oracles of all workloads hold under this fault?
     pub fn bear(self, planned: &PlannedFault) -> bool {
         if self.has_volumes() && matches!(planned.fault, Fault::DiskFull { .. }) {
             return true;
+        }
+        // The writers mount again. With backups, their old sessions would hold up slot moves for too long.
+        if let Fault::Kill { node, .. } = &planned.fault
+            && self.trees
+            && matches!(node.parse(), Ok(NodeName::Client(3 | 4)))
+        {
+            return !self.backups;
         }
         (!self.is_scripted() || scripts_bear(planned)) && (!self.hosts || hosts_bear(&planned.fault))
     }
@@ -139,10 +153,10 @@ fn hosts_bear(fault: &Fault) -> bool {
 }
 
 impl Plan {
-    /// The number of `client-N` nodes. Scripts run on the first. Exports add one for liars and three for mounts.
+    /// The number of `client-N` nodes. Scripts run on the first. Exports and trees add one for liars and three for mounts.
     pub fn client_machines(&self) -> usize {
         match self.workloads {
-            Workloads { exports: true, .. } => 5,
+            Workloads { exports: true, .. } | Workloads { trees: true, .. } => 5,
             workloads if workloads.is_scripted() => 1,
             _ => self.clients.len(),
         }
@@ -180,6 +194,9 @@ impl Plan {
             || self.knobs.data.store_again_pause_ms > 0;
         let problem = match disaster {
             _ if has_steps => "scripts do not go with steps, an upgrade or repeated uploads: remove either",
+            _ if self.workloads.trees && (hosts || exports || topology.regions > 1) => {
+                "`trees` goes with no other script than `backups`: remove those"
+            }
             _ if health_report || fsck != FsckRuns::Never => {
                 "`fsck` and `health_report` need steps: remove them"
             }

@@ -4,6 +4,9 @@ use mooseng_scenarios::probes::{CLUSTER_PROBES, MOUNT_PROBES};
 use mooseng_scenarios::source::swarm_probes;
 use mooseng_scenarios::tally::{Tally, percentile};
 
+const WRITE_BEHIND_PROBES: [&str; 3] =
+    ["local changes are committed", "local changes are lost", "a forger's honest batch takes effect"];
+
 /// The probes, faults and amounts of work that the sweep lacks.
 pub(super) fn missing(scenario: &str, tally: &Tally) -> Vec<&'static str> {
     let mut missing = probes(scenario);
@@ -77,6 +80,7 @@ fn probes(scenario: &str) -> Vec<&'static str> {
         "replicas" => vec!["a server deletes the replica of a moved group", "a quiescent replica wakes"],
         "group-backup" => vec!["slots are released", "a slice is held for a backup"],
         "group-exports" => vec!["slots are released"],
+        "write-behind" => WRITE_BEHIND_PROBES.to_vec(),
         "slots" => vec![
             "slots are released",
             "a slot move is aborted",

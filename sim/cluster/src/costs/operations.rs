@@ -3,10 +3,12 @@
 use super::{Cost, metadata_addresses};
 use mooseng_client::SessionConfig;
 use mooseng_client::mount::{AccessMode, FsError, Mount, MountConfig, NewFile, WriteMode};
+use mooseng_client::write_behind::WriteBehind;
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{AttrChange, Caller, Name, Op, RenameMode};
+use mooseng_core::namespace::{AttrChange, Caller, Name, NewTime, Op, RenameMode};
 use mooseng_core::random::Rng;
+use mooseng_sim_model::testing::mkdir_in;
 use std::time::Duration;
 
 const SAMPLES: u32 = 31;
@@ -55,7 +57,26 @@ pub(super) async fn sample_all(env: Env, totals: Totals) -> Result<Samples, FsEr
             contents(&mut meter, &writer, &reader, class, kib).await?;
         }
     }
+    writer.set_write_behind(WriteBehind::On);
+    let top = writer.change_inode(&Caller::ROOT, &mkdir_in(InodeId::ROOT, "unpacked")).await?.inode;
+    for number in 0..SAMPLES {
+        meter.count("unpack 25 files and sync, write-behind", unpack(&writer, top, number)).await?;
+    }
     Ok(meter.samples)
+}
+
+async fn unpack(writer: &Mount, top: InodeId, number: u32) -> Result<(), FsError> {
+    let root = &Caller::ROOT;
+    let parent = writer.change_inode(root, &mkdir_in(top, &number.to_string())).await?.inode;
+    for file in 0..25_u32 {
+        let (attr, handle) =
+            writer.create(root, NewFile::plain(parent, name(&file.to_string())), writing()).await?;
+        writer.write(handle, 0, &[7; 1_024], WriteMode::default()).await?;
+        let touch = AttrChange { mtime: Some(NewTime::Now), ..AttrChange::default() };
+        writer.setattr(root, attr.inode, Some(handle), touch).await?;
+        writer.release(handle).await?;
+    }
+    writer.sync().await
 }
 
 async fn names(meter: &mut Meter, writer: &Mount, reader: &Mount) -> Result<(), FsError> {

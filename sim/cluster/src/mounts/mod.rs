@@ -21,6 +21,7 @@ use directories::OpenListing;
 use follow::FollowedFiles;
 use mooseng_client::SessionConfig;
 use mooseng_client::mount::{FsError, Mount, MountConfig};
+use mooseng_client::write_behind::WriteBehind;
 use mooseng_core::env::{Env, sleep, timeout};
 use mooseng_core::event::Event;
 use mooseng_core::id::InodeId;
@@ -56,6 +57,7 @@ pub(super) struct SharedMounts {
     tracks_atime: bool,
     /// Each mount has several threads. The model of the page cache needs a single one.
     has_threads: bool,
+    writes_behind: bool,
     /// Keyed by client number and thread.
     clients: Mutex<BTreeMap<(usize, u32), Weak<MountClient>>>,
     buffered: Mutex<BufferedFiles>,
@@ -73,7 +75,18 @@ impl SharedMounts {
             plan.faults.iter().any(|planned| matches!(planned.fault, Fault::DiskFull { .. }));
         let may_lack_space =
             disks_may_fill || plan.knobs.extent_bytes_max < Knobs::default().extent_bytes_max;
-        Self { turn, model, calm, may_lack_space, tracks_atime, has_threads, clients, buffered, monitor }
+        Self {
+            turn,
+            model,
+            calm,
+            may_lack_space,
+            tracks_atime,
+            has_threads,
+            writes_behind: plan.knobs.write_behind,
+            clients,
+            buffered,
+            monitor,
+        }
     }
 
     /// Does the leader know for certain that another mount has this file open for writing? Then no write is buffered.
@@ -204,6 +217,9 @@ impl MountClient {
                 Err(_) => sleep(env, MOUNT_PAUSE).await,
             }
         };
+        if mounts.writes_behind {
+            mounts.monitor.record.watch_queues(&mount, WriteBehind::On, true);
+        }
         let (open, listed, locks, pages) = Default::default();
         let write_bytes_max = u32::try_from(data.file.commit_bytes_max()).unwrap_or(u32::MAX);
         let slice_bytes_max = u32::try_from(data.file.slice_bytes_max).unwrap_or(u32::MAX);

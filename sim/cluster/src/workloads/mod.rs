@@ -17,6 +17,7 @@ pub(crate) mod regions;
 pub(crate) mod slot_moves;
 pub(crate) mod spares;
 mod steps;
+mod trees;
 pub(crate) mod upgrades;
 
 use crate::ClusterRun;
@@ -74,6 +75,7 @@ pub(super) const ALL: &[fn(&mut ClusterRun<'_>) -> Selected] = &[
     slot_moves::select,
     steps::select,
     exports::select,
+    trees::select,
     backup::select,
     backup::recover::select,
     old_names::select,

@@ -112,8 +112,12 @@ impl Run {
     fn command(&mut self, group: GroupId, change: (u64, Op, Outcome), time: i64, inodes: &[Attr]) {
         let (kind, reply): (_, Reply) = request(change.0, change.1, change.2);
         let command = Command { time: WallTime(time), stamp: Stamp(0), region: 0, deleted_max: 1, kind };
-        let fact =
-            Fact::Command { command: &command, applied: &Applied { reply, effects: Vec::new() }, inodes };
+        let fact = Fact::Command {
+            command: &command,
+            applied: &Applied { reply, effects: Vec::new() },
+            inodes,
+            batch: &[],
+        };
         self.found.extend(self.judge.observe_in(self.now, group, fact).err());
     }
 

@@ -51,6 +51,7 @@ impl Plan {
         }
         plan.knobs.snapshot_entries = *rng.pick(&[100, plan.knobs.snapshot_entries]);
         plan.knobs.group_idle_ms = *rng.pick(&[0, 2_000]);
+        plan.knobs.write_behind = random::stream(seed, "plan: write-behind", 0, 0).chance(400_000);
         let data = &mut plan.knobs.data;
         data.inline_bytes_max = *rng.pick(&[0, 4_000]);
         data.inline_age_ms = 500;

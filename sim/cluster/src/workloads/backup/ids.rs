@@ -2,6 +2,7 @@
 
 use super::PROMISE;
 use crate::record::RunRecord;
+use mooseng_core::delegation::LocalAction;
 use mooseng_core::namespace::{Answer, Op};
 use mooseng_meta_service::ApplyHook;
 use mooseng_meta_state::command::{CommandKind, Reply};
@@ -13,6 +14,20 @@ use std::sync::{Arc, Mutex};
 pub(super) fn oracle(record: Arc<RunRecord>) -> ApplyHook {
     let issued = Mutex::new(BTreeMap::new());
     Arc::new(move |_, command, applied, state, _| {
+        let issue = |kind: &'static str, id: u64, request: u128| {
+            let origin = (state.generation(), request);
+            if *lock(&issued).entry((kind, id)).or_insert(origin) != origin {
+                record.fail("new-ids", PROMISE, format!("the {kind} ID {id:#x} is issued twice"));
+            }
+        };
+        for batched in state.last_batch() {
+            if let LocalAction::Op { created: Some(inode), .. } = batched.change.action {
+                issue("inode", inode.raw(), state.applied().into());
+            }
+            if let Some(slice) = batched.slice {
+                issue("slice", slice.raw(), state.applied().into());
+            }
+        }
         let (kind, ids, request) = match (&command.kind, &applied.reply) {
             (CommandKind::OpenSession { nonce, .. }, Reply::Session { session }) => {
                 ("session", session.0..=session.0, u128::from_le_bytes(*nonce))
@@ -30,11 +45,8 @@ pub(super) fn oracle(record: Arc<RunRecord>) -> ApplyHook {
             }
             _ => return,
         };
-        let origin = (state.generation(), request);
         for id in ids {
-            if *lock(&issued).entry((kind, id)).or_insert(origin) != origin {
-                record.fail("new-ids", PROMISE, format!("the {kind} ID {id:#x} is issued twice"));
-            }
+            issue(kind, id, request);
         }
     })
 }

@@ -5,6 +5,7 @@ use super::observer::Seen;
 use super::{ONE_TREE, Region, SAFE, Volume, WAIT_STEP};
 use bytes::Bytes;
 use mooseng_client::mount::{AccessMode, FsError, HandleId, Mount, NewFile, Reserve, WriteMode};
+use mooseng_client::write_behind::WriteBehind;
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{
@@ -18,6 +19,7 @@ use mooseng_sim_regions::model::{Tree, is_directory, pattern};
 use mooseng_sim_regions::{any_entry, any_place, name};
 use mooseng_volume::{Mode, Place};
 use rand_chacha::ChaCha8Rng;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -80,6 +82,9 @@ impl<'a> User<'a> {
         let number = region.observer.next_number() as usize;
         let rng = env.rng("volume user", number as u64);
         region.record.audits.caches().watch(number, env, mount.cache());
+        if region.plan.knobs.write_behind {
+            region.record.watch_queues(&mount, WriteBehind::On, true);
+        }
         Ok(Self { region, env, number, volume, mount, rng, has_unsynced_data: false })
     }
 
@@ -121,6 +126,9 @@ impl<'a> User<'a> {
     async fn change(&mut self) -> Result<(), FsError> {
         let shown = self.shown().unwrap_or_default();
         let place = any_place(&mut self.rng, self.volume.id.root(), &shown.tree, NAMES);
+        if self.region.plan.knobs.write_behind && self.rng.chance(100_000) {
+            return self.fill_directory(place).await;
+        }
         if self.rng.chance(30_000) {
             return self.write_unnamed(place).await;
         }
@@ -149,6 +157,29 @@ impl<'a> User<'a> {
             self.write_open(attr.inode, handle, length_min).await
         };
         written.and(self.mount.release(handle).await)
+    }
+
+    /// Makes a directory, and changes it at once, before a rival can end its delegation.
+    async fn fill_directory(&mut self, place: Place) -> Result<(), FsError> {
+        self.trace(|| format!("fills {place:?}"));
+        let parent = self.mount.change_inode(ROOT, &mkdir(place.directory, place.name)).await?.inode;
+        for text in ["old", "new"] {
+            // The mount must know that the name is free.
+            let _ = self.mount.lookup(ROOT, parent, name(text)).await;
+            let (attr, handle) =
+                self.mount.create(ROOT, NewFile::plain(parent, name(text)), READ_AND_WRITE).await?;
+            let length = self.region.observer.next_number();
+            let written = self.write_synced(attr.inode, handle, 0..length, WriteMode::default()).await;
+            written.and(self.mount.release(handle).await)?;
+        }
+        let op = Op::Rename {
+            source_parent: parent,
+            source_name: name("new"),
+            target_parent: parent,
+            target_name: name("old"),
+            mode: RenameMode::Replace,
+        };
+        self.mount.change(ROOT, &op).await.map(drop)
     }
 
     /// Writes a file with O_TMPFILE, and may then give it a name.
@@ -188,14 +219,27 @@ impl<'a> User<'a> {
     async fn write_open(&mut self, file: InodeId, handle: HandleId, length_min: u64) -> Result<(), FsError> {
         let length = length_min + self.region.observer.next_number();
         let mode = WriteMode { append: self.rng.chance(200_000), ..WriteMode::default() };
-        self.has_unsynced_data = true;
-        self.mount.write(handle, self.rng.below(2_000), &pattern(length), mode).await?;
-        self.mount.fsync(handle).await?;
-        self.has_unsynced_data = false;
-        self.report(Seen::SyncedWrite { file, length });
+        let offset = self.rng.below(2_000);
+        self.write_synced(file, handle, offset..offset + length, mode).await?;
         if self.rng.chance(100_000) {
             self.mount.reserve(ROOT, handle, self.rng.below(2_000), 500, Reserve::Punch).await?;
         }
+        Ok(())
+    }
+
+    async fn write_synced(
+        &mut self,
+        file: InodeId,
+        handle: HandleId,
+        range: Range<u64>,
+        mode: WriteMode,
+    ) -> Result<(), FsError> {
+        let length = range.end - range.start;
+        self.has_unsynced_data = true;
+        self.mount.write(handle, range.start, &pattern(length), mode).await?;
+        self.mount.fsync(handle).await?;
+        self.has_unsynced_data = false;
+        self.report(Seen::SyncedWrite { file, length });
         Ok(())
     }
 
@@ -279,7 +323,13 @@ pub(super) async fn write_once(region: Arc<Region>, env: Env, volume: Volume) ->
     let mut user = User::new(&region, &env, volume).await?;
     let place =
         Place { directory: volume.id.root(), name: name(&format!("{}-{}", region.site, user.number)) };
-    let result = user.set_class().await.and(user.write(place, STRIPED_BYTES).await);
+    let mut result = user.set_class().await.and(user.write(place, STRIPED_BYTES).await);
+    if result.is_ok() && region.plan.knobs.write_behind {
+        // Also in a `strong` volume, where only the synced writes then need a majority.
+        user.mount.set_write_behind(WriteBehind::Forced);
+        let place = Place { directory: volume.id.root(), name: name(&format!("mount-{}", user.number)) };
+        result = user.fill_directory(place).await;
+    }
     user.close().await;
     result
 }

@@ -1,0 +1,420 @@
+//! The oracles of write-behind. They follow each local change from its mount's queue to the log, or to its loss.
+//!
+//! | oracle | property |
+//! |---|---|
+//! | `prefix` | The log has a prefix of each queue, with all that was synced. |
+//! | `delegations` | A local change has its delegation. Every mount sees it, and others see it only once it is committed. |
+//! | `predicted` | A change has the result that its mount has shown, apart from the times that the leader may clamp. |
+//! | `losses` | Each loss has a permitted cause, and the next `syncfs` reports it. |
+
+use crate::Promise;
+use mooseng_client::write_behind::{LossCause, QueueEvent};
+use mooseng_core::delegation::{LocalAction, LocalChange};
+use mooseng_core::id::{GroupId, IdKind, InodeId, SessionId};
+use mooseng_core::namespace::rules::Prediction;
+use mooseng_core::namespace::{Answer, Attr, Name, Op, Refusal};
+use mooseng_core::time::WallTime;
+use mooseng_meta_state::State;
+use mooseng_meta_state::command::CommandKind;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// An oracle's name, and the guarantee that it checks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Property(pub &'static str, pub Promise);
+
+pub const PREFIX: Property = Property("prefix", Promise(2));
+pub const DELEGATIONS: Property = Property("delegations", Promise(1));
+pub const PREDICTED: Property = Property("predicted", Promise(1));
+pub const LOSSES: Property = Property("losses", Promise(2));
+
+pub type Judged = Result<(), (Property, String)>;
+/// The newest state of each group.
+pub type States = BTreeMap<GroupId, State>;
+
+impl Property {
+    pub fn require(self, holds: bool, what: impl FnOnce() -> String) -> Judged {
+        if holds { Ok(()) } else { Err((self, what())) }
+    }
+}
+
+/// What a call reads.
+#[derive(Clone, Debug)]
+pub enum Subject {
+    Entry(InodeId, Name),
+    Mode(InodeId),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Value {
+    Entry(Option<InodeId>),
+    Mode(u16),
+}
+
+impl Subject {
+    fn committed(&self, state: &State) -> Option<Value> {
+        match self {
+            Self::Entry(parent, name) if state.owns(*parent) => {
+                Some(Value::Entry(state.find(*parent, name).ok().map(|(_, inode)| inode)))
+            }
+            Self::Mode(inode) if state.owns(*inode) => Some(Value::Mode(state.attr(*inode)?.mode)),
+            _ => None,
+        }
+    }
+
+    fn predicted(&self, prediction: &Prediction) -> Option<Value> {
+        match self {
+            Self::Entry(parent, name) => {
+                let (.., inode) =
+                    prediction.entries.iter().find(|entry| entry.0 == *parent && entry.1 == *name)?;
+                Some(Value::Entry(*inode))
+            }
+            Self::Mode(inode) => {
+                Some(Value::Mode(prediction.attrs.iter().find(|attr| attr.inode == *inode)?.mode))
+            }
+        }
+    }
+}
+
+#[derive(Default)]
+pub struct QueueOracles {
+    mounts: Vec<WatchedMount>,
+    /// The sessions that have queued a change.
+    sessions: BTreeSet<SessionId>,
+    /// Oldest first.
+    unapplied: Vec<Unapplied>,
+    /// The reads in flight, by the tick at which they began.
+    reads: BTreeMap<u64, Read>,
+    ticks: u64,
+}
+
+struct WatchedMount {
+    has_rivals: bool,
+    has_unreported_loss: bool,
+}
+
+/// A local change that no replica has applied.
+struct Unapplied {
+    mount: usize,
+    session: SessionId,
+    group: GroupId,
+    number: u64,
+    tick: u64,
+    change: LocalChange,
+    prediction: Prediction,
+    /// The leader has ended its tenure.
+    is_revoked: bool,
+    /// Its mount has given up the session. A batch in flight may still apply it.
+    is_abandoned: bool,
+}
+
+struct Read {
+    mount: usize,
+    subject: Subject,
+    /// The values that the subject has had for this mount since the call began.
+    allowed: BTreeSet<Value>,
+    /// A transaction takes effect before all its groups show that.
+    has_met_intent: bool,
+}
+
+impl QueueOracles {
+    /// Returns the mount's number. Without rivals, no fault justifies a revocation.
+    pub fn add_mount(&mut self, has_rivals: bool) -> usize {
+        self.mounts.push(WatchedMount { has_rivals, has_unreported_loss: false });
+        self.mounts.len() - 1
+    }
+
+    /// Advances the clock that orders calls and local changes.
+    pub fn tick(&mut self) -> u64 {
+        self.ticks += 1;
+        self.ticks
+    }
+
+    pub fn on_event(&mut self, mount: usize, event: &QueueEvent, states: &States) -> Judged {
+        match event {
+            QueueEvent::Queued { session, group, number, change, prediction } => {
+                let tick = self.tick();
+                self.sessions.insert(*session);
+                self.unapplied.push(Unapplied {
+                    mount,
+                    session: *session,
+                    group: *group,
+                    number: *number,
+                    tick,
+                    change: LocalChange::clone(change),
+                    prediction: Prediction::clone(prediction),
+                    is_revoked: false,
+                    is_abandoned: false,
+                });
+                for directory in &prediction.directories {
+                    let holder = states.get(group).and_then(|state| state.holder(*directory));
+                    DELEGATIONS.require(holder == Some(*session), || {
+                        format!("{session:?} does not hold {directory:?}, but queues {change:?}")
+                    })?;
+                }
+            }
+            QueueEvent::Committed { group, through } => {
+                self.require_applied(mount, "a reply", |one| one.group == *group && one.number <= *through)?;
+            }
+            QueueEvent::Lost { group, cause, inodes, .. } => self.on_loss(mount, *group, *cause, inodes)?,
+        }
+        self.follow_reads(states);
+        Ok(())
+    }
+
+    fn on_loss(&mut self, mount: usize, group: GroupId, cause: LossCause, inodes: &[InodeId]) -> Judged {
+        let is_lost = |one: &Unapplied| one.mount == mount && one.group == group && !one.is_abandoned;
+        let is_revoked = self.unapplied.iter().all(|one| one.is_revoked || !is_lost(one));
+        let has_rivals = self.mounts[mount].has_rivals;
+        let is_permitted = match cause {
+            LossCause::Stale => is_revoked && has_rivals,
+            LossCause::SessionLost => true,
+            LossCause::Refused(Refusal::ReadOnly) => inodes.iter().any(|inode| inode.volume().is_some()),
+            LossCause::Refused(_) | LossCause::Failed => false,
+        };
+        if cause == LossCause::SessionLost {
+            for one in &mut self.unapplied {
+                one.is_abandoned |= is_lost(one);
+            }
+        } else {
+            self.unapplied.retain(|one| !is_lost(one));
+        }
+        self.mounts[mount].has_unreported_loss = true;
+        LOSSES.require(is_permitted, || format!("changes of {inodes:?} in {group} are lost: {cause:?} (revoked: {is_revoked}, rivals: {has_rivals})"))
+    }
+
+    /// The first replica of `group` has applied a command, and `states` shows that.
+    pub fn on_command(&mut self, group: GroupId, kind: &CommandKind, states: &States) -> Judged {
+        let Some(state) = states.get(&group) else { return Ok(()) };
+        match kind {
+            CommandKind::Mutate { session, op: Op::Batch(_), .. } if self.sessions.contains(session) => {
+                self.on_batch(*session, state)?
+            }
+            _ => {
+                for one in self.unapplied.iter_mut().filter(|one| one.group == group) {
+                    one.is_revoked |= state.tenure(one.session) == 0;
+                }
+            }
+        }
+        self.follow_reads(states);
+        check_covered_files(state)
+    }
+
+    fn on_batch(&mut self, session: SessionId, state: &State) -> Judged {
+        let rule = state.session_rule(session);
+        let mut expected = BTreeMap::<InodeId, Attr>::new();
+        for applied in state.last_batch() {
+            let action = &applied.change.action;
+            if let LocalAction::Op { op: Op::Mkdir { parent, .. }, .. } = action {
+                expected.remove(parent);
+                continue;
+            }
+            let head =
+                self.unapplied.iter().position(|one| one.session == session && one.group == state.group());
+            let head =
+                head.ok_or_else(|| (PREFIX, format!("the log has a change that is not queued: {action:?}")))?;
+            let Unapplied { change, prediction, is_revoked, .. } = self.unapplied.remove(head);
+            let is_next = change
+                .confined(rule.as_ref())
+                .is_ok_and(|own| own.action == *action && own.caller == applied.change.caller);
+            PREFIX.require(is_next, || format!("the log has {:?} instead of {change:?}", applied.change))?;
+            DELEGATIONS.require(!is_revoked, || format!("the log has a revoked change: {action:?}"))?;
+            match (&prediction.answer, &applied.answer) {
+                (Answer::Attr(predicted), Answer::Attr(actual)) => compare(*predicted, *actual)?,
+                (predicted, actual) => PREDICTED
+                    .require(predicted == actual, || format!("{actual:?} was predicted as {predicted:?}"))?,
+            }
+            expected.extend(prediction.attrs.iter().map(|attr| (attr.inode, *attr)));
+            if let Some(directory) = prediction.removed {
+                expected.remove(&directory);
+            }
+        }
+        for (inode, predicted) in expected {
+            match state.attr(inode) {
+                Some(actual) => compare(predicted, actual)?,
+                None => {
+                    PREDICTED.require(predicted.links == 0, || format!("{predicted:?} does not exist"))?
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// An `fsync` of a file or directory, called at the tick `began`, has succeeded.
+    pub fn on_fsync(&self, mount: usize, began: u64, inode: InodeId) -> Judged {
+        self.require_applied(mount, "fsync", |one| {
+            let Prediction { attrs, directories, .. } = &one.prediction;
+            one.tick < began && (directories.contains(&inode) || attrs.iter().any(|attr| attr.inode == inode))
+        })
+    }
+
+    pub fn on_syncfs(&mut self, mount: usize, began: u64, has_failed: bool) -> Judged {
+        let has_loss = std::mem::take(&mut self.mounts[mount].has_unreported_loss);
+        if has_failed {
+            return Ok(());
+        }
+        LOSSES.require(!has_loss, || "syncfs does not report a loss".to_owned())?;
+        self.require_applied(mount, "syncfs", |one| one.tick < began)
+    }
+
+    fn require_applied(&self, mount: usize, after: &str, is_due: impl Fn(&Unapplied) -> bool) -> Judged {
+        match self.unapplied.iter().find(|one| one.mount == mount && !one.is_abandoned && is_due(one)) {
+            Some(one) => Err((PREFIX, format!("after {after}, the log lacks {:?}", one.change))),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the number for [`Self::end_read`].
+    pub fn begin_read(&mut self, mount: usize, subject: Subject, states: &States) -> u64 {
+        let mut read = Read { mount, subject, allowed: BTreeSet::new(), has_met_intent: false };
+        read.follow(&self.unapplied, states);
+        let number = self.tick();
+        self.reads.insert(number, read);
+        number
+    }
+
+    /// `found` is `None` if the call has failed.
+    pub fn end_read(&mut self, number: u64, found: Option<Value>) -> Judged {
+        let Read { mount, subject, allowed, has_met_intent } =
+            self.reads.remove(&number).expect("it has begun");
+        DELEGATIONS.require(has_met_intent || found.is_none_or(|found| allowed.contains(&found)), || {
+            format!("mount {mount} finds {found:?} for {subject:?}, instead of one of {allowed:?}")
+        })
+    }
+
+    fn follow_reads(&mut self, states: &States) {
+        for read in self.reads.values_mut() {
+            read.follow(&self.unapplied, states);
+        }
+    }
+}
+
+impl Read {
+    /// While a queue changes the subject, its mount sees the last prediction, and all others must wait.
+    fn follow(&mut self, unapplied: &[Unapplied], states: &States) {
+        self.has_met_intent |= states.values().any(|state| state.intents().next().is_some());
+        let queued = unapplied
+            .iter()
+            .rev()
+            .filter(|one| !one.is_revoked && !one.is_abandoned)
+            .find_map(|one| Some((one.mount, self.subject.predicted(&one.prediction)?)));
+        let visible = match queued {
+            Some((holder, value)) => (holder == self.mount).then_some(value),
+            None => states.values().find_map(|state| self.subject.committed(state)),
+        };
+        self.allowed.extend(visible);
+    }
+}
+
+fn compare(predicted: Attr, actual: Attr) -> Judged {
+    let timeless = |attr: Attr| Attr { atime: WallTime(0), mtime: WallTime(0), ctime: WallTime(0), ..attr };
+    PREDICTED.require(timeless(predicted) == timeless(actual), || {
+        format!("{actual:?} was predicted as {predicted:?}")
+    })
+}
+
+/// A file in a delegated directory must be in its group, and have all its names there.
+fn check_covered_files(state: &State) -> Judged {
+    if !state.has_delegations() {
+        return Ok(());
+    }
+    let mut names = BTreeMap::<(InodeId, InodeId), u32>::new();
+    for (parent, _, inode) in state.names() {
+        if inode.kind() == IdKind::File && state.holder(parent).is_some() {
+            *names.entry((parent, inode)).or_default() += 1;
+        }
+    }
+    for ((parent, file), count) in names {
+        let links = state.attr(file).map(|attr| attr.links);
+        DELEGATIONS.require(links == Some(count), || {
+            format!("{file:?} has {links:?} links, and {count} in the delegated {parent:?}")
+        })?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mooseng_core::delegation::Cost;
+    use mooseng_core::namespace::Caller;
+    use mooseng_meta_state::StateConfig;
+    use mooseng_sim_model::testing::{attr, create_in, file, name};
+
+    const HOLDER: usize = 0;
+    const RIVAL: usize = 1;
+
+    fn states() -> States {
+        [(GroupId::ROOT, State::new(StateConfig::default()))].into()
+    }
+
+    fn violated(judged: Judged) -> Option<Property> {
+        judged.err().map(|(property, _)| property)
+    }
+
+    /// The holder has queued the creation of `/a`.
+    fn with_create(has_rivals: bool) -> QueueOracles {
+        let mut oracles = QueueOracles::default();
+        assert_eq!([oracles.add_mount(has_rivals), oracles.add_mount(true)], [HOLDER, RIVAL]);
+        let action = LocalAction::Op { op: create_in(InodeId::ROOT, "a"), created: Some(file(2)) };
+        let change = Box::new(LocalChange { caller: Caller::ROOT, time: WallTime(0), action });
+        let prediction = Box::new(Prediction {
+            answer: Answer::Attr(attr(file(2), 1, 1)),
+            attrs: vec![attr(file(2), 1, 1)],
+            entries: vec![(InodeId::ROOT, name("a"), Some(file(2)))],
+            removed: None,
+            directories: vec![InodeId::ROOT],
+            cost: Cost::default(),
+        });
+        let event =
+            QueueEvent::Queued { session: SessionId(1), group: GroupId::ROOT, number: 1, change, prediction };
+        assert_eq!(
+            violated(oracles.on_event(HOLDER, &event, &states())),
+            Some(DELEGATIONS),
+            "it holds nothing"
+        );
+        oracles
+    }
+
+    #[test]
+    fn a_sync_covers_the_earlier_changes() {
+        let mut oracles = with_create(true);
+        let began = oracles.tick();
+        assert_eq!(violated(oracles.on_fsync(HOLDER, began, file(2))), Some(PREFIX));
+        assert_eq!(violated(oracles.on_syncfs(HOLDER, began, false)), Some(PREFIX));
+        assert_eq!(violated(oracles.on_syncfs(HOLDER, 0, false)), None);
+    }
+
+    #[test]
+    fn only_the_holder_reads_a_queued_name() {
+        let mut oracles = with_create(true);
+        let mut may_find = |mount, inode| {
+            let read = oracles.begin_read(mount, Subject::Entry(InodeId::ROOT, name("a")), &states());
+            oracles.end_read(read, Some(Value::Entry(inode))).is_ok()
+        };
+        assert!(may_find(HOLDER, Some(file(2))) && !may_find(HOLDER, None));
+        assert!(!may_find(RIVAL, Some(file(2))) && !may_find(RIVAL, None));
+    }
+
+    #[test]
+    fn a_loss_needs_a_revocation_a_rival_and_a_report() {
+        for (is_revoked, has_rivals) in [(false, true), (true, false), (true, true)] {
+            let mut oracles = with_create(has_rivals);
+            if is_revoked {
+                let revoke = CommandKind::Revoke { sessions: vec![SessionId(1)] };
+                assert_eq!(oracles.on_command(GroupId::ROOT, &revoke, &states()), Ok(()));
+            }
+            assert_eq!(
+                oracles.on_loss(HOLDER, GroupId::ROOT, LossCause::Stale, &[]).is_ok(),
+                is_revoked && has_rivals
+            );
+            assert_eq!(violated(oracles.on_syncfs(HOLDER, 0, false)), Some(LOSSES));
+        }
+    }
+
+    #[test]
+    fn a_prediction_may_differ_only_in_its_times() {
+        let predicted = attr(file(2), 1, 1);
+        assert_eq!(violated(compare(predicted, Attr { ctime: WallTime(77), ..predicted })), None);
+        assert_eq!(violated(compare(predicted, attr(file(2), 1, 2))), Some(PREDICTED));
+    }
+}
