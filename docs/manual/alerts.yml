@@ -76,6 +76,10 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "The rotation of the CA is stuck. Run `mooseng status`."}
+      - alert: MooseNGMountLostChanges
+        expr: increase(mooseng_mount_lost_changes_total[1h]) > 0
+        labels: {severity: critical}
+        annotations: {summary: "The mount on {{ $labels.instance }} has lost changes. Its log names the paths."}
       - alert: MooseNGMountDisconnected
         expr: mooseng_mount_metadata_up == 0
         for: 1m

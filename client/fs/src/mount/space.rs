@@ -4,6 +4,7 @@ use super::{FsError, Mount};
 use crate::cache::Cache;
 use crate::data::{ListedServer, server_source};
 use crate::disk_cache::{DiskCache, DiskCacheStats};
+use crate::write_behind::WriteBehindStats;
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{Answer, Caller, LimitUse, Query};
@@ -34,6 +35,7 @@ pub struct MountStats {
     /// Reads that have found their small file prefetched.
     pub small_file_hits: u64,
     pub disk_cache: Option<DiskCacheStats>,
+    pub write_behind: WriteBehindStats,
     /// The name and the number of entries of each table that grows with use.
     pub tables: Vec<(&'static str, usize)>,
 }
@@ -85,6 +87,7 @@ impl Mount {
             cache_bytes: self.cache().map_or(0, Cache::bytes) as u64,
             small_file_hits: self.open_files.small_file_hits(),
             disk_cache: self.open_files.disk_cache().map(DiskCache::stats),
+            write_behind: self.write_behind_stats(),
             tables: vec![
                 ("cache", self.cache().map_or(0, Cache::entries)),
                 ("kernel cache", self.cache().map_or(0, Cache::kernel_entries)),

@@ -70,7 +70,7 @@ pub enum QueueEvent {
 pub type QueueObserver = Arc<dyn Fn(&QueueEvent) + Send + Sync>;
 
 /// The first two numbers are current, and the others are totals.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct WriteBehindStats {
     pub delegations: u64,
     pub queued: u64,

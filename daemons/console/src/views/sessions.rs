@@ -18,6 +18,8 @@ pub(crate) struct ClientSession {
     build: String,
     open_files: Option<u64>,
     locks: u64,
+    /// The directories in which it writes behind.
+    delegations: u64,
     evicting: bool,
     /// Null if it does not report.
     pub(crate) process: Option<Process>,
@@ -39,6 +41,7 @@ pub(crate) fn list(view: &ClusterView, processes: &BTreeMap<String, Process>) ->
             build: client.build,
             open_files: status.open_files,
             locks: status.locks,
+            delegations: status.delegations,
             evicting: status.evicting,
             process: owners.get(&(status.session, &status.principal)).map(|process| (*process).clone()),
         }

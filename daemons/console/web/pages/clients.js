@@ -23,6 +23,7 @@ function sessions() {
     ...LOAD_COLUMNS,
     { name: "Open files", format: number, value: (row) => row.open_files },
     { name: "Locks", format: number, value: (row) => row.locks },
+    { name: "Delegated", format: number, value: (row) => row.delegations },
     ...actionColumn((row) => (row.evicting ? badge("info", "evicting") : action("Evict", () => evict(row)))),
   ], (row) => row.session);
 }

@@ -11,6 +11,7 @@ mod silence;
 mod source;
 mod token;
 pub(crate) mod umount;
+pub(super) mod write_behind;
 
 use super::credential::{self, CREDENTIAL};
 use super::failure::CliError;
@@ -99,6 +100,7 @@ pub(super) static SECTION: Section = Section {
             Some("false"),
             "Bypass the page cache, for files that several hosts write at once",
         ),
+        write_behind::WRITE_BEHIND,
         key("cache-budget", "SIZE", Some("128MiB"), "Max memory for cached names and attributes"),
         key(
             "cache-dir",

@@ -105,10 +105,14 @@ fn lines(sessions: &[SessionStatus]) -> Vec<String> {
             if status.evicting { "evicting".to_owned() } else { human_duration(status.idle_ms) },
             or_dash(status.open_files),
             status.locks.to_string(),
+            status.delegations.to_string(),
             or_dash(program),
         ]
     });
-    table(["SESSION", "PRINCIPAL", "HOST", "ADDRESS", "BUILD", "IDLE", "OPEN", "LOCKS", "CLIENT"], rows)
+    table(
+        ["SESSION", "PRINCIPAL", "HOST", "ADDRESS", "BUILD", "IDLE", "OPEN", "LOCKS", "DELEGATED", "CLIENT"],
+        rows,
+    )
 }
 
 fn session_json(status: &SessionStatus) -> Value {
@@ -125,6 +129,7 @@ fn session_json(status: &SessionStatus) -> Value {
         "idle_ms": status.idle_ms,
         "open_files": status.open_files,
         "locks": status.locks,
+        "delegations": status.delegations,
         "evicting": status.evicting,
     })
 }
@@ -145,13 +150,14 @@ mod tests {
             peer,
             open_files: Some(12),
             locks: 1,
+            delegations: 3,
             ..Default::default()
         };
         let unknown = SessionStatus { session: 19, idle_ms: 14_000, ..Default::default() };
         let expected = "\
-SESSION  PRINCIPAL      HOST    ADDRESS   BUILD  IDLE  OPEN  LOCKS  CLIENT
-7        operator/root  laptop  10.0.0.7  0.4.0  0 s   12    1      mount /mnt/a\\nb
-19       -              -       -         -      14 s  -     0      -";
+SESSION  PRINCIPAL      HOST    ADDRESS   BUILD  IDLE  OPEN  LOCKS  DELEGATED  CLIENT
+7        operator/root  laptop  10.0.0.7  0.4.0  0 s   12    1      3          mount /mnt/a\\nb
+19       -              -       -         -      14 s  -     0      0          -";
         assert_eq!(lines(&[mount, unknown]).join("\n"), expected);
     }
 }

@@ -233,8 +233,9 @@ fn alert_rules_name_existing_metrics(metrics: impl Fn() -> String) {
     assert_eq!(expressions.clone().count(), rules.matches("- alert: ").count());
     for expression in expressions {
         let words = expression.split(|letter: char| !letter.is_ascii_alphabetic() && letter != '_');
-        let names: Vec<&str> =
-            words.filter(|word| !["", "absent", "max", "by", "group"].contains(word)).collect();
+        let names: Vec<&str> = words
+            .filter(|word| !["", "absent", "max", "by", "group", "increase", "h"].contains(word))
+            .collect();
         assert!(!names.is_empty(), "{expression}");
         for name in names {
             let is_sample = |line: &str| line.split([' ', '{']).next() == Some(name);

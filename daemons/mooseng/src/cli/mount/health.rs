@@ -71,11 +71,21 @@ impl Monitored for MountRole {
 
 type Getter = fn(&MountStats) -> u64;
 
-const GAUGES: [(&str, Getter); 4] = [
+const GAUGES: [(&str, Getter); 6] = [
     ("open_files", |stats| stats.open_files),
     ("open_directories", |stats| stats.open_directories),
     ("dirty_bytes", |stats| stats.unwritten_bytes),
     ("cache_bytes", |stats| stats.cache_bytes),
+    ("delegated_directories", |stats| stats.write_behind.delegations),
+    ("queued_changes", |stats| stats.write_behind.queued),
+];
+
+const COUNTERS: [(&str, Getter); 5] = [
+    ("small_file_hits", |stats| stats.small_file_hits),
+    ("local_changes", |stats| stats.write_behind.local_changes),
+    ("batches", |stats| stats.write_behind.batches),
+    ("directory_recalls", |stats| stats.write_behind.recalls),
+    ("lost_changes", |stats| stats.write_behind.lost_changes),
 ];
 
 fn metrics(metadata_up: Option<bool>, stats: Option<MountStats>) -> Metrics {
@@ -84,8 +94,10 @@ fn metrics(metadata_up: Option<bool>, stats: Option<MountStats>) -> Metrics {
     for (name, get) in GAUGES {
         metrics.gauge(&format!("mooseng_mount_{name}"), stats.as_ref().map(get));
     }
-    let hits = stats.as_ref().map(|stats| (Vec::new(), stats.small_file_hits));
-    metrics.add("mooseng_mount_small_file_hits_total", "counter", hits);
+    for (name, get) in COUNTERS {
+        let sample = stats.as_ref().map(|stats| (Vec::new(), get(stats)));
+        metrics.add(&format!("mooseng_mount_{name}_total"), "counter", sample);
+    }
     if let Some(cache) = stats.as_ref().and_then(|stats| stats.disk_cache) {
         metrics.gauge("mooseng_mount_disk_cache_bytes", [cache.bytes]);
         metrics.gauge("mooseng_mount_disk_cache_limit_bytes", [cache.bytes_max]);
@@ -109,9 +121,12 @@ mod tests {
     fn metrics_are_exported() {
         let stats = MountStats { open_files: 3, unwritten_bytes: 9, ..MountStats::default() };
         let text = metrics(Some(true), Some(stats)).into_text();
-        for line in
-            ["mooseng_mount_metadata_up 1", "mooseng_mount_open_files 3", "mooseng_mount_dirty_bytes 9"]
-        {
+        for line in [
+            "mooseng_mount_metadata_up 1",
+            "mooseng_mount_open_files 3",
+            "mooseng_mount_dirty_bytes 9",
+            "mooseng_mount_lost_changes_total 0",
+        ] {
             assert!(text.lines().any(|other| other == line), "{line} is not in\n{text}");
         }
         assert!(metrics(Some(false), None).into_text().contains("mooseng_mount_metadata_up 0\n"));

@@ -82,7 +82,7 @@ impl MountRequest {
                 source: name,
                 options,
                 syncfs: settings.find("syncfs")?,
-                write_behind: None,
+                write_behind: super::write_behind::configured(&settings)?,
                 direct_io: settings.get("direct-io")?,
             },
             directory: source.map(|source| source.directory.clone()).unwrap_or_default(),

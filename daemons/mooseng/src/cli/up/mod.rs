@@ -23,6 +23,7 @@ use super::failure::CliError;
 use super::meta::{
     LOST_AFTER, METADATA_BUDGET, REMOTE_DIRECTORIES, lost_after, metadata_budget, remote_directories,
 };
+use super::mount::write_behind::{self, WRITE_BEHIND};
 use super::output::announce;
 use super::process::{create_data_dir, run_main, runtime, stop_signal};
 use super::{credential, settings};
@@ -73,6 +74,7 @@ pub(super) static SECTION: Section = Section {
         LOST_AFTER,
         REMOTE_DIRECTORIES,
         console::CONSOLE,
+        WRITE_BEHIND,
         key(
             "mount",
             "DIRECTORY",
@@ -211,6 +213,8 @@ struct Cluster {
     http_port: Option<u64>,
     /// Passed unparsed to the metadata servers.
     lost_after: String,
+    /// Without a choice here, the mount reads its own variable.
+    write_behind: Option<bool>,
     metadata_budget: u64,
     remote_directories: Option<u8>,
     /// The flags that choose the ports of the console, if there is one.
@@ -239,6 +243,7 @@ impl Cluster {
         lost_after(settings)?;
         let lost_after = settings.get(LOST_AFTER.name)?;
         let (groups, remote_directories) = (groups::requested(settings)?, remote_directories(settings)?);
+        let write_behind = write_behind::configured(settings)?;
         let mut ports = Self::read_ports(settings, servers, chunks.len() as u64)?;
         let console = console::port_flags(settings, &mut ports)?;
         let data: PathBuf = settings.get("data")?;
@@ -263,6 +268,7 @@ impl Cluster {
             http_port,
             lost_after,
             remote_directories,
+            write_behind,
             metadata_budget: metadata_budget(settings, servers)?,
             mount,
             console,
@@ -489,6 +495,9 @@ impl Cluster {
         }
         let credential =
             ["--credential".into(), credentials::path(&self.data, &credentials::operator()).into()];
+        options.extend(
+            self.write_behind.map(|is_on| if is_on { "--write-behind=on" } else { "--write-behind=off" }),
+        );
         let options = options.into_iter().map(OsString::from).chain(credential);
         ProcessSpec {
             name: "mount".to_owned(),

@@ -115,6 +115,7 @@ mod tests {
             ),
             ("soft,hard,timeo=1s,timeo=2s", "--soft=false --timeo=2s"),
             ("metadata=a:1,b:2,[::1]:3,http=c:4,config=/f", "--config=/f --http=c:4 --meta=a:1,b:2,[::1]:3"),
+            ("write-behind=off", "--write-behind=off"),
             ("nodiratime,noatime", "--options=noatime"),
         ] {
             assert_eq!(flags(options, false).as_deref(), Ok(expected));
