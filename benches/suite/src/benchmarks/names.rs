@@ -15,9 +15,10 @@ pub(super) fn create(threads: u64, bytes: usize) -> Result<Box<dyn Benchmark>> {
     let contents = random_bytes(bytes, 1);
     each_round(move |site| {
         let directories = (0..threads).map(|_| site.new_directory()).collect::<Result<Vec<_>>>()?;
-        let created = repeat(site, threads, 10 * site.sizes.files, |thread, number| {
+        let mut created = repeat(site, threads, 10 * site.sizes.files, |thread, number| {
             Ok(File::create_new(file(&directories[thread as usize], number))?.write_all(&contents)?)
         })?;
+        created.time += time(|| site.commit())?;
         let listed = directories.iter().map(|directory| entries(directory)).sum::<Result<u64>>()?;
         ensure(listed == created.count, format_args!("{listed} of {} files are listed", created.count))?;
         ensure(fs::read(file(&directories[0], 0))? == contents, "a file has wrong contents")?;
@@ -41,9 +42,10 @@ pub(super) fn rename(site: &mut Site) -> Result<Box<dyn Benchmark>> {
     let mut done = 0;
     each_round(move |site| {
         let path = |number: u64| file(&directories[number as usize % 2], number);
-        let renamed = repeat(site, 1, u64::MAX, |_, number| {
+        let mut renamed = repeat(site, 1, u64::MAX, |_, number| {
             Ok(fs::rename(path(done + number), path(done + number + 1))?)
         })?;
+        renamed.time += time(|| site.commit())?;
         done += renamed.count;
         Ok(renamed.rate())
     })
@@ -53,7 +55,10 @@ pub(super) fn unlink() -> Result<Box<dyn Benchmark>> {
     each_round(|site| {
         let files = site.sizes.files;
         let directory = filled_directory(site, files)?;
-        let time = time(|| Ok((0..files).try_for_each(|number| fs::remove_file(file(&directory, number)))?))?;
+        let time = time(|| {
+            (0..files).try_for_each(|number| fs::remove_file(file(&directory, number)))?;
+            site.commit()
+        })?;
         fs::remove_dir(directory)?;
         Ok(Figure::rate("ops/s", files, time))
     })

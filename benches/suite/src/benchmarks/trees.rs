@@ -112,7 +112,7 @@ pub(super) fn git_status(site: &mut Site) -> Result<Box<dyn Benchmark>> {
 }
 
 fn measure(site: &Site, command: &mut Command) -> Result<Figure> {
-    Ok(Figure::rate("files/s", site.sizes.files, time(|| site.host.run(command))?))
+    Ok(Figure::rate("files/s", site.sizes.files, time(|| site.host.run(command))? + time(|| site.commit())?))
 }
 
 fn commit(site: &Site, tree: &Path) -> Result<()> {

@@ -25,6 +25,8 @@ pub(crate) struct Build {
     /// The benchmark creates them itself.
     pub(crate) starts_empty: bool,
     pub(crate) class: Option<String>,
+    /// `auto`, `on` or `off`.
+    pub(crate) write_behind: &'static str,
     /// Mounts are in another network namespace, so their traffic is encrypted.
     pub(crate) remote: bool,
     /// A console runs, so all processes send reports.
@@ -43,6 +45,7 @@ impl Build {
             files: 0,
             starts_empty: false,
             class: None,
+            write_behind: "auto",
             remote: false,
             console: false,
             has_regions: false,
@@ -172,6 +175,7 @@ impl Cluster {
             }
         }
         command.args(arguments.split(' ')).current_dir(self.host.path(""));
+        command.env("MOOSENG_MOUNT_WRITE_BEHIND", self.build.write_behind);
         command.env("MOOSENG_CREDENTIALS", self.path("credentials"));
         command
     }

@@ -76,7 +76,7 @@ impl System {
         let mut build = Build::new(binary);
         for option in options.split_terminator(',') {
             set_option(&mut build, option)
-                .ok_or("the options are chunks=N, groups=N, files=N, class=CLASS, remote and console")?;
+                .ok_or("the options are chunks=N, groups=N, files=N, class=CLASS, write-behind=on|off, remote and console")?;
         }
         Ok(Self::Build(build))
     }
@@ -88,6 +88,8 @@ fn set_option(build: &mut Build, option: &str) -> Option<()> {
         ("groups", count) => build.groups = count.parse().ok()?,
         ("files", count) => build.files = count.parse().ok()?,
         ("class", class) => build.class = Some(class.to_owned()),
+        ("write-behind", "on") => build.write_behind = "on",
+        ("write-behind", "off") => build.write_behind = "off",
         ("remote", "") => build.remote = true,
         ("console", "") => build.console = true,
         _ => return None,
@@ -107,7 +109,15 @@ mod tests {
         assert_eq!(parse("coded=/bin/sh,chunks=6,class=ec=4+2").unwrap(), expected);
         assert_eq!(parse("mooseng,groups=4").unwrap().name, "mooseng,groups=4");
         assert_eq!(parse("disk").unwrap().system, System::Directory("/work".into()));
-        for wrong in ["", "=", "/nowhere", "mooseng,chunks=0", "mooseng,fast", "moosefs,chunks=4"] {
+        for wrong in [
+            "",
+            "=",
+            "/nowhere",
+            "mooseng,chunks=0",
+            "mooseng,fast",
+            "mooseng,write-behind",
+            "moosefs,chunks=4",
+        ] {
             assert!(matches!(parse(wrong), Err(Error::Invalid(_))), "{wrong}");
         }
     }

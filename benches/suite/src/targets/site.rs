@@ -125,6 +125,14 @@ impl Site {
         servers.iter().chain(self.mounted.as_ref().map(|mounted| &mounted.process)).map(Process::id).collect()
     }
 
+    /// Waits for the changes that a mount has queued. On a build this equals `syncfs`, with any kernel.
+    pub(crate) fn commit(&self) -> Result<()> {
+        if matches!(self.backend, Backend::Cluster(_) | Backend::Directory { .. }) {
+            File::open(&self.root)?.sync_all()?;
+        }
+        Ok(())
+    }
+
     /// Writes the target's dirty pages to the disk, so that the next round does not pay for them.
     pub(crate) fn flush(&self) -> Result<()> {
         if self.profile != Profile::Smoke {
