@@ -41,7 +41,12 @@ const DETACH_OTHER_MOUNTS: &str = "findmnt -rno TARGET -t fuse,fuse.mooseng,fuse
 
 #[test]
 fn the_published_posix_suite_passes() {
-    run_published_suite("the_published_posix_suite_passes", &[]);
+    run_published_suite("the_published_posix_suite_passes", &["--write-behind=on"]);
+}
+
+#[test]
+fn the_published_posix_suite_passes_without_write_behind() {
+    run_published_suite("the_published_posix_suite_passes_without_write_behind", &["--write-behind=off"]);
 }
 
 #[test]

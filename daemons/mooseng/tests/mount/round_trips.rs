@@ -10,8 +10,15 @@ const FILES: u64 = 100;
 #[test]
 fn common_programs_need_no_extra_call_for_each_file() {
     let Some(mounted) = Mounted::start("common_programs_need_no_extra_call_for_each_file") else { return };
+    // Without write-behind, each file needs a create and a commit.
+    expect_calls(&mounted, "--write-behind=off", 2);
+    expect_calls(&mounted, "--write-behind=on", 0);
+    mounted.stop();
+}
+
+fn expect_calls(mounted: &Mounted, option: &str, changes_per_file: u64) {
     let endpoint = format!("127.0.0.1:{}", free_port());
-    let here = ExtraMount::start(&mounted.cluster, &["--http", &endpoint]);
+    let here = ExtraMount::start(&mounted.cluster, &["--http", &endpoint, option]);
     let source = TempDir::fresh();
     let archive = format!("{}/archive", source.as_str());
     mounted
@@ -34,7 +41,5 @@ fn common_programs_need_no_extra_call_for_each_file() {
         let opens = calls_per_file("Hold", "test $(stat -c %Y own/xaa) = 1000; rm -r own");
         [changes, opens, calls_per_file("Query", "ls -l other; getcap other/*")]
     };
-    wait_for("only a create and a commit remain", round, |calls| *calls == [2, 0, 0]);
-    drop(here);
-    mounted.stop();
+    wait_for("no extra call remains", round, |calls| *calls == [changes_per_file, 0, 0]);
 }
