@@ -273,6 +273,7 @@ impl MountSessions {
             return Ok((Ok(Answer::Attr(made)), None));
         }
         self.flush_before(op).await?;
+        Box::pin(self.check_source(caller, op)).await?;
         let (outcome, hold) = loop {
             let mut change = self.current().await?.begin(op).await?;
             self.check_fence(op)?;
@@ -332,6 +333,11 @@ impl MountSessions {
     fn changed(&self, op: &Op, outcome: &Outcome) {
         if let Ok(answer) = outcome {
             self.anticipate(op, answer);
+            if let Op::SetAttr { inode, change } = op
+                && change.size.is_some()
+            {
+                self.with_state(|state| state.on_truncated(*inode));
+            }
         }
         match (op, outcome) {
             // Pages of the target cached during the copy belong to the previous version.

@@ -15,7 +15,7 @@ use futures::future::join_all;
 use mooseng_core::delegation::{LocalAction, LocalAppend};
 use mooseng_core::env::timeout;
 use mooseng_core::id::{GroupId, IdKind, InodeId};
-use mooseng_core::namespace::{Access, Answer, Attr, AttrChange, Caller, Op, RenameMode};
+use mooseng_core::namespace::{Access, Answer, Attr, AttrChange, Caller, Op, Query, RenameMode};
 use std::time::Duration;
 
 /// Max wait for a grant or a refill. The change is synchronous after that.
@@ -195,10 +195,7 @@ impl MountSessions {
 
     /// Fails the first change in a directory that has lost changes.
     fn report_directory_loss(&self, op: &Op) -> Result<(), ClientError> {
-        let mut is_lost = false;
-        for (parent, _) in op.names().into_iter().flatten() {
-            is_lost |= self.with_state(|state| state.take_directory_loss(parent));
-        }
+        let is_lost = self.with_state(|state| state.take_name_loss(op));
         if is_lost { Err(ClientError::queue_lost()) } else { Ok(()) }
     }
 
@@ -258,6 +255,24 @@ impl MountSessions {
             }
         }
         self.report_directory_loss(op)
+    }
+
+    /// Refuses a new name for what a loss has left incomplete. The directory's report does not suffice: another program may
+    /// have taken it. Call [`Self::flush_before`] first, so that no later loss can affect the source.
+    pub(super) async fn check_source(&self, caller: &Caller, op: &Op) -> Result<(), ClientError> {
+        let query = &match op {
+            _ if self.with_state(|state| state.losses == 0) => return Ok(()),
+            Op::Link { inode, .. } => Query::GetAttr { inode: *inode },
+            Op::Rename { source_parent, source_name, .. } => {
+                Query::Lookup { parent: *source_parent, name: source_name.clone() }
+            }
+            _ => return Ok(()),
+        };
+        let found = self.retry(|session| async move { session.query_as(caller, query).await }).await?;
+        let Ok(Answer::Attr(source)) = found.outcome else { return Ok(()) };
+        let is_lost =
+            self.with_state(|state| state.is_incomplete(&source) || state.take_directory_loss(source.inode));
+        if is_lost { Err(ClientError::queue_lost()) } else { Ok(()) }
     }
 
     /// Opens a locally created file at the leader. If the leader refuses, the file's handles fail.

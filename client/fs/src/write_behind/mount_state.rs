@@ -2,6 +2,7 @@
 
 use super::{Loss, QueueObserver, WriteBehind};
 use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{Attr, Name, Op};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// With more unreported inodes, a new loss replaces the older ones. `syncfs` still reports those.
@@ -27,6 +28,10 @@ pub(crate) struct MountState {
     lost_inodes: BTreeMap<InodeId, u64>,
     /// The directories in which the next change fails.
     lost_directories: BTreeSet<InodeId>,
+    /// The names that may have an older file again. Their next change fails if it moves that file.
+    lost_names: BTreeSet<(InodeId, Name)>,
+    /// The files that have lost data, with the sizes that programs have seen.
+    lost_sizes: BTreeMap<InodeId, u64>,
 }
 
 impl MountState {
@@ -49,6 +54,12 @@ impl MountState {
             self.lost_inodes.clear();
             self.lost_directories.clear();
         }
+        if self.lost_names.len().max(self.lost_sizes.len()) > UNREPORTED_MAX {
+            self.lost_names.clear();
+            self.lost_sizes.clear();
+        }
+        self.lost_names.extend(loss.names.iter().cloned());
+        self.lost_sizes.extend(&loss.sizes);
         self.losses += 1;
         for inode in loss.inodes.iter().chain(&loss.directories) {
             self.lost_inodes.insert(*inode, self.losses);
@@ -62,6 +73,26 @@ impl MountState {
 
     pub(crate) fn take_directory_loss(&mut self, directory: InodeId) -> bool {
         self.lost_directories.remove(&directory)
+    }
+
+    /// Must this change report a loss in one of its directories, or of the name that it moves?
+    pub(crate) fn take_name_loss(&mut self, op: &Op) -> bool {
+        let mut is_lost = false;
+        for (position, (parent, name)) in op.names().into_iter().flatten().enumerate() {
+            let is_moved = position == 0 && matches!(op, Op::Rename { .. });
+            is_lost |= self.take_directory_loss(parent);
+            is_lost |= self.lost_names.remove(&(parent, name.clone())) && is_moved;
+        }
+        is_lost
+    }
+
+    /// Has a loss cut the file short? It then gets no new name, because that would pass it off as complete.
+    pub(crate) fn is_incomplete(&self, attr: &Attr) -> bool {
+        self.lost_sizes.get(&attr.inode).is_some_and(|size| attr.size < *size)
+    }
+
+    pub(crate) fn on_truncated(&mut self, file: InodeId) {
+        self.lost_sizes.remove(&file);
     }
 
     /// The unreported inodes of the losses after the first `seen`.

@@ -171,6 +171,7 @@ impl CacheTable {
     fn is_excluded(&self, inode: InodeId, mount: &MountState) -> bool {
         mount.has(Exclusion::Inode(inode))
             || mount.has(Exclusion::Covered(inode))
+            || self.attr(inode).is_some_and(|attr| mount.is_incomplete(&attr))
             || self.leases.is_changing(inode)
             || self.queue.mkdir_parent == Some(inode)
     }

@@ -1,7 +1,7 @@
 //! Tests of local changes and their queue, with the leader's answers written by hand.
 
 use super::*;
-use crate::write_behind::{Exclusion, Flight, MountState, Next, Obstacle, WriteBehind};
+use crate::write_behind::{Exclusion, Flight, Loss, MountState, Next, Obstacle, WriteBehind};
 use mooseng_core::delegation::{
     BATCH_BYTES_MAX, BUDGET_MAX, BatchAnswer, BatchLimits, Credit, DirectoryGrant, IdRange, LocalAction,
     TenureStatus,
@@ -221,4 +221,30 @@ fn an_old_queue_takes_no_change_and_its_loss_fails_the_flush() {
     queue.end_loss();
     assert!(flush.try_recv().is_err());
     assert!(matches!(holder.step(), Next::End));
+}
+
+#[test]
+fn a_loss_stops_a_rename_although_its_directory_has_reported_it() {
+    let mut holder = Holder::holding();
+    holder.change(create("a")).unwrap();
+    holder.mount.record(&Loss {
+        first: 2,
+        last: 2,
+        names: vec![(home(), name("a"))],
+        inodes: [file(100)].into(),
+        directories: [home()].into(),
+        sizes: [(file(100), 5)].into(),
+    });
+    let save = Op::Rename {
+        source_parent: home(),
+        source_name: name("a"),
+        target_parent: home(),
+        target_name: name("b"),
+        mode: mooseng_core::namespace::RenameMode::Replace,
+    };
+    let reports = [&create("c"), &create("c"), &save, &save].map(|op| holder.mount.take_name_loss(op));
+    assert_eq!(reports, [true, false, true, false]);
+    assert_eq!(holder.change(save.clone()), Err(Obstacle::Synchronous));
+    holder.mount.on_truncated(file(100));
+    holder.change(save).unwrap();
 }

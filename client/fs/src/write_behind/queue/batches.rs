@@ -57,6 +57,8 @@ pub(crate) struct Loss {
     pub(crate) names: Vec<(InodeId, Name)>,
     pub(crate) inodes: BTreeSet<InodeId>,
     pub(crate) directories: BTreeSet<InodeId>,
+    /// The sizes that the lost appends had given their files.
+    pub(crate) sizes: BTreeMap<InodeId, u64>,
 }
 
 impl Flight {
@@ -313,15 +315,24 @@ impl Queue {
         self.held.clear();
         self.changes.front()?;
         let mut names = Vec::new();
+        let mut sizes = BTreeMap::new();
         for queued in &self.changes {
-            if let LocalAction::Op { op, .. } = &queued.change.action {
-                names.extend(op.names().into_iter().flatten().map(|(parent, name)| (parent, name.clone())));
+            match &queued.change.action {
+                LocalAction::Op { op, .. } => {
+                    names.extend(
+                        op.names().into_iter().flatten().map(|(parent, name)| (parent, name.clone())),
+                    );
+                }
+                LocalAction::Append(append) => {
+                    sizes.insert(append.inode, append.offset + append.bytes.len() as u64);
+                }
             }
         }
         Some(Loss {
             first: self.answered + 1,
             last: self.last_number(),
             names,
+            sizes,
             inodes: self.dirty_inodes(),
             directories: self.changes.iter().flat_map(|queued| &queued.directories).copied().collect(),
         })

@@ -259,7 +259,11 @@ impl User {
         self.lookup(parent, &temporary).await?;
         self.create(parent, temporary.clone(), rng).await?;
         self.pause(rng, 10).await;
-        self.change(rename(parent, temporary, parent, name(SAVED))).await
+        let op = rename(parent, temporary, parent, name(SAVED));
+        let Err(error) = self.change(op.clone()).await else { return Ok(()) };
+        // Another program could have got this error.
+        self.accept(Err(error));
+        self.change(op).await
     }
 
     async fn create(&self, parent: InodeId, name: Name, rng: &mut ChaCha8Rng) -> Done {
