@@ -8,6 +8,7 @@ use crate::write_behind::{Obstacle, Queue, QueueEvent};
 use futures::channel::oneshot;
 use mooseng_core::delegation::LocalAction;
 use mooseng_core::env::timeout;
+use mooseng_core::export::Operation;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Answer, Caller, Query};
 use mooseng_core::plant;
@@ -32,7 +33,9 @@ impl Session {
         let call = LocalCall { session: shared.id, rule, caller, action, opens, is_owned: &is_owned };
         // Under this lock, no other open of the new file can come first.
         let mut holds = shared.holds();
-        if opens && holds.is_full() {
+        // The leader would refuse to register the file as open for writing.
+        let denies_writes = rule.is_some_and(|rule| rule.denied.contains(Operation::Write));
+        if opens && (denies_writes || holds.is_full()) {
             return Err(Obstacle::Synchronous);
         }
         let Accepted { number, change, prediction, outdated } = cache
