@@ -242,6 +242,13 @@ impl MountSessions {
             }
             _ => {}
         }
+        // In the group of a moved or removed directory, the transaction is a rival. After a cut, it would revoke the queue.
+        let named = op.names().map(|entry| entry.and_then(|(parent, name)| cache.resolve(parent, name)));
+        for inode in named {
+            if let Some(directory) = inode.filter(|inode| inode.kind() == IdKind::Directory) {
+                self.wait_for_flush(cache.with_queue_of(directory, Queue::flush)).await?;
+            }
+        }
         for inode in op.inodes().into_iter().flatten() {
             let (is_dirty, flush) =
                 cache.with_queue_of(inode, |queue| (queue.is_dirty(inode), queue.flush()));
