@@ -25,22 +25,36 @@ use std::ops::Range;
 /// A hostile writer chooses both inputs of a collision, which then takes 2^96 steps.
 pub const DIGEST_BYTES: usize = 24;
 const HEADER_BYTES: usize = 8;
+/// Begins the digest of a trusted writer. Finding a cross-checksum with such a hash takes 2^128 steps.
+const TRUSTED_PREFIX: [u8; 16] = [0; 16];
 
-/// The hash of a cross-checksum, which the metadata keep.
+/// The hash of a cross-checksum, or a trusted writer's checksum. The metadata keep it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SliceDigest(pub [u8; DIGEST_BYTES]);
+
+impl SliceDigest {
+    /// It proves nothing. It tells caches which bytes an ID stands for, because a clone of a cluster uses the same IDs.
+    pub fn trusted(leaf_checksums: impl Iterator<Item = u32>) -> Self {
+        let encoded = Vec::from_iter(leaf_checksums.flat_map(u32::to_le_bytes));
+        let mut digest = truncated(blake3::hash(&encoded));
+        digest[..TRUSTED_PREFIX.len()].copy_from_slice(&TRUSTED_PREFIX);
+        Self(digest)
+    }
+}
 
 /// Names the contents of the slice to which a stored part belongs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ContentId(pub [u8; DIGEST_BYTES]);
 
 impl ContentId {
-    /// That of a slice without a digest. Only operators and metadata servers can store such parts.
+    /// That of a slice without a cross-checksum. Only operators and metadata servers can store such parts.
     pub const TRUSTED: Self = Self([0; DIGEST_BYTES]);
 
     /// Covers the class and the length again, because a commit may claim others than its cross-checksum has.
     pub fn new(digest: Option<SliceDigest>, class: StorageClass, length: u32) -> Self {
-        let Some(digest) = digest else { return Self::TRUSTED };
+        let Some(digest) = digest.filter(|digest| !digest.0.starts_with(&TRUSTED_PREFIX)) else {
+            return Self::TRUSTED;
+        };
         let header = plant!("content-id-ignores-layout", header(class, length), [0; HEADER_BYTES]);
         Self(truncated(blake3::Hasher::new().update(&header).update(&digest.0).finalize()))
     }

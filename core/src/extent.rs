@@ -145,7 +145,7 @@ pub struct SliceInfo {
     pub parts: Vec<Option<ServerId>>,
     /// The bytes of an inline slice: they are in the metadata state, and not on chunk servers yet.
     pub inline: Bytes,
-    /// `None` if the slice is inline, or an operator has written it.
+    /// `None` if the slice is inline.
     pub digest: Option<SliceDigest>,
 }
 

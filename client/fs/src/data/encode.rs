@@ -56,6 +56,11 @@ pub(super) fn add_cross_checksum(layout: Layout, parts: &mut [Encoded]) -> Slice
     sum.digest()
 }
 
+/// The digest of parts that need no cross-checksum.
+pub(super) fn trusted_digest(parts: &[Encoded]) -> SliceDigest {
+    SliceDigest::trusted(parts.iter().flat_map(|part| &part.sums).copied())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

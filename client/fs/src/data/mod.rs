@@ -151,9 +151,12 @@ impl SliceStore {
         let must_prove = servers.env.net().identity().is_some_and(|own| is_restricted(&own.principal));
         let encode = move || {
             let mut parts = encode::encode(slice, class, &bytes);
-            let digest =
-                must_prove.then(|| encode::add_cross_checksum(Layout::new(class, length), &mut parts));
-            (parts, digest)
+            let digest = if must_prove {
+                encode::add_cross_checksum(Layout::new(class, length), &mut parts)
+            } else {
+                encode::trusted_digest(&parts)
+            };
+            (parts, Some(digest))
         };
         let (parts, digest) = servers.env.compute(work, encode).await;
         let candidates =

@@ -4,7 +4,7 @@
 //! ranges/SLICE-FROM-TO    | leaf: 4,096 bytes | CRC32C | leaf | CRC32C | … the slice's last leaf may be shorter
 //! ```
 //!
-//! A checksum also covers the cluster, the slice and the leaf's offset. So intact bytes in a wrong place fail it too.
+//! A checksum also covers the cluster, the slice with its digest, and the leaf's offset. So intact bytes in a wrong place fail it too.
 
 use crate::data::SliceRange;
 use mooseng_core::checksum::crc32c_of;
@@ -70,7 +70,7 @@ impl LeafCodec {
     pub(super) fn new(cluster: ClusterId, info: &SliceInfo) -> Self {
         let mut identity =
             [cluster.0, info.slice.raw(), u64::from(info.length)].map(u64::to_le_bytes).concat();
-        identity.extend(info.content_id().0);
+        identity.extend(info.digest.iter().flat_map(|digest| digest.0));
         Self { identity }
     }
 
@@ -105,6 +105,7 @@ impl LeafCodec {
 mod tests {
     use super::*;
     use mooseng_core::class::StorageClass;
+    use mooseng_core::cross_checksum::{ContentId, SliceDigest};
 
     fn codec(cluster: u64, slice: u64, length: u32) -> LeafCodec {
         let slice = SliceId::from_raw(slice).unwrap();
@@ -141,6 +142,18 @@ mod tests {
         for other in [codec(2, 1, 9_000), codec(1, 2, 9_000), codec(1, 1, 9_001)] {
             assert!(!accepts(other, 0));
         }
+    }
+
+    #[test]
+    fn a_slice_with_the_same_id_and_other_bytes_is_refused() {
+        let key = Key::parse("1-0-9").unwrap();
+        let [old, new] = [1, 2].map(|checksum| {
+            let mut info = SliceInfo::stored(key.slice, StorageClass::default(), 9, Vec::new());
+            info.digest = Some(SliceDigest::trusted(std::iter::once(checksum)));
+            assert_eq!(info.content_id(), ContentId::TRUSTED);
+            LeafCodec::new(ClusterId(1), &info)
+        });
+        assert_eq!(new.decode(key, &old.encode(0, &[7; 9]), &mut Vec::new()), None);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Keeps ranges of slices on a local disk. It knows no files: a read finds its slices in a map from the leader.
 //!
-//! Slices never change, and a cluster never reuses their IDs, so nothing is invalidated. Any failure of the disk is a
+//! Slices never change, and an entry is bound to its slice's digest, so nothing is invalidated. Any failure of the disk is a
 //! miss. Only the cache's own tasks touch the disk, and a caller waits for them for a limited time.
 
 mod entry;

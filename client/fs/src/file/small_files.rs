@@ -13,6 +13,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::channel::oneshot;
 use futures::future::Shared;
+use mooseng_core::cross_checksum::SliceDigest;
 use mooseng_core::env::timeout;
 use mooseng_core::id::{InodeId, SliceId};
 use std::collections::VecDeque;
@@ -35,6 +36,7 @@ pub(super) struct SmallFiles {
 #[derive(Clone)]
 struct PrefetchedRange {
     slice: SliceId,
+    digest: Option<SliceDigest>,
     from: u32,
     to: u32,
     bytes: Shared<oneshot::Receiver<Bytes>>,
@@ -83,8 +85,13 @@ impl MountContext {
             return None;
         }
         let (sender, bytes) = oneshot::channel();
-        let entry =
-            PrefetchedRange { slice: span.slice, from: span.from, to: span.to, bytes: bytes.shared() };
+        let entry = PrefetchedRange {
+            slice: span.slice,
+            digest: range.info.digest,
+            from: span.from,
+            to: span.to,
+            bytes: bytes.shared(),
+        };
         self.small_files().prefetched.push_front(entry);
         self.small_files().prefetched.truncate(FILES_MAX);
         let bytes = self.read_slices(&[range]).await.ok()?.pop()?;
@@ -104,7 +111,10 @@ impl MountContext {
     fn find_prefetched(&self, range: &SliceRange<'_>) -> Option<PrefetchedRange> {
         let end = range.offset + range.length;
         let covers = |entry: &&PrefetchedRange| {
-            entry.slice == range.info.slice && entry.from <= range.offset && end <= entry.to
+            entry.slice == range.info.slice
+                && entry.digest == range.info.digest
+                && entry.from <= range.offset
+                && end <= entry.to
         };
         self.small_files().prefetched.iter().find(covers).cloned()
     }
