@@ -89,6 +89,7 @@ impl Volume<'_> {
     pub(super) fn finish_change(&mut self, member: &Member, change: Change) -> Result<(), VolumeError> {
         for effect in &change.effects {
             self.apply_effect(member, &change, effect)?;
+            self.track_late_create(change.id, effect);
             if member.mode != Mode::Convergent
                 && let Some(file) = removed_by(effect).filter(|file| self.view().is_removed(*file))
             {

@@ -121,6 +121,7 @@ impl Volume<'_> {
     fn forget_file(&mut self, file: InodeId) -> Result<(), VolumeError> {
         mooseng_meta_merge::on_collected(self, file);
         self.remove(Table::Replacements, &[file.raw()]);
+        self.remove(Table::LateCreates, &[file.raw()]);
         self.remove(Table::Originals, &[file.raw()]);
         self.steps.push_back(Step::Release(Space::Original(file)));
         self.run_steps()

@@ -74,6 +74,10 @@ pub(super) enum Table {
     Discards = 0x87,
     /// Inode: the links beyond its own count.
     SurplusLinks = 0x88,
+    /// Unwritten file whose id was reserved, and used after a higher one: the change that created it.
+    LateCreates = 0x89,
+    /// One record: the changes that the source of the resync has, too.
+    SourceVector = 0x8a,
     /// A [`Number`].
     Numbers = 0x90,
     /// Space, end of a range: where the held file has that range.

@@ -112,7 +112,12 @@ impl View<'_> {
     pub(super) fn is_unsent(self, file: InodeId) -> bool {
         let version = mooseng_meta_merge::version(&self, file);
         let merged = self.get::<u64>(Table::SourceCounters, &[version.region().into()]).unwrap_or(0);
-        version.counter() > merged || self.has(Table::UnsentVersions, &[version.raw()])
+        let created = self.get::<ChangeId>(Table::LateCreates, &[version.raw()]);
+        let source_lacks =
+            |change: ChangeId| !self.get::<Vector>(Table::SourceVector, &[]).unwrap_or_default().has(change);
+        version.counter() > merged
+            || self.has(Table::UnsentVersions, &[version.raw()])
+            || created.is_some_and(source_lacks)
     }
 
     /// One line for the operator. Writes need none, because their files are saved.
@@ -145,6 +150,20 @@ impl View<'_> {
 }
 
 impl Volume<'_> {
+    /// A file's id is its first version. If a delegation had reserved it, the counters cannot show who has merged it.
+    pub(super) fn track_late_create(&mut self, change: ChangeId, effect: &Effect) {
+        match effect {
+            Effect::Create { inode, node: Node { kind: FileKind::Regular, .. } } => {
+                let highest = self.view().get::<u64>(Table::Counters, &[inode.region().into()]);
+                if highest.is_some_and(|highest| inode.counter() < highest) {
+                    self.set(Table::LateCreates, &[inode.raw()], &change);
+                }
+            }
+            Effect::Write { write, .. } => self.remove(Table::LateCreates, &[write.file.raw()]),
+            _ => {}
+        }
+    }
+
     pub(super) fn note_takeover(&mut self, change: &Change) {
         self.set(Table::Takeovers, &[!change.id.number], &change.epoch);
         let oldest = self.view().scan::<Epoch>(Table::Takeovers, &[], 0).nth(TAKEOVERS_MAX);
@@ -183,6 +202,7 @@ impl Volume<'_> {
         for (region, counter) in forced.map_or(&source.counters, |forced| &forced.counters) {
             self.set(Table::SourceCounters, &[region.get().into()], counter);
         }
+        self.set(Table::SourceVector, &[], &after);
         self.steps.push_back(Step::ListUnsent(Listing { after, text: Bytes::new(), files: 0 }));
         Purpose::SavingResync
     }

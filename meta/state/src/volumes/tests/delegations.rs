@@ -1,14 +1,16 @@
 //! Directory delegations in a volume.
 
 use super::pair;
-use super::region::{Region, mkdir, root};
+use super::region::{Region, mkdir, root, volume};
 use crate::command::{CommandKind, Reply};
 use crate::delegations::tests::histories::compare;
 use crate::fixtures::batches::{batch, delegate, local, send};
 use crate::fixtures::name;
+use crate::volumes::Volume;
 use mooseng_core::delegation::DELEGATED_ENTRIES_MAX;
 use mooseng_core::id::SessionId;
 use mooseng_core::namespace::{Op, Refusal};
+use mooseng_core::time::WallTime;
 use mooseng_volume::{MemberCommand, Mode, Phase, VolumeCommand, VolumeError};
 
 fn mount(region: &mut Region) -> SessionId {
@@ -51,4 +53,25 @@ fn a_merge_waits_for_the_holder_and_a_stopped_volume_refuses_its_changes() {
     let unlink =
         batch(&first.state, session, vec![local(Op::Unlink { parent: root(), name: name("f") }, None)]);
     assert_eq!(send(&mut first.state, session, unlink).unwrap().refusal, Some(Refusal::ReadOnly));
+}
+
+#[test]
+fn an_unsent_file_with_a_reserved_id_is_found_without_the_log() {
+    let (mut source, mut own, file) = pair(Mode::Convergent, 1);
+    let session = mount(&mut own);
+    own.run(&mkdir(root(), "d")).unwrap();
+    let parent = own.find(root(), "d");
+    let ids = Vec::from_iter(delegate(&mut own.state, session, parent).grants[0].ids[0].ids().take(2));
+    own.write(file, 0, b"a version above the reserved ids");
+    for (id, text) in ids.iter().zip(["sent", "unsent"]) {
+        source.pull(&own);
+        let op = Op::Create { parent, name: name(text), mode: 0o644, umasked: 0, uid: 0, gid: 0 };
+        let create = batch(&own.state, session, vec![local(op, Some(*id))]);
+        assert_eq!(send(&mut own.state, session, create).unwrap().applied, 1);
+    }
+    let history = source.state.view(volume()).history(&source.member());
+    let member = own.member();
+    let mut resyncing = Volume::new(&mut own.state, &member, WallTime(1));
+    resyncing.begin_saving(&member, &history);
+    assert_eq!([ids[0], ids[1]].map(|id| resyncing.view().is_unsent(id)), [false, true]);
 }
