@@ -11,8 +11,8 @@ const OF_CLUSTERS: &[Scenario] = &[
     row("swarm", OftenWithMoves, Plan::swarm),
     // With file data.
     row("cluster", OftenWithMoves, |seed| Plan::draw(seed, &Weights::cluster())),
-    // Through mounts, one at a time.
-    row("mounts", OftenWithMoves, mounts),
+    // Through mounts, one at a time. In one seed in ten, they write behind and work at once.
+    row("mounts", OftenWithMoves, |seed| if seed % 10 == 8 { Plan::trees(seed) } else { mounts(seed) }),
     // Through mounts, concurrently.
     row("races", Often, |seed| Plan::draw(seed, &Weights::races())),
     // Losses within what each storage class tolerates.
@@ -153,7 +153,11 @@ pub(crate) fn groups(scenario: &str) -> Groups {
 }
 
 fn one_of(scenarios: &[&str], seed: u64) -> Plan {
-    draw(scenarios[seed as usize % scenarios.len()], seed)
+    match scenarios[seed as usize % scenarios.len()] {
+        // The callers add steps and faults that no script bears.
+        "mounts" => mounts(seed),
+        scenario => draw(scenario, seed),
+    }
 }
 
 /// In a third of the seeds, the clients connect to all metadata servers.

@@ -17,7 +17,7 @@ use std::ops::Range;
 const SEEDS: &[(&str, u64, u64)] = &[
     ("swarm", 1_100, 5_000),
     ("cluster", 200, 2_000),
-    ("mounts", 180, 1_400),
+    ("mounts", 200, 1_550),
     ("races", 180, 1_400),
     ("stripes", 40, 150),
     ("failover", 100, 100),
@@ -95,6 +95,9 @@ fn passes(scenario: &str, tally: &Tally) -> bool {
         // A lost leader is replaced within a second.
         "failover" => !tally.failovers_ms.is_empty() && percentile(&tally.failovers_ms, 99) < 1_000.0,
         "write-behind" => tally.probes.contains_key("local changes are committed"),
+        "mounts" if tally.seeds >= 100 => {
+            tally.operations > 0 && tally.probes.contains_key("local changes are committed")
+        }
         // Disk stalls cause no election after the first.
         "stalls" => {
             tally.elections == tally.seeds

@@ -19,6 +19,14 @@ impl Plan {
         };
         Self { story: "write-behind".to_owned(), ..plan }
     }
+
+    /// The script `trees` under faults, for a scenario that adds groups and slot moves itself.
+    pub fn trees(seed: u64) -> Self {
+        let mut plan = with_trees(seed, &mut random::stream(seed, "plan: trees", 0, 0));
+        plan.topology.groups = 1;
+        plan.knobs.slot_move_ms = 0;
+        plan
+    }
 }
 
 /// The model of the steps knows no lost changes, no credit and no reserved inode numbers.
