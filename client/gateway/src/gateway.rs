@@ -105,7 +105,7 @@ impl Gateway {
             self.view_changed.notify();
         }
         if view.position() != before.position() {
-            self.all_links().iter().for_each(|link| link.urgent.notify());
+            self.all_links().iter().for_each(|link| link.notify_all());
         }
         Ok(view)
     }

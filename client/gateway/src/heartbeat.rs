@@ -42,7 +42,7 @@ pub(crate) async fn send(gateway: Arc<Gateway>, link: Arc<Link>, endpoint: Arc<E
             // A failover has no time for a handshake.
             endpoint.client(Lane::Urgent).channel().keep_open();
         }
-        let urgent = link.urgent.listen();
+        let urgent = endpoint.urgent.listen();
         let interval = interval(&gateway, link.region);
         link.state().interval = interval;
         let heartbeat =
@@ -111,7 +111,7 @@ async fn exchange(
 pub(crate) fn answer(gateway: &Gateway, link: &Link, heartbeat: Heartbeat) -> Heartbeat {
     let caller = link.region;
     if heartbeat.table > gateway.view().position() {
-        link.urgent.notify();
+        link.notify_all();
     }
     let named = BTreeSet::from_iter(heartbeat.changed.iter().map(|progress| progress.volume));
     observe(gateway, caller, heartbeat.changed);

@@ -60,6 +60,8 @@ pub(crate) struct Endpoint {
     pub(crate) address: Address,
     principal: Principal,
     state: Mutex<EndpointState>,
+    /// Makes a heartbeat leave at once.
+    pub(crate) urgent: Signal,
 }
 
 #[derive(Default)]
@@ -72,7 +74,7 @@ struct EndpointState {
 
 impl Endpoint {
     pub(crate) fn new(env: &Env, address: Address, principal: Principal) -> Self {
-        Self { env: env.clone(), address, principal, state: Mutex::default() }
+        Self { env: env.clone(), address, principal, state: Mutex::default(), urgent: Signal::default() }
     }
 
     pub(crate) fn client(&self, lane: Lane) -> RegionClient {
@@ -116,8 +118,6 @@ pub(crate) struct Link {
     state: Mutex<LinkState>,
     /// A heartbeat has had its reply.
     pub(crate) replied: Signal,
-    /// Makes heartbeats leave at once.
-    pub(crate) urgent: Signal,
     /// Each call that the gateway is answering holds a clone.
     answering: Arc<()>,
 }
@@ -150,13 +150,25 @@ impl Link {
             name: name.to_owned(),
             state,
             replied: Signal::default(),
-            urgent: Signal::default(),
             answering: Arc::default(),
         }
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, LinkState> {
         lock(&self.state)
+    }
+
+    /// Makes a heartbeat leave at once for each gateway.
+    pub(crate) fn notify_all(&self) {
+        self.state().endpoints.values().for_each(|endpoint| endpoint.urgent.notify());
+    }
+
+    /// Makes a heartbeat leave at once for the gateway that gets the volume's calls. It informs the volume's leader.
+    pub(crate) fn notify_leader(&self, volume: VolumeId) {
+        match self.endpoint(Some(volume)) {
+            Ok(endpoint) => endpoint.urgent.notify(),
+            Err(_) => self.notify_all(),
+        }
     }
 
     /// Bounds the memory for the replies to one region. The call counts until the result is dropped.

@@ -231,13 +231,13 @@ impl Volume {
         }
         self.changed.notify();
         for link in self.gateway.all_links() {
-            let is_due = before.as_ref().is_none_or(|before| {
-                let before = &before.status.progress;
-                has_new_role(before, &work.status.progress)
-                    || (is_awaited(before, &work.status, link.region) && self.is_driver())
-            });
-            if is_due {
-                link.urgent.notify();
+            match before.as_ref().map(|before| &before.status.progress) {
+                Some(before) if !has_new_role(before, own) => {
+                    if is_awaited(before, &work.status, link.region) && self.is_driver() {
+                        link.notify_leader(self.key.id);
+                    }
+                }
+                _ => link.notify_all(),
             }
         }
     }
