@@ -87,8 +87,10 @@ const OF_CLUSTERS: &[Scenario] = &[
     row("operators", Several, Plan::operators),
     // Operators and the balancer move slots between groups.
     row("slots", Several, Plan::slots),
-    // Two to five regions share volumes.
-    row("regions", Several, Plan::regions),
+    // Two to five regions share volumes. Most are small.
+    row("regions", Drawn, Plan::regions),
+    // The same for longer, always with replicas, groups and erasure coding.
+    row("large-regions", Several, Plan::large_regions),
     // Faults that no replica can detect.
     row("beyond", One, |seed| Plan::draw(seed, &Weights::beyond())),
     // Losses beyond what each storage class tolerates.

@@ -7,7 +7,7 @@ use mooseng_sim_plan::{Disaster, NodeName, Plan, Volumes};
 
 #[test]
 fn plans_with_regions_are_valid_and_round_trip_through_text() {
-    for plan in (0..200).map(|seed| draw("regions", seed)) {
+    for plan in (0..200).flat_map(|seed| [draw("regions", seed), draw("large-regions", seed)]) {
         assert_eq!(Plan::from_text(&plan.to_text()), Ok(plan));
     }
 }

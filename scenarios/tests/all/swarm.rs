@@ -54,7 +54,8 @@ const SEEDS: &[(&str, u64, u64)] = &[
     ("moves", 1, 2),
     ("operators", 8, 8),
     ("slots", 11, 66),
-    ("regions", 4, 100),
+    ("regions", 40, 10_000),
+    ("large-regions", 4, 100),
     ("beyond", 10, 50),
     ("cluster-beyond", 20, 150),
     ("mixed", 12, 48),
@@ -176,7 +177,7 @@ fn long_sweep_of_components() {
     assert_pass(Variation::default(), first_new_seed(), component_seeds());
 }
 
-/// Most seeds with regions run without Raft. `long_sweep_of_clusters` has the others.
+/// Regions without Raft. `long_sweep_of_clusters` has whole ones.
 #[test]
 #[ignore = "`.ci/long seeds` runs it"]
 fn long_sweep_of_volumes() {

@@ -17,6 +17,10 @@ use toml::{Table, Value};
 pub struct Topology {
     /// Clusters with their own CA. Each has all of the following, but may have fewer groups.
     pub regions: u32,
+    /// This many of the last regions have only one metadata server, one group, one gateway and two chunk servers.
+    pub minimal_regions: u32,
+    /// A single region has none.
+    pub gateways: u32,
     /// Initial voters of each group.
     pub servers: u32,
     /// Raft groups. Each has a replica on every metadata server.
@@ -36,6 +40,8 @@ impl Default for Topology {
     fn default() -> Self {
         Self {
             regions: 1,
+            minimal_regions: 0,
+            gateways: 2,
             servers: 3,
             groups: 1,
             spares: 0,
@@ -48,6 +54,19 @@ impl Default for Topology {
 }
 
 impl Topology {
+    /// These regions, each with the fewest nodes that work.
+    pub(crate) fn minimal(self) -> Self {
+        Self { servers: 1, groups: 1, gateways: 1, chunk_servers: 2, ..self }
+    }
+
+    /// The nodes of one region. Neighbours have different numbers of groups.
+    pub(crate) fn of_region(self, region: u32) -> Self {
+        if region > self.regions.saturating_sub(self.minimal_regions) {
+            return self.minimal();
+        }
+        Self { groups: (self.groups + region).saturating_sub(2) % self.groups.max(1) + 1, ..self }
+    }
+
     /// The number of voters that may be lost permanently.
     pub fn minority(&self) -> u32 {
         self.servers.saturating_sub(1) / 2

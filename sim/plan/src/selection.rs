@@ -174,7 +174,11 @@ impl Plan {
             _ if hosts || exports || backups || self.topology.spares > 0 => {
                 "several go with no spares and no other script: remove those"
             }
-            _ if self.topology.chunk_servers < 3 => "each needs 3 chunk servers: set topology.chunk_servers",
+            _ if self.topology.chunk_servers < 2 => "each needs 2 chunk servers: set topology.chunk_servers",
+            _ if !(1..=3).contains(&self.topology.gateways) => {
+                "each needs 1 to 3 gateways: set topology.gateways"
+            }
+            regions if regions <= self.topology.minimal_regions => "must exceed topology.minimal_regions",
             _ => return Ok(()),
         };
         Err(format!("topology.regions: {problem}"))
@@ -200,7 +204,7 @@ impl Plan {
             _ if health_report || fsck != FsckRuns::Never => {
                 "`fsck` and `health_report` need steps: remove them"
             }
-            _ if !topology.mounts || topology.servers < 3 => {
+            _ if !topology.mounts || (topology.servers < 3 && topology.regions == 1) => {
                 "scripts need mounts and 3 servers: set the topology"
             }
             _ if hosts && topology.chunk_servers != topology.servers + topology.spares => {

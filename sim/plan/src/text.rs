@@ -60,11 +60,24 @@ impl Plan {
             writeln!(text, "  {},", write_fault(planned))?;
         }
         writeln!(text, "]\n\n[topology]")?;
-        let Topology { regions, servers, groups, spares, chunk_servers, racks, mounts, concurrent } =
-            self.topology;
+        let Topology {
+            regions,
+            minimal_regions,
+            gateways,
+            servers,
+            groups,
+            spares,
+            chunk_servers,
+            racks,
+            mounts,
+            concurrent,
+        } = self.topology;
         writeln!(text, "servers = {servers}\nspares = {spares}")?;
         if regions > 1 {
-            writeln!(text, "regions = {regions}")?;
+            writeln!(
+                text,
+                "regions = {regions}\nminimal_regions = {minimal_regions}\ngateways = {gateways}"
+            )?;
         }
         if groups > 1 {
             writeln!(text, "groups = {groups}")?;

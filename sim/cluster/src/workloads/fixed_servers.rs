@@ -60,6 +60,10 @@ impl Workload for FixedServers {
         }
         let now = run.sim.now();
         run.record.report(Fact::Healed);
+        // The faults of regions damage no disk, so no server needs a remedy.
+        if run.plan.workloads.has_volumes() {
+            return;
+        }
         run.run_until(now + STARTING_MAX);
         follow_remedies(run);
         revive_if_needed(run);

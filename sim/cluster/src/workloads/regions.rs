@@ -159,6 +159,10 @@ impl Workload for Regions {
     }
 }
 
+fn part_of(rng: &mut impl Rng, span: Duration) -> Duration {
+    span * rng.below(1_000) as u32 / 1_000
+}
+
 /// Repeats a check until it passes.
 fn eventually<T>(run: &mut ClusterRun<'_>, check: impl Fn(&mut ClusterRun<'_>) -> Judged<T>) -> Judged<T> {
     let latest = run.sim.now() + WAIT_MAX;

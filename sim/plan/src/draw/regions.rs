@@ -1,11 +1,11 @@
-//! Draws the topology and the faults of the scenario `regions`. The workload draws its steps from the seed.
+//! Draws the topology and the faults of `regions` and `large-regions`. The workload draws its steps from the seed.
 
 use crate::{Disaster, NodeName, NodeRole, Plan, PlannedFault, Topology, Volumes, When};
 use mooseng_core::random::{self, Rng};
 use mooseng_sim_machine::Fault;
 use std::time::Duration;
 
-const GATEWAYS: u32 = 2;
+const VOLUMES: [Volumes; 4] = [Volumes::All, Volumes::Convergent, Volumes::Home, Volumes::Strong];
 /// It counts from the end of the set-up.
 const FAULTS_END_MS: u64 = 6_000;
 
@@ -24,35 +24,71 @@ impl Plan {
         plan
     }
 
+    /// Draws each dimension by itself, and mostly small. Many short runs try more orders of events than a few long ones.
     pub fn regions(seed: u64) -> Self {
+        let rng = &mut random::stream(seed, "plan: small regions", 0, 0);
+        let mut plan = Self::quiet_regions(seed, 2 + rng.weighted(&[45, 52, 2, 1]) as u32);
+        plan.schedules = vec![rng.word()];
+        plan.topology = draw_topology(rng, plan.topology);
+        plan.workloads.volumes = VOLUMES[rng.weighted(&[1, 20, 12, 17])];
+        if rng.chance(400_000) {
+            plan.workloads.disaster = plan.draw_regional_disaster(rng);
+        }
+        plan.faults_end = Duration::from_millis([800, 1_500, 3_000][rng.weighted(&[9, 9, 2])]);
+        plan.end = plan.faults_end;
+        plan.draw_regional_knobs(rng);
+        // Zero-filling and checksumming larger ones would dominate a short run.
+        plan.knobs.sector_bytes = 512;
+        plan.knobs.segment_bytes = 256 << 10;
+        plan.knobs.data.segment_bytes = 64 << 10;
+        for _ in 0..rng.between(1, 4) {
+            plan.add_regional_faults(rng, &[20, 200, 700, 2_500]);
+        }
+        plan
+    }
+
+    /// Every region has three metadata servers, four chunk servers and two gateways.
+    pub fn large_regions(seed: u64) -> Self {
         let rng = &mut random::stream(seed, "plan: regions", 0, 0);
         let mut plan = Self::quiet_regions(seed, *rng.pick(&[2, 2, 3, 3, 3, 3, 3, 4, 5]));
+        "large-regions".clone_into(&mut plan.story);
         plan.schedules = vec![rng.word()];
         plan.topology.groups = *rng.pick(&[2, 2, 3]);
         // A single volume lets the other groups quiesce.
-        plan.workloads.volumes =
-            *rng.pick(&[Volumes::All, Volumes::Convergent, Volumes::Home, Volumes::Strong]);
-        let has_three_voters = plan.topology.regions == 3 && plan.workloads.volumes == Volumes::Strong;
-        plan.workloads.disaster = match rng.below(8) {
-            0 | 1 if plan.topology.regions >= 3 => Disaster::LostRegion,
+        plan.workloads.volumes = *rng.pick(&VOLUMES);
+        plan.workloads.disaster = plan.draw_regional_disaster(rng);
+        plan.draw_regional_knobs(rng);
+        for _ in 0..rng.below(9) {
+            plan.add_regional_faults(rng, &[100, 700, 2_000, 5_000]);
+        }
+        plan
+    }
+
+    fn draw_regional_disaster(&self, rng: &mut impl Rng) -> Disaster {
+        let has_three_voters = self.topology.regions == 3 && self.workloads.volumes == Volumes::Strong;
+        match rng.below(8) {
+            0 | 1 if self.topology.regions >= 3 => Disaster::LostRegion,
             2 => Disaster::LostChunks,
             3 => Disaster::Departure,
             4 => Disaster::Intrusion,
             5 if has_three_voters => Disaster::RestoreBehindCut,
             6 if has_three_voters => Disaster::LostResyncSource,
             _ => Disaster::None,
-        };
-        plan.knobs.small_limits_ppm = *rng.pick(&[0, 0, 500_000]);
-        plan.knobs.session_lifetime_ms = *rng.pick(&[4_000, 10_000]);
-        plan.knobs.cache_lease_ms = *rng.pick(&[1_000, plan.knobs.cache_lease_ms]);
-        if rng.chance(300_000) {
-            plan.machine.buggify_point_ppm = 250_000;
-            plan.machine.buggify_fire_ppm = 10_000;
         }
-        plan.knobs.snapshot_entries = *rng.pick(&[100, plan.knobs.snapshot_entries]);
-        plan.knobs.group_idle_ms = *rng.pick(&[0, 2_000]);
-        plan.knobs.write_behind = random::stream(seed, "plan: write-behind", 0, 0).chance(400_000);
-        let data = &mut plan.knobs.data;
+    }
+
+    fn draw_regional_knobs(&mut self, rng: &mut impl Rng) {
+        self.knobs.small_limits_ppm = *rng.pick(&[0, 0, 500_000]);
+        self.knobs.session_lifetime_ms = *rng.pick(&[4_000, 10_000]);
+        self.knobs.cache_lease_ms = *rng.pick(&[1_000, self.knobs.cache_lease_ms]);
+        if rng.chance(300_000) {
+            self.machine.buggify_point_ppm = 250_000;
+            self.machine.buggify_fire_ppm = 10_000;
+        }
+        self.knobs.snapshot_entries = *rng.pick(&[100, self.knobs.snapshot_entries]);
+        self.knobs.group_idle_ms = *rng.pick(&[0, 2_000]);
+        self.knobs.write_behind = random::stream(self.seed, "plan: write-behind", 0, 0).chance(400_000);
+        let data = &mut self.knobs.data;
         data.inline_bytes_max = *rng.pick(&[0, 4_000]);
         data.inline_age_ms = 500;
         data.compaction_idle_ms = 300;
@@ -61,35 +97,34 @@ impl Plan {
         data.put_timeout_ms = 500;
         data.read_timeout_ms = 300;
         data.grace_ms = 300;
-        for _ in 0..rng.below(9) {
-            let when = When::at(Duration::from_millis(rng.between(200, FAULTS_END_MS)));
-            let faults = plan.draw_regional_faults(rng);
-            plan.faults.extend(faults.into_iter().map(|fault| PlannedFault { when: when.clone(), fault }));
-        }
-        plan
     }
 
-    /// The plan as a region's own servers follow it. Neighbours have different numbers of groups.
+    fn add_regional_faults(&mut self, rng: &mut impl Rng, spans_ms: &[u64]) {
+        let when = When::at(Duration::from_millis(rng.between(200, self.faults_end.as_millis() as u64)));
+        let faults = self.draw_regional_faults(rng, spans_ms);
+        self.faults.extend(faults.into_iter().map(|fault| PlannedFault { when: when.clone(), fault }));
+    }
+
+    /// The plan as a region's own servers follow it.
     #[must_use]
     pub fn of_region(&self, region: u32) -> Self {
-        let mut plan = self.clone();
-        plan.topology.groups = (self.topology.groups + region - 2) % self.topology.groups + 1;
-        plan
+        Self { topology: self.topology.of_region(region), ..self.clone() }
     }
 
     /// The names of a region's nodes with this role.
     pub fn nodes_in(&self, region: u32, role: NodeRole) -> Vec<String> {
+        let topology = self.topology.of_region(region);
         let count = match role {
-            NodeRole::Meta => self.topology.servers,
-            NodeRole::Chunk => self.topology.chunk_servers,
+            NodeRole::Meta => topology.servers,
+            NodeRole::Chunk => topology.chunk_servers,
             NodeRole::Client => 1,
-            NodeRole::Gateway => GATEWAYS,
+            NodeRole::Gateway => topology.gateways,
         };
         (1..=count).map(|number| NodeName::in_region(region, role, number).to_string()).collect()
     }
 
     /// Draws faults that begin together.
-    fn draw_regional_faults(&self, rng: &mut impl Rng) -> Vec<Fault> {
+    fn draw_regional_faults(&self, rng: &mut impl Rng, spans_ms: &[u64]) -> Vec<Fault> {
         let mut others = Vec::from_iter(1..=self.topology.regions);
         rng.shuffle(&mut others);
         let region = others.remove(0);
@@ -97,7 +132,7 @@ impl Plan {
         let servers = [metadata.clone(), chunks.clone(), gateways.clone()].concat();
         let peers = Vec::from_iter(others.iter().map(|other| self.nodes_in(*other, NodeRole::Gateway)));
         let gateway = rng.pick(&gateways).clone();
-        let for_ms = Some(*rng.pick(&[100, 700, 2_000, 5_000]));
+        let for_ms = Some(*rng.pick(spans_ms));
         match rng.below(13) {
             0..3 => vec![Fault::Partition { left: gateways, right: peers.concat(), for_ms }],
             3 => vec![Fault::Partition { left: gateways, right: peers[0].clone(), for_ms }],
@@ -125,5 +160,18 @@ impl Plan {
                 servers.into_iter().map(|node| Fault::WallStep { node, by_ms }).collect()
             }
         }
+    }
+}
+
+/// Each kind of node has its number in `large` now and then. Mostly, only the first region has those.
+fn draw_topology(rng: &mut impl Rng, large: Topology) -> Topology {
+    let small = large.minimal();
+    Topology {
+        servers: if rng.chance(150_000) { large.servers } else { small.servers },
+        groups: if rng.chance(200_000) { large.groups } else { small.groups },
+        gateways: if rng.chance(250_000) { large.gateways } else { small.gateways },
+        chunk_servers: if rng.chance(200_000) { large.chunk_servers } else { small.chunk_servers },
+        minimal_regions: if rng.chance(250_000) { 0 } else { large.regions - 1 },
+        ..large
     }
 }

@@ -3,7 +3,7 @@
 use super::region::{Region, node};
 use super::{
     CONVERGES, FULL_MEMBER, Judged, NO_LOST_WRITE, Regions, SAFE, SMALL_BACKLOG_BYTES, Volume, WAIT_MAX,
-    eventually, path_of, users,
+    eventually, part_of, path_of, users,
 };
 use crate::ClusterRun;
 use bytes::Bytes;
@@ -22,7 +22,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const CALL_MAX: Duration = Duration::from_millis(1_500);
-const WRITING: Duration = Duration::from_secs(3);
 
 pub(super) struct BackupFile(Vec<u8>);
 
@@ -39,6 +38,11 @@ impl BackupTarget for BackupFile {
     async fn publish(&mut self) -> Result<(), BackupError> {
         Ok(())
     }
+}
+
+/// For how long the mounts work during a disaster.
+fn writing(run: &ClusterRun<'_>) -> Duration {
+    run.plan.faults_end / 2
 }
 
 fn leader_client(run: &ClusterRun<'_>, region: &Region) -> LeaderClient {
@@ -117,9 +121,9 @@ impl Regions {
         let other = self.next_after(region);
         let federation = other.operate(run, |operator| async move { operator.federation().await })?;
         let entry = federation.table.expect("the region has joined").volumes[&volume].clone();
-        let end = run.sim.now() + WRITING;
+        let end = run.sim.now() + writing(run);
         self.start_users(run, end);
-        run.run_for(Duration::from_millis(rng.below(1_000)));
+        run.run_for(part_of(&mut rng, writing(run) / 3));
         if status.is_home {
             other.order(run, Order::Promote { volume, is_forced: false })?;
         }
@@ -137,11 +141,11 @@ impl Regions {
     /// The region is lost amid writes, and the others go on. It returns from an older backup.
     pub(super) fn lose_region(&self, run: &mut ClusterRun<'_>, lost: &Arc<Region>) -> Judged {
         let mut rng = random::stream(run.plan.seed, "lost region", 0, 0);
-        let end = run.sim.now() + WRITING;
+        let end = run.sim.now() + writing(run);
         self.start_users(run, end);
-        run.run_for(Duration::from_millis(rng.below(500)));
+        run.run_for(part_of(&mut rng, writing(run) / 6));
         let file = eventually(run, |run| take_backup(run, lost))?;
-        run.run_for(Duration::from_millis(rng.below(1_500)));
+        run.run_for(part_of(&mut rng, writing(run) / 2));
         // The cut leaves changes that only this region has.
         let cut_ms = *rng.pick(&[1, 300, 900]);
         let left = lost.nodes(&[NodeRole::Gateway]);
@@ -162,9 +166,9 @@ impl Regions {
         }
         restore(run, lost, file)?;
         // A restored member must refuse their changes, because it has forgotten the numbers that it used.
-        let end = run.sim.now() + WRITING;
+        let end = run.sim.now() + writing(run);
         self.start_users(run, end);
-        run.run_for(WRITING / 3);
+        run.run_for(writing(run) / 3);
         for volume in &self.volumes {
             eventually(run, |_| match self.observer.status(lost.site, volume.id)?.progress.phase {
                 Phase::Restored => Ok(()),

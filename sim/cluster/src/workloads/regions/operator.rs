@@ -1,7 +1,7 @@
 //! What a region's operator does under faults.
 
 use super::region::{Region, as_operator};
-use super::{Volume, WAIT_MAX, WAIT_STEP};
+use super::{Volume, WAIT_MAX, WAIT_STEP, part_of};
 use crate::workloads::slot_moves::move_slots;
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::random::Rng;
@@ -35,7 +35,7 @@ pub(super) async fn keep_moving(region: Arc<Region>, env: Env, volumes: Vec<Volu
 
 /// Makes this region the home. An interrupted promotion may leave the volume without one, so the operator repeats it.
 pub(super) async fn promote_later(region: Arc<Region>, env: Env, volume: Volume) {
-    sleep(&env, Duration::from_millis(env.rng("promotion", 0).below(5_000))).await;
+    sleep(&env, part_of(&mut env.rng("promotion", 0), region.plan.faults_end)).await;
     loop {
         let order = Order::Promote { volume: volume.id, is_forced: false };
         let promotion = as_operator(env.clone(), region.session.clone(), move |operator| async move {

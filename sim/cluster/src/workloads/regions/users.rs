@@ -116,9 +116,10 @@ impl<'a> User<'a> {
         self.region.observer.on_seen(self.volume, seen);
     }
 
-    /// Storage classes are regional. Every second region has erasure coding.
+    /// Storage classes are regional. Every second region has erasure coding, if its chunk servers suffice.
     async fn set_class(&self) -> Result<(), FsError> {
-        let class = if self.region.site.0 % 2 == 1 { "ec=2+1" } else { "copies=2" };
+        let is_striped = self.region.site.0 % 2 == 1 && self.region.plan.topology.chunk_servers >= 3;
+        let class = if is_striped { "ec=2+1" } else { "copies=2" };
         let op = Op::SetClass { inode: self.volume.id.root(), class: class.parse().expect("a valid class") };
         self.mount.change(ROOT, &op).await.map(drop)
     }
