@@ -242,7 +242,7 @@ impl MountSessions {
             }
             _ => {}
         }
-        // In the group of a moved or removed directory, the transaction is a rival. After a cut, it would revoke the queue.
+        // A moved directory may be in another group. A loss there must be known before it gets its new name.
         let named = op.names().map(|entry| entry.and_then(|(parent, name)| cache.resolve(parent, name)));
         for inode in named {
             if let Some(directory) = inode.filter(|inode| inode.kind() == IdKind::Directory) {

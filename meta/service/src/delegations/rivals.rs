@@ -116,7 +116,7 @@ impl FileStateMachine {
 
     pub(crate) fn recall_against_prepare(&mut self, prepare: &Prepare) -> Option<Awaited> {
         let directories = self.group.state.delegations_against_prepare(prepare);
-        self.recall_for(None, directories)
+        self.recall_for(Some(prepare.session), directories)
     }
 
     pub(crate) fn recall_against_step(&mut self, step: &VolumeStep) -> Option<Awaited> {

@@ -178,7 +178,7 @@ impl TransactionLeader {
         } else {
             attempt.rounds += 1;
             for (group, items) in items {
-                let prepare = |call| Prepare { call, age: *age, items, new_inode: None };
+                let prepare = |call| Prepare { call, age: *age, session, items, new_inode: None };
                 attempt.call(group, |call| Message::Prepare { prepare: prepare(call), allocates });
             }
         }

@@ -158,7 +158,8 @@ fn intents_and_slot_moves_exclude_delegations() {
 
     let transaction = TransactionId { group: GroupId(2), term: 1, number: 1 };
     let age = Age { stamp: Stamp(1), first: transaction };
-    let prepare = Prepare { call: CallId { transaction, number: 1 }, age, items, new_inode: None };
+    let prepare =
+        Prepare { call: CallId { transaction, number: 1 }, age, session: HOLDER, items, new_inode: None };
     let prepare = CommandKind::Groups(GroupCommand::Prepare(prepare));
     assert_eq!(apply_next(&mut state, prepare.clone()), Reply::Again);
     return_all(&mut state);

@@ -67,6 +67,8 @@ pub enum GroupCommand {
 pub struct Prepare {
     pub call: CallId,
     pub age: Age,
+    /// The requester. Its own directory delegations are recalled, but never revoked.
+    pub session: SessionId,
     pub items: Vec<Item>,
     /// An id to reserve and lock for a new directory. The participant's leader chooses it.
     pub new_inode: Option<InodeId>,
@@ -127,7 +129,7 @@ fields!(enum GroupCommand {
     20 => Slots(command),
     5 => Forget { intents },
 });
-fields!(struct Prepare { call, age, items, new_inode });
+fields!(struct Prepare { call, age, session, items, new_inode });
 fields!(struct Resolution { transaction, intent, commit });
 
 /// A plan is never part of another value, so empty fields at its end can be left out.

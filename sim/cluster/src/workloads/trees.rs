@@ -43,7 +43,7 @@ struct Scene {
     monitor: Arc<Monitor>,
     config: MountConfig,
     layout: Layout,
-    /// No quota or transaction can act as a rival of the first writer.
+    /// No quota can act as a rival of the first writer.
     has_lone_writer: bool,
     /// No call may fail, except by a refusal.
     is_calm: bool,
@@ -100,7 +100,7 @@ impl Workload for Trees {
         self.scene = Some(Arc::new(Scene {
             monitor: run.monitor.clone(),
             config,
-            has_lone_writer: plan.topology.groups == 1 && variant.names_max.is_none(),
+            has_lone_writer: variant.names_max.is_none(),
             is_calm: plan.faults.is_empty(),
             directories: Mutex::new(layout.homes),
             working: AtomicUsize::new(WRITERS.len() + 1 + usize::from(variant.has_forger)),

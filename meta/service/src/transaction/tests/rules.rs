@@ -124,6 +124,7 @@ fn a_prepare_waits_for_an_older_intent_only_if_its_outcome_is_known() {
         Prepare {
             call: CallId { transaction, number: 1 },
             age: Age { stamp: Stamp(number), first: transaction },
+            session: SessionId(1),
             items: vec![Item { inode: InodeId::ROOT, aspect: Aspect::Name(name("a")) }],
             new_inode: None,
         }

@@ -164,7 +164,13 @@ impl World {
         let items: Vec<Item> =
             missing.iter().filter(|item| self.owner(item.inode) == Some(other)).cloned().collect();
         let call = CallId { transaction, number: self.serial as u32 };
-        let prepare = Prepare { call, age: Age { stamp: Stamp(0), first: transaction }, items, new_inode };
+        let prepare = Prepare {
+            call,
+            age: Age { stamp: Stamp(0), first: transaction },
+            session: SESSION,
+            items,
+            new_inode,
+        };
         let reply = apply_next(&mut self.states[other], CommandKind::Groups(GroupCommand::Prepare(prepare)));
         let Reply::Prepared(evidence) = reply else { return None };
         request.plan.evidence.push(evidence);

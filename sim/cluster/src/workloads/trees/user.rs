@@ -202,6 +202,10 @@ impl User {
             let ms_max = *rng.pick(&[1, 1, 10, 150]);
             self.pause(rng, ms_max).await;
         }
+        if rng.chance(300_000) {
+            let target = self.ensure_directory(home, name(rng.pick::<&str>(&TREES))).await?;
+            self.change(rename(upper, name("sub"), target, name("moved"))).await?;
+        }
         Ok(())
     }
 
