@@ -17,7 +17,7 @@ use mooseng_core::time::Instant;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Max time that a return waits for the kernel and for write-back. At twice that, the leader revokes the tenure.
+/// Max time that a return waits for the kernel and for write-back. At twice that, the leader stops renewing the lease.
 const CHORES_WAIT_MAX: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 

@@ -141,8 +141,7 @@ impl DelegationTable {
 
     /// The sessions that lose their tenures once they have no lease left.
     pub(super) fn revocable(&self, now: Instant) -> impl Iterator<Item = SessionId> {
-        let due =
-            self.recalls.iter().filter(move |(_, recalls)| recalls.is_awaited(now) || recalls.is_overdue());
+        let due = self.recalls.iter().filter(move |(_, recalls)| recalls.is_awaited(now));
         due.map(|(session, _)| *session)
     }
 
@@ -266,7 +265,8 @@ mod tests {
             assert!(!table.is_overdue(HOLDER), "at {now}");
             table.send(HOLDER, at(now));
         }
-        assert_eq!(Vec::from_iter(table.revocable(at(50))), [HOLDER]);
+        assert!(table.is_overdue(HOLDER));
+        assert_eq!(table.revocable(at(50)).count(), 0, "no rival waits");
     }
 
     #[test]
