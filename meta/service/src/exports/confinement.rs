@@ -72,7 +72,10 @@ impl FileStateMachine {
         requester.expire_verdicts(|| self.group.now());
         let gate = Gate::of_session(&self.group.state, requester, *session);
         gate.is_some_and(|gate| {
-            gate.change(&mut caller.clone(), &mut op.clone()).is_ok() && !requester.is_undecided()
+            let mut confined = op.clone();
+            let passes = gate.change(&mut caller.clone(), &mut confined).is_ok() && !requester.is_undecided();
+            // The gate shortens a batch instead of refusing it.
+            passes && (!matches!(op, Op::Batch(_)) || confined == *op)
         }) || op.inodes()[0] == Some(unused_inode(op))
     }
 

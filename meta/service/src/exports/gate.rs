@@ -23,6 +23,8 @@ use std::collections::BTreeSet;
 
 /// Max sessions of one principal, so that it cannot lock out the others.
 const SESSIONS_MAX: usize = 256;
+/// It suffices for the two directories of a batch's first change, also if a rename has doubled their depth.
+const BATCH_STEPS_MAX: u32 = 5 * STEPS_MAX;
 
 pub struct Gate<'a> {
     state: &'a State,
@@ -119,11 +121,22 @@ impl<'a> Gate<'a> {
             return Ok(());
         }
         self.batch_files(batch)?;
+        // A mkdir has the usual limit on depth. Otherwise a mount could obtain ever deeper directories.
+        if let Some(LocalAction::Op { op: Op::Mkdir { parent, .. }, .. }) =
+            batch.changes.last().map(|last| &last.action)
+            && self.reach(*parent).is_err()
+        {
+            batch.changes.pop();
+            batch.returned.clear();
+            batch.wanted.clear();
+        }
+        self.steps_left.set(BATCH_STEPS_MAX);
         let mut reached = BTreeSet::new();
-        // It tries them all, so that the server can ask the other groups at once.
-        let missed =
-            batch.used.iter().filter(|directory| !self.reaches_next(**directory, &mut reached)).count();
-        if missed > 0 {
+        // It tries them all, so that the server can ask the other groups at once. `apply` ends the batch at the first
+        // change that needs a dropped directory, and the next batch lists that one first.
+        let first = batch.used.first().copied();
+        batch.used.retain(|directory| self.reaches_next(*directory, &mut reached));
+        if batch.used.first().copied() != first || self.requester.is_undecided() {
             return Err(Refusal::Stale);
         }
         batch.wanted.retain(|directory| self.reaches_next(*directory, &mut reached));
@@ -361,10 +374,10 @@ mod tests {
     use mooseng_core::export::ExportRule;
     use mooseng_core::id::{ServerId, Slot};
     use mooseng_core::identity::Principal;
-    use mooseng_core::namespace::{AttrChange, QuotaLimits};
+    use mooseng_core::namespace::{Answer, AttrChange, QuotaLimits};
     use mooseng_meta_state::command::{CommandKind, Reply};
     use mooseng_meta_state::exports::ExportCommand;
-    use mooseng_meta_state::fixtures::{apply_next, batches, name};
+    use mooseng_meta_state::fixtures::{apply_next, batches, mutate, name};
     use mooseng_meta_state::{ServerMode, StateConfig};
 
     /// Grants a squashed export of `/`, and returns its mount, which has no tags.
@@ -442,8 +455,33 @@ mod tests {
         assert_eq!(gate.batch(&mut batch), Ok(()));
         assert_eq!(batch.wanted, [InodeId::ROOT]);
         assert_eq!(gate.batch(&mut LocalBatch { used: vec![outside], ..batch.clone() }), Err(Refusal::Stale));
+        batch.used = vec![InodeId::ROOT, outside];
+        assert_eq!(gate.batch(&mut batch), Ok(()));
+        assert_eq!(batch.used, [InodeId::ROOT]);
         batch.changes.reverse();
         assert_eq!(gate.batch(&mut batch), Err(Refusal::Stale));
+    }
+
+    #[test]
+    fn a_batch_reaches_the_deepest_directory_that_its_mount_can_make() {
+        let mut state = batches::with_mounts();
+        apply_next(
+            &mut state,
+            CommandKind::Export(ExportCommand::RotateKeys { epoch: 1, key: Key([1; 32]) }),
+        );
+        let mount = grant_root(&mut state, "anna");
+        let mkdir = |parent| Op::Mkdir { parent, name: name("d"), mode: 0o777, umasked: 0, uid: 0, gid: 0 };
+        let deepest = (0..=STEPS_MAX).fold(InodeId::ROOT, |parent, _| {
+            let Ok(Answer::Attr(made)) = mutate(&mut state, SessionId(1), mkdir(parent)) else {
+                panic!("no mkdir")
+            };
+            made.inode
+        });
+        let touch = Op::SetAttr { inode: deepest, change: AttrChange::default() };
+        let changes = vec![batches::local(touch, None), batches::local(mkdir(deepest), None)];
+        let mut batch = LocalBatch { used: vec![deepest], ..batches::batch(&state, SessionId(1), changes) };
+        assert_eq!(Gate::new(&state, &mount).unwrap().batch(&mut batch), Ok(()));
+        assert_eq!(batch.changes.len(), 1, "the mkdir goes by itself");
     }
 
     #[test]

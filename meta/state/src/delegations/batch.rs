@@ -88,7 +88,11 @@ impl Run<'_> {
                 self.made = self.mkdir(change, parent);
                 break;
             }
-            self.apply_local(change)?;
+            match self.apply_local(change) {
+                // The gate may have dropped its directory from `used`, for lack of steps. The mount sends it again.
+                Err(Refusal::Stale) if !self.applied.is_empty() => break,
+                result => result?,
+            }
         }
         Ok(())
     }
@@ -98,8 +102,11 @@ impl Run<'_> {
         let mut change = change.confined(self.rule.as_ref())?;
         change.time = change.time.max(tenure.time).min(self.ctx.time);
         let prediction = predict(&*self.state, self.rule.as_ref(), &tenure.limits, &change)
-            .filter(|prediction| prediction.directories.iter().all(|directory| self.is_used(*directory)))
+            .filter(|prediction| prediction.directories.iter().all(|directory| self.holds(*directory)))
             .ok_or(Refusal::Invalid)?;
+        if !prediction.directories.iter().all(|directory| self.is_used(*directory)) {
+            return Err(Refusal::Stale);
+        }
         let payer = *prediction.directories.first().ok_or(Refusal::Invalid)?;
         let mut delegation = self.state.delegations.get(&payer).cloned().ok_or(Refusal::Invalid)?;
         if let Some(id) = created_by(&change)

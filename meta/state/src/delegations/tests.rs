@@ -104,7 +104,6 @@ fn forged_changes_are_refused() {
     let ids = Vec::from_iter(delegate(&mut state, HOLDER, directory).grants[0].ids[0].ids());
     for (used, change) in [
         (vec![directory], new_file(directory, ids[1])),
-        (vec![], new_file(directory, ids[0])),
         (vec![InodeId::ROOT], new_file(InodeId::ROOT, foreign)),
         (vec![directory], local(set_quota(directory, Limit::default()), None)),
     ] {
@@ -117,6 +116,18 @@ fn forged_changes_are_refused() {
         times.into_iter().zip(&ids).map(|(time, id)| LocalChange { time, ..new_file(directory, *id) });
     commit(&mut state, changes.collect());
     assert!(ids[..2].iter().all(|id| state.attr(*id).unwrap().ctime == WallTime(1)));
+}
+
+#[test]
+fn a_batch_ends_before_a_directory_that_the_gate_has_not_checked() {
+    let (mut state, directory) = with_directory();
+    let changes = [directory, InodeId::ROOT]
+        .map(|parent| new_file(parent, delegate(&mut state, HOLDER, parent).grants[0].ids[0].first));
+    for (rest, expected) in [(&changes[..], (1, None)), (&changes[1..], (0, Some(Refusal::Stale)))] {
+        let shortened = LocalBatch { used: vec![directory], ..batch(&state, HOLDER, rest.to_vec()) };
+        let answer = send(&mut state, HOLDER, shortened).unwrap();
+        assert_eq!((answer.applied, answer.refusal), expected);
+    }
 }
 
 #[test]

@@ -212,13 +212,18 @@ impl Queue {
         // The leader would grant a directory again in the entry that returns it.
         self.wanted.retain(|directory, _| !returned.contains(directory));
         let fixed = used.iter().chain(self.held.keys()).copied().find(is_alike);
+        // The leader may have the time to check only the first ones.
+        let mut used = Vec::from_iter(used);
+        used.sort_by_key(|directory| {
+            self.changes.front().is_none_or(|head| !head.directories.contains(directory))
+        });
         self.prefers_wanted = !changes.is_empty();
         self.totals.batches += 1;
         let batch = LocalBatch {
             group,
             slot: fixed.unwrap_or(first).slot(),
             tenure: self.tenure,
-            used: used.into_iter().collect(),
+            used,
             changes,
             returned,
             wanted: self.wanted.keys().copied().filter(is_alike).take(listed_max).collect(),
