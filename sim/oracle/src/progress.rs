@@ -88,6 +88,12 @@ impl Progress {
             {
                 None
             }
+            // A call that began during recovery may fail, but no later than its reply was due.
+            Ending::NotExecuted { at } | Ending::Unknown { at }
+                if operation.called < healed + self.limit && at.since(waits_from) <= self.limit =>
+            {
+                None
+            }
             Ending::Unknown { at } if self.meets_eviction(operation, at) => None,
             Ending::NotExecuted { at } | Ending::Unknown { at }
                 if self.is_given_up_early(operation, at, end.history)
@@ -95,10 +101,9 @@ impl Progress {
             {
                 None
             }
-            // A call that began during recovery may fail, but no later than its reply was due.
-            Ending::NotExecuted { at } | Ending::Unknown { at } => (operation.called >= healed + self.limit
-                || at.since(waits_from) > self.limit)
-                .then(|| format!("failed at {at}, {} after healing", seconds(at.since(healed)))),
+            Ending::NotExecuted { at } | Ending::Unknown { at } => {
+                Some(format!("failed at {at}, {} after healing", seconds(at.since(healed))))
+            }
         }
     }
 
