@@ -545,7 +545,7 @@ impl OpenFile {
 
     /// Has the file been open on this mount since before its contents were replaced?
     pub(crate) fn follows_stale_handles(&self) -> bool {
-        self.file.first_replacements != self.replacements
+        self.file.replacements_at_first_open != self.replacements
     }
 
     /// Fails once another region's contents have taken the place of those that this handle has seen.

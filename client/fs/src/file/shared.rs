@@ -51,7 +51,7 @@ pub(super) struct SharedFile {
     pub(super) mount: Arc<MountContext>,
     pub(super) inode: InodeId,
     /// [`Size::replacements`] at the first open.
-    pub(super) first_replacements: u32,
+    pub(super) replacements_at_first_open: u32,
     inner: Mutex<SharedFileState>,
     /// See [`super::OpenFile::pause_writes`].
     pub(super) write_pause: futures::lock::Mutex<()>,
@@ -139,7 +139,7 @@ impl SharedFile {
         Self {
             mount,
             inode,
-            first_replacements: size.replacements,
+            replacements_at_first_open: size.replacements,
             write_pause: Default::default(),
             inner: Mutex::new(SharedFileState { state, class, permit, permits, timer }),
         }

@@ -175,7 +175,7 @@ impl FileState {
         self.committed.size().replacements
     }
 
-    pub(super) fn first_replacements(&self) -> Option<u32> {
+    pub(super) fn replacements_of_next_change(&self) -> Option<u32> {
         self.changes.front().map(|change| change.replacements)
     }
 

@@ -198,7 +198,7 @@ impl SharedFile {
             (state.terms(service.delegation(self.inode)), state.backdated.unwrap_or(state.written))
         });
         if self.inode.volume().is_some() {
-            terms.replacements = self.with(|state| state.first_replacements());
+            terms.replacements = self.with(|state| state.replacements_of_next_change());
         }
         let granted: Vec<SliceId> = slices.iter().map(|slice| slice.slice).collect();
         let (inline, class) = (inline::runs(&slices, &extents), slices.first().map(|slice| slice.class));

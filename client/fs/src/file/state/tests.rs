@@ -469,7 +469,7 @@ fn a_set_keeps_the_count_of_replacements_under_which_it_was_written() {
     state.update(Size { replacements: 1, ..size(9, 2) });
     assert!(state.terms_differ(WriteKind::Plain, None));
     state.seal();
-    assert_eq!(state.first_replacements(), Some(0));
+    assert_eq!(state.replacements_of_next_change(), Some(0));
 }
 
 #[test]
