@@ -139,8 +139,6 @@ pub struct CommitTerms {
     pub clear_set_id: bool,
     /// The commit is refused with [`Refusal::Exists`] if it would replace data. An append never does.
     pub keeps_data: bool,
-    /// The commit is refused with [`Refusal::Stale`] unless the file has these [`Attr::replacements`].
-    pub replacements: Option<u32>,
 }
 
 /// A namespace mutation. New inodes belong to `uid` and `gid`, or to the directory's group if it has the

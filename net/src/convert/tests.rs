@@ -191,7 +191,6 @@ fn op(rng: &mut ChaCha8Rng) -> Op {
                 append: rng.chance(500_000),
                 clear_set_id: rng.chance(500_000),
                 keeps_data: rng.chance(500_000),
-                replacements: rng.chance(500_000).then_some(0),
             },
         },
         9 => Op::Compact {

@@ -13,7 +13,7 @@ pub trait FileService: Send + Sync + 'static {
     /// If `caller` is not root, a change of the contents also clears the set-id bits.
     fn change<'a>(&'a self, caller: &'a Caller, op: &'a Op) -> PendingAnswer<'a>;
 
-    /// Like [`Self::change`], through handles. A mount makes it depend on their [`Size::replacements`], the target's first.
+    /// Like [`Self::change`], through handles. In a volume, it depends on their [`Size::replacements`], the target's first.
     fn change_through<'a>(
         &'a self,
         caller: &'a Caller,
@@ -129,7 +129,20 @@ impl dyn FileService + '_ {
 
 impl FileService for Session {
     fn change<'a>(&'a self, caller: &'a Caller, op: &'a Op) -> PendingAnswer<'a> {
-        Box::pin(async move { Ok(self.mutate_as(caller, op).await?.outcome?) })
+        self.change_through(caller, op, &[])
+    }
+
+    fn change_through<'a>(
+        &'a self,
+        caller: &'a Caller,
+        op: &'a Op,
+        replacements: &'a [u32],
+    ) -> PendingAnswer<'a> {
+        Box::pin(async move {
+            let mut change = self.begin(op).await?;
+            change.require_replacements(op, replacements);
+            Ok(change.execute_as(caller, op).await?.outcome?)
+        })
     }
 
     fn ask<'a>(&'a self, query: &'a Query) -> PendingAnswer<'a> {

@@ -324,7 +324,6 @@ impl FileState {
             version: check_version.then_some(self.base_version),
             delegated_since,
             append: self.first_appends(),
-            replacements: None,
             clear_set_id: first.is_some_and(|change| change.clear_set_id),
             keeps_data: first.is_some_and(|change| change.keeps_data),
         }

@@ -194,17 +194,15 @@ impl SharedFile {
     /// version.
     async fn commit(&self, number: u64, (slices, extents): PreparedSet) -> Result<Size, FileError> {
         let service = &self.mount.service;
-        let (mut terms, mtime) = self.with(|state| {
+        let (terms, mtime) = self.with(|state| {
             (state.terms(service.delegation(self.inode)), state.backdated.unwrap_or(state.written))
         });
-        if self.inode.volume().is_some() {
-            terms.replacements = self.with(|state| state.replacements_of_next_change());
-        }
+        let replacements = self.with(|state| state.replacements_of_next_change());
         let granted: Vec<SliceId> = slices.iter().map(|slice| slice.slice).collect();
         let (inline, class) = (inline::runs(&slices, &extents), slices.first().map(|slice| slice.class));
         let commit = Op::Commit { inode: self.inode, slices, extents: extents.clone(), mtime, terms };
         let before = self.with(|state| state.committed().size());
-        match service.change_file(&Caller::ROOT, &commit, &[]).await {
+        match service.change_file(&Caller::ROOT, &commit, replacements.as_slice()).await {
             Err(FileError::SessionLost) => {
                 self.release(granted, &FileError::SessionLost).await;
                 // It may have taken effect before the session was lost, and the leader does not remember.

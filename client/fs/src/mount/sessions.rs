@@ -277,9 +277,7 @@ impl MountSessions {
         let (outcome, hold) = loop {
             let mut change = self.current().await?.begin(op).await?;
             self.check_fence(op)?;
-            if op.shared_volume().is_some() {
-                change.replacements = replacements.to_vec();
-            }
+            change.require_replacements(op, replacements);
             let result = match opens {
                 true => change.create_open_as(caller, op).await,
                 false => change.execute_as(caller, op).await.map(|answered| (answered, None)),

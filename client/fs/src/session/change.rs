@@ -43,8 +43,7 @@ pub struct NumberedChange {
     pub(super) uncertain: bool,
     /// The volume whose root this mkdir attaches.
     pub(super) attached_volume: Option<VolumeId>,
-    /// See [`crate::file::FileService::change_through`].
-    pub(crate) replacements: Vec<u32>,
+    replacements: Vec<u32>,
     /// The leases in the reply to a batch. Its sender updates the cache.
     pub(crate) batch_leases: Granted,
     /// The deadline.
@@ -80,6 +79,13 @@ impl NumberedChange {
     pub fn keep_sequence(&mut self, on_move: impl Fn(u64) + Send + Sync + 'static) -> u64 {
         self.on_move = Some(Box::new(on_move));
         self.sequence
+    }
+
+    /// See [`crate::file::FileService::change_through`].
+    pub(crate) fn require_replacements(&mut self, op: &Op, replacements: &[u32]) {
+        if op.shared_volume().is_some() {
+            self.replacements = replacements.to_vec();
+        }
     }
 
     fn domain(&self) -> FailureDomain {

@@ -180,7 +180,6 @@ impl Volume<'_> {
         if self.state.is_lease_deposed(*inode, terms.delegated_since) {
             return Err(Refusal::Conflict);
         }
-        terms.replacements = None;
         if terms.version.take().is_some_and(|version| !record.has_contents_of(version)) {
             return Err(Refusal::Conflict);
         }

@@ -113,11 +113,7 @@ impl Volume<'_> {
 
     /// Does the operation come through a handle whose contents a merge or a resync has replaced?
     fn is_for_replaced_contents(&self, op: &Op, plan: &Plan) -> bool {
-        let counts = match op {
-            Op::Commit { terms, .. } => terms.replacements.as_slice(),
-            _ => plan.replacements.as_slice(),
-        };
-        let mut expected = op.inodes().into_iter().flatten().zip(counts);
+        let mut expected = op.inodes().into_iter().flatten().zip(&plan.replacements);
         expected.any(|(inode, count)| self.state.attr(inode).is_none_or(|attr| attr.replacements != *count))
     }
 
