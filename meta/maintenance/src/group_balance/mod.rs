@@ -165,6 +165,8 @@ impl Streak {
 struct Rest {
     rounds: u64,
     until: u64,
+    /// The futile orders in a row.
+    failures: usize,
 }
 
 #[derive(Default)]
@@ -207,6 +209,7 @@ impl GroupBalancer {
     pub fn on_order_ended(&mut self, source: GroupId, order: &GiveSlots, has_moved: bool) {
         let rest = self.rests.entry((source, Measure::of_order(order))).or_default();
         rest.rounds = if has_moved { 0 } else { REST_ROUNDS_MAX.min(rest.rounds * 2 + 1) };
+        rest.failures = if has_moved { 0 } else { rest.failures + 1 };
         rest.until = self.round + rest.rounds;
     }
 
@@ -231,7 +234,7 @@ impl GroupBalancer {
         removable.min_by_key(|(_, group)| group.weight.memory).map(|(group, _)| BalanceStep::Remove(*group))
     }
 
-    /// Pairs the heaviest groups with the lightest.
+    /// Pairs the heaviest groups with the lightest. A light group may be full, so a futile order goes to the next one.
     fn moves(
         &self,
         cluster: &WeighedCluster,
@@ -242,15 +245,17 @@ impl GroupBalancer {
         groups.sort_by_key(|(_, group)| measure.of(group.weight));
         let mut steps = Vec::new();
         for &(&source, _) in groups.iter().rev() {
-            let rests = self.rests.get(&(source, measure)).is_some_and(|rest| self.round <= rest.until);
-            if rests || busy.contains(&source) {
+            let rest = self.rests.get(&(source, measure));
+            if rest.is_some_and(|rest| self.round <= rest.until) || busy.contains(&source) {
                 continue;
             }
-            let lightest = groups.iter().find(|(target, group)| !group.is_avoided && !busy.contains(*target));
-            let Some(order) = lightest.and_then(|(target, _)| self.order(cluster, measure, source, **target))
-            else {
-                break;
-            };
+            let targets =
+                groups.iter().filter(|(target, group)| !group.is_avoided && !busy.contains(*target));
+            let orders = targets.map_while(|(target, _)| self.order(cluster, measure, source, **target));
+            let failures = rest.map_or(0, |rest| rest.failures);
+            let orders = Vec::from_iter(orders.take(failures + 1));
+            let Some(turn) = failures.checked_rem(orders.len()) else { break };
+            let order = orders[turn];
             busy.extend([source, GroupId(order.target)]);
             steps.push(BalanceStep::Give { source, order });
         }
