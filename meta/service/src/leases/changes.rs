@@ -196,6 +196,10 @@ impl LeaseTable {
     /// Starts tracking a `Prepare` that locks these inodes, if no session can hold a lease on any of them. Otherwise
     /// recalls the leases, and grants no new ones while the transaction keeps trying.
     pub fn track_prepare(&mut self, inodes: Vec<InodeId>, now: Instant) -> Option<u64> {
+        let mut new = inodes.iter().filter(|inode| !self.withheld.contains_key(*inode));
+        if new.any(|inode| self.yields_to_reader(SessionId(0), *inode, now)) {
+            return None;
+        }
         let leased = inodes.iter().filter(|inode| !self.is_free(**inode, now)).count();
         let is_free = plant!("prepare-ignores-leases", leased == 0, true);
         for inode in &inodes {

@@ -8,6 +8,7 @@ use super::LeaseTable;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
+use mooseng_meta_state::Item;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -35,6 +36,12 @@ impl ReaderTurns {
         self.0.get(&inode).filter(|turn| (turn.from..turn.until).contains(&now)).map(|turn| turn.session)
     }
 
+    fn keep(&mut self, session: SessionId, inode: InodeId, until: Instant) {
+        if let Some(turn) = self.0.get_mut(&inode).filter(|turn| turn.session == session) {
+            turn.until = until.min(turn.from + PHASE);
+        }
+    }
+
     pub(super) fn expire(&mut self, now: Instant) {
         self.0.retain(|_, turn| now < turn.until);
     }
@@ -43,12 +50,30 @@ impl ReaderTurns {
 impl LeaseTable {
     /// Records whether the reply to an open has granted a lease.
     pub(crate) fn record_open(&mut self, session: SessionId, inode: InodeId, is_granted: bool, now: Instant) {
-        let is_busy = self.changes.is_touched(inode) || self.is_contended(inode);
-        if !is_granted && is_busy && self.is_alive(session, now) && !self.holds(session, inode) {
+        if is_granted {
+            self.turns.keep(session, inode, now + HEAD_START);
+        } else if self.changes.is_touched(inode)
+            || self.is_contended(inode)
+            || self.withheld.contains_key(&inode)
+        {
+            self.record_busy_open(session, inode, now);
+        } else {
+            self.turns.keep(session, inode, now + PAUSE_MAX);
+        }
+    }
+
+    /// Records an open that gets no lease because of a change or an intent.
+    pub(crate) fn record_busy_open(&mut self, session: SessionId, inode: InodeId, now: Instant) {
+        if self.is_alive(session, now) && !self.holds(session, inode) {
             self.turns.0.entry(inode).or_insert(ReaderTurn { session, from: now + PHASE, until: now });
         }
-        if let Some(turn) = self.turns.0.get_mut(&inode).filter(|turn| turn.session == session) {
-            turn.until = (now + if is_granted { HEAD_START } else { PAUSE_MAX }).min(turn.from + PHASE);
+        self.turns.keep(session, inode, now + PAUSE_MAX);
+    }
+
+    /// Stops withholding the files of an aborted transaction for which it is a reader's turn.
+    pub(crate) fn yield_after_abort(&mut self, items: &[Item], now: Instant) {
+        for item in items.iter().filter(|item| self.turns.current(item.inode, now).is_some()) {
+            self.withheld.remove(&item.inode);
         }
     }
 

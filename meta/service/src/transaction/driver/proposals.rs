@@ -24,10 +24,12 @@ const RETURN_COMMANDS_MAX: usize = 16;
 
 impl FileStateMachine {
     pub(super) fn propose_for_leader(&mut self, kind: CommandKind) {
-        if let CommandKind::Groups(GroupCommand::Resolve(resolution)) = &kind
-            && resolution.commit.is_some()
-        {
-            self.leasing.table.end_withholding(self.group.state.intent_items(resolution.intent));
+        if let CommandKind::Groups(GroupCommand::Resolve(resolution)) = &kind {
+            let items = self.group.state.intent_items(resolution.intent);
+            match resolution.commit {
+                Some(_) => self.leasing.table.end_withholding(items),
+                None => self.leasing.table.yield_after_abort(items, self.group.now()),
+            }
         }
         let admitted = match kind {
             CommandKind::Groups(GroupCommand::Prepare(prepare)) => return self.propose_prepare(prepare),

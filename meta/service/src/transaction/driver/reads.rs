@@ -6,6 +6,7 @@ use crate::leases::Grant;
 use crate::reads::Leases;
 use crate::request::{PendingRead, ReadReply, ReadRequest};
 use crate::transaction::Obstacle;
+use mooseng_core::id::IdKind;
 use mooseng_core::namespace::{Caller, Outcome, Query};
 use mooseng_meta_state::query::intents_met;
 
@@ -55,6 +56,11 @@ impl FileStateMachine {
             )),
             Err(obstacle) => return drop(read.reply.send(Err(denial(obstacle)))),
         };
+        if let (ReadRequest::Open { inode, .. }, ReadReply::Outcome(Ok(_), ..)) = (&read.request, &result)
+            && inode.kind() == IdKind::File
+        {
+            self.leasing.table.record_busy_open(read.session, *inode, self.group.now());
+        }
         let Some(read) = self.pass_delegations(read, &result) else { return };
         self.answer_valid_read(read, result, Leases::Withheld, self.group.now());
     }
