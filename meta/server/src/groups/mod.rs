@@ -43,6 +43,7 @@ pub(crate) const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(5);
 pub(super) fn start(server: &Arc<MetaServer>) {
     super::slots::start(server);
     server.env.spawn("borders exchanged", borders::run(server.clone()));
+    server.env.spawn("shortages relieved", server.clone().relieve_reported());
     server.env.spawn("server heartbeats", peers::send_heartbeats(server.clone()));
     server.env.spawn("groups reported", report(server.clone()));
     server.env.spawn("sessions followed", follow_sessions(server.clone()));

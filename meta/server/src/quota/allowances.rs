@@ -170,15 +170,17 @@ impl MetaServer {
         Ok(false)
     }
 
-    /// Acts for the changes whose calls have timed out in the log. On slow disks, all their retries would, too.
-    pub(super) fn relieve_abandoned(self: &Arc<Self>) {
-        let shortages = std::mem::take(&mut *self.known_groups.shortages());
-        shortages.iter().for_each(|(group, shortage)| drop(self.relieve(*group, shortage)));
+    /// Acts on the shortages that the groups report. A change's call may have timed out, or not know of them yet.
+    pub(crate) async fn relieve_reported(self: Arc<Self>) {
+        loop {
+            for (group, shortage) in self.known_groups.take_shortages().await {
+                drop(self.relieve(group, &shortage));
+            }
+        }
     }
 
     /// Takes the next step against a shortage. `None` if it lasts until a later round.
     fn relieve(self: &Arc<Self>, group: GroupId, shortage: &Shortage) -> Option<ClaimEnd> {
-        self.known_groups.shortages().retain(|(of, other)| *of != group || other != shortage);
         let tables = self.tables(group);
         let mut table = tables.claims();
         let server = self.clone();

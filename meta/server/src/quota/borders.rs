@@ -50,7 +50,6 @@ pub(super) enum RoundPhase {
 pub(crate) async fn run(server: Arc<MetaServer>) {
     for round in 0.. {
         sleep(&server.env, PAUSE).await;
-        server.relieve_abandoned();
         let Some(version) = server.copy_root().await.map(|(_, root)| root.quota_version()) else { continue };
         server.start_rounds(round, version).await;
     }

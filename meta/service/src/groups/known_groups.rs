@@ -32,8 +32,9 @@ pub struct KnownGroups {
     restrictions: Mutex<KnownRestrictions>,
     /// Of each replica on this server.
     generations: Mutex<BTreeMap<GroupId, u64>>,
-    /// The changes that need an allowance, until a call or a task claims it.
+    /// The changes that need an allowance, until a task claims it.
     shortages: Mutex<Vec<(GroupId, Shortage)>>,
+    shortage_waiter: AtomicWaker,
     waiter: AtomicWaker,
 }
 
@@ -160,10 +161,21 @@ impl KnownGroups {
         let mut shortages = self.shortages();
         if shortages.len() < SHORTAGES_MAX && !shortages.contains(&entry) {
             shortages.push(entry);
+            self.shortage_waiter.wake();
         }
     }
 
-    pub fn shortages(&self) -> MutexGuard<'_, Vec<(GroupId, Shortage)>> {
+    /// Waits for shortages, and takes them. Only one task may.
+    pub async fn take_shortages(&self) -> Vec<(GroupId, Shortage)> {
+        poll_fn(|context| {
+            self.shortage_waiter.register(context.waker());
+            let shortages = std::mem::take(&mut *self.shortages());
+            if shortages.is_empty() { Poll::Pending } else { Poll::Ready(shortages) }
+        })
+        .await
+    }
+
+    fn shortages(&self) -> MutexGuard<'_, Vec<(GroupId, Shortage)>> {
         self.shortages.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
