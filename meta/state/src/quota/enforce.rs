@@ -9,7 +9,7 @@ use super::names::NameChange;
 use super::usage::Gain;
 use crate::{Amount, Claim, Shortage, State};
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::namespace::Refusal;
+use mooseng_core::namespace::{Op, Refusal};
 use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet};
@@ -85,6 +85,34 @@ impl State {
             gains.push((place, change.gain(weight)));
         }
         self.check_gains(&gains, crossing, time)
+    }
+
+    /// The ceilings that a transaction will lack, whatever its inode weighs. Their grants usually cover that, too.
+    pub fn foreseen_shortage(&self, op: &Op) -> Option<Shortage> {
+        if !self.has_quotas() {
+            return None;
+        }
+        let claims = match op {
+            Op::Link { parent, .. } | Op::Mkdir { parent, .. } => self.claims_for_limits(*parent),
+            Op::Rename { source_parent, source_name, target_parent, .. }
+                if !self.owns(*source_parent) || self.find(*source_parent, source_name).is_ok() =>
+            {
+                // Only a copy may fill its caches.
+                self.clone().claims_for_rename([*source_parent, *target_parent])
+            }
+            _ => return None,
+        };
+        (!claims.is_empty()).then_some(Shortage::Claims(claims))
+    }
+
+    fn claims_for_rename(&mut self, parents: [InodeId; 2]) -> Vec<Claim> {
+        let nearest = parents.map(|parent| (self.nearest_place(parent), Amount::default()));
+        if nearest[0].0 == nearest[1].0 {
+            return Vec::new();
+        }
+        let places = self.with_outer_places(&nearest).into_iter().map(|(place, _)| place);
+        let unknown = places.filter(|place| !self.owns(*place) && self.reported_ceiling(*place).is_none());
+        unknown.map(|border| Claim::within_root(border, Resources::default())).collect()
     }
 
     fn check_gains(

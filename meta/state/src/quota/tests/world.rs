@@ -109,7 +109,7 @@ impl World {
         self.names.clone()
     }
 
-    fn owner(&self, inode: InodeId) -> Option<usize> {
+    pub(super) fn owner(&self, inode: InodeId) -> Option<usize> {
         self.states.iter().position(|state| state.owns(inode) && !state.is_frozen(inode.slot()))
     }
 
@@ -221,7 +221,7 @@ impl World {
         }
     }
 
-    fn relieve(&mut self, group: usize, shortage: Shortage) {
+    pub(super) fn relieve(&mut self, group: usize, shortage: Shortage) {
         match shortage {
             Shortage::Claims(claims) => {
                 self.log(group, BorderCommand::Claim(claims));
@@ -298,7 +298,7 @@ impl World {
         }
     }
 
-    fn deliver_all(&mut self) {
+    pub(super) fn deliver_all(&mut self) {
         while !self.network.is_empty() {
             let packet = self.network.remove(0);
             self.deliver(packet);
