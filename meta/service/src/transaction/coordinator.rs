@@ -13,8 +13,8 @@ use mooseng_meta_state::command::{CommandKind, Plan, Prepare, Reply};
 use mooseng_meta_state::groups::wrong_group;
 use mooseng_meta_state::sessions::answered;
 use mooseng_meta_state::transaction::footprint::Footprint;
-use mooseng_meta_state::{Age, CallId, Evidence, Item, TransactionId};
-use std::collections::BTreeMap;
+use mooseng_meta_state::{Age, CallId, Evidence, Item, State, TransactionId};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Max rounds of `Prepare` per attempt. Two suffice, unless names change meanwhile.
@@ -51,6 +51,8 @@ struct Attempt {
     rounds: u32,
     /// The items in the coordinator's own group. Younger transactions may not lock them.
     local: Vec<Item>,
+    /// Further items for the first round, from a hint.
+    expected: Vec<Item>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -81,7 +83,27 @@ impl Change {
 impl Attempt {
     fn new(id: TransactionId, due: Instant) -> Self {
         let (plan, calls) = (Plan::default(), BTreeMap::new());
-        Self { id, phase: Phase::Paused, due, plan, calls, calls_made: 0, rounds: 0, local: Vec::new() }
+        Self {
+            id,
+            phase: Phase::Paused,
+            due,
+            plan,
+            calls,
+            calls_made: 0,
+            rounds: 0,
+            local: Vec::new(),
+            expected: Vec::new(),
+        }
+    }
+
+    /// The items that the next round locks in each group.
+    fn next_items(&mut self, state: &State, missing: Vec<Item>) -> BTreeMap<GroupId, Vec<Item>> {
+        let expected = self.expected.drain(..).filter(|item| !state.owns(item.inode));
+        let mut items: BTreeMap<GroupId, Vec<Item>> = BTreeMap::new();
+        for item in BTreeSet::from_iter(expected.chain(missing)) {
+            items.entry(state.owner_of(item.inode)).or_default().push(item);
+        }
+        items
     }
 
     fn call(&mut self, group: GroupId, message: impl FnOnce(CallId) -> Message) {
@@ -109,7 +131,9 @@ impl TransactionLeader {
         } else {
             let placement =
                 if self.silent.contains(placement, cx.now) { cx.state.group() } else { placement };
-            let attempt = self.begin(request, cx.now);
+            let hint = self.hints.take(&op);
+            let mut attempt = Attempt { expected: hint.items, ..self.begin(request, cx.now) };
+            attempt.plan.parents = hint.parents;
             self.latest = stamp.max(Stamp(self.latest.0.saturating_add(1)));
             let age = Age { stamp: self.latest, first: attempt.id };
             let (arrived, pause, was_blocked) = (cx.now, PAUSE, false);
@@ -151,8 +175,7 @@ impl TransactionLeader {
             (attempt.phase, attempt.due) = (Phase::Blocked, cx.now + RESEND);
             return self.keep(change);
         }
-        let mut items: BTreeMap<GroupId, Vec<Item>> = BTreeMap::new();
-        missing.into_iter().for_each(|item| items.entry(state.owner_of(item.inode)).or_default().push(item));
+        let mut items = attempt.next_items(state, missing);
         let mut allocates = false;
         if let (Op::Mkdir { parent, name, .. }, None) = (&*op, attempt.plan.new_inode)
             && parent.volume().is_none()
@@ -296,6 +319,9 @@ impl TransactionLeader {
             attempt.phase == Phase::Proposed && attempt.plan.transaction == transaction
         });
         let Some(change) = is_own.then(|| self.changes.remove(&request)).flatten() else { return false };
+        if let Ok(Reply::NeedsAllowance(_)) = result {
+            self.hints.remember(&change.op, &change.attempt.plan);
+        }
         match result {
             Ok(Reply::Again) => self.restart(cx, change),
             Ok(reply) => self.finish(cx, &change, Ok(reply.clone())),

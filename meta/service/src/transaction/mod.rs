@@ -19,6 +19,7 @@
 
 mod coordinator;
 pub(crate) mod driver;
+mod hints;
 mod message;
 mod outcomes;
 mod participant;
@@ -34,6 +35,7 @@ pub use message::{Message, Obstacle};
 pub use placement::{GroupSizes, place};
 
 use coordinator::Change;
+use hints::Hints;
 use mooseng_core::id::{GroupId, SessionId, Slot};
 use mooseng_core::namespace::{Op, Outcome};
 use mooseng_core::time::{Instant, Stamp};
@@ -105,6 +107,7 @@ pub struct TransactionLeader {
     /// One for each intent of the state.
     watches: BTreeMap<IntentId, Watch>,
     reads: BTreeMap<u64, Read>,
+    hints: Hints,
     allocator: Allocator,
     returns: ReturnRounds,
     silent: SilentGroups,
@@ -140,6 +143,7 @@ impl TransactionLeader {
             prepares: BTreeMap::new(),
             watches: cx.state.intents().map(|(id, _)| (id, Watch::new(cx.now))).collect(),
             reads: BTreeMap::new(),
+            hints: Hints::default(),
             allocator: Allocator::new(region),
             returns: ReturnRounds::default(),
             silent: SilentGroups::default(),
