@@ -206,6 +206,7 @@ impl TransactionLeader {
             }
         }
         attempt.send_calls(cx);
+        cx.outputs.extend(state.foreseen_claims(op, &attempt.plan).into_iter().map(Output::Claim));
         self.keep(change);
     }
 

@@ -13,6 +13,7 @@ use mooseng_core::time::Instant;
 use mooseng_meta_raft::handle::Denied;
 use mooseng_meta_raft::read_queue::ReadQueue;
 use mooseng_meta_state::command::{CommandKind, Prepare};
+use mooseng_meta_state::quota::Shortage;
 use mooseng_net::rpc::Load;
 use reads::WaitingRead;
 use std::collections::BTreeMap;
@@ -109,6 +110,9 @@ impl FileStateMachine {
                 Output::Propose(kind) => self.propose_for_leader(kind),
                 Output::Send { group, message } => {
                     self.transactions.outbox.send(self.group.state.group(), group, message);
+                }
+                Output::Claim(claim) => {
+                    self.known_groups.add_shortage(self.group.state.group(), Shortage::Claims(vec![claim]));
                 }
                 Output::Answer { request, result } => self.answer_change(request, result),
                 Output::Read { id, result } => self.answer_waiting_read(id, result),

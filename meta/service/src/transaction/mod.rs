@@ -41,6 +41,7 @@ use mooseng_core::namespace::{Op, Outcome};
 use mooseng_core::time::{Instant, Stamp};
 use mooseng_meta_state::command::{CommandKind, GroupCommand, Plan, Reply, SlotCommand};
 use mooseng_meta_state::groups::wrong_group;
+use mooseng_meta_state::quota::Claim;
 use mooseng_meta_state::transaction::footprint::Footprint;
 use mooseng_meta_state::{CallId, IntentId, Item, State, TransactionId};
 use outcomes::Confirmations;
@@ -82,6 +83,8 @@ pub enum Output {
         group: GroupId,
         message: Message,
     },
+    /// Claim this allowance while the participants prepare.
+    Claim(Claim),
     /// Answer all copies of a request. After an obstacle, this leader has not executed it.
     Answer {
         request: RequestId,

@@ -7,7 +7,8 @@ use super::amount::Resources;
 use super::credit::counts_credits;
 use super::names::NameChange;
 use super::usage::Gain;
-use crate::{Amount, Claim, Shortage, State};
+use crate::command::Plan;
+use crate::{Amount, Claim, Item, Shortage, State};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Op, Refusal};
 use mooseng_core::time::WallTime;
@@ -88,21 +89,22 @@ impl State {
     }
 
     /// The ceilings that a transaction will lack, whatever its inode weighs. Their grants usually cover that, too.
-    pub fn foreseen_shortage(&self, op: &Op) -> Option<Shortage> {
-        if !self.has_quotas() {
-            return None;
-        }
-        let claims = match op {
+    pub fn foreseen_claims(&self, op: &Op, plan: &Plan) -> Vec<Claim> {
+        match op {
+            _ if !self.has_quotas() => Vec::new(),
             Op::Link { parent, .. } | Op::Mkdir { parent, .. } => self.claims_for_limits(*parent),
-            Op::Rename { source_parent, source_name, target_parent, .. }
-                if !self.owns(*source_parent) || self.find(*source_parent, source_name).is_ok() =>
-            {
+            Op::Rename { source_parent, source_name, target_parent, .. } => {
                 // Only a copy may fill its caches.
-                self.clone().claims_for_rename([*source_parent, *target_parent])
+                let mut claims = self.clone().claims_for_rename([*source_parent, *target_parent]);
+                // An allowance for an invented id would falsify the total of the directory that gets it later.
+                let source = Item::name(*source_parent, source_name);
+                let exists = *source_parent == InodeId::ROOT
+                    || plan.facts().get(&source).is_some_and(|(_, fact)| fact.entry.is_some());
+                claims.retain(|claim| exists || claim.directory() != *source_parent);
+                claims
             }
-            _ => return None,
-        };
-        (!claims.is_empty()).then_some(Shortage::Claims(claims))
+            _ => Vec::new(),
+        }
     }
 
     fn claims_for_rename(&mut self, parents: [InodeId; 2]) -> Vec<Claim> {

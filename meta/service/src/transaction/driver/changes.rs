@@ -61,12 +61,6 @@ impl FileStateMachine {
         } else {
             let waiting = WaitingChange { client, change, reply, copies: Vec::new(), refusal: None };
             self.transactions.changes.insert(request, waiting);
-            // The claims run while the participants prepare.
-            if let CommandKind::Mutate { op, .. } = &kind
-                && let Some(shortage) = self.group.state.foreseen_shortage(op)
-            {
-                self.known_groups.add_shortage(self.group.state.group(), shortage);
-            }
         }
         self.witness_log();
         let stamp = self.clock.tick(self.group.env.clock().wall());

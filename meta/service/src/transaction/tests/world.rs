@@ -303,6 +303,7 @@ impl World {
                 return self.drive(id, |leader, cx| leader.declined(cx, &kind, obstacle));
             }
             Output::Propose(kind) => self.append(id, kind),
+            Output::Claim(_) => return Err("a claim without a quota".into()),
             Output::Send { group, .. } if group == id => return Err("a group calls itself".into()),
             Output::Send { group, message } => {
                 self.transmit(Event::Message { source: id, target: group, bytes: message.encode() });
