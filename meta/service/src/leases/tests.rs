@@ -573,6 +573,23 @@ fn a_file_is_withheld_only_until_its_transaction_commits() {
 }
 
 #[test]
+fn transactions_do_not_keep_the_lease_from_a_reader() {
+    let (_, _, file, _) = state();
+    let mut leases = two_sessions();
+    assert!(grant(&mut leases, ONE, file.raw(), 0));
+    assert_eq!(leases.track_prepare(vec![file], at(0)), None);
+    leases.ended(ONE);
+    for now in (0..=500).step_by(100) {
+        let number = leases.track_prepare(vec![file], at(now)).unwrap();
+        leases.finish(number);
+        leases.record_busy_open(TWO, file, at(now));
+        leases.yield_after_abort(&[Item { inode: file, aspect: Aspect::Whole }], at(now));
+    }
+    assert_eq!(leases.track_prepare(vec![file], at(510)), None);
+    assert!(grant(&mut leases, TWO, file.raw(), 510));
+}
+
+#[test]
 fn a_merge_passes_only_the_recall_that_waits_for_it() {
     let mut leases = two_sessions();
     let volume = VolumeId::new(1).unwrap();
