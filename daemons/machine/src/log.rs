@@ -13,15 +13,15 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 const LINES_MAX: usize = 1_024;
 const EVENTS_MAX: usize = 256;
 const FLUSH_MAX: Duration = Duration::from_secs(2);
 
-/// The lines that any log of this process has yet to write.
-static UNWRITTEN: AtomicUsize = AtomicUsize::new(0);
+/// All logs of a process share these, as they share standard error.
+static COUNTS: LazyLock<Arc<LineCounts>> = LazyLock::new(Arc::default);
 
 /// How much is logged. Each level includes those before it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -81,13 +81,11 @@ struct LineCounts {
 impl Log {
     pub(super) fn start() -> Self {
         let (lines, source) = sync_channel(LINES_MAX);
-        let counts = Arc::new(LineCounts::default());
-        let shared = counts.clone();
-        std::thread::spawn(move || write_out(&source, &shared));
+        std::thread::spawn(move || write_out(&source, &COUNTS));
         Self {
             level: AtomicU8::new(LogLevel::Info as u8),
             lines,
-            counts,
+            counts: COUNTS.clone(),
             files: FileNames::default(),
             events: Mutex::default(),
         }
@@ -148,9 +146,7 @@ impl Log {
         // Any user can cause debug lines. They must not displace a report of lost data.
         let limit = if level == LogLevel::Debug { LINES_MAX / 2 } else { LINES_MAX };
         let fits = self.counts.queued.fetch_add(1, Ordering::Relaxed) < limit;
-        UNWRITTEN.fetch_add(1, Ordering::Relaxed);
         if !fits || self.lines.try_send(event.line(BootClock.wall(), LogFormat::current())).is_err() {
-            UNWRITTEN.fetch_sub(1, Ordering::Relaxed);
             self.counts.queued.fetch_sub(1, Ordering::Relaxed);
             self.counts.lost.fetch_add(1, Ordering::Relaxed);
         }
@@ -160,7 +156,6 @@ impl Log {
 fn write_out(source: &Receiver<String>, counts: &LineCounts) {
     let mut target = std::io::stderr();
     while let Ok(line) = source.recv() {
-        counts.queued.fetch_sub(1, Ordering::Relaxed);
         let lost = counts.lost.swap(0, Ordering::Relaxed);
         if lost > 0 {
             let why = format!("dropped {lost} log lines: standard error is read too slowly");
@@ -169,14 +164,14 @@ fn write_out(source: &Receiver<String>, counts: &LineCounts) {
         }
         // There is nowhere to report a failed write to standard error.
         let _ = target.write_all((line + "\n").as_bytes());
-        UNWRITTEN.fetch_sub(1, Ordering::Relaxed);
+        counts.queued.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 /// Waits for the queued lines before the program ends, because the last ones say why. A stalled reader only delays it.
 pub fn flush_log() {
     for _ in 0..FLUSH_MAX.as_millis() {
-        if UNWRITTEN.load(Ordering::Relaxed) == 0 {
+        if COUNTS.queued.load(Ordering::Relaxed) == 0 {
             return;
         }
         std::thread::sleep(Duration::from_millis(1));
