@@ -20,7 +20,7 @@ pub mod stderr;
 mod tls;
 
 pub use clock::BootClock;
-pub use disk::{RealDisk, RealExtent, RealFile};
+pub use disk::{CacheLocation, RealDisk, RealExtent, RealFile};
 pub use event::{LogEvent, LogFormat};
 pub use log::{LogLevel, flush_log};
 pub use net::describe_listen_error;
@@ -97,7 +97,8 @@ impl Deref for RealEnv {
 
 struct RealMachine {
     clock: BootClock,
-    disk: RealDisk,
+    disk: Arc<dyn Disk>,
+    file_system: u64,
     net: TcpNet<Tcp>,
     runtime: Handle,
     compute: ThreadPool,
@@ -131,6 +132,7 @@ impl RealEnv {
         Ok(Self::on(RealMachine {
             clock: BootClock,
             disk: disk.clone(),
+            file_system: self.machine.file_system,
             net,
             runtime: runtime.clone(),
             compute: compute.clone(),
@@ -140,13 +142,14 @@ impl RealEnv {
         }))
     }
 
-    /// An `Env` for a disk cache, with a private directory and other threads. This call blocks.
-    pub fn for_cache(&self, directory: &Path) -> io::Result<Env> {
+    /// An `Env` for a disk cache, with a private directory and other threads.
+    pub fn for_cache(&self, location: CacheLocation) -> io::Result<Env> {
         let runtime = CACHE_RUNTIME.as_ref().map_err(|error| io::Error::other(error.to_string()))?;
         let RealMachine { compute, long_jobs, log, halt, .. } = &*self.machine;
         let machine = RealMachine {
             clock: BootClock,
-            disk: RealDisk::open_private(directory, LOCK_WAIT)?,
+            disk: Arc::new(disk::CacheDisk::new(location)),
+            file_system: 0,
             net: TcpNet::new(Tcp),
             runtime: runtime.handle().clone(),
             compute: compute.clone(),
@@ -169,7 +172,7 @@ impl RealEnv {
     /// Identifies the file system of the data directory. Processes that share it get the same id. 0 if
     /// unknown.
     pub fn file_system(&self) -> u64 {
-        self.machine.disk.file_system()
+        self.machine.file_system
     }
 
     pub fn set_log_level(&self, level: LogLevel) {
@@ -208,7 +211,8 @@ impl RealEnv {
         net.keyring().log_refusals_to(log.clone());
         Ok(Self::on(RealMachine {
             clock: BootClock,
-            disk,
+            file_system: disk.file_system(),
+            disk: Arc::new(disk),
             net,
             runtime: Handle::current(),
             compute: ThreadPool::new(threads),
@@ -258,7 +262,7 @@ impl Machine for RealMachine {
     }
 
     fn disk(&self) -> &dyn Disk {
-        &self.disk
+        &*self.disk
     }
 
     fn net(&self) -> &dyn Net {

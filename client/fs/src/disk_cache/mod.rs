@@ -13,7 +13,7 @@ use entry::{Key, LeafCodec, encoded_bytes};
 use futures::channel::{mpsc, oneshot};
 use index::Index;
 use mooseng_core::class::LEAF_BYTES;
-use mooseng_core::env::{DiskError, Env, OpenMode, sleep, timeout};
+use mooseng_core::env::{DiskError, Env, OpenMode, sleep, timeout, timeout_at};
 use mooseng_core::event::Event;
 use mooseng_core::id::ClusterId;
 use mooseng_core::time::Instant;
@@ -25,7 +25,8 @@ use writer::Job;
 /// If a read takes longer, reads bypass the disk for [`BYPASS`], and until it has answered.
 const READ_MAX: Duration = Duration::from_secs(1);
 const BYPASS: Duration = Duration::from_secs(10);
-const FLUSH_MAX: Duration = Duration::from_secs(10);
+/// A flush gives up once the writer has spent this long on one job.
+const JOB_MAX: Duration = Duration::from_secs(10);
 /// While this many bytes wait for the disk, further ones are not cached.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// How long each step of warming waits if programs are fetching data.
@@ -62,12 +63,22 @@ struct CacheState {
     index: Index,
     stats: DiskCacheStats,
     queued_bytes: usize,
+    /// When the writer's current job became the first of the queue.
+    progress_at: Instant,
     /// Reads that wait for the disk, even if their callers no longer do.
     reads: usize,
     bypass_until: Option<Instant>,
     /// Until then, programs count as fetching data.
     busy_until: Instant,
     next_log_at: Instant,
+}
+
+/// Decides which jobs a long queue drops.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Priority {
+    /// Data that a program has fetched.
+    Low,
+    High,
 }
 
 /// A read whose bytes are all in the index.
@@ -108,7 +119,7 @@ impl DiskCache {
         store: &SliceStore,
         ranges: &[SliceRange<'_>],
     ) -> Result<Vec<Bytes>, DataError> {
-        self.read_through(store, ranges, WARM_PAUSE).await
+        self.read_through(store, ranges, Priority::Low).await
     }
 
     /// Verifies or fetches ranges, after a pause if programs are fetching.
@@ -117,11 +128,11 @@ impl DiskCache {
         if env.clock().now() < self.shared.with(|state| state.busy_until) {
             sleep(env, WARM_PAUSE).await;
         }
-        self.read_through(store, ranges, Duration::ZERO).await.map(drop)
+        self.read_through(store, ranges, Priority::High).await.map(drop)
     }
 
     pub(crate) fn discard(&self, range: &SliceRange<'_>) {
-        self.submit(Job::Discard(Key::of(range)));
+        self.submit(Job::Discard(Key::of(range)), Priority::High);
     }
 
     /// How many bytes of a range a read would have to fetch from chunk servers.
@@ -130,19 +141,20 @@ impl DiskCache {
         gaps.iter().map(|gap| u64::from(gap.length())).sum()
     }
 
-    /// Waits for a limited time until the writer has done its earlier jobs.
+    /// Waits until the writer has done its earlier jobs, or is stuck.
     pub(crate) async fn flush(&self) {
-        let (done, flushed) = oneshot::channel();
-        self.submit(Job::Notify(done));
-        let _ = timeout(&self.shared.env, FLUSH_MAX, flushed).await;
+        let env = &self.shared.env;
+        let (done, mut flushed) = oneshot::channel();
+        self.submit(Job::Notify(done), Priority::High);
+        let deadline = || self.shared.with(|state| state.progress_at) + JOB_MAX;
+        while env.clock().now() < deadline() && timeout_at(env, deadline(), &mut flushed).await.is_err() {}
     }
 
-    /// After a miss, warming yields for the time `precedence`.
     async fn read_through(
         &self,
         store: &SliceStore,
         ranges: &[SliceRange<'_>],
-        precedence: Duration,
+        priority: Priority,
     ) -> Result<Vec<Bytes>, DataError> {
         let widened = Vec::from_iter(ranges.iter().copied().map(whole_leaves));
         let mut found: Vec<Option<Bytes>> = vec![None; ranges.len()];
@@ -153,16 +165,18 @@ impl DiskCache {
         let missing = Vec::from_iter((0..ranges.len()).filter(|at| found[*at].is_none()));
         let wanted = Vec::from_iter(missing.iter().map(|at| widened[*at]));
         let fetched = store.read_many(&wanted).await?;
-        let busy_until = self.shared.env.clock().now() + precedence;
+        let busy_until = self.shared.env.clock().now() + WARM_PAUSE;
         for (at, bytes) in missing.into_iter().zip(fetched) {
             let range = &widened[at];
             if !range.info.is_inline() {
                 self.shared.with(|state| {
                     state.stats.miss_bytes += bytes.len() as u64;
-                    state.busy_until = state.busy_until.max(busy_until);
+                    if priority == Priority::Low {
+                        state.busy_until = busy_until;
+                    }
                 });
                 let codec = LeafCodec::new(self.shared.cluster, range.info);
-                self.submit(Job::Store { range: Key::of(range), codec, bytes: bytes.clone() });
+                self.submit(Job::Store { range: Key::of(range), codec, bytes: bytes.clone() }, priority);
             }
             found[at] = Some(bytes);
         }
@@ -222,17 +236,23 @@ impl DiskCache {
         // An eviction during the read is no fault of the disk.
         if self.shared.with(|state| state.index.gaps(range).is_empty()) {
             self.shared.on_error(error);
-            self.submit(Job::Discard(range));
+            self.submit(Job::Discard(range), Priority::High);
         }
     }
 
-    /// Drops the job if the queue is full. New data leave some capacity for the other jobs.
-    fn submit(&self, job: Job) {
-        let bytes_max = if matches!(job, Job::Store { .. }) { QUEUE_BYTES_MAX } else { 2 * QUEUE_BYTES_MAX };
-        if self.shared.with(|state| state.queued_bytes) < bytes_max {
-            self.shared.with(|state| state.queued_bytes += job.bytes());
-            let _ = self.jobs.unbounded_send(job);
-        }
+    /// Drops the job if the queue is full.
+    fn submit(&self, job: Job, priority: Priority) {
+        let bytes_max = if priority == Priority::Low { QUEUE_BYTES_MAX } else { 2 * QUEUE_BYTES_MAX };
+        let now = self.shared.env.clock().now();
+        self.shared.with(|state| {
+            if state.queued_bytes == 0 {
+                state.progress_at = now;
+            }
+            if state.queued_bytes < bytes_max {
+                state.queued_bytes += job.bytes();
+                let _ = self.jobs.unbounded_send(job);
+            }
+        });
     }
 }
 

@@ -8,9 +8,14 @@ use futures::StreamExt;
 use futures::channel::{mpsc, oneshot};
 use mooseng_core::env::{DiskError, OpenMode};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// What any job counts in the queue, so that their number is bounded too.
 const JOB_BYTES: usize = 4_096;
+/// On a failing disk, the pause between two loads is this many times as long as a load, within these limits.
+const PAUSE_FACTOR: u32 = 100;
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 pub(super) enum Job {
     Store {
@@ -33,21 +38,42 @@ impl Job {
 }
 
 pub(super) async fn run(cache: Arc<CacheShared>, mut jobs: mpsc::UnboundedReceiver<Job>) {
+    let clock = cache.env.clock();
+    // Without a true index, new files could exceed the limit.
     let mut is_loaded = false;
+    let mut next_load_at = clock.now();
     while let Some(job) = jobs.next().await {
-        let bytes = job.bytes();
-        // Without the index, new files could exceed the limit.
-        is_loaded = is_loaded || load(&cache).await.inspect_err(|error| cache.on_error(error)).is_ok();
-        if is_loaded && let Err(error) = execute(&cache, job).await {
-            // The directory was removed, or has files that the index lacks.
-            is_loaded = !matches!(error, DiskError::NotFound { .. } | DiskError::Exists { .. });
-            cache.on_error(error);
+        is_loaded = is_loaded && attempt(&cache, &job).await;
+        let started = clock.now();
+        if !is_loaded && started >= next_load_at {
+            is_loaded = reload(&cache).await && attempt(&cache, &job).await;
+            if !is_loaded {
+                let pause = clock.now().since(started).saturating_mul(PAUSE_FACTOR);
+                next_load_at = clock.now() + pause.clamp(PAUSE_MIN, PAUSE_MAX);
+                drop(cache.with(|state| std::mem::take(&mut state.index)));
+            }
         }
-        cache.with(|state| state.queued_bytes -= bytes);
+        cache.with(|state| {
+            state.queued_bytes -= job.bytes();
+            state.progress_at = clock.now();
+        });
+        if let Job::Notify(done) = job {
+            let _ = done.send(());
+        }
     }
 }
 
-/// Builds the index from the names of the files.
+/// Returns false if the directory may be gone, or may differ from the index.
+async fn attempt(cache: &CacheShared, job: &Job) -> bool {
+    let result = execute(cache, job).await.inspect_err(|error| cache.on_error(error));
+    matches!(result, Ok(()) | Err(DiskError::NoSpace { .. }))
+}
+
+async fn reload(cache: &CacheShared) -> bool {
+    load(cache).await.inspect_err(|error| cache.on_error(error)).is_ok()
+}
+
+/// Opens the directory, and builds the index from the names of its files.
 async fn load(cache: &CacheShared) -> Result<(), DiskError> {
     let disk = cache.io.disk();
     disk.create_dir(DIRECTORY).await?;
@@ -65,20 +91,20 @@ async fn load(cache: &CacheShared) -> Result<(), DiskError> {
     evict(cache, cache.bytes_max).await
 }
 
-async fn execute(cache: &CacheShared, job: Job) -> Result<(), DiskError> {
+async fn execute(cache: &CacheShared, job: &Job) -> Result<(), DiskError> {
     match job {
         Job::Store { range, codec, bytes } => {
-            for gap in cache.with(|state| state.index.gaps(range)) {
+            for gap in cache.with(|state| state.index.gaps(*range)) {
                 let piece = bytes.slice((gap.from - range.from) as usize..(gap.to - range.from) as usize);
                 store(cache, gap, codec.encode(gap.from, &piece).into()).await?;
             }
         }
         Job::Discard(range) => {
-            for key in cache.with(|state| state.index.overlapping(range)) {
+            for key in cache.with(|state| state.index.overlapping(*range)) {
                 remove(cache, key).await?;
             }
         }
-        Job::Notify(done) => _ = done.send(()),
+        Job::Notify(_) => {}
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Refusal;
 
 /// Max bytes of a file that one step warms.
-const WARM_BYTES: u64 = 8 << 20;
+const WARM_BYTES: u64 = 4 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CacheAction {

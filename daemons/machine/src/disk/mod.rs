@@ -1,9 +1,12 @@
 //! A `Disk` backed by a directory. Blocking calls run on a dedicated pool, so that a slow disk stalls neither
 //! the reactor nor the compute pool.
 
+mod cache;
 mod file;
 mod path;
 
+pub(crate) use cache::CacheDisk;
+pub use cache::CacheLocation;
 pub use file::{RealExtent, RealFile};
 
 use super::pool::ThreadPool;
@@ -15,7 +18,6 @@ use rustix::fs::{FlockOperation, Mode, OFlags, fdatasync, flock, fstatvfs, fsync
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -104,25 +106,6 @@ impl RealDisk {
             failures: SyncFailures::default(),
             protected: Mutex::default(),
         };
-        Ok(Self { root: Some(Arc::new(root)), pool: ThreadPool::new(IO_THREADS_MAX) })
-    }
-
-    /// Creates or opens a directory that only this user can enter, and locks it. Other users may own the directories
-    /// above it: all later calls go through its descriptor, so that they cannot put another in its place.
-    pub(super) fn open_private(path: &Path, lock_wait: Duration) -> io::Result<Self> {
-        DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path)?;
-        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC | OFlags::NOFOLLOW;
-        let directory = File::from(rustix::fs::open(path, flags, Mode::empty())?);
-        let found = directory.metadata()?;
-        if found.uid() != rustix::process::geteuid().as_raw() || found.mode() & 0o077 != 0 {
-            return Err(io::Error::other("must belong to this user, with the mode 700"));
-        }
-        lock_within(&directory, lock_wait).map_err(|error| match error {
-            rustix::io::Errno::WOULDBLOCK => io::Error::other("in use by another process"),
-            other => io::Error::from(other),
-        })?;
-        let path = PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()));
-        let root = Root { path, directory, failures: SyncFailures::default(), protected: Mutex::default() };
         Ok(Self { root: Some(Arc::new(root)), pool: ThreadPool::new(IO_THREADS_MAX) })
     }
 
@@ -346,21 +329,6 @@ mod tests {
         for path in ["store", "store/parts", "identity"] {
             assert_eq!(directory.path().join(path).metadata().unwrap().mode() & 0o077, 0, "{path}");
         }
-    }
-
-    #[test]
-    fn a_private_directory_cannot_be_shared_or_replaced() {
-        let directory = TempDir::fresh();
-        let [path, moved] = ["cache", "moved"].map(|name| directory.path().join(name));
-        let open = |path: &Path| RealDisk::open_private(path, Duration::ZERO);
-        let disk = open(&path).unwrap();
-        assert!(open(&path).is_err(), "it is locked");
-        fs::rename(&path, &moved).unwrap();
-        fs::create_dir(&path).unwrap();
-        fs::set_permissions(&path, Permissions::from_mode(0o755)).unwrap();
-        assert!(open(&path).is_err(), "it is open to others");
-        runtime().block_on(disk.create_dir("new")).unwrap();
-        assert!(moved.join("new").exists());
     }
 
     #[test]

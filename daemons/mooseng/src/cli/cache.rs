@@ -12,6 +12,10 @@ use serde_json::json;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// Max files in progress. A small one waits for two round trips.
+const THREADS: usize = 8;
 
 const ACTIONS: [(&str, CacheAction, &str); 3] = [
     ("warm", CacheAction::Warm, "Fetch files into the disk cache"),
@@ -50,7 +54,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let line = match action {
         _ if totals.failures > 0 => return Err(CliError::Reported { exit_code: 1 }),
         CacheAction::Warm if totals.cached_bytes < totals.bytes => {
-            "some data are not cached; raise the mount's --cache-size, or check its disk"
+            "some data are not cached; raise the mount's --cache-size, or see its log"
         }
         CacheAction::Drop if totals.cached_bytes > 0 => {
             "some data are still cached; stop their readers, or check the cache's disk"
@@ -68,49 +72,96 @@ struct TreeTotals {
     failures: u64,
 }
 
+/// A walk that several threads share.
+struct TreeWalk {
+    device: u64,
+    action: CacheAction,
+    pending: Mutex<Vec<PathBuf>>,
+    totals: Mutex<TreeTotals>,
+}
+
 /// Follows no symbolic link, and stays on `device`. Reports each failure, and goes on.
 fn walk(root: &Path, device: u64, action: CacheAction) -> TreeTotals {
-    let mut totals = TreeTotals::default();
-    let mut pending = vec![root.to_owned()];
-    while let Some(path) = pending.pop() {
-        match visit(&path, device, action, &mut totals) {
-            Ok(children) => pending.extend(children),
-            // It was removed meanwhile.
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::StaleNetworkFileHandle) => {
-            }
-            Err(error) => {
-                stderr::log(describe(&path, &error));
-                totals.failures += 1;
+    let walk =
+        TreeWalk { device, action, pending: Mutex::new(vec![root.to_owned()]), totals: Mutex::default() };
+    std::thread::scope(|scope| {
+        for _ in 1..THREADS {
+            // Fewer threads do the same work.
+            let _ = std::thread::Builder::new().spawn_scoped(scope, || walk.work());
+        }
+        walk.work();
+    });
+    walk.totals.into_inner().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl TreeWalk {
+    fn work(&self) {
+        while let Some(path) = self.next_file() {
+            if let Err(error) = self.act_on(&path) {
+                self.report(&path, &error);
             }
         }
     }
-    totals
-}
 
-/// Acts on a file, or returns the entries of a directory.
-fn visit(path: &Path, device: u64, action: CacheAction, totals: &mut TreeTotals) -> io::Result<Vec<PathBuf>> {
-    let found = path.symlink_metadata()?;
-    if found.dev() == device && found.is_dir() {
-        return path.read_dir()?.map(|entry| entry.map(|entry| entry.path())).collect();
+    fn next_file(&self) -> Option<PathBuf> {
+        let mut pending = lock(&self.pending);
+        loop {
+            let path = pending.pop()?;
+            match self.visit(&path, &mut pending) {
+                Ok(true) => return Some(path),
+                Ok(false) => {}
+                Err(error) => self.report(&path, &error),
+            }
+        }
     }
-    if found.dev() == device && found.is_file() {
+
+    /// Adds the entries of a directory to `pending`. Returns true for a file.
+    fn visit(&self, path: &Path, pending: &mut Vec<PathBuf>) -> io::Result<bool> {
+        let found = path.symlink_metadata()?;
+        if found.dev() == self.device && found.is_dir() {
+            for entry in path.read_dir()? {
+                pending.push(entry?.path());
+            }
+        }
+        Ok(found.dev() == self.device && found.is_file())
+    }
+
+    fn act_on(&self, path: &Path) -> io::Result<()> {
         let mut next = Some(0);
         while let Some(offset) = next {
-            let step = cache_step(path, action, offset)?;
+            let step = cache_step(path, self.action, offset)?;
+            if self.action == CacheAction::Warm && step.cached_bytes < step.bytes {
+                // The cache takes no data, so the rest would be fetched in vain.
+                lock(&self.pending).clear();
+                break;
+            }
+            let mut totals = lock(&self.totals);
             totals.bytes = totals.bytes.saturating_add(step.bytes);
             totals.cached_bytes = totals.cached_bytes.saturating_add(step.cached_bytes);
             next = step.next;
         }
-        totals.files += 1;
+        lock(&self.totals).files += 1;
+        Ok(())
     }
-    Ok(Vec::new())
+
+    fn report(&self, path: &Path, error: &io::Error) {
+        let is_removed = matches!(error.kind(), ErrorKind::NotFound | ErrorKind::StaleNetworkFileHandle);
+        if !is_removed {
+            stderr::log(describe(path, error));
+            lock(&self.totals).failures += 1;
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn describe(path: &Path, error: &io::Error) -> String {
     let path = escaped(&path.to_string_lossy());
     match Errno::from_io_error(error) {
         Some(Errno::OPNOTSUPP | Errno::NODATA) => {
-            format!("{path}: has no disk cache; mount with --cache-dir, or see the mount's log")
+            format!("{path}: has no disk cache; mount with --cache-dir")
         }
         _ => format!("{path}: {error}"),
     }

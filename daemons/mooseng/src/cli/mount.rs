@@ -156,6 +156,7 @@ fn serve(matches: &ArgMatches, redemption: Option<Redemption>) -> Result<(), Cli
     let mut request = MountRequest::read(matches)?;
     let point: &PathBuf = matches.get_one("point").expect("a required argument");
     let place = MountPoint::prepare(point)?;
+    disk_cache::check_outside(&request, place.path())?;
     if let Some(token) = matches.get_one("source").and_then(|source: &MountSource| source.token.as_ref()) {
         return token::mount(token, &request, place.path(), matches.get_flag("background"));
     }
@@ -250,7 +251,7 @@ async fn connect(
     report::start(env, role, host_name(), servers, members);
     config.session.channel.cluster = cluster;
     config.store.channel.cluster = cluster;
-    config.file.disk_cache = disk_cache::open(env, request, found.0).await;
+    config.file.disk_cache = disk_cache::open(env, request, found.0).await?;
     let deadline = Instant::now() + *limit;
     let late =
         |_| CliError::Other(format!("no metadata leader has replied within {limit:?}; see `mooseng status`"));

@@ -39,15 +39,18 @@ fn a_disk_cache_outlives_its_mount_and_never_fails_a_read() {
     let mount = start();
     assert_eq!(cache("drop", &mount)["cache"]["bytes"], 0);
     cache("warm", &mount);
-    mounted.shell(&format!("rm -r {directory}/*/ranges"));
+    mounted.shell(&format!("rm -r {directory}/*"));
     compare(&mount);
+    assert_eq!(cache("warm", &mount)["cached_bytes"], BYTES);
+    assert_eq!(cache("warm", &start())["cache"]["hit_bytes"], 0, "a second mount has its own cache");
     drop(mount);
 
     // Another user could forge entries.
     mounted.shell(&format!("chown 1 {directory}/*"));
     let mount = start();
     compare(&mount);
-    let (_, line) = failure(run(&["cache", "status", mount.point.as_str()]));
+    assert_eq!(cache("status", &mount)["cache"]["bytes"], 0);
+    let (_, line) = failure(run(&["cache", "status", mounted.point.as_str()]));
     assert!(line.contains("has no disk cache"), "{line}");
     drop(mount);
     mounted.stop();
