@@ -16,6 +16,7 @@ use futures::future::Shared;
 use mooseng_core::cross_checksum::SliceDigest;
 use mooseng_core::env::timeout;
 use mooseng_core::id::{InodeId, SliceId};
+use mooseng_core::namespace::Name;
 use std::collections::VecDeque;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
@@ -44,10 +45,16 @@ struct PrefetchedRange {
 
 impl OpenFileSet {
     /// Records the regular files of a listing after `cookie`.
-    pub(crate) fn on_listed(&self, directory: InodeId, cookie: u64, files: impl Iterator<Item = InodeId>) {
+    pub(crate) fn on_listed(
+        &self,
+        directory: InodeId,
+        cookie: u64,
+        files: impl Iterator<Item = (InodeId, Name)>,
+        is_end: bool,
+    ) {
         // In a volume, the query of a map may fetch the file from another region.
-        let local = files.filter(|file| file.volume().is_none());
-        self.mount.small_files().listed.list(directory, cookie, local);
+        let local = files.filter(|(file, _)| file.volume().is_none());
+        self.mount.small_files().listed.list(directory, cookie, local, is_end);
     }
 
     /// How many reads have found their small file prefetched.
@@ -65,7 +72,8 @@ impl SharedFile {
             };
             let mount = self.mount.clone();
             self.mount.env.spawn("read-ahead", async move {
-                let _ = timeout(&mount.env, PREFETCH_MAX, mount.prefetch(inode)).await;
+                let result = timeout(&mount.env, PREFETCH_MAX, mount.prefetch(inode)).await;
+                mount.small_files().listed.on_prefetched(matches!(result, Ok(Some(()))));
                 drop(permit);
             });
         }

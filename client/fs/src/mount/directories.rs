@@ -132,7 +132,8 @@ impl Mount {
             match answer {
                 Ok(Answer::Entries { entries, end }) => {
                     let files = entries.iter().filter(|entry| entry.kind == FileKind::Regular);
-                    self.open_files.on_listed(directory.inode, cookie, files.map(|entry| entry.inode));
+                    let files = files.map(|entry| (entry.inode, entry.name.clone()));
+                    self.open_files.on_listed(directory.inode, cookie, files, end);
                     listing.set_page(cookie, entries, end);
                 }
                 Ok(other) => return Err(unexpected_reply(&other)),
