@@ -9,9 +9,13 @@ use super::sync::SYNC_XATTR;
 use bytes::Bytes;
 use fuser::{INodeNo, ReplyEmpty, ReplyXattr, Request};
 use mooseng_client::mount::FsError;
+use mooseng_client::write_behind::WriteBehind;
 use mooseng_core::namespace::{AclKind, Caller, Op, Refusal, XattrName, XattrNamespace};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
+
+/// Shows the mode of the mount, which `mooseng bench` names.
+const WRITE_BEHIND_XATTR: &str = "system.mooseng.write-behind";
 
 pub(super) fn xattr_name(name: &OsStr) -> Result<XattrName, FsError> {
     Ok(XattrName::new(Bytes::copy_from_slice(name.as_bytes()))?)
@@ -29,6 +33,10 @@ impl Adapter {
         if name == SYNC_XATTR {
             return self
                 .sync_all(request, move |result| reply_xattr(reply, size, result.map(|()| Bytes::new())));
+        }
+        if name == WRITE_BEHIND_XATTR {
+            let mode = if self.mount.write_behind() == WriteBehind::Off { "off" } else { "on" };
+            return reply_xattr(reply, size, Ok(Bytes::from(mode)));
         }
         if let Some(command) = name.to_str().and_then(|name| name.strip_prefix(CACHE_XATTR_PREFIX)) {
             return self.control_cache(request, number, command, size, reply);

@@ -34,7 +34,7 @@ impl<F: FnMut(&mut Site, &LargeFile) -> Result<Vec<Figure>>> Benchmark for OnLar
 }
 
 pub(super) fn write(site: &mut Site) -> Result<Box<dyn Benchmark>> {
-    on_large_file(site, |_, file| Ok(vec![file.write_all()?]))
+    on_large_file(site, |site, file| Ok(vec![file.write_all(site)?]))
 }
 
 pub(super) fn read(site: &mut Site) -> Result<Box<dyn Benchmark>> {
@@ -63,7 +63,8 @@ pub(super) fn random_write(site: &mut Site) -> Result<Box<dyn Benchmark>> {
                 site.host.stop.check()?;
                 file.write_random(&open, 0, 1)?;
             }
-            Ok(open.sync_data()?)
+            open.sync_data()?;
+            site.commit()
         })?;
         Ok(vec![Figure::rate("ops/s", count, time)])
     })
@@ -76,7 +77,7 @@ pub(super) fn sync_write(site: &mut Site, threads: u64) -> Result<Box<dyn Benchm
             file.write_random(&open, thread, threads)?;
             Ok(open.sync_data()?)
         })?;
-        Ok(vec![written.rate()])
+        Ok(vec![written.committed(site)?.rate()])
     })
 }
 
@@ -87,7 +88,8 @@ pub(super) fn append() -> Result<Box<dyn Benchmark>> {
         let appended = repeat(site, 1, 10 * site.sizes.files, |_, _| {
             (&log).write_all(&record)?;
             Ok(log.sync_data()?)
-        })?;
+        })?
+        .committed(site)?;
         ensure(log.metadata()?.len() == appended.count * PAGE as u64, "the log has a wrong length")?;
         Ok(appended.rate())
     })

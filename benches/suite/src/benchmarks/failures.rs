@@ -31,9 +31,10 @@ pub(super) fn failover(_: &mut Site) -> Result<Box<dyn Benchmark>> {
 }
 
 impl Failover {
-    fn create(&mut self, site: &Site) -> Result<File> {
+    fn create(&mut self, site: &Site) -> Result<()> {
         self.created += 1;
-        Ok(File::create_new(file(&site.path(""), self.created))?)
+        File::create_new(file(&site.path(""), self.created))?;
+        site.commit()
     }
 }
 
@@ -81,7 +82,7 @@ impl Repair {
         let direct =
             File::options().read(true).custom_flags(OFlags::DIRECT.bits().cast_signed()).open(&file.path)?;
         latencies.reads.push(Figure::latency(time(|| file.read_random(&direct))?).value);
-        latencies.writes.push(Figure::latency(time(|| self.probe.write_all())?).value);
+        latencies.writes.push(Figure::latency(time(|| self.probe.write_all(site))?).value);
         Ok(())
     }
 }
@@ -125,7 +126,7 @@ pub(super) fn erasure(site: &mut Site) -> Result<Box<dyn Benchmark>> {
         wait_until_whole(site.cluster())?;
         // A new mount knows that the servers are back.
         site.remount()?;
-        let write = file.write_all()?.named("write");
+        let write = file.write_all(site)?.named("write");
         site.make_cold()?;
         let read = file.read_all()?.named("read");
         let servers: Vec<u64> = site.cluster().chunk_servers().take(2).collect();

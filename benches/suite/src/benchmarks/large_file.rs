@@ -39,7 +39,7 @@ impl LargeFile {
             draws: AtomicU64::new(0),
             stop: site.host.stop.clone(),
         };
-        file.write_all()?;
+        file.write_all(site)?;
         Ok(file)
     }
 
@@ -48,7 +48,7 @@ impl LargeFile {
     }
 
     /// Empties the file, and times how it is written and synced.
-    pub(super) fn write_all(&self) -> Result<Figure> {
+    pub(super) fn write_all(&self, site: &Site) -> Result<Figure> {
         let mut file = File::create(&self.path)?;
         let mut piece = PATTERN.clone();
         let start = Instant::now();
@@ -60,6 +60,7 @@ impl LargeFile {
             file.write_all(&piece)?;
         }
         file.sync_all()?;
+        site.commit()?;
         Ok(Figure::rate("MiB/s", self.mib, start.elapsed()))
     }
 

@@ -11,6 +11,11 @@ pub(super) struct Repeated {
 }
 
 impl Repeated {
+    /// Adds a final `syncfs`.
+    pub(super) fn committed(self, site: &Site) -> Result<Self> {
+        Ok(Self { time: self.time + time(|| site.commit())?, ..self })
+    }
+
     pub(super) fn rate(&self) -> super::Figure {
         super::Figure::rate("ops/s", self.count, self.time)
     }

@@ -15,10 +15,10 @@ pub(super) fn create(threads: u64, bytes: usize) -> Result<Box<dyn Benchmark>> {
     let contents = random_bytes(bytes, 1);
     each_round(move |site| {
         let directories = (0..threads).map(|_| site.new_directory()).collect::<Result<Vec<_>>>()?;
-        let mut created = repeat(site, threads, 10 * site.sizes.files, |thread, number| {
+        let created = repeat(site, threads, 10 * site.sizes.files, |thread, number| {
             Ok(File::create_new(file(&directories[thread as usize], number))?.write_all(&contents)?)
-        })?;
-        created.time += time(|| site.commit())?;
+        })?
+        .committed(site)?;
         let listed = directories.iter().map(|directory| entries(directory)).sum::<Result<u64>>()?;
         ensure(listed == created.count, format_args!("{listed} of {} files are listed", created.count))?;
         ensure(fs::read(file(&directories[0], 0))? == contents, "a file has wrong contents")?;
@@ -42,10 +42,10 @@ pub(super) fn rename(site: &mut Site) -> Result<Box<dyn Benchmark>> {
     let mut done = 0;
     each_round(move |site| {
         let path = |number: u64| file(&directories[number as usize % 2], number);
-        let mut renamed = repeat(site, 1, u64::MAX, |_, number| {
+        let renamed = repeat(site, 1, u64::MAX, |_, number| {
             Ok(fs::rename(path(done + number), path(done + number + 1))?)
-        })?;
-        renamed.time += time(|| site.commit())?;
+        })?
+        .committed(site)?;
         done += renamed.count;
         Ok(renamed.rate())
     })
@@ -85,6 +85,7 @@ pub(super) fn filled_directory(site: &mut Site, files: u64) -> Result<PathBuf> {
         site.host.stop.check()?;
         File::create_new(file(&directory, number))?;
     }
+    site.commit()?;
     Ok(directory)
 }
 

@@ -22,7 +22,7 @@ pub(super) fn prepare(site: &mut Site) -> Result<Box<dyn Benchmark>> {
             (0..MIB / PAGE).try_for_each(|_| file.write_random(&open, 0, 1))?;
             site.host.sleep((Duration::from_secs(mib + 1) / MIB_PER_SECOND).saturating_sub(start.elapsed()))
         })?;
-        let time = written.time + time(|| Ok(open.sync_data()?))?;
+        let time = written.time + time(|| Ok(open.sync_data()?))? + time(|| site.commit())?;
         let cluster = site.cluster();
         let stored: u64 =
             cluster.chunk_servers().map(|server| disk_bytes(&cluster.path(&format!("chunk-{server}")))).sum();

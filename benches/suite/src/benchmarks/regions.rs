@@ -91,7 +91,7 @@ fn read(site: &Site, path: &Path) -> Result<Figure> {
 fn creates_per_second(site: &Site, directory: &Path) -> Result<f64> {
     let create =
         |_: u64, number: u64| -> Result<()> { Ok(File::create_new(file(directory, number)).map(drop)?) };
-    Ok(repeat(site, 1, u64::MAX, create)?.rate().value)
+    Ok(repeat(site, 1, u64::MAX, create)?.committed(site)?.rate().value)
 }
 
 /// The bytes that a member receives for each written one.
@@ -121,7 +121,7 @@ fn traffic(site: &Site, path: &Path) -> Result<Figure> {
 fn failover(cluster: &Cluster, path: &Path) -> Result<Figure> {
     let wait = time(|| {
         cluster.run("wan kill r1")?;
-        Ok(File::create_new(path)?)
+        Ok(File::create_new(path)?.sync_all()?)
     })?;
     cluster.run("wan start r1")?;
     let steps = ["volume sync /strong --wait 10s", "volume promote /strong --wait 10s"];

@@ -112,6 +112,8 @@ pub(super) fn git_status(site: &mut Site) -> Result<Box<dyn Benchmark>> {
 }
 
 fn measure(site: &Site, command: &mut Command) -> Result<Figure> {
+    // The preparation must not count.
+    site.commit()?;
     Ok(Figure::rate("files/s", site.sizes.files, time(|| site.host.run(command))? + time(|| site.commit())?))
 }
 

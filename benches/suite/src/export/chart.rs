@@ -2,6 +2,7 @@
 
 use super::{escape, factor, number};
 use crate::run::word;
+use crate::targets::MODE_PREFIX;
 use crate::{Comparison, ComparisonRow, Difference, Ratio};
 
 const WIDTH: f64 = 880.0;
@@ -87,7 +88,13 @@ impl<'a> Panel<'a> {
             text(MARGIN, 34.0, "start", "title", &title) + &text(MARGIN, 54.0, "start", "soft", legend);
         svg += &text(FACTOR_END, HEAD - 10.0, "end", "soft", "ratio");
         for (name, end) in names.into_iter().zip(MEDIAN_ENDS) {
-            svg += &text(end, HEAD - 10.0, "end", "soft", &shortened(name, 11));
+            svg += &text(
+                end,
+                HEAD - 10.0,
+                "end",
+                "soft",
+                &shortened(name.split(MODE_PREFIX).next().unwrap_or(name), 11),
+            );
         }
         let stride = (self.high - self.low) / 8 + 1;
         for power in (self.low..=self.high).filter(|power| power % stride == 0) {

@@ -130,6 +130,7 @@ fn targets(request: &Request, kind: BenchmarkKind, work: &Path) -> Result<Vec<Ta
             target.name += ",remote";
         }
         target.check()?;
+        target.name = target.label();
         if targets.iter().any(|earlier| earlier.name == target.name) {
             target.name += &format!(" ({})", targets.len() + 1);
         }

@@ -1,6 +1,7 @@
 //! A new cluster of some build of `mooseng`, in a network namespace.
 
-use super::Mounted;
+use super::{Mounted, write_behind_at};
+use crate::error::ensure;
 use crate::host::{Host, Namespace, Paused, Process, usage};
 use crate::{Error, Result};
 use serde_json::Value;
@@ -25,7 +26,7 @@ pub(crate) struct Build {
     /// The benchmark creates them itself.
     pub(crate) starts_empty: bool,
     pub(crate) class: Option<String>,
-    /// `auto`, `on` or `off`.
+    /// `on` or `off`. With `auto`, a result would depend on the kernel.
     pub(crate) write_behind: &'static str,
     /// Mounts are in another network namespace, so their traffic is encrypted.
     pub(crate) remote: bool,
@@ -45,7 +46,7 @@ impl Build {
             files: 0,
             starts_empty: false,
             class: None,
-            write_behind: "auto",
+            write_behind: "on",
             remote: false,
             console: false,
             has_regions: false,
@@ -154,7 +155,13 @@ impl Cluster {
     pub(crate) fn mount(&self, name: &str) -> Result<Mounted> {
         let namespace = self.client_namespace.as_ref().unwrap_or(&self.namespace);
         let arguments = format!("mount --soft --state state --meta {}", self.addresses());
-        Mounted::start(&self.host, name, &mut self.command(namespace, &arguments))
+        let mounted = Mounted::start(&self.host, name, &mut self.command(namespace, &arguments))?;
+        let mode = write_behind_at(&mounted.path).unwrap_or("off");
+        ensure(
+            mode == self.build.write_behind,
+            format_args!("the mount has another mode; specify write-behind={mode}"),
+        )?;
+        Ok(mounted)
     }
 
     pub(crate) fn mount_second_region(&self, name: &str) -> Result<Mounted> {

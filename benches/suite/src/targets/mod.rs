@@ -15,6 +15,9 @@ use crate::{Error, Result, host};
 use std::num::NonZero;
 use std::path::{Path, PathBuf};
 
+/// Precedes the mode in the label of a target.
+pub(crate) const MODE_PREFIX: &str = " (write-behind ";
+
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Target {
     pub(crate) name: String,
@@ -40,6 +43,17 @@ impl Target {
         let system = System::parse(system, work)
             .map_err(|why| Error::Invalid(format!("target: {}: {why}", one_line(text))))?;
         Ok(Self { name: one_line(name), system })
+    }
+
+    /// The name in results. For MooseNG it includes the mode of write-behind.
+    pub(crate) fn label(&self) -> String {
+        let mode = match &self.system {
+            System::Build(build) => Some(build.write_behind),
+            System::Directory(path) => write_behind_at(path),
+            System::MooseFs | System::Memory => None,
+        };
+        let Some(mode) = mode else { return self.name.clone() };
+        format!("{}{MODE_PREFIX}{mode})", self.name.replace(&format!(",write-behind={mode}"), ""))
     }
 
     /// Checks that this computer can start the target.
@@ -82,6 +96,13 @@ impl System {
     }
 }
 
+/// `None` unless the path is in a mount of MooseNG.
+fn write_behind_at(path: &Path) -> Option<&'static str> {
+    let mut value = [0_u8; 3];
+    let length = rustix::fs::getxattr(path, "system.mooseng.write-behind", &mut value).ok()?;
+    ["on", "off"].into_iter().find(|mode| mode.as_bytes() == &value[..length])
+}
+
 fn set_option(build: &mut Build, option: &str) -> Option<()> {
     match option.split_once('=').unwrap_or((option, "")) {
         ("chunks", count) => build.chunks = count.parse::<NonZero<u8>>().ok()?.get().into(),
@@ -109,6 +130,9 @@ mod tests {
         assert_eq!(parse("coded=/bin/sh,chunks=6,class=ec=4+2").unwrap(), expected);
         assert_eq!(parse("mooseng,groups=4").unwrap().name, "mooseng,groups=4");
         assert_eq!(parse("disk").unwrap().system, System::Directory("/work".into()));
+        assert_eq!(parse("new=mooseng").unwrap().label(), "new (write-behind on)");
+        assert_eq!(parse("mooseng,write-behind=off").unwrap().label(), "mooseng (write-behind off)");
+        assert_eq!(parse("moosefs").unwrap().label(), "moosefs");
         for wrong in [
             "",
             "=",

@@ -125,10 +125,13 @@ impl Site {
         servers.iter().chain(self.mounted.as_ref().map(|mounted| &mounted.process)).map(Process::id).collect()
     }
 
-    /// Waits for the changes that a mount has queued. On a build this equals `syncfs`, with any kernel.
+    /// The final `syncfs` of a measurement. Not every kernel passes it to FUSE, so an `fsync` of the root precedes it.
     pub(crate) fn commit(&self) -> Result<()> {
-        if matches!(self.backend, Backend::Cluster(_) | Backend::Directory { .. }) {
-            File::open(&self.root)?.sync_all()?;
+        let root = File::open(&self.root)?;
+        root.sync_all()?;
+        // A smoke test spares a file system that other programs share.
+        if self.profile != Profile::Smoke || self.mounted.is_some() {
+            rustix::fs::syncfs(root).map_err(std::io::Error::from)?;
         }
         Ok(())
     }
