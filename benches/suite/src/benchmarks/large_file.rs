@@ -141,7 +141,7 @@ mod tests {
         file.verify().unwrap();
         file.write_random(&File::create("/dev/null").unwrap(), 0, 1).unwrap();
         assert!(file.read_all().is_err());
-        file.write_all().unwrap();
+        file.write_all(&site).unwrap();
         file.open().unwrap().write_all_at(b"damage", 9_000).unwrap();
         assert_eq!(file.verify().unwrap_err().to_string(), "a read has returned wrong data at offset 8192");
     }
