@@ -29,11 +29,19 @@ pub(super) struct ReadAhead {
     reads: u64,
     /// Max window. Waits raise it and waste lowers it, so it approaches throughput times latency.
     limit: u64,
+    /// The length of the last sequential stream that was displaced. The kernel splits a large random read into such a stream.
+    run_bytes: u64,
 }
 
 impl Default for ReadAhead {
     fn default() -> Self {
-        Self { streams: Vec::new(), history: VecDeque::new(), reads: 0, limit: LIMIT_BYTES_FIRST }
+        Self {
+            streams: Vec::new(),
+            history: VecDeque::new(),
+            reads: 0,
+            limit: LIMIT_BYTES_FIRST,
+            run_bytes: 0,
+        }
     }
 }
 
@@ -50,8 +58,10 @@ impl ReadAhead {
                 Pattern::Sequential(stream) => stream.advance(&read, size, self.limit),
                 Pattern::Strided(stream) => stream.advance(offset, size, self.limit),
             };
-            if self.streams.len() == STREAMS_MAX {
-                self.streams.remove(0);
+            if self.streams.len() == STREAMS_MAX
+                && let (_, Pattern::Sequential(ended)) = self.streams.remove(0)
+            {
+                self.run_bytes = ended.next - ended.start;
             }
             self.streams.push((self.reads, pattern));
         }
@@ -79,7 +89,15 @@ impl ReadAhead {
         if is_start || is_sequential {
             // Random reads are sometimes adjacent, so only the start of a file gets a large window at once.
             let window = if is_start { WINDOW_BYTES_FIRST / 2 } else { length };
-            return Some(Pattern::Sequential(Sequential { next: read.start, window, requested: 0 }));
+            let start = read.start;
+            let likely_end = (!is_start).then(|| start.saturating_add(self.run_bytes));
+            return Some(Pattern::Sequential(Sequential {
+                start,
+                likely_end,
+                next: start,
+                window,
+                requested: 0,
+            }));
         }
         let step = self.history.iter().enumerate().find_map(|(at, second)| {
             let step = read.start.wrapping_sub(second.start) as i64;
@@ -151,6 +169,9 @@ impl Pattern {
 
 #[derive(Debug)]
 struct Sequential {
+    start: u64,
+    /// Prefetch stops here. Once the reader has passed it, the window is at most the distance to it.
+    likely_end: Option<u64>,
     /// The expected offset of the next read.
     next: u64,
     window: u64,
@@ -164,11 +185,12 @@ impl Sequential {
             self.window = self.window.saturating_mul(2).min(limit);
         }
         self.next = self.next.max(read.end);
-        let target = self.next.saturating_add(self.window).min(size);
+        let window = self.likely_end.map_or(self.window, |end| self.window.min(end.abs_diff(self.next)));
+        let target = self.next.saturating_add(window).min(size);
         let mut start = self.requested.max(self.next);
         let mut blocks = Vec::new();
         // Prefetch at least half a window, or the rest of the file, to avoid many small requests.
-        if target.saturating_sub(start) >= self.window / 2 || target == size {
+        if target.saturating_sub(start) >= window / 2 || target == size {
             while start < target {
                 let end = (start + BLOCK_BYTES).min(target);
                 blocks.push((start, end));
@@ -258,6 +280,13 @@ mod tests {
     fn random_reads_fetch_at_most_a_tenth_more() {
         let (_, prefetched) = play((1..=10_000).map(|read| mooseng_core::random::mix(read) % 16_384));
         assert!(prefetched < 1_000, "{prefetched} pages");
+    }
+
+    #[test]
+    fn split_records_are_prefetched_only_to_their_end() {
+        let records = (1..=300).map(|record| record * 37 % 64 * 256);
+        let (misses, prefetched) = play(records.flat_map(|first| first..first + 8));
+        assert!(misses <= 2 * 300 && misses + prefetched < 8 * 330, "{misses} and {prefetched} pages");
     }
 
     #[test]
