@@ -775,7 +775,7 @@ fn a_change_of_a_lost_session_does_not_block_later_leases() {
     let (lost, _) = cache.new_owner();
     let old_change = lost.begin(&op).unwrap();
     let (owner, _) = cache.new_owner();
-    drop(owner.on_poll(at(0), at(0), 0, &recalls(3, &[])));
+    drop(owner.on_poll(at(0), at(0), 0, &recalls(3, &[]), Default::default()));
     let gets_lease = || {
         let granted = Granted { delegation: Some(true), ..granted(&[inode]) };
         let query = Query::GetAttr { inode };
