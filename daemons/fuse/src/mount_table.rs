@@ -1,6 +1,6 @@
 //! The kernel's table of mounts. Reading it sends no request to any file system, so it cannot hang.
 
-use crate::mount_point::TYPE;
+use crate::mount_point::{BLOCK_TYPE, TYPE};
 use rustix::fs::{AtFlags, CWD, Statx, StatxFlags, statx};
 use std::fs;
 use std::path::Path;
@@ -59,7 +59,9 @@ pub(super) fn cached_inode(link: &Path, device: &str) -> Option<Statx> {
 /// Whether an existing file is in a MooseNG mount. The lookup of its path may send requests.
 pub fn is_in_mount(path: &Path) -> bool {
     let table = MountTable::read();
-    table.entries().any(|entry| entry.kind == TYPE && cached_inode(path, entry.device).is_some())
+    table
+        .entries()
+        .any(|entry| [TYPE, BLOCK_TYPE].contains(&entry.kind) && cached_inode(path, entry.device).is_some())
 }
 
 /// Decodes the `\ooo` escapes that mountinfo uses for spaces, tabs, newlines and backslashes.
