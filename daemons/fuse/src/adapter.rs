@@ -8,6 +8,7 @@ use super::locks::LockCalls;
 use super::paths::Paths;
 use super::privilege::{Checked, Credentials};
 use super::process::Process;
+use super::removal::open_unforgotten;
 use super::subtree::Subtree;
 use bytes::Bytes;
 use fuser::{
@@ -28,6 +29,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::runtime;
+use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::timeout;
 
 /// TTL for entries and attributes that the mount would not invalidate. Zero costs an extra request per system
@@ -66,6 +68,8 @@ pub(super) struct Adapter {
     pub(super) kernel: Arc<Kernel>,
     pub(super) paths: Arc<Paths>,
     pub(super) lock_calls: Arc<LockCalls>,
+    /// Leads to [`open_unforgotten`].
+    pub(super) removed_inodes: UnboundedSender<InodeId>,
     /// The kernel allows shared `mmap` of direct I/O handles (`FUSE_DIRECT_IO_ALLOW_MMAP`).
     pub(super) maps_direct_handles: bool,
     /// The kernel waits for the reply to DESTROY.
@@ -87,12 +91,15 @@ impl Adapter {
         if let Some(cache) = mount.cache() {
             cache.set_listener(kernel.clone());
         }
+        let (removed_inodes, removed) = unbounded_channel();
+        runtime.spawn(open_unforgotten(mount.clone(), removed));
         Self {
             env,
             mount,
             kernel,
             paths,
             lock_calls: Arc::default(),
+            removed_inodes,
             maps_direct_handles: false,
             delays_unmount: false,
             direct_io,

@@ -161,6 +161,14 @@ impl<Hold> KnownInodes<Hold> {
         }
     }
 
+    pub(super) fn take_hold_if(&mut self, inode: InodeId, is_wanted: impl Fn(&Hold) -> bool) -> Option<Hold> {
+        if is_wanted(self.holds.get(&inode)?) { self.holds.remove(&inode) } else { None }
+    }
+
+    pub(super) fn contains(&self, inode: InodeId) -> bool {
+        self.inodes.contains_key(&inode)
+    }
+
     /// Records that this mount has removed a name.
     pub(super) fn unlink(&mut self, entry: &Entry) {
         if let Some(known) = self.unbind(entry).and_then(|inode| self.inodes.get_mut(&inode)) {

@@ -248,6 +248,11 @@ impl ReplyGuard<'_> {
         ttl.inspect(|_| self.cache.attributes(attr.inode, self.now, valid_for))
     }
 
+    /// The kernel has evicted the inode, so its recall needs no notification.
+    pub(super) fn forget(&mut self, inode: InodeId) {
+        self.cache.forget(inode);
+    }
+
     /// Records an ACL that a lease covers. Returns whether the kernel may cache it.
     pub(super) fn acl(&mut self, inode: InodeId) -> bool {
         self.cacheable && self.cache.acl(inode)

@@ -90,6 +90,14 @@ impl KernelCache {
         self.contents.insert(inode);
     }
 
+    /// The kernel evicts an inode with its pages, and after the names in it.
+    pub(super) fn forget(&mut self, inode: InodeId) {
+        self.count -= usize::from(self.attributes.remove(&inode).is_some());
+        self.count -= self.names.remove(&inode).map_or(0, |names| names.len());
+        self.contents.remove(&inode);
+        self.acls.remove(&inode);
+    }
+
     pub(super) fn has_contents(&self, inode: InodeId) -> bool {
         self.contents.contains(&inode)
     }

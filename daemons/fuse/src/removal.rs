@@ -6,6 +6,7 @@
 use super::adapter::{Adapter, MountRef, reply_empty};
 use super::inodes::Entry;
 use super::kernel::Kernel;
+use super::page_drops::PendingDrop;
 use fuser::{INodeNo, ReplyEmpty, Request};
 use futures::future::join;
 use mooseng_client::Hold;
@@ -13,18 +14,18 @@ use mooseng_client::mount::FsError;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Op, RenameMode};
 use std::time::Duration;
-use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
+use tokio::time::sleep;
 
-/// How long the mount waits for the FORGET of a removed inode.
+/// The mount waits between once and twice this long for the FORGET of a removed inode.
 const FORGET_WAIT: Duration = Duration::from_millis(100);
 
 /// What keeps the leader from deleting a removed inode.
 pub(super) enum Kept {
     Open(Hold),
-    /// A task delays the return of the lease until this is dropped.
+    /// Delays the return of the lease.
     Leased {
-        _forgotten: oneshot::Sender<()>,
+        _delay: PendingDrop,
     },
 }
 
@@ -37,9 +38,11 @@ impl Adapter {
         }
         let paths = self.paths.clone();
         let kernel = self.kernel.clone();
+        let removed_inodes = self.removed_inodes.clone();
         let work = move |mount: MountRef, caller, op: Op| {
             let paths = paths.clone();
             let kernel = kernel.clone();
+            let removed_inodes = removed_inodes.clone();
             async move {
                 let [source, target] = entries(&op);
                 let removed = if exchanges(&op) { None } else { target.as_ref().or(source.as_ref()) };
@@ -68,7 +71,7 @@ impl Adapter {
                     _ => {}
                 }
                 match leased {
-                    Some(inode) => keep_by_lease(&mount, &kernel, inode),
+                    Some(inode) => keep_by_lease(&mount, &kernel, &removed_inodes, inode),
                     None => keep_open(&mount, hold).await,
                 }
                 changed.map(drop)
@@ -79,7 +82,14 @@ impl Adapter {
 
     pub(super) fn forget_inode(&self, number: INodeNo, lookups: u64) {
         let Ok(inode) = self.mount.inode(number) else { return };
-        let Some(Kept::Open(hold)) = self.mount.known().forget(inode, lookups) else { return };
+        // No reply can give the inode to the kernel again meanwhile.
+        let mut guard = self.kernel.begin_reply();
+        let kept = self.mount.known().forget(inode, lookups);
+        if !self.mount.known().contains(inode) {
+            guard.forget(inode);
+        }
+        drop(guard);
+        let Some(Kept::Open(hold)) = kept else { return };
         let mount = self.mount.clone();
         self.runtime.spawn(async move { mount.release_inode(hold).await });
     }
@@ -92,17 +102,31 @@ async fn keep_open(mount: &MountRef, hold: Option<Hold>) {
     }
 }
 
-fn keep_by_lease(mount: &MountRef, kernel: &Kernel, inode: InodeId) {
-    let delayed_return = kernel.drops.begin(mount.numbers().number(inode));
-    let wait = if mount.keeps_lease(inode, inode) { FORGET_WAIT } else { Duration::ZERO };
-    let (sender, forgotten) = oneshot::channel();
-    drop(mount.known().keep(inode, Kept::Leased { _forgotten: sender }));
+fn keep_by_lease(mount: &MountRef, kernel: &Kernel, removed: &UnboundedSender<InodeId>, inode: InodeId) {
+    let kept = Kept::Leased { _delay: kernel.drops.begin(mount.numbers().number(inode)) };
+    drop(mount.known().keep(inode, kept));
+    if !mount.keeps_lease(inode, inode) || removed.send(inode).is_err() {
+        open_if_leased(mount, inode);
+    }
+}
+
+/// Opens the removed inodes for which no FORGET comes. A task for each would cost every unlink two wake-ups.
+pub(super) async fn open_unforgotten(mount: MountRef, mut removed: UnboundedReceiver<InodeId>) {
+    let mut inodes = Vec::new();
+    while removed.recv_many(&mut inodes, usize::MAX).await > 0 {
+        sleep(FORGET_WAIT).await;
+        inodes.drain(..).for_each(|inode| open_if_leased(&mount, inode));
+    }
+}
+
+fn open_if_leased(mount: &MountRef, inode: InodeId) {
+    let Some(leased) = mount.known().take_hold_if(inode, |kept| matches!(kept, Kept::Leased { .. })) else {
+        return;
+    };
     let mount = mount.clone();
     tokio::spawn(async move {
-        if timeout(wait, forgotten).await.is_err() {
-            keep_open(&mount, mount.hold_inode(inode).await.ok()).await;
-        }
-        drop(delayed_return);
+        keep_open(&mount, mount.hold_inode(inode).await.ok()).await;
+        drop(leased);
     });
 }
 
