@@ -20,17 +20,20 @@ use std::time::Duration;
 const INLINE_BACKOFF: Duration = Duration::from_secs(1);
 
 impl SharedFile {
-    /// Queues a small set of a new file as a local change. `None`: it needs a commit, as synchronous writes do.
-    pub(super) async fn append_locally(&self, number: u64, runs: &[Run]) -> Option<Size> {
-        let [run] = runs else { return None };
-        let service = &self.mount.service;
+    /// Is this a small, awaited set of a new file? Synchronous writes need a commit.
+    pub(super) fn may_append_locally(&self, number: u64, runs: &[Run]) -> bool {
         let bytes_max = self.mount.config.inline_bytes_max;
-        let is_local = run.end() <= u64::from(INLINE_BYTES_MAX)
-            && service.may_append_locally(self.inode)
-            && self.with(|state| state.is_awaited(number, bytes_max) && !state.is_write_through(number));
-        if !is_local {
+        matches!(runs, [run] if run.end() <= u64::from(INLINE_BYTES_MAX))
+            && self.mount.service.may_append_locally(self.inode)
+            && self.with(|state| state.is_awaited(number, bytes_max) && !state.is_write_through(number))
+    }
+
+    /// Queues a set as a local change. `None`: it needs a commit.
+    pub(super) async fn append_locally(&self, number: u64, runs: &[Run]) -> Option<Size> {
+        if !self.may_append_locally(number, runs) {
             return None;
         }
+        let run = runs.first()?;
         self.wait_for_turn(number).await;
         let append = self.with(|state| {
             state.reason_to_drop(number).is_none().then(|| LocalAppend {
@@ -41,7 +44,7 @@ impl SharedFile {
                 clear_set_id: state.terms(None).clear_set_id,
             })
         })?;
-        service.append_locally(append).await
+        self.mount.service.append_locally(append).await
     }
 
     /// May this set be committed inline?

@@ -214,6 +214,8 @@ impl OpenFileSet {
             config.batches_max > 0 && config.slice_bytes_max > 0,
             "batches_max and slice_bytes_max must be positive"
         );
+        let (timers, started) = futures::channel::mpsc::unbounded();
+        env.spawn("write-back timer", shared::seal_when_due(env.clone(), started));
         let mount = MountContext {
             env: env.clone(),
             store,
@@ -224,6 +226,7 @@ impl OpenFileSet {
             ahead: MemoryBudget::new(config.ahead_max),
             small_files: Mutex::default(),
             inline_backoff: Mutex::default(),
+            timers,
             config,
         };
         Self { mount: Arc::new(mount), open: Arc::default() }

@@ -11,9 +11,10 @@ use super::service::{Delegation, FileService, Size};
 use super::small_files::SmallFiles;
 use super::state::FileState;
 use crate::data::SliceStore;
-use futures::channel::oneshot;
+use futures::StreamExt;
+use futures::channel::{mpsc, oneshot};
 use mooseng_core::class::{CHUNK_BYTES, StorageClass};
-use mooseng_core::env::{Env, sleep};
+use mooseng_core::env::Env;
 use mooseng_core::extent::{INLINE_BYTES_MAX, SIZE_MAX};
 use mooseng_core::id::InodeId;
 use mooseng_core::limit;
@@ -45,6 +46,24 @@ pub(super) struct MountContext {
     pub(super) small_files: Mutex<SmallFiles>,
     /// Per storage class: until when inline writes are suspended after the metadata service refused one.
     pub(super) inline_backoff: Mutex<BTreeMap<StorageClass, Instant>>,
+    /// Leads to [`seal_when_due`].
+    pub(super) timers: mpsc::UnboundedSender<SealTimer>,
+}
+
+pub(super) struct SealTimer {
+    due: Instant,
+    file: Arc<SharedFile>,
+}
+
+/// Starts the write-back of data that have waited for too long. A task for each file would cost it two wake-ups.
+pub(super) async fn seal_when_due(env: Env, mut timers: mpsc::UnboundedReceiver<SealTimer>) {
+    while let Some(SealTimer { due, file }) = timers.next().await {
+        if env.clock().now() < due {
+            env.clock().sleep_until(due).await;
+        }
+        file.lock().timer = false;
+        file.start_write_back();
+    }
 }
 
 pub(super) struct SharedFile {
@@ -63,7 +82,7 @@ struct SharedFileState {
     /// Memory of the open write set, and of each sealed one.
     permit: Option<MemoryPermit>,
     permits: BTreeMap<u64, MemoryPermit>,
-    /// A timer task will seal the open set after `dirty_age`.
+    /// A timer will seal the open set after `dirty_age`.
     timer: bool,
 }
 
@@ -258,12 +277,9 @@ impl SharedFile {
     }
 
     fn seal_later(self: &Arc<Self>) {
-        let (file, wait) = (self.clone(), self.mount.config.dirty_age);
-        self.mount.env.spawn("write-back timer", async move {
-            sleep(&file.mount.env, wait).await;
-            file.lock().timer = false;
-            file.start_write_back();
-        });
+        let due = self.mount.env.clock().now() + self.mount.config.dirty_age;
+        // The task ends only with the mount.
+        let _ = self.mount.timers.unbounded_send(SealTimer { due, file: self.clone() });
     }
 
     /// Seals the open set and uploads it as soon as the upload limit allows.

@@ -7,6 +7,7 @@ use super::inline;
 use super::pack::{Packed, pack};
 use super::service::Size;
 use super::shared::{MountContext, SharedFile};
+use futures::FutureExt;
 use futures::future::try_join_all;
 use mooseng_core::class::StorageClass;
 use mooseng_core::env::sleep;
@@ -35,13 +36,19 @@ impl SharedFile {
     pub(super) fn start_uploads(self: &Arc<Self>) {
         while let Some((number, class, runs)) = self.next_upload() {
             let file = self.clone();
-            self.mount.env.spawn("write-back", async move {
+            let is_local = self.may_append_locally(number, &runs);
+            let mut task = async move {
                 let started = file.mount.env.clock().now();
                 let span = Span::begin(&file.mount.env, Family::Background, "write-back", Some(file.inode));
                 let outcome = span.run(pin!(file.write_back(number, class, &runs, started))).await;
                 file.wait_for_turn(number).await;
                 file.finish(number, started, outcome);
-            });
+            }
+            .boxed();
+            // A local change rarely waits, and another thread would take longer to start than it takes.
+            if !is_local || (&mut task).now_or_never().is_none() {
+                self.mount.env.spawn("write-back", task);
+            }
         }
     }
 
