@@ -11,6 +11,8 @@ use std::ops::Bound;
 const ENTRY_BYTES: usize = 120;
 /// After this many lookups of listed names without attributes, the attributes of a whole page are fetched.
 const MISSES_PER_PREFETCH: u32 = 8;
+/// Max pages that are listed only to learn which names are free.
+const PAGES_MAX: usize = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum NameState {
@@ -34,6 +36,8 @@ pub(super) struct CachedDir {
     /// The cookie up to which attributes were prefetched, and the misses since then.
     prefetched_to: u64,
     misses: u32,
+    /// Lookups of names that were neither known to exist nor to be free.
+    unknown_names: u32,
     bytes: usize,
 }
 
@@ -145,6 +149,19 @@ impl CachedDir {
         let (last, _) =
             self.listing.range((Bound::Excluded(self.prefetched_to), Bound::Unbounded)).take(limit).last()?;
         Some(std::mem::replace(&mut self.prefetched_to, *last))
+    }
+
+    /// Counts a lookup in a delegated directory. Returns how many pages of the listing are worth their cost by now.
+    pub(super) fn pages_to_list(&mut self, name: &Name) -> usize {
+        if self.names_complete || self.find(name) != NameState::Unknown {
+            return 0;
+        }
+        self.unknown_names = self.unknown_names.saturating_add(1);
+        match self.unknown_names {
+            2 => 1,
+            count @ 64.. if count.is_power_of_two() => PAGES_MAX.min(count as usize / 16),
+            _ => 0,
+        }
     }
 
     /// Returns up to `limit` entries after `cookie`, and whether the listing ends there. `None` on a cache

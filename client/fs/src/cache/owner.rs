@@ -322,6 +322,10 @@ impl CacheOwner {
         self.with(|table| table.prefetch_after(query)).flatten()
     }
 
+    pub(crate) fn pages_to_list(&self, query: &Query) -> usize {
+        self.with(|table| table.pages_to_list(query)).unwrap_or(0)
+    }
+
     pub(crate) fn mark_elsewhere(&self, directory: InodeId, entries: &[&DirEntry]) {
         self.grow(|table| table.mark_elsewhere(directory, entries));
     }

@@ -276,7 +276,29 @@ impl SessionShared {
                 Box::pin(self.fill_cache(cache_owner, caller, &listing, CacheMode::Attributes)).await?;
             Box::pin(self.prefetch_elsewhere(query.inode(), &page)).await;
         }
+        if let pages @ 1.. = cache_owner.pages_to_list(query) {
+            Box::pin(self.list_names(cache_owner, caller, query.inode(), pages)).await?;
+        }
         self.fill_cache(cache_owner, caller, query, cache_mode).await
+    }
+
+    /// Caches the names of a directory, as far as the caller may read them.
+    async fn list_names(
+        &self,
+        cache_owner: &CacheOwner,
+        caller: &Caller,
+        directory: InodeId,
+        pages_max: usize,
+    ) -> Result<(), ClientError> {
+        const PAGE_ENTRIES: u32 = 1_000;
+        let mut cookie = 0;
+        for _ in 0..pages_max {
+            let query = Query::ReadDir { directory, cookie, limit: PAGE_ENTRIES };
+            let page = self.fill_cache(cache_owner, caller, &query, CacheMode::Answer).await?;
+            let Ok(Answer::Entries { entries, end: false }) = page.outcome else { break };
+            cookie = entries.last().map_or(cookie, |last| last.cookie);
+        }
+        Ok(())
     }
 
     /// Tries to cache the attributes of a listing's entries in other groups, with one request to each.

@@ -271,6 +271,15 @@ impl CacheTable {
         }
     }
 
+    /// Counts a miss. With all names of a delegated directory, a create there needs no lookup at the leader.
+    pub(crate) fn pages_to_list(&mut self, query: &Query) -> usize {
+        let Query::Lookup { parent, name } = query else { return 0 };
+        match self.slots.get_mut(parent).and_then(|slot| slot.cached.directory.as_mut()) {
+            Some(names) if self.queue.holds(*parent) => names.pages_to_list(name),
+            _ => 0,
+        }
+    }
+
     /// Asks for the siblings of a removed directory. `rm -r` visits them next.
     pub(crate) fn ask_ahead(&mut self, parent: InodeId, is_owned: impl Fn(InodeId) -> bool, now: Instant) {
         const SCANNED_MAX: usize = 1_024;
