@@ -39,7 +39,7 @@ impl Plan {
         plan.draw_regional_knobs(rng);
         // Zero-filling and checksumming larger ones would dominate a short run.
         plan.knobs.sector_bytes = 512;
-        plan.knobs.segment_bytes = 256 << 10;
+        plan.knobs.segment_bytes = 512 << 10;
         plan.knobs.data.segment_bytes = 64 << 10;
         for _ in 0..rng.between(1, 4) {
             plan.add_regional_faults(rng, &[20, 200, 700, 2_500]);
