@@ -28,6 +28,7 @@ pub(super) fn totals_match_du_and_find(mounted: &Mounted) {
     let counted = mounted.shell(
         "mkdir -p tree/a/b moved/c; seq 1 5000 > tree/a/f; ln tree/a/f tree/g; ln -s a/f tree/s; mkfifo tree/p
          truncate -s 1E moved/c/sparse; mv moved tree/a; echo more >> tree/g; seq 9 > tree/gone; rm tree/gone
+         sync .
          find tree ! -type d | wc -l; find tree -mindepth 1 -type d | wc -l; du -sbl tree | cut -f 1",
     );
     let counted: Vec<u64> = counted.lines().map(|line| line.parse().expect("a number")).collect();
@@ -75,7 +76,7 @@ pub(super) fn quotas_are_enforced(mounted: &Mounted) {
     assert!(quota("rm /q").status.success());
     assert!(!quota("set /q --grace 1s").status.success(), "a grace period needs a limit");
     set("/q/inner --grace 0s");
-    shell("mv big q/; refused touch q/inner/late; rm -r q");
+    shell("mv big q/; refused touch q/inner/late; rm -r q; sync .");
     assert_eq!(mounted.cluster.json(&["quota", "ls"]), json!([]));
 }
 

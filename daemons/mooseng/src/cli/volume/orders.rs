@@ -26,7 +26,7 @@ pub(super) struct Subject {
 
 #[derive(Subcommand)]
 pub(super) enum VolumeOrder {
-    /// Wait until every region has all changes that any region has now
+    /// Wait until every region has all changes that any region has committed
     Sync(Subject),
     /// Compare the tree with that of every other region; the exit code is 1 if they differ
     Verify {
