@@ -154,6 +154,10 @@ impl Mount {
     ) -> Result<Vec<(ListEntry, Option<Attr>)>, FsError> {
         self.record_listing(handle)?;
         let directory = &*self.directories.get(handle)?;
+        if offset == 0 {
+            // Without leases, each entry would cost two queries.
+            self.wait_for_epoch(directory.inode).await;
+        }
         let mut after = offset;
         loop {
             let batch = self.list(handle, (after, entries_max), true).await?;

@@ -89,7 +89,7 @@ impl Mount {
     }
 
     /// A group grants no lease before it has answered this mount's first poll.
-    async fn wait_for_epoch(&self, inode: InodeId) {
+    pub(super) async fn wait_for_epoch(&self, inode: InodeId) {
         let end = self.env.clock().now() + EPOCH_WAIT_MAX;
         while self.sessions.awaits_epoch(inode) && self.env.clock().now() < end {
             sleep(&self.env, EPOCH_PAUSE).await;
