@@ -5,7 +5,8 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-/// Max bytes per read-ahead request.
+/// Max bytes per read-ahead request. Sequential blocks end at its multiples, as the parts of a large file do. A block
+/// across two parts would cost a second call and a copy.
 const BLOCK_BYTES: u64 = 1 << 20;
 const WINDOW_BYTES_FIRST: u64 = 128 << 10;
 /// A window grows beyond this only if the reader waits for prefetched blocks.
@@ -186,13 +187,16 @@ impl Sequential {
         }
         self.next = self.next.max(read.end);
         let window = self.likely_end.map_or(self.window, |end| self.window.min(end.abs_diff(self.next)));
-        let target = self.next.saturating_add(window).min(size);
+        let mut target = self.next.saturating_add(window).min(size);
         let mut start = self.requested.max(self.next);
         let mut blocks = Vec::new();
         // Prefetch at least half a window, or the rest of the file, to avoid many small requests.
         if target.saturating_sub(start) >= window / 2 || target == size {
+            if self.window >= 2 * BLOCK_BYTES && target < size {
+                target -= target % BLOCK_BYTES;
+            }
             while start < target {
-                let end = (start + BLOCK_BYTES).min(target);
+                let end = (start + 1).next_multiple_of(BLOCK_BYTES).min(target);
                 blocks.push((start, end));
                 start = end;
             }
@@ -257,6 +261,15 @@ mod tests {
             assert!(covered >= offset + (128 << 10), "always ahead");
         }
         assert!(farthest <= WINDOW_MAX + (128 << 10) && farthest > WINDOW_MAX / 2, "{farthest}");
+    }
+
+    #[test]
+    fn a_long_stream_is_prefetched_in_whole_blocks() {
+        let mut ahead = ReadAhead::default();
+        let size = 20 * BLOCK_BYTES;
+        let blocks = (0..size).step_by(100_000).flat_map(|at| ahead.read(at, 100_000, size, WINDOW_MAX));
+        let late: Vec<_> = blocks.filter(|(_, to)| *to > 2 * BLOCK_BYTES).collect();
+        assert_eq!(late, (2..20).map(|at| (at * BLOCK_BYTES, (at + 1) * BLOCK_BYTES)).collect::<Vec<_>>());
     }
 
     /// Reads a page at each of these numbers, of 16,384. Returns the misses, and the prefetched pages.
