@@ -29,6 +29,8 @@ impl Run {
 pub(super) struct Dirty {
     runs: BTreeMap<u64, Vec<u8>>,
     bytes: usize,
+    /// The capacity of the next new run.
+    expected_bytes: usize,
 }
 
 impl Dirty {
@@ -54,6 +56,11 @@ impl Dirty {
         self.runs.last_key_value().map_or(0, |(offset, run)| offset + run.len() as u64)
     }
 
+    /// Allocates the next new run at this length. A run that grows by doubling copies its bytes once more.
+    pub(super) fn expect_run(&mut self, bytes: usize) {
+        self.expected_bytes = bytes;
+    }
+
     /// Writes bytes, replacing any that they overlap.
     pub(super) fn write(&mut self, offset: u64, bytes: &[u8]) {
         let end = offset + bytes.len() as u64;
@@ -76,7 +83,9 @@ impl Dirty {
         }
         self.remove(offset, end);
         self.bytes += bytes.len();
-        self.runs.insert(offset, bytes.to_vec());
+        let mut run = Vec::with_capacity(bytes.len().max(std::mem::take(&mut self.expected_bytes)));
+        run.extend_from_slice(bytes);
+        self.runs.insert(offset, run);
     }
 
     fn grow(&mut self, start: u64, bytes: &[u8]) {
@@ -130,7 +139,9 @@ impl Dirty {
     /// Removes and returns all runs, sorted by offset.
     pub(super) fn take(&mut self) -> Vec<Run> {
         self.bytes = 0;
-        let runs = std::mem::take(&mut self.runs);
+        let mut runs = std::mem::take(&mut self.runs);
+        // The memory budget counts only the lengths.
+        runs.values_mut().filter(|run| run.capacity() > 2 * run.len()).for_each(Vec::shrink_to_fit);
         runs.into_iter().map(|(offset, bytes)| Run { offset, bytes: bytes.into() }).collect()
     }
 }
@@ -200,6 +211,16 @@ mod tests {
             assert_eq!(taken, model.iter().flatten().count());
             assert!(dirty.is_empty() && dirty.bytes() == 0);
         }
+    }
+
+    #[test]
+    fn only_the_expected_run_gets_spare_memory_and_only_until_it_is_taken() {
+        let mut dirty = Dirty::default();
+        dirty.expect_run(1_000);
+        dirty.write(0, &[7; 10]);
+        dirty.write(50, &[7; 10]);
+        assert_eq!(dirty.runs.values().map(Vec::capacity).collect::<Vec<_>>(), [1_000, 10]);
+        assert_eq!(Vec::from(dirty.take().remove(0).bytes).capacity(), 10);
     }
 
     #[test]

@@ -292,6 +292,11 @@ impl FileState {
             self.open_continues = piece.continues;
             self.open_keeps_data = piece.keeps_data;
             self.open_is_write_through = piece.kind.is_write_through(delegation);
+            if let Some(previous) = self.changes.back().and_then(|change| change.runs.last())
+                && previous.end() == piece.offset
+            {
+                self.open.expect_run(previous.bytes.len());
+            }
         }
         self.open.write(piece.offset, piece.bytes);
         let clears_set_id = self.open_clears_set_id || piece.clear_set_id;
