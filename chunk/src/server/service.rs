@@ -161,12 +161,19 @@ impl ChunkService {
     ) -> Result<Option<Sealed>, StoreError> {
         let ChunkShared { env, store, uploads, .. } = &*self.server;
         let now = env.clock().now();
+        // `Store::put` verifies a whole part itself. The bytes are still in this core's cache, so neither check is
+        // worth a switch to another thread.
+        let is_whole = request.seal && piece.offset == 0 && piece.data.len() == request.length as usize;
+        let first = u64::from(piece.offset / LEAF_BYTES);
+        if !is_whole && first_bad_leaf(part, first, &piece.data, &piece.sums).is_some() {
+            return Err(StoreError::Mismatch);
+        }
         self.wait_for_disk();
         if !request.seal {
             return uploads.put(part, piece, now).await.map(|()| None);
         }
         let check = ContentCheck::new(writer, request.cross_checksum.clone(), part.index)?;
-        if piece.offset == 0 && piece.data.len() == request.length as usize {
+        if is_whole {
             let content = check.of_bytes(env, piece.data.clone()).await?;
             return store.put(part, content, piece.sums, piece.data).await.map(Some);
         }
@@ -186,17 +193,8 @@ impl Chunk for ChunkService {
         if !request.sums.len().is_multiple_of(4) || !is_valid_run(request.offset, body.len(), sums.len()) {
             return Err(invalid("sums: expected one checksum per leaf of an aligned range within a slice"));
         }
-        let first = u64::from(request.offset / LEAF_BYTES);
-        let (bytes, data) = (body.len(), body.clone());
-        let verify = move || (first_bad_leaf(part, first, &data, &sums), sums);
-        let (bad, sums) = self.server.env.compute(bytes, verify).await;
-        let done = match bad {
-            Some(_) => Err(StoreError::Mismatch),
-            None => {
-                let piece = UploadPiece { offset: request.offset, sums, data: body };
-                self.store_piece(&call.claims()?.principal, part, &request, piece).await
-            }
-        };
+        let piece = UploadPiece { offset: request.offset, sums, data: body };
+        let done = self.store_piece(&call.claims()?.principal, part, &request, piece).await;
         let reply = |outcome: PartOutcome| PutPartReply { outcome: outcome.into(), ..Default::default() };
         match done {
             Ok(Some(Sealed { root, incarnation })) => {

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering, fence};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// A run of bytes and its verified checksums.
+/// A run of bytes and its checksums. [`Uploads`] expects that they are verified.
 pub(super) struct UploadPiece {
     pub(super) offset: u32,
     pub(super) sums: Vec<u32>,
