@@ -66,18 +66,22 @@ impl FileInner {
         Ok(Bytes::from(bytes))
     }
 
-    /// Reads the range if all of it is in the page cache. Never blocks; `None` if the file system lacks
-    /// RWF_NOWAIT.
+    /// Reads the range if it is short, and all of it is in the page cache.
     fn read_cached(&self, offset: u64, len: usize) -> Option<Bytes> {
-        // The kernel treats offset -1 as the current file position.
-        let out_of_range = i64::try_from(offset.saturating_add(len as u64)).is_err();
-        if len == 0 || len > CACHED_READ_BYTES_MAX || out_of_range {
+        if len == 0 || len > CACHED_READ_BYTES_MAX {
             return None;
         }
         let mut bytes = vec![0; len];
-        let mut pieces = [IoSliceMut::new(&mut bytes)];
-        let read = rustix::io::preadv2(&self.file, &mut pieces, offset, ReadWriteFlags::NOWAIT);
-        (read == Ok(len)).then(|| Bytes::from(bytes))
+        self.fill_from_cache(offset, &mut bytes).then(|| Bytes::from(bytes))
+    }
+
+    /// Never blocks. Returns false if the page cache lacks any of the bytes, or the file system lacks RWF_NOWAIT.
+    fn fill_from_cache(&self, offset: u64, buffer: &mut [u8]) -> bool {
+        let len = buffer.len();
+        let mut pieces = [IoSliceMut::new(buffer)];
+        // The kernel treats offset -1 as the current file position.
+        i64::try_from(offset.saturating_add(len as u64)).is_ok()
+            && rustix::io::preadv2(&self.file, &mut pieces, offset, ReadWriteFlags::NOWAIT) == Ok(len)
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
@@ -212,6 +216,12 @@ impl RealExtent {
     /// Reads the whole extent if it is short and in the page cache.
     pub(crate) fn read_cached(&self) -> Option<Bytes> {
         self.handle.read_cached(self.offset, usize::try_from(self.len).ok()?)
+    }
+
+    /// Fills `buffer` from `offset` within the extent. Returns false if that could block.
+    pub(crate) fn fill_from_cache(&self, offset: u64, buffer: &mut [u8]) -> bool {
+        assert!(offset + buffer.len() as u64 <= self.len, "a read past the end of the extent");
+        self.handle.fill_from_cache(self.offset + offset, buffer)
     }
 
     /// Sends the extent, after its first `sent` bytes, to a non-blocking socket. Returns the bytes written.

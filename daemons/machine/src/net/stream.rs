@@ -15,8 +15,10 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, Interest};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 
-/// Buffer size for sending an extent by copying.
-const COPY_BYTES: usize = 1 << 20;
+/// An extent is copied from the page cache in pieces of this size, which stay in the core's cache until they are sent.
+const CACHED_PIECE_BYTES: u64 = 256 << 10;
+/// Other pieces are larger, because each costs a switch to another thread.
+const UNCACHED_PIECE_BYTES: usize = 1 << 20;
 
 /// The two directions of a stream.
 pub type Halves<S> = (<S as Streams>::Reader, <S as Streams>::Writer);
@@ -67,9 +69,16 @@ pub(super) async fn copy_extent(
     writer: &mut (impl AsyncWrite + Unpin),
     extent: &RealExtent,
 ) -> io::Result<()> {
+    let mut buffer = vec![0; extent.len().min(CACHED_PIECE_BYTES) as usize];
     let mut sent = 0;
     while sent < extent.len() {
-        let piece = extent.read(sent, COPY_BYTES).await.map_err(io::Error::other)?;
+        let piece = &mut buffer[..(extent.len() - sent).min(CACHED_PIECE_BYTES) as usize];
+        if extent.fill_from_cache(sent, piece) {
+            writer.write_all(piece).await?;
+            sent += piece.len() as u64;
+            continue;
+        }
+        let piece = extent.read(sent, UNCACHED_PIECE_BYTES).await.map_err(io::Error::other)?;
         if piece.is_empty() {
             return Err(truncated_error());
         }
@@ -205,5 +214,37 @@ impl AsyncWrite for TcpWriter {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.half).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::RealEnv;
+    use crate::testing::{TempDir, runtime};
+    use mooseng_core::env::OpenMode;
+    use rustix::fs::{Advice, fadvise};
+
+    #[test]
+    fn a_copy_has_the_bytes_of_its_extent_wherever_they_are() {
+        let directory = TempDir::fresh();
+        runtime().block_on(async {
+            let env = RealEnv::start(directory.path()).unwrap();
+            let file = env.disk().open("file", OpenMode::New).await.unwrap();
+            let bytes: Vec<u8> = (0..4_000_000u32).map(|at| (at % 251) as u8).collect();
+            file.write_durably(0, bytes.clone().into()).await.unwrap();
+            let extent = file.extent(7, 3_900_000).await.unwrap();
+            let extent = extent.downcast::<RealExtent>();
+            let raw = std::fs::File::open(directory.path().join("file")).unwrap();
+            for cached_bytes in [4 << 20, 2 << 20, 0] {
+                fadvise(&raw, cached_bytes, None, Advice::DontNeed).unwrap();
+                let mut copy = Vec::new();
+                copy_extent(&mut copy, extent).await.unwrap();
+                assert!(copy == bytes[7..3_900_007], "with {cached_bytes} cached bytes");
+            }
+            file.set_len(300_000).await.unwrap();
+            let error = copy_extent(&mut Vec::new(), extent).await.unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
+        });
     }
 }
