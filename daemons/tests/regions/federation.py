@@ -21,6 +21,14 @@ def write(path, data, flags=os.O_TRUNC):
         os.fsync(file.fileno())
 
 
+def refusal(call, *arguments):
+    """The errno of a call, or None."""
+    try:
+        call(*arguments)
+    except OSError as error:
+        return error.errno
+
+
 class Federation(contextlib.ExitStack):
     def __init__(self):
         super().__init__()
@@ -46,6 +54,15 @@ class Federation(contextlib.ExitStack):
         self.run("volume set /strong --failover-after 20s")
         self.run("volume promote /strong --wait 5m")
         self.sync("strong")
+
+    def mount(self, source, directory, *options, **variables):
+        """Starts one more mount, and returns its process."""
+        os.mkdir(directory)
+        command = ["mooseng", "mount", source, directory, "--state", "state", *options]
+        mount = self.enter_context(subprocess.Popen(command, stdout=sys.stderr, env=os.environ | variables))
+        self.callback(mount.terminate)
+        wait_until("it is mounted", Path(directory).is_mount)
+        return mount
 
     def stop(self):
         self.up.terminate()
