@@ -20,6 +20,8 @@ pub struct Poll {
     /// inodes in `returned`.
     pub received: u64,
     pub returned: Vec<InodeId>,
+    /// Recalled files of volumes whose pages are gone. Only their write-back delays the return.
+    pub flushing: Vec<InodeId>,
     /// Inodes that the client no longer caches. The leader recalls their leases, and replies at once.
     pub unused: Vec<InodeId>,
     /// Unexpired leases from an earlier leader. Each has the log index since which the client has held it

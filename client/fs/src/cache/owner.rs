@@ -431,6 +431,7 @@ impl CacheOwner {
                             if let Some(pages) = pages {
                                 pages.await;
                             }
+                            owner.with(|table| table.on_pages_dropped(epoch, inode));
                             if let Some(files) = files {
                                 files.invalidate(Invalidation::Inodes(vec![inode])).await;
                             }

@@ -99,6 +99,7 @@ pub struct CacheTable {
     /// handled.
     received: u64,
     returned: BTreeSet<InodeId>,
+    flushing: BTreeSet<InodeId>,
     claims: Option<Claims>,
     /// The leases have expired and the kernel was notified.
     expired: bool,
@@ -563,6 +564,7 @@ impl CacheTable {
             given_up: self.given_up,
             received: self.received,
             returned: self.returned.iter().chain(overdue).copied().collect(),
+            flushing: self.flushing.difference(&self.returned).copied().collect(),
             unused: Vec::new(),
             claims: claims.map(|claims| claims.inodes.clone()),
         }
@@ -590,6 +592,7 @@ impl CacheTable {
                         std::mem::take(&mut self.returned)
                     ),
                 );
+                self.flushing.clear();
                 self.unused.on_reply();
                 let mut dropped = reply.inodes.clone();
                 dropped.extend(self.refused_claims(reply.claims_granted, now));
@@ -657,6 +660,13 @@ impl CacheTable {
         self.leases.acknowledge(epoch, number);
     }
 
+    /// See [`Poll::flushing`].
+    pub fn on_pages_dropped(&mut self, epoch: u64, inode: InodeId) {
+        if epoch == self.leases.epoch() && inode.volume().is_some() {
+            self.flushing.insert(inode);
+        }
+    }
+
     /// Marks one recall of `epoch` as handled: all data written to the file are stored.
     pub fn returned(&mut self, epoch: u64, inode: InodeId) {
         if epoch == self.leases.epoch() {
@@ -706,6 +716,7 @@ impl CacheTable {
         self.due_closes.extend(std::mem::take(&mut self.deferred_closes).into_keys());
         self.recalled.clear();
         self.returned.clear();
+        self.flushing.clear();
         self.received = 0;
         self.claims = None;
         self.oldest.clear();

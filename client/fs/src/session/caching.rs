@@ -151,6 +151,7 @@ fn recalls_request(
         received: poll.received,
         proofs,
         unused: poll.unused.into_iter().map(InodeId::raw).collect(),
+        flushing: poll.flushing.into_iter().map(InodeId::raw).collect(),
         returned: poll.returned.into_iter().map(InodeId::raw).collect(),
     }
 }

@@ -451,6 +451,7 @@ impl Metadata for MetadataService {
             given_up: request.given_up,
             received: request.received,
             returned,
+            flushing: convert::inodes("flushing", request.flushing)?,
             unused: convert::inodes("unused", request.unused)?,
             claims: request.claiming.then_some(claims),
         };

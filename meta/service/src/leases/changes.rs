@@ -6,6 +6,7 @@ use super::LeaseTable;
 use super::touched::{Key, keys, touched};
 use crate::multimap::MultiMap;
 use mooseng_core::id::{IdKind, InodeId, SessionId, VolumeId};
+use mooseng_core::lease::Poll;
 use mooseng_core::namespace::Op;
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
@@ -32,6 +33,16 @@ pub(crate) struct KeptLease {
     pub(crate) session: SessionId,
     /// As in [`ClientChange`].
     pub(crate) given_up: u64,
+}
+
+/// A session that writes mapped pages back to the home. It returns its lease only after the reply, which is behind
+/// the merge.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MappedWriter {
+    pub(crate) session: SessionId,
+    pub(crate) file: InodeId,
+    /// The merge alters the file for another session, so the pages must go first.
+    pub(crate) has_old_pages: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -120,12 +131,12 @@ impl LeaseTable {
         self.changes.track(Vec::new())
     }
 
-    /// Like [`Self::may_propose`], for such a command. `writers` wait for the home to take their pages of a file.
+    /// Like [`Self::may_propose`], for such a command.
     pub(crate) fn may_merge(
         &mut self,
         number: u64,
         inodes: &[(InodeId, Option<KeptLease>)],
-        writers: &[(SessionId, InodeId)],
+        writers: &[MappedWriter],
         now: Instant,
     ) -> bool {
         let is_new = self.changes.in_flight.get(&number).is_some_and(|change| change.inodes.is_empty());
@@ -144,29 +155,31 @@ impl LeaseTable {
             if self.recall_all(*inode, own, now) {
                 continue;
             }
-            for holder in Vec::from_iter(self.holders.get(inode).filter(|holder| own != Some(*holder))) {
-                if writers.contains(&(holder, *inode)) {
-                    self.overtake_recall(holder, *inode);
-                } else {
-                    is_free = false;
-                }
-            }
+            is_free &= self.holders.get(inode).filter(|holder| own != Some(*holder)).all(|holder| {
+                let writer = writers.iter().find(|writer| writer.session == holder && writer.file == *inode);
+                writer.is_some_and(|writer| !writer.has_old_pages || self.is_flushing(holder, *inode))
+            });
         }
         is_free
     }
 
-    fn overtake_recall(&mut self, session: SessionId, inode: InodeId) {
-        if let Some(entry) = self.sessions.get_mut(&session)
-            && let Some(number) = entry.recalled.get(&inode)
-        {
-            entry.recalls.entry(*number).and_modify(|recall| recall.is_overtaken = true);
+    pub(super) fn mark_flushing(&mut self, session: SessionId, poll: &Poll) {
+        let Some(entry) = self.sessions.get_mut(&session) else { return };
+        for number in poll.flushing.iter().filter_map(|file| entry.recalled.get(file)) {
+            // The lease may have been granted and recalled again since the client sent this poll.
+            if *number <= poll.received
+                && let Some(recall) = entry.recalls.get_mut(number)
+            {
+                recall.is_flushing = true;
+                self.retry_due = true;
+            }
         }
     }
 
-    /// May the session still have pages from before a merge in this volume?
-    pub(crate) fn is_overtaken(&self, session: SessionId, volume: VolumeId) -> bool {
-        let mut recalls = self.sessions.get(&session).into_iter().flat_map(|entry| entry.recalls.values());
-        recalls.any(|recall| recall.is_overtaken && recall.inode.volume() == Some(volume))
+    fn is_flushing(&self, session: SessionId, file: InodeId) -> bool {
+        let recall =
+            self.sessions.get(&session).and_then(|entry| entry.recalls.get(entry.recalled.get(&file)?));
+        recall.is_some_and(|recall| recall.is_flushing)
     }
 
     /// Marks a change as one of the whole volume, for which its held file stands.

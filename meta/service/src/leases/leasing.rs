@@ -248,12 +248,6 @@ impl FileStateMachine {
             probe!("a lock is reserved for its first waiter");
             return self.leasing.parked.push_back(proposal);
         }
-        // A program that has taken a lock must see all earlier changes.
-        if let Op::Lock { inode, .. } = op
-            && inode.volume().is_some_and(|volume| self.leasing.table.is_overtaken(session, volume))
-        {
-            return self.leasing.parked.push_back(proposal);
-        }
         // A session may begin to cache while a transaction is in progress, so every other change is tracked.
         if given_up {
             self.leasing.table.finish(proposal.change.number);

@@ -28,7 +28,7 @@ mod tests;
 pub(crate) use budget::BudgetShare;
 pub use budget::{LEASE_BYTES, LeaseBudget};
 pub use changes::ClientChange;
-pub(crate) use changes::KeptLease;
+pub(crate) use changes::{KeptLease, MappedWriter};
 pub use overdue::RECALL_MAX;
 
 use super::multimap::MultiMap;
@@ -125,8 +125,8 @@ struct Lease {
 struct Recall {
     inode: InodeId,
     at: Instant,
-    /// A merge has gone ahead, because the write-back that this recall waits for is behind that merge.
-    is_overtaken: bool,
+    /// See [`Poll::flushing`].
+    is_flushing: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -316,6 +316,7 @@ impl LeaseTable {
         }
         self.acknowledge(session, poll.acknowledged);
         self.take_returned(session, poll);
+        self.mark_flushing(session, poll);
         for inode in poll.unused.iter().take(UNUSED_MAX) {
             self.take_back(session, *inode, now);
         }
@@ -505,7 +506,7 @@ impl LeaseTable {
             return false;
         }
         entry.number += 1;
-        entry.recalls.insert(entry.number, Recall { inode, at: now, is_overtaken: false });
+        entry.recalls.insert(entry.number, Recall { inode, at: now, is_flushing: false });
         entry.recalled.insert(inode, entry.number);
         self.unnotified.insert(session);
         true

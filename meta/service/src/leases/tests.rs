@@ -1,7 +1,7 @@
 //! Unit tests of the lease table.
 
 use super::touched::{covering, keys, touched};
-use super::{ClientChange, LeaseTable, LeasesConfig, PollAction, RECALLS_MAX};
+use super::{ClientChange, LeaseTable, LeasesConfig, MappedWriter, PollAction, RECALLS_MAX};
 use crate::sessions::opens::Opens;
 use mooseng_core::id::{InodeId, SessionId, VolumeId};
 use mooseng_core::lease::{CLAIMS_MAX, Poll};
@@ -596,14 +596,28 @@ fn a_merge_passes_only_the_recall_that_waits_for_it() {
     let file = volume.held_file();
     assert!(grant(&mut leases, ONE, file.raw(), 0) && grant(&mut leases, TWO, file.raw(), 0));
     let number = leases.track_merge();
-    let acknowledge = |leases: &mut LeaseTable, session| {
-        let recalls = leases.answer(session, at(1));
-        poll(leases, session, recalls.epoch, recalls.number, 1);
+    let may_merge = |leases: &mut LeaseTable, has_old_pages| {
+        leases.may_merge(
+            number,
+            &[(file, None)],
+            &[MappedWriter { session: ONE, file, has_old_pages }],
+            at(1),
+        )
     };
-    assert!(!leases.may_merge(number, &[(file, None)], &[(ONE, file)], at(1)));
-    acknowledge(&mut leases, TWO);
-    assert!(leases.may_merge(number, &[(file, None)], &[(ONE, file)], at(1)));
-    assert!(leases.is_overtaken(ONE, volume));
-    acknowledge(&mut leases, ONE);
-    assert!(!leases.is_overtaken(ONE, volume));
+    let report = |leases: &mut LeaseTable, session, received| {
+        let epoch = leases.epoch(session);
+        leases.poll(session, &Poll { epoch, received, flushing: vec![file], ..Poll::default() }, at(1));
+    };
+    assert!(!may_merge(&mut leases, false));
+    let recalls = leases.answer(TWO, at(1));
+    report(&mut leases, TWO, recalls.number);
+    assert!(!may_merge(&mut leases, false), "this write-back does not wait for the merge");
+    poll(&mut leases, TWO, recalls.epoch, recalls.number, 1);
+    assert!(may_merge(&mut leases, false));
+
+    let received = leases.answer(ONE, at(1)).number;
+    report(&mut leases, ONE, received - 1);
+    assert!(!may_merge(&mut leases, true), "the report is older than the recall");
+    report(&mut leases, ONE, received);
+    assert!(may_merge(&mut leases, true));
 }

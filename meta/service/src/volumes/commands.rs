@@ -1,6 +1,6 @@
 //! Admits the commands of gateways, and recalls the leases that they need.
 
-use crate::leases::KeptLease;
+use crate::leases::{KeptLease, MappedWriter};
 use crate::request::{NO_SPACE, STORE_FIRST};
 use crate::slots::handover::Handover;
 use crate::{ChangeInfo, FileStateMachine};
@@ -106,11 +106,29 @@ impl FileStateMachine {
         }
         let kept = self.leases_of_requesters(step);
         let inodes = step.recalled.iter().map(|inode| (*inode, kept.get(inode).copied().flatten()));
-        let forwarded = self.volumes.led.get(&volume).into_iter().flat_map(|led| &led.dropped);
-        let writers = Vec::from_iter(
-            forwarded.filter_map(|((session, _), dropped)| Some((*session, dropped.mapped_file?))),
-        );
+        let writers = self.mapped_writers(step);
         self.leasing.table.may_merge(change.number, &Vec::from_iter(inodes), &writers, now)
+    }
+
+    fn mapped_writers(&self, step: &VolumeStep) -> Vec<MappedWriter> {
+        let forwarded = self.volumes.led.get(&step.volume).into_iter().flat_map(|led| &led.dropped);
+        let writers = forwarded.filter_map(|(&(session, _), dropped)| {
+            let file = dropped.mapped_file?;
+            Some(MappedWriter { session, file, has_old_pages: !self.alters_only_for(step, file, session) })
+        });
+        writers.collect()
+    }
+
+    /// Has the session requested all new changes of the file in this merge?
+    fn alters_only_for(&self, step: &VolumeStep, file: InodeId, session: SessionId) -> bool {
+        let VolumeCommand::Merge { batch, .. } = &step.command else { return false };
+        let Some(member) = self.group.state.volume_member(step.volume) else { return false };
+        batch.changes.iter().all(|change| {
+            let request = change.origin.as_ref().map(|origin| origin.request);
+            let is_own =
+                request.is_some_and(|request| request.region == member.region && request.session == session);
+            is_own || member.vector.has(change.id) || !changed_inodes(change).contains(&file)
+        })
     }
 
     /// The inodes that a merge alters only for one session, which has invalidated them and waits for its replies. Its

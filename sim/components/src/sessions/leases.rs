@@ -94,6 +94,7 @@ impl Driver {
             given_up: at_most(holder.given_up + 1, rng),
             received: at_most(holder.last_recall, rng),
             returned: rng.subset(self.inodes.clone()),
+            flushing: Vec::new(),
             unused: if rng.one_in(8) { rng.subset(self.inodes.clone()) } else { Vec::new() },
             claims: rng.one_in(2).then(|| claimed.map(|inode| (inode, at_most(self.applied, rng))).collect()),
         };
