@@ -17,7 +17,7 @@ use crate::failure::Failure;
 use crate::gateway::Gateway;
 use crate::link::Lane;
 use crate::members::{Observation, Observations, admits, may_use, takes_part};
-use crate::setbacks::{OUTRUN, Setbacks};
+use crate::setbacks::Setbacks;
 use crate::supervisor::REPORT_INTERVAL;
 use crate::tasks::{Signal, lock, race};
 use futures::FutureExt;
@@ -330,16 +330,10 @@ impl Volume {
         self.step(MemberCommand::Resync { phase: seen.phase.clone(), position: seen.position }).await
     }
 
-    /// Resyncs because the source has dropped what the member needs. If that keeps happening, it stops, so calls end.
+    /// Resyncs because the source has dropped what the member needs.
     async fn restart_resync(&self, status: &MemberStatus) -> Result<(), Failure> {
-        let gives_up = self.state().setbacks.gives_up(self.now(), status.mode);
-        if gives_up {
-            self.stop(OUTRUN.to_owned()).await?;
-            self.forget_setbacks();
-        } else {
-            self.begin_resync(&status.progress).await?;
-            self.state().setbacks.on_restart(self.now());
-        }
+        self.begin_resync(&status.progress).await?;
+        self.state().setbacks.on_restart();
         Ok(())
     }
 

@@ -261,6 +261,7 @@ impl Member {
         self.log.bytes = self.log.bytes.saturating_add(size);
         self.log.clock = self.log.clock.max(change.stamp);
         self.vector.advance(change.id);
+        self.resyncs = 0;
         if self.mode != Mode::Convergent {
             self.advance_position(change);
         }

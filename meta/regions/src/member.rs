@@ -16,6 +16,10 @@ use mooseng_volume::{
 use std::collections::BTreeMap;
 
 const MEMBER_KEY: [u8; 1] = [0x01];
+/// Each attempt keeps the files of the one before, so a resync that can end needs few.
+const RESYNCS_MAX: u64 = 5;
+/// Calls outlast a shorter burst of writes in the home.
+const RESYNC_NANOS_MAX: i64 = 60 * 1_000_000_000;
 
 /// The caller loads it, calls it and saves it. A call that fails has altered nothing.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -40,11 +44,14 @@ pub struct Member {
     pub(crate) voted: Epoch,
     /// Its position when it last took part. `None` if it may have lost changes that it has acknowledged.
     pub(crate) last_position: Option<Position>,
+    /// The resyncs that it has begun by itself since it last merged a change, and the time of the first.
+    pub(crate) resyncs: u64,
+    first_resync_at: WallTime,
 }
 
 fields!(struct Member {
     volume, id, mode, region, phase, vector, position, promised, horizon, settings, limits, region_names, log,
-    roster, term, voted, last_position
+    roster, term, voted, last_position, resyncs, first_resync_at
 });
 
 impl Member {
@@ -72,6 +79,8 @@ impl Member {
             term: Term::default(),
             voted: epoch,
             last_position: new.is_first.then_some(position),
+            resyncs: 0,
+            first_resync_at: WallTime(0),
         }
     }
 
@@ -115,9 +124,25 @@ impl Member {
             MemberCommand::SetPhase(phase) => self.set_phase(phase),
             MemberCommand::Resync { phase, position } => {
                 let is_current = self.phase == *phase && self.position == *position;
-                if is_current { self.set_phase(&Phase::Joining) } else { Ok(()) }
+                if is_current { self.begin_resync(time) } else { Ok(()) }
             }
         }
+    }
+
+    fn begin_resync(&mut self, time: WallTime) -> Result<(), VolumeError> {
+        self.set_phase(&Phase::Joining)?;
+        if self.resyncs == 0 {
+            self.first_resync_at = time;
+        }
+        self.resyncs = self.resyncs.saturating_add(1);
+        Ok(())
+    }
+
+    /// Does its resync start again and again? It goes on, because a majority may need this member, but calls fail.
+    pub fn is_outrun(&self, time: WallTime) -> bool {
+        matches!(self.phase, Phase::Joining | Phase::Loading { .. } | Phase::Filling)
+            && self.resyncs >= RESYNCS_MAX
+            && time.0.saturating_sub(self.first_resync_at.0) >= RESYNC_NANOS_MAX
     }
 
     fn set_phase(&mut self, phase: &Phase) -> Result<(), VolumeError> {
@@ -177,6 +202,8 @@ impl Member {
             term: Term { is_ended, ..source.term },
             voted: self.voted,
             last_position,
+            resyncs: self.resyncs,
+            first_resync_at: self.first_resync_at,
             ..source
         };
         Ok(())

@@ -3,7 +3,7 @@
 //! A forwarded change passes here twice. The first time, it enters the outbox. The second time, it is held until the
 //! home's reply is merged. The lease table does not track it meanwhile, so it delays no merge.
 
-use super::{HELD_MAX, HOLD_MAX, Held, LedVolume};
+use super::{HELD_MAX, HOLD_MAX, Held, LedVolume, OUTRUN};
 use crate::FileStateMachine;
 use crate::data::maps::Turn;
 use crate::request::{ChangeReply, ClientState, PendingChange};
@@ -114,6 +114,9 @@ impl FileStateMachine {
         let Some(led) = self.volumes.led.get_mut(&volume).filter(|led| led.changes.len() < HELD_MAX) else {
             return drop(call.reply.send(Err(Denied::Overloaded)));
         };
+        if led.is_outrun {
+            return drop(call.reply.send(Err(OUTRUN)));
+        }
         if is_forwarded && let Some(request) = call.kind.request() {
             let mapped_file = match &call.kind {
                 CommandKind::Mutate { op: Op::Commit { inode, terms, .. }, .. }

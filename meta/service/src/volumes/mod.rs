@@ -25,6 +25,7 @@ use mooseng_meta_raft::handle::{Denied, Responder};
 use mooseng_meta_state::command::{CommandKind, GroupCommand};
 use mooseng_meta_state::volumes::{Availability, VolumeStep, changed_inodes};
 use mooseng_meta_state::{SlotSet, State};
+use mooseng_net::rpc::Code;
 use mooseng_volume::{Mode, Phase, VolumeCommand, VolumeReply};
 use safety::Safety;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +35,9 @@ use std::time::Duration;
 const HOLD_MAX: Duration = Duration::from_millis(150);
 /// Max held calls of each kind, for each volume.
 const HELD_MAX: usize = 1_024;
+/// An earlier attempt of a change may have reached the home.
+const OUTRUN: Denied =
+    Denied::Refused(Code::AnswerGone, "the resync of the volume keeps starting again; see `mooseng status`");
 
 /// Empty unless this replica is a ready leader.
 #[derive(Default)]
@@ -54,6 +58,8 @@ struct LedVolume {
     is_resyncing_strong: bool,
     /// The replies that wait until the change with this number is safe.
     unsafe_replies: Vec<(u64, Responder<()>)>,
+    /// Calls fail instead of waiting for the resync.
+    is_outrun: bool,
     /// The gateways that wait for work with another token.
     watchers: Vec<(u64, Responder<VolumeReply>)>,
     changes: Vec<Held<PendingChange>>,
@@ -152,6 +158,7 @@ impl FileStateMachine {
         let led = self.volumes.led.entry(volume).or_default();
         led.is_resyncing_strong = member.mode == Mode::Strong
             && matches!(member.phase, Phase::Joining | Phase::Loading { .. } | Phase::Filling);
+        led.is_outrun = member.is_outrun(state.time());
         let has_history = matches!(member.phase, Phase::Active | Phase::Leaving | Phase::Stopped { .. });
         if member.mode == Mode::Strong && has_history {
             let safety = led.safety.get_or_insert_with(|| Safety::new(member.position.number, now));

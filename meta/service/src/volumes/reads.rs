@@ -1,6 +1,6 @@
 //! Holds the reads that a volume cannot serve yet, and limits its leases.
 
-use super::{HELD_MAX, HOLD_MAX, Held};
+use super::{HELD_MAX, HOLD_MAX, Held, OUTRUN};
 use crate::FileStateMachine;
 use crate::request::{PendingRead, ReadReply, ReadRequest};
 use mooseng_core::id::{InodeId, SessionId, VolumeId};
@@ -66,6 +66,7 @@ impl FileStateMachine {
             return Some(read);
         }
         match led.filter(|led| led.reads.len() < HELD_MAX) {
+            Some(led) if led.is_outrun => drop(read.reply.send(Err(OUTRUN))),
             Some(led) => led.reads.push(Held { call: read, until: now + HOLD_MAX }),
             None => drop(read.reply.send(Err(Denied::Overloaded))),
         }
