@@ -1,6 +1,6 @@
 //! Runs FUSE requests and turns their results into replies.
 
-use super::contents::cache_flags;
+use super::contents::{cache_flags, release_unsent};
 use super::convert::{attributes, open_mode};
 use super::errno::errno;
 use super::kernel::{Kernel, ReplyGuard};
@@ -87,7 +87,7 @@ impl Adapter {
         runtime: runtime::Handle,
         direct_io: bool,
     ) -> Self {
-        let kernel = Arc::new(Kernel::new(runtime.clone(), mount.numbers()));
+        let kernel = Arc::new(Kernel::new(runtime.clone(), mount.numbers().clone()));
         if let Some(cache) = mount.cache() {
             cache.set_listener(kernel.clone());
         }
@@ -364,6 +364,10 @@ impl Replier {
         match result {
             Ok((attr, HandleId(handle))) => {
                 let mut guard = self.kernel.begin_reply();
+                if !self.kernel.separate_stale(&self.mount, attr.inode, HandleId(handle)) {
+                    release_unsent(self.mount.clone(), HandleId(handle));
+                    return reply.error(Errno::ESTALE);
+                }
                 self.mount.known().looked_up(&attr, entry_key.and_then(|key| key.as_ref().ok()));
                 entry_key.into_iter().for_each(|key| self.record_path(key, &attr));
                 let attr_ttl = self.attr_ttl(&mut guard, &attr).unwrap_or(NO_CACHE);

@@ -86,6 +86,8 @@ impl FileIo {
         loop {
             let reading = kernel.locked_pages.read(inode.0, self.bytes(size), Instant::now() + recall_delay);
             if !kernel.admit_pages(mount, inode, handle) {
+                // No lease helps a stale number.
+                mount.inode(inode)?;
                 drop(reading);
                 let _waiting = kernel.locked_pages.read(inode.0, self.bytes(size), Instant::now());
                 kernel.drops.ended(inode).await;
@@ -181,11 +183,15 @@ impl Adapter {
                 kernel.sizes.end_writer_open(inode.0);
             }
             let (file, keeps_pages) = match opened {
-                Ok(opened) => opened,
+                Ok((file, Some(keeps_pages))) => (file, keeps_pages),
+                Ok((file, None)) => {
+                    release_unsent(mount, file.handle);
+                    return reply.error(Errno::ESTALE);
+                }
                 Err(error) => return reply.error(error),
             };
-            let avoids_pages = file.has_other_writer || file.has_stale_handles;
-            let mut reply_flags = cache_flags(flags.0, always_bypasses || (avoids_pages && may_bypass));
+            let mut reply_flags =
+                cache_flags(flags.0, always_bypasses || (file.has_other_writer && may_bypass));
             reply_flags.set(FopenFlags::FOPEN_KEEP_CACHE, keeps_pages);
             if !file.has_other_writer {
                 return reply.opened(FileHandle(file.handle.0), reply_flags);
@@ -284,6 +290,11 @@ impl Adapter {
             }
         });
     }
+}
+
+/// Closes a handle that the kernel does not get.
+pub(super) fn release_unsent(mount: MountRef, handle: HandleId) {
+    tokio::spawn(async move { mount.release(handle).await });
 }
 
 /// Decides whether a handle bypasses the page cache. Appending handles do: the kernel splits a cached write

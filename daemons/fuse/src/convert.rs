@@ -1,6 +1,6 @@
 //! Conversions between FUSE types and MooseNG types.
 
-use super::subtree::InodeNumbers;
+use super::numbers::InodeNumbers;
 use fuser::{FileAttr, FileType, RenameFlags, TimeOrNow};
 use mooseng_client::mount::{AccessMode, Reserve, Seek};
 use mooseng_core::namespace::{Attr, FileKind, InodeFlags, NewTime, RenameMode, XattrMode};
@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// Preferred I/O size (`st_blksize`). Stdio sizes its buffers by it.
 const BLOCK_BYTES: u32 = 128 << 10;
 
-pub(super) fn attributes(numbers: InodeNumbers, attr: &Attr) -> FileAttr {
+pub(super) fn attributes(numbers: &InodeNumbers, attr: &Attr) -> FileAttr {
     FileAttr {
         ino: numbers.number(attr.inode),
         size: attr.size,

@@ -667,7 +667,7 @@ impl Filesystem for Adapter {
         let work = move |mount: MountRef, _| async move {
             mount.readdir(HandleId(fh.0), offset, READDIR_ENTRIES_MAX).await
         };
-        let numbers = self.mount.numbers();
+        let numbers = self.mount.numbers().clone();
         self.serve(request, work, move |result| match result {
             Ok(entries) => {
                 for entry in entries {

@@ -12,10 +12,10 @@ use super::append_order::AppendOrder;
 use super::kernel_cache::{KernelCache, StaleItems};
 use super::locked_pages::{LockedPages, pages_of};
 use super::notifier::Notifier;
+use super::numbers::InodeNumbers;
 use super::page_drops::{PendingDrop, PendingDrops};
 use super::reloads::{Reloads, Thread};
 use super::sizes::KernelSizes;
-use super::subtree::InodeNumbers;
 use bytes::Bytes;
 use fuser::INodeNo;
 use futures::FutureExt;
@@ -42,7 +42,7 @@ const RELOADED_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct Kernel {
     runtime: runtime::Handle,
-    numbers: InodeNumbers,
+    numbers: Arc<InodeNumbers>,
     /// Replies are not cacheable until this is set.
     notifier: OnceLock<Arc<Notifier>>,
     /// The number of the mount in the mount table.
@@ -58,7 +58,7 @@ pub(super) struct Kernel {
 }
 
 impl Kernel {
-    pub(super) fn new(runtime: runtime::Handle, numbers: InodeNumbers) -> Self {
+    pub(super) fn new(runtime: runtime::Handle, numbers: Arc<InodeNumbers>) -> Self {
         Self {
             runtime,
             numbers,
@@ -110,7 +110,7 @@ impl Kernel {
     }
 
     /// Records a new handle before its reply. Returns whether the kernel may keep the file's pages, given that they
-    /// `are_current`.
+    /// `are_current`. `None`: the kernel must look the file up again.
     pub(super) fn open(
         &self,
         mount: &Mount,
@@ -118,11 +118,14 @@ impl Kernel {
         handle: HandleId,
         mode: AccessMode,
         are_current: bool,
-    ) -> bool {
-        let Ok(inode) = self.numbers.inode(file) else { return false };
+    ) -> Option<bool> {
+        let inode = self.numbers.inode(file).ok()?;
         let size = mount.known_size(handle).unwrap_or_default().bytes;
         {
             let cache = self.lock();
+            if !self.separate_stale(mount, inode, handle) || self.numbers.number(inode) != file {
+                return None;
+            }
             self.sizes.open(
                 file.0,
                 handle.0,
@@ -133,7 +136,25 @@ impl Kernel {
         // Pages that are still recorded are under the lease of an earlier open.
         let keeps_pages = are_current && (self.admit_pages(mount, file, handle) || self.may_have_pages(file));
         self.reloads.open(file.0, handle.0, mode, keeps_pages);
-        keeps_pages
+        Some(keeps_pages)
+    }
+
+    /// Gives a file a new number if a new handle would share its pages with stale ones. Returns false if that handle is
+    /// stale itself. The caller locks the cache until it has recorded the handle, so those of one number are all alike.
+    pub(super) fn separate_stale(&self, mount: &Mount, inode: InodeId, handle: HandleId) -> bool {
+        if inode.volume().is_none() {
+            return true;
+        }
+        if mount.is_stale(handle) {
+            return false;
+        }
+        let file = self.numbers.number(inode);
+        if self.sizes.oldest_handle(file.0).is_some_and(|oldest| mount.is_stale(HandleId(oldest))) {
+            self.numbers.renumber(inode);
+            // No later invalidation reaches the old number.
+            self.drop_pages(file);
+        }
+        true
     }
 
     pub(super) fn release(&self, file: INodeNo, handle: HandleId) {
@@ -354,11 +375,12 @@ impl CacheListener for Kernel {
             _ => open.iter().map(|pending| self.drops.ended(pending.file)).collect(),
         };
         self.drop_open_files(notifier.clone(), open);
-        let numbers = self.numbers;
+        let numbers = self.numbers.clone();
+        let closed_files = Vec::from_iter(contents.into_iter().map(|inode| numbers.number(inode)));
         let for_pages = notifier.clone();
         // An open checks the version of these pages, so no program depends on this.
         let closed = self.runtime.spawn_blocking(move || {
-            contents.into_iter().for_each(|inode| for_pages.contents(numbers.number(inode), 0, 0));
+            closed_files.into_iter().for_each(|file| for_pages.contents(file, 0, 0));
         });
         let expired = self.runtime.spawn_blocking(move || {
             let names =

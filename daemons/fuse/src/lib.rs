@@ -34,6 +34,7 @@ mod mount_point;
 mod mount_table;
 mod moves;
 mod notifier;
+mod numbers;
 mod options;
 mod page_drops;
 mod paths;

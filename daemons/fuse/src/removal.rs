@@ -81,12 +81,13 @@ impl Adapter {
     }
 
     pub(super) fn forget_inode(&self, number: INodeNo, lookups: u64) {
-        let Ok(inode) = self.mount.inode(number) else { return };
+        let Some(inode) = self.mount.numbers().owner(number) else { return };
         // No reply can give the inode to the kernel again meanwhile.
         let mut guard = self.kernel.begin_reply();
         let kept = self.mount.known().forget(inode, lookups);
         if !self.mount.known().contains(inode) {
             guard.forget(inode);
+            self.mount.numbers().forget(inode);
         }
         drop(guard);
         let Some(Kept::Open(hold)) = kept else { return };

@@ -95,6 +95,10 @@ impl KernelSizes {
         self.update(file, |file| file.failed_writers.remove(&handle) && file.may_be_stale) == Some(true)
     }
 
+    pub(super) fn oldest_handle(&self, file: u64) -> Option<u64> {
+        self.lock().get(&file)?.handles.keys().next().copied()
+    }
+
     pub(super) fn is_open(&self, file: u64) -> bool {
         self.lock().contains_key(&file)
     }

@@ -1,13 +1,14 @@
-//! The directory that is mounted, and the inode numbers that the kernel sees.
+//! The directory that is mounted.
 //!
 //! A subtree is a view, not a protection: the metadata servers only know the export that it lies in.
 
 use super::adapter::EntryKey;
 use super::inodes::KnownInodes;
+use super::numbers::InodeNumbers;
 use super::removal::Kept;
 use bytes::Bytes;
 use fuser::INodeNo;
-use mooseng_client::mount::{FsError, ListEntry, Mount};
+use mooseng_client::mount::{FsError, Mount};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Attr, Caller, FileKind, Name, Refusal};
 use rustix::process::{getegid, geteuid, getgroups};
@@ -25,7 +26,7 @@ pub struct Subtree {
     fallback: OnceLock<Arc<Mount>>,
     fell_back: Notify,
     keeps_access_times: AtomicBool,
-    numbers: InodeNumbers,
+    numbers: Arc<InodeNumbers>,
     known: Mutex<KnownInodes<Kept>>,
 }
 
@@ -47,7 +48,7 @@ impl Subtree {
             fallback: OnceLock::new(),
             fell_back: Notify::new(),
             keeps_access_times: AtomicBool::new(false),
-            numbers: InodeNumbers { root },
+            numbers: Arc::new(InodeNumbers::new(root)),
             known: Mutex::new(KnownInodes::new()),
         })
     }
@@ -115,8 +116,8 @@ impl Subtree {
         self.numbers.root
     }
 
-    pub(super) fn numbers(&self) -> InodeNumbers {
-        self.numbers
+    pub(super) fn numbers(&self) -> &Arc<InodeNumbers> {
+        &self.numbers
     }
 
     pub(super) fn inode(&self, number: INodeNo) -> Result<InodeId, FsError> {
@@ -147,54 +148,5 @@ impl Deref for Subtree {
 
     fn deref(&self) -> &Self::Target {
         self.fallback.get().unwrap_or(&self.mount)
-    }
-}
-
-/// FUSE requires the mounted directory to be inode 1, which is also a valid `InodeId`, so the two numbers are
-/// swapped.
-#[derive(Clone, Copy)]
-pub(super) struct InodeNumbers {
-    root: InodeId,
-}
-
-impl InodeNumbers {
-    pub(super) fn number(self, inode: InodeId) -> INodeNo {
-        INodeNo(self.swap_root(inode.raw()))
-    }
-
-    pub(super) fn inode(self, number: INodeNo) -> Result<InodeId, FsError> {
-        InodeId::from_raw(self.swap_root(number.0)).ok_or(FsError::Refused(Refusal::Stale))
-    }
-
-    /// The number of an entry in a listing of `directory`. The mounted directory is its own parent.
-    pub(super) fn listed(self, directory: INodeNo, entry: &ListEntry) -> INodeNo {
-        if directory == INodeNo::ROOT && entry.name == ".." { directory } else { self.number(entry.inode) }
-    }
-
-    fn swap_root(self, number: u64) -> u64 {
-        let (ours, theirs) = (self.root.raw(), INodeNo::ROOT.0);
-        match number {
-            number if number == ours => theirs,
-            number if number == theirs => ours,
-            number => number,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn any_root_maps_to_inode_one_without_collisions() {
-        let inodes = [InodeId::ROOT, InodeId::from_raw(1).unwrap(), InodeId::from_raw(77).unwrap()];
-        for root in inodes {
-            let numbers = InodeNumbers { root };
-            for inode in inodes {
-                assert_eq!(numbers.inode(numbers.number(inode)), Ok(inode));
-                assert_eq!(numbers.number(inode) == INodeNo::ROOT, inode == root);
-            }
-            assert_eq!(numbers.inode(INodeNo(0)), Err(FsError::Refused(Refusal::Stale)));
-        }
     }
 }

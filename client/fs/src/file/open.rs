@@ -543,18 +543,15 @@ impl OpenFile {
         }
     }
 
-    /// Has the file been open on this mount since before its contents were replaced?
-    pub(crate) fn follows_stale_handles(&self) -> bool {
-        self.file.replacements_at_first_open != self.replacements
+    /// Have another region's contents taken the place of those that this handle has seen?
+    pub(crate) fn is_replaced(&self) -> bool {
+        self.inode().volume().is_some() && self.file.with(|state| state.replacements()) != self.replacements
     }
 
-    /// Fails once another region's contents have taken the place of those that this handle has seen.
-    /// Also fails if a loss has undone them.
+    /// Fails once the contents are replaced, or a loss has undone them.
     pub(crate) fn check_not_replaced(&self) -> Result<(), FileError> {
         self.check_not_undone()?;
-        let is_replaced = self.inode().volume().is_some()
-            && self.file.with(|state| state.replacements()) != self.replacements;
-        if is_replaced { Err(Refusal::Stale.into()) } else { Ok(()) }
+        if self.is_replaced() { Err(Refusal::Stale.into()) } else { Ok(()) }
     }
 
     pub(crate) fn check_not_undone(&self) -> Result<(), FileError> {

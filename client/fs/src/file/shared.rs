@@ -69,8 +69,6 @@ pub(super) async fn seal_when_due(env: Env, mut timers: mpsc::UnboundedReceiver<
 pub(super) struct SharedFile {
     pub(super) mount: Arc<MountContext>,
     pub(super) inode: InodeId,
-    /// [`Size::replacements`] at the first open.
-    pub(super) replacements_at_first_open: u32,
     inner: Mutex<SharedFileState>,
     /// See [`super::OpenFile::pause_writes`].
     pub(super) write_pause: futures::lock::Mutex<()>,
@@ -158,7 +156,6 @@ impl SharedFile {
         Self {
             mount,
             inode,
-            replacements_at_first_open: size.replacements,
             write_pause: Default::default(),
             inner: Mutex::new(SharedFileState { state, class, permit, permits, timer }),
         }

@@ -80,8 +80,6 @@ pub struct OpenResult {
     pub keep_cache: bool,
     /// Another client may write to the file, so cached pages would not last.
     pub has_other_writer: bool,
-    /// Handles of replaced contents may be open. They would read the pages that this one caches.
-    pub has_stale_handles: bool,
 }
 
 pub(super) struct MountFile {
@@ -116,8 +114,7 @@ impl Mount {
         if keep_cache && (mode.read || mode.execute) && !mode.keeps_atime {
             self.record_read(attr, at);
         }
-        let has_stale_handles = self.files.get(handle)?.open.follows_stale_handles();
-        Ok(OpenResult { handle, keep_cache, has_other_writer, has_stale_handles })
+        Ok(OpenResult { handle, keep_cache, has_other_writer })
     }
 
     pub(super) async fn hold(

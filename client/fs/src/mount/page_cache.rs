@@ -14,6 +14,12 @@ impl Mount {
         self.files.get(handle).is_ok_and(|file| file.open.cache_pages())
     }
 
+    /// Is the handle of replaced contents, or of the mount before a fallback? It must not see the pages of newer ones.
+    pub fn is_stale(&self, handle: HandleId) -> bool {
+        self.files.check_own(handle).is_err()
+            || self.files.get(handle).is_ok_and(|file| file.open.is_replaced())
+    }
+
     /// Like [`Self::read`], after [`Self::cache_pages`] has succeeded.
     pub async fn read_pages(&self, handle: HandleId, offset: u64, length: usize) -> Result<Bytes, FsError> {
         let file = self.files.get(handle)?;
