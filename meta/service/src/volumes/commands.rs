@@ -92,7 +92,7 @@ impl FileStateMachine {
         let now = self.group.now();
         let volume = step.volume;
         step.recalled.extend(named_inodes(&self.group.state, volume, &step.command));
-        let ends_all = ends_all_leases(&step.command);
+        let ends_all = ends_all_leases(&step.command) || step.recalled.contains(&volume.held_file());
         // A vote must not wait for the leases of an earlier leader.
         if !ends_all && plant!("merge-without-recall", step.recalled.is_empty(), true) {
             return true;

@@ -22,7 +22,7 @@ pub struct VolumeStep {
     pub volume: VolumeId,
     /// The owner of the command's pending slices.
     pub session: SessionId,
-    /// The inodes on which no client has a lease.
+    /// The inodes on which no client has a lease. The held file stands for all of the volume.
     pub recalled: BTreeSet<InodeId>,
     pub command: VolumeCommand,
 }
@@ -55,6 +55,9 @@ pub fn named_inodes(state: &State, volume: VolumeId, command: &VolumeCommand) ->
     if let VolumeCommand::Merge { batch, .. } = command
         && let Some(member) = state.volume_member(volume)
     {
+        if view.number(Number::RecallsAll) != 0 {
+            return BTreeSet::from([volume.held_file()]);
+        }
         let new = batch.changes.iter().filter(|change| !member.vector.has(change.id));
         inodes.extend(new.flat_map(|change| &change.effects).flat_map(edited_by));
     }
@@ -90,8 +93,7 @@ pub(crate) fn apply(state: &mut State, time: WallTime, step: &VolumeStep) -> Rep
     } else {
         volume.execute(&mut member, &step.command, &slices, &mut altered)
     };
-    if let Err(recall) = before.require_recalled(altered, &step.recalled) {
-        volume.roll_back(&before);
+    if let Err(recall) = volume.check_recalls(&before, altered, &step.recalled) {
         return recall;
     }
     let result = result.and(volume.run_steps());
@@ -136,6 +138,28 @@ fn create(state: &mut State, time: WallTime, new: &NewMember) -> Result<(), Volu
 }
 
 impl Volume<'_> {
+    /// Rolls a command back if a client may have a lease on an inode that it has altered.
+    fn check_recalls(
+        &mut self,
+        before: &State,
+        altered: BTreeSet<InodeId>,
+        recalled: &BTreeSet<InodeId>,
+    ) -> Result<(), Reply> {
+        let all = self.id.held_file();
+        if recalled.contains(&all) {
+            if !altered.is_empty() {
+                self.set_number(Number::RecallsAll, 0);
+            }
+            return Ok(());
+        }
+        if altered.contains(&all) {
+            self.roll_back(before);
+            self.set_number(Number::RecallsAll, 1);
+            return Err(Reply::Recall(BTreeSet::from([all])));
+        }
+        before.require_recalled(altered, recalled).inspect_err(|_| self.roll_back(before))
+    }
+
     /// Makes a command's valid pending slices live, and abandons its others. The caller releases them.
     fn take_slices(&mut self, step: &VolumeStep) -> NewSlices {
         let stored = match &step.command {

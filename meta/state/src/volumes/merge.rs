@@ -15,6 +15,8 @@ use std::collections::BTreeSet;
 
 /// An entry merges no further change once the merge rules have read this many records.
 const MERGE_WORK_MAX: u64 = 20_000;
+/// A change with more edits recalls the whole volume. A log entry may be too small to list its inodes.
+pub(super) const LISTED_EDITS_MAX: usize = 256;
 /// Max ranges of a change. An append may split each extent of a commit.
 const RANGES_MAX: usize = 2 * COMMIT_EXTENTS_MAX;
 
@@ -104,6 +106,9 @@ impl Volume<'_> {
                     let merged = mooseng_meta_merge::merge(self, &context(member), change)?;
                     work = work.saturating_add(merged.work);
                     altered.extend(self.apply_edits(&merged.edits)?);
+                    if merged.edits.len() > LISTED_EDITS_MAX {
+                        altered.insert(self.id.held_file());
+                    }
                     member.append(self, change);
                     self.finish_change(member, change.clone())?;
                     self.run_steps()?;

@@ -119,6 +119,8 @@ pub(super) enum Number {
     /// The records in [`Table::Saved`].
     Saved = 10,
     DeposedAt = 20,
+    /// 1 if the next merge needs the recall of all leases. Finding that out can take longer than a gateway waits.
+    RecallsAll = 21,
 }
 
 fn key_of(table: Table, numbers: &[u64]) -> Vec<u8> {
