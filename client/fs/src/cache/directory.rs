@@ -13,6 +13,10 @@ const ENTRY_BYTES: usize = 120;
 const MISSES_PER_PREFETCH: u32 = 8;
 /// Max pages that are listed only to learn which names are free.
 const PAGES_MAX: usize = 64;
+/// Without a delegation, a directory is listed once this many lookups have found no entry, and at each doubling.
+const FREE_NAMES_MIN: usize = 16;
+/// Such a listing has one page for this many of them, so it adds little if the directory turns out too large.
+const FREE_NAMES_PER_PAGE: usize = 64;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum NameState {
@@ -38,6 +42,9 @@ pub(super) struct CachedDir {
     misses: u32,
     /// Lookups of names that were neither known to exist nor to be free.
     unknown_names: u32,
+    /// Lookups for which the leader found no entry, and the pages that they have made worth listing.
+    free_names: usize,
+    pages_due: usize,
     bytes: usize,
 }
 
@@ -71,6 +78,19 @@ impl CachedDir {
 
     pub(super) fn insert(&mut self, name: &Name, child: Option<InodeId>) {
         self.set(name, child.map_or(NameState::Absent, NameState::Present));
+    }
+
+    /// Caches a lookup that found no entry. The kernel sends one before each create.
+    pub(super) fn insert_free(&mut self, name: &Name) {
+        self.insert(name, None);
+        self.free_names += 1;
+        if self.free_names >= FREE_NAMES_MIN && self.free_names.is_power_of_two() {
+            self.pages_due = PAGES_MAX.min(self.free_names.div_ceil(FREE_NAMES_PER_PAGE));
+        }
+    }
+
+    pub(super) fn take_pages_due(&mut self) -> usize {
+        if self.names_complete { 0 } else { std::mem::take(&mut self.pages_due) }
     }
 
     pub(super) fn insert_elsewhere(&mut self, name: &Name, child: InodeId, kind: FileKind) {

@@ -9,6 +9,7 @@
 
 mod eviction;
 mod local;
+mod renames;
 
 pub(crate) use local::{Accepted, BatchReply, LocalCall};
 
@@ -43,6 +44,8 @@ pub struct PendingChange {
     pub given_up: u64,
     /// The inodes it may affect, as far as the cache knows.
     pub touched: Vec<InodeId>,
+    /// See [`CacheTable::moved_by`].
+    moved: Option<InodeId>,
 }
 
 /// A file that was delegated until the leader recalled its lease. Data written to it may not be stored yet.
@@ -370,7 +373,7 @@ impl CacheTable {
                 self.edit(queried, *index, |cached| cached.directory().insert_elsewhere(name, *inode, *kind));
             }
             (Query::Lookup { name, .. }, Err(Refusal::NotFound)) => {
-                self.edit(queried, *index, |cached| cached.directory().insert(name, None));
+                self.edit(queried, *index, |cached| cached.directory().insert_free(name));
             }
             (Query::ReadDir { cookie, .. }, Ok(Answer::Entries { entries, end })) => {
                 self.edit(queried, *index, |cached| cached.directory().insert_page(*cookie, entries, *end));
@@ -455,12 +458,13 @@ impl CacheTable {
         }
         let children: Vec<InodeId> =
             op.names().into_iter().flatten().filter_map(|at| self.resolve(at)).collect();
+        let moved = self.moved_by(op);
         self.invalidate(op, &touched, &children);
         touched.extend(children);
         touched.sort_unstable();
         touched.dedup();
         let ticket = self.leases.begin(&touched).after(self.queue.answered);
-        PendingChange { ticket, epoch: self.leases.epoch(), given_up: self.given_up, touched }
+        PendingChange { ticket, epoch: self.leases.epoch(), given_up: self.given_up, touched, moved }
     }
 
     /// The inode that a name last resolved to.
@@ -497,11 +501,12 @@ impl CacheTable {
         answered: &Answered,
         granted: &Granted,
     ) {
-        let PendingChange { ticket, touched, .. } = changing;
+        let PendingChange { ticket, touched, moved, .. } = changing;
         let mut leased = self.valid_leases(ticket, granted, &touched);
         // An existing lease is still held unless it was recalled, in which case its slot is gone.
         let held =
             |inode: &InodeId| self.slots.contains_key(inode) && self.leases.is_race_free(ticket, *inode, 1);
+        let holds_parents = op.names().iter().flatten().all(|(parent, _)| held(parent));
         leased.extend(touched.iter().copied().filter(held));
         self.leases.end(ticket, &touched);
         let Answered { outcome: Ok(_), index, .. } = answered else { return };
@@ -516,6 +521,9 @@ impl CacheTable {
             probe!("attributes come with the reply to a change");
         }
         self.insert_piggybacked(granted, *index, &leased);
+        if holds_parents && let Some(moved) = moved.filter(|moved| leased.contains(moved)) {
+            self.insert_rename(op, moved, *index);
+        }
         if let Ok(Answer::Attr(Attr { inode: created, acls, .. })) = answered.outcome
             && creates_inode(op)
             && leased.contains(&created)

@@ -1,5 +1,6 @@
 //! Tests of the cache table.
 
+mod names;
 mod write_behind;
 
 use super::cached_inode::ATTR_AGE_MAX;

@@ -271,12 +271,13 @@ impl CacheTable {
         }
     }
 
-    /// Counts a miss. With all names of a delegated directory, a create there needs no lookup at the leader.
+    /// Counts a miss. With all names of a directory, a create there needs no lookup at the leader.
     pub(crate) fn pages_to_list(&mut self, query: &Query) -> usize {
         let Query::Lookup { parent, name } = query else { return 0 };
         match self.slots.get_mut(parent).and_then(|slot| slot.cached.directory.as_mut()) {
             Some(names) if self.queue.holds(*parent) => names.pages_to_list(name),
-            _ => 0,
+            Some(names) => names.take_pages_due(),
+            None => 0,
         }
     }
 
