@@ -3,7 +3,8 @@
 use mooseng_scenarios::draw;
 use mooseng_sim_cluster::aims::Aims;
 use mooseng_sim_cluster::run::{RunOptions, run};
-use mooseng_sim_plan::{Disaster, NodeName, Plan, Volumes};
+use mooseng_sim_plan::{Disaster, NodeName, Plan};
+use std::collections::BTreeSet;
 
 #[test]
 fn plans_with_regions_are_valid_and_round_trip_through_text() {
@@ -38,10 +39,29 @@ fn regions_meet_their_aims() {
 
 #[test]
 fn a_strong_volume_survives_disasters_of_two_voters() {
-    for disaster in [Disaster::RestoreBehindCut, Disaster::LostResyncSource] {
-        let mut plan = Plan::quiet_regions(0, 3);
-        plan.workloads.volumes = Volumes::Strong;
-        plan.workloads.disaster = disaster;
-        assert_eq!(run(&plan, &RunOptions::default()).failure, None, "{disaster:?}");
+    for (disaster, probe) in [
+        (Disaster::RestoreBehindCut, "a restored voter refuses a deposed home"),
+        (Disaster::LostResyncSource, "a resync loses its source"),
+    ] {
+        let plans = (0..).map(|seed| draw("regions", seed));
+        let is_reached = plans.filter(|plan| plan.workloads.disaster == disaster).take(30).any(|plan| {
+            let report = run(&plan, &RunOptions::default());
+            assert_eq!(report.failure, None, "seed {}", plan.seed);
+            report.probes.contains_key(probe)
+        });
+        assert!(is_reached, "{probe}");
     }
+}
+
+#[test]
+fn small_seeds_draw_every_fault_and_disaster_of_large_ones() {
+    let kinds = |scenario| {
+        let mut kinds = BTreeSet::new();
+        for plan in (0..2_000).map(|seed| draw(scenario, seed)) {
+            kinds.insert(format!("{:?}", plan.workloads.disaster));
+            kinds.extend(plan.faults.iter().map(|planned| planned.fault.kind().to_owned()));
+        }
+        kinds
+    };
+    assert_eq!(kinds("regions"), kinds("large-regions"));
 }

@@ -67,6 +67,12 @@ fn probes(scenario: &str) -> Vec<&'static str> {
             "a leaving leader hands over",
             "no voter confirms the leader's clock",
         ],
+        "regions" => vec![
+            "slots are released",
+            "local changes are committed",
+            "a restored voter refuses a deposed home",
+            "a resync loses its source",
+        ],
         "limits" => vec!["a file takes another slot than its directory"],
         "cluster-beyond" => vec!["a rebuild outlasts its round"],
         "recover" => vec!["a replica learns that its group was replaced"],

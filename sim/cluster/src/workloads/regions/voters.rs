@@ -4,6 +4,7 @@ use super::disaster::{restore, take_backup};
 use super::region::Region;
 use super::{CONVERGES, Judged, Regions, SAFE, Volume, WAIT_MAX, check_writable, eventually, users};
 use crate::ClusterRun;
+use mooseng_core::probe;
 use mooseng_core::random::{self, Rng};
 use mooseng_sim_machine::Fault;
 use mooseng_sim_plan::NodeRole;
@@ -79,6 +80,7 @@ impl Regions {
         if phase != Phase::Restored {
             return Err((SAFE, format!("a restored voter that reaches only a deposed home is {phase:?}")));
         }
+        probe!("a restored voter refuses a deposed home");
         reconnect(run, witness);
         restored.order(run, resync())?;
         self.check_at_rest(run)
@@ -101,6 +103,9 @@ impl Regions {
         let mut rng = random::stream(run.plan.seed, "lost resync source", 0, 0);
         run.run_for(Duration::from_millis(rng.below(60)));
         cut_off(run, source);
+        if self.observer.status(deposed.site, volume.id)?.progress.phase != Phase::Active {
+            probe!("a resync loses its source");
+        }
         for region in self.regions.iter().filter(|region| region.site != source.site) {
             check_writable(run, region, volume)?;
         }
