@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # fio.sh DIRECTORY: I/O patterns of ordinary programs, each verified by checksum.
-# FIO_SIZE replaces the size of all files.
+# FIO_SIZE replaces the size of all files. With FIO_KEEP, they stay.
 # Needs: fio:fio
 set -u
 dir=${1:?usage: fio.sh DIRECTORY}
@@ -12,7 +12,7 @@ pattern() {
     [ -z "${FIO_SIZE:-}" ] || set -- "$@" --size="$FIO_SIZE" --io_size="$FIO_SIZE"
     output=$(cd "$(mktemp -d)" && timeout 180 fio --name="$name" --directory="$dir" --minimal "$@" 2>&1)
     status=$?
-    rm -f "$dir/$name".*
+    [ -n "${FIO_KEEP:-}" ] || rm -f "$dir/$name".*
     if [ $status = 0 ]; then
         echo "ok    $name"
     else

@@ -29,11 +29,11 @@ def replaced_pages(regions):
     regions.sync("shared")
     for loser, winner in (b"a", b"b"), (b"c", b"d"):
         regions.run("wan cut r1")
+        write(there, winner * PAGE, 0)
         write(here, loser * PAGE, 0)
         old = os.open(here, os.O_RDWR)
         reader = subprocess.Popen([sys.executable, "-c", READER, here], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         assert reader.stdout.read(1) == loser
-        write(there, winner * PAGE, 0)
         regions.run("wan heal")
         regions.sync("shared")
         with open(here, "rb+") as new, mmap.mmap(new.fileno(), 0) as view:
@@ -57,6 +57,9 @@ def forwarded_pages(regions):
     regions.path("r1", "mirror/news").mkdir()
     regions.sync("mirror")
     mount = regions.mount("127.0.0.1:9521:/mirror", "slow", MOOSENG_CREDENTIALS=str(regions.data / "r2/credentials"))
+    # It starts early, because a later child would close the file, and so wait for the home. A lease outlasts its pause.
+    script = f"read _ && kill -STOP {mount.pid} && {{ mooseng wan heal >&2 & sleep 2; kill -CONT {mount.pid}; wait; }}"
+    healer = regions.enter_context(subprocess.Popen(["sh", "-c", script], stdin=subprocess.PIPE, bufsize=0))
     with open("slow/file", "rb+") as file, mmap.mmap(file.fileno(), 0) as view, ThreadPoolExecutor() as pool:
         assert view[:1] == b"a"
         regions.run("wan cut r2")
@@ -66,11 +69,9 @@ def forwarded_pages(regions):
         synced = pool.submit(os.fsync, file)
         # Time for the commit to enter the outbox. If it has not, the merge waits for an ordinary recall.
         time.sleep(0.5)
-        # The pause is shorter than a lease. A page fault would keep a thread of this process from ending it.
-        with subprocess.Popen(["sh", "-c", f"kill -STOP {mount.pid}; sleep 2; kill -CONT {mount.pid}"]):
-            regions.run("wan heal")
-            wait_until("another mount of r2 sees the later file", regions.path("r2", "mirror/news/done").exists)
-            assert view[:1] == b"b", "the mapping has an old page"
+        healer.stdin.write(b"\n")
+        wait_until("another mount of r2 sees the later file", regions.path("r2", "mirror/news/done").exists)
+        assert view[:1] == b"b", "the mapping has an old page"
         synced.result()
     regions.check_equal("mirror")
     assert regions.path("r1", "mirror/file").read_bytes()[::PAGE] == b"bc"
