@@ -1,15 +1,18 @@
 #!/usr/bin/env bash
 # fio.sh DIRECTORY: I/O patterns of ordinary programs, each verified by checksum.
-# FIO_SIZE replaces the size of all files. With FIO_KEEP, they stay.
+# FIO_BLOCKS makes all files that many blocks long. With FIO_KEEP, they stay.
 # Needs: fio:fio
 set -u
 dir=${1:?usage: fio.sh DIRECTORY}
 failures=0
 
 pattern() {
-    local name=$1 output status
+    local name=$1 output status size
     shift
-    [ -z "${FIO_SIZE:-}" ] || set -- "$@" --size="$FIO_SIZE" --io_size="$FIO_SIZE"
+    if [[ ${FIO_BLOCKS:-} && $* =~ --bs=([0-9]+)([km]?) ]]; then
+        size=$((FIO_BLOCKS * BASH_REMATCH[1]))${BASH_REMATCH[2]}
+        set -- "$@" --size="$size" --io_size="$size"
+    fi
     output=$(cd "$(mktemp -d)" && timeout 180 fio --name="$name" --directory="$dir" --minimal "$@" 2>&1)
     status=$?
     [ -n "${FIO_KEEP:-}" ] || rm -f "$dir/$name".*
