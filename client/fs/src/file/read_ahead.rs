@@ -192,7 +192,7 @@ impl Sequential {
         let mut blocks = Vec::new();
         // Prefetch at least half a window, or the rest of the file, to avoid many small requests.
         if target.saturating_sub(start) >= window / 2 || target == size {
-            if self.window >= 2 * BLOCK_BYTES && target < size {
+            if window >= 2 * BLOCK_BYTES && target < size {
                 target -= target % BLOCK_BYTES;
             }
             while start < target {
