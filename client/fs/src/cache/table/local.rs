@@ -87,7 +87,11 @@ impl CacheTable {
         mount: &MountState,
         now: Instant,
     ) -> Result<Accepted, Obstacle> {
-        let directories = self.held_directories(call, mount, now)?;
+        let directories = self.held_directories(call, mount, now);
+        if let Err(Obstacle::NotHeld(missing)) = &directories {
+            self.protect_held(call.action, missing, now);
+        }
+        let directories = directories?;
         let mut action = call.action.clone();
         let named: Vec<InodeId> = match &mut action {
             LocalAction::Op { op: Op::Mkdir { .. }, .. } => return Err(Obstacle::Synchronous),
@@ -115,6 +119,7 @@ impl CacheTable {
         let change = LocalChange { caller: call.caller.clone(), time, action };
         let Some(prediction) = predict(&*self, call.rule, &self.queue.limits, &change) else {
             let missing = directories.iter().find_map(|directory| self.missing_fact(*directory));
+            let missing = missing.or_else(|| self.missing_for_move(&change.action));
             return Err(missing.map_or(Obstacle::Synchronous, Obstacle::Missing));
         };
         let number = self.queue.push(&change, &prediction, now)?;
@@ -181,6 +186,29 @@ impl CacheTable {
         let Some(attr) = self.attr(inode) else { return Some(Query::GetAttr { inode }) };
         let kind = attr.acls.kinds().find(|kind| self.acl(inode, *kind).is_none())?;
         Some(Query::GetXattr { inode, name: kind.into() })
+    }
+
+    /// A query for what a rename or a rmdir needs. If they were synchronous, they would cost the mount its delegations.
+    fn missing_for_move(&self, action: &LocalAction) -> Option<Query> {
+        let LocalAction::Op { op: op @ (Op::Rename { .. } | Op::Rmdir { .. }), .. } = action else {
+            return None;
+        };
+        let (parent, name) = op.names().into_iter().flatten().find(|(parent, name)| {
+            self.entry(*parent, name)
+                .is_none_or(|child| child.is_some_and(|child| self.attr(child).is_none()))
+        })?;
+        Some(Query::Lookup { parent, name: name.clone() })
+    }
+
+    /// Makes a change a reason to ask for its directories, if it would otherwise cause the recall of another one.
+    fn protect_held(&mut self, action: &LocalAction, missing: &[InodeId], now: Instant) {
+        let LocalAction::Op { op, .. } = action else { return };
+        let removed = if let Op::Rmdir { parent, name } = op { self.resolve((*parent, name)) } else { None };
+        if op.inodes().into_iter().flatten().chain(removed).any(|inode| self.queue.holds(inode)) {
+            for directory in missing {
+                self.queue.demand.on_change(*directory, now);
+            }
+        }
     }
 
     fn store_prediction(&mut self, action: &LocalAction, prediction: &Prediction, now: Instant) {
