@@ -39,7 +39,7 @@ fn expect_calls(mounted: &Mounted, option: &str, changes_per_file: u64) {
         mounted.shell(&format!("rm -rf other shared; mkdir shared; {}", unpack("other")));
         let changes = calls_per_file("Mutate", &unpack("own"));
         let opens = calls_per_file("Hold", "test $(stat -c %Y own/xaa) = 1000; rm -r own");
-        let lookups = calls_per_file("Query", &format!("cd shared; seq {FILES} | xargs touch"));
+        let lookups = calls_per_file("Query", &format!("cd shared; seq {FILES} | xargs tee"));
         [changes, opens, lookups, calls_per_file("Query", "ls -l other; getcap other/*")]
     };
     wait_for("no extra call remains", round, |calls| *calls == [changes_per_file, 0, 0, 0]);
