@@ -189,6 +189,9 @@ impl TransactionLeader {
                 return self.finish(cx, &change, Err(Obstacle::NoSpace));
             }
         }
+        if attempt.rounds > 0 || !items.is_empty() || !unknown.is_empty() {
+            cx.outputs.extend(state.foreseen_claims(op, &attempt.plan).into_iter().map(Output::Claim));
+        }
         if !unknown.is_empty() {
             for directory in unknown {
                 attempt.call(state.owner_of(directory), |call| Message::Walk { call, directory });
@@ -206,7 +209,6 @@ impl TransactionLeader {
             }
         }
         attempt.send_calls(cx);
-        cx.outputs.extend(state.foreseen_claims(op, &attempt.plan).into_iter().map(Output::Claim));
         self.keep(change);
     }
 

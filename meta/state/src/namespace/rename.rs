@@ -198,16 +198,12 @@ fn check_quotas(
     if !state.has_quotas() {
         return Ok(());
     }
-    let mut changes =
-        vec![NameChange::removed(source.parent, source.id), NameChange::added(target_parent, source.id)];
-    changes.extend(target.map(|target| NameChange::removed(target_parent, target.id)));
-    let returned = match mode {
-        RenameMode::Exchange => target.map(|target| target.id),
-        // Any empty file weighs as much as the whiteout.
-        RenameMode::Whiteout | RenameMode::KeepWhiteout => Some(InodeId::UNUSED),
-        RenameMode::Replace | RenameMode::Keep => None,
-    };
-    changes.extend(returned.map(|inode| NameChange::added(source.parent, inode)));
+    let changes = NameChange::of_rename(
+        [source.parent, target_parent],
+        source.id,
+        target.map(|target| target.id),
+        mode,
+    );
     state.check_names(&changes, &BTreeMap::new(), ctx.time)
 }
 

@@ -88,33 +88,37 @@ impl State {
         self.check_gains(&gains, crossing, time)
     }
 
-    /// The ceilings that a transaction will lack, whatever its inode weighs. Their grants usually cover that, too.
+    /// The allowances that a transaction will lack, as far as its plan shows them yet.
     pub fn foreseen_claims(&self, op: &Op, plan: &Plan) -> Vec<Claim> {
         match op {
             _ if !self.has_quotas() => Vec::new(),
+            // What a grant adds to an empty claim usually covers one name.
             Op::Link { parent, .. } | Op::Mkdir { parent, .. } => self.claims_for_limits(*parent),
-            Op::Rename { source_parent, source_name, target_parent, .. } => {
-                // Only a copy may fill its caches.
-                let mut claims = self.clone().claims_for_rename([*source_parent, *target_parent]);
-                // An allowance for an invented id would falsify the total of the directory that gets it later.
-                let source = Item::name(*source_parent, source_name);
-                let exists = *source_parent == InodeId::ROOT
-                    || plan.facts().get(&source).is_some_and(|(_, fact)| fact.entry.is_some());
-                claims.retain(|claim| exists || claim.directory() != *source_parent);
-                claims
-            }
-            _ => Vec::new(),
+            _ => self.claims_for_rename(op, plan).unwrap_or_default(),
         }
     }
 
-    fn claims_for_rename(&mut self, parents: [InodeId; 2]) -> Vec<Claim> {
-        let nearest = parents.map(|parent| (self.nearest_place(parent), Amount::default()));
-        if nearest[0].0 == nearest[1].0 {
-            return Vec::new();
+    /// A guess would not do: the weight of a directory includes the allowances below it.
+    fn claims_for_rename(&self, op: &Op, plan: &Plan) -> Option<Vec<Claim>> {
+        let Op::Rename { source_parent, source_name, target_parent, target_name, mode } = op else {
+            return None;
+        };
+        self.directory(*target_parent).ok()?;
+        let facts = plan.facts();
+        let source = match facts.get(&Item::name(*source_parent, source_name)) {
+            Some((_, fact)) => fact.entry.as_ref()?.record.inode(),
+            None => self.find(*source_parent, source_name).ok()?.1,
+        };
+        let target = self.find(*target_parent, target_name).ok().map(|(_, inode)| inode);
+        let mut weights = BTreeMap::new();
+        for inode in target.into_iter().chain([source]).filter(|inode| !self.owns(*inode)) {
+            weights.insert(inode, facts.get(&Item::whole(inode))?.1.weight?);
         }
-        let places = self.with_outer_places(&nearest).into_iter().map(|(place, _)| place);
-        let unknown = places.filter(|place| !self.owns(*place) && self.reported_ceiling(*place).is_none());
-        unknown.map(|border| Claim::within_root(border, Resources::default())).collect()
+        let changes = NameChange::of_rename([*source_parent, *target_parent], source, target, *mode);
+        let mut copy = self.clone();
+        copy.check_names(&changes, &weights, self.time()).err()?;
+        let Shortage::Claims(claims) = copy.shortage.take()? else { return None };
+        Some(claims)
     }
 
     fn check_gains(

@@ -5,6 +5,7 @@ use super::totals::count_step;
 use crate::store::field::keyed_records;
 use crate::{Amount, EntryKey, EntryRecord, Inode, State, fields};
 use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::namespace::RenameMode;
 use mooseng_core::namespace::{FileKind, Name};
 use mooseng_core::plant;
 
@@ -25,6 +26,26 @@ fields!(struct NameChange { directory, inode, is_added });
 keyed_records! { 167 => FurtherNames: (InodeId, InodeId), }
 
 impl NameChange {
+    /// The source's parent comes first.
+    pub(crate) fn of_rename(
+        parents: [InodeId; 2],
+        source: InodeId,
+        target: Option<InodeId>,
+        mode: RenameMode,
+    ) -> Vec<Self> {
+        let [source_parent, target_parent] = parents;
+        let mut changes = vec![Self::removed(source_parent, source), Self::added(target_parent, source)];
+        changes.extend(target.map(|target| Self::removed(target_parent, target)));
+        let returned = match mode {
+            RenameMode::Exchange => target,
+            // Any empty file weighs as much as the whiteout.
+            RenameMode::Whiteout | RenameMode::KeepWhiteout => Some(InodeId::UNUSED),
+            RenameMode::Replace | RenameMode::Keep => None,
+        };
+        changes.extend(returned.map(|inode| Self::added(source_parent, inode)));
+        changes
+    }
+
     pub(crate) fn added(directory: InodeId, inode: InodeId) -> Self {
         Self { directory, inode, is_added: true }
     }

@@ -109,7 +109,7 @@ impl World {
         self.names.clone()
     }
 
-    pub(super) fn owner(&self, inode: InodeId) -> Option<usize> {
+    fn owner(&self, inode: InodeId) -> Option<usize> {
         self.states.iter().position(|state| state.owns(inode) && !state.is_frozen(inode.slot()))
     }
 
