@@ -471,7 +471,8 @@ mod tests {
         );
         let mount = grant_root(&mut state, "anna");
         let mkdir = |parent| Op::Mkdir { parent, name: name("d"), mode: 0o777, umasked: 0, uid: 0, gid: 0 };
-        let deepest = (0..=STEPS_MAX).fold(InodeId::ROOT, |parent, _| {
+        let depth_max = 8;
+        let deepest = (0..=depth_max).fold(InodeId::ROOT, |parent, _| {
             let Ok(Answer::Attr(made)) = mutate(&mut state, SessionId(1), mkdir(parent)) else {
                 panic!("no mkdir")
             };
@@ -480,7 +481,9 @@ mod tests {
         let touch = Op::SetAttr { inode: deepest, change: AttrChange::default() };
         let changes = vec![batches::local(touch, None), batches::local(mkdir(deepest), None)];
         let mut batch = LocalBatch { used: vec![deepest], ..batches::batch(&state, SessionId(1), changes) };
-        assert_eq!(Gate::new(&state, &mount).unwrap().batch(&mut batch), Ok(()));
+        let gate = Gate::new(&state, &mount).unwrap();
+        gate.steps_left.set(depth_max);
+        assert_eq!(gate.batch(&mut batch), Ok(()));
         assert_eq!(batch.changes.len(), 1, "the mkdir goes by itself");
     }
 
