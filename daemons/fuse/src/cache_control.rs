@@ -85,7 +85,8 @@ impl Adapter {
             step.map(|step| encode(&[step.bytes, step.cached_bytes, step.next.unwrap_or(0)]))
         };
         let wanted = parse(command).ok_or(FsError::Unsupported);
-        self.serve_checked(request, Checked::Read(number), wanted, work, move |result| {
+        // The kernel checks no permission for `system.` attributes.
+        self.serve_checked(request, Checked::Nothing, wanted, work, move |result| {
             reply_xattr(reply, size, result)
         });
     }

@@ -1,9 +1,10 @@
 //! `--cache-dir` and `mooseng cache`.
 
 use super::{ExtraMount, Mounted};
-use crate::binary::{failure, run, stdout};
+use crate::binary::{self, failure, run, stdout};
 use crate::support::TempDir;
 use serde_json::Value;
+use std::path::Path;
 
 const BYTES: u64 = 9 << 20;
 
@@ -27,6 +28,12 @@ fn a_disk_cache_outlives_its_mount_and_never_fails_a_read() {
 
     let mount = start();
     compare(&mount);
+    let refusal = mounted.shell(&format!(
+        "chmod 600 tree/file; ! setpriv --reuid=65534 {} cache drop {}/tree 2>&1",
+        Path::new(&binary::path()).display(),
+        mount.point.as_str()
+    ));
+    assert!(refusal.contains("file: Permission denied"), "{refusal}");
     let status = cache("status", &mount);
     assert_eq!(status["cached_bytes"], BYTES);
     // A busy machine can make the disk too slow, which counts as an error.
