@@ -226,7 +226,8 @@ impl UploadTrial {
         Ok(())
     }
 
-    /// Sends pieces at once, some twice, on a disk that may be full. No acknowledged piece is needed again.
+    /// Sends pieces at once, some twice, on a disk that may be full. No acknowledged piece is needed again, unless a
+    /// put is cancelled: the server then gives up a file that a late write could still change.
     async fn race(&mut self, part: PartId, content: &Bytes) -> Checked {
         self.set_open_error(None);
         self.delete(part).await?;
@@ -245,6 +246,7 @@ impl UploadTrial {
             (0..8).map(|_| PutPiece { seal: last.seal.filter(|_| seals), ..driver.pick(&missing) }),
         );
         let replies = join_all(sent.iter().map(|piece| racing(driver, may_cancel, server.put(piece)))).await;
+        let repeatable = if replies.iter().any(Option::is_none) { missing.clone() } else { Vec::new() };
         for (piece, reply) in sent.iter().zip(replies) {
             match reply.map(|reply| reply.map(|reply| (reply.outcome(), reply)).map_err(code)) {
                 Some(Ok((PartOutcome::Done, reply))) if seals => {
@@ -260,7 +262,14 @@ impl UploadTrial {
         for piece in &missing {
             server.put(piece).await.map_err(needless)?;
         }
-        let reply = server.put(&last).await.map_err(needless)?;
+        let mut reply = server.put(&last).await.map_err(needless)?;
+        if reply.outcome() == PartOutcome::Incomplete {
+            ensure!(!repeatable.is_empty(), "{part} has lost an acknowledged piece");
+            for piece in &repeatable {
+                server.put(piece).await.map_err(needless)?;
+            }
+            reply = server.put(&last).await.map_err(needless)?;
+        }
         server.on_sealed(part, content.clone(), &reply.root, reply.incarnation)?;
         server.check_read(whole(part)).await?;
         driver.sleep(EXPIRED_AFTER).await;
