@@ -129,6 +129,10 @@ impl<'a> Gate<'a> {
             batch.changes.pop();
             batch.returned.clear();
             batch.wanted.clear();
+            // A refusal would cost the mount the changes that it has queued since, in any directory.
+            if batch.changes.is_empty() {
+                batch.used.clear();
+            }
         }
         self.steps_left.set(BATCH_STEPS_MAX);
         let mut reached = BTreeSet::new();
@@ -460,6 +464,12 @@ mod tests {
         assert_eq!(batch.used, [InodeId::ROOT]);
         batch.changes.reverse();
         assert_eq!(gate.batch(&mut batch), Err(Refusal::Stale));
+
+        let mkdir = Op::Mkdir { parent: outside, name: name("d"), mode: 0o777, umasked: 0, uid: 0, gid: 0 };
+        batch.changes = vec![batches::local(mkdir, None)];
+        batch.used = vec![outside];
+        assert_eq!(gate.batch(&mut batch), Ok(()));
+        assert!(batch.changes.is_empty() && batch.used.is_empty(), "the mkdir fails by itself");
     }
 
     #[test]
