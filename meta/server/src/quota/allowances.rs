@@ -19,6 +19,9 @@ use std::time::Duration;
 
 /// How long a change waits here. A client's attempt lasts a little longer, and is then repeated.
 const WAIT_MAX: Duration = Duration::from_millis(150);
+/// How much longer a grant waits for a claim in flight, within the sender's timeout. After an answer without a grant,
+/// each border below must claim again.
+const GRANT_EXTENSION: Duration = Duration::from_millis(250);
 /// The least time from a second claim to the next. It doubles with each further one.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// Max attempts of a claim that takes longer than [`WAIT_MAX`].
@@ -76,6 +79,8 @@ impl AllowanceClaims {
 struct Wait {
     end: Option<Instant>,
     pause: Duration,
+    /// How long a claim that has begun may outlast `end`.
+    extension: Duration,
 }
 
 impl MetaServer {
@@ -129,7 +134,7 @@ impl MetaServer {
         group: GroupId,
         delivery: &Delivery,
     ) -> Result<Option<Restrictions>, Status> {
-        let mut wait = Wait::default();
+        let mut wait = Wait { extension: GRANT_EXTENSION, ..Wait::default() };
         loop {
             let state = self.led_state(group).await?;
             if !state.is_news(delivery) {
@@ -156,9 +161,8 @@ impl MetaServer {
         let end = *wait.end.get_or_insert(self.env.clock().now() + WAIT_MAX);
         while let (Some(claimed), Shortage::Claims(claims)) = (self.relieve(group, shortage), shortage) {
             let left = end.since(self.env.clock().now());
-            if left.is_zero()
-                || timeout(&self.env, left, join(claimed, sleep(&self.env, wait.pause))).await.is_err()
-            {
+            let ended = join(claimed, sleep(&self.env, wait.pause.min(left)));
+            if left.is_zero() || timeout(&self.env, left + wait.extension, ended).await.is_err() {
                 break;
             }
             wait.pause = PAUSE_MIN.max(wait.pause * 2);
