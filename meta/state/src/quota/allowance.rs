@@ -300,8 +300,10 @@ impl State {
             return Vec::new();
         }
         let keeps_none = self.allowances.len() > limit!(KEPT_MAX, 1) || self.owned_slots().next().is_none();
+        // The change that waits for a grant may need the others, too.
+        let rounds_max = ROUNDS_MAX + u8::from(self.awaits_grants());
         let ending = self.allowances.iter().filter_map(|(purpose, allowance)| {
-            let is_over = allowance.rounds >= ROUNDS_MAX
+            let is_over = allowance.rounds >= rounds_max
                 || allowance.version < self.quota_version()
                 || self.owns(purpose.directory);
             (is_over || keeps_none || !allowance.ceiling.is_empty()).then_some((*purpose, is_over))
@@ -316,8 +318,12 @@ impl State {
             if is_over {
                 self.end_allowance(purpose);
             } else {
-                self.allowances.change(&purpose, |allowance| allowance.rounds += 1);
-                renewed.extend(self.is_below_remote_quota(purpose.directory).then_some(purpose.directory));
+                let aged = self.allowances.change(&purpose, |allowance| allowance.rounds += 1);
+                // A renewal would take the batch that a claim needs.
+                let is_extended = aged.is_some_and(|allowance| allowance.rounds > ROUNDS_MAX);
+                if !is_extended && self.is_below_remote_quota(purpose.directory) {
+                    renewed.push(purpose.directory);
+                }
             }
         }
         renewed

@@ -191,6 +191,10 @@ impl State {
         self.batches.get(&slot).is_some()
     }
 
+    pub(super) fn awaits_grants(&self) -> bool {
+        self.batches.iter().any(|(_, batch)| !batch.claims.is_empty())
+    }
+
     /// The slots for which a batch awaits its receipt.
     pub fn batch_slots(&self) -> impl Iterator<Item = Slot> {
         self.batches.iter().map(|(slot, _)| *slot)
