@@ -4,7 +4,6 @@ use super::{ExtraMount, Mounted};
 use crate::binary::{self, failure, run, stdout};
 use crate::support::TempDir;
 use serde_json::Value;
-use std::path::Path;
 
 const BYTES: u64 = 9 << 20;
 
@@ -30,7 +29,7 @@ fn a_disk_cache_outlives_its_mount_and_never_fails_a_read() {
     compare(&mount);
     let refusal = mounted.shell(&format!(
         "chmod 600 tree/file; ! setpriv --reuid=65534 {} cache drop {}/tree 2>&1",
-        Path::new(&binary::path()).display(),
+        binary::path(),
         mount.point.as_str()
     ));
     assert!(refusal.contains("file: Permission denied"), "{refusal}");
