@@ -30,7 +30,8 @@ impl Session {
         let cache = self.cache().ok_or(Obstacle::Synchronous)?;
         let rule = shared.export.as_ref().map(|export| &export.rule);
         let is_owned = shared.slots.owned_by(group);
-        let call = LocalCall { session: shared.id, rule, caller, action, opens, is_owned: &is_owned };
+        let time = shared.env.clock().wall();
+        let call = LocalCall { session: shared.id, rule, caller, action, time, opens, is_owned: &is_owned };
         // Under this lock, no other open of the new file can come first.
         let mut holds = shared.holds();
         // The leader would refuse to register the file as open for writing.

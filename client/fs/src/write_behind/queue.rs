@@ -48,6 +48,9 @@ pub(crate) struct Queue {
     pub(crate) index: u64,
     leader_time: WallTime,
     answered_at: Instant,
+    /// When the batch of that answer left, and when the last one did.
+    asked_at: Instant,
+    sent_at: Instant,
     /// The last estimate of the leader's clock.
     time: WallTime,
     changes: VecDeque<Queued>,
@@ -138,6 +141,15 @@ impl Queue {
         let passed = i64::try_from(now.since(self.answered_at).as_nanos()).unwrap_or(i64::MAX);
         self.time = self.time.max(WallTime(self.leader_time.0.saturating_add(passed)));
         self.time
+    }
+
+    /// Raises the estimate to the mount's own time, if the leader's clock may show that. Writes have that time, and `make`
+    /// must not find a later file older.
+    pub(crate) fn offer_time(&mut self, own: WallTime, now: Instant) {
+        let passed_max = i64::try_from(now.since(self.asked_at).as_nanos()).unwrap_or(i64::MAX);
+        if own.0 <= self.leader_time.0.saturating_add(passed_max) {
+            self.time = self.time.max(own);
+        }
     }
 
     fn last_number(&self) -> u64 {

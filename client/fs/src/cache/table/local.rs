@@ -13,7 +13,7 @@ use mooseng_core::export::ExportRule;
 use mooseng_core::id::{IdKind, InodeId, SessionId};
 use mooseng_core::namespace::rules::{Facts, Prediction, predict};
 use mooseng_core::namespace::{Acl, AclKind, Answer, Attr, Caller, Name, Op, Outcome, Query, XattrName};
-use mooseng_core::time::Instant;
+use mooseng_core::time::{Instant, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A change that a program has called for.
@@ -23,6 +23,8 @@ pub(crate) struct LocalCall<'a> {
     pub(crate) caller: &'a Caller,
     /// It has no id for a new file yet.
     pub(crate) action: &'a LocalAction,
+    /// By the mount's own clock.
+    pub(crate) time: WallTime,
     /// The call also opens the new file.
     pub(crate) opens: bool,
     /// Is an inode in the table's group?
@@ -111,11 +113,13 @@ impl CacheTable {
         if named.iter().any(|inode| self.is_excluded(*inode, mount)) {
             return Err(Obstacle::Synchronous);
         }
+        self.queue.offer_time(call.time, now);
+        // The estimate may lag, but programs rely on a new ctime after each change.
         let estimate = self.queue.time(now);
         let time = named
             .iter()
             .filter_map(|inode| self.attr(*inode))
-            .fold(estimate, |time, attr| time.max(attr.ctime));
+            .fold(estimate, |time, attr| time.max(WallTime(attr.ctime.0.saturating_add(1))));
         let change = LocalChange { caller: call.caller.clone(), time, action };
         let Some(prediction) = predict(&*self, call.rule, &self.queue.limits, &change) else {
             let missing = directories.iter().find_map(|directory| self.missing_fact(*directory));

@@ -57,6 +57,7 @@ impl Holder {
             rule: None,
             caller,
             action,
+            time: WallTime(i64::MAX),
             opens: self.opens,
             is_owned: &|_| true,
         };
@@ -247,4 +248,11 @@ fn a_loss_stops_a_rename_although_its_directory_has_reported_it() {
     assert_eq!(holder.change(save.clone()), Err(Obstacle::Synchronous));
     holder.mount.on_truncated(file(100));
     holder.change(save).unwrap();
+}
+
+#[test]
+fn each_change_has_a_later_ctime_although_the_estimate_stands_still() {
+    let mut holder = Holder::new();
+    let [first, second] = ["a", "b"].map(|name| holder.change(create(name)).unwrap()[0].ctime);
+    assert!(first < second && second < WallTime(i64::MAX), "{first:?} {second:?}");
 }

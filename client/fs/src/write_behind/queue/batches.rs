@@ -87,6 +87,7 @@ impl Queue {
         if self.is_due(now)
             && let Some(first) = self.first_directory()
         {
+            self.sent_at = now;
             return Next::Send(Box::new(self.cut(group, mode, first)));
         }
         if self.held.is_empty() && self.changes.is_empty() {
@@ -260,6 +261,7 @@ impl Queue {
         self.index = index;
         self.leader_time = answer.time;
         self.answered_at = now;
+        self.asked_at = self.sent_at;
         self.mkdir_parent = None;
         self.take_grants(answer, now);
         if answer.applied as usize == flight.batch.changes.len() {
