@@ -46,8 +46,9 @@ impl Adapter {
             async move {
                 let [source, target] = entries(&op);
                 let removed = if exchanges(&op) { None } else { target.as_ref().or(source.as_ref()) };
+                let named = removed.and_then(|entry| mount.known().resolve(entry));
+                named.inspect(|inode| kernel.before_removal(*inode));
                 let inode = removed.and_then(|entry| mount.known().last_named_by(entry));
-                inode.inspect(|inode| kernel.before_removal(*inode));
                 let leased = inode.filter(|inode| {
                     let keeps_lease = |(parent, _): &Entry| mount.keeps_lease(*parent, *inode);
                     // The delay would also keep the pages of an open file out.
