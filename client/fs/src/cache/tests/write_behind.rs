@@ -252,7 +252,7 @@ fn a_loss_stops_a_rename_although_its_directory_has_reported_it() {
 
 #[test]
 fn each_change_has_a_later_ctime_although_the_estimate_stands_still() {
-    let mut holder = Holder::new();
+    let mut holder = Holder::holding();
     let [first, second] = ["a", "b"].map(|name| holder.change(create(name)).unwrap()[0].ctime);
     assert!(first < second && second < WallTime(i64::MAX), "{first:?} {second:?}");
 }
