@@ -133,6 +133,7 @@ pub struct Mounted {
     connection: OwnedFd,
     notifier: Arc<Notifier>,
     loss_logger: QueueObserver,
+    first_choice: write_behind::Choice,
     /// Why this is no [`block_mount`].
     why_no_syncfs: Option<io::Error>,
     /// Resolves when the FUSE session ends.
@@ -196,7 +197,7 @@ impl Mounted {
         let notifier = Arc::new(Notifier::new(clone, kernel.reloads.clone()));
         kernel.connect(notifier.clone());
         let choice = write_behind::Choice::new(config, why_no_syncfs.is_none());
-        choice.apply(env, &mount);
+        choice.apply(&mount);
         let ended = watch(session.spawn().map_err(failed)?);
         let device = device_at(&point);
         if let Some(device) = &device {
@@ -220,6 +221,7 @@ impl Mounted {
             connection,
             notifier,
             loss_logger,
+            first_choice: choice,
             why_no_syncfs,
             ended,
         })
@@ -250,6 +252,11 @@ impl Mounted {
     /// May calls return before their changes are committed?
     pub fn writes_behind(&self) -> bool {
         self.subtree.write_behind() != WriteBehind::Off
+    }
+
+    /// Logs the mode with which the mount has started. Call it once the log has left the terminal: mount(8) is silent.
+    pub fn log_write_behind(&self, env: &RealEnv) {
+        self.first_choice.log(env, &self.subtree);
     }
 
     /// Why sync(2) and syncfs(2) do not reach this mount. `None` if they do.

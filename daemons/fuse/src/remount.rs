@@ -18,7 +18,8 @@ pub(super) fn follow(env: RealEnv, mount: MountRef, device: String, mut paused: 
             let table = MountTable::read();
             if is_synchronous(&table, &device) == Some(!choice.is_synchronous) {
                 choice.is_synchronous = !choice.is_synchronous;
-                choice.apply(&env, &mount);
+                choice.apply(&mount);
+                choice.log(&env, &mount);
             }
             if keeps_access_times(&table, &device) == Some(!paused) {
                 paused = !paused;

@@ -44,9 +44,12 @@ impl Choice {
         }
     }
 
-    pub(super) fn apply(self, env: &RealEnv, mount: &super::Subtree) {
+    pub(super) fn apply(self, mount: &super::Subtree) {
+        mount.set_write_behind(self.decide().0);
+    }
+
+    pub(super) fn log(self, env: &RealEnv, mount: &super::Subtree) {
         let (mode, description) = self.decide();
-        mount.set_write_behind(mode);
         // A read-only export has no use for it.
         if mount.write_behind() == mode {
             env.log(LogLevel::Info, format_args!("write-behind is {description}"));

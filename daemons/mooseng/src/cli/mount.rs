@@ -195,7 +195,7 @@ fn serve(matches: &ArgMatches, redemption: Option<Redemption>) -> Result<(), Cli
             profile::socket::start(&env, place.path()).await;
             let announced = announce_mount(&env, &request, &place, log_file.as_ref(), detached);
             if announced.is_ok() {
-                log_missing_syncfs(&env, mounted, &place);
+                log_sync_behaviour(&env, mounted, &place);
                 redemption.into_iter().for_each(Redemption::finish);
                 let watch = fallback.as_mut().map(|other| other.watch(mounted, &place, &role, &mut mount));
                 until_ended(mounted, stop.clone(), watch).await;
@@ -296,7 +296,8 @@ fn announce_mount(
     Ok(())
 }
 
-fn log_missing_syncfs(env: &RealEnv, mounted: &Mounted, place: &MountPoint) {
+fn log_sync_behaviour(env: &RealEnv, mounted: &Mounted, place: &MountPoint) {
+    mounted.log_write_behind(env);
     let Some(reason) = mounted.why_no_syncfs() else { return };
     let point = place.path().display();
     env.log(
