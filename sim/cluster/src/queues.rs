@@ -36,6 +36,7 @@ impl RunRecord {
     }
 
     pub(crate) fn with_queues<T>(&self, work: impl FnOnce(&mut QueueOracles, &States) -> T) -> T {
+        lock(&self.queues).on_served(&lock(&self.served));
         uncounted(|| work(&mut lock(&self.queues), &lock(&self.states)))
     }
 

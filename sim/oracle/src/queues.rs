@@ -84,7 +84,14 @@ pub struct QueueOracles {
     unapplied: Vec<Unapplied>,
     /// The reads in flight, by the tick at which they began.
     reads: BTreeMap<u64, Read>,
+    unserved: Vec<Unserved>,
     ticks: u64,
+}
+
+/// A command that only followers have applied. It has no reply yet, and the leader still serves the older state.
+struct Unserved {
+    before: State,
+    after: State,
 }
 
 struct WatchedMount {
@@ -199,6 +206,18 @@ impl QueueOracles {
         check_covered_files(state)
     }
 
+    /// Reads may miss a command until the leader has applied it, too. That excuses no batch: its calls have returned.
+    pub fn on_transition(&mut self, kind: &CommandKind, before: State, after: &State) {
+        if !self.mounts.is_empty() && !matches!(kind, CommandKind::Mutate { op: Op::Batch(_), .. }) {
+            self.unserved.push(Unserved { before, after: after.clone() });
+        }
+    }
+
+    /// `served` has the last index that the leader of each group has applied.
+    pub fn on_served(&mut self, served: &BTreeMap<GroupId, u64>) {
+        self.unserved.retain(|one| served.get(&one.after.group()) < Some(&one.after.applied()));
+    }
+
     fn on_batch(&mut self, session: SessionId, state: &State) -> Judged {
         let rule = state.session_rule(session);
         let mut expected = BTreeMap::<InodeId, Attr>::new();
@@ -267,6 +286,12 @@ impl QueueOracles {
     pub fn begin_read(&mut self, mount: usize, subject: Subject, states: &States) -> u64 {
         let mut read = Read { mount, subject, allowed: BTreeSet::new(), has_met_intent: false };
         read.follow(&self.unapplied, states);
+        for Unserved { before, after } in &self.unserved {
+            let old = read.subject.committed(before);
+            if old != read.subject.committed(after) {
+                read.allowed.extend(old);
+            }
+        }
         let number = self.tick();
         self.reads.insert(number, read);
         number
