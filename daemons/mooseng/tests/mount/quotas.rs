@@ -76,7 +76,8 @@ pub(super) fn quotas_are_enforced(mounted: &Mounted) {
     assert!(quota("rm /q").status.success());
     assert!(!quota("set /q --grace 1s").status.success(), "a grace period needs a limit");
     set("/q/inner --grace 0s");
-    shell("mv big q/; refused touch q/inner/late; rm -r q; sync .");
+    // The first sync reports the data that dd has lost.
+    shell("mv big q/; refused touch q/inner/late; rm -r q; sync . || sync .");
     assert_eq!(mounted.cluster.json(&["quota", "ls"]), json!([]));
 }
 
