@@ -24,14 +24,18 @@ fn expect_calls(mounted: &Mounted, option: &str, changes_per_file: u64) {
     mounted
         .shell(&format!("cd {}; seq {FILES} | split -l1; tar cf archive --mtime @1000 x*", source.as_str()));
     let count = |method: &str| {
-        let name = format!("mooseng_rpc_client_seconds_count{{operation=\"Metadata.{method}\"}} ");
         let (_, metrics) = get(&endpoint, "/metrics");
-        metrics.lines().find_map(|line| line.strip_prefix(&name)?.parse::<u64>().ok()).unwrap_or(0)
+        let value = |name: &str| {
+            metrics.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok()).unwrap_or(0)
+        };
+        let calls = value(&format!("mooseng_rpc_client_seconds_count{{operation=\"Metadata.{method}\"}} "));
+        // Batches leave on a timer, so a slow program causes more of them.
+        if method == "Mutate" { calls.saturating_sub(value("mooseng_mount_batches_total ")) } else { calls }
     };
     let calls_per_file = |method: &str, script: &str| {
         let before = count(method);
         mounted.shell(&format!("cd {}; {script}", here.point.as_str()));
-        (count(method) - before) / FILES
+        count(method).saturating_sub(before) / FILES
     };
     let unpack =
         |name| format!("mkdir {name}; tar xf {archive} -C {name} --no-same-owner --no-same-permissions");
