@@ -43,6 +43,8 @@ fn expect_calls(mounted: &Mounted, option: &str, changes_per_file: u64) {
         mounted.shell(&format!("rm -rf other shared; mkdir shared; {}", unpack("other")));
         let changes = calls_per_file("Mutate", &unpack("own"));
         let opens = calls_per_file("Hold", "test $(stat -c %Y own/xaa) = 1000; rm -r own");
+        // The leader grants no lease on a directory for a second after it has recalled one.
+        mounted.shell(&format!("touch {}/shared/first; sleep 1.2", here.point.as_str()));
         let lookups = calls_per_file("Query", &format!("cd shared; seq {FILES} | xargs tee"));
         [changes, opens, lookups, calls_per_file("Query", "ls -l other; getcap other/*")]
     };
