@@ -97,11 +97,17 @@ install_base_packages() {
     done
 }
 
+# Prints the first panics in a step's log, or else its end.
+show_cause() {
+    echo "==> $1 <=="
+    { grep -a -m 3 -A 8 ' panicked at ' "$1" || tail -n 30 "$1"; } | cut -c -600
+}
+
 # summary NAME...: repeats the results, because CI may keep only the end of the log. Fails unless these steps passed.
 summary() {
     local name verdict=passed
     for name in "${!minutes_max[@]}"; do
-        if grep -qs '^FAILED' "$LOGS/$name.result"; then tail -v -n 30 "$LOGS/$name.log"; fi
+        if grep -qs '^FAILED' "$LOGS/$name.result"; then show_cause "$LOGS/$name.log"; fi
     done
     printf '\n== %s, on%s\n' "$REPEAT" "$(grep -m1 'model name' /proc/cpuinfo | cut -d: -f2)"
     sort -k4n "$LOGS"/*.result
