@@ -22,6 +22,9 @@ use std::time::Duration;
 
 /// A gateway that has not replied for this long is unreachable.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(2);
+/// A connection takes four round trips. A proxy answers the first at once, so the channel cannot add time for them.
+/// TCP tries again after 1 s and 3 s, and then only after 7 s. So a higher limit would delay the end of a cut.
+pub(crate) const CONNECT_MAX: Duration = Duration::from_secs(5);
 /// New calls avoid a gateway whose last reply is older than another one's by this much and a heartbeat.
 const LATE_AFTER: Duration = Duration::from_millis(200);
 pub(crate) const CALL_MAX: Duration = Duration::from_secs(3_600);
@@ -45,12 +48,7 @@ impl Lane {
     pub(crate) fn config(self) -> ChannelConfig {
         let silence_max = if self == Lane::Control { SILENCE_MAX } else { FRAME_TIME_MAX };
         let liveness = LivenessConfig { ping_after: SILENCE_MAX / 2, silence_max };
-        ChannelConfig {
-            connect_max: SILENCE_MAX / 2,
-            liveness,
-            calls_max: CALLS_MAX,
-            ..ChannelConfig::default()
-        }
+        ChannelConfig { connect_max: CONNECT_MAX, liveness, calls_max: CALLS_MAX, ..ChannelConfig::default() }
     }
 }
 

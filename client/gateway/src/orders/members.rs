@@ -3,7 +3,7 @@
 use super::Running;
 use crate::election::{is_working_home, next_epoch, voters};
 use crate::failure::Failure;
-use crate::link::{Lane, SILENCE_MAX};
+use crate::link::{CONNECT_MAX, Lane, SILENCE_MAX};
 use crate::members::{UNINVITED, member_in, other_regions, takes_part};
 use crate::ring::{can_relay, has_forked, has_known};
 use crate::volume::Volume;
@@ -364,7 +364,7 @@ pub(super) async fn promote(
 
 async fn force(volume: &Volume, own: &MemberStatus) -> Result<(), Failure> {
     // A gateway that has just started would take all peers for silent.
-    if volume.now() < volume.gateway.started_at + 2 * SILENCE_MAX {
+    if volume.now() < volume.gateway.started_at + CONNECT_MAX + SILENCE_MAX {
         return Err(Failure::unavailable("the gateway has just started"));
     }
     let calls = Vec::from_iter(other_regions(own).into_iter().map(|region| volume.status_of(region)));
