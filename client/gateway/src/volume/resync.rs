@@ -53,8 +53,12 @@ async fn attempt(volume: &Volume) -> Result<(), Failure> {
     }
     let wanted = volume.state().resync_source;
     let source = volume.find_source(&status, wanted).await?;
-    // Otherwise this would replace the member that another gateway has loaded meanwhile.
-    if volume.status().await?.progress.phase != Phase::Joining {
+    if status.mode == Mode::Convergent {
+        // The last view may lack a gateway that has just started, and that drives the volume now.
+        volume.gateway.fresh_view().await?;
+    }
+    // Otherwise this would replace the member that another gateway loads.
+    if !volume.is_driver() || volume.status().await?.progress.phase != Phase::Joining {
         return Ok(());
     }
     let member = kept_id(&status, &source).unwrap_or_else(|| MemberId(volume.gateway.random_id()));
@@ -66,7 +70,7 @@ async fn attempt(volume: &Volume) -> Result<(), Failure> {
     let is_cache = status.limits.cache_bytes_max.is_some();
     ask(volume, source.region, PeerCall::Enter { member, is_cache }).await?;
     volume.log(&format!("loads its image from {}", volume.gateway.view().name(source.region)));
-    let result = load_image(volume, source.region, image, member).await;
+    let result = load_image(volume, &source, image, member).await;
     if result.is_err() {
         // Each attempt may leave a member ID behind.
         sleep(volume.env(), STALLED_AFTER).await;
@@ -74,19 +78,35 @@ async fn attempt(volume: &Volume) -> Result<(), Failure> {
     result
 }
 
-async fn load_image(volume: &Volume, source: RegionId, image: u64, member: MemberId) -> Result<(), Failure> {
-    let mut piece = fetch(volume, source, image, 0).await?;
+async fn load_image(
+    volume: &Volume,
+    source: &MemberStatus,
+    image: u64,
+    member: MemberId,
+) -> Result<(), Failure> {
+    let mut piece = fetch(volume, source.region, image, 0).await?;
     for number in 0_u64.. {
         let Piece { bytes, is_last } = piece;
         let loading = load(volume, VolumeCommand::Load { image, member, number, piece: bytes, is_last });
         if is_last {
+            if source.mode == Mode::Convergent {
+                confirm_member(volume, source.region, member).await?;
+            }
             loading.await?;
             break;
         }
-        piece = try_join(loading, fetch(volume, source, image, number + 1)).await?.1;
+        piece = try_join(loading, fetch(volume, source.region, image, number + 1)).await?.1;
     }
     volume.state().resync_source = None;
     Ok(())
+}
+
+/// Fails if a second gateway has entered since. The member would accept writes that no other region merges.
+async fn confirm_member(volume: &Volume, source: RegionId, member: MemberId) -> Result<(), Failure> {
+    let PeerReply::Volume(VolumeReply::Status(status)) = ask(volume, source, PeerCall::Status).await? else {
+        return Err(Failure::unexpected());
+    };
+    if status.members.contains_key(&member) { Ok(()) } else { Err(VolumeError::NotMember.into()) }
 }
 
 /// With a home, an ID numbers no changes, so the member keeps it. After a restore, it has no vote until it is active.
