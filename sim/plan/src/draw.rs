@@ -7,6 +7,7 @@ mod backup;
 mod churn;
 mod clocks;
 mod copies;
+mod deadline;
 mod distance;
 mod drains;
 mod evictions;

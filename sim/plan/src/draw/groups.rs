@@ -57,6 +57,7 @@ impl Plan {
         self.knobs.group_idle_ms = *rng.pick(&[0, 200, 2_000]);
         if !self.topology.mounts {
             self.add_ample_quotas(rng);
+            self.allow_for_claims();
         }
         self
     }
