@@ -40,14 +40,15 @@ has_passed() {
 }
 
 execute() {
-    local name=$1 start=$SECONDS idle verdict=ok
+    local name=$1 start=$SECONDS idle used verdict=ok TIMEFORMAT='%0U + %0S'
     idle=$(idle_seconds)
     echo "== $name starts; its output goes to $LOGS/$name.log"
-    unshare --ipc --pid --mount-proc --kill-child bash "$0" --isolated "$name" </dev/null &>"$LOGS/$name.log" ||
-        verdict=FAILED
+    used=$({
+        time unshare --ipc --pid --mount-proc --kill-child bash "$0" --isolated "$name" </dev/null &>"$LOGS/$name.log"
+    } 2>&1) || verdict=FAILED
     rm -rf --one-file-system "$CACHE/tmp/$name"
-    printf '%-7s %-22s from %4d s, took %4d s; cores idle for %d s\n' \
-        $verdict "$name" "$start" $((SECONDS - start)) $(($(idle_seconds) - idle)) >"$LOGS/$name.result"
+    printf '%-7s %-22s from %4d s, took %4d s and %4d core-s; cores idle for %d s\n' $verdict "$name" "$start" \
+        $((SECONDS - start)) $((${used##*$'\n'})) $(($(idle_seconds) - idle)) >"$LOGS/$name.result"
     flock "$LOGS" cat "$LOGS/$name.log" "$LOGS/$name.result"
 }
 
