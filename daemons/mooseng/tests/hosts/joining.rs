@@ -6,7 +6,7 @@ mod groups;
 mod rotation;
 
 use crate::binary::{failure, mooseng, stdout};
-use crate::support::{self, KillOnDrop, TempDir, wait_for};
+use crate::support::{self, KillOnDrop, TempDir, wait_for, wait_until};
 use mooseng::credentials;
 use mooseng_core::env::{Address, Authority};
 use mooseng_core::identity::Principal;
@@ -22,6 +22,8 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
+
+const RACKS: [&str; 3] = ["a", "b", "c"];
 
 struct Node {
     name: String,
@@ -146,6 +148,34 @@ impl Node {
     fn hosts(&self) -> Value {
         serde_json::from_str(&self.run(&["node", "ls", "--json"])).expect("JSON")
     }
+
+    /// Waits until five hosts vote, at most two in a rack. Returns their numbers in the racks a, b and c.
+    ///
+    /// The leader promotes the standbys that are ready at that moment, so the numbers differ between runs.
+    fn wait_for_spread_voters(&self) -> [Vec<usize>; 3] {
+        let votes = |host: &&Value| host["metadata"] == "voter" || host["metadata"] == "leader";
+        let number = |host: &Value| host["number"].as_u64().expect("a number") as usize;
+        let racks = || {
+            let hosts = self.hosts();
+            let voters = hosts.as_array().expect("a list").iter().filter(votes);
+            RACKS.map(|rack| Vec::from_iter(voters.clone().filter(|host| host["rack"] == rack).map(number)))
+        };
+        wait_for("five voters are spread over the racks", racks, |racks| {
+            racks.concat().len() == 5 && racks.iter().all(|rack| rack.len() <= 2)
+        })
+    }
+
+    /// Joins in place of the host `old`, and waits until that is removed. `node join` itself waits only briefly.
+    fn replace(&mut self, old: &str, token: &str, rack: &str) -> String {
+        let printed = self.join(token, rack);
+        let is_listed = || self.run(&["node", "ls"]).contains(old);
+        if printed.contains(&format!("{old} is leaving: ")) {
+            wait_until("the old host is removed", || !is_listed());
+        } else {
+            assert!(printed.ends_with(&format!("{old} is no longer admitted")) && !is_listed(), "{printed}");
+        }
+        printed
+    }
 }
 
 impl Drop for Node {
@@ -167,7 +197,7 @@ fn build(count: usize) -> (Vec<Node>, String) {
     );
     let token = token_in(&printed);
     for (index, node) in nodes.iter_mut().enumerate().skip(1) {
-        let (number, printed) = (index + 1, node.join(&token, ["a", "b", "c"][index % 3]));
+        let (number, printed) = (index + 1, node.join(&token, RACKS[index % 3]));
         assert_eq!(
             printed,
             format!("joined as node{number}: metadata server {number}, chunk server 10{number}")
@@ -179,39 +209,48 @@ fn build(count: usize) -> (Vec<Node>, String) {
 #[test]
 fn seven_hosts_join_and_a_dead_one_is_replaced_while_the_first_is_down() {
     let (mut nodes, _) = build(7);
+    let racks = nodes[0].wait_for_spread_voters();
+    let dead = racks[1][0];
+    let name = format!("node{dead}");
     nodes[0].expect(0, &["5 of 5 voters available, node", "2 more may fail", "7 of 7 alive"]);
     nodes[6].run(&["ns", "mkdir", "/before"]);
     // Otherwise a standby would take the vote on a slow machine.
-    nodes[6].run(&["node", "maintenance", "node2", "1h"]);
-    nodes[1].servers.clear();
-    nodes[0].expect(1, &["4 of 5 voters", "node2 has not answered for ", "run `mooseng node replace node2`"]);
+    nodes[6].run(&["node", "maintenance", &name, "1h"]);
+    nodes[dead - 1].servers.clear();
+    let remedy = format!("run `mooseng node replace {name}`");
+    nodes[0].expect(1, &["4 of 5 voters", &format!("{name} has not answered for "), &remedy]);
     nodes[0].servers.clear();
-    let token = token_in(&nodes[2].run(&["node", "replace", "node2"]));
+    let token = token_in(&nodes[2].run(&["node", "replace", &name]));
     let mut new = Node::new(8);
-    assert_eq!(
-        new.join(&token, "b"),
+    let printed = new.replace(&name, &token, "b");
+    let staying = (1..=7).filter(|number| *number != dead && racks.concat().contains(number));
+    let staying = staying.map(|number| number.to_string()).collect::<Vec<_>>().join(", ");
+    let expected = format!(
         "joined as node8: metadata server 8, chunk server 108\n\
-         metadata server 8 votes in place of 2; voters are 1, 3, 4, 5, 8; node2 is no longer admitted"
+         metadata server 8 votes in place of {dead}; voters are {staying}, 8; {name} is "
     );
+    assert!(printed.starts_with(&expected), "{printed}\nthe voters were {racks:?}");
     // The first host was configured with no address but its own.
     assert_eq!(nodes[0].run(&["ns", "ls", "/"]).trim(), "before");
     fs::remove_dir_all(nodes[0].root.path().join("var/lib/mooseng/meta/journal")).expect("rm");
     nodes[0].start();
-    nodes[1].start();
+    nodes[dead - 1].start();
     new.expect(0, &["5 of 5 voters", "7 of 7 alive"]);
     wait_for(
         "the old host learns why it is refused",
-        || nodes[1].log(),
+        || nodes[dead - 1].log(),
         |log| log.contains("was removed from the cluster"),
     );
-    assert!(!nodes[1].output(&["ns", "mkdir", "/after", "--timeout", "1s"]).status.success());
+    assert!(!nodes[dead - 1].output(&["ns", "mkdir", "/after", "--timeout", "1s"]).status.success());
 
+    let leaving = format!("node{}", racks[2][0]);
     assert_eq!(
-        new.run(&["node", "remove", "node3", "--wait"]),
-        "node3 is no longer admitted; stop its servers if they still run\n"
+        new.run(&["node", "remove", &leaving, "--wait"]),
+        format!("{leaving} is no longer admitted; stop its servers if they still run\n")
     );
     new.expect(0, &["5 of 5 voters", "6 of 6 alive"]);
-    assert_ne!(new.hosts()[3]["metadata"], "standby", "node6 stands in the same rack");
+    // This needs the vote of the other host in rack c.
+    new.wait_for_spread_voters();
 }
 
 #[test]

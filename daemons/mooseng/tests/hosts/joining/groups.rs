@@ -35,7 +35,7 @@ fn added_groups_follow_the_hosts() {
     nodes[2].run(&["node", "remove", "node1", "--wait"]);
     nodes[..2].iter_mut().for_each(|node| node.servers.clear());
     let token = token_in(&nodes[2].run(&["node", "replace", "node2"]));
-    assert!(nodes[4].join(&token, "b").ends_with("node2 is no longer admitted"));
+    nodes[4].replace("node2", &token, "b");
     wait_for_groups(&nodes[2..]);
     nodes[4].run(&["group", "move", "3", "--to", "5"]);
     nodes[4].run(&["ns", "mkdir", "/before/after"]);
