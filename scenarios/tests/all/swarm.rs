@@ -15,13 +15,13 @@ use std::ops::Range;
 
 /// Each scenario of whole clusters, with its seeds in `cargo test` and in `.ci/long`. A new one shares these budgets.
 const SEEDS: &[(&str, u64, u64)] = &[
-    ("swarm", 1_100, 5_000),
-    ("cluster", 200, 2_000),
-    ("mounts", 200, 1_550),
-    ("races", 180, 1_400),
+    ("swarm", 500, 5_000),
+    ("cluster", 100, 2_000),
+    ("mounts", 100, 1_550),
+    ("races", 100, 1_400),
     ("stripes", 40, 150),
     ("failover", 100, 100),
-    ("flaps", 100, 100),
+    ("flaps", 40, 100),
     ("attacks", 20, 100),
     ("stalls", 1, 2),
     ("hung-disks", 20, 60),
@@ -58,7 +58,7 @@ const SEEDS: &[(&str, u64, u64)] = &[
     ("large-regions", 4, 100),
     ("beyond", 10, 50),
     ("cluster-beyond", 20, 150),
-    ("mixed", 12, 48),
+    ("mixed", 6, 48),
     ("combined", 1, 4),
 ];
 const COMPONENT_SEEDS: u64 = 200;
