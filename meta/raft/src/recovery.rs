@@ -43,6 +43,8 @@ pub enum Recovery {
         replica: Option<ReplicaId>,
         members: Members,
         why: String,
+        /// The reason, if the replica was fenced. Its records may have been released in part since.
+        fenced: Option<String>,
     },
 }
 
@@ -147,12 +149,18 @@ impl Replay {
             }
             let no_checkpoint = || "the journal has entries but no checkpoint".into();
             let why = broken.unwrap_or_else(no_checkpoint);
-            return Recovery::Inconsistent { replica: None, members: Members::default(), why };
+            return Recovery::Inconsistent {
+                replica: None,
+                members: Members::default(),
+                why,
+                fenced: self.fenced,
+            };
         };
         let inconsistent = |why: String| Recovery::Inconsistent {
             replica: Some(checkpoint.replica),
             members: checkpoint.members.clone(),
             why,
+            fenced: self.fenced.clone(),
         };
         if let Some(why) = broken {
             return inconsistent(why);
@@ -280,6 +288,13 @@ mod tests {
         assert!(matches!(recover(GROUP, []), Recovery::Absent));
         let again = replica(vec![checkpoint(1, 9, 1), encode_fenced("why"), checkpoint(1, 20, 1)]);
         assert!(again.fenced.is_some(), "an in-flight checkpoint must not lift the fence");
+    }
+
+    #[test]
+    fn fence_survives_the_release_of_earlier_records() {
+        let records = [checkpoint(1, 1, 1), append(9, &[2], 1), encode_fenced("removed")];
+        let Recovery::Inconsistent { fenced, .. } = recover(GROUP, (10..).zip(records)) else { panic!() };
+        assert_eq!(fenced.as_deref(), Some("removed"));
     }
 
     #[test]

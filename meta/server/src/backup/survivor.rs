@@ -84,6 +84,7 @@ impl Survivor {
         let replica = match recover(group, records) {
             Recovery::Replica(replica) if replica.log.base() > 0 => replica,
             Recovery::Replica(_) | Recovery::Absent => return Ok(()),
+            Recovery::Inconsistent { fenced: Some(why), .. } if why == REPLICA_REMOVED => return Ok(()),
             Recovery::Inconsistent { why, .. } => {
                 warn(&why);
                 return Ok(());

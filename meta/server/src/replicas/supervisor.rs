@@ -131,7 +131,10 @@ fn classify(group: GroupId, recovery: Recovery, damage: Option<&String>) -> Grou
             let why = damage.map_or("there is none in the journal", String::as_str);
             lost(None, Default::default(), why.into(), false)
         }
-        Recovery::Inconsistent { replica, members, why } => lost(replica, members, why, false),
+        Recovery::Inconsistent { replica, members, fenced: Some(why), .. } => {
+            lost(replica, members, why, true)
+        }
+        Recovery::Inconsistent { replica, members, why, fenced: None } => lost(replica, members, why, false),
         Recovery::Replica(old) => match old.fenced.as_ref().or(damage) {
             Some(why) => lost(Some(old.replica), old.members.clone(), why.clone(), old.fenced.is_some()),
             None => GroupStart::Replica(old),
