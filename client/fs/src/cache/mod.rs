@@ -14,7 +14,7 @@ pub(crate) mod tests;
 
 pub use invalidation::Invalidation;
 pub use leases::{Granted, PollReply, Ticket};
-pub use owner::{Cache, CacheListener, INVALIDATE_TIMEOUT};
+pub use owner::{Cache, CacheListener, INVALIDATE_TIMEOUT, LeaseGeneration};
 pub(crate) use owner::{CacheOwner, ExclusionGuard};
 pub(crate) use table::{Accepted, BatchReply, LocalCall};
 pub use table::{CacheTable, PendingChange, RETURN_MAX};

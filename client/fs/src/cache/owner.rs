@@ -46,6 +46,13 @@ pub trait CacheListener: Send + Sync + 'static {
     }
 }
 
+/// A period of unbroken leases. All groups number their epochs alike, and an inode can move between them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct LeaseGeneration {
+    group: GroupId,
+    epoch: u64,
+}
+
 /// A handle; clones share the cache.
 #[derive(Clone)]
 pub struct Cache {
@@ -175,8 +182,10 @@ impl Cache {
         self.lock().table_of(inode).may_cache(inode, now)
     }
 
-    pub(crate) fn lease_generation(&self, inode: InodeId, now: Instant) -> Option<u64> {
-        self.lock().table_of(inode).lease_generation(now)
+    pub(crate) fn lease_generation(&self, inode: InodeId, now: Instant) -> Option<LeaseGeneration> {
+        let mut inner = self.lock();
+        let group = inner.slots.owner_of(inode);
+        Some(LeaseGeneration { group, epoch: inner.table(group).lease_generation(now)? })
     }
 
     /// Term of the last leader of the inode's group that did not know this client's open files.

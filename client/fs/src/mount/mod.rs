@@ -38,7 +38,7 @@ pub use listing::ListEntry;
 pub use ranges::{Reserve, Seek};
 pub use space::{FsSpace, Inodes, MountStats};
 
-use crate::cache::{Cache, CacheConfig};
+use crate::cache::{Cache, CacheConfig, LeaseGeneration};
 use crate::data::{SliceStore, SliceStoreConfig};
 use crate::file::{FileConfig, OpenFileSet};
 use crate::write_behind::WriteBehind;
@@ -231,8 +231,8 @@ impl Mount {
         self.sessions.cache()
     }
 
-    /// Changes when the mount's leases in the inode's group expire; `None` if it has none.
-    pub fn lease_generation(&self, inode: InodeId) -> Option<u64> {
+    /// Changes when the mount's leases in the inode's group expire, or the inode moves; `None` if it has none.
+    pub fn lease_generation(&self, inode: InodeId) -> Option<LeaseGeneration> {
         self.cache()?.lease_generation(inode, self.env.clock().now())
     }
 

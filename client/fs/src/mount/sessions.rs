@@ -11,7 +11,7 @@ use super::locks::OwnerTable;
 use super::pages::PageVersions;
 use super::quota_retries::{QuotaRetries, RETRY_PAUSE};
 use super::{FsError, unexpected_reply};
-use crate::cache::{Cache, Invalidation};
+use crate::cache::{Cache, Invalidation, LeaseGeneration};
 use crate::file::WeakOpenFileSet;
 use crate::holds::Holds;
 use crate::session::ProofStore;
@@ -35,8 +35,14 @@ use std::time::Duration;
 
 /// Max files whose page cache version is remembered.
 const PAGES_MAX: usize = 65_536;
-/// Set in a sharing epoch when the mount holds no leases.
-const WITHOUT_LEASES: u64 = 1 << 63;
+
+/// Changes whenever an open file may have been delegated to another client: leases expired, the file moved to another
+/// group, or a leader did not know this client's open files.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum SharingEpoch {
+    Leased { generation: LeaseGeneration, unattached_term: u64 },
+    WithoutLeases { group: GroupId, lost_sessions: u64, unattached_term: u64 },
+}
 
 struct Current {
     session: Session,
@@ -221,13 +227,16 @@ impl MountSessions {
         self.holds.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes whenever an open file of the inode's group may have been delegated to another client: leases expired,
-    /// or a leader did not know this client's open files.
-    pub(super) fn sharing_epoch(&self, inode: InodeId) -> (u64, u64) {
-        let epoch =
-            self.cache.as_ref().and_then(|cache| cache.lease_generation(inode, self.env.clock().now()));
-        let epoch = epoch.unwrap_or_else(|| WITHOUT_LEASES | self.lost.load(Ordering::Relaxed));
-        (epoch, self.cache.as_ref().map_or(0, |cache| cache.unattached_term(inode)))
+    pub(super) fn sharing_epoch(&self, inode: InodeId) -> SharingEpoch {
+        let unattached_term = self.cache().map_or(0, |cache| cache.unattached_term(inode));
+        match self.cache().and_then(|cache| cache.lease_generation(inode, self.env.clock().now())) {
+            Some(generation) => SharingEpoch::Leased { generation, unattached_term },
+            None => SharingEpoch::WithoutLeases {
+                group: self.slots.owner_of(inode),
+                lost_sessions: self.lost.load(Ordering::Relaxed),
+                unattached_term,
+            },
+        }
     }
 
     /// Is the inode in a group other than the root, in which the cache has no lease epoch?

@@ -9,6 +9,7 @@
 //! The mount asks by opening the file once more. The leader first recalls the leases that conflict.
 
 use super::files::MountFile;
+use super::sessions::SharingEpoch;
 use super::{FsError, HandleId, Mount};
 use mooseng_core::env::sleep;
 use mooseng_core::id::InodeId;
@@ -37,8 +38,7 @@ const REFUSAL_MAX: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct LeaseRequest {
     time: Instant,
-    /// See [`super::sessions::Sessions::sharing_epoch`].
-    sharing_epoch: (u64, u64),
+    sharing_epoch: SharingEpoch,
     pub(super) met_other_writer: bool,
 }
 

@@ -3,6 +3,7 @@
 
 use super::super::audit::Audit;
 use super::{MountClient, SharedMounts};
+use mooseng_client::cache::LeaseGeneration;
 use mooseng_client::mount::FsError;
 use mooseng_core::id::InodeId;
 use mooseng_core::time::Instant;
@@ -31,7 +32,7 @@ pub(super) struct BufferedFile {
 struct BufferedWrite {
     handle: u64,
     /// As of `began`. `None` also once the file was closed after an error, which gives up its lease.
-    lease_generation: Option<u64>,
+    lease_generation: Option<LeaseGeneration>,
     began: Instant,
     returned: Option<Tick>,
 }
@@ -93,7 +94,12 @@ impl MountClient {
 
     /// Records that a read, which began at `began` under `lease_generation` and has just returned, has made the other
     /// mounts commit their protected writes.
-    pub(super) fn expect_buffered_writes(&self, inode: InodeId, began: Tick, lease_generation: Option<u64>) {
+    pub(super) fn expect_buffered_writes(
+        &self,
+        inode: InodeId,
+        began: Tick,
+        lease_generation: Option<LeaseGeneration>,
+    ) {
         let is_leased = lease_generation.is_some() && lease_generation == self.mount.lease_generation(inode);
         if !is_leased || self.record().has_lost_data(inode) {
             return;

@@ -6,6 +6,7 @@ use super::super::record::RunRecord;
 use super::names::READ_AND_WRITE;
 use super::pages::PageCache;
 use super::{Generation, InFlight, MountClient, is_uncertain};
+use mooseng_client::cache::LeaseGeneration;
 use mooseng_client::mount::{FsError, HandleId, Reserve, Seek, WriteMode};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, AttrChange, FileKind, Refusal};
@@ -25,7 +26,7 @@ pub(super) struct OpenHandle {
     /// Unique among all opens of the run.
     number: u64,
     /// The lease generation at open. In a later one, the leader may have forgotten the open.
-    pub(super) lease_generation: Option<u64>,
+    pub(super) lease_generation: Option<LeaseGeneration>,
 }
 
 impl MountClient {

@@ -7,7 +7,7 @@ use super::super::client::StepError;
 use super::MountClient;
 use futures::future::{BoxFuture, FutureExt, join_all};
 use futures::lock::Mutex as AsyncMutex;
-use mooseng_client::cache::{CacheListener, INVALIDATE_TIMEOUT, Invalidation};
+use mooseng_client::cache::{CacheListener, INVALIDATE_TIMEOUT, Invalidation, LeaseGeneration};
 use mooseng_client::mount::{AccessMode, FsError, HandleId};
 use mooseng_core::env::{Env, timeout};
 use mooseng_core::id::InodeId;
@@ -25,7 +25,7 @@ const READ_BYTES: u64 = 300_000;
 struct FollowedFile {
     handle: HandleId,
     /// The leases that cover the pages, or the read in flight.
-    lease_generation: Option<u64>,
+    lease_generation: Option<LeaseGeneration>,
     pages: Option<Vec<u8>>,
     page_lock: Arc<AsyncMutex<()>>,
 }
