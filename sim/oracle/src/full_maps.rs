@@ -54,16 +54,16 @@ impl FullMaps {
 }
 
 /// Did `waiter` need the end of `blocker` to get a sequence number? A change in the history keeps its number through
-/// all retries, unlike that of a mount.
+/// all retries in one group, unlike that of a mount.
 pub(super) fn blocks(blocker: &Operation, waiter: &Operation, history: &History, window: u64) -> bool {
-    let Some(RequestId { session, sequence }) = blocker.request else { return false };
-    let last = RequestId { session, sequence: sequence + window - 1 };
-    let is_outside = match waiter.request {
-        Some(request) => request.session == session && request > last,
-        None => {
+    let is_outside = history.requests_of(blocker).any(|RequestId { session, sequence }| {
+        let last = RequestId { session, sequence: sequence + window - 1 };
+        if waiter.request.is_some() {
+            history.requests_of(waiter).any(|request| request.session == session && request > last)
+        } else {
             waiter.change().is_some() && waiter.client == blocker.client && history.of_request(last).is_some()
         }
-    };
+    });
     let precedes = |first: &Operation, second: &Operation| first.ended().is_some_and(|at| at < second.called);
     is_outside && !precedes(blocker, waiter) && !precedes(waiter, blocker)
 }

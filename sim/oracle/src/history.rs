@@ -153,6 +153,8 @@ impl fmt::Display for Operation {
 pub struct History {
     operations: Vec<Operation>,
     by_request: BTreeMap<RequestId, usize>,
+    /// By call, the IDs that it had before it followed its slot.
+    former_requests: BTreeMap<usize, Vec<RequestId>>,
     tenures: Tenures,
 }
 
@@ -211,8 +213,9 @@ impl History {
     /// group. If another call already has this ID, which is a bug, that call keeps it and its number is
     /// returned.
     pub fn set_request(&mut self, number: usize, request: RequestId) -> Option<usize> {
-        let operation = &mut self.operations[number];
-        operation.request = Some(request);
+        if let Some(former) = self.operations[number].request.replace(request) {
+            self.former_requests.entry(number).or_default().push(former);
+        }
         let holder = *self.by_request.entry(request).or_insert(number);
         (holder != number).then_some(holder)
     }
@@ -230,6 +233,11 @@ impl History {
 
     pub fn of_request(&self, request: RequestId) -> Option<&Operation> {
         self.by_request.get(&request).map(|number| &self.operations[*number])
+    }
+
+    /// Every ID that a call has had, oldest first.
+    pub fn requests_of(&self, operation: &Operation) -> impl Iterator<Item = RequestId> {
+        self.former_requests.get(&operation.number).into_iter().flatten().copied().chain(operation.request)
     }
 
     /// The changes whose client received an outcome (success or refusal), with that outcome and the log
