@@ -177,6 +177,15 @@ fn long_sweep_of_components() {
     assert_pass(Variation::default(), first_new_seed(), component_seeds());
 }
 
+/// Scenarios that move no slots by themselves.
+#[test]
+#[ignore = "`.ci/long seeds` runs it"]
+fn long_sweep_of_slot_moves() {
+    let variation = Variation { groups: Some(GroupCount::Exactly(2)), slot_moves: true, seconds: None };
+    let scenarios = ["recovery", "churn", "sharing", "outages", "repairs", "minority"];
+    assert_pass(variation, first_new_seed(), scenarios.map(|scenario| (scenario, 150)));
+}
+
 /// Regions without Raft. `long_sweep_of_clusters` has whole ones.
 #[test]
 #[ignore = "`.ci/long seeds` runs it"]
