@@ -372,10 +372,7 @@ impl Volume {
     }
 
     pub(crate) async fn status_of(&self, region: RegionId) -> Result<MemberStatus, Failure> {
-        match self.call_peer(region, Lane::Urgent, PeerCall::Status).await? {
-            PeerReply::Volume(VolumeReply::Status(status)) if status.region == region => Ok(*status),
-            _ => Err(Failure::unexpected()),
-        }
+        unpack_status(self.call_peer(region, Lane::Urgent, PeerCall::Status).await?, region)
     }
 
     fn inline_bytes_max(&self) -> u64 {
@@ -395,6 +392,13 @@ impl Volume {
             self.gateway.warn(format!("volume {} cannot {attempt}", self.key.id.get()), failure);
         }
         sleep(self.env(), PAUSE).await;
+    }
+}
+
+fn unpack_status(reply: PeerReply, region: RegionId) -> Result<MemberStatus, Failure> {
+    match reply {
+        PeerReply::Volume(VolumeReply::Status(status)) if status.region == region => Ok(*status),
+        _ => Err(Failure::unexpected()),
     }
 }
 

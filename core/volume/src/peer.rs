@@ -69,10 +69,11 @@ pub enum PeerCall {
         range: ByteRange,
         known: Option<[u8; 32]>,
     },
-    /// Adds the caller, and removes its region's other member.
+    /// Adds the caller in place of `replaces`, its region's member in the source's status.
     Enter {
         member: MemberId,
         is_cache: bool,
+        replaces: Option<MemberId>,
     },
     Image {
         image: u64,
@@ -98,7 +99,7 @@ fields!(enum PeerCall {
     1 => Status,
     2 => Pull { puller, stream, number },
     3 => Read { source, range, known },
-    4 => Enter { member, is_cache },
+    4 => Enter { member, is_cache, replaces },
     5 => Image { image, number },
     6 => Forward { epoch, forwarded, payload },
     7 => Vote(inner),

@@ -2,7 +2,7 @@
 
 use crate::{
     Ballot, Batch, ByteRange, Conflict, Control, Epoch, Keep, LocalLimits, MemberId, MemberStatus, NewMember,
-    Phase, Position, Progress, RequestId, Vector, Version, VolumeError,
+    Peer, Phase, Position, Progress, RequestId, Vector, Version, VolumeError,
 };
 use bytes::Bytes;
 use mooseng_core::class::StorageClass;
@@ -116,6 +116,12 @@ pub enum MemberCommand {
         phase: Phase,
         position: Position,
     },
+    /// Makes a `Control::Add`. Fails if that would remove a member other than `replaces`.
+    Enter {
+        member: MemberId,
+        peer: Peer,
+        replaces: Option<MemberId>,
+    },
 }
 
 fields!(enum MemberCommand {
@@ -127,6 +133,7 @@ fields!(enum MemberCommand {
     6 => SetLimits(inner),
     7 => SetPhase(inner),
     8 => Resync { phase, position },
+    9 => Enter { member, peer, replaces },
 });
 
 /// One log entry. Each may be repeated.

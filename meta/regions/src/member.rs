@@ -108,6 +108,9 @@ impl Member {
     ) -> Result<(), VolumeError> {
         match command {
             MemberCommand::Control(control) => self.control(records, time, control),
+            MemberCommand::Enter { member, peer, replaces } => {
+                self.enter(records, time, *member, peer, *replaces)
+            }
             MemberCommand::Acknowledge(vectors) => self.acknowledge(vectors),
             MemberCommand::Vote(ballot) => self.vote(ballot),
             MemberCommand::Follow(epoch) => self.follow(*epoch),

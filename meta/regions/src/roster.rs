@@ -116,6 +116,22 @@ impl Member {
         Ok(())
     }
 
+    /// Adds a member. A delayed request must not replace a member that its gateway has not seen.
+    pub(crate) fn enter(
+        &mut self,
+        records: &mut dyn RecordsMut,
+        time: WallTime,
+        member: MemberId,
+        peer: &Peer,
+        replaces: Option<MemberId>,
+    ) -> Result<(), VolumeError> {
+        let is_expected = |id: MemberId| id == member || Some(id) == replaces;
+        let is_current =
+            self.roster.peers().all(|(id, other)| other.region != peer.region || is_expected(id));
+        refuse_unless(is_current, "the region has entered under another ID meanwhile")?;
+        self.control(records, time, &Control::Add { member, peer: peer.clone() })
+    }
+
     fn check_add(&self, id: MemberId, peer: &Peer) -> Result<(), VolumeError> {
         refuse_unless(
             self.settings.invited.contains(&peer.region),

@@ -102,11 +102,10 @@ async fn execute(
             let is_same = known.is_some() && known == Some(hash(volume.env(), bytes.clone()).await);
             return Ok(if is_same { PeerReply::Same } else { PeerReply::Data(bytes) });
         }
-        PeerCall::Enter { member, is_cache } => {
+        PeerCall::Enter { member, is_cache, replaces } => {
             let region_name = volume.gateway.view().name(caller).to_owned();
-            volume
-                .control(Control::Add { member, peer: Peer { region: caller, region_name, is_cache } })
-                .await?
+            let peer = Peer { region: caller, region_name, is_cache };
+            volume.step(MemberCommand::Enter { member, peer, replaces }).await?
         }
         PeerCall::Forward { epoch, forwarded, payload } => {
             if epoch.home != status.region || epoch < status.progress.promised {
@@ -165,7 +164,7 @@ mod tests {
         for call in [
             PeerCall::Pull { puller, stream: 1, number: 0 },
             PeerCall::Vote(Ballot { epoch, position: Position::default(), is_pre_vote: false }),
-            PeerCall::Enter { member: member(2), is_cache: false },
+            PeerCall::Enter { member: member(2), is_cache: false, replaces: None },
             PeerCall::Control(Control::HandOver { successor: region(2) }),
         ] {
             assert_eq!(callers(call), [2]);

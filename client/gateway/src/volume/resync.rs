@@ -1,9 +1,10 @@
 //! The first steps of a resync: the member enters the volume at a source, and loads its image. `filling` follows.
 
-use super::{PAUSE, Volume};
+use super::{PAUSE, Volume, unpack_status};
 use crate::election::{is_confirmed_home, is_working_home, voters};
 use crate::failure::Failure;
 use crate::link::Lane;
+use crate::members::{admits, member_in};
 use bytes::Bytes;
 use futures::future::{join_all, try_join};
 use mooseng_core::env::sleep;
@@ -68,7 +69,9 @@ async fn attempt(volume: &Volume) -> Result<(), Failure> {
         sleep(volume.env(), STALLED_AFTER).await;
     }
     let is_cache = status.limits.cache_bytes_max.is_some();
-    ask(volume, source.region, PeerCall::Enter { member, is_cache }).await?;
+    // `source` must be older than the check of the phase, or it could name a member that is loaded already.
+    let replaces = member_in(&source, status.region);
+    ask(volume, source.region, PeerCall::Enter { member, is_cache, replaces }).await?;
     volume.log(&format!("loads its image from {}", volume.gateway.view().name(source.region)));
     let result = load_image(volume, &source, image, member).await;
     if result.is_err() {
@@ -103,9 +106,7 @@ async fn load_image(
 
 /// Fails if a second gateway has entered since. The member would accept writes that no other region merges.
 async fn confirm_member(volume: &Volume, source: RegionId, member: MemberId) -> Result<(), Failure> {
-    let PeerReply::Volume(VolumeReply::Status(status)) = ask(volume, source, PeerCall::Status).await? else {
-        return Err(Failure::unexpected());
-    };
+    let status = unpack_status(ask(volume, source, PeerCall::Status).await?, source)?;
     if status.members.contains_key(&member) { Ok(()) } else { Err(VolumeError::NotMember.into()) }
 }
 
@@ -123,9 +124,7 @@ impl Volume {
         wanted: Option<RegionId>,
     ) -> Result<MemberStatus, Failure> {
         let mut links = self.gateway.all_links();
-        links.retain(|link| {
-            wanted.map_or(crate::members::admits(own, link.region), |wanted| wanted == link.region)
-        });
+        links.retain(|link| wanted.map_or(admits(own, link.region), |wanted| wanted == link.region));
         links.sort_by_cached_key(|link| link.state().round_trip);
         let mut why = Failure::unavailable(match own.mode {
             Mode::Convergent => "no other full member is active",

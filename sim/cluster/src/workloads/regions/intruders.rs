@@ -81,7 +81,7 @@ impl Regions {
         })?;
         // The gateways learn of it.
         run.run_for(CALL_MAX);
-        let enter = PeerCall::Enter { member: MemberId(777), is_cache: false };
+        let enter = PeerCall::Enter { member: MemberId(777), is_cache: false, replaces: None };
         for call in [
             PeerCall::Status,
             enter,
