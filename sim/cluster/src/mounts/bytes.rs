@@ -8,7 +8,7 @@ use super::pages::PageCache;
 use super::{Generation, InFlight, MountClient, is_uncertain};
 use mooseng_client::cache::LeaseGeneration;
 use mooseng_client::mount::{FsError, HandleId, Reserve, Seek, WriteMode};
-use mooseng_core::id::InodeId;
+use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Access, AttrChange, FileKind, Refusal};
 use mooseng_core::time::WallTime;
 use mooseng_sim_machine::lock;
@@ -27,6 +27,8 @@ pub(super) struct OpenHandle {
     number: u64,
     /// The lease generation at open. In a later one, the leader may have forgotten the open.
     pub(super) lease_generation: Option<LeaseGeneration>,
+    /// The file's group at open. Another group learns of the open only when the mount reports it.
+    pub(super) group: GroupId,
 }
 
 impl MountClient {
@@ -41,7 +43,7 @@ impl MountClient {
 
     pub(super) fn keep_open(&self, inode: InodeId, handle: HandleId) -> OpenHandle {
         let (number, lease_generation) = (self.record().handle(), self.mount.lease_generation(inode));
-        let open = OpenHandle { handle, number, lease_generation };
+        let open = OpenHandle { handle, number, lease_generation, group: self.mounts.group_of(inode) };
         self.followed.invalidate(|file| *file == inode);
         lock(&self.open).insert(inode, open);
         open

@@ -24,7 +24,7 @@ use mooseng_client::mount::{FsError, Mount, MountConfig};
 use mooseng_client::write_behind::WriteBehind;
 use mooseng_core::env::{Env, sleep, timeout};
 use mooseng_core::event::Event;
-use mooseng_core::id::InodeId;
+use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Answer, Attr, Caller, HeldRange, Op, Outcome, Query};
 use mooseng_sim_machine::{Fault, Simulated, lock};
 use mooseng_sim_model::multi_mount::{Generation, MountModel};
@@ -91,11 +91,19 @@ impl SharedMounts {
 
     /// Does the leader know for certain that another mount has this file open for writing? Then no write is buffered.
     fn is_shared(&self, file: InodeId, number: usize) -> bool {
+        let group = self.group_of(file);
         self.any_other(number, |client| {
             let lease_generation = client.mount.lease_generation(file);
             lease_generation.is_some()
-                && client.open_of(file).is_some_and(|open| open.lease_generation == lease_generation)
+                && client
+                    .open_of(file)
+                    .is_some_and(|open| open.lease_generation == lease_generation && open.group == group)
         })
+    }
+
+    /// The group that owns a file. The mounts may not know yet.
+    fn group_of(&self, file: InodeId) -> GroupId {
+        self.monitor.record.judge(|judge| judge.history().tenures().of_inode(file))
     }
 
     fn any_other(&self, number: usize, test: impl Fn(&MountClient) -> bool) -> bool {
