@@ -102,6 +102,10 @@ impl ObservedVolume {
         let own = self.members.entry(site).or_default();
         own.state = Some(state.clone());
         let checked = own.checked.take();
+        if member.phase == Phase::Leaving {
+            // It merges and counts toward a majority until its removal.
+            self.archive.add_ancestors(member.progress().hashes.values().copied(), &mut own.merged);
+        }
         if member.phase != Phase::Active {
             return Ok(());
         }
