@@ -1,7 +1,7 @@
 //! The border between a volume and its cluster: the root's name, slot moves and restores.
 
 use super::Volume;
-use super::records::Table;
+use super::records::{Number, Table};
 use crate::apply::{ApplyContext, touch};
 use crate::store::by_slot::Partitioned;
 use crate::{EntryKey, Inode, SlotSet, State, StateTable};
@@ -73,7 +73,17 @@ impl State {
                     plant!("restore-keeps-member-id", member.phase = Phase::Restored, ());
                 }
             });
+            self.forget_log_positions(volume);
         }
+    }
+
+    /// A restore counts each slot's owners from 1 again, so the positions of a moved volume would lie in the future.
+    fn forget_log_positions(&mut self, volume: VolumeId) {
+        let Some(member) = self.volume_member(volume) else { return };
+        let time = self.time();
+        let mut volume = Volume::new(self, &member, time);
+        volume.set_number(Number::ResyncedAt, 0);
+        volume.set_number(Number::DeposedAt, 0);
     }
 
     pub(crate) fn change_member(&mut self, volume: VolumeId, change: impl FnOnce(&mut Member)) {

@@ -81,6 +81,17 @@ fn stable_files_that_a_promoted_backup_lacks_are_saved() {
 }
 
 #[test]
+fn a_restore_forgets_the_positions_of_the_old_log() {
+    let (mut first, mut second, file) = pair(Mode::Home, 1);
+    take_over(&mut second);
+    first.order(MemberCommand::Follow(next_epoch(&second)));
+    first.load_from(&mut second);
+    assert!(first.state.resynced_at(volume()) > 0 && first.state.is_lease_deposed(file, 1));
+    first.state.mark_members_restored();
+    assert!(first.state.resynced_at(volume()) == 0 && !first.state.is_lease_deposed(file, 1));
+}
+
+#[test]
 fn later_forced_takeovers_hide_no_lost_file() {
     for later_takeovers in [1, FORCED_TAKEOVERS_MAX as u64] {
         let (mut first, mut second, file) = pair(Mode::Home, 1);
