@@ -78,6 +78,17 @@ pub(crate) fn other_regions(status: &MemberStatus) -> Vec<RegionId> {
     regions
 }
 
+/// The regions of two active members of which neither knows the other.
+pub(crate) fn find_strangers(members: &[MemberStatus]) -> Option<[RegionId; 2]> {
+    let active = || members.iter().filter(|member| member.progress.phase == Phase::Active);
+    let knows = |one: &MemberStatus, other: &MemberStatus| one.members.contains_key(&other.progress.member);
+    active().find_map(|one| {
+        let other =
+            active().find(|other| other.region > one.region && !knows(one, other) && !knows(other, one))?;
+        Some([one.region, other.region])
+    })
+}
+
 pub(crate) fn is_cache(status: &MemberStatus, region: RegionId) -> bool {
     status.members.values().any(|peer| peer.region == region && peer.is_cache)
 }
@@ -162,6 +173,17 @@ pub(crate) mod tests {
             let progress = Arc::new(status.progress.clone());
             (status.region, Observation { progress, received_at: now, vouched_at: Some(now) })
         }))
+    }
+
+    #[test]
+    fn a_promoted_member_is_a_stranger_but_a_resynced_one_is_not() {
+        let mut members = [1, 2].map(|number| status(Mode::Convergent, number));
+        members[1].progress.member = member(9);
+        assert_eq!(find_strangers(&members), None);
+        members[1].members.remove(&member(1));
+        assert_eq!(find_strangers(&members), Some([region(1), region(2)]));
+        members[0].progress.phase = Phase::Restored;
+        assert_eq!(find_strangers(&members), None);
     }
 
     #[test]

@@ -4,7 +4,7 @@ use super::Running;
 use crate::election::{is_working_home, next_epoch, voters};
 use crate::failure::Failure;
 use crate::link::{CONNECT_MAX, Lane, SILENCE_MAX};
-use crate::members::{UNINVITED, member_in, other_regions, takes_part};
+use crate::members::{UNINVITED, find_strangers, member_in, other_regions, takes_part};
 use crate::ring::{can_relay, has_forked, has_known};
 use crate::volume::Volume;
 use futures::future::{join_all, try_join_all};
@@ -362,13 +362,17 @@ pub(super) async fn promote(
     Err(waits(volume, own.region, "has not taken over yet"))
 }
 
+async fn answering_peers(volume: &Volume, own: &MemberStatus) -> Vec<MemberStatus> {
+    let calls = Vec::from_iter(other_regions(own).into_iter().map(|region| volume.status_of(region)));
+    join_all(calls).await.into_iter().flatten().collect()
+}
+
 async fn force(volume: &Volume, own: &MemberStatus) -> Result<(), Failure> {
     // A gateway that has just started would take all peers for silent.
     if volume.now() < volume.gateway.started_at + CONNECT_MAX + SILENCE_MAX {
         return Err(Failure::unavailable("the gateway has just started"));
     }
-    let calls = Vec::from_iter(other_regions(own).into_iter().map(|region| volume.status_of(region)));
-    let mut peers = Vec::from_iter(join_all(calls).await.into_iter().flatten());
+    let mut peers = answering_peers(volume, own).await;
     let mut epoch = next_epoch(own, &volume.heard());
     epoch.number =
         peers.iter().map(|peer| peer.progress.promised.number.saturating_add(1)).fold(epoch.number, u64::max);
@@ -426,6 +430,9 @@ pub(super) async fn resync(
         if source == Some(own.region) || is_working_home(&own) {
             return Err(Failure::refused("this region is the source; run the command in another one"));
         }
+        if source.is_none() && own.mode == Mode::Convergent {
+            require_one_history(volume, &own).await?;
+        }
         // Calls wait during a resync, so it begins only if it can end.
         volume.find_source(&own, source).await?;
         volume.state().resync_source = source;
@@ -439,4 +446,12 @@ pub(super) async fn resync(
         Phase::Stopped { reason } => Err(Failure::refused(reason)),
         _ => require_part(volume, &own),
     }
+}
+
+/// After a forced promotion, the nearest region may still have the history that the operator has given up.
+async fn require_one_history(volume: &Volume, own: &MemberStatus) -> Result<(), Failure> {
+    let Some(regions) = find_strangers(&answering_peers(volume, own).await) else { return Ok(()) };
+    let view = volume.gateway.view();
+    let [first, second] = regions.map(|region| view.name(region));
+    Err(Failure::refused(format!("{first} and {second} have different histories; choose one with --from")))
 }
