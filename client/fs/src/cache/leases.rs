@@ -21,6 +21,14 @@ const DRIFT_PPM: u32 = 10_000;
 /// Max inodes whose last invalidation is remembered.
 const INVALIDATED_MAX: usize = 65_536;
 
+/// The time and the state of the cache when it sent a poll.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SentPoll {
+    pub(crate) at: Instant,
+    pub(crate) epoch: u64,
+    pub(crate) given_up: u64,
+}
+
 /// The service's reply to a poll for recalls.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PollReply {

@@ -13,6 +13,7 @@ mod unused;
 pub(crate) mod tests;
 
 pub use invalidation::Invalidation;
+pub(crate) use leases::SentPoll;
 pub use leases::{Granted, PollReply, Ticket};
 pub use owner::{Cache, CacheListener, INVALIDATE_TIMEOUT, LeaseGeneration};
 pub(crate) use owner::{CacheOwner, ExclusionGuard};

@@ -7,7 +7,7 @@ mod queues;
 
 pub(crate) use queues::ExclusionGuard;
 
-use super::{CacheConfig, CacheTable, Granted, Invalidation, PendingChange, PollReply, Ticket};
+use super::{CacheConfig, CacheTable, Granted, Invalidation, PendingChange, PollReply, SentPoll, Ticket};
 use crate::Answered;
 use crate::slots::KnownSlots;
 use crate::write_behind::MountState;
@@ -410,15 +410,18 @@ impl CacheOwner {
     #[must_use]
     pub(crate) fn on_poll(
         &self,
-        sent_at: Instant,
+        sent: SentPoll,
         now: Instant,
-        epoch: u64,
         reply: &PollReply,
         status: TenureStatus,
     ) -> BoxFuture<'static, ()> {
         let Some(mut inner) = self.lock() else { return ready(()).boxed() };
         inner.table(self.group).queue.on_status(status, now);
-        let dropped = inner.table(self.group).on_poll(sent_at, now, epoch, reply);
+        // The leader must know of an abandoned change before leases begin again, or that change recalls none.
+        if sent.given_up != inner.table(self.group).given_up {
+            return ready(()).boxed();
+        }
+        let dropped = inner.table(self.group).on_poll(sent.at, now, sent.epoch, reply);
         let dropped = dropped.within(self.group, inner.slots.map());
         let (kernel, files) = (inner.kernel.clone(), inner.files.clone());
         if dropped == Invalidation::Inodes(Vec::new()) {

@@ -113,7 +113,7 @@ pub struct CacheTable {
     /// the files since.
     lease_generation: u64,
     /// Number of abandoned changes.
-    given_up: u64,
+    pub(super) given_up: u64,
     /// Eviction order, oldest first.
     oldest: BTreeMap<u64, InodeId>,
     stamp: u64,

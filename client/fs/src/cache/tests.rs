@@ -1,6 +1,7 @@
 //! Tests of the cache table.
 
 mod names;
+mod owner;
 mod write_behind;
 
 use super::cached_inode::ATTR_AGE_MAX;
@@ -766,26 +767,4 @@ fn a_delegation_ends_with_its_lease() {
     open(&mut table, &[file], true);
     open(&mut table, &[file], false);
     assert_eq!(table.delegated_at(file, now), None, "another client has opened it since");
-}
-
-#[test]
-fn a_change_of_a_lost_session_does_not_block_later_leases() {
-    let cache = Cache::new(CacheConfig::default(), Default::default());
-    let inode = file(7);
-    let op = Op::SetAttr { inode, change: AttrChange::default() };
-    let (lost, _) = cache.new_owner();
-    let old_change = lost.begin(&op).unwrap();
-    let (owner, _) = cache.new_owner();
-    drop(owner.on_poll(at(0), at(0), 0, &recalls(3, &[]), Default::default()));
-    let gets_lease = || {
-        let granted = Granted { delegation: Some(true), ..granted(&[inode]) };
-        let query = Query::GetAttr { inode };
-        owner.begin_query().insert(&Caller::ROOT, &query, &answered(found(inode), 10), &granted);
-        cache.may_cache(inode, at(0))
-    };
-    let new_change = owner.begin(&op).unwrap();
-    drop(lost.abandon_change(old_change));
-    assert!(!gets_lease(), "the new session's change is still in flight");
-    owner.not_sent(new_change);
-    assert!(gets_lease());
 }

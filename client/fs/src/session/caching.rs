@@ -5,7 +5,7 @@ use super::holding::AttachReason;
 use super::link::Target;
 use super::retry::Attempt;
 use super::{Answered, ProofStore, SessionShared, TimedReply, answered};
-use crate::cache::{CacheOwner, Granted, PendingChange, PollReply};
+use crate::cache::{CacheOwner, Granted, PendingChange, PollReply, SentPoll};
 use crate::error::ClientError;
 use futures::future::{Either, join_all, select};
 use mooseng_core::delegation::TenureStatus;
@@ -371,7 +371,7 @@ impl SessionShared {
         let Some(poll) = cache_owner.poll(self.env.clock().now()) else {
             return PollResult::SessionLost;
         };
-        let epoch = poll.epoch;
+        let Poll { epoch, given_up, .. } = poll;
         let Ok((server, client)) = self.client(group) else { return PollResult::SessionLost };
         let request = recalls_request(self.id, group, poll, &self.proofs);
         let sent_at = self.env.clock().now();
@@ -390,7 +390,8 @@ impl SessionShared {
             Attempt::Answered(reply) => {
                 self.with_link(group, |link, _| link.route.hit());
                 *history = PollHistory { server: Some(server), timeouts: 0 };
-                self.handle_recalls(group, cache_owner, (sent_at, epoch), reply).await
+                self.handle_recalls(group, cache_owner, SentPoll { at: sent_at, epoch, given_up }, reply)
+                    .await
             }
             Attempt::Fatal(ClientError::SessionLost) => {
                 self.mark_lost(self.env.clock().now()).await;
@@ -422,16 +423,15 @@ impl SessionShared {
         }
     }
 
-    /// Handles the reply to a poll that was sent at this time and in this epoch.
     async fn handle_recalls(
         &self,
         group: GroupId,
         cache_owner: &CacheOwner,
-        (sent_at, epoch): (Instant, u64),
+        sent: SentPoll,
         reply: wire::RecallsReply,
     ) -> PollResult {
         self.link_to(&reply.gaining_groups);
-        let is_idle = reply.inodes.is_empty() && reply.epoch == epoch;
+        let is_idle = reply.inodes.is_empty() && reply.epoch == sent.epoch;
         let recalls = PollReply {
             epoch: reply.epoch,
             claims_granted: reply.claims_granted,
@@ -448,10 +448,10 @@ impl SessionShared {
         // A lease without a status protects no tenure.
         let status = reply.tenure.and_then(|status| TenureStatus::try_from(status).ok());
         let status = status.unwrap_or(TenureStatus { index: u64::MAX, tenure: 0, recalled: Vec::new() });
-        let invalidated = cache_owner.on_poll(sent_at, self.env.clock().now(), epoch, &recalls, status);
+        let invalidated = cache_owner.on_poll(sent, self.env.clock().now(), &recalls, status);
         self.report_due_closes(cache_owner);
         let renewal = (recalls.lease / 2).clamp(POLL_PAUSE, WRITE_BACK_MAX);
-        if recalls.epoch != epoch {
+        if recalls.epoch != sent.epoch {
             // The leader waits at most one lease duration for old leases.
             let _ = timeout(&self.env, recalls.lease, invalidated).await;
         } else if timeout(&self.env, renewal, invalidated).await.is_err() {
