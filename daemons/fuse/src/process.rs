@@ -103,13 +103,9 @@ impl Process {
     }
 
     /// Is it sync(1) or the helper of umount(8)? They ask about all files, unlike a program that syncs its directory.
-    pub(super) fn is_sync_command(self) -> bool {
-        self.read("comm").is_some_and(|name| name == "sync\n" || name.starts_with("umount."))
-    }
-
-    /// False for a caller outside the PID namespace of the mount.
-    pub(super) fn is_visible(self) -> bool {
-        self.read("comm").is_some()
+    /// Any caller outside the PID namespace of the mount may be one of them.
+    pub(super) fn may_be_sync_command(self) -> bool {
+        self.read("comm").is_none_or(|name| name == "sync\n" || name.starts_with("umount."))
     }
 
     pub(super) fn is_umount(self) -> bool {

@@ -25,7 +25,7 @@ impl Adapter {
         request: &Request,
         respond: impl FnOnce(Result<(), Errno>) + Send + 'static,
     ) {
-        let reports_earlier_loss = Process::of(request).is_sync_command();
+        let reports_earlier_loss = Process::of(request).may_be_sync_command();
         let work = move |mount: MountRef, _| async move {
             let synced = mount.sync().await;
             let synced = mount.report_inode_loss(mount.directory()).and(synced);
@@ -44,7 +44,7 @@ impl Adapter {
     pub(super) fn sync_root(&self, request: &Request, reply: ReplyEmpty) {
         let process = Process::of(request);
         self.sync_all(request, move |result| {
-            if result == Err(Errno::EDQUOT) && process.is_visible() && !process.is_sync_command() {
+            if result == Err(Errno::EDQUOT) && !process.may_be_sync_command() {
                 return reply.ok();
             }
             reply_empty(reply, result);
