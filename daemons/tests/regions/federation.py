@@ -12,6 +12,7 @@ from harness import run, wait_until
 
 BINARY = Path(sys.argv[1]).resolve()
 REGIONS = "r1", "r2", "r3"
+VOLUMES = "shared", "mirror", "strong"
 
 
 def write(path, data, flags=os.O_TRUNC):
