@@ -70,7 +70,7 @@ const FILE_OPERATIONS: [(&str, u32); 13] = [
 ];
 
 /// Faults for a full cluster. The prefix `chunk-` targets a chunk server, and `client-` a client machine.
-const CLUSTER_FAULTS: [(&str, u32); 62] = [
+const CLUSTER_FAULTS: [(&str, u32); 63] = [
     ("crash", 3),
     ("crash-leader", 5),
     ("crash-all", 2),
@@ -83,6 +83,7 @@ const CLUSTER_FAULTS: [(&str, u32); 62] = [
     ("partition", 3),
     ("reset", 2),
     ("corrupt", 2),
+    ("drop-large", 2),
     ("slow-link", 2),
     ("disk-stall", 2),
     ("disk-full", 1),
