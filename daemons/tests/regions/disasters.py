@@ -12,7 +12,7 @@ from harness import run, wait_until
 
 def kill(regions, region):
     regions.run(f"wan kill {region}")
-    wait_until(f"{region} is down", lambda: not regions.children(f"/{region}/"))
+    wait_until(f"{region} is down", lambda: not regions.children(f"t/{region}/"))
 
 
 def wipe(regions, pattern):
