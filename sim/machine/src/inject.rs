@@ -365,6 +365,7 @@ impl SimWorld {
             }
             self.wake_machine(node);
         }
+        self.finish_slow_reads();
         for node in std::mem::take(&mut self.disks_to_restore) {
             self.restore_disk(node, Some(0));
         }

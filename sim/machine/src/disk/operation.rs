@@ -99,6 +99,8 @@ pub(crate) struct DiskOperation {
     waker: Option<Waker>,
     /// Its future was dropped.
     abandoned: bool,
+    /// It is a read that began on a slow disk.
+    is_slow_read: bool,
     result: Option<Result<DiskReply, DiskError>>,
     after: Vec<Trigger>,
 }
@@ -129,6 +131,7 @@ impl SimWorld {
         });
         let mut done_at = now + latency;
         let disk = &mut self.node_mut(node).disk;
+        let is_slow_read = disk.damage.slow_factor > 1 && matches!(op, DiskOp::Read { .. });
         if let DiskOp::Sync { file } = op {
             disk.begin_sync(file);
             if let Some(file) = disk.files.get_mut(file) {
@@ -140,7 +143,8 @@ impl SimWorld {
             self.stats.syncs += 1;
         }
         let waker = Some(waker.clone());
-        let operation = DiskOperation { node, path, op, waker, abandoned: false, result: None, after };
+        let operation =
+            DiskOperation { node, path, op, waker, abandoned: false, is_slow_read, result: None, after };
         let key = self.operations.insert(operation);
         self.queue.push(done_at, Scheduled::Disk(key));
         Some(key)
@@ -163,6 +167,13 @@ impl SimWorld {
             disk.damage.stalled_until = disk.damage.stalled_until.max(now + config.stall_ns.draw(rng));
         }
         latency.max(disk.damage.stalled_until.saturating_sub(now))
+    }
+
+    /// A factor that slows a fast sync to a second can make a read last a minute, long after the disk has healed.
+    pub(crate) fn finish_slow_reads(&mut self) {
+        for key in self.operations.keys_where(|operation| operation.is_slow_read) {
+            self.queue.push(self.now, Scheduled::Disk(key));
+        }
     }
 
     pub(crate) fn disk_done(&mut self, key: SlabKey) {
