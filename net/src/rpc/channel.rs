@@ -381,7 +381,13 @@ impl ChannelInner {
         if result.is_err() {
             state.table.expect_times(number);
         }
-        let Some(call) = state.table.take_measured(number) else { return };
+        let Some(call) = state.table.take_measured(number) else {
+            // The reply has come too late, but it still explains the wait.
+            if let Some(times) = times {
+                state.table.add_times(number, times);
+            }
+            return;
+        };
         call.span.answered(state.direct_peer(), result.is_ok().then(|| times.unwrap_or_default()), now);
         if let (Ok(reply), Some(times)) = (result, times)
             && call.bytes + reply.head.len() + reply.body.len() <= ROUND_TRIP_BYTES_MAX
