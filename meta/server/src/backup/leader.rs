@@ -23,6 +23,9 @@ pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Work on a whole state counts as this many bytes, which puts it on another thread.
 pub(crate) const STATE_COST_BYTES: usize = 1 << 20;
 const CUT_TIMEOUT: Duration = Duration::from_secs(1);
+/// An overloaded server gets a call of a barrier this many more times. The pauses are short, because clients wait.
+const CUT_RETRIES: u32 = 20;
+const CUT_RETRY_PAUSE: Duration = Duration::from_millis(5);
 
 /// Why a backup or a check has failed: one line for an operator.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -148,7 +151,7 @@ impl LeaderClient {
         Ok(client.route.current().clone())
     }
 
-    /// Pauses a group, and opens its image under the number of `first`. A retry would come too late.
+    /// Pauses a group, and opens its image under the number of `first`.
     pub(super) async fn begin_cut(
         &self,
         (group, server): &(GroupId, Address),
@@ -157,7 +160,8 @@ impl LeaderClient {
         let (hold, group) = (first.info.held, put_group(*group));
         let barrier = Some(BarrierRequest { backup: hold.then_some(first.info.index) });
         let request = OpenImageRequest { hold, group, image: first.next.image, barrier };
-        let reply = self.client(server).open_image(&request, self.env.clock().now() + CUT_TIMEOUT).await;
+        let client = self.client(server);
+        let reply = self.call_in_barrier(|deadline| client.open_image(&request, deadline)).await;
         Ok(ImageDownload::new(server.clone(), group, reply.map_err(|error| failed(server, &error))?))
     }
 
@@ -166,8 +170,25 @@ impl LeaderClient {
         (group, server): &(GroupId, Address),
     ) -> Result<GroupShare, BackupError> {
         let request = EndBarrierRequest { group: put_group(*group) };
-        let reply = self.client(server).end_barrier(&request, self.env.clock().now() + CUT_TIMEOUT).await;
+        let client = self.client(server);
+        let reply = self.call_in_barrier(|deadline| client.end_barrier(&request, deadline)).await;
         reply.map_err(|error| failed(server, &error).in_group(*group))
+    }
+
+    /// The calls for all groups arrive at once, so a busy server may admit only some. After any other error, a retry
+    /// would come too late.
+    async fn call_in_barrier<T, F>(&self, call: impl Fn(Instant) -> F) -> Result<T, CallError>
+    where
+        F: Future<Output = Result<T, CallError>>,
+    {
+        let deadline = self.env.clock().now() + CUT_TIMEOUT;
+        for _ in 0..CUT_RETRIES {
+            match call(deadline).await {
+                Err(CallError::Overloaded) => sleep(&self.env, CUT_RETRY_PAUSE).await,
+                result => return result,
+            }
+        }
+        call(deadline).await
     }
 
     fn client(&self, server: &Address) -> BackupClient {

@@ -105,7 +105,8 @@ impl Backup for BackupService {
         let replaced = tables.images().close(request.image);
         self.server.close_images(replaced).await;
         if tables.images().is_full(env.clock().now()) {
-            return Err(Status::overloaded("too many backups and checks are running"));
+            // A barrier would retry `Overloaded` while the other groups pause.
+            return Err(Status::new(Code::Unavailable, "too many backups and checks are running"));
         }
         let state = match request.barrier {
             Some(BarrierRequest { backup }) => barrier(&handle, backup).await?,
