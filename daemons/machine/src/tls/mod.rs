@@ -17,7 +17,7 @@ use mooseng_core::identity::{
 };
 use refusals::Refusals;
 use rustls::client::Resumption;
-use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::crypto::{CryptoProvider, aws_lc_rs, ring};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::{AlertDescription, CertificateError, ClientConfig, CommonState, ServerConfig};
@@ -40,11 +40,25 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     use aws_lc_rs::cipher_suite::{
         TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384, TLS13_CHACHA20_POLY1305_SHA256,
     };
-    // The fastest comes first.
-    let cipher_suites =
-        vec![TLS13_AES_128_GCM_SHA256, TLS13_AES_256_GCM_SHA384, TLS13_CHACHA20_POLY1305_SHA256];
+    let fastest = if is_ring_faster() {
+        ring::cipher_suite::TLS13_AES_128_GCM_SHA256
+    } else {
+        TLS13_AES_128_GCM_SHA256
+    };
+    let cipher_suites = vec![fastest, TLS13_AES_256_GCM_SHA384, TLS13_CHACHA20_POLY1305_SHA256];
     Arc::new(CryptoProvider { cipher_suites, ..aws_lc_rs::default_provider() })
 });
+
+/// AWS-LC uses the vector instructions for AES only with AVX-512. The crate `ring` also uses them with AVX2.
+#[cfg(target_arch = "x86_64")]
+fn is_ring_faster() -> bool {
+    is_x86_feature_detected!("vaes") && !is_x86_feature_detected!("avx512f")
+}
+
+#[cfg(not(target_arch = "x86_64"))]
+fn is_ring_faster() -> bool {
+    false
+}
 
 /// The current credential of a process. Clones share it.
 #[derive(Clone, Default)]
