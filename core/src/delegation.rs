@@ -5,10 +5,10 @@
 //!
 //! A *tenure* lasts while a session has any delegation in a group. Its number is the log index at which it began.
 
-use crate::fields;
 use crate::id::{GroupId, InodeId, Slot};
 use crate::namespace::{Attr, Caller, Op, Refusal};
 use crate::time::WallTime;
+use crate::{fields, plant};
 use bytes::Bytes;
 
 /// Max changes in a batch.
@@ -86,7 +86,7 @@ pub struct BatchAnswer {
     pub tenure: u64,
     /// How many changes took effect. Unless that is all of them, nothing was returned or granted.
     pub applied: u32,
-    /// Why the next change is lost. Without a refusal, the mount sends the rest again, but a mkdir goes by itself.
+    /// Why the next change is not applied. Without a refusal, the mount sends the rest again, but a mkdir goes by itself.
     pub refusal: Option<Refusal>,
     /// The new files.
     pub created: Vec<IdRange>,
@@ -98,6 +98,34 @@ pub struct BatchAnswer {
     pub limits: BatchLimits,
     /// The time of the log entry.
     pub time: WallTime,
+}
+
+/// The conditions of a *late* change: one that its mount has answered under a tenure which has ended since. It is an
+/// ordinary change, but must not undo what other mounts have done meanwhile.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct LateTerms {
+    pub tenure: u64,
+    /// The id that programs know for the new file. It gets another one if the group has forgotten the tenure.
+    pub created: Option<InodeId>,
+    /// The inode that an unlink, rmdir or rename takes from its name.
+    pub source: Option<InodeId>,
+    /// The inode that a rename replaces.
+    pub target: Option<InodeId>,
+}
+
+impl LateTerms {
+    /// Refuses a change that would move or remove another inode than its program has seen. `named` has the inodes of
+    /// its names.
+    pub fn check(&self, op: &Op, named: [Option<InodeId>; 2]) -> Result<(), Refusal> {
+        if !matches!(op, Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. }) {
+            return Ok(());
+        }
+        match plant!("late-change-ignores-its-inodes", named, [None, None]) {
+            [source @ Some(_), _] if source != self.source => Err(Refusal::NotFound),
+            [Some(_), target @ Some(_)] if target != self.target => Err(Refusal::Exists),
+            _ => Ok(()),
+        }
+    }
 }
 
 /// What the holder of a delegation may add to its directory.
@@ -159,6 +187,7 @@ pub struct TenureStatus {
 }
 
 fields!(struct DirectoryGrant { directory, ids, credit });
+fields!(struct LateTerms { tenure, created, source, target });
 fields!(struct IdRange { first, count });
 fields!(struct Credit { bytes, inodes });
 fields!(struct Budget { metadata_bytes, inline_bytes });
@@ -205,6 +234,17 @@ impl LocalAction {
 }
 
 impl IdRange {
+    /// The ids after `id`, or `None` if the range does not have it.
+    pub fn after(self, id: InodeId) -> Option<Self> {
+        let taken = id.raw().checked_sub(self.first.raw()).filter(|step| *step < u64::from(self.count))? + 1;
+        let first = self.ids().nth(taken as usize).unwrap_or(id);
+        Some(Self { first, count: self.count - taken as u32 })
+    }
+
+    pub fn last(self) -> Option<InodeId> {
+        InodeId::from_raw(self.first.raw().checked_add(u64::from(self.count.checked_sub(1)?))?)
+    }
+
     pub fn ids(self) -> impl Iterator<Item = InodeId> {
         let first = self.first;
         (0..u64::from(self.count)).map_while(move |step| {

@@ -435,6 +435,39 @@ impl Op {
         )
     }
 
+    /// The file whose contents or size the operation changes.
+    pub fn written_file(&self) -> Option<InodeId> {
+        match self {
+            Op::Commit { inode, .. }
+            | Op::Punch { inode, .. }
+            | Op::Lengthen { inode, .. }
+            | Op::CopyRange { inode, .. } => Some(*inode),
+            Op::SetAttr { inode, change } => change.size.and(Some(*inode)),
+            Op::Mkdir { .. }
+            | Op::Create { .. }
+            | Op::CreateUnnamed { .. }
+            | Op::Symlink { .. }
+            | Op::Mknod { .. }
+            | Op::Unlink { .. }
+            | Op::Rmdir { .. }
+            | Op::Rename { .. }
+            | Op::Link { .. }
+            | Op::GrantSlices { .. }
+            | Op::AbandonSlices { .. }
+            | Op::Compact { .. }
+            | Op::StoreInline { .. }
+            | Op::SetClass { .. }
+            | Op::SetXattr { .. }
+            | Op::RemoveXattr { .. }
+            | Op::Lock { .. }
+            | Op::Unlock { .. }
+            | Op::SetAccessTimes { .. }
+            | Op::SetFlags { .. }
+            | Op::SetQuota { .. }
+            | Op::Batch(_) => None,
+        }
+    }
+
     /// The inodes referenced by id.
     pub fn inodes(&self) -> [Option<InodeId>; 2] {
         match self {

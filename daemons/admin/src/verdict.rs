@@ -76,6 +76,7 @@ impl Verdict {
             {
                 storage::judge_incomplete(of_data, file);
             }
+            storage::judge_lost_and_found(of_data, &report.lost_and_found);
             report.backup.iter().for_each(|backup| storage::judge_backup(of_data, backup));
         } else {
             of_chunk_servers.facts.push("unknown without a leader".to_owned());

@@ -32,13 +32,14 @@ const RECORD_BYTES: usize = 48;
 
 impl MetaServer {
     pub(super) async fn leader_health(&self) -> Result<HealthReply, Status> {
-        let (_, group, state) = self.confirmed(GroupId::ROOT).await?;
+        let (handle, group, state) = self.confirmed(GroupId::ROOT).await?;
         let members = members(&group, Some(self.env.clock().now()));
         let is_rotating = state.rotation_stage() != RotationStage::Idle;
         let rotation = is_rotating.then(|| self.rotation_report(&group, &state)).transpose()?;
         let mut own = self.report_data(state.clone()).await;
         (own.server, own.term) = (self.identity.server.0, group.answer.term);
         (own.changing_voters, own.rotation) = (group.is_changing_voters, rotation);
+        own.lost_and_found = handle.lost_and_found().await.unwrap_or_default();
         let replies = self.ask_each(Question::Health(HealthRequest {})).await;
         let has_all_slots = cover_all_slots(&state, replies.iter().flat_map(|(_, reply)| reply));
         let others =

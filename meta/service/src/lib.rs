@@ -198,6 +198,7 @@ impl StateMachine for FileStateMachine {
             }
             FileRequest::DescribeClient { session, client } => self.describe_client(session, *client),
             FileRequest::ListSessions { after, reply } => drop(reply.send(self.list_sessions(after))),
+            FileRequest::ListLostAndFound(reply) => drop(reply.send(Ok(self.lost_and_found()))),
             FileRequest::ListLockWaits(reply) => {
                 drop(reply.send(Ok(self.lock_waits.edges(&self.group.state))))
             }
@@ -225,6 +226,7 @@ impl StateMachine for FileStateMachine {
             | FileRequest::EndSessions { .. } => {}
             FileRequest::Deliver { reply, .. } => drop(reply.send(Err(denied))),
             FileRequest::ListSessions { reply, .. } => drop(reply.send(Err(denied))),
+            FileRequest::ListLostAndFound(reply) => drop(reply.send(Err(denied))),
             FileRequest::Volume { call, .. } => call.refuse(denied),
             FileRequest::HandOver { step, .. } => step.refuse(denied),
             FileRequest::Evict { reply, .. } => drop(reply.send(Err(denied))),

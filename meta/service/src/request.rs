@@ -73,6 +73,7 @@ pub enum FileRequest {
         after: SessionId,
         reply: Responder<Vec<SessionStatus>>,
     },
+    ListLostAndFound(Responder<Vec<String>>),
     Evict {
         session: SessionId,
         reply: Responder<bool>,
@@ -233,6 +234,10 @@ impl FileServiceHandle {
     /// Lists the next page of sessions.
     pub async fn list_sessions(&self, after: SessionId) -> Result<Vec<SessionStatus>, Denied> {
         self.ask(Lane::Request, |reply| Input::Request(FileRequest::ListSessions { after, reply })).await
+    }
+
+    pub async fn lost_and_found(&self) -> Result<Vec<String>, Denied> {
+        self.ask(Lane::Report, |reply| Input::Request(FileRequest::ListLostAndFound(reply))).await
     }
 
     /// Starts to evict a session. Returns whether it exists.

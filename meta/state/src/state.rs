@@ -155,6 +155,7 @@ tables::state! {
         pub(crate) volume_windows: StateTable<crate::sessions::VolumeWindow>,
         pub(crate) tenures: StateTable<Tenure>,
         pub(crate) delegations: StateTable<Delegation>,
+        pub(crate) ended_tenures: StateTable<crate::delegations::EndedTenure>,
     }
     // Derived from the tables, so neither hashed nor in an image.
     indexes {
@@ -180,6 +181,8 @@ tables::state! {
         pub(crate) place_use: Tree<InodeId, Amount>,
         /// Delegated directories by session.
         pub(crate) delegated_to: Tree<(SessionId, InodeId), ()>,
+        /// Delegated directories by the last id of each of their ranges.
+        pub(crate) reserved_ids: Tree<InodeId, InodeId>,
         /// One value: the budgets of all tenures.
         pub(crate) budget_sum: Tree<(), Budget>,
     }

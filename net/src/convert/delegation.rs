@@ -4,10 +4,10 @@ use super::Malformed;
 use super::field::{group, put_group, required, slot};
 use super::op::{caller, write_caller};
 use super::table::{Field, fields, messages};
-use crate::proto::namespace as proto;
+use crate::proto::{metadata, namespace as proto};
 use mooseng_core::delegation::{
     BATCH_CHANGES_MAX, BATCH_DIRECTORIES_MAX, BatchAnswer, BatchLimits, Budget, Credit, DirectoryGrant,
-    IdRange, LocalAction, LocalAppend, LocalBatch, LocalChange, TenureStatus,
+    IdRange, LateTerms, LocalAction, LocalAppend, LocalBatch, LocalChange, TenureStatus,
 };
 use mooseng_core::id::{GroupId, InodeId, Slot};
 use mooseng_core::namespace::{Attr, Refusal};
@@ -55,6 +55,21 @@ pub(super) fn batch(wire: proto::LocalBatch) -> Result<LocalBatch, Malformed> {
         }
     }
     wire.try_into()
+}
+
+impl From<LateTerms> for metadata::LateTerms {
+    fn from(LateTerms { tenure, created, source, target }: LateTerms) -> Self {
+        let [created, source, target] = [created, source, target].map(|inode| inode.map_or(0, InodeId::raw));
+        Self { tenure, created, source, target }
+    }
+}
+
+/// A malformed id counts as none, which allows less.
+impl From<metadata::LateTerms> for LateTerms {
+    fn from(metadata::LateTerms { tenure, created, source, target }: metadata::LateTerms) -> Self {
+        let [created, source, target] = [created, source, target].map(InodeId::from_raw);
+        Self { tenure, created, source, target }
+    }
 }
 
 impl From<&LocalChange> for proto::LocalChange {

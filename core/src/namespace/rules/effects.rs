@@ -55,7 +55,7 @@ pub fn changed_mode(caller: &Caller, inode: Permissions, change: &AttrChange) ->
         // Even for root: a set-id program must not run under an identity it was not meant for.
         mode = without_set_id(mode);
     }
-    if change.size.is_some() { written_mode(caller, mode) } else { mode }
+    if change.size.is_some() { written_mode(caller, mode, gid) } else { mode }
 }
 
 pub fn changed_time(new: Option<NewTime>, current: WallTime, now: WallTime) -> WallTime {
@@ -66,12 +66,13 @@ pub fn changed_time(new: Option<NewTime>, current: WallTime, now: WallTime) -> W
     }
 }
 
-/// The mode a regular file has after this caller wrote to it.
-pub fn written_mode(caller: &Caller, mode: u16) -> u16 {
-    committed_mode(caller, mode, false)
+/// The mode that a regular file of the group `gid` has after this caller has changed its size or a range of it.
+pub fn written_mode(caller: &Caller, mode: u16, gid: u32) -> u16 {
+    let mode = committed_mode(caller, mode, false);
+    if caller.is_root() || caller.in_group(gid) { mode } else { mode & !SET_GID }
 }
 
-/// Like [`written_mode`], for a commit that may have the bytes of other users.
+/// The mode after a commit, which may have the bytes of other users.
 pub fn committed_mode(caller: &Caller, mode: u16, clear_set_id: bool) -> u16 {
     if caller.is_root() && !clear_set_id { mode } else { without_set_id(mode) }
 }

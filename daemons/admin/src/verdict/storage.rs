@@ -235,6 +235,15 @@ pub(super) fn judge_incomplete(topic: &mut Topic, file: &IncompleteFile) {
     });
 }
 
+pub(super) fn judge_lost_and_found(topic: &mut Topic, directories: &[String]) {
+    for directory in directories {
+        topic.warn(format!(
+            "a mount has saved files that lost their names in {}; move or remove them",
+            directory.escape_debug()
+        ));
+    }
+}
+
 pub(super) fn judge_backup(topic: &mut Topic, backup: &BackupReport) {
     let held = human_size(backup.held_bytes);
     if backup.unconfirmed {

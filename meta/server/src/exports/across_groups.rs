@@ -6,7 +6,7 @@ use crate::MetaServer;
 use futures::future::try_join_all;
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::delegation::BATCH_DIRECTORIES_MAX;
-use mooseng_core::env::sleep;
+use mooseng_core::env::{sleep, timeout_at};
 use mooseng_core::export::Export;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Name, Refusal};
@@ -27,6 +27,8 @@ const ATTEMPTS_MAX: usize = 32;
 const QUESTIONS_MAX: usize = 2_048;
 /// The wait for a transaction to end, or for a slot to arrive.
 const PAUSE: Duration = Duration::from_millis(2);
+/// Max wait of a batch for other groups. Its queue has changes that do not depend on them.
+const BATCH_WAIT_MAX: Duration = Duration::from_millis(150);
 
 fn changing() -> Status {
     Status::overloaded("a directory on the path is being moved")
@@ -79,7 +81,7 @@ impl MetaServer {
         let now = self.env.clock().now();
         requester.verdicts().remembered = Some(self.reach_cache().of(requester.id, now));
         requester.verdicts().until = Some(now + REACH_LIFETIME);
-        for _ in 0..ATTEMPTS_MAX {
+        for attempts_left in (0..ATTEMPTS_MAX).rev() {
             let reply = send(request.clone()).await;
             let undecided = requester.take_undecided();
             if undecided.is_empty() {
@@ -90,7 +92,12 @@ impl MetaServer {
             for why in undecided.into_iter().take(BATCH_DIRECTORIES_MAX) {
                 climbs.push(Box::pin(self.decide(requester, why)));
             }
-            try_join_all(climbs).await?;
+            if requester.may_skip_verdicts() {
+                let decided = timeout_at(&self.env, now + BATCH_WAIT_MAX, try_join_all(climbs)).await;
+                requester.verdicts().is_complete = attempts_left == 1 || !matches!(decided, Ok(Ok(_)));
+            } else {
+                try_join_all(climbs).await?;
+            }
         }
         Err(changing())
     }

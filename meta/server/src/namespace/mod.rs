@@ -267,7 +267,10 @@ impl Metadata for MetadataService {
         let session = convert::session("session", request.session)?;
         let group = self.server.named_group(request.group);
         let volume = op.shared_volume();
-        let plan = given_plan(request.attached_volume, request.replacements, &op, requester.is_none())?;
+        let mut plan = given_plan(request.attached_volume, request.replacements, &op, requester.is_none())?;
+        if let Some(late) = request.late {
+            plan.get_or_insert_default().late = Some(late.into());
+        }
         let kind = CommandKind::Mutate {
             session,
             sequence: convert::count("sequence", request.sequence)?,

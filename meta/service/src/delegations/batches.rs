@@ -2,6 +2,7 @@
 //!
 //! A batch never waits for a client. If leases are in the way of a grant, the leader recalls them and declines.
 
+use super::table::Cause;
 use crate::{ChangeInfo, FileStateMachine, Proposal};
 use mooseng_core::delegation::{
     BATCH_BYTES_MAX, BUDGET_MAX, Budget, DELEGATED_ENTRIES_MAX, LocalAction, LocalBatch, RECORD_BYTES,
@@ -39,6 +40,13 @@ impl FileStateMachine {
             proposal.change.inline = terms.budget.inline_bytes;
             proposal.change.metadata = terms.budget.metadata_bytes;
             plan.get_or_insert_default().batch = Some(terms);
+            for directory in
+                proposal.client.requester.iter().flat_map(|requester| requester.take_out_of_reach())
+            {
+                if self.group.state.holder(directory) == Some(*session) {
+                    self.recall_directory(directory, Cause::Rival);
+                }
+            }
         }
         self.proposals.push(proposal);
     }

@@ -77,10 +77,10 @@ impl FileStateMachine {
         }
     }
 
-    /// For a slot move. It costs no silent holder its tenure.
+    /// For a slot move.
     pub(crate) fn recall_all_directories(&mut self) {
         for (directory, _) in Vec::from_iter(self.group.state.delegations()) {
-            self.recall_directory(directory, Cause::Upkeep);
+            self.recall_directory(directory, Cause::Rival);
         }
     }
 
@@ -104,7 +104,7 @@ impl FileStateMachine {
         self.delegations.next_revoke = Instant::ZERO;
         for session in sessions.iter().filter(|session| self.is_silent_holder(**session)) {
             self.group.env.note(Event::Note(format!(
-                "session {} has not returned a directory, and loses its delegations and queued changes in group {}",
+                "session {} has not returned a directory, and loses its delegations in group {}",
                 session.0,
                 self.group.state.group().0
             )));

@@ -62,7 +62,9 @@ fn described(request: &ReadRequest, outcome: &Outcome) -> [Option<InodeId>; 2] {
 impl FileStateMachine {
     /// The directory whose delegation keeps a session from the inode. Without a session, any delegation does.
     fn closed_directory(&self, session: Option<SessionId>, inode: InodeId) -> Option<InodeId> {
-        let directory = self.group.state.covering_directory(inode)?;
+        let state = &self.group.state;
+        let reserving = || plant!("reserved-id-is-stale", state.reserving_directory(inode), None);
+        let directory = state.covering_directory(inode).or_else(reserving)?;
         (Some(self.holder_or_grantee(directory)?) != session).then_some(directory)
     }
 
@@ -96,8 +98,10 @@ impl FileStateMachine {
             return None;
         }
         let state = &self.group.state;
+        // A late change is not ordered with the session's other queues.
+        let asker = plan.as_ref().is_none_or(|plan| plan.late.is_none()).then_some(*session);
         // A holder makes local changes again once it has abandoned a change.
-        let own = (given_up >= self.leasing.table.given_up(*session)).then_some(*session);
+        let own = if given_up >= self.leasing.table.given_up(*session) { asker } else { None };
         let mut directories = state.delegations_against(own, op);
         if let Some(plan) = plan {
             directories.extend(state.delegations_against_plan(op, plan));
@@ -106,7 +110,7 @@ impl FileStateMachine {
             directories
                 .extend(touched(state, op).into_iter().filter_map(|inode| self.closed_directory(own, inode)));
         }
-        let awaited = self.recall_for(Some(*session), directories)?;
+        let awaited = self.recall_for(asker, directories)?;
         if matches!(op, Op::SetQuota { .. }) {
             // Busy mounts would always have credit in some new directory.
             self.delegations.table.back_off(Scope::Group, Cause::Upkeep, self.group.now());

@@ -25,7 +25,8 @@ const ENTRIES_MAX: usize = 16_384;
 /// Why a directory is recalled.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Cause {
-    /// A request of another session or region waits, or one that needs quota. Only this costs a silent holder its tenure.
+    /// A request of another session or region waits, or one that needs quota, or a slot move. Or the directory has left
+    /// its export. Only this costs a silent holder its tenure.
     Rival,
     /// A request of the holder waits.
     Holder,

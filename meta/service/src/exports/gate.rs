@@ -23,7 +23,7 @@ use std::collections::BTreeSet;
 
 /// Max sessions of one principal, so that it cannot lock out the others.
 const SESSIONS_MAX: usize = 256;
-/// It suffices for the two directories of a batch's first change, also if a rename has doubled their depth.
+/// Directories beyond this limit count as out of reach.
 const BATCH_STEPS_MAX: u32 = 5 * STEPS_MAX;
 
 pub struct Gate<'a> {
@@ -116,6 +116,9 @@ impl<'a> Gate<'a> {
     }
 
     /// Checks the reach of a batch. `apply` confines each change, and checks that the directories in `used` cover it.
+    ///
+    /// Its changes take effect even in a directory that has left the reach, and the leader recalls that. They give the
+    /// mount nothing new: no other session has seen or changed the directory since it was delegated.
     fn batch(&self, batch: &mut LocalBatch) -> Result<(), Refusal> {
         if self.export.is_some_and(Export::shows_everything) {
             return Ok(());
@@ -129,23 +132,21 @@ impl<'a> Gate<'a> {
             batch.changes.pop();
             batch.returned.clear();
             batch.wanted.clear();
-            // A refusal would cost the mount the changes that it has queued since, in any directory.
-            if batch.changes.is_empty() {
-                batch.used.clear();
-            }
         }
         self.steps_left.set(BATCH_STEPS_MAX);
         let mut reached = BTreeSet::new();
-        // It tries them all, so that the server can ask the other groups at once. `apply` ends the batch at the first
-        // change that needs a dropped directory, and the next batch lists that one first.
-        let first = batch.used.first().copied();
-        batch.used.retain(|directory| self.reaches_next(*directory, &mut reached));
-        if batch.used.first().copied() != first || self.requester.is_undecided() {
-            return Err(Refusal::Stale);
+        // It tries them all, so that the server can ask the other groups at once.
+        let listed = batch.used.iter().chain(&batch.wanted).copied();
+        let out_of_reach =
+            Vec::from_iter(listed.filter(|directory| !self.reaches_next(*directory, &mut reached)));
+        if batch.used.iter().any(|directory| out_of_reach.contains(directory))
+            && !self.requester.is_undecided()
+        {
+            plant!("closed-directory-refuses-its-batch", (), return Err(Refusal::Stale));
         }
-        batch.wanted.retain(|directory| self.reaches_next(*directory, &mut reached));
-        // A queue must not wait for another group only to obtain a further directory.
-        if batch.tenure != 0 {
+        batch.wanted.retain(|directory| !out_of_reach.contains(directory));
+        self.requester.admitted().out_of_reach = Some(out_of_reach);
+        if self.requester.verdicts().is_complete {
             self.requester.take_undecided();
         }
         Ok(())
@@ -434,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_names_only_directories_in_reach_and_files_that_it_has_created() {
+    fn a_batch_obtains_only_directories_in_reach_and_names_only_files_that_it_has_created() {
         let mut state = State::new(StateConfig::default());
         apply_next(
             &mut state,
@@ -458,10 +459,9 @@ mod tests {
         batch.wanted = vec![outside, InodeId::ROOT];
         assert_eq!(gate.batch(&mut batch), Ok(()));
         assert_eq!(batch.wanted, [InodeId::ROOT]);
-        assert_eq!(gate.batch(&mut LocalBatch { used: vec![outside], ..batch.clone() }), Err(Refusal::Stale));
         batch.used = vec![InodeId::ROOT, outside];
         assert_eq!(gate.batch(&mut batch), Ok(()));
-        assert_eq!(batch.used, [InodeId::ROOT]);
+        assert_eq!((batch.changes.len(), mount.take_out_of_reach()), (2, vec![outside]));
         batch.changes.reverse();
         assert_eq!(gate.batch(&mut batch), Err(Refusal::Stale));
 
@@ -469,7 +469,7 @@ mod tests {
         batch.changes = vec![batches::local(mkdir, None)];
         batch.used = vec![outside];
         assert_eq!(gate.batch(&mut batch), Ok(()));
-        assert!(batch.changes.is_empty() && batch.used.is_empty(), "the mkdir fails by itself");
+        assert!(batch.changes.is_empty(), "the mkdir fails by itself");
     }
 
     #[test]

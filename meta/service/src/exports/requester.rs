@@ -35,6 +35,8 @@ pub struct Verdicts {
     pub until: Option<Instant>,
     pub remembered: Option<Reached>,
     pub found: Vec<(InodeId, Result<(), Refusal>)>,
+    /// No further ones will come, so a batch goes on without them.
+    pub is_complete: bool,
 }
 
 /// What the gate has found in the state. The reply is completed with it, outside the group's task.
@@ -46,6 +48,8 @@ pub(super) struct Admitted {
     pub(super) lists_names_only: bool,
     /// The gate could not decide these, so the reply is void.
     pub(super) undecided: Vec<Undecided>,
+    /// The request is a batch. These are its directories that the export does not reach.
+    pub(super) out_of_reach: Option<Vec<InodeId>>,
 }
 
 impl Requester {
@@ -101,6 +105,15 @@ impl Requester {
 
     pub fn take_undecided(&self) -> Vec<Undecided> {
         std::mem::take(&mut self.admitted().undecided)
+    }
+
+    /// Can the request go on without the verdicts that it lacks?
+    pub fn may_skip_verdicts(&self) -> bool {
+        self.admitted().out_of_reach.is_some()
+    }
+
+    pub(crate) fn take_out_of_reach(&self) -> Vec<InodeId> {
+        self.admitted().out_of_reach.take().unwrap_or_default()
     }
 
     pub fn export(&self) -> Option<Export> {

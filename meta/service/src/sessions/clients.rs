@@ -11,11 +11,14 @@ use mooseng_core::identity::Principal;
 use mooseng_meta_raft::handle::Denied;
 use mooseng_net::proto::admin::SessionStatus;
 use mooseng_net::proto::metadata::ClientInfo;
+use std::collections::BTreeSet;
 
 /// Max sessions in one reply.
 const PAGE_SESSIONS_MAX: usize = 256;
 /// Max bytes of each text in a description.
 const TEXT_BYTES_MAX: usize = 255;
+/// Max directories of lost+found in a description, and in a report.
+const LOST_AND_FOUND_MAX: usize = 8;
 
 /// A client's description of itself. It is not replicated and not verified.
 pub struct ClientRecord {
@@ -30,12 +33,21 @@ impl ClientRecord {
             let end = (0..=TEXT_BYTES_MAX).rfind(|end| text.is_char_boundary(*end));
             text[..end.unwrap_or(0)].to_owned()
         };
-        let ClientInfo { program, build, host, process, mount_point, levels } = info;
+        let ClientInfo { program, build, host, process, mount_point, levels, lost_and_found } = info;
+        let lost_and_found = lost_and_found.iter().take(LOST_AND_FOUND_MAX).map(|path| cut(path)).collect();
         let (program, build, host, mount_point) = (cut(program), cut(build), cut(host), cut(mount_point));
         Self {
             peer,
             principal,
-            info: ClientInfo { program, build, host, process: *process, mount_point, levels: *levels },
+            info: ClientInfo {
+                program,
+                build,
+                host,
+                process: *process,
+                mount_point,
+                levels: *levels,
+                lost_and_found,
+            },
         }
     }
 }
@@ -79,6 +91,12 @@ impl FileStateMachine {
             }
         });
         Ok(page.collect())
+    }
+
+    /// Some of the directories in lost+found to which running mounts have added files.
+    pub(crate) fn lost_and_found(&self) -> Vec<String> {
+        let paths = BTreeSet::from_iter(self.clients.values().flat_map(|client| &client.info.lost_and_found));
+        paths.into_iter().take(LOST_AND_FOUND_MAX).cloned().collect()
     }
 
     /// Starts an eviction. Returns whether the session exists.

@@ -43,6 +43,7 @@ fn change_may_reach(state: &State, op: &Op, plan: &Plan, slots: &SlotSet) -> boo
     slots.contains(&op.slot())
         || op.inodes().into_iter().flatten().chain(touched(state, op)).any(is_inside)
         || plan.new_inode.is_some_and(|id| is_inside(id) || slots.contains(&id.birth_slot()))
+        || plan.late.and_then(|late| late.created).is_some_and(is_inside)
         || matches!(op, Op::SetAccessTimes { times } if times.iter().any(|time| is_inside(time.inode)))
         || Footprint::new(state, op, plan).local.iter().any(|item| is_inside(item.inode))
 }

@@ -72,6 +72,7 @@ impl Change {
             plan.new_inode = given.new_inode.filter(|inode| inode.volume().is_some()).or(plan.new_inode);
             plan.recalled.clone_from(&given.recalled);
             plan.replacements.clone_from(&given.replacements);
+            plan.late = given.late;
         }
     }
 

@@ -206,6 +206,7 @@ fn forget_old_groups(state: &mut State) {
     for session in Vec::from_iter(state.sessions()) {
         sessions::end(state, session);
     }
+    state.ended_tenures = Default::default();
     state.added_groups = Default::default();
     state.placed_leaders = Default::default();
     state.placements = Default::default();

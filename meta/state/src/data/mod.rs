@@ -86,7 +86,7 @@ pub(super) fn lengthen(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId
         return Err(Refusal::Invalid);
     }
     if attr.size >= size {
-        let mode = effects::written_mode(ctx.caller, attr.mode);
+        let mode = effects::written_mode(ctx.caller, attr.mode, attr.gid);
         if mode == attr.mode {
             return Ok(Answer::Attr(attr));
         }
@@ -159,7 +159,7 @@ pub(super) fn set_class(
 /// Updates the times, version and set-id bits of a file whose data changed.
 fn mark_written(record: &mut Inode, ctx: &ApplyContext<'_>) {
     record.mtime = ctx.time;
-    record.mode = effects::written_mode(ctx.caller, record.mode);
+    record.mode = effects::written_mode(ctx.caller, record.mode, record.gid);
     record.contents_changed(ctx.time);
 }
 

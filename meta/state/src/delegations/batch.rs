@@ -88,11 +88,7 @@ impl Run<'_> {
                 self.made = self.mkdir(change, parent);
                 break;
             }
-            match self.apply_local(change) {
-                // The gate may have dropped its directory from `used`, for lack of steps. The mount sends it again.
-                Err(Refusal::Stale) if !self.applied.is_empty() => break,
-                result => result?,
-            }
+            self.apply_local(change)?;
         }
         Ok(())
     }
@@ -134,7 +130,7 @@ impl Run<'_> {
 
         self.state.set_budget(self.ctx.session, budget);
         self.state.lower_credit(payer, &mut delegation.credit, credit);
-        self.state.delegations.insert(payer, delegation);
+        self.state.set_delegation(payer, delegation);
         let inodes = prediction.attrs.iter().map(|attr| attr.inode).chain(prediction.removed).collect();
         self.applied.push(AppliedChange { change, answer, inodes, slice });
         Ok(())
@@ -192,7 +188,7 @@ impl Run<'_> {
         outcome
     }
 
-    /// The leader has checked the reach only of the directories in `used`.
+    /// The leader checks the reach only of the directories in `used`, and recalls those that have left it.
     fn is_used(&self, directory: InodeId) -> bool {
         self.holds(directory)
             && self.batch.used.contains(&directory)

@@ -35,7 +35,10 @@ impl State {
         }
         let mut rebuilt = self.clone();
         rebuilt.rebuild_delegation_indexes();
-        if rebuilt.budgets() != self.budgets() || !rebuilt.delegated_to.iter().eq(self.delegated_to.iter()) {
+        if rebuilt.budgets() != self.budgets()
+            || !rebuilt.delegated_to.iter().eq(self.delegated_to.iter())
+            || !rebuilt.reserved_ids.iter().eq(self.reserved_ids.iter())
+        {
             return Err("the indexes of delegations differ from their records".into());
         }
         Ok(())

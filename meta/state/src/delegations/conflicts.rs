@@ -7,7 +7,7 @@ use crate::transaction::prepare::items_wanted;
 use crate::volumes::{self, VolumeStep};
 use crate::{Aspect, Item, State};
 use mooseng_core::id::{IdKind, InodeId, SessionId};
-use mooseng_core::namespace::{Name, Op};
+use mooseng_core::namespace::Op;
 use std::collections::{BTreeMap, BTreeSet};
 
 impl State {
@@ -18,8 +18,10 @@ impl State {
         if !self.has_delegations() || is_exempt {
             return Vec::new();
         }
-        let named = op.names().map(|name| name.and_then(|(parent, name)| self.inode_named(parent, name)));
-        let mut directories = self.delegations_over(op.inodes().into_iter().chain(named).flatten());
+        let named = self.inodes_named(op);
+        let reserving = op.inodes().map(|inode| self.reserving_directory(inode?));
+        let mut directories =
+            self.delegations_over(op.inodes().into_iter().chain(named).chain(reserving).flatten());
         directories.retain(|directory| self.holder(*directory) != session);
         directories.extend(self.undelegated_by(op, named));
         self.delegations_over(directories)
@@ -105,7 +107,11 @@ impl State {
         Vec::from_iter(BTreeSet::from_iter(directories.filter(|directory| self.holder(*directory).is_some())))
     }
 
-    fn inode_named(&self, parent: InodeId, name: &Name) -> Option<InodeId> {
-        self.find(self.alias_of(parent).unwrap_or(parent), name).ok().map(|(_, inode)| inode)
+    /// The inodes that the names of an operation have in this group.
+    pub(crate) fn inodes_named(&self, op: &Op) -> [Option<InodeId>; 2] {
+        op.names().map(|entry| {
+            let (parent, name) = entry?;
+            self.find(self.alias_of(parent).unwrap_or(parent), name).ok().map(|(_, inode)| inode)
+        })
     }
 }

@@ -109,7 +109,7 @@ impl State {
             delegation.range_ids = count;
         }
         self.refill_credit(directory, &mut delegation.credit, &terms.restrictions, ctx.time);
-        self.delegations.insert(directory, delegation);
+        self.set_delegation(directory, delegation);
     }
 }
 
@@ -118,6 +118,10 @@ impl Delegation {
     fn earned_ids(&self) -> Option<u32> {
         let is_due = self.ids.len() <= 1 && self.ids.iter().all(|range| range.count <= self.range_ids / 2);
         is_due.then(|| self.range_ids.saturating_mul(2).clamp(FIRST_RANGE_IDS, RANGE_IDS_MAX))
+    }
+
+    pub(super) fn last_ids(&self) -> impl Iterator<Item = InodeId> {
+        self.ids.iter().filter_map(|range| range.last())
     }
 
     pub(super) fn take_id(&mut self) -> Option<InodeId> {

@@ -8,8 +8,11 @@ mod check;
 mod conflicts;
 mod facts;
 mod grant;
+mod late;
 #[cfg(test)]
 pub(crate) mod tests;
+
+pub(crate) use late::EndedTenure;
 
 use crate::command::Reply;
 use crate::quota::Restrictions;
@@ -133,6 +136,34 @@ impl State {
         }
     }
 
+    /// The delegated directory in which the holder may have created this file, although no batch has reported that.
+    pub fn reserving_directory(&self, file: InodeId) -> Option<InodeId> {
+        let (_, directory) = self.reserved_ids.first_from(&file)?;
+        let ranges = &self.delegations.get(directory)?.ids;
+        ranges.iter().any(|range| range.after(file).is_some()).then_some(*directory)
+    }
+
+    /// Replaces the record of a delegation that exists.
+    fn set_delegation(&mut self, directory: InodeId, delegation: Delegation) {
+        let before = self.delegations.insert(directory, delegation.clone()).unwrap_or_default();
+        if !before.last_ids().eq(delegation.last_ids()) {
+            self.remove_reserved_ids(&before);
+            self.add_reserved_ids(directory, &delegation);
+        }
+    }
+
+    fn add_reserved_ids(&mut self, directory: InodeId, delegation: &Delegation) {
+        for last in delegation.last_ids() {
+            self.reserved_ids.insert(last, directory);
+        }
+    }
+
+    fn remove_reserved_ids(&mut self, delegation: &Delegation) {
+        for last in delegation.last_ids() {
+            self.reserved_ids.remove(&last);
+        }
+    }
+
     /// The changes of the last log entry, if that was a batch and no retry.
     pub fn last_batch(&self) -> &[AppliedChange] {
         self.last_batch.as_deref().unwrap_or_default()
@@ -166,13 +197,16 @@ impl State {
     }
 
     fn end_delegation(&mut self, directory: InodeId) {
-        let Some(Delegation { session, credit, .. }) = self.delegations.remove(&directory) else { return };
+        let Some(delegation) = self.delegations.remove(&directory) else { return };
+        self.remove_reserved_ids(&delegation);
+        let Delegation { session, credit, .. } = delegation;
         self.delegated_to.remove(&(session, directory));
         self.tenures.change(&session, |tenure| tenure.count = tenure.count.saturating_sub(1));
         self.return_credit(directory, &credit);
     }
 
     pub(crate) fn end_tenure(&mut self, session: SessionId) {
+        self.keep_unused_ids(session);
         let Some(tenure) = self.tenures.remove(&session) else { return };
         self.count_budget(tenure.budget, Budget::default());
         for directory in Vec::from_iter(self.delegations_of(session)) {
@@ -182,9 +216,11 @@ impl State {
 
     pub(crate) fn rebuild_delegation_indexes(&mut self) {
         self.delegated_to = Default::default();
+        self.reserved_ids = Default::default();
         self.budget_sum = Default::default();
         for (directory, delegation) in self.delegations.clone().iter() {
             self.delegated_to.insert((delegation.session, *directory), ());
+            self.add_reserved_ids(*directory, delegation);
         }
         for (_, tenure) in self.tenures.clone().iter() {
             self.count_budget(Budget::default(), tenure.budget);

@@ -8,9 +8,9 @@ use crate::fixtures::{apply_next, create, mutate, name, slots};
 use crate::image::{image, restore};
 use crate::quota::{BorderCommand, Restrictions, check_sums};
 use crate::{Age, CallId, Item, Shortage, State, TransactionId, check};
-use mooseng_core::delegation::{BUDGET_MAX, BatchAnswer, Budget, LocalBatch, LocalChange};
+use mooseng_core::delegation::{BUDGET_MAX, BatchAnswer, Budget, LateTerms, LocalBatch, LocalChange};
 use mooseng_core::id::{GroupId, InodeId, SessionId};
-use mooseng_core::namespace::{Answer, Limit, Op, QuotaLimits, Refusal};
+use mooseng_core::namespace::{Answer, Limit, Op, Outcome, QuotaLimits, Refusal, RenameMode};
 use mooseng_core::time::{Stamp, WallTime};
 
 const HOLDER: SessionId = SessionId(1);
@@ -97,6 +97,53 @@ fn a_revocation_needs_disabled_caching_and_makes_late_batches_stale() {
     assert_eq!((state.has_delegations(), check(&state)), (false, Ok(())));
 }
 
+fn late(state: &mut State, op: Op, terms: LateTerms) -> Outcome {
+    let mut command = request(state, RIVAL, op);
+    let CommandKind::Mutate { plan: Some(plan), .. } = &mut command else { panic!("no plan") };
+    plan.late = Some(terms);
+    let Reply::Outcome { outcome, .. } = apply_next(state, command) else { panic!("no outcome") };
+    assert_eq!(check(state), Ok(()));
+    outcome
+}
+
+#[test]
+fn a_late_file_gets_its_reserved_id_once() {
+    let (mut state, parent) = with_directory();
+    let BatchAnswer { tenure, grants, .. } = delegate(&mut state, HOLDER, parent);
+    let id = grants[0].ids[0].first;
+    apply_next(&mut state, CommandKind::CloseSession { session: HOLDER });
+    let mut state = restore(image(&state)).unwrap();
+    let mut gets_id = |text: &str, tenure| {
+        let create = Op::Create { parent, name: name(text), mode: 0o644, umasked: 0, uid: 0, gid: 0 };
+        let terms = LateTerms { tenure, created: Some(id), ..LateTerms::default() };
+        let Ok(Answer::Attr(attr)) = late(&mut state, create, terms) else { panic!("{text} is refused") };
+        mutate(&mut state, RIVAL, Op::Unlink { parent, name: name(text) }).unwrap();
+        attr.inode == id
+    };
+    assert!(!gets_id("of-another-tenure", tenure + 1));
+    assert!(gets_id("first", tenure));
+    assert!(!gets_id("second", tenure));
+}
+
+#[test]
+fn a_late_change_spares_files_that_its_program_has_not_seen() {
+    let (mut state, parent) = with_directory();
+    let [seen, own, other] = ["seen", "own", "other"].map(|text| Some(create(&mut state, parent, text)));
+    let terms = |source, target| LateTerms { source, target, ..LateTerms::default() };
+    let unlink = Op::Unlink { parent, name: name("other") };
+    assert_eq!(late(&mut state, unlink, terms(seen, None)), Err(Refusal::NotFound));
+    let rename = Op::Rename {
+        source_parent: parent,
+        source_name: name("own"),
+        target_parent: parent,
+        target_name: name("other"),
+        mode: RenameMode::Replace,
+    };
+    assert_eq!(late(&mut state, rename.clone(), terms(own, seen)), Err(Refusal::Exists));
+    assert_eq!(late(&mut state, rename.clone(), terms(own, None)), Err(Refusal::Exists));
+    assert!(late(&mut state, rename, terms(own, other)).is_ok());
+}
+
 #[test]
 fn forged_changes_are_refused() {
     let (mut state, directory) = with_directory();
@@ -119,15 +166,13 @@ fn forged_changes_are_refused() {
 }
 
 #[test]
-fn a_batch_ends_before_a_directory_that_the_gate_has_not_checked() {
+fn a_batch_is_refused_from_a_directory_that_it_hides_from_the_gate() {
     let (mut state, directory) = with_directory();
     let changes = [directory, InodeId::ROOT]
         .map(|parent| new_file(parent, delegate(&mut state, HOLDER, parent).grants[0].ids[0].first));
-    for (rest, expected) in [(&changes[..], (1, None)), (&changes[1..], (0, Some(Refusal::Stale)))] {
-        let shortened = LocalBatch { used: vec![directory], ..batch(&state, HOLDER, rest.to_vec()) };
-        let answer = send(&mut state, HOLDER, shortened).unwrap();
-        assert_eq!((answer.applied, answer.refusal), expected);
-    }
+    let shortened = LocalBatch { used: vec![directory], ..batch(&state, HOLDER, changes.to_vec()) };
+    let answer = send(&mut state, HOLDER, shortened).unwrap();
+    assert_eq!((answer.applied, answer.refusal), (1, Some(Refusal::Stale)));
 }
 
 #[test]

@@ -7,6 +7,7 @@ use crate::{
     Age, CallId, CommitRecord, Evidence, Fact, IntentId, Item, LayoutCommand, Nonce, TransactionId, fields,
 };
 use mooseng_core::codec::{Field, Reader, Sink};
+use mooseng_core::delegation::LateTerms;
 use mooseng_core::id::{GroupId, InodeId, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -99,6 +100,7 @@ pub struct Plan {
     pub replacements: Vec<u32>,
     /// For a batch. `None` stands for the default terms.
     pub batch: Option<BatchTerms>,
+    pub late: Option<LateTerms>,
 }
 
 impl Plan {
@@ -139,10 +141,15 @@ impl Field for Plan {
         self.transaction.write(sink);
         self.evidence.write(sink);
         self.parents.write(sink);
-        if !self.recalled.is_empty() || !self.replacements.is_empty() || self.batch.is_some() {
+        if !self.recalled.is_empty()
+            || !self.replacements.is_empty()
+            || self.batch.is_some()
+            || self.late.is_some()
+        {
             self.recalled.write(sink);
             self.replacements.write(sink);
-            self.batch.iter().for_each(|terms| terms.write(sink));
+            self.batch.write(sink);
+            self.late.iter().for_each(|terms| terms.write(sink));
         }
     }
 
@@ -154,7 +161,8 @@ impl Field for Plan {
             parents: Field::read(reader)?,
             recalled: if reader.is_empty() { BTreeSet::new() } else { Field::read(reader)? },
             replacements: if reader.is_empty() { Vec::new() } else { Field::read(reader)? },
-            batch: if reader.is_empty() { None } else { Some(Field::read(reader)?) },
+            batch: if reader.is_empty() { None } else { Field::read(reader)? },
+            late: if reader.is_empty() { None } else { Some(Field::read(reader)?) },
         })
     }
 }

@@ -17,7 +17,7 @@ use crate::delegations::{self, BatchTerms};
 use crate::sessions::{self, SessionRequest};
 use crate::{State, volumes};
 use mooseng_core::capability::PrincipalId;
-use mooseng_core::id::{GroupId, IdKind, InodeId};
+use mooseng_core::id::{GroupId, IdKind, InodeId, SessionId};
 use mooseng_core::namespace::{Op, Refusal};
 use mooseng_core::plant;
 use mooseng_core::time::WallTime;
@@ -119,9 +119,39 @@ pub(super) fn mutate(
     if is_new && is_delegated {
         return if plan.transaction.is_some() { Reply::Again } else { Reply::HasToWait };
     }
-    if let Some(volume) = op.inodes()[0].and_then(InodeId::volume) {
-        return volumes::mutate(state, volume, request, ctx, op, plan);
+    let created = late_id(state, request.session, op, plan);
+    let ctx = ApplyContext { new_inode: created, ..*ctx };
+    let reply = match op.inodes()[0].and_then(InodeId::volume) {
+        Some(volume) => volumes::mutate(state, volume, request, &ctx, op, plan),
+        None => mutate_planned(state, (index, term), request, &ctx, (op, plan), is_new),
+    };
+    if let (Some(id), Some(late)) = (created, plan.late)
+        && state.inodes.contains(&id)
+    {
+        state.take_late_id(late.tenure, id);
     }
+    reply
+}
+
+/// The id that a late change gives to its new file.
+fn late_id(state: &State, session: SessionId, op: &Op, plan: &Plan) -> Option<InodeId> {
+    match op {
+        Op::Create { parent, .. } | Op::Symlink { parent, .. } | Op::Mknod { parent, .. } => {
+            state.late_id(session, plan.late.as_ref()?, *parent)
+        }
+        _ => None,
+    }
+}
+
+/// Executes a change outside volumes, if its plan has all that it needs.
+fn mutate_planned(
+    state: &mut State,
+    (index, term): (u64, u64),
+    request: &SessionRequest,
+    ctx: &ApplyContext<'_>,
+    (op, plan): (&Op, &Plan),
+    is_new: bool,
+) -> Reply {
     let footprint = Footprint::new(state, op, plan);
     if is_new
         && !(is_current(state, term, ctx.region, op, plan)
@@ -130,11 +160,14 @@ pub(super) fn mutate(
     {
         return Reply::Again;
     }
-    let new_inode = plan.new_inode.filter(|_| matches!(op, Op::Mkdir { .. }));
+    let new_inode = if let Op::Mkdir { .. } = op { plan.new_inode } else { ctx.new_inode };
     let ctx = ApplyContext { new_inode, paths: footprint.paths.as_ref(), ..*ctx };
-    sessions::execute_once(state, index, request, |state| match plan.transaction {
-        Some(transaction) => view::execute(state, &ctx, op, &footprint, transaction),
-        None => crate::apply::execute(state, &ctx, op),
+    sessions::execute_once(state, index, request, |state| {
+        plan.late.map_or(Ok(()), |late| late.check(op, footprint.named))?;
+        match plan.transaction {
+            Some(transaction) => view::execute(state, &ctx, op, &footprint, transaction),
+            None => crate::apply::execute(state, &ctx, op),
+        }
     })
 }
 

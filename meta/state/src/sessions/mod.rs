@@ -79,13 +79,13 @@ fn add(state: &mut State, (session, nonce, caches): (SessionId, Nonce, bool), ef
 
 /// Removes a session with its cached replies, pending slices, locks and delegations. Returns false if it does not exist.
 pub(crate) fn end(state: &mut State, session: SessionId) -> bool {
+    state.end_tenure(session);
     let Some(record) = state.sessions.remove(&session) else { return false };
     let nonce = state.nonces.remove(&record.nonce);
     assert_eq!(nonce, Some(session), "every session is indexed by its nonce");
     state.caching.remove(&session);
     drop_replies(state, session, 0, None);
     state.remove_windows(session);
-    state.end_tenure(session);
     state.release_locks(session);
     state.end_in_volumes(session);
     plant!("pending-slices-never-collected", forget_pending(state, session), ());

@@ -23,6 +23,8 @@ pub struct Footprint<'a> {
     pub unknown: Vec<InodeId>,
     /// For a rename between two directories that involves a directory.
     pub paths: Option<Paths>,
+    /// The inodes of the names of an unlink, rmdir or rename.
+    pub(crate) named: [Option<InodeId>; 2],
     facts: BTreeMap<&'a Item, (IntentId, &'a Fact)>,
 }
 
@@ -35,13 +37,13 @@ impl<'a> Footprint<'a> {
         match op {
             _ if crate::volumes::border_refusal(op).is_some() => {}
             Op::Unlink { parent, name } | Op::Rmdir { parent, name } => {
-                footprint.add_entry(state, *parent, name);
+                footprint.named[0] = footprint.add_entry(state, *parent, name);
             }
             Op::Rename { source_parent, source_name, target_parent, target_name, .. } => {
                 let source = footprint.add_entry(state, *source_parent, source_name);
                 let target = footprint.add_entry(state, *target_parent, target_name);
-                let has_directory =
-                    [source, target].iter().flatten().any(|id| id.kind() == IdKind::Directory);
+                footprint.named = [source, target];
+                let has_directory = footprint.named.iter().flatten().any(|id| id.kind() == IdKind::Directory);
                 let has_both = source.is_some() && state.directory(*target_parent).is_ok();
                 if has_directory && has_both && source_parent != target_parent {
                     footprint.add_paths(state, [*source_parent, *target_parent], plan);

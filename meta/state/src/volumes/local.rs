@@ -97,6 +97,9 @@ impl Volume<'_> {
         if self.is_for_replaced_contents(op, plan) {
             return Ok(Err(Refusal::Stale));
         }
+        if let Some(Err(refusal)) = plan.late.map(|late| late.check(op, self.state.inodes_named(op))) {
+            return Ok(Err(refusal));
+        }
         if is_regional(op) || self.is_on_removed_file(op) || (is_lock(op) && member.mode == Mode::Convergent)
         {
             return self.execute_regionally(ctx, op);
