@@ -79,7 +79,7 @@ groups:
       - alert: MooseNGMountLostChanges
         expr: increase(mooseng_mount_lost_changes_total[1h]) > 0
         labels: {severity: critical}
-        annotations: {summary: "The mount on {{ $labels.instance }} has lost changes. Its log names the paths."}
+        annotations: {summary: "The mount on {{ $labels.instance }} has lost changes, or saved files in lost+found. Its log names the paths."}
       - alert: MooseNGMountDisconnected
         expr: mooseng_mount_metadata_up == 0
         for: 1m

@@ -6,6 +6,7 @@
 mod caching;
 mod change;
 mod closing;
+mod description;
 mod expired;
 mod holding;
 mod jobs;
@@ -32,7 +33,7 @@ use crate::slots::KnownSlots;
 use link::{GroupLink, Target};
 use mooseng_core::env::{Address, Env};
 use mooseng_core::export::Export;
-use mooseng_core::id::{GroupId, SessionId};
+use mooseng_core::id::{GroupId, InodeId, SessionId};
 use mooseng_core::namespace::{Caller, Op, Outcome};
 use mooseng_core::random::Rng;
 use mooseng_core::slot_table::Ownership;
@@ -139,6 +140,7 @@ struct SessionShared {
     export: Option<Export>,
     proofs: Arc<ProofStore>,
     slots: KnownSlots,
+    lost_and_found: LostAndFound,
     inner: Mutex<SessionInner>,
     /// The open files. Locked after `inner`, never before it.
     holds: Arc<Mutex<Holds>>,
@@ -152,7 +154,11 @@ struct Inherited {
     holds: Arc<Mutex<Holds>>,
     proofs: Arc<ProofStore>,
     slots: KnownSlots,
+    lost_and_found: LostAndFound,
 }
+
+/// The directories in lost+found that the leader should name in `status`, with their paths.
+type LostAndFound = Arc<Mutex<BTreeMap<InodeId, String>>>;
 
 struct SessionInner {
     links: BTreeMap<GroupId, GroupLink>,
@@ -209,7 +215,7 @@ impl Session {
     async fn open_with(
         env: &Env,
         config: SessionConfig,
-        Inherited { holds, proofs, slots }: Inherited,
+        Inherited { holds, proofs, slots, lost_and_found }: Inherited,
         cache: Option<Cache>,
         predecessor: SessionId,
     ) -> Result<Self, ClientError> {
@@ -237,11 +243,12 @@ impl Session {
             export: None,
             proofs,
             slots,
+            lost_and_found,
             inner,
             holds,
             cache_owner: None,
         };
-        let (caches, client) = (cache.is_some(), shared.config.client.clone());
+        let (caches, client) = (cache.is_some(), shared.description());
         let request =
             wire::OpenSessionRequest { nonce: nonce.into(), caches, client, predecessor: predecessor.0 };
         let TimedReply { reply, at, .. } = shared
@@ -320,7 +327,9 @@ impl Session {
         let end = self.shared.end();
         let group = self.shared.slots.owner(op.slot());
         let volume = op.shared_volume();
-        let sequence = self.shared.take_number(FailureDomain::new(group, volume), group, end).await?;
+        let is_batch = matches!(op, Op::Batch(_));
+        let sequence =
+            self.shared.take_number(FailureDomain::new(group, volume), group, is_batch, end).await?;
         Ok(NumberedChange::new(self.shared.clone(), group, volume, sequence, end))
     }
 

@@ -22,9 +22,10 @@ impl Window {
         Self { next, width, in_flight: BTreeMap::new() }
     }
 
-    /// The next number, or `None` while the window is full.
-    pub(crate) fn take(&mut self, group: GroupId) -> Option<u64> {
-        if self.next - self.low_water() >= self.width {
+    /// The next number, or `None` while the window is full. If `leaves_reserve`, the last quarter is left to others.
+    pub(crate) fn take(&mut self, group: GroupId, leaves_reserve: bool) -> Option<u64> {
+        let reserve = if leaves_reserve { self.width.div_ceil(4).min(self.width - 1) } else { 0 };
+        if self.next - self.low_water() >= self.width - reserve {
             return None;
         }
         let sequence = self.next;
@@ -58,15 +59,33 @@ mod tests {
         let group = GroupId::ROOT;
         let mut window = Window::new(FailureDomain::Group(group), 3);
         assert_eq!(
-            [window.take(group), window.take(group), window.take(group), window.take(group)],
+            [
+                window.take(group, false),
+                window.take(group, false),
+                window.take(group, false),
+                window.take(group, false)
+            ],
             [Some(1), Some(2), Some(3), None]
         );
         window.done(2);
-        assert_eq!((window.low_water(), window.take(group)), (1, None));
+        assert_eq!((window.low_water(), window.take(group, false)), (1, None));
         window.done(1);
         assert_eq!(
-            (window.low_water(), window.take(group), window.take(group), window.take(group)),
+            (
+                window.low_water(),
+                window.take(group, false),
+                window.take(group, false),
+                window.take(group, false)
+            ),
             (3, Some(4), Some(5), None)
         );
+    }
+
+    #[test]
+    fn waiting_changes_leave_numbers_for_the_batch_that_they_wait_for() {
+        let group = GroupId::ROOT;
+        let mut window = Window::new(FailureDomain::Group(group), 8);
+        assert_eq!(std::iter::from_fn(|| window.take(group, true)).count(), 6);
+        assert_eq!(std::iter::from_fn(|| window.take(group, false)).count(), 2);
     }
 }

@@ -1,9 +1,8 @@
 //! Chooses the mode of write-behind, and logs the paths of lost changes.
 
 use super::paths::Paths;
-use mooseng_client::write_behind::{QueueEvent, QueueObserver, WriteBehind};
+use mooseng_client::write_behind::{Entry, Loss, QueueEvent, QueueObserver, WriteBehind};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::Name;
 use mooseng_machine::{LogLevel, RealEnv};
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -59,31 +58,36 @@ impl Choice {
 
 pub(super) fn loss_logger(env: RealEnv, paths: Arc<Paths>) -> QueueObserver {
     Arc::new(move |event: &QueueEvent| {
-        let QueueEvent::Lost { cause, names, inodes, .. } = event else { return };
-        for path in lost_paths(&paths, names, inodes) {
-            env.log(
-                LogLevel::Error,
-                format_args!("{}: a change is lost: {cause}", path.to_string_lossy().escape_debug()),
-            );
+        let QueueEvent::Lost { loss, .. } = event else { return };
+        for (path, fate) in fates(&paths, loss) {
+            env.log(LogLevel::Error, format_args!("{}: {fate}", path.to_string_lossy().escape_debug()));
         }
     })
 }
 
-fn lost_paths(paths: &Paths, names: &[(InodeId, Name)], inodes: &[InodeId]) -> Vec<PathBuf> {
+/// Names each path once. Each search scans the table of names.
+fn fates(paths: &Paths, loss: &Loss) -> Vec<(PathBuf, String)> {
     let find = |inode: InodeId| paths.find(inode).unwrap_or_else(|| format!("inode {}", inode.raw()).into());
-    // Each search scans the table of names.
-    let named = names
-        .iter()
-        .take(PATHS_MAX)
-        .map(|(parent, name)| find(*parent).join(OsStr::from_bytes(name.as_bytes())));
-    let all = named.chain(inodes.iter().take(PATHS_MAX).map(|inode| find(*inode)));
+    let find_name = |(parent, name): &Entry| find(*parent).join(OsStr::from_bytes(name.as_bytes()));
+    let saved = loss.saved.iter().take(PATHS_MAX).map(|saved| {
+        let place = format!("{}/{}", saved.directory, String::from_utf8_lossy(saved.place.1.as_bytes()));
+        let fate = format!("the file is saved as {}, because its change was refused", place.escape_debug());
+        (saved.name.as_ref().map_or_else(|| find(saved.file), find_name), fate)
+    });
+    let lost = loss.changes.first().into_iter().flat_map(|(_, cause)| {
+        let named = loss.names.iter().take(PATHS_MAX).map(find_name);
+        let all = named.chain(loss.inodes.iter().take(PATHS_MAX).map(|inode| find(*inode)));
+        all.map(move |path| (path, format!("a change is lost: {cause}")))
+    });
     let mut seen = BTreeSet::new();
-    all.filter(|path| seen.insert(path.clone())).take(PATHS_MAX).collect()
+    saved.chain(lost).filter(|(path, _)| seen.insert(path.clone())).take(PATHS_MAX).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use mooseng_client::write_behind::QueueError;
+    use mooseng_core::namespace::Name;
 
     #[test]
     fn the_default_needs_syncfs_and_the_sync_option_always_wins() {
@@ -100,6 +104,9 @@ mod tests {
         let paths = Paths::new("/mnt".into(), InodeId::ROOT);
         let entry = (InodeId::ROOT, Name::new("a").unwrap());
         paths.record(&entry, InodeId::UNUSED, Vec::new);
-        assert_eq!(lost_paths(&paths, &[entry], &[InodeId::UNUSED]), [PathBuf::from("/mnt/a")]);
+        let changes = vec![(1, QueueError::Failed)];
+        let loss = Loss { changes, names: vec![entry], inodes: [InodeId::UNUSED].into(), ..Loss::default() };
+        let fate = format!("a change is lost: {}", QueueError::Failed);
+        assert_eq!(fates(&paths, &loss), [(PathBuf::from("/mnt/a"), fate)]);
     }
 }

@@ -5,7 +5,7 @@ use crate::locks::{Host, MountWorld, READ_AND_WRITE, fcntl};
 use futures::future::{BoxFuture, Either, FutureExt, select};
 use mooseng_client::WITHOUT_LIMIT;
 use mooseng_client::cache::{CacheListener, Invalidation};
-use mooseng_client::mount::{FsError, HandleId, NewFile, WriteMode};
+use mooseng_client::mount::{FsError, HandleId, NewFile, Reserve, WriteMode};
 use mooseng_core::env::timeout;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Name, Op, RenameMode};
@@ -264,6 +264,29 @@ fn dirty_data_survive(is_taken_over: bool) -> bool {
 fn only_a_takeover_fences_other_files() {
     assert!(dirty_data_survive(false));
     assert!(!dirty_data_survive(true));
+}
+
+#[test]
+fn a_fenced_file_cannot_grow() {
+    for (is_taken_over, size) in [(false, 9), (true, 0)] {
+        let mut world = MountWorld::leased(2);
+        add_chunk_servers(&mut world.sim, &metadata_addresses());
+        let table = world.run(0, |hosts| async move {
+            hosts[0].lock(0, fcntl(7), false).await.unwrap();
+            open(&hosts[0], "table").await
+        });
+        let take_over = |world: &mut MountWorld| {
+            if is_taken_over {
+                world.lock(1, fcntl(7), true).unwrap();
+            }
+        };
+        across_partition(&mut world, Duration::ZERO, |_| async {}, take_over);
+        let grown = world.run(0, move |hosts| async move {
+            hosts[0].mount.reserve(&Caller::ROOT, table, 0, 9, Reserve::Grow).await
+        });
+        assert_eq!(grown.is_err(), is_taken_over);
+        assert_eq!(world.run(1, |hosts| async move { hosts[1].lookup("table").await.size }), size);
+    }
 }
 
 /// Like [`dirty_data_survive`], for a file that was closed while its data waited for space.

@@ -40,7 +40,7 @@ pub trait CacheListener: Send + Sync + 'static {
         0
     }
 
-    /// Resolves once an invalidated file has no pages left. That can take long, so only its own lease waits for it.
+    /// Resolves once an invalidated inode has no pages or names left. That can take long, so only its own lease waits for it.
     fn pages_dropped(&self, _inode: InodeId) -> BoxFuture<'static, ()> {
         ready(()).boxed()
     }

@@ -342,6 +342,20 @@ impl OpenFileSet {
         }
     }
 
+    /// Forgets the version of a closed file, which may never have come to exist. Returns false if the file is open.
+    pub(crate) fn forget_closed(&self, inode: InodeId) -> bool {
+        let entries = &mut self.table().entries;
+        let is_closed = entries.get(&inode).is_none_or(|entry| entry.file.strong_count() == 0);
+        if is_closed {
+            entries.remove(&inode);
+        }
+        is_closed
+    }
+
+    pub(crate) fn store(&self) -> &SliceStore {
+        &self.mount.store
+    }
+
     /// Handles the loss of local changes. The files' handles fail and their buffers are dropped. The next open starts
     /// afresh, because the known versions never came to exist.
     pub(crate) fn undo(&self, inodes: impl IntoIterator<Item = InodeId>, error: &FileError) {

@@ -6,6 +6,7 @@ use super::sync_pattern::SyncPattern;
 use super::{FsError, HandleId, Mount, attr};
 use crate::Hold;
 use crate::file::{FileError, FileService, OpenFile, WriteMode};
+use crate::write_behind::Opens;
 use bytes::Bytes;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Attr, Caller, FileKind, InodeFlags, Name, Op, Query, Refusal};
@@ -134,9 +135,10 @@ impl Mount {
         &self,
         caller: &Caller,
         op: &Op,
+        opens: Opens,
         writes: bool,
     ) -> Result<Option<(Attr, Hold)>, FsError> {
-        let (outcome, hold) = self.sessions.mutate(caller, op, &[], true).await?;
+        let (outcome, hold) = self.sessions.mutate(caller, op, &[], opens).await?;
         let created = attr(outcome?)?;
         if let Some(hold) = hold {
             return Ok(Some((created, hold)));
@@ -183,7 +185,8 @@ impl Mount {
         let NewOwner { uid, gid } = owner.unwrap_or(NewOwner { uid: caller.uid, gid: caller.gid });
         for _ in 0..CREATE_TRIES {
             let op = Op::Create { parent, name: name.clone(), mode: permissions, umasked, uid, gid };
-            match self.create_handle(caller, &op, mode).await {
+            let opens = if exclusive { Opens::New } else { Opens::Any };
+            match self.create_handle(caller, &op, opens, mode).await {
                 Ok(Some(created)) => return Ok(created),
                 Ok(None) => continue,
                 Err(FsError::Refused(Refusal::Exists)) if !exclusive => {}
@@ -211,7 +214,7 @@ impl Mount {
         mode: AccessMode,
     ) -> Result<(Attr, HandleId), FsError> {
         for _ in 0..CREATE_TRIES {
-            if let Some(created) = self.create_handle(caller, op, mode).await? {
+            if let Some(created) = self.create_handle(caller, op, Opens::New, mode).await? {
                 return Ok(created);
             }
         }
@@ -224,10 +227,13 @@ impl Mount {
         &self,
         caller: &Caller,
         op: &Op,
+        opens: Opens,
         mode: AccessMode,
     ) -> Result<Option<(Attr, HandleId)>, FsError> {
         let last_request = self.lease_request(op.inodes()[0].ok_or(Refusal::Invalid)?);
-        let Some((attr, hold)) = self.create_open(caller, op, mode.write).await? else { return Ok(None) };
+        let Some((attr, hold)) = self.create_open(caller, op, opens, mode.write).await? else {
+            return Ok(None);
+        };
         self.sessions.pages().opened(attr.inode, attr.version);
         let handle = self.add_file(&attr, mode, hold, last_request)?;
         Ok(Some((self.local_attr(attr), handle)))

@@ -2,8 +2,9 @@
 
 use super::files::READ_TRIES;
 use super::{FsError, HandleId, Mount, attr, unexpected_reply};
+use crate::write_behind::Opens;
 use mooseng_core::extent::{FileExtent, INLINE_BYTES_MAX};
-use mooseng_core::namespace::{Answer, Attr, Caller, Op, Query, Refusal, without_set_id};
+use mooseng_core::namespace::{Answer, Attr, Caller, Op, Query, Refusal, SET_GID, SET_UID};
 use mooseng_core::plant;
 
 /// The mode of fallocate(2).
@@ -85,12 +86,13 @@ impl Mount {
             file.open.commit().await?;
             let inode = file.open.inode();
             let op = Op::Punch { inode, offset, length };
-            let (outcome, _) = self.sessions.mutate(caller, &op, &[file.open.replacements], false).await?;
+            let (outcome, _) =
+                self.sessions.mutate(caller, &op, &[file.open.replacements], Opens::No).await?;
             let attr = attr(outcome?)?;
             self.open_files.on_local_change(inode, (&attr).into());
         } else if !caller.is_root() || self.sessions.is_squashed() {
             let Attr { mode, .. } = self.getattr(caller, file.open.inode()).await?;
-            if without_set_id(mode) != mode {
+            if mode & (SET_UID | SET_GID) != 0 {
                 file.open.lengthen(caller, 0).await?;
             }
         }

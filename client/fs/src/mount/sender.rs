@@ -1,19 +1,22 @@
 //! The task that sends a group's queue, one batch at a time. It runs while its session holds or wants delegations there.
 //!
-//! While changes are queued, it waits only for the leader. So any other task may wait for a flush.
+//! While changes are queued, it waits only for the leader. So any other task may wait for a flush. If the tenure ends
+//! before the queue is empty, the same task commits the rest late.
 
+use super::late_commit::LateCommit;
 use super::sessions::MountSessions;
 use crate::cache::{BatchReply, Cache, Granted, Invalidation};
-use crate::write_behind::{Chores, Flight, LossCause, Next, Queue, QueueEvent};
+use crate::write_behind::{Chores, Flight, Next, Queue, QueueError, QueueEvent};
 use crate::{Answered, ClientError, Session};
 use futures::channel::oneshot;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use mooseng_core::delegation::LocalBatch;
 use mooseng_core::env::{sleep, timeout};
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Answer, Caller, Op, Refusal, RequestFate};
 use mooseng_core::time::Instant;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,18 +36,27 @@ pub(super) struct Sender {
 enum Failure {
     /// It has followed its slot to another group.
     Moved,
-    NotApplied(LossCause),
+    NotApplied(QueueError),
     /// It may be applied.
     Unknown(ClientError),
 }
 
+/// The end of a tenure that the mount has not returned.
+struct Ending {
+    cause: QueueError,
+    /// The batch that has failed.
+    batch: Option<LocalBatch>,
+    /// Set if that batch may be applied: the number of its changes.
+    uncertain: Option<usize>,
+}
+
 impl Failure {
-    fn cause(&self) -> LossCause {
+    fn cause(&self) -> QueueError {
         match self {
-            Self::Moved => LossCause::Stale,
+            Self::Moved => QueueError::Revoked,
             Self::NotApplied(cause) => *cause,
-            Self::Unknown(ClientError::SessionLost) => LossCause::SessionLost,
-            Self::Unknown(_) => LossCause::Failed,
+            Self::Unknown(ClientError::SessionLost) => QueueError::SessionLost,
+            Self::Unknown(_) => QueueError::Failed,
         }
     }
 }
@@ -57,15 +69,19 @@ impl Sender {
                 .cache
                 .with_table(self.group, |table, mount| table.queue.next_step(self.group, mount.mode, now))
             {
-                Next::Start(chores) => drop(self.start(chores)),
-                Next::Send(flight) => self.send(*flight).await,
+                Next::Start(chores) => self.start(chores),
+                Next::Send(flight) => {
+                    if let Some(ending) = self.send(*flight).await {
+                        Box::pin(self.recover(ending)).await;
+                    }
+                }
                 Next::Wait(until, woken) => {
                     let _ = timeout(&self.sessions.env, until.since(now), woken).await;
                 }
                 Next::End => return,
             }
         }
-        self.lose(LossCause::SessionLost).await;
+        Box::pin(self.recover(Ending { cause: QueueError::SessionLost, batch: None, uncertain: None })).await;
         self.cache.with_queue(self.group, Queue::end);
     }
 
@@ -73,7 +89,7 @@ impl Sender {
         self.sessions.env.clock().now()
     }
 
-    async fn send(&self, mut flight: Flight) {
+    async fn send(&self, mut flight: Flight) -> Option<Ending> {
         let owner = self.session.cache_of(self.group);
         let changing = owner.as_ref().zip(flight.mkdir()).and_then(|(owner, op)| owner.begin(op));
         let ticket = self.cache.with_table(self.group, |table, _| table.begin_query());
@@ -98,7 +114,7 @@ impl Sender {
                     let answered = Answered { outcome, group: self.group, index: reply.index, cached: false };
                     owner.finish_change(changing, op, &answered, &reply.granted);
                 }
-                // After a failure, the loss clears the cache.
+                // After a failure, the recovery clears the cache.
                 _ => owner.not_sent(changing),
             }
         }
@@ -112,19 +128,14 @@ impl Sender {
         let is_stranded = self.cache.with_queue(self.group, |queue| queue.is_stranded());
         let cause = match &result {
             Ok(reply) => {
-                reply.answer.refusal.map(LossCause::Refused).or(is_stranded.then_some(LossCause::Failed))
+                reply.answer.refusal.map(QueueError::Refused).or(is_stranded.then_some(QueueError::Failed))
             }
             Err(_) if flight.batch.tenure == 0 => None,
             Err(Failure::Moved) if !flight.has_fixed_slot => None,
             Err(failure) => Some(failure.cause()),
         };
-        // After a lost session, `run` drops the rest.
-        if let Some(cause) = cause
-            && !self.session.is_lost()
-        {
-            self.lose(cause).await;
-            self.end_tenure(flight.batch, matches!(result, Err(Failure::Unknown(_)))).await;
-        }
+        let uncertain = matches!(result, Err(Failure::Unknown(_))).then_some(flight.count);
+        Some(Ending { cause: cause?, batch: Some(flight.batch), uncertain })
     }
 
     /// Retries until the batch has an outcome. It is never repeated in another session.
@@ -156,10 +167,10 @@ impl Sender {
                 Ok(_) => Err(Failure::Unknown(ClientError::Refused {
                     what: "malformed reply to a batch".to_owned(),
                 })),
-                Err(Refusal::Stale) => Err(Failure::NotApplied(LossCause::Stale)),
-                Err(refusal) => Err(Failure::NotApplied(LossCause::Refused(refusal))),
+                Err(Refusal::Stale) => Err(Failure::NotApplied(QueueError::Revoked)),
+                Err(refusal) => Err(Failure::NotApplied(QueueError::Refused(refusal))),
             },
-            RequestFate::NeverApplied => Err(Failure::NotApplied(LossCause::SessionLost)),
+            RequestFate::NeverApplied => Err(Failure::NotApplied(QueueError::SessionLost)),
             RequestFate::Unknown => Err(Failure::Unknown(ClientError::SessionLost)),
         }
     }
@@ -168,40 +179,50 @@ impl Sender {
         self.cache.with_mount_state(|state| state.is_closed)
     }
 
-    /// Drops the queue and all that relies on the tenure.
-    async fn lose(&self, cause: LossCause) {
+    /// Drops all that relies on the tenure, and commits the queue late.
+    async fn recover(&self, Ending { cause, batch, uncertain }: Ending) {
         let group = self.group;
-        if let Some(loss) = self.cache.with_queue(group, Queue::begin_loss) {
-            self.cache.with_mount_state(|state| state.record(&loss));
-            let inodes = Vec::from_iter(loss.inodes);
-            // Other contents may get the versions that were predicted.
-            inodes.iter().for_each(|inode| self.sessions.pages().invalidate(*inode));
-            if let Some(files) = self.sessions.open_files() {
-                files.undo(inodes.iter().copied(), &ClientError::queue_lost().into());
-            }
-            let count = loss.last - loss.first + 1;
+        let (changes, invalidated) = self.cache.end_tenure(group);
+        let count = changes.len();
+        if count > 0 {
             self.sessions
                 .env
-                .note(Event::Note(format!("{count} queued changes in {group} are lost: {cause}")));
-            self.cache.notify(&QueueEvent::Lost {
-                group,
-                first: loss.first,
-                last: loss.last,
-                cause,
-                names: loss.names,
-                inodes,
-            });
+                .note(Event::Note(format!("committing {count} queued changes in {group} late: {cause}")));
+            self.cache.notify(&QueueEvent::Late { group, count, cause });
         }
-        let invalidated = self.cache.drop_queue(group);
-        if !self.is_closed() {
-            let mut tasks = vec![self.spawn(invalidated)];
-            tasks.extend(self.start(self.cache.with_queue(group, Queue::take_chores)));
-            let _ = timeout(&self.sessions.env, CHORES_WAIT_MAX, join_all(tasks)).await;
+        let mut late = LateCommit::new(&self.sessions, &self.cache, group);
+        let commit = async {
+            self.return_all(invalidated, batch).await;
+            if uncertain.is_some() {
+                // The batch may have arrived meanwhile, and it recalls none of its own session's leases.
+                drop(self.spawn(self.cache.end_tenure(group).1));
+            }
+            late.commit_all(&changes, uncertain.unwrap_or(0)).await;
+        };
+        {
+            let mut commit = pin!(commit);
+            if timeout(&self.sessions.env, Queue::LATE_WAIT_MAX, &mut commit).await.is_err() {
+                self.cache.with_queue(group, Queue::allow_overtaking);
+                commit.await;
+            }
         }
+        late.finish().await;
     }
 
     /// Returns all delegations after a failed batch. If this fails too, the leader revokes them when it needs one.
-    async fn end_tenure(&self, failed: LocalBatch, may_be_applied: bool) {
+    async fn return_all(&self, invalidated: BoxFuture<'static, ()>, failed: Option<LocalBatch>) {
+        if self.is_closed() {
+            return;
+        }
+        let mut tasks = vec![self.spawn(invalidated)];
+        for file in self.cache.with_queue(self.group, Queue::take_chores).unregistered {
+            let registered = self.spawn(self.clone().register(file));
+            if !self.sessions.is_late(file) {
+                tasks.push(registered);
+            }
+        }
+        let _ = timeout(&self.sessions.env, CHORES_WAIT_MAX, join_all(tasks)).await;
+        let Some(failed) = failed else { return };
         let batch = LocalBatch {
             tenure: 0,
             used: Vec::new(),
@@ -210,25 +231,21 @@ impl Sender {
             wanted: Vec::new(),
             ..failed
         };
-        let _ = self.execute(batch).await;
-        if may_be_applied {
-            // It may have arrived since the loss, and a batch recalls none of its own session's leases.
-            drop(self.spawn(self.cache.drop_queue(self.group)));
+        if !self.session.is_lost() {
+            let _ = self.execute(batch).await;
         }
     }
 
-    /// Returns a receiver for the end of each task.
-    fn start(&self, chores: Chores) -> Vec<oneshot::Receiver<()>> {
-        let mut tasks = Vec::new();
+    fn start(&self, chores: Chores) {
         for (directory, inodes) in chores.stale {
-            tasks.push(self.spawn(self.clone().invalidate(directory, inodes)));
+            drop(self.spawn(self.clone().invalidate(directory, inodes)));
         }
         for file in chores.unregistered {
-            tasks.push(self.spawn(self.clone().register(file)));
+            drop(self.spawn(self.clone().register(file)));
         }
-        tasks
     }
 
+    /// Returns a receiver for the end of the task.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> oneshot::Receiver<()> {
         let (sender, ended) = oneshot::channel();
         self.sessions.env.spawn("write-behind catches up", async move {

@@ -4,6 +4,7 @@ use super::sessions::MountSessions;
 use crate::data::{Authorizer, ListedServer, ServerSource};
 use crate::error::ClientError;
 use crate::file::{Delegation, FileService, PendingAnswer, Size};
+use crate::write_behind::Opens;
 use futures::future::BoxFuture;
 use mooseng_core::capability::PartAccess;
 use mooseng_core::delegation::LocalAppend;
@@ -43,7 +44,7 @@ impl FileService for MountSessions {
         op: &'a Op,
         replacements: &'a [u32],
     ) -> PendingAnswer<'a> {
-        Box::pin(async move { Ok(self.mutate(caller, op, replacements, false).await?.0?) })
+        Box::pin(async move { Ok(self.mutate(caller, op, replacements, Opens::No).await?.0?) })
     }
 
     fn ask<'a>(&'a self, query: &'a Query) -> PendingAnswer<'a> {

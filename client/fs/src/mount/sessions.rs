@@ -16,7 +16,7 @@ use crate::file::WeakOpenFileSet;
 use crate::holds::Holds;
 use crate::session::ProofStore;
 use crate::slots::KnownSlots;
-use crate::write_behind::Exclusion;
+use crate::write_behind::{Exclusion, Opens};
 use crate::{Answered, ClientError, Hold, Session, SessionConfig};
 use futures::lock::Mutex;
 use mooseng_core::env::{Env, sleep};
@@ -205,20 +205,16 @@ impl MountSessions {
 
     /// Refuses to change contents that the next owner of a lost lock may rely on.
     fn check_fence(&self, op: &Op) -> Result<(), ClientError> {
+        let Some(inode) = op.written_file() else { return Ok(()) };
         // A commit that names a version fails by itself if another client has written.
-        let (inode, names_version) = match op {
-            Op::Commit { inode, terms, .. } => (*inode, terms.version.is_some()),
-            Op::SetAttr { inode, change } if change.size.is_some() => (*inode, false),
-            Op::Punch { inode, .. } | Op::CopyRange { inode, .. } => (*inode, false),
-            _ => return Ok(()),
-        };
+        let names_version = matches!(op, Op::Commit { terms, .. } if terms.version.is_some());
         // Data that wait for space stay buffered after the last close.
         let before_takeover = 1..self.takeover.lock().unwrap_or_else(PoisonError::into_inner).position(inode);
         let is_older =
             matches!(op, Op::Commit { terms, .. } if before_takeover.contains(&terms.delegated_since));
         let is_fenced = self.holds().is_fenced(inode) || is_older;
         if is_fenced || !names_version && self.locks.has_lost(inode) {
-            return Err(ClientError::Refused { what: "a file lock was lost with the session".to_owned() });
+            return Err(ClientError::Refused { what: "a file lock or a lock file was lost".to_owned() });
         }
         Ok(())
     }
@@ -257,17 +253,17 @@ impl MountSessions {
     }
 
     pub(super) async fn change(&self, caller: &Caller, op: &Op) -> Result<Answer, FsError> {
-        Ok(self.mutate(caller, op, &[], false).await?.0?)
+        Ok(self.mutate(caller, op, &[], Opens::No).await?.0?)
     }
 
-    /// Applies a change once, under as many sessions as that takes. `opens`: also open the created file. If
-    /// no hold is returned, the caller must open it separately.
+    /// Applies a change once, under as many sessions as that takes. If it `opens` the created file
+    /// and returns no hold, the caller must open that separately.
     pub(super) async fn mutate(
         &self,
         caller: &Caller,
         op: &Op,
         replacements: &[u32],
-        opens: bool,
+        opens: Opens,
     ) -> Result<(Outcome, Option<Hold>), ClientError> {
         let mut refused = None;
         if let Some((answer, hold)) = self.change_locally(caller, op, opens).await? {
@@ -288,8 +284,8 @@ impl MountSessions {
             self.check_fence(op)?;
             change.require_replacements(op, replacements);
             let result = match opens {
-                true => change.create_open_as(caller, op).await,
-                false => change.execute_as(caller, op).await.map(|answered| (answered, None)),
+                Opens::Any | Opens::New => change.create_open_as(caller, op).await,
+                Opens::No => change.execute_as(caller, op).await.map(|answered| (answered, None)),
             };
             if result
                 .as_ref()

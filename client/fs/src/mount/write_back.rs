@@ -17,9 +17,8 @@ impl CacheListener for WriteBack {
     fn before_change(&self, _: &[InodeId]) {}
 
     fn invalidate(&self, dropped: Invalidation) -> BoxFuture<'static, ()> {
-        if let Some(sessions) = self.sessions.upgrade() {
-            sessions.forget_pages(&dropped);
-        }
+        let Some(sessions) = self.sessions.upgrade() else { return async {}.boxed() };
+        sessions.forget_pages(&dropped);
         let Some(files) = self.files.upgrade() else { return async {}.boxed() };
         async move {
             match dropped {
@@ -28,13 +27,15 @@ impl CacheListener for WriteBack {
                 Invalidation::Inodes(inodes) => {
                     join_all(inodes.into_iter().map(|inode| files.flush_delegated(inode))).await;
                 }
-                Invalidation::Everything => files.flush_all().await,
                 // The leader grants no leases that conflict with claims.
                 Invalidation::AllBut(_) => {}
                 Invalidation::InGroup { dropped, .. } if matches!(*dropped, Invalidation::AllBut(_)) => {}
-                Invalidation::InGroup { .. } => {
-                    let inodes = files.inodes().into_iter().filter(|inode| dropped.covers(*inode));
-                    join_all(inodes.map(|inode| files.flush(inode))).await;
+                Invalidation::Everything | Invalidation::InGroup { .. } => {
+                    // A late change may wait for the end of these leases, and its file's data wait for it.
+                    let is_due = |inode: &InodeId| dropped.covers(*inode) && !sessions.is_late(*inode);
+                    let inodes = Vec::from_iter(files.inodes().into_iter().filter(is_due));
+                    drop(sessions);
+                    join_all(inodes.into_iter().map(|inode| files.flush(inode))).await;
                 }
             }
         }

@@ -7,13 +7,13 @@ use super::{FsError, Mount};
 use crate::cache::{Cache, ExclusionGuard};
 use crate::file::OpenFileSet;
 use crate::write_behind::{
-    Exclusion, MkdirReply, MountState, Obstacle, Queue, QueueObserver, WriteBehind, WriteBehindStats,
+    Exclusion, MkdirReply, MountState, Obstacle, Opens, Queue, QueueObserver, WriteBehind, WriteBehindStats,
 };
 use crate::{ClientError, Hold, Session};
 use futures::channel::oneshot;
 use futures::future::join_all;
 use mooseng_core::delegation::{LocalAction, LocalAppend};
-use mooseng_core::env::timeout;
+use mooseng_core::env::{timeout, timeout_at};
 use mooseng_core::id::{GroupId, IdKind, InodeId};
 use mooseng_core::namespace::{Access, Answer, Attr, AttrChange, Caller, Op, Query, RenameMode};
 use std::time::Duration;
@@ -86,7 +86,7 @@ impl MountSessions {
         &self,
         caller: &Caller,
         op: &Op,
-        opens: bool,
+        opens: Opens,
     ) -> Result<Option<(Answer, Option<Hold>)>, ClientError> {
         self.report_directory_loss(op)?;
         if !self.writes_behind() {
@@ -103,7 +103,7 @@ impl MountSessions {
             return None;
         }
         let action = LocalAction::Append(append);
-        let queued = self.queue_change(self.slots.owner_of(inode), &Caller::ROOT, &action, false).await;
+        let queued = self.queue_change(self.slots.owner_of(inode), &Caller::ROOT, &action, Opens::No).await;
         let Ok(Some((Answer::Attr(attr), _))) = queued else { return None };
         self.pages().changed(inode, attr.version);
         Some(attr)
@@ -115,7 +115,7 @@ impl MountSessions {
         group: GroupId,
         caller: &Caller,
         action: &LocalAction,
-        opens: bool,
+        opens: Opens,
     ) -> Result<Option<(Answer, Option<Hold>)>, ClientError> {
         let Some(cache) = self.cache() else { return Ok(None) };
         let session = self.current().await?;
@@ -242,21 +242,24 @@ impl MountSessions {
             }
             _ => {}
         }
-        // A moved directory may be in another group. A loss there must be known before it gets its new name.
+        if op.written_file().is_some() {
+            for (until, flush) in cache.flushes_before_write(self.env.clock().now()) {
+                let _ = timeout_at(&self.env, until, flush).await;
+            }
+        }
+        // A moved directory may be in another group. A loss below it must be known before it gets its new name.
         let named = op.names().map(|entry| entry.and_then(|(parent, name)| cache.resolve(parent, name)));
         for inode in named {
             if let Some(directory) = inode.filter(|inode| inode.kind() == IdKind::Directory) {
-                self.wait_for_flush(cache.with_queue_of(directory, Queue::flush)).await?;
+                let is_moved = matches!(op, Op::Rename { .. });
+                let flush =
+                    |queue: &mut Queue| if is_moved { queue.flush() } else { queue.flush_for(directory) };
+                self.wait_for_flush(cache.with_queue_of(directory, flush)).await?;
             }
         }
         for inode in op.inodes().into_iter().flatten() {
-            let (is_dirty, flush) =
-                cache.with_queue_of(inode, |queue| (queue.is_dirty(inode), queue.flush()));
-            match self.wait_for_flush(flush).await {
-                // The loss of other files' changes must not cost this one its data.
-                Err(ClientError::Refused { .. }) if !is_dirty && matches!(op, Op::Commit { .. }) => {}
-                flushed => flushed?,
-            }
+            self.wait_for_changes_of(inode, cache.with_queue_of(inode, |queue| queue.flush_for(inode)))
+                .await?;
             for file in cache.with_table(self.slots.owner_of(inode), |table, _| table.files_to_register(op)) {
                 Box::pin(self.register(file)).await?;
             }
@@ -311,27 +314,52 @@ impl MountSessions {
 
     async fn wait_for_flush(&self, flush: Option<oneshot::Receiver<()>>) -> Result<(), ClientError> {
         let Some(flush) = flush else { return Ok(()) };
-        match timeout(&self.env, self.operation_timeout, flush).await {
-            Ok(committed) => committed.map_err(|_| ClientError::queue_lost()),
-            Err(_) => Err(ClientError::queue_stalled()),
+        timeout(&self.env, self.operation_timeout, flush)
+            .await
+            .map(drop)
+            .map_err(|_| ClientError::queue_stalled())
+    }
+
+    /// Like [`Self::wait_for_flush`], but fails if a file's changes are lost meanwhile.
+    async fn wait_for_changes_of(
+        &self,
+        inode: InodeId,
+        flush: Option<oneshot::Receiver<()>>,
+    ) -> Result<(), ClientError> {
+        if flush.is_none() {
+            return Ok(());
         }
+        let seen = self.with_state(|state| state.losses);
+        self.wait_for_flush(flush).await?;
+        let is_lost =
+            inode.kind() == IdKind::File && self.with_state(|state| state.has_lost_since(inode, seen));
+        if is_lost { Err(ClientError::queue_lost()) } else { Ok(()) }
     }
 
     pub(super) async fn flush_if_dirty(&self, inode: InodeId) -> Result<(), ClientError> {
-        let flush = self.with_queue(inode, |queue| if queue.is_dirty(inode) { queue.flush() } else { None });
-        self.wait_for_flush(flush).await
+        self.wait_for_changes_of(inode, self.flush_of_dirty(inode)).await
     }
 
-    /// Flushes the inode's group, and reports an earlier loss of the inode's changes once.
-    pub(super) async fn sync_queue(&self, inode: InodeId) -> Result<(), ClientError> {
-        // After a revocation, the inode's slot may have left the group of its queue.
+    /// After a revocation, the inode's slot may have left the group of its queue.
+    fn flush_of_dirty(&self, inode: InodeId) -> Option<oneshot::Receiver<()>> {
         let mut flush = None;
         self.for_each_queue(|queue| {
             if queue.is_dirty(inode) {
                 flush = queue.flush();
             }
         });
-        let flush = flush.or_else(|| self.with_queue(inode, Queue::flush));
+        flush
+    }
+
+    /// Does a late change of the inode wait for its commit?
+    pub(super) fn is_late(&self, inode: InodeId) -> bool {
+        self.with_queue(inode, |queue| queue.is_late() && queue.is_dirty(inode))
+    }
+
+    /// Flushes the inode's group, and reports an earlier loss of the inode's changes once.
+    pub(super) async fn sync_queue(&self, inode: InodeId) -> Result<(), ClientError> {
+        let flush =
+            self.flush_of_dirty(inode).or_else(|| self.with_queue(inode, |queue| queue.flush_for(inode)));
         let flushed = self.wait_for_flush(flush).await;
         self.report_inode_loss(inode).and(flushed)
     }

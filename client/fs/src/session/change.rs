@@ -6,6 +6,7 @@ use super::retry::RetryState;
 use super::{Answered, Hold, SessionShared, TimedReply, WITHOUT_LIMIT, answered, caching};
 use crate::cache::Granted;
 use crate::error::ClientError;
+use mooseng_core::delegation::LateTerms;
 use mooseng_core::env::sleep;
 use mooseng_core::id::{GroupId, InodeId, Slot, VolumeId};
 use mooseng_core::namespace::{Answer, AttrChange, Caller, Op, Outcome, Refusal};
@@ -44,6 +45,8 @@ pub struct NumberedChange {
     /// The volume whose root this mkdir attaches.
     pub(super) attached_volume: Option<VolumeId>,
     replacements: Vec<u32>,
+    /// Set for a late change. The cache does not keep its reply, because later changes are still queued.
+    pub(crate) late: Option<LateTerms>,
     /// The leases in the reply to a batch. Its sender updates the cache.
     pub(crate) batch_leases: Granted,
     /// The deadline.
@@ -69,6 +72,7 @@ impl NumberedChange {
             uncertain: false,
             attached_volume: None,
             replacements: Vec::new(),
+            late: None,
             batch_leases: Granted::default(),
             end,
         }
@@ -93,12 +97,13 @@ impl NumberedChange {
     }
 
     /// Queues for a number in this group, unless the change has one.
-    async fn take_number(&mut self, group: GroupId) -> Result<(), ClientError> {
+    async fn take_number(&mut self, group: GroupId, op: &Op) -> Result<(), ClientError> {
         if self.sequence == 0 || self.group != group {
             self.release_number();
             self.group = group;
             self.is_withdrawn = false;
-            self.sequence = self.shared.take_number(self.domain(), group, self.end).await?;
+            let is_batch = matches!(op, Op::Batch(_));
+            self.sequence = self.shared.take_number(self.domain(), group, is_batch, self.end).await?;
             self.on_move.iter().for_each(|on_move| on_move(self.sequence));
         }
         Ok(())
@@ -172,7 +177,7 @@ impl NumberedChange {
             // Only the group that may have executed the change has its reply.
             if !self.uncertain {
                 retry.follow_owner();
-                self.take_number(retry.owner.group).await?;
+                self.take_number(retry.owner.group, op).await?;
             }
             // Otherwise the new owner would recall this client's lease, whose return may wait for this change.
             if guard.move_to(self.group, op) {
@@ -266,6 +271,7 @@ impl NumberedChange {
             proofs: self.shared.proofs.op_tags(op),
             attached_volume: self.attached_volume.map_or(0, |volume| volume.get().into()),
             replacements: self.replacements.clone(),
+            late: self.late.map(Into::into),
             ..wire::MutateRequest::default()
         };
         guard.describe(&mut request);
@@ -301,6 +307,9 @@ impl NumberedChange {
         }
         if matches!(op, Op::Batch(_)) {
             self.batch_leases = std::mem::take(&mut granted);
+        }
+        if self.late.is_some() {
+            guard.not_sent();
         }
         guard.finish_change(op, &answered, &granted);
         Ok((answered, reply.held))

@@ -224,8 +224,13 @@ impl Session {
 
     /// Opens a session to replace this lost one. Open files carry over if they still exist.
     pub async fn open_successor(&self) -> Result<Self, ClientError> {
-        let SessionShared { env, config, holds, proofs, slots, .. } = &*self.shared;
-        let inherited = Inherited { holds: holds.clone(), proofs: proofs.clone(), slots: slots.clone() };
+        let SessionShared { env, config, holds, proofs, slots, lost_and_found, .. } = &*self.shared;
+        let inherited = Inherited {
+            holds: holds.clone(),
+            proofs: proofs.clone(),
+            slots: slots.clone(),
+            lost_and_found: lost_and_found.clone(),
+        };
         let cache = self.cache().cloned();
         let session = Self::open_with(env, config.clone(), inherited, cache, self.id()).await?;
         session.shared.attach_open_files(|_| true);

@@ -4,13 +4,13 @@ use super::caching::CacheMode;
 use super::{Answered, Hold, Session, SessionShared};
 use crate::cache::{Accepted, CacheOwner, Granted, LocalCall};
 use crate::error::ClientError;
-use crate::write_behind::{Obstacle, Queue, QueueEvent};
+use crate::write_behind::{Obstacle, Opens, Queue, QueueEvent};
 use futures::channel::oneshot;
 use mooseng_core::delegation::LocalAction;
 use mooseng_core::env::timeout;
 use mooseng_core::export::Operation;
 use mooseng_core::id::{GroupId, InodeId};
-use mooseng_core::namespace::{Answer, Caller, Query};
+use mooseng_core::namespace::{Answer, Caller, Outcome, Query};
 use mooseng_core::plant;
 
 impl Session {
@@ -18,31 +18,41 @@ impl Session {
         self.shared.cache_of(group)
     }
 
-    /// Answers a change without a request. `opens`: also open the created file.
+    /// Answers a change without a request.
     pub(crate) fn change_locally(
         &self,
         group: GroupId,
         caller: &Caller,
         action: &LocalAction,
-        opens: bool,
+        opens: Opens,
     ) -> Result<(Answer, Option<Hold>), Obstacle> {
         let shared = &self.shared;
         let cache = self.cache().ok_or(Obstacle::Synchronous)?;
         let rule = shared.export.as_ref().map(|export| &export.rule);
         let is_owned = shared.slots.owned_by(group);
         let time = shared.env.clock().wall();
-        let call = LocalCall { session: shared.id, rule, caller, action, time, opens, is_owned: &is_owned };
+        let is_confined = shared.export.as_ref().is_some_and(|export| !export.shows_everything());
+        let call = LocalCall {
+            session: shared.id,
+            rule,
+            caller,
+            action,
+            time,
+            opens,
+            is_confined,
+            is_owned: &is_owned,
+        };
         // Under this lock, no other open of the new file can come first.
         let mut holds = shared.holds();
         // The leader would refuse to register the file as open for writing.
         let denies_writes = rule.is_some_and(|rule| rule.denied.contains(Operation::Write));
-        if opens && (denies_writes || holds.is_full()) {
+        if opens != Opens::No && (denies_writes || holds.is_full()) {
             return Err(Obstacle::Synchronous);
         }
         let Accepted { number, change, prediction, outdated } = cache
             .with_table(group, |table, mount| table.change_locally(&call, mount, shared.env.clock().now()))?;
         let hold = match change.action {
-            LocalAction::Op { created: Some(file), .. } if opens => {
+            LocalAction::Op { created: Some(file), .. } if opens != Opens::No => {
                 holds.created_locally(file);
                 Some(Hold::new(shared, file))
             }
@@ -61,6 +71,17 @@ impl Session {
             prediction: Box::new(prediction),
         });
         Ok((answer, hold))
+    }
+
+    /// Asks the leader without a flush, for the task that commits a queue.
+    pub(crate) async fn query_committed(
+        &self,
+        caller: &Caller,
+        query: &Query,
+    ) -> Result<Outcome, ClientError> {
+        let outcome = self.shared.send_query(caller, query, CacheMode::Nothing).await?.0.outcome;
+        let Ok(Answer::Elsewhere { inode, .. }) = outcome else { return Ok(outcome) };
+        Ok(self.shared.send_query(caller, &Query::GetAttr { inode }, CacheMode::Nothing).await?.0.outcome)
     }
 }
 

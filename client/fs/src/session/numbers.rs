@@ -24,15 +24,20 @@ impl SessionShared {
     }
 
     /// Allocates a sequence number, waiting while the window is full.
+    ///
+    /// Other changes may wait for a batch to return their directory, so they leave a part of the window to the batches.
     pub(super) async fn take_number(
         &self,
         domain: FailureDomain,
         group: GroupId,
+        is_batch: bool,
         end: Instant,
     ) -> Result<u64, ClientError> {
         loop {
+            let leaves_reserve =
+                !is_batch && self.has_sender(group) && plant!("batch-waits-for-held-changes", true, false);
             let taken = self.with_numbers(domain, |numbers| {
-                numbers.window.take(group).ok_or_else(|| {
+                numbers.window.take(group, leaves_reserve).ok_or_else(|| {
                     let (wake, woken) = oneshot::channel();
                     numbers.waiting.retain(|waiting| !waiting.is_canceled());
                     numbers.waiting.push(wake);

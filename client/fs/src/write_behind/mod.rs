@@ -5,20 +5,25 @@
 //!           (anything else: flush the queue, then ask the leader)
 //! ```
 //!
+//! If the delegations end first, the mount commits the queue *late*, as ordinary changes: see `replay.rs`.
+//!
 //! This module is pure, and its state is under the cache's lock. `mount/write_behind.rs` and `mount/sender.rs` drive it.
 
 mod demand;
 mod dirty;
 mod mount_state;
 mod queue;
+mod replay;
 
 pub(crate) use mount_state::{Exclusion, MountState};
-pub(crate) use queue::{Chores, Flight, Loss, MkdirReply, Next, Queue};
+pub(crate) use queue::{Chores, Flight, MkdirReply, Next, Queue};
+pub use replay::{Entry, Loss, SavedFile};
+pub(crate) use replay::{LateChange, Replay};
 
 use mooseng_core::delegation::LocalChange;
 use mooseng_core::id::{GroupId, InodeId, SessionId};
 use mooseng_core::namespace::rules::Prediction;
-use mooseng_core::namespace::{Name, Query, Refusal};
+use mooseng_core::namespace::{Query, Refusal};
 use std::fmt;
 use std::sync::Arc;
 
@@ -32,14 +37,26 @@ pub enum WriteBehind {
     Forced,
 }
 
-/// Why a mount has dropped a queue.
+/// Why a batch has failed, or a change is lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum LossCause {
-    /// The delegations were revoked, or a directory is out of the export's reach.
-    Stale,
+pub enum QueueError {
+    Revoked,
     SessionLost,
     Refused(Refusal),
+    /// An earlier change is lost.
+    Dependent,
+    Unmounted,
     Failed,
+}
+
+/// Does a call open the file that it creates?
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Opens {
+    No,
+    /// It would also have opened an existing file.
+    Any,
+    /// It has O_EXCL.
+    New,
 }
 
 /// Numbers count a mount's local changes in a group from 1, across sessions. A mkdir has none.
@@ -56,14 +73,15 @@ pub enum QueueEvent {
         group: GroupId,
         through: u64,
     },
-    /// If the outcome of the last batch is unknown, a prefix of these changes may be applied.
+    /// The tenure has ended, and the mount begins to commit these changes late. `Committed` ends that.
+    Late {
+        group: GroupId,
+        count: usize,
+        cause: QueueError,
+    },
     Lost {
         group: GroupId,
-        first: u64,
-        last: u64,
-        cause: LossCause,
-        names: Vec<(InodeId, Name)>,
-        inodes: Vec<InodeId>,
+        loss: Box<Loss>,
     },
 }
 
@@ -77,6 +95,8 @@ pub struct WriteBehindStats {
     pub local_changes: u64,
     pub batches: u64,
     pub recalls: u64,
+    pub late_changes: u64,
+    /// Including the files in lost+found.
     pub lost_changes: u64,
 }
 
@@ -86,19 +106,20 @@ pub(crate) enum Obstacle {
     /// Only the leader can make it.
     Synchronous,
     NotHeld(Vec<InodeId>),
-    /// The directory has too few ids or too little credit, or the tenure too little budget.
+    /// The directory has too few ids or too little credit, or the tenure too little budget. Or it may have
+    /// left the export.
     Shortage(InodeId),
     /// The cache lacks the answer to this query.
     Missing(Query),
     QueueFull,
 }
 
-impl fmt::Display for LossCause {
+impl fmt::Display for QueueError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Stale => {
-                f.write_str("the leader has revoked the delegations, or a directory has left the export")
-            }
+            Self::Revoked => f.write_str("the leader has revoked the delegations"),
+            Self::Dependent => f.write_str("it depends on a change that is lost"),
+            Self::Unmounted => f.write_str("the file system is unmounted"),
             Self::SessionLost => f.write_str("the session has ended"),
             Self::Refused(refusal) => write!(f, "the leader has refused a change: {refusal}"),
             Self::Failed => f.write_str("the metadata service has rejected the request"),

@@ -67,6 +67,11 @@ impl MountState {
         self.lost_directories.extend(&loss.directories);
     }
 
+    /// Has a loss after the first `seen` affected the inode?
+    pub(crate) fn has_lost_since(&self, inode: InodeId, seen: u64) -> bool {
+        self.lost_inodes.get(&inode).is_some_and(|loss| *loss > seen)
+    }
+
     pub(crate) fn take_inode_loss(&mut self, inode: InodeId) -> bool {
         self.lost_inodes.remove(&inode).is_some()
     }

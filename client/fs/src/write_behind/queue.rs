@@ -1,18 +1,21 @@
 //! A mount's delegations and unanswered changes in one group. It knows neither the cache nor the rules.
 //!
-//! This file has the side of the programs, and `batches.rs` that of the task which sends the queue.
+//! This file has the side of the programs, and `batches.rs` that of the task which sends the queue. `late.rs` has the
+//! time after the end of its tenure.
 
 mod batches;
+mod late;
 
-pub(crate) use batches::{Chores, Flight, Loss, Next};
+pub(crate) use batches::{Chores, Flight, Next};
 
 use super::demand::Demand;
 use super::dirty::DirtyTable;
-use super::{Obstacle, WriteBehindStats};
+use super::{Obstacle, Opens, WriteBehindStats};
 use crate::ClientError;
 use futures::channel::oneshot;
 use mooseng_core::delegation::{
-    BatchLimits, Budget, Cost, Credit, DELEGATIONS_MAX, IdRange, LocalAction, LocalChange, TenureStatus,
+    BatchLimits, Budget, Cost, Credit, DELEGATIONS_MAX, IdRange, LateTerms, LocalAction, LocalChange,
+    TenureStatus,
 };
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::rules::Prediction;
@@ -27,6 +30,8 @@ const QUEUED_BYTES_MAX: usize = 4 << 20;
 const AGE_MAX: Duration = Duration::from_secs(1);
 /// Min time between two requests for nothing but a refill.
 const REFILL_PAUSE: Duration = Duration::from_secs(1);
+/// How long a mount trusts that a directory is in its export. An ancestor may be closed or moved without a recall.
+const REACH_LIFETIME: Duration = REFILL_PAUSE;
 /// Max encoded size of a batch without changes, with one returned and one wanted directory.
 const HEADER_BYTES: usize = 96;
 
@@ -72,8 +77,10 @@ pub(crate) struct Queue {
     stale: BTreeMap<InodeId, Vec<InodeId>>,
     /// The number of such invalidations that have begun and not ended.
     invalidating: BTreeMap<InodeId, usize>,
-    /// The calls that wait for each number. A loss drops their senders.
-    flushes: Vec<(u64, oneshot::Sender<()>)>,
+    flushes: Vec<Flush>,
+    phase: late::Phase,
+    /// Until when writes wait for the exclusive changes of a queue that may be late.
+    writes_wait_until: Option<Instant>,
     /// Dropping it wakes the sender task.
     wake: Option<oneshot::Sender<()>>,
     totals: WriteBehindStats,
@@ -88,18 +95,31 @@ struct Held {
     last_change: u64,
     used_at: Instant,
     refill_after: Instant,
+    /// When the batch left whose answer had the last grant.
+    granted_at: Instant,
     is_returning: bool,
 }
 
 #[derive(Debug)]
 struct Queued {
     change: LocalChange,
+    terms: LateTerms,
+    is_exclusive: bool,
     inodes: Vec<InodeId>,
     directories: Vec<InodeId>,
     payer: InodeId,
     cost: Cost,
     bytes: usize,
     at: Instant,
+}
+
+/// A call that waits for the changes up to a number.
+#[derive(Debug)]
+struct Flush {
+    number: u64,
+    /// It needs none of them, and waits only to keep the order.
+    may_overtake: bool,
+    done: oneshot::Sender<()>,
 }
 
 #[derive(Debug)]
@@ -129,6 +149,11 @@ impl Queue {
     /// Is the directory open to local changes? The caller checks the lease.
     pub(crate) fn holds(&self, directory: InodeId) -> bool {
         self.held.get(&directory).is_some_and(|held| !held.is_returning)
+    }
+
+    /// Has the leader found the directory in the mount's export a short time ago?
+    pub(crate) fn is_in_reach(&self, directory: InodeId, now: Instant) -> bool {
+        self.held.get(&directory).is_some_and(|held| now < held.granted_at + REACH_LIFETIME)
     }
 
     pub(crate) fn next_id(&self, directory: InodeId) -> Option<InodeId> {
@@ -161,11 +186,14 @@ impl Queue {
         (self.limits.bytes_max as usize).saturating_sub(HEADER_BYTES)
     }
 
-    /// Pays for a change and queues it. Returns its number. After an error, nothing has changed.
+    /// Pays for a change and queues it. Returns its number. After an error, nothing has changed. `named` has the inodes
+    /// that its names had before.
     pub(crate) fn push(
         &mut self,
         change: &LocalChange,
         prediction: &Prediction,
+        named: [Option<InodeId>; 2],
+        opens: Opens,
         now: Instant,
     ) -> Result<u64, Obstacle> {
         let payer = *prediction.directories.first().ok_or(Obstacle::Synchronous)?;
@@ -189,7 +217,22 @@ impl Queue {
         self.budget = self.budget.checked_sub(cost.budget).ok_or(Obstacle::Shortage(payer))?;
         let inodes = prediction.attrs.iter().map(|attr| attr.inode).chain(prediction.removed).collect();
         let directories = prediction.directories.clone();
-        let queued = Queued { change: change.clone(), inodes, directories, payer, cost, bytes, at: now };
+        let (created, is_exclusive) = match &change.action {
+            LocalAction::Op { op, created } => (*created, late::is_exclusive(op, opens)),
+            LocalAction::Append(_) => (None, false),
+        };
+        let terms = LateTerms { tenure: self.tenure, created, source: named[0], target: named[1] };
+        let queued = Queued {
+            change: change.clone(),
+            terms,
+            is_exclusive,
+            inodes,
+            directories,
+            payer,
+            cost,
+            bytes,
+            at: now,
+        };
         held.pay(&queued);
 
         let number = self.last_number() + 1;
@@ -256,36 +299,50 @@ impl Queue {
     pub(crate) fn precedes(&self, query: &Query) -> bool {
         match query {
             _ if self.changes.is_empty() => false,
-            Query::Usage { .. } | Query::Space { .. } => true,
+            Query::Usage { .. } | Query::Space { .. } => self.phase != late::Phase::Overtaken,
             // It needs only the file's existence. A new session asks for lost locks while the sender waits for it.
             Query::GetLock { inode, .. } => self.is_unregistered(*inode),
             _ => self.dirty.affects(query, self.answered),
         }
     }
 
-    /// Sends the queue at once. The receiver is cancelled if a change is lost. `None` if the queue is empty.
+    /// Sends the queue at once. The receiver resolves when each change is committed, or its loss is on record. `None` if
+    /// the queue is empty.
     pub(crate) fn flush(&mut self) -> Option<oneshot::Receiver<()>> {
-        self.flush_through(self.last_number())
+        self.flush_through(self.last_number(), false)
+    }
+
+    /// Like [`Self::flush`], for a call about one inode. If that is clean, it may overtake a queue that is late.
+    pub(crate) fn flush_for(&mut self, inode: InodeId) -> Option<oneshot::Receiver<()>> {
+        self.flush_through(self.last_number(), !self.is_dirty(inode))
     }
 
     /// Like [`Self::flush`], for the first change.
     pub(crate) fn flush_head(&mut self) -> Option<oneshot::Receiver<()>> {
-        self.flush_through(self.answered + 1)
+        self.flush_through(self.answered + 1, true)
     }
 
-    fn flush_through(&mut self, number: u64) -> Option<oneshot::Receiver<()>> {
-        self.changes.front()?;
-        let (sender, committed) = oneshot::channel();
-        self.flushes.retain(|(_, waiting)| !waiting.is_canceled());
-        self.flushes.push((number, sender));
+    fn flush_through(&mut self, number: u64, may_overtake: bool) -> Option<oneshot::Receiver<()>> {
+        if self.changes.is_empty() || (may_overtake && self.phase == late::Phase::Overtaken) {
+            return None;
+        }
+        let (done, committed) = oneshot::channel();
+        self.flushes.retain(|flush| !flush.done.is_canceled());
+        self.flushes.push(Flush { number, may_overtake, done });
         self.wake_sender();
         Some(committed)
+    }
+
+    fn end_flushes(&mut self, has_ended: impl Fn(&Flush) -> bool) {
+        for flush in self.flushes.extract_if(.., |flush| has_ended(flush)) {
+            let _ = flush.done.send(());
+        }
     }
 
     // Requests and recalls.
 
     pub(crate) fn may_ask(&self, directory: InodeId, now: Instant) -> bool {
-        !self.held.contains_key(&directory) && self.demand.may_ask(directory, now)
+        !self.is_late() && !self.held.contains_key(&directory) && self.demand.may_ask(directory, now)
     }
 
     /// Asks for a directory. The receiver is cancelled when the leader has answered.
@@ -307,7 +364,7 @@ impl Queue {
     pub(crate) fn refill(&mut self, directory: InodeId, now: Instant) -> Option<oneshot::Receiver<()>> {
         let held = self.held.get_mut(&directory)?;
         if held.last_change > self.answered {
-            return self.flush();
+            return self.flush_through(self.last_number(), true);
         }
         if now < held.refill_after {
             return None;
@@ -390,6 +447,7 @@ impl Queue {
         stats.local_changes += self.last_number();
         stats.batches += self.totals.batches;
         stats.recalls += self.totals.recalls;
+        stats.late_changes += self.totals.late_changes;
         stats.lost_changes += self.totals.lost_changes;
     }
 }

@@ -61,6 +61,7 @@ pub(super) fn client_info(program: &str, mount_point: Option<&Path>) -> ClientIn
         host: host_name(),
         process: std::process::id(),
         mount_point: mount_point.map(|path| path.display().to_string()).unwrap_or_default(),
+        lost_and_found: Vec::new(),
     }
 }
 

@@ -2,9 +2,11 @@
 
 use super::{Cache, CacheState};
 use crate::cache::{CacheTable, Invalidation};
-use crate::write_behind::{Exclusion, MountState, Queue, QueueEvent};
+use crate::write_behind::{Exclusion, LateChange, MountState, Queue, QueueEvent};
+use futures::channel::oneshot;
 use futures::future::{BoxFuture, FutureExt, join_all};
 use mooseng_core::id::{GroupId, InodeId};
+use mooseng_core::time::Instant;
 
 /// Keeps local changes away from the inodes of a synchronous request until it is dropped.
 pub(crate) struct ExclusionGuard {
@@ -61,14 +63,22 @@ impl Cache {
         observers.iter().for_each(|observer| observer(event));
     }
 
-    /// Drops a group's queue and all its entries. The future resolves once the listeners have followed.
-    #[must_use]
-    pub(crate) fn drop_queue(&self, group: GroupId) -> BoxFuture<'static, ()> {
+    /// Ends a group's tenure, and drops all its entries. The future resolves once the listeners have followed.
+    pub(crate) fn end_tenure(&self, group: GroupId) -> (Vec<LateChange>, BoxFuture<'static, ()>) {
         let mut inner = self.lock();
-        inner.table(group).queue.end_loss();
+        let changes = inner.table(group).queue.begin_late();
         let dropped = inner.table(group).reset().within(group, inner.slots.map());
         drop(inner);
-        self.invalidate_listeners(dropped)
+        (changes, self.invalidate_listeners(dropped))
+    }
+
+    /// See [`Queue::flush_before_write`].
+    pub(crate) fn flushes_before_write(&self, now: Instant) -> Vec<(Instant, oneshot::Receiver<()>)> {
+        let flush = |table: &mut CacheTable| {
+            let has_lease = table.lease_generation(now).is_some();
+            table.queue.flush_before_write(has_lease, now)
+        };
+        self.lock().tables.values_mut().filter_map(flush).collect()
     }
 
     /// Makes the kernel drop inodes, and then writes back their data, as a recall does.

@@ -6,7 +6,7 @@
 use super::{CacheTable, creates_inode};
 use crate::cache::directory::NameState;
 use crate::cache::{Granted, Ticket};
-use crate::write_behind::{Exclusion, Flight, MountState, Obstacle};
+use crate::write_behind::{Exclusion, Flight, MountState, Obstacle, Opens};
 use futures::channel::oneshot;
 use mooseng_core::delegation::{BATCH_DIRECTORIES_MAX, BatchAnswer, LocalAction, LocalChange};
 use mooseng_core::export::ExportRule;
@@ -25,8 +25,9 @@ pub(crate) struct LocalCall<'a> {
     pub(crate) action: &'a LocalAction,
     /// By the mount's own clock.
     pub(crate) time: WallTime,
-    /// The call also opens the new file.
-    pub(crate) opens: bool,
+    pub(crate) opens: Opens,
+    /// The mount's export does not show everything.
+    pub(crate) is_confined: bool,
     /// Is an inode in the table's group?
     pub(crate) is_owned: &'a dyn Fn(InodeId) -> bool,
 }
@@ -94,7 +95,13 @@ impl CacheTable {
             self.protect_held(call.action, missing, now);
         }
         let directories = directories?;
+        let may_be_outside =
+            |directory: &&InodeId| call.is_confined && !self.queue.is_in_reach(**directory, now);
+        if let Some(directory) = directories.iter().find(may_be_outside) {
+            return Err(Obstacle::Shortage(*directory));
+        }
         let mut action = call.action.clone();
+        let mut children = [None, None];
         let named: Vec<InodeId> = match &mut action {
             LocalAction::Op { op: Op::Mkdir { .. }, .. } => return Err(Obstacle::Synchronous),
             LocalAction::Op { op, created } => {
@@ -104,8 +111,8 @@ impl CacheTable {
                     let id = self.queue.next_id(*parent).filter(|id| (call.is_owned)(*id));
                     *created = Some(id.ok_or(Obstacle::Shortage(*parent))?);
                 }
-                let children = op.names().into_iter().flatten().filter_map(|entry| self.resolve(entry));
-                op.inodes().into_iter().flatten().chain(children).collect()
+                children = op.names().map(|entry| self.resolve(entry?));
+                op.inodes().into_iter().chain(children).flatten().collect()
             }
             LocalAction::Append(append) if self.queue.may_append(append.inode) => vec![append.inode],
             LocalAction::Append(_) => return Err(Obstacle::Synchronous),
@@ -126,14 +133,14 @@ impl CacheTable {
             let missing = missing.or_else(|| self.missing_for_move(&change.action));
             return Err(missing.map_or(Obstacle::Synchronous, Obstacle::Missing));
         };
-        let number = self.queue.push(&change, &prediction, now)?;
+        let number = self.queue.push(&change, &prediction, children, call.opens, now)?;
         let outdated = prediction.attrs.iter().find(|after| match &change.action {
             LocalAction::Op { op, .. } => op.acl_kind().is_some(),
             LocalAction::Append(_) => self.attr(after.inode).is_some_and(|before| before.mode != after.mode),
         });
         let outdated = outdated.map(|attr| attr.inode);
         self.store_prediction(&change.action, &prediction, now);
-        if call.opens
+        if call.opens != Opens::No
             && let LocalAction::Op { op: Op::Create { parent, .. }, created: Some(file) } = change.action
         {
             self.queue.add_unregistered(file, parent);

@@ -1,7 +1,7 @@
 //! Tests of local changes and their queue, with the leader's answers written by hand.
 
 use super::*;
-use crate::write_behind::{Exclusion, Flight, Loss, MountState, Next, Obstacle, WriteBehind};
+use crate::write_behind::{Exclusion, Flight, Loss, MountState, Next, Obstacle, Opens, WriteBehind};
 use mooseng_core::delegation::{
     BATCH_BYTES_MAX, BUDGET_MAX, BatchAnswer, BatchLimits, Credit, DirectoryGrant, IdRange, LocalAction,
     TenureStatus,
@@ -26,7 +26,8 @@ struct Holder {
     table: CacheTable,
     mount: MountState,
     now: Instant,
-    opens: bool,
+    opens: Opens,
+    is_confined: bool,
 }
 
 impl Holder {
@@ -39,7 +40,7 @@ impl Holder {
         }
         assert!(table.ask_if_active(&[home()], at(0)).is_empty(), "one change is no reason to ask");
         assert_eq!(table.ask_if_active(&[home()], at(0)).len(), 1);
-        Self { table, mount: MountState::default(), now: at(0), opens: false }
+        Self { table, mount: MountState::default(), now: at(0), opens: Opens::No, is_confined: false }
     }
 
     fn holding() -> Self {
@@ -59,6 +60,7 @@ impl Holder {
             action,
             time: WallTime(i64::MAX),
             opens: self.opens,
+            is_confined: self.is_confined,
             is_owned: &|_| true,
         };
         Ok(self.table.change_locally(&call, &self.mount, self.now)?.prediction.attrs)
@@ -159,7 +161,7 @@ fn a_return_waits_for_the_queue_and_for_the_kernel() {
 
 #[test]
 fn an_open_file_is_registered_before_its_removal_or_a_return() {
-    let mut holder = Holder { opens: true, ..Holder::holding() };
+    let mut holder = Holder { opens: Opens::New, ..Holder::holding() };
     let attrs = holder.change(create("a")).unwrap();
     let unlink = Op::Unlink { parent: home(), name: name("a") };
     assert_eq!(holder.table.files_to_register(&unlink), [file(100)]);
@@ -210,18 +212,42 @@ fn a_synchronous_change_of_a_name_excludes_all_files_of_its_directory() {
 }
 
 #[test]
-fn an_old_queue_takes_no_change_and_its_loss_fails_the_flush() {
+fn an_old_queue_takes_no_change_and_a_late_one_holds_up_only_its_own_inodes() {
     let mut holder = Holder::holding();
     holder.change(create("a")).unwrap();
     holder.now = at(1_000);
     assert_eq!(holder.change(create("b")), Err(Obstacle::QueueFull));
     let queue = &mut holder.table.queue;
-    assert_eq!(queue.begin_loss().unwrap().names, [(home(), name("a"))]);
-    let mut flush = queue.flush().unwrap();
-    assert_eq!(flush.try_recv(), Ok(None));
-    queue.end_loss();
-    assert!(flush.try_recv().is_err());
+    assert_eq!(queue.begin_late()[0].terms.created, Some(file(100)));
+    let mut flushes = [home(), directory(6)].map(|inode| queue.flush_for(inode).unwrap());
+    queue.allow_overtaking();
+    assert_eq!(flushes.each_mut().map(|flush| flush.try_recv()), [Ok(None), Ok(Some(()))]);
+    queue.end_late(&Loss::default());
+    assert_eq!(flushes[0].try_recv(), Ok(Some(())));
     assert!(matches!(holder.step(), Next::End));
+}
+
+#[test]
+fn writes_wait_once_for_a_queued_lock_file_without_a_lease() {
+    for (opens, waits) in [(Opens::Any, false), (Opens::New, true)] {
+        let mut holder = Holder { opens, ..Holder::holding() };
+        holder.change(create("a")).unwrap();
+        let mut waits_at = |has_lease, ms| holder.table.queue.flush_before_write(has_lease, at(ms)).is_some();
+        assert_eq!(
+            [waits_at(true, 0), waits_at(false, 9_000), waits_at(false, 10_000)],
+            [false, waits, false]
+        );
+    }
+}
+
+#[test]
+fn an_export_asks_again_for_a_directory_after_a_second() {
+    let mut holder = Holder { is_confined: true, ..Holder::holding() };
+    holder.change(create("a")).unwrap();
+    let flight = holder.send();
+    holder.answer(&flight, &[]);
+    holder.now = at(1_000);
+    assert_eq!(holder.change(create("b")), Err(Obstacle::Shortage(home())));
 }
 
 #[test]
@@ -229,12 +255,11 @@ fn a_loss_stops_a_rename_although_its_directory_has_reported_it() {
     let mut holder = Holder::holding();
     holder.change(create("a")).unwrap();
     holder.mount.record(&Loss {
-        first: 2,
-        last: 2,
         names: vec![(home(), name("a"))],
         inodes: [file(100)].into(),
         directories: [home()].into(),
         sizes: [(file(100), 5)].into(),
+        ..Loss::default()
     });
     let save = Op::Rename {
         source_parent: home(),

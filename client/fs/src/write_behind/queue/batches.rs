@@ -8,7 +8,7 @@ use mooseng_core::delegation::{
     BATCH_CHANGES_MAX, BATCH_DIRECTORIES_MAX, BatchAnswer, DELEGATIONS_MAX, LocalAction, LocalBatch,
 };
 use mooseng_core::id::{GroupId, InodeId};
-use mooseng_core::namespace::{Name, Op};
+use mooseng_core::namespace::Op;
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,21 +44,10 @@ pub(crate) struct Chores {
 pub(crate) struct Flight {
     pub(crate) batch: LocalBatch,
     /// The number of its changes without the mkdir.
-    count: usize,
+    pub(crate) count: usize,
     pub(crate) mkdir_reply: Option<oneshot::Sender<MkdirReply>>,
     /// The batch's slot has a delegation, so it cannot move during the tenure.
     pub(crate) has_fixed_slot: bool,
-}
-
-/// The changes of a dropped queue.
-pub(crate) struct Loss {
-    pub(crate) first: u64,
-    pub(crate) last: u64,
-    pub(crate) names: Vec<(InodeId, Name)>,
-    pub(crate) inodes: BTreeSet<InodeId>,
-    pub(crate) directories: BTreeSet<InodeId>,
-    /// The sizes that the lost appends had given their files.
-    pub(crate) sizes: BTreeMap<InodeId, u64>,
 }
 
 impl Flight {
@@ -213,18 +202,13 @@ impl Queue {
         // The leader would grant a directory again in the entry that returns it.
         self.wanted.retain(|directory, _| !returned.contains(directory));
         let fixed = used.iter().chain(self.held.keys()).copied().find(is_alike);
-        // The leader may have the time to check only the first ones.
-        let mut used = Vec::from_iter(used);
-        used.sort_by_key(|directory| {
-            self.changes.front().is_none_or(|head| !head.directories.contains(directory))
-        });
         self.prefers_wanted = !changes.is_empty();
         self.totals.batches += 1;
         let batch = LocalBatch {
             group,
             slot: fixed.unwrap_or(first).slot(),
             tenure: self.tenure,
-            used,
+            used: Vec::from_iter(used),
             changes,
             returned,
             wanted: self.wanted.keys().copied().filter(is_alike).take(listed_max).collect(),
@@ -249,9 +233,8 @@ impl Queue {
             clean.extend(last_changes.filter(|last| last.number == self.answered));
         }
         let answered = self.answered;
-        for (_, waiting) in self.flushes.extract_if(.., |(number, _)| *number <= answered) {
-            let _ = waiting.send(());
-        }
+        self.end_flushes(|flush| flush.number <= answered);
+        self.writes_wait_until = None;
         if answer.tenure != self.tenure {
             self.held.clear();
             self.time = answer.time;
@@ -289,6 +272,7 @@ impl Queue {
                 self.held.entry(grant.directory).or_insert_with(|| Held { used_at: now, ..Held::default() });
             held.ids.clone_from(&grant.ids);
             held.ids_taken = 0;
+            held.granted_at = self.sent_at;
             held.credit = grant.credit;
             self.changes
                 .iter()
@@ -314,51 +298,5 @@ impl Queue {
     /// Has the tenure ended although changes still need it?
     pub(crate) fn is_stranded(&self) -> bool {
         self.tenure == 0 && !self.changes.is_empty()
-    }
-
-    /// Gives up the tenure. Flushes still wait, so that none succeeds before the loss is on record.
-    pub(crate) fn begin_loss(&mut self) -> Option<Loss> {
-        self.tenure = 0;
-        self.held.clear();
-        self.changes.front()?;
-        let mut names = Vec::new();
-        let mut sizes = BTreeMap::new();
-        for queued in &self.changes {
-            match &queued.change.action {
-                LocalAction::Op { op, .. } => {
-                    names.extend(
-                        op.names().into_iter().flatten().map(|(parent, name)| (parent, name.clone())),
-                    );
-                }
-                LocalAction::Append(append) => {
-                    sizes.insert(append.inode, append.offset + append.bytes.len() as u64);
-                }
-            }
-        }
-        Some(Loss {
-            first: self.answered + 1,
-            last: self.last_number(),
-            names,
-            sizes,
-            inodes: self.dirty_inodes(),
-            directories: self.changes.iter().flat_map(|queued| &queued.directories).copied().collect(),
-        })
-    }
-
-    /// Drops the queue and fails its flushes. The caller clears the cache under the same lock.
-    pub(crate) fn end_loss(&mut self) {
-        for inode in self.dirty_inodes() {
-            self.unregistered.remove(&inode);
-        }
-        self.totals.lost_changes += self.changes.len() as u64;
-        self.answered = self.last_number();
-        self.changes.clear();
-        self.bytes = 0;
-        self.dirty.forget(self.answered);
-        self.flushes.clear();
-        self.wanted.clear();
-        self.stale.clear();
-        self.mkdir = None;
-        self.mkdir_parent = None;
     }
 }

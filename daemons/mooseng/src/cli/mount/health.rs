@@ -80,11 +80,12 @@ const GAUGES: [(&str, Getter); 6] = [
     ("queued_changes", |stats| stats.write_behind.queued),
 ];
 
-const COUNTERS: [(&str, Getter); 5] = [
+const COUNTERS: [(&str, Getter); 6] = [
     ("small_file_hits", |stats| stats.small_file_hits),
     ("local_changes", |stats| stats.write_behind.local_changes),
     ("batches", |stats| stats.write_behind.batches),
     ("directory_recalls", |stats| stats.write_behind.recalls),
+    ("late_changes", |stats| stats.write_behind.late_changes),
     ("lost_changes", |stats| stats.write_behind.lost_changes),
 ];
 
