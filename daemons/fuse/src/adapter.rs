@@ -76,6 +76,7 @@ pub(super) struct Adapter {
     pub(super) delays_unmount: bool,
     /// All handles bypass the page cache.
     pub(super) direct_io: bool,
+    pub(super) abort_after: Option<Duration>,
     pub(super) runtime: runtime::Handle,
 }
 
@@ -85,7 +86,7 @@ impl Adapter {
         mount: MountRef,
         paths: Arc<Paths>,
         runtime: runtime::Handle,
-        direct_io: bool,
+        config: &super::FuseConfig,
     ) -> Self {
         let kernel = Arc::new(Kernel::new(runtime.clone(), mount.numbers().clone()));
         if let Some(cache) = mount.cache() {
@@ -102,7 +103,8 @@ impl Adapter {
             removed_inodes,
             maps_direct_handles: false,
             delays_unmount: false,
-            direct_io,
+            direct_io: config.direct_io,
+            abort_after: config.abort_after,
             runtime,
         }
     }

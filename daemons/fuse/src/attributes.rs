@@ -6,7 +6,10 @@ use super::size_checks::SizeCheck;
 use crate::{growth, moves};
 use fuser::{FileHandle, INodeNo, ReplyAttr, Request};
 use mooseng_client::mount::HandleId;
-use mooseng_core::namespace::{Attr, AttrChange, Caller, NewTime, Op, Refusal, SET_GID};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{
+    Access, Attr, AttrChange, Caller, FileKind, NewTime, Op, Refusal, SET_GID, without_set_id,
+};
 use mooseng_core::time::WallTime;
 
 impl Adapter {
@@ -53,7 +56,7 @@ impl Adapter {
         let handle = handle.map(|FileHandle(handle)| HandleId(handle));
         let process = Process::of(request);
         // The caller's groups decide whether the set-gid bit stays, and no refusal would trigger their lookup.
-        let needs_groups = change.mode.is_some_and(|mode| mode & SET_GID != 0);
+        let needs_groups = change.size.is_some() || change.mode.is_some_and(|mode| mode & SET_GID != 0);
         let now = self.env.clock().wall();
         let may_roll_back = change.size.is_some()
             && handle.is_some_and(|handle| self.kernel.sizes.take_stale_rollback(number.0, handle.0));
@@ -76,6 +79,9 @@ impl Adapter {
                     .change(&Caller { uid: user, ..caller.clone() }, &Op::Lengthen { inode, size: 0 })
                     .await?;
             }
+            if change == AttrChange::default() && !caller.is_root() {
+                clear_foreign_set_gid(&mount, &process.add_groups(caller.clone()), inode).await;
+            }
             let changed = mount.setattr(&caller, inode, handle, change).await;
             let changed = mount.or_removed(inode, changed, |last| Ok(with_change(last, change, now)));
             if let Ok(attr) = &changed
@@ -88,6 +94,18 @@ impl Adapter {
         let op = self.mount.inode(number).map(|inode| Op::SetAttr { inode, change });
         let replier = self.replier();
         self.serve_change(request, op, work, move |result| replier.attribute(reply, result));
+    }
+}
+
+/// Before a write that must clear a set-id bit, the kernel sends an empty change. A commit does not know the writer's
+/// groups, so it keeps a set-gid bit without group execute.
+async fn clear_foreign_set_gid(mount: &MountRef, caller: &Caller, inode: InodeId) {
+    let Ok(Attr { kind: FileKind::Regular, mode, gid, .. }) = mount.getattr(caller, inode).await else {
+        return;
+    };
+    let stays = without_set_id(mode) & SET_GID != 0;
+    if stays && !caller.in_group(gid) && mount.access(caller, inode, Access::WRITE).await.is_ok() {
+        let _ = mount.change(caller, &Op::Lengthen { inode, size: 0 }).await;
     }
 }
 

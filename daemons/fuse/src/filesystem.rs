@@ -24,6 +24,7 @@ use mooseng_client::mount::{FsError, FsSpace, HandleId, NewFile, NewOwner, Write
 use mooseng_core::namespace::{
     self, Access, AttrChange, Caller, LockKind, NAME_BYTES_MAX, Op, Refusal, Target,
 };
+use mooseng_machine::LogLevel;
 use rustix::fs::OFlags;
 use std::ffi::OsStr;
 use std::io;
@@ -77,6 +78,12 @@ impl Filesystem for Adapter {
         self.maps_direct_handles = config.add_capabilities(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP).is_ok();
         let _ = config.set_max_write(WRITE_BYTES_MAX);
         let _ = config.set_max_background(BACKGROUND_MAX);
+        // An error names the nearest value that the kernel takes.
+        if let Some(Err(nearest)) = self.abort_after.map(|limit| config.set_request_timeout(limit))
+            && (nearest.is_zero() || config.set_request_timeout(nearest).is_err())
+        {
+            self.env.log(LogLevel::Warning, format_args!("abort-after has no effect; it needs Linux 6.15"));
+        }
         Ok(())
     }
 
@@ -85,10 +92,7 @@ impl Filesystem for Adapter {
         if let b"." | b".." = name.as_bytes() {
             return self.lookup_dot(request, parent, name == "..", reply);
         }
-        let work = move |mount: MountRef, caller, (parent, name)| async move {
-            mount.lookup(&caller, parent, name).await
-        };
-        self.serve_entry(request, Checked::Read(parent), self.mount.entry_key(parent, name), work, reply);
+        self.look_up(request, parent, name, reply);
     }
 
     fn forget(&self, _request: &Request, ino: INodeNo, lookups: u64) {
@@ -582,9 +586,11 @@ impl Filesystem for Adapter {
     ) {
         let _span = self.trace("fallocate", ino);
         self.kernel.sizes.may_grow(ino.0, offset.saturating_add(length));
+        let process = Process::of(request);
         let work = move |mount: MountRef, caller| async move {
             let action = reserve(mode).ok_or(FsError::Unsupported)?;
-            mount.reserve(&caller, HandleId(fh.0), offset, length, action).await
+            // The caller's groups decide whether the set-gid bit stays.
+            mount.reserve(&process.add_groups(caller), HandleId(fh.0), offset, length, action).await
         };
         self.serve(request, work, |result| reply_empty(reply, result));
     }
@@ -607,8 +613,9 @@ impl Filesystem for Adapter {
         let (source, target) = ((HandleId(fh_in.0), offset_in), (HandleId(fh_out.0), offset_out));
         let length = len.min(COPY_BYTES_MAX);
         self.kernel.sizes.may_grow(ino_out.0, offset_out.saturating_add(length));
+        let process = Process::of(request);
         let work = move |mount: MountRef, caller| async move {
-            mount.copy_range(&caller, source, target, length).await
+            mount.copy_range(&process.add_groups(caller), source, target, length).await
         };
         self.serve(request, work, |result| match result {
             Ok(copied) => reply.written(u32::try_from(copied).unwrap_or(u32::MAX)),

@@ -13,6 +13,9 @@ pub(super) type Entry = (InodeId, Name);
 /// The mode without the set-ID bits, which a write clears.
 const ACCESS_BITS: u16 = 0o1777;
 
+/// Max hard links that one lookup examines.
+const OTHER_NAMES_MAX: usize = 16;
+
 struct KnownInode {
     /// The kernel's reference count.
     lookups: u64,
@@ -145,6 +148,12 @@ impl<Hold> KnownInodes<Hold> {
 
     pub(super) fn resolve(&self, entry: &Entry) -> Option<InodeId> {
         self.entries.get(entry).copied()
+    }
+
+    /// The names that the kernel may have for an inode, apart from this one.
+    pub(super) fn other_names(&self, inode: InodeId, entry: &Entry) -> Vec<Entry> {
+        let names = self.inodes.get(&inode).into_iter().flat_map(|known| &known.names);
+        names.filter(|name| *name != entry).take(OTHER_NAMES_MAX).cloned().collect()
     }
 
     /// The inode that needs a hold if this name is removed. The leader keeps no directories.

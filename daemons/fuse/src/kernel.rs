@@ -5,21 +5,23 @@
 //! reply.
 //!
 //! Invalidating an entry needs the kernel's directory lock, which is held during a create, remove or lookup.
-//! That operation may itself wait for the recall to finish, so a recall waits at most [`INVALIDATE_TIMEOUT`].
-//! The entries then expire once the directory is unlocked or their TTL ends.
+//! That operation may itself wait for the recall to finish, so a recall waits at most [`INVALIDATE_TIMEOUT`]
+//! for the lock. The entries then expire once the directory is unlocked or their TTL ends.
 
 use super::append_order::AppendOrder;
 use super::kernel_cache::{KernelCache, StaleItems};
 use super::locked_pages::{LockedPages, pages_of};
+use super::name_drops::{self, StaleNames};
 use super::notifier::Notifier;
 use super::numbers::InodeNumbers;
 use super::page_drops::{PendingDrop, PendingDrops};
 use super::reloads::{Reloads, Thread};
+use super::rename_races::RenameRaces;
 use super::sizes::KernelSizes;
 use bytes::Bytes;
 use fuser::INodeNo;
 use futures::FutureExt;
-use futures::future::{BoxFuture, join, join_all, ready};
+use futures::future::{BoxFuture, join_all, ready};
 use mooseng_client::cache::{CacheListener, INVALIDATE_TIMEOUT, Invalidation, RETURN_MAX};
 use mooseng_client::mount::{AccessMode, HandleId, Mount};
 use mooseng_core::id::{IdKind, InodeId};
@@ -29,6 +31,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::runtime;
 use tokio::sync::{Notify, oneshot};
+use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout, timeout_at};
 
 /// The kernel may apply a recent reply just after its invalidation, so that is repeated after this delay.
@@ -53,6 +56,7 @@ pub(super) struct Kernel {
     pub(super) drops: Arc<PendingDrops>,
     pub(super) sizes: KernelSizes,
     pub(super) appends: AppendOrder,
+    pub(super) renames: RenameRaces,
     /// Signals that a directory was recalled, or that a process may have entered one.
     pub(super) directory_events: Arc<Notify>,
 }
@@ -70,6 +74,7 @@ impl Kernel {
             drops: Arc::default(),
             sizes: KernelSizes::default(),
             appends: AppendOrder::default(),
+            renames: RenameRaces::default(),
             directory_events: Arc::default(),
         }
     }
@@ -334,6 +339,27 @@ impl Kernel {
         }
     }
 
+    /// If a reply `is_fresh`, first lets the kernel apply it.
+    fn expire_names(
+        &self,
+        notifier: Arc<Notifier>,
+        names: &[(InodeId, Bytes)],
+        is_fresh: bool,
+    ) -> Option<JoinHandle<()>> {
+        names.first()?;
+        let directories =
+            Vec::from_iter(names.chunk_by(|one, next| one.0 == next.0).map(|entries| StaleNames {
+                directory: self.drops.begin(self.numbers.number(entries[0].0)),
+                names: entries.iter().map(|(_, name)| name.clone()).collect(),
+            }));
+        Some(self.runtime.spawn(async move {
+            if is_fresh {
+                sleep(REPEAT_AFTER).await;
+            }
+            name_drops::expire(notifier, directories).await;
+        }))
+    }
+
     /// Drops the pages of one file after the other. One that takes long does not delay the rest.
     fn drop_open_files(&self, notifier: Arc<Notifier>, files: Vec<PendingDrop>) {
         let locked = self.locked_pages.clone();
@@ -369,30 +395,21 @@ impl CacheListener for Kernel {
         }
         let StaleItems { attributes, contents, names, is_fresh } = stale;
         self.expire_attributes(notifier.clone(), &attributes, is_fresh);
+        let expired = self.expire_names(notifier.clone(), &names, is_fresh);
         // A recall of single inodes waits for each in `pages_dropped`.
-        let awaited = match invalidation {
-            Invalidation::Inodes(_) => Vec::new(),
-            _ => open.iter().map(|pending| self.drops.ended(pending.file)).collect(),
+        let (expired, awaited) = match invalidation {
+            Invalidation::Inodes(_) => (None, Vec::new()),
+            _ => (expired, open.iter().map(|pending| self.drops.ended(pending.file)).collect()),
         };
         self.drop_open_files(notifier.clone(), open);
-        let numbers = self.numbers.clone();
-        let closed_files = Vec::from_iter(contents.into_iter().map(|inode| numbers.number(inode)));
-        let for_pages = notifier.clone();
+        let closed_files = Vec::from_iter(contents.into_iter().map(|inode| self.numbers.number(inode)));
         // An open checks the version of these pages, so no program depends on this.
         let closed = self.runtime.spawn_blocking(move || {
-            closed_files.into_iter().for_each(|file| for_pages.contents(file, 0, 0));
-        });
-        let expired = self.runtime.spawn_blocking(move || {
-            let names =
-                Vec::from_iter(names.into_iter().map(|(parent, name)| (numbers.number(parent), name)));
-            notifier.names(&names);
-            if is_fresh {
-                std::thread::sleep(REPEAT_AFTER);
-                notifier.names(&names);
-            }
+            closed_files.into_iter().for_each(|file| notifier.contents(file, 0, 0));
         });
         async move {
-            let _ = timeout(INVALIDATE_TIMEOUT, join(expired, closed)).await;
+            let _ = timeout(INVALIDATE_TIMEOUT, closed).await;
+            join_all(expired).await;
             let _ = timeout(ALL_PAGES_TIMEOUT, join_all(awaited)).await;
         }
         .boxed()

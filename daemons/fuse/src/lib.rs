@@ -33,6 +33,7 @@ mod locks;
 mod mount_point;
 mod mount_table;
 mod moves;
+mod name_drops;
 mod notifier;
 mod numbers;
 mod options;
@@ -43,6 +44,7 @@ mod process;
 mod reloads;
 mod remount;
 mod removal;
+mod rename_races;
 mod size_checks;
 mod sizes;
 mod subtree;
@@ -120,6 +122,8 @@ pub struct FuseConfig {
     pub write_behind: Option<bool>,
     /// All reads and writes bypass the page cache.
     pub direct_io: bool,
+    /// The kernel aborts the connection if a request takes this long.
+    pub abort_after: Option<Duration>,
 }
 
 /// A mounted file system.
@@ -168,8 +172,7 @@ impl Mounted {
         let (mount, keeps_access_times) = (Arc::new(mount), options.keeps_access_times());
         mount.pause_access_times(keeps_access_times);
         let paths = Arc::new(Paths::new(point.clone(), mount.directory()));
-        let adapter =
-            Adapter::new(env.clone(), mount.clone(), paths.clone(), Handle::current(), config.direct_io);
+        let adapter = Adapter::new(env.clone(), mount.clone(), paths.clone(), Handle::current(), config);
         let loss_logger = write_behind::loss_logger(env.clone(), paths.clone());
         mount.observe_queues(loss_logger.clone());
         env.name_files_with(move |inode| paths.find(inode));

@@ -32,8 +32,6 @@ const HEADER_BYTES: usize = 16;
 const EXPIRE_ONLY: u32 = 1;
 const CLOSE_POLL_PAUSE: Duration = Duration::from_millis(5);
 const IDLE_WRITERS_MAX: usize = 16;
-/// Names that share one wake-up of a writer.
-const BATCH_NAMES_MAX: usize = 64;
 
 fn notification(code: i32, body: &[u8]) -> Vec<u8> {
     let length = (HEADER_BYTES + body.len()) as u32;
@@ -97,13 +95,6 @@ impl Notifier {
         self.reserve().send(vec![notification(STORE, &body.concat())]);
     }
 
-    /// Blocks while an operation holds the lock of a parent.
-    pub(super) fn names(&self, names: &[(INodeNo, Bytes)]) {
-        for batch in names.chunks(BATCH_NAMES_MAX) {
-            self.reserve().send(batch.iter().map(|(parent, entry)| name(*parent, entry)).collect());
-        }
-    }
-
     /// Takes an idle writer or starts one, so that no notification waits behind another.
     pub(super) fn reserve(&self) -> ReservedWriter<'_> {
         let idle = self.idle_writers.lock().unwrap_or_else(PoisonError::into_inner).pop();
@@ -139,6 +130,11 @@ impl ReservedWriter<'_> {
     pub(super) fn contents(&self, inode: INodeNo, offset: u64, length: u64) {
         let send = || self.send(vec![contents(inode, offset, length)]);
         self.notifier.reloads.dropping(inode.0, (offset, length) == (0, 0), send);
+    }
+
+    /// Blocks while an operation holds the lock of the parent.
+    pub(super) fn names(&self, parent: INodeNo, names: &[Bytes]) {
+        self.send(names.iter().map(|entry| name(parent, entry)).collect());
     }
 
     fn send(&self, notifications: Vec<Vec<u8>>) {

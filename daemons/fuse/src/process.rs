@@ -44,7 +44,7 @@ pub(super) enum AppendFlag {
 }
 
 /// The caller of a request. 0 means the kernel itself, as in page write-back.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Process(u32);
 
 impl fmt::Display for Process {
@@ -100,6 +100,18 @@ impl Process {
         self.syscall()
             .await
             .is_some_and(|call| matches!(call.split(' ').next(), Some("77" | "46" | "93" | "194")))
+    }
+
+    /// Does /proc show the thread in rename(2) or one of its variants, on x86 or ARM?
+    pub(super) async fn calls_rename(self) -> bool {
+        const RENAMES: &[&str] = if cfg!(target_arch = "x86_64") {
+            &["82", "264", "316", "38", "302", "353"]
+        } else {
+            &["38", "276", "329", "382"]
+        };
+        self.syscall()
+            .await
+            .is_some_and(|call| call.split(' ').next().is_some_and(|number| RENAMES.contains(&number)))
     }
 
     /// Is it sync(1) or the helper of umount(8)? They ask about all files, unlike a program that syncs its directory.

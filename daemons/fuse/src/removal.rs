@@ -7,13 +7,16 @@ use super::adapter::{Adapter, MountRef, reply_empty};
 use super::inodes::Entry;
 use super::kernel::Kernel;
 use super::page_drops::PendingDrop;
-use fuser::{INodeNo, ReplyEmpty, Request};
+use super::privilege::Checked;
+use super::process::Process;
+use fuser::{INodeNo, ReplyEmpty, ReplyEntry, Request};
 use futures::future::join;
 use mooseng_client::Hold;
 use mooseng_client::mount::FsError;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Op, RenameMode};
-use std::time::Duration;
+use mooseng_core::namespace::{Attr, Op, Refusal, RenameMode};
+use std::ffi::OsStr;
+use std::time::{Duration, Instant};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::time::sleep;
 
@@ -30,10 +33,43 @@ pub(super) enum Kept {
 }
 
 impl Adapter {
+    /// Fails with ESTALE if a rename may be about to take the old and the new name of a moved inode for hard links.
+    pub(super) fn look_up(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        let kernel = self.kernel.clone();
+        let thread = Process::of(request);
+        let work = move |mount: MountRef, caller, entry: Entry| {
+            let kernel = kernel.clone();
+            async move {
+                let found = mount.lookup(&caller, entry.0, entry.1.clone()).await;
+                let Ok(Attr { inode, .. }) = found else {
+                    kernel.renames.end(thread);
+                    return found;
+                };
+                if kernel.renames.still_refuses(thread, &entry) {
+                    return Err(Refusal::Stale.into());
+                }
+                let others = mount.known().other_names(inode, &entry);
+                let may_be_gone =
+                    |(parent, name): &Entry| mount.entry_ttl(*parent, name, Some(inode)).is_zero();
+                if !others.iter().any(may_be_gone) || !thread.calls_rename().await {
+                    return found;
+                }
+                let revalidated = mount.known().resolve(&entry).map(|_| entry.clone());
+                if !kernel.renames.refuse(thread, revalidated, Instant::now()) {
+                    return found;
+                }
+                mount.known().unbind(&entry);
+                Err(Refusal::Stale.into())
+            }
+        };
+        self.serve_entry(request, Checked::Read(parent), self.mount.entry_key(parent, name), work, reply);
+    }
+
     pub(super) fn serve_removal(&self, request: &Request, op: Result<Op, FsError>, reply: ReplyEmpty) {
         if let Ok(op) = &op
             && let [Some(source), Some(target)] = entries(op)
         {
+            self.kernel.renames.end(Process::of(request));
             self.kernel.before_rename(&source, &target, exchanges(op));
         }
         let paths = self.paths.clone();

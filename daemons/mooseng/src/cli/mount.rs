@@ -77,6 +77,12 @@ pub(super) static SECTION: Section = Section {
             "Fail after --timeo, which may lose unflushed writes; by default, wait until interrupted",
         ),
         key(
+            "abort-after",
+            "TIME",
+            None,
+            "Let the kernel end the mount if any call takes this long, even a wait for a lock",
+        ),
+        key(
             "options",
             "OPTION,…",
             None,

@@ -18,6 +18,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 const TIMEO_MIN: Duration = Duration::from_secs(1);
+/// The kernel checks its requests this often.
+const ABORT_AFTER_MIN: Duration = Duration::from_secs(15);
 
 pub(super) struct MountRequest {
     pub(super) settings: RoleSettings,
@@ -67,6 +69,10 @@ impl MountRequest {
         config.session.cache = Some(CacheConfig { bytes_max: settings.memory_budget("cache-budget")? });
         let options: KernelOptions = settings.find("options")?.unwrap_or_default();
         config.atime.mode = options.atime_mode();
+        let abort_after = settings
+            .text("abort-after")
+            .map(|_| settings.at_least("abort-after", ABORT_AFTER_MIN))
+            .transpose()?;
         settings.find::<Address>("http")?;
         reload::log_level(&settings)?;
         let mut addresses: Vec<_> = config.session.servers.iter().map(ToString::to_string).collect();
@@ -84,6 +90,7 @@ impl MountRequest {
                 syncfs: settings.find("syncfs")?,
                 write_behind: super::write_behind::configured(&settings)?,
                 direct_io: settings.get("direct-io")?,
+                abort_after,
             },
             directory: source.map(|source| source.directory.clone()).unwrap_or_default(),
             members_file: absolute(state_directory(&settings)?).join(members_file),

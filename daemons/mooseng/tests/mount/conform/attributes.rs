@@ -186,6 +186,22 @@ pub(super) fn truncating(suite: &mut Suite) {
         suite.works("set-id bits", MEMBER.run(|| fallocate(open()?, flags, 0, 9)));
         suite.same(format!("set-id bits after a non-owner's fallocate, {flags:?}"), mode_of(&file), 0o777);
     }
+    // Only a member of its group keeps the set-gid bit of a file that the group cannot execute.
+    for (user, left) in [(MEMBER, 0o2_666), (USER, 0o666)] {
+        for call in ["write", "ftruncate", "fallocate"] {
+            let file = suite.file_of(OTHER, 0o2_666);
+            let result = user.run(|| {
+                let file = open(&file, OFlags::WRONLY, Mode::empty())?;
+                match call {
+                    "write" => rustix::io::write(file, b"x").map(drop),
+                    "ftruncate" => ftruncate(file, 3),
+                    _ => fallocate(file, FallocateFlags::empty(), 0, 9),
+                }
+            });
+            suite.works(call, result);
+            suite.same(format!("set-gid after {call}, groups {:?}", user.groups), mode_of(&file), left);
+        }
+    }
 }
 
 pub(super) fn setting_times(suite: &mut Suite) {
