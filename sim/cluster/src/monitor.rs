@@ -344,9 +344,13 @@ impl Monitor {
             }
             MachineEvent::Finished | MachineEvent::Triggered(_) => None,
         };
-        if let Some(fact) = fact {
-            self.record.check(|judge| judge.observe(at, fact));
+        let Some(fact) = fact else { return };
+        // The run kills the processes that have formatted the disks.
+        let is_setup = matches!(event, MachineEvent::Killed) && self.lock().elections == 0;
+        if matches!(fact, Fact::FaultBegan { .. } | Fact::WentDown { .. }) && !is_setup {
+            self.record.on_fault();
         }
+        self.record.check(|judge| judge.observe(at, fact));
     }
 
     fn track_quiet(&self, at: Instant, event: &MachineEvent) {

@@ -134,6 +134,9 @@ impl RunRecord {
 
     /// Reports a fact that holds now to the oracles.
     pub(super) fn report(&self, fact: Fact<'_>) {
+        if matches!(fact, Fact::Eviction { .. }) {
+            self.on_fault();
+        }
         let now = self.now();
         self.check(|judge| judge.observe(now, fact));
     }

@@ -392,10 +392,8 @@ fn on_apply(control: Control, record: Arc<RunRecord>, upgrades: Option<Arc<Upgra
             let (intents, commit_records) = (state.intents(), state.commit_records());
             let intents: Vec<_> = intents.map(|(id, _)| id).chain(commit_records.map(|(id, _)| id)).collect();
             record.report_in(group, Fact::Unresolved { intents: &intents });
-            if let Some(before) = lock(&record.states).insert(group, state.clone()) {
-                lock(&record.queues).on_transition(&command.kind, before, state);
-            }
-            record.check_queues(|oracles, states| oracles.on_command(group, &command.kind, states));
+            let before = lock(&record.states).insert(group, state.clone());
+            record.on_queue_command(&command.kind, &applied.reply, before, state);
             super::workloads::layout::report_removals(&record);
             audits.on_states(now, &Vec::from_iter(lock(&record.states).values()));
             if let CommandKind::ServerMode { .. } = command.kind {

@@ -12,6 +12,12 @@ pub(super) fn with_set_id_cleared(mode: u16) -> u16 {
     mode & if mode & 0o0010 == 0 { !0o4000 } else { !0o6000 }
 }
 
+/// The same for a change that names its user. Set-gid then stays only for a member of the file's group.
+pub(super) fn with_set_id_cleared_by(caller: &Caller, mode: u16, gid: u32) -> u16 {
+    let is_member = caller.gid == gid || caller.groups.contains(&gid);
+    with_set_id_cleared(mode) & if is_member { !0 } else { !0o2000 }
+}
+
 impl Model {
     fn grants(&self, caller: &Caller, node: NodeKey, wanted: u16) -> bool {
         let node = &self.nodes[&node];
@@ -166,8 +172,12 @@ impl Model {
         {
             let node = self.live(*inode);
             let node = self.node(node);
-            if node.mode != with_set_id_cleared(node.mode) {
-                node.mode = with_set_id_cleared(node.mode);
+            let mode = match operation {
+                Op::Commit { .. } => with_set_id_cleared(node.mode),
+                _ => with_set_id_cleared_by(caller, node.mode, node.gid),
+            };
+            if node.mode != mode {
+                node.mode = mode;
                 node.observed.attributes_change();
             }
         }
@@ -199,9 +209,11 @@ impl Model {
             mode &= !0o2000;
         }
         let is_chown = change.uid.is_some() || change.gid.is_some();
-        let written = change.size.is_some() && caller.uid != 0;
-        if (is_chown && node.kind != FileKind::Directory) || written {
+        if is_chown && node.kind != FileKind::Directory {
             mode = with_set_id_cleared(mode);
+        }
+        if change.size.is_some() && caller.uid != 0 {
+            mode = with_set_id_cleared_by(caller, mode, gid);
         }
         mode
     }

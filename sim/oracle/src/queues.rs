@@ -5,10 +5,15 @@
 //! | `prefix` | The log has a prefix of each queue, with all that was synced. |
 //! | `delegations` | A local change has its delegation. Every mount sees it, and others see it only once it is committed. |
 //! | `predicted` | A change has the result that its mount has shown, apart from the times that the leader may clamp. |
-//! | `losses` | Each loss has a permitted cause, and the next `syncfs` reports it. |
+//! | `losses` | Each end of a tenure has a permitted cause, and the next `syncfs` reports each loss. |
+//! | `unharmed` | Before the first fault, no mount loses a tenure, a session or a change. |
+//! | `late` | A living mount commits each queued file, under its name or in lost+found, and removes no file of another. |
+
+mod late;
 
 use crate::Promise;
-use mooseng_client::write_behind::{LossCause, QueueEvent};
+use late::Lateness;
+use mooseng_client::write_behind::{QueueError, QueueEvent};
 use mooseng_core::delegation::{LocalAction, LocalChange};
 use mooseng_core::id::{GroupId, IdKind, InodeId, SessionId};
 use mooseng_core::namespace::rules::Prediction;
@@ -26,6 +31,8 @@ pub const PREFIX: Property = Property("prefix", Promise(2));
 pub const DELEGATIONS: Property = Property("delegations", Promise(1));
 pub const PREDICTED: Property = Property("predicted", Promise(1));
 pub const LOSSES: Property = Property("losses", Promise(2));
+pub const UNHARMED: Property = Property("unharmed", Promise(2));
+pub const LATE: Property = Property("late", Promise(2));
 
 pub type Judged = Result<(), (Property, String)>;
 /// The newest state of each group.
@@ -86,6 +93,9 @@ pub struct QueueOracles {
     reads: BTreeMap<u64, Read>,
     unserved: Vec<Unserved>,
     ticks: u64,
+    has_had_fault: bool,
+    /// The files that late changes have created, each with the id that its program has seen.
+    origins: BTreeMap<InodeId, InodeId>,
 }
 
 /// A command that only followers have applied. It has no reply yet, and the leader still serves the older state.
@@ -94,9 +104,21 @@ struct Unserved {
     after: State,
 }
 
+/// What may happen to a mount.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Surroundings {
+    /// Without rivals, no fault justifies a revocation.
+    pub has_rivals: bool,
+    pub has_export: bool,
+    /// A quota or an operator may keep it from the lost+found of its export.
+    pub may_lack_lost_and_found: bool,
+}
+
 struct WatchedMount {
-    has_rivals: bool,
+    surroundings: Surroundings,
     has_unreported_loss: bool,
+    /// The log has refused a change of its current late commit.
+    has_refusal: bool,
 }
 
 /// A local change that no replica has applied.
@@ -104,14 +126,15 @@ struct Unapplied {
     mount: usize,
     session: SessionId,
     group: GroupId,
+    tenure: u64,
     number: u64,
     tick: u64,
     change: LocalChange,
     prediction: Prediction,
     /// The leader has ended its tenure.
     is_revoked: bool,
-    /// Its mount has given up the session. A batch in flight may still apply it.
-    is_abandoned: bool,
+    /// Set once its mount has given up the tenure. A batch in flight may still apply it.
+    late: Option<Lateness>,
 }
 
 struct Read {
@@ -124,10 +147,23 @@ struct Read {
 }
 
 impl QueueOracles {
-    /// Returns the mount's number. Without rivals, no fault justifies a revocation.
-    pub fn add_mount(&mut self, has_rivals: bool) -> usize {
-        self.mounts.push(WatchedMount { has_rivals, has_unreported_loss: false });
+    /// Returns the mount's number.
+    pub fn add_mount(&mut self, surroundings: Surroundings) -> usize {
+        self.mounts.push(WatchedMount { surroundings, has_unreported_loss: false, has_refusal: false });
         self.mounts.len() - 1
+    }
+
+    pub fn on_fault(&mut self) {
+        self.has_had_fault = true;
+    }
+
+    pub fn has_had_fault(&self) -> bool {
+        self.has_had_fault
+    }
+
+    /// Has a mount created the file under a tenure that lasts, and not committed it yet?
+    pub fn is_queued(&self, file: InodeId) -> bool {
+        self.unapplied.iter().any(|one| one.created() == Some(file) && one.is_in_time())
     }
 
     /// Advances the clock that orders calls and local changes.
@@ -145,12 +181,13 @@ impl QueueOracles {
                     mount,
                     session: *session,
                     group: *group,
+                    tenure: states.get(group).map_or(0, |state| state.tenure(*session)),
                     number: *number,
                     tick,
                     change: LocalChange::clone(change),
                     prediction: Prediction::clone(prediction),
                     is_revoked: false,
-                    is_abandoned: false,
+                    late: None,
                 });
                 for directory in &prediction.directories {
                     let holder = states.get(group).and_then(|state| state.holder(*directory));
@@ -160,33 +197,43 @@ impl QueueOracles {
                 }
             }
             QueueEvent::Committed { group, through } => {
+                self.end_late(mount, *group)?;
                 self.require_applied(mount, "a reply", |one| one.group == *group && one.number <= *through)?;
             }
-            QueueEvent::Lost { group, cause, inodes, .. } => self.on_loss(mount, *group, *cause, inodes)?,
+            QueueEvent::Late { group, cause, .. } => self.on_tenure_ended(mount, *group, *cause)?,
+            QueueEvent::Lost { group, loss } => {
+                self.mounts[mount].has_unreported_loss = true;
+                self.on_loss(mount, *group, loss)?;
+            }
         }
         self.follow_reads(states);
         Ok(())
     }
 
-    fn on_loss(&mut self, mount: usize, group: GroupId, cause: LossCause, inodes: &[InodeId]) -> Judged {
-        let is_lost = |one: &Unapplied| one.mount == mount && one.group == group && !one.is_abandoned;
-        let is_revoked = self.unapplied.iter().all(|one| one.is_revoked || !is_lost(one));
-        let has_rivals = self.mounts[mount].has_rivals;
-        let is_permitted = match cause {
-            LossCause::Stale => is_revoked && has_rivals,
-            LossCause::SessionLost => true,
-            LossCause::Refused(Refusal::ReadOnly) => inodes.iter().any(|inode| inode.volume().is_some()),
-            LossCause::Refused(_) | LossCause::Failed => false,
-        };
-        if cause == LossCause::SessionLost {
-            for one in &mut self.unapplied {
-                one.is_abandoned |= is_lost(one);
-            }
-        } else {
-            self.unapplied.retain(|one| !is_lost(one));
+    fn on_tenure_ended(&mut self, mount: usize, group: GroupId, cause: QueueError) -> Judged {
+        let mut is_revoked = true;
+        let mut is_in_volume = false;
+        for one in self.unapplied.iter_mut().filter(|one| one.mount == mount && one.group == group) {
+            one.late = Some(Lateness::Waiting);
+            is_revoked &= one.is_revoked;
+            is_in_volume |= one.is_in_volume();
         }
-        self.mounts[mount].has_unreported_loss = true;
-        LOSSES.require(is_permitted, || format!("changes of {inodes:?} in {group} are lost: {cause:?} (revoked: {is_revoked}, rivals: {has_rivals})"))
+        let has_rivals = self.mounts[mount].surroundings.has_rivals;
+        let is_permitted = match cause {
+            QueueError::Revoked => is_revoked && has_rivals,
+            QueueError::SessionLost => true,
+            QueueError::Refused(Refusal::ReadOnly) => is_in_volume,
+            QueueError::Refused(_) | QueueError::Dependent | QueueError::Unmounted | QueueError::Failed => {
+                false
+            }
+        };
+        let what = || {
+            format!(
+                "mount {mount} loses its tenure in {group}: {cause:?} (revoked: {is_revoked}, rivals: {has_rivals})"
+            )
+        };
+        UNHARMED.require(self.has_had_fault, what)?;
+        LOSSES.require(is_permitted, what)
     }
 
     /// The first replica of `group` has applied a command, and `states` shows that.
@@ -196,9 +243,14 @@ impl QueueOracles {
             CommandKind::Mutate { session, op: Op::Batch(_), .. } if self.sessions.contains(session) => {
                 self.on_batch(*session, state)?
             }
+            CommandKind::Revoke { sessions } | CommandKind::ExpireSessions { sessions }
+                if !self.has_had_fault && sessions.iter().any(|session| self.sessions.contains(session)) =>
+            {
+                return Err((UNHARMED, format!("without a fault, {group} applies {kind:?}")));
+            }
             _ => {
                 for one in self.unapplied.iter_mut().filter(|one| one.group == group) {
-                    one.is_revoked |= state.tenure(one.session) == 0;
+                    one.is_revoked |= state.tenure(one.session) != one.tenure;
                 }
             }
         }
@@ -276,7 +328,7 @@ impl QueueOracles {
     }
 
     fn require_applied(&self, mount: usize, after: &str, is_due: impl Fn(&Unapplied) -> bool) -> Judged {
-        match self.unapplied.iter().find(|one| one.mount == mount && !one.is_abandoned && is_due(one)) {
+        match self.unapplied.iter().find(|one| one.mount == mount && is_due(one)) {
             Some(one) => Err((PREFIX, format!("after {after}, the log lacks {:?}", one.change))),
             None => Ok(()),
         }
@@ -313,17 +365,32 @@ impl QueueOracles {
     }
 }
 
+impl Unapplied {
+    fn is_in_time(&self) -> bool {
+        !self.is_revoked && self.late.is_none()
+    }
+
+    fn is_in_volume(&self) -> bool {
+        self.prediction.directories.iter().any(|directory| directory.volume().is_some())
+    }
+
+    fn created(&self) -> Option<InodeId> {
+        if let LocalAction::Op { created, .. } = self.change.action { created } else { None }
+    }
+}
+
 impl Read {
-    /// While a queue changes the subject, its mount sees the last prediction, and all others must wait.
+    /// While a queue changes the subject, its mount sees the last prediction, and all others must wait. After the end
+    /// of its tenure, the others see what is committed, and its own mount must wait.
     fn follow(&mut self, unapplied: &[Unapplied], states: &States) {
         self.has_met_intent |= states.values().any(|state| state.intents().next().is_some());
         let queued = unapplied
             .iter()
             .rev()
-            .filter(|one| !one.is_revoked && !one.is_abandoned)
-            .find_map(|one| Some((one.mount, self.subject.predicted(&one.prediction)?)));
+            .filter(|one| one.is_in_time() || one.mount == self.mount)
+            .find_map(|one| Some((one, self.subject.predicted(&one.prediction)?)));
         let visible = match queued {
-            Some((holder, value)) => (holder == self.mount).then_some(value),
+            Some((one, value)) => (one.mount == self.mount && one.is_in_time()).then_some(value),
             None => states.values().find_map(|state| self.subject.committed(state)),
         };
         self.allowed.extend(visible);
@@ -379,7 +446,11 @@ mod tests {
     /// The holder has queued the creation of `/a`.
     fn with_create(has_rivals: bool) -> QueueOracles {
         let mut oracles = QueueOracles::default();
-        assert_eq!([oracles.add_mount(has_rivals), oracles.add_mount(true)], [HOLDER, RIVAL]);
+        assert_eq!(
+            [has_rivals, true]
+                .map(|has_rivals| oracles.add_mount(Surroundings { has_rivals, ..Surroundings::default() })),
+            [HOLDER, RIVAL]
+        );
         let action = LocalAction::Op { op: create_in(InodeId::ROOT, "a"), created: Some(file(2)) };
         let change = Box::new(LocalChange { caller: Caller::ROOT, time: WallTime(0), action });
         let prediction = Box::new(Prediction {
@@ -421,18 +492,28 @@ mod tests {
     }
 
     #[test]
-    fn a_loss_needs_a_revocation_a_rival_and_a_report() {
-        for (is_revoked, has_rivals) in [(false, true), (true, false), (true, true)] {
-            let mut oracles = with_create(has_rivals);
-            if is_revoked {
-                let revoke = CommandKind::Revoke { sessions: vec![SessionId(1)] };
-                assert_eq!(oracles.on_command(GroupId::ROOT, &revoke, &states()), Ok(()));
-            }
-            assert_eq!(
-                oracles.on_loss(HOLDER, GroupId::ROOT, LossCause::Stale, &[]).is_ok(),
-                is_revoked && has_rivals
-            );
-            assert_eq!(violated(oracles.on_syncfs(HOLDER, 0, false)), Some(LOSSES));
+    fn the_end_of_a_tenure_needs_a_fault_a_revocation_and_a_rival() {
+        let judge = |has_had_fault, is_revoked, has_rivals| {
+            let mut oracles = QueueOracles { has_had_fault, ..with_create(has_rivals) };
+            oracles.unapplied[0].is_revoked = is_revoked;
+            violated(oracles.on_tenure_ended(HOLDER, GroupId::ROOT, QueueError::Revoked))
+        };
+        assert_eq!(judge(false, true, true), Some(UNHARMED));
+        assert_eq!([judge(true, false, true), judge(true, true, false)], [Some(LOSSES); 2]);
+        assert_eq!(judge(true, true, true), None);
+    }
+
+    #[test]
+    fn a_late_file_may_be_dropped_neither_silently_nor_with_a_report() {
+        let group = GroupId::ROOT;
+        let changes = vec![(1, QueueError::Refused(Refusal::Exists))];
+        let loss = Box::new(mooseng_client::write_behind::Loss { changes, ..Default::default() });
+        for event in [QueueEvent::Committed { group, through: 1 }, QueueEvent::Lost { group, loss }] {
+            let mut oracles = QueueOracles { has_had_fault: true, ..with_create(true) };
+            assert_eq!(oracles.on_tenure_ended(HOLDER, group, QueueError::SessionLost), Ok(()));
+            assert_eq!(violated(oracles.on_event(HOLDER, &event, &states())), Some(LATE));
+            let has_loss = matches!(event, QueueEvent::Lost { .. });
+            assert_eq!(violated(oracles.on_syncfs(HOLDER, 0, false)), has_loss.then_some(LOSSES));
         }
     }
 

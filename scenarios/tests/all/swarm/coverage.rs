@@ -4,8 +4,12 @@ use mooseng_scenarios::probes::{CLUSTER_PROBES, MOUNT_PROBES};
 use mooseng_scenarios::source::swarm_probes;
 use mooseng_scenarios::tally::{Tally, percentile};
 
-const WRITE_BEHIND_PROBES: [&str; 3] =
-    ["local changes are committed", "local changes are lost", "a forger's honest batch takes effect"];
+const WRITE_BEHIND_PROBES: [&str; 4] = [
+    "local changes are committed",
+    "local changes are committed late",
+    "a file goes to lost+found",
+    "a forger's honest batch takes effect",
+];
 
 /// The probes, faults and amounts of work that the sweep lacks.
 pub(super) fn missing(scenario: &str, tally: &Tally) -> Vec<&'static str> {

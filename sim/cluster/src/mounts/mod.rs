@@ -30,6 +30,7 @@ use mooseng_sim_machine::{Fault, Simulated, lock};
 use mooseng_sim_model::multi_mount::{Generation, MountModel};
 use mooseng_sim_model::{Expected, ModelLimits};
 use mooseng_sim_oracle::Fact;
+use mooseng_sim_oracle::queues::Surroundings;
 use mooseng_sim_plan::{Knobs, Plan, Step};
 use pages::PageCache;
 use std::collections::BTreeMap;
@@ -226,7 +227,11 @@ impl MountClient {
             }
         };
         if mounts.writes_behind {
-            mounts.monitor.record.watch_queues(&mount, WriteBehind::On, true);
+            mounts.monitor.record.watch_queues(
+                &mount,
+                WriteBehind::On,
+                Surroundings { has_rivals: true, ..Surroundings::default() },
+            );
         }
         let (open, listed, locks, pages) = Default::default();
         let write_bytes_max = u32::try_from(data.file.commit_bytes_max()).unwrap_or(u32::MAX);

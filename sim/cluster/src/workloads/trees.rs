@@ -8,9 +8,10 @@
 //!   /forged/         client-2 may forge batches here, and ignores recalls
 //! ```
 //!
-//! In the end, a new mount on `client-1` reads and removes everything.
+//! An operator on `client-1` may close the export's root for a while. In the end, a new mount on `client-1` reads and removes everything.
 
 mod forger;
+mod operator;
 mod reads;
 mod setup;
 mod user;
@@ -43,10 +44,14 @@ struct Scene {
     monitor: Arc<Monitor>,
     config: MountConfig,
     layout: Layout,
-    /// No quota can act as a rival of the first writer.
+    /// No quota and no slot move can act as a rival of the first writer.
     has_lone_writer: bool,
     /// No call may fail, except by a refusal.
     is_calm: bool,
+    /// The operator closes the second home from time to time.
+    is_closed_at_times: bool,
+    /// The newest file of the second writer.
+    newest: Mutex<Option<InodeId>>,
     /// Where each writer works now.
     directories: Mutex<[InodeId; 2]>,
     /// How many users have yet to end.
@@ -87,6 +92,7 @@ impl Workload for Trees {
             // It would hold up every slot move.
             has_forger: rng.chance(250_000) && plan.knobs.slot_move_ms == 0,
         };
+        let is_closed_at_times = variant.has_export && rng.chance(500_000);
         let session = run.servers.session_config(plan, 0);
         let config = MountConfig { session: session.clone(), ..MountConfig::new(session) };
         let node = run.machines[OPERATOR];
@@ -100,10 +106,14 @@ impl Workload for Trees {
         self.scene = Some(Arc::new(Scene {
             monitor: run.monitor.clone(),
             config,
-            has_lone_writer: variant.names_max.is_none(),
+            has_lone_writer: variant.names_max.is_none() && plan.knobs.slot_move_ms == 0,
+            is_closed_at_times,
+            newest: Mutex::default(),
             is_calm: plan.faults.is_empty(),
             directories: Mutex::new(layout.homes),
-            working: AtomicUsize::new(WRITERS.len() + 1 + usize::from(variant.has_forger)),
+            working: AtomicUsize::new(
+                WRITERS.len() + 1 + usize::from(variant.has_forger) + usize::from(is_closed_at_times),
+            ),
             layout,
         }));
     }
@@ -118,6 +128,8 @@ impl Workload for Trees {
         }
         let node = run.machines[RIVAL];
         run.sim.spawn(node, "rival", user::interfere(run.sim.env(node), self.scene()));
+        let node = run.machines[OPERATOR];
+        run.sim.spawn(node, "operator", operator::close_at_times(run.sim.env(node), self.scene()));
         let node = run.machines[FORGER];
         run.sim.spawn(node, "forger", forger::attack(run.sim.env(node), self.scene()));
     }

@@ -71,13 +71,13 @@ impl Candidates {
         self.retain_matching(expanded, |model| model.apply_as(None, caller, key, op, Some(observed)))
     }
 
-    /// Clears a file's set-id bits, before or after each in-flight change.
-    pub(super) fn clear_set_id(&mut self, file: InodeId) {
+    /// Clears a file's set-id bits, before or after each in-flight change. A buffered write names no caller.
+    pub(super) fn clear_set_id(&mut self, file: InodeId, caller: Option<&Caller>) {
         if self.all.iter().all(|candidate| candidate.in_flight.is_empty()) {
-            return self.all.iter_mut().for_each(|candidate| candidate.model.clear_set_id(file));
+            return self.all.iter_mut().for_each(|candidate| candidate.model.clear_set_id(file, caller));
         }
         let cleared = self.retain_matching(Self::expand(&self.all), |model| {
-            model.clear_set_id(file);
+            model.clear_set_id(file, caller);
             Ok(())
         });
         assert_eq!(cleared, Ok(()), "there is no reply to check");

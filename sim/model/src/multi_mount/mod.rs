@@ -18,7 +18,7 @@ mod tests;
 pub use images::Generation;
 pub use lengths::Span;
 
-use super::permission::with_set_id_cleared;
+use super::permission::{with_set_id_cleared, with_set_id_cleared_by};
 use crate::{Expected, Model, ModelLimits};
 use candidates::{Candidates, Names};
 use images::ExactContents;
@@ -162,13 +162,15 @@ impl MountModel {
     pub fn wrote(&mut self, mount: usize, file: InodeId, offset: u64, bytes: &[u8], at: Span) {
         self.images.write(mount, file, self.lengths.is_sole_writer(mount, file), offset, bytes);
         self.lengths.write(mount, file, offset + bytes.len() as u64, at);
-        self.modified(file);
+        if self.caller.uid != 0 {
+            self.candidates.clear_set_id(file, None);
+        }
     }
 
-    /// Records a call that may modify the contents. It clears the set-id bits unless the caller is root.
+    /// Records a call other than a write that may modify the contents. It clears the set-id bits unless the caller is root.
     pub fn modified(&mut self, file: InodeId) {
         if self.caller.uid != 0 {
-            self.candidates.clear_set_id(file);
+            self.candidates.clear_set_id(file, Some(&self.caller));
         }
     }
 
@@ -357,11 +359,15 @@ impl Model {
         }
     }
 
-    fn clear_set_id(&mut self, file: InodeId) {
+    fn clear_set_id(&mut self, file: InodeId, caller: Option<&Caller>) {
         let Some(node) = self.find(file) else { return };
         let node = self.node(node);
-        if node.mode != with_set_id_cleared(node.mode) {
-            node.mode = with_set_id_cleared(node.mode);
+        let mode = match caller {
+            Some(caller) => with_set_id_cleared_by(caller, node.mode, node.gid),
+            None => with_set_id_cleared(node.mode),
+        };
+        if node.mode != mode {
+            node.mode = mode;
             node.observed.forget();
         }
     }

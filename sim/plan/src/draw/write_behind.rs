@@ -59,7 +59,9 @@ fn with_trees(seed: u64, rng: &mut impl Rng) -> Plan {
     if plan.topology.groups > 1 {
         plan.knobs.slot_move_ms = *rng.pick(&[0, 2_000]);
     }
-    for _ in 0..rng.below(7) {
+    // Without faults, nothing may be lost, whatever the users do.
+    let count = if rng.chance(200_000) { 0 } else { rng.between(1, 6) };
+    for _ in 0..count {
         let when = When::at(Duration::from_millis(rng.between(200, FAULTS_END_MS - 1_500)));
         plan.faults
             .extend(draw_faults(rng).into_iter().map(|fault| PlannedFault { when: when.clone(), fault }));
@@ -85,7 +87,7 @@ fn draw_knobs(knobs: &mut Knobs, rng: &mut impl Rng) {
     knobs.cache_lease_ms = 1_000;
     knobs.session_lifetime_ms = *rng.pick(&[4_000, 10_000]);
     knobs.deadline_ms = 120_000;
-    knobs.client_window = *rng.pick(&[2, knobs.client_window]);
+    knobs.client_window = *rng.pick(&[2, 4, knobs.client_window]);
     knobs.remote_directories_percent = *rng.pick(&[0, 10, 50]);
     knobs.snapshot_entries = *rng.pick(&[64, knobs.snapshot_entries]);
     knobs.segment_bytes = 1 << 20;

@@ -15,6 +15,7 @@ use mooseng_core::namespace::{
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use mooseng_sim_machine::{Simulated, lock};
+use mooseng_sim_oracle::queues::Surroundings;
 use mooseng_sim_regions::model::{Tree, is_directory, pattern};
 use mooseng_sim_regions::{any_entry, any_place, name};
 use mooseng_volume::{Mode, Place};
@@ -83,7 +84,11 @@ impl<'a> User<'a> {
         let rng = env.rng("volume user", number as u64);
         region.record.audits.caches().watch(number, env, mount.cache());
         if region.plan.knobs.write_behind {
-            region.record.watch_queues(&mount, WriteBehind::On, true);
+            region.record.watch_queues(
+                &mount,
+                WriteBehind::On,
+                Surroundings { has_rivals: true, ..Surroundings::default() },
+            );
         }
         Ok(Self { region, env, number, volume, mount, rng, has_unsynced_data: false })
     }

@@ -85,12 +85,14 @@ impl User {
     pub(super) async fn verify(&self, parent: InodeId, name: &Name) -> Result<u64, FsError> {
         let inode = self.lookup(parent, name).await?.ok_or(Refusal::NotFound)?;
         let attr = self.getattr(inode).await?;
-        if attr.kind == FileKind::Regular {
+        // Such a file in lost+found has only the data that were refused.
+        let is_part = name.as_bytes().iter().all(u8::is_ascii_digit);
+        if attr.kind == FileKind::Regular && !is_part {
             let mode = AccessMode { read: true, ..AccessMode::default() };
             let handle = self.mount.open_file(&self.caller, inode, mode).await?.handle;
             let found = self.mount.read(handle, 0, 1 << 20).await;
             let found = self.mount.release(handle).await.and(found)?;
-            let expected = contents(inode);
+            let expected = contents(self.record().with_queues(|oracles, _| oracles.origin_of(inode)));
             // A loss may have undone the rename since the lookup.
             let is_cut = found.len() < expected.len()
                 && name.as_bytes() == SAVED.as_bytes()

@@ -4,7 +4,7 @@ use super::reads::{NAMES, SAVED, contents};
 use super::setup::{OWNER, mkdir};
 use super::{OPERATOR, RIVAL, Scene, WRITERS};
 use crate::record::RunRecord;
-use futures::future::join;
+use futures::future::{join, join_all};
 use mooseng_client::mount::{AccessMode, FsError, HandleId, Mount, NewFile, WriteMode};
 use mooseng_client::write_behind::WriteBehind;
 use mooseng_core::env::{Env, sleep};
@@ -17,13 +17,17 @@ use mooseng_core::random::Rng;
 use mooseng_sim_machine::{Simulated, lock};
 use mooseng_sim_model::acl;
 use mooseng_sim_model::testing::name;
-use mooseng_sim_oracle::queues::{DELEGATIONS, LOSSES, PREFIX};
+use mooseng_sim_oracle::queues::{DELEGATIONS, LOSSES, PREFIX, Surroundings, UNHARMED};
 use mooseng_sim_plan::NodeName;
 use rand_chacha::ChaCha8Rng;
 use std::sync::Arc;
 use std::time::Duration;
 
 const TREES: [&str; 3] = ["x", "y", "z"];
+const LINKS: &str = "links";
+const LINK_THREADS: usize = 12;
+/// They take much longer if the leader has to refuse some of them before their directories can return.
+const LINKS_MAX: Duration = Duration::from_secs(1);
 
 type Done = Result<(), FsError>;
 
@@ -103,7 +107,14 @@ impl User {
         };
         let record = &scene.monitor.record;
         let is_alone = machine == WRITERS[0] && scene.has_lone_writer;
-        let number = record.watch_queues(&mount, WriteBehind::On, !is_alone);
+        let has_export = mount.export().is_some();
+        let has_obstacle = scene.is_closed_at_times || !scene.layout.limits.is_unlimited();
+        let surroundings = Surroundings {
+            has_rivals: !is_alone,
+            has_export,
+            may_lack_lost_and_found: has_export && has_obstacle,
+        };
+        let number = record.watch_queues(&mount, WriteBehind::On, surroundings);
         record.audits.caches().watch(machine, &env, mount.cache());
         let caller = if mount.export().is_some() {
             Caller::ROOT
@@ -141,6 +152,11 @@ impl User {
                 true
             }
             FsError::Refused(Refusal::QuotaExceeded) => !self.scene.layout.limits.is_unlimited(),
+            FsError::Refused(Refusal::AccessDenied)
+                if self.scene.is_closed_at_times && self.machine != WRITERS[0] =>
+            {
+                true
+            }
             _ => !self.scene.is_calm,
         };
         self.record().require(LOSSES, is_expected, || format!("a call fails without a cause: {error:?}"));
@@ -156,7 +172,8 @@ impl User {
         while !self.scene.monitor.is_healed() {
             let directory = self.scene.directory_of(writer);
             self.trace(|| format!("visits {directory:?}"));
-            let result = match rng.below(6) {
+            let result = match rng.below(7) {
+                6 if self.machine == RIVAL => self.open_newest_by_number().await,
                 0 if self.machine == RIVAL => self.step(directory, directory, &mut rng).await,
                 1 => self.list(directory).await.map(drop),
                 2 => self.verify(directory, &name(SAVED)).await.map(drop),
@@ -168,8 +185,46 @@ impl User {
         }
     }
 
+    /// As with a file handle, no lookup recalls the directory first.
+    async fn open_newest_by_number(&self) -> Done {
+        let Some(file) = *lock(&self.scene.newest) else { return Ok(()) };
+        let found = self.mount.lookup_inode(&self.caller, file).await;
+        self.record().check_queues(|oracles, _| {
+            let is_missed = found == Err(Refusal::Stale.into()) && oracles.is_queued(file);
+            DELEGATIONS.require(!is_missed, || format!("{file:?} is queued, but stale on another mount"))
+        });
+        found.map(drop)
+    }
+
+    /// More threads than the window has numbers link a file each out of a delegated directory, as a package manager does.
+    async fn link_at_once(&self, home: InodeId, rng: &mut ChaCha8Rng) -> Done {
+        let top = self.ensure_directory(home, name(LINKS)).await?;
+        let mut links = Vec::new();
+        for number in 0..LINK_THREADS {
+            let source = self.ensure_directory(top, name(&number.to_string())).await?;
+            let file = name(&format!("new-{}", self.tick()));
+            self.create(source, file.clone(), rng).await?;
+            let inode = self.lookup(source, &file).await?.ok_or(Refusal::NotFound)?;
+            links.push(Op::Link { inode, parent: top, name: file });
+        }
+        let began = self.env.clock().now();
+        let results = join_all(links.iter().map(|op| self.mount.change(&self.caller, op))).await;
+        let took = self.env.clock().now().since(began);
+        // A slot move or a quota has the calls wait, too.
+        self.record().check_queues(|oracles, _| {
+            let may_wait =
+                oracles.has_had_fault() || !self.scene.has_lone_writer || self.machine != WRITERS[0];
+            UNHARMED.require(may_wait || took < LINKS_MAX, || format!("{LINK_THREADS} links take {took:?}"))
+        });
+        results.into_iter().for_each(|result| self.accept(result.map(drop)));
+        self.empty(top).await
+    }
+
     async fn work_on_tree(&self, writer: usize, rng: &mut ChaCha8Rng) -> Done {
         let home = self.scene.layout.homes[writer];
+        if rng.chance(50_000) {
+            return self.link_at_once(home, rng).await;
+        }
         let tree = name(rng.pick::<&str>(&TREES));
         if rng.chance(500_000)
             && let Some(old) = self.lookup(home, &tree).await?
@@ -275,6 +330,9 @@ impl User {
         let file = NewFile { exclusive: true, ..NewFile::plain(parent, name.clone()) };
         let mode = AccessMode { write: true, ..AccessMode::default() };
         let (attr, handle) = self.mount.create(&self.caller, file, mode).await?;
+        if self.machine == WRITERS[1] {
+            *lock(&self.scene.newest) = Some(attr.inode);
+        }
         if rng.chance(30_000) {
             self.accept(self.change(Op::Unlink { parent, name }).await);
         }
