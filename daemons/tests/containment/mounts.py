@@ -1,0 +1,382 @@
+#!/usr/bin/env python3
+"""mounts.py MOOSENG [CASE...]: what write-behind and the caches do to mounts that share a cluster. Run as root.
+
+Each case starts its own cluster with `mooseng up`, and prints `ok` or `FAIL` with what it saw.
+The exit status is the number of failures. In the environment, WRITE_BEHIND=off runs the cases without write-behind,
+and PORT names the first of 20 free ports.
+"""
+import concurrent.futures
+import contextlib
+import ctypes
+import errno
+import multiprocessing
+import os
+import random
+import re
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from pathlib import Path
+
+BINARY = os.path.abspath(sys.argv[1])
+LIBC = ctypes.CDLL(None, use_errno=True)
+
+
+def wait_for(condition, seconds):
+    end = time.monotonic() + seconds
+    while not condition():
+        if time.monotonic() > end:
+            return False
+        time.sleep(0.1)
+    return True
+
+
+def error_of(call, *arguments, **options):
+    """The name of the errno, or None."""
+    try:
+        call(*arguments, **options)
+    except OSError as error:
+        return errno.errorcode[error.errno]
+    return None
+
+
+class Cluster:
+    def __init__(self):
+        self.folder = Path(tempfile.mkdtemp(prefix="write-behind.", dir=os.environ.get("TMPDIR", "/var/tmp")))
+        self.port = int(os.environ.get("PORT", random.randrange(20000, 30000)))
+        self.servers = ",".join(f"127.0.0.1:{self.port + n}" for n in range(3))
+        self.mounts = {}
+
+    def __enter__(self):
+        log = self.folder / "up.log"
+        command = [BINARY, "up", "--data", self.folder / "data", "--mount", "none", "--console", "none"]
+        command += ["--groups", "4", "--chunks", "3", "--port", str(self.port), "--chunk-port", str(self.port + 10)]
+        self.up = subprocess.Popen(command, stdout=open(log, "w"), stderr=subprocess.STDOUT)
+        if not wait_for(lambda: re.search(r"\bready\b", log.read_text()), 120):
+            reason = log.read_text()[-200:]
+            self.__exit__()
+            raise RuntimeError(f"no cluster: {reason}")
+        return self
+
+    def __exit__(self, *_):
+        for point, process in self.mounts.items():
+            process.terminate()
+            process.wait()
+            subprocess.run(["umount", "-l", point], capture_output=True)
+        self.up.terminate()
+        self.up.wait()
+        shutil.rmtree(self.folder, ignore_errors=True)
+
+    def run(self, *arguments, check=True):
+        done = subprocess.run([BINARY, *arguments, "--metadata", self.servers], capture_output=True, text=True)
+        if check and done.returncode:
+            raise RuntimeError(f"{' '.join(arguments)}: {done.stderr.strip()[-200:]}")
+        return done
+
+    def mount(self, export=None):
+        point = self.folder / f"mount{len(self.mounts)}"
+        point.mkdir()
+        source = [point, "--meta", self.servers]
+        if export:
+            token = re.search(r"mooseng1\.\S+", self.run("access", "grant", point.name, export, "rw").stdout)[0]
+            source = [token, point, "--credential", f"{point}.pem"]
+        options = ["--state", self.folder / "state", "--write-behind=" + os.environ.get("WRITE_BEHIND", "on")]
+        log = Path(f"{point}.log")
+        command = [BINARY, "mount", *source, *options]
+        self.mounts[point] = subprocess.Popen(command, stdout=open(log, "w"), stderr=subprocess.STDOUT)
+        if not wait_for(point.is_mount, 60):
+            raise RuntimeError(f"no mount: {log.read_text()[-200:]}")
+        return point
+
+    @contextlib.contextmanager
+    def frozen(self, point):
+        self.mounts[point].send_signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self.mounts[point].send_signal(signal.SIGCONT)
+
+    @contextlib.contextmanager
+    def metadata_paused(self, seconds):
+        """Stops the metadata servers, and lets them go on in the background after that time."""
+        found = subprocess.run(["pgrep", "-P", str(self.up.pid), "-f", " meta "], capture_output=True).stdout.split()
+
+        def send(number):
+            for pid in found:
+                os.kill(int(pid), number)
+
+        send(signal.SIGSTOP)
+        timer = threading.Timer(seconds, send, [signal.SIGCONT])
+        timer.start()
+        try:
+            yield
+        finally:
+            timer.join()
+
+
+def sync(point):
+    return subprocess.run(["sync", point], capture_output=True).returncode == 0
+
+
+def obtain(*directories):
+    """Changes directories often enough for their delegations."""
+    for _ in range(8):
+        for directory in directories:
+            os.makedirs(directory, exist_ok=True)
+            os.mknod(directory / "warm")
+            os.unlink(directory / "warm")
+        time.sleep(0.1)
+
+
+def write_files(directory, count):
+    """The names of the files whose `close` has succeeded."""
+    names = [f"file{number}" for number in range(count)]
+    return {name for name in names if not error_of((directory / name).write_bytes, b"contents")}
+
+
+def link_threads(top, threads):
+    """Threads that link fresh files into other directories, as a package manager does from its cache."""
+    for number in range(800):
+        os.makedirs(top / f"target/{number}")
+    for number in range(800):
+        os.makedirs(top / f"source/{number}")
+        os.mknod(top / f"source/{number}/file")
+    # On a slow machine, the first directories are idle by now.
+    with concurrent.futures.ThreadPoolExecutor(8) as pool:
+        for name in "second", "third":
+            list(pool.map(os.mknod, [top / f"source/{number}/{name}" for number in range(800)]))
+    start = threading.Event()
+
+    def work(first):
+        start.wait()
+        for number in range(first, 800, threads):
+            os.link(top / f"source/{number}/file", top / f"target/{number}/file")
+
+    workers = [threading.Thread(target=work, args=[first]) for first in range(threads)]
+    for worker in workers:
+        worker.start()
+    return start, workers
+
+
+def parallel_links_stall():
+    """200 threads make 800 hard links between directories in a few seconds, also if the servers pause for 0.2 s."""
+    with Cluster() as cluster:
+        start, workers = link_threads(cluster.mount() / "a/b/c", 200)
+        began = time.monotonic()
+        with cluster.metadata_paused(0.2):
+            start.set()
+        for worker in workers:
+            worker.join()
+        seconds = time.monotonic() - began
+        return seconds < 5, f"the links take {seconds:.1f} s"
+
+
+def parallel_links_lose_files():
+    """A mount that is busy with hard links does not lose the closed files of another program."""
+    with Cluster() as cluster:
+        first, second = cluster.mount(), cluster.mount()
+        for attempt in range(3):
+            top = f"{attempt}/b/c"
+            start, workers = link_threads(first / top, 800)
+            obtain(first / top / "log")
+            sync(first)
+            with cluster.metadata_paused(0.2):
+                start.set()
+            time.sleep(0.5)
+            written = write_files(first / top / "log", 10)
+            began = time.monotonic()
+            lost = written - set(os.listdir(second / top / "log"))
+            seconds = time.monotonic() - began
+            for worker in workers:
+                worker.join()
+            if lost:
+                break
+        return not lost, f"{len(lost)} of {len(written)} closed files are lost; `ls` on another mount waits {seconds:.1f} s"
+
+
+def chmod_loses_other_files():
+    """A directory that an operator closes to an export costs no files in other directories."""
+    with Cluster() as cluster:
+        operator = cluster.mount() / "export"
+        for directory in "", "home", "home/anna":
+            os.mkdir(operator / directory)
+            os.chmod(operator / directory, 0o777)
+        client = cluster.mount("/export")
+        obtain(client / "home/anna/work", client / "home/bob")
+        work = os.open(client / "home/anna/work", os.O_RDONLY)
+        sync(client)
+        os.chmod(operator / "home/anna", 0o700)
+        time.sleep(2)
+        os.mknod(client / "home/bob/before")
+        sync(client)
+        refusal = error_of(os.mknod, "late", dir_fd=work)
+        written = write_files(client / "home/bob", 10)
+        lost = written - set(os.listdir(operator / "home/bob"))
+        os.close(work)
+        seen = f"a create below the closed directory gives {refusal or 'no error'}"
+        return refusal and not lost, f"{seen}; {len(lost)} of {len(written)} closed files in another directory are lost"
+
+
+def rename_succeeds_twice():
+    """If two mounts rename a file to the same new name, as two workers of a queue do, only one succeeds."""
+
+    def claim(top, barrier, wins):
+        for number in range(len(wins)):
+            barrier.wait()
+            time.sleep(random.random() * random.choice([0.002, 0.01]))
+            wins[number] = not error_of(os.rename, top / f"new/{number}", top / f"taken/{number}")
+
+    with Cluster() as cluster:
+        tops = [cluster.mount() / "a/queue" for _ in range(2)]
+        for name in "new", "taken":
+            os.makedirs(tops[0] / name)
+        wins = [multiprocessing.Array("b", 1500) for _ in tops]
+        for number in range(1500):
+            os.mknod(tops[0] / f"new/{number}")
+        barrier = multiprocessing.Barrier(2)
+        workers = [multiprocessing.Process(target=claim, args=[top, barrier, own]) for top, own in zip(tops, wins)]
+        for worker in workers:
+            worker.start()
+        for worker in workers:
+            worker.join()
+        twice = sum(one and other for one, other in zip(*wins))
+        return not twice, f"both renames succeed for {twice} of 1,500 files"
+
+
+def frozen_mount_loses_files():
+    """A mount that freezes while another lists its directory commits its files when it goes on."""
+    with Cluster() as cluster:
+        first, second = cluster.mount(), cluster.mount()
+        for attempt in range(6):
+            job = f"{attempt}/b/c/job"
+            obtain(first / job)
+            descriptor = os.open(first / job, os.O_RDONLY)
+            sync(first)
+            # The first batch waits at the servers, and the others in the mount.
+            with cluster.metadata_paused(0.9):
+                for name in "first", "second":
+                    os.mknod(name, dir_fd=descriptor)
+                    time.sleep(0.05)
+                with cluster.frozen(first):
+                    os.listdir(second / job)
+            time.sleep(2)
+            results = [sync(first), sync(first)]
+            os.close(descriptor)
+            if lost := {"first", "second"} - set(os.listdir(second / job)):
+                break
+        other, own = ("succeeds" if result else "fails" for result in results)
+        return not lost, f"a job loses {len(lost)} of 2 files; another job's sync {other}, and then its own {own}"
+
+
+def handle_of_new_file():
+    """The handle of a new file opens on another mount."""
+    with Cluster() as cluster:
+        first, second = cluster.mount(), os.open(cluster.mount(), os.O_RDONLY)
+        errors = []
+        for number in range(50):
+            path = first / f"a/b/{number}/file"
+            os.makedirs(path.parent)
+            path.write_bytes(b"contents")
+            handle = ctypes.create_string_buffer((128).to_bytes(4, sys.byteorder), 136)
+            if LIBC.name_to_handle_at(-100, bytes(path), handle, ctypes.byref(ctypes.c_int()), 0):
+                raise OSError(ctypes.get_errno(), "name_to_handle_at")
+            if (descriptor := LIBC.open_by_handle_at(second, handle, os.O_RDONLY)) < 0:
+                errors.append(errno.errorcode[ctypes.get_errno()])
+            else:
+                os.close(descriptor)
+        os.close(second)
+        return not errors, f"{len(errors)} of 50 handles fail {' '.join(set(errors))}".strip()
+
+
+def stale_name_in_large_directory():
+    """After `ls -l` of 40,000 files, a mount still sees at once that another one creates a file there."""
+    with Cluster() as cluster:
+        first, second = cluster.mount() / "a/b/c", cluster.mount() / "a/b/c"
+        os.makedirs(first)
+        for number in range(40000):
+            os.mknod(first / f"file{number}")
+        misses, longest = 0, 0
+        for name in "zz0", "zz1", "zz2":
+            time.sleep(1.5)
+            for entry in os.scandir(second):
+                entry.stat()
+            os.path.exists(second / name)
+            os.mknod(first / name)
+            began = time.monotonic()
+            if not os.path.exists(second / name):
+                while not os.path.exists(second / name):
+                    time.sleep(0.002)
+                misses, longest = misses + 1, max(longest, time.monotonic() - began)
+        return not misses, f"{misses} of 3 new files give ENOENT on the other mount, for up to {longest:.2f} s"
+
+
+def lock_file_has_two_owners():
+    """If another mount takes a lock file while its owner's mount is frozen, the first owner's writes fail."""
+    with Cluster() as cluster:
+        first, second = cluster.mount(), cluster.mount()
+        obtain(first / "a/b/c")
+        guarded = os.open(first / "a/guarded", os.O_CREAT | os.O_WRONLY)
+        sync(first)
+
+        def lock(point):
+            os.close(os.open(point / "a/b/c/lock", os.O_CREAT | os.O_EXCL))
+
+        with cluster.metadata_paused(0.3):
+            os.mknod(first / "a/b/c/other")
+            time.sleep(0.05)
+            lock(first)
+            with cluster.frozen(first):
+                refusal = error_of(lock, second)
+        time.sleep(2)
+        fence = error_of(os.write, guarded, b"x") or error_of(os.fsync, guarded)
+        error_of(os.close, guarded)
+        seen = f"the second O_EXCL gives {refusal or 'no error'}, and the first owner's write {fence or 'no error'}"
+        return refusal == "EEXIST" or fence is not None, seen
+
+
+def dead_mount_blocks_slot_moves():
+    """A dead mount delays a slot move by 5 s, as groups.md says."""
+    with Cluster() as cluster:
+        first = cluster.mount()
+        for name in "busy", "other":
+            os.mkdir(first / name)
+            cluster.run("slot", "move", f"/{name}", "--to", "2")
+        obtain(first / "busy")
+        sync(first)
+        cluster.mounts[first].kill()
+        began, failure = time.monotonic(), ""
+        while time.monotonic() < began + 100:
+            if not (done := cluster.run("slot", "move", "/other", "--to", "3", check=False)).returncode:
+                break
+            failure = f", and fails meanwhile with `{done.stderr.split(': ')[-1].strip()}`"
+        seconds = time.monotonic() - began
+        return seconds < 15, f"the move of another directory's slot takes {seconds:.0f} s{failure}"
+
+
+CASES = [
+    parallel_links_lose_files,
+    parallel_links_stall,
+    chmod_loses_other_files,
+    rename_succeeds_twice,
+    frozen_mount_loses_files,
+    handle_of_new_file,
+    stale_name_in_large_directory,
+    lock_file_has_two_owners,
+    dead_mount_blocks_slot_moves,
+]
+
+if __name__ == "__main__":
+    by_name = {case.__name__: case for case in CASES}
+    failures = 0
+    for case in [by_name[name] for name in sys.argv[2:]] or CASES:
+        try:
+            passed, seen = case()
+        except (OSError, RuntimeError, subprocess.SubprocessError) as error:
+            passed, seen = False, f"could not run: {error}"
+        failures += not passed
+        print("ok  " if passed else "FAIL", f"{case.__name__}: {seen}", flush=True)
+    sys.exit(failures)

@@ -1,0 +1,356 @@
+#!/usr/bin/env python3
+"""regions.py MOOSENG [CASE...]: regions keep their promises when a resource runs out, or two features meet. Run as root.
+
+Each case starts its own three regions with `mooseng up`, on a tmpfs, and prints `ok` or `FAIL` with what it saw.
+The exit status is the number of failures.
+"""
+import errno
+import fcntl
+import json
+import os
+import random
+import re
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+BINARY = os.path.abspath(sys.argv[1])
+REGIONS = "r1", "r2", "r3"
+MIB = 1 << 20
+
+
+def wait_for(condition, seconds):
+    end = time.monotonic() + seconds
+    while not condition():
+        if time.monotonic() > end:
+            return False
+        time.sleep(0.2)
+    return True
+
+
+def write(path, data, flags=os.O_TRUNC):
+    with open(os.open(path, os.O_WRONLY | os.O_CREAT | flags, 0o644), "wb") as file:
+        file.write(data)
+        file.flush()
+        os.fsync(file)
+
+
+def refusal(call, *arguments):
+    """The name of a call's errno, or None."""
+    try:
+        call(*arguments)
+    except OSError as error:
+        return errno.errorcode[error.errno]
+
+
+def ends(seconds, *command):
+    """Whether a program succeeds in time."""
+    return subprocess.run(["timeout", "-s", "KILL", str(seconds), *command], capture_output=True).returncode == 0
+
+
+def mount_tmpfs(path, size):
+    path.mkdir(parents=True, exist_ok=True)
+    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={size},mode=755", "none", path], check=True)
+
+
+class Regions:
+    def __init__(self, *options, small_disks=None):
+        """`small_disks` names a region whose chunk servers have 200 MiB each."""
+        self.folder = Path(tempfile.mkdtemp(prefix="regions.", dir=os.environ.get("TMPDIR", "/var/tmp")))
+        self.port = 22300 + 10 * random.randrange(10) + 100 * random.randrange(4)
+        self.options = options
+        self.small_disks = small_disks
+
+    def __enter__(self):
+        mount_tmpfs(self.folder, "4g")
+        for server in (101, 102) if self.small_disks else ():
+            mount_tmpfs(self.folder / self.small_disks / f"chunk-{server}", "200m")
+        log = self.folder / "up.log"
+        size = "--regions 3 --servers 1 --chunks 2 --groups 1 --console none".split()
+        ports = f"--port {self.port} --chunk-port {self.port + 2} --gateway-port {self.port + 5}".split()
+        command = [BINARY, "up", "--data", self.folder, *size, *ports, *self.options]
+        self.up = subprocess.Popen(command, stdout=log.open("w"), stderr=subprocess.STDOUT)
+        if not wait_for(lambda: "\nready" in log.read_text(), 120):
+            reason = log.read_text()[-200:]
+            self.__exit__()
+            raise RuntimeError(f"not ready: {reason}")
+        return self
+
+    def __exit__(self, *_):
+        self.up.terminate()
+        self.up.wait()
+        subprocess.run(["umount", "-l", self.folder], capture_output=True)
+        self.folder.rmdir()
+
+    def path(self, region, name=""):
+        return self.folder / region / "mount" / name
+
+    def run(self, line, region="r1", check=True):
+        options = ["--servers", f"127.0.0.1:{self.port}", "--region", region]
+        environment = os.environ | {"MOOSENG_CLIENT_TIMEOUT": "60s"}
+        done = subprocess.run([BINARY, *line.split(), *options], capture_output=True, text=True, env=environment)
+        if check and done.returncode:
+            raise RuntimeError(f"{line}: {done.stderr.strip()[-200:]}")
+        return done
+
+    def volume(self, name, region="r1"):
+        return next(one for one in json.loads(self.run("volume ls --json", region).stdout) if one["name"] == name)
+
+    def sync(self, name, seconds=120):
+        return self.run(f"volume sync {name} --wait {seconds}s", check=False).returncode == 0
+
+    def health(self, region):
+        return self.run("status", region, check=False).stdout.split()[0]
+
+    def stored_mib(self, region):
+        output = subprocess.run(["du", "-sm", self.folder / region / "chunk-101"], capture_output=True).stdout
+        return int(output.split()[0])
+
+    def start_mirror_resync(self):
+        """r1 overruns the backlog of /mirror in a cut. Afterwards r2 and r3 resync, over slow links."""
+        self.run("volume set /mirror --held 8MiB")
+        write(self.path("r1", "mirror/precious"), b"in all regions")
+        write(self.path("r1", "mirror/large"), os.urandom(10 * MIB))
+        self.sync("/mirror")
+        self.run("wan cut r1")
+        time.sleep(3)
+        os.unlink(self.path("r1", "mirror/large"))
+        write(self.path("r1", "mirror/new"), os.urandom(30 * MIB))
+        time.sleep(4)
+        self.run("wan set --rate 512KiB")
+        self.run("wan heal")
+        wait_for(lambda: all(self.volume("/mirror", region)["state"] == "resyncing" for region in REGIONS[1:]), 30)
+        time.sleep(5)
+
+
+def home_lost_in_resync():
+    """In mode `home`, a lost home takes only what it had not sent."""
+    with Regions() as regions:
+        regions.start_mirror_resync()
+        regions.run("wan kill r1")
+        regions.run("wan set --rate none")
+        time.sleep(3)
+        for region in REGIONS[1:]:
+            done = regions.run("volume promote /mirror --force --wait 20s", region, check=False)
+            if done.returncode == 0 and ends(10, "grep", "regions", regions.path(region, "mirror/precious")):
+                return True, f"{region} has taken over, with the old file"
+        return False, f"neither r2 nor r3 can take over or read a file that both had: {done.stderr.strip()}"
+
+
+def full_region_frees_space():
+    """A region whose disks are full gets space back when it deletes files of a volume."""
+    with Regions(small_disks="r1") as regions:
+        shared = regions.path("r1", "shared")
+        count = 0
+        while count < 100 and not refusal(write, shared / f"fill{count}", os.urandom(8 * MIB)):
+            count += 1
+            time.sleep(0.3)
+        regions.sync("/shared")
+        time.sleep(5)
+        write(regions.path("r2", "shared/from-r2"), os.urandom(MIB))
+        time.sleep(3)
+        before = regions.stored_mib("r1")
+        for path in shared.glob("fill*"):
+            path.unlink()
+        is_freed = wait_for(lambda: regions.stored_mib("r1") < before / 2, 60)
+        merges = regions.sync("/shared", 10)
+        local = refusal(write, regions.path("r1", "local"), os.urandom(MIB))
+        seen = f"{before} MiB before `rm`, {regions.stored_mib('r1')} after; r1 merges: {merges}; a local write: {local or 'ok'}"
+        return is_freed and merges, seen
+
+
+def full_memory_heals():
+    """Two backlogs that each fit the metadata budget go away after the cut, although their sum does not fit."""
+    with Regions("--metadata-budget", "16MiB") as regions:
+        def used_mib(region):
+            found = re.search(r"([\d.]+) MiB of 16", regions.run("status", region, check=False).stdout)
+            return float(found[1]) if found else 0
+
+        regions.run("wan cut r2")
+        for region in "r1", "r2":
+            while used_mib(region) < 11:
+                for number in range(250):
+                    os.mknod(regions.path(region, f"shared/{region}-{number}"))
+                    os.unlink(regions.path(region, f"shared/{region}-{number}"))
+        percent = regions.volume("/shared", "r2")["backlog_percent"]
+        regions.run("wan heal")
+        merges = regions.sync("/shared", 60)
+        local = refusal(os.mknod, regions.path("r1", "local"))
+        used = [used_mib(region) for region in REGIONS]
+        return merges, f"backlog {percent} %; merges: {merges}; the empty volume uses {used} of 16 MiB; a local create: {local or 'ok'}"
+
+
+def blip_spares_local_files():
+    """A short cut of a strong volume's home does not break open files outside the volume."""
+    with Regions() as regions:
+        home = regions.volume("/strong")["home"]
+        with open(regions.path(home, "strong/lock"), "w") as lock, open(regions.path(home, "local.log"), "wb", 0) as log:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            regions.run(f"wan cut {home}")
+            time.sleep(1.5)
+            regions.run("wan heal")
+            time.sleep(15)
+            error = refusal(log.write, b"x") or refusal(os.fsync, log)
+            refusal(log.close)
+            refusal(lock.close)
+        new_home = regions.volume("/strong")["home"]
+        return not error, f"the home went from {home} to {new_home}; a write to the local file: {error or 'ok'}"
+
+
+def parent_of_waiting_volume():
+    """Calls outside a volume go on while it resyncs."""
+    with Regions() as regions:
+        regions.start_mirror_resync()
+        root = regions.path("r2")
+        lister = subprocess.Popen(["timeout", "-s", "KILL", "12", "ls", root], stdout=subprocess.DEVNULL)
+        time.sleep(1)
+        creates = ends(8, "touch", root / "local")
+        lists = lister.wait() == 0
+        return lists and creates, f"in the mount's root, `ls` ends: {lists}; `touch local` beside it ends: {creates}"
+
+
+def private_conflict_copy():
+    """Bytes that were written to a file with mode 0600 stay private."""
+    with Regions() as regions:
+        write(regions.path("r1", "shared/file"), b"public\n")
+        regions.sync("/shared")
+        regions.run("wan cut r1")
+        write(regions.path("r1", "shared/file"), b"one\n", os.O_APPEND)
+        path = regions.path("r2", "shared/file")
+        write(path, b"two\n", os.O_APPEND)
+        path.chmod(0o600)
+        write(path, b"SECRET\n", os.O_APPEND)
+        regions.run("wan heal")
+        regions.sync("/shared")
+        nobody = {"user": 65534, "group": 65534, "extra_groups": []}
+        found = subprocess.run(["grep", "-rls", "SECRET", "."], cwd=regions.path("r3", "shared"), capture_output=True, **nobody)
+        return not found.stdout, f"`nobody` reads the secret in: {found.stdout.decode().strip() or 'no file'}"
+
+
+def removed_files_count_as_held():
+    """`--held` bounds the data that a convergent volume keeps for an absent region."""
+    with Regions() as regions:
+        regions.run("volume set /shared --held 16MiB")
+        regions.run("wan cut r3")
+        before, path = regions.stored_mib("r1"), regions.path("r1", "shared/temporary")
+        for _ in range(10):
+            if refusal(write, path, os.urandom(8 * MIB)) or refusal(os.unlink, path):
+                break
+        time.sleep(20)
+        kept, volume = regions.stored_mib("r1") - before, regions.volume("/shared")
+        seen = f"the limit is 16 MiB; an empty volume keeps {kept} MiB, and reports {volume['held_bytes']} bytes and {volume['backlog_percent']} %"
+        return kept < 48, seen
+
+
+def huge_change():
+    """No `rmdir` stops the merges of a volume."""
+    with Regions() as regions:
+        def set_xattrs(region, prefix):
+            for number in range(2):
+                os.setxattr(regions.path(region, "shared/d"), f"user.{prefix}{region}{number}", os.urandom(64000))
+
+        def cut_all():
+            regions.run("wan cut r1")
+            regions.run("wan cut r2")
+
+        def heal():
+            regions.run("wan heal")
+            regions.sync("/shared")
+
+        cut_all()
+        for region in REGIONS:
+            os.mkdir(regions.path(region, "shared/d"))
+            time.sleep(0.05)
+        for region in REGIONS[1:]:
+            set_xattrs(region, "a")
+        heal()
+        cut_all()
+        for region in REGIONS:
+            set_xattrs(region, "b")
+        heal()
+        os.rmdir(regions.path("r1", "shared/d"))
+        write(regions.path("r1", "shared/later"), b"x")
+        merges = regions.sync("/shared", 20)
+        return merges, f"r2 has {os.listdir(regions.path('r2', 'shared'))}, and its status is {regions.health('r2')}"
+
+
+def one_link_down():
+    """A region of a strong volume writes while it reaches a majority."""
+    with Regions() as regions:
+        home = regions.volume("/strong")["home"]
+        other = next(region for region in REGIONS if region != home)
+        regions.run(f"wan cut {home} {other}")
+        writes = ends(15, "touch", regions.path(other, "strong/file"))
+        advises = "--force" in regions.run("status", other, check=False).stdout
+        return writes, f"only {home}-{other} is cut; a write in {other} ends: {writes}; `status` advises `promote --force`: {advises}"
+
+
+def open_file_in_cache():
+    """A file that a cache has open stays readable after another region has replaced it."""
+    with Regions() as regions:
+        regions.run("volume create /cached")
+        regions.run("volume join /cached --cache-size 100MiB", "r3")
+        write(regions.path("r1", "cached/program"), os.urandom(4 * MIB))
+        regions.sync("/cached")
+        with open(regions.path("r3", "cached/program"), "rb", 0) as file:
+            write(regions.path("r1", "cached/new"), b"new")
+            os.rename(regions.path("r1", "cached/new"), regions.path("r1", "cached/program"))
+            time.sleep(10)
+            error = refusal(os.pread, file.fileno(), 4096, 3 * MIB)
+        return not error, f"the read: {error or 'ok'}"
+
+
+def truncation_without_cut():
+    """While all regions are connected, a large truncation makes no other call fail."""
+    with Regions() as regions:
+        regions.run("volume set /shared --held 8MiB")
+        regions.run("wan set --rtt 80ms")
+        write(regions.path("r1", "shared/large"), os.urandom(10 * MIB))
+        regions.sync("/shared")
+        os.truncate(regions.path("r1", "shared/large"), 0)
+        error = refusal(os.mkdir, regions.path("r1", "shared/d"))
+        return not error, f"the next mkdir: {error or 'ok'}"
+
+
+def union_pause():
+    """Uniting a directory of 100,000 entries stops calls outside the volume for no more than about a second."""
+    with Regions() as regions:
+        regions.run("wan cut r2")
+        os.mkdir(regions.path("r1", "shared/d"))
+        os.mkdir(regions.path("r2", "shared/d"))
+        for number in range(100000):
+            os.mknod(regions.path("r2", f"shared/d/{number}"))
+        subprocess.run(["sync", regions.path("r2")], check=True)
+        server = subprocess.check_output(["pgrep", "-P", str(regions.up.pid), "-f", " meta .*/r2/"], text=True).strip()
+
+        def cpu_seconds():
+            return sum(map(int, Path(f"/proc/{server}/stat").read_text().split()[13:15])) / 100
+
+        regions.run("wan heal")
+        pauses, end = [], time.monotonic() + 15
+        while time.monotonic() < end:
+            start, cpu = time.monotonic(), cpu_seconds()
+            write(regions.path("r2", "local"), b"x")
+            pauses.append((time.monotonic() - start, cpu_seconds() - cpu))
+            time.sleep(0.05)
+        seconds, cpu = max(pauses)
+        return seconds < 2, f"a local fsync waited {seconds:.1f} s, while the server used {cpu:.1f} s of CPU; load {os.getloadavg()[0]:.0f}"
+
+
+CASES = [home_lost_in_resync, full_region_frees_space, full_memory_heals, blip_spares_local_files, parent_of_waiting_volume,
+         private_conflict_copy, removed_files_count_as_held, huge_change, one_link_down, open_file_in_cache,
+         truncation_without_cut, union_pause]
+
+if __name__ == "__main__":
+    by_name = {case.__name__: case for case in CASES}
+    failures = 0
+    for case in [by_name[name] for name in sys.argv[2:]] or CASES:
+        try:
+            passed, seen = case()
+        except (OSError, RuntimeError, subprocess.SubprocessError) as error:
+            passed, seen = False, f"could not run: {error}"
+        failures += not passed
+        print("ok  " if passed else "FAIL", f"{case.__name__}: {seen}", flush=True)
+    sys.exit(failures)
