@@ -56,6 +56,8 @@ impl Change {
     }
 }
 
+/// A change must fit into [`BATCH_BYTES_MAX`]. So no effect has all attributes of an existing inode: merges add to those
+/// without a limit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
     Create {
@@ -90,7 +92,6 @@ pub enum Effect {
     RemoveDirectory {
         directory: InodeId,
         place: Place,
-        node: Node,
     },
     /// A conflict copy would appear at `place`. An unnamed file has none.
     Write {
@@ -131,7 +132,7 @@ fields!(enum Effect {
     3 => RemoveLink { file, tag, place, is_last, deletes, version },
     4 => MoveDirectory { directory, source, target },
     5 => Unite { directory, into },
-    6 => RemoveDirectory { directory, place, node },
+    6 => RemoveDirectory { directory, place },
     7 => Write { write, base, place },
     8 => Set { inode, value, before },
     9 => Discard { file },

@@ -11,7 +11,7 @@ use mooseng_volume::{
     Attribute, Effect, FileWrite, Node, Place, TreeEdit, Version, VolumeError, VolumeStore,
 };
 
-/// The tree shows the steps already. No record is altered; new tags come from the store's counter.
+/// The tree shows the steps already. New tags come from the store's counter. The caller must `record` the change.
 pub fn describe(
     store: &mut dyn VolumeStore,
     context: &Context<'_>,
@@ -102,9 +102,11 @@ impl Description<'_> {
     fn remove_directory(&mut self, removed: InodeId, node: &Node) -> Result<()> {
         let place = self.source_of(removed).ok_or_else(|| malformed("a removed directory had no place"))?;
         for directory in self.pass.union_of(removed)? {
-            let node = self.pass.store.node(directory).unwrap_or_else(|| node.clone());
-            self.effects.push(Effect::RemoveDirectory { directory, place: place.clone(), node });
+            self.effects.push(Effect::RemoveDirectory { directory, place: place.clone() });
         }
+        // The tree has lost it, and it may come back. Every other member takes the attributes from its own tree.
+        self.pass.put(&Table::RemovedNodes.of(removed), node);
+        self.pass.save_summary();
         Ok(())
     }
 

@@ -129,16 +129,11 @@ impl<'a> Pass<'a> {
                 let stay = Stay { directory: *directory, dot, index, parent: *into, name: None, end: None };
                 self.move_directory(stay)
             }
-            Effect::RemoveDirectory { directory, node, .. } => {
-                if self.is_local && self.store.node(*directory).is_none() {
-                    self.put(&Table::RemovedNodes.of(*directory), node);
-                }
-                Ok(())
-            }
             Effect::Write { write, base, place } => self.add_version(change, write, *base, place.as_ref()),
             Effect::Set { inode, value, before } => self.assign(*inode, value, before.as_deref()),
             Effect::ClearConflict { inode } => self.clear_known_conflicts(*inode),
-            Effect::Discard { .. }
+            Effect::RemoveDirectory { .. }
+            | Effect::Discard { .. }
             | Effect::Lock { .. }
             | Effect::EndSessions { .. }
             | Effect::Control(_) => Ok(()),

@@ -67,10 +67,9 @@ impl Check {
                 self.directory(*directory, false)?;
                 self.id(*into, IdKind::Directory)
             }
-            Effect::RemoveDirectory { directory, place, node } => {
+            Effect::RemoveDirectory { directory, place } => {
                 self.directory(*directory, false)?;
-                self.place(place)?;
-                self.node(*directory, node)
+                self.place(place)
             }
             Effect::Write { write, base, place } => {
                 self.files(&[write.file, write.version, *base])?;

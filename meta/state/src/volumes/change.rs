@@ -34,7 +34,7 @@ pub(super) fn edited_by(effect: &Effect) -> Vec<InodeId> {
             source.iter().map(|source| source.directory).chain([*directory, target.directory]).collect()
         }
         Effect::Unite { directory, into } => vec![*directory, *into],
-        Effect::RemoveDirectory { directory, place, .. } => vec![*directory, place.directory],
+        Effect::RemoveDirectory { directory, place } => vec![*directory, place.directory],
         Effect::Write { write, .. } => vec![write.file],
         Effect::Discard { .. }
         | Effect::ClearConflict { .. }
