@@ -19,6 +19,7 @@ mod rate;
 mod ring;
 mod service;
 mod setbacks;
+mod stalls;
 mod supervisor;
 mod tasks;
 mod view;

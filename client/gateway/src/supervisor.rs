@@ -35,7 +35,18 @@ pub(crate) async fn report(gateway: Arc<Gateway>) {
             .iter()
             .filter_map(|volume| Some((volume.key, volume.obstacle()?)))
             .collect();
-        let report = GatewayReport { gateway: gateway.config.entry.clone(), links, volumes, obstacles };
+        let merge_failures = gateway
+            .all_volumes()
+            .iter()
+            .filter_map(|volume| Some((volume.key, volume.merge_failure()?)))
+            .collect();
+        let report = GatewayReport {
+            gateway: gateway.config.entry.clone(),
+            links,
+            volumes,
+            obstacles,
+            merge_failures,
+        };
         if let Err(failure) = gateway.federate(FederationRequest::Report(report)).await {
             gateway.warn("cannot report to the metadata servers".to_owned(), &failure);
         }

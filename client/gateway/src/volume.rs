@@ -18,6 +18,7 @@ use crate::gateway::Gateway;
 use crate::link::Lane;
 use crate::members::{Observation, Observations, admits, may_use, takes_part};
 use crate::setbacks::Setbacks;
+use crate::stalls::Stalls;
 use crate::supervisor::REPORT_INTERVAL;
 use crate::tasks::{Signal, lock, race};
 use futures::FutureExt;
@@ -70,6 +71,7 @@ pub(crate) struct VolumeState {
     /// The operator's choice for the running resync.
     pub(crate) resync_source: Option<RegionId>,
     setbacks: Setbacks,
+    stalls: Stalls,
 }
 
 pub(crate) async fn run(volume: Arc<Volume>) {
@@ -350,6 +352,12 @@ impl Volume {
     /// Why a due or running resync does not advance.
     pub(crate) fn obstacle(&self) -> Option<String> {
         self.state().setbacks.obstacle(self.now())
+    }
+
+    /// Why the merges of an active member keep failing.
+    pub(crate) fn merge_failure(&self) -> Option<String> {
+        let work = self.work().filter(|work| takes_part(&work.status.progress))?;
+        self.state().stalls.reason(self.now(), &work.status.progress.vector)
     }
 
     async fn stop(&self, reason: String) -> Result<Progress, Failure> {

@@ -224,9 +224,11 @@ pub struct GatewayReport {
     pub volumes: Vec<MemberStatus>,
     /// Why the resyncs of these volumes do not advance.
     pub obstacles: BTreeMap<VolumeKey, String>,
+    /// Why the merges of these volumes keep failing.
+    pub merge_failures: BTreeMap<VolumeKey, String>,
 }
 
-fields!(struct GatewayReport { gateway, links, volumes, obstacles });
+fields!(struct GatewayReport { gateway, links, volumes, obstacles, merge_failures });
 
 /// Has the last report of each live gateway.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -43,6 +43,8 @@ pub struct Volume {
     pub lags: Vec<RegionLag>,
     /// Why its resync does not advance. Empty for a caller who may see no paths.
     pub obstacle: Option<String>,
+    /// Why its merges keep failing. Empty likewise.
+    pub merge_failure: Option<String>,
 }
 
 /// What another region has not acknowledged.
@@ -96,6 +98,11 @@ impl Regions {
                 lags: status.map(|status| lags(table, status, now)).unwrap_or_default(),
                 status: status.cloned(),
                 obstacle: report.gateways.iter().find_map(|gateway| gateway.obstacles.get(&key)).cloned(),
+                merge_failure: report
+                    .gateways
+                    .iter()
+                    .find_map(|gateway| gateway.merge_failures.get(&key))
+                    .cloned(),
             }
         });
         Self {
@@ -249,6 +256,7 @@ impl Volume {
             "mode": mode_name(self.mode),
             "state": self.state(),
             "resync_obstacle": self.obstacle,
+            "merge_failure": self.merge_failure,
             "home": self.home,
             "lags": lags.collect::<Value>(),
             "conflicts": self.conflicts(),

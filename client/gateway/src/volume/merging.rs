@@ -12,8 +12,8 @@ use mooseng_core::codec::Field;
 use mooseng_core::extent::COMMIT_SLICES_MAX;
 use mooseng_core::id::{InodeId, RegionId};
 use mooseng_volume::{
-    BATCH_BYTES_MAX, BATCH_CHANGES_MAX, Batch, ByteRange, Change, Effect, MemberStatus, Mode, Payload,
-    RequestId, Source, Vector, Version, VolumeCommand, VolumeError,
+    BATCH_BYTES_MAX, BATCH_CHANGES_MAX, Batch, ByteRange, Change, ChangeId, Effect, MemberStatus, Mode,
+    Payload, RequestId, Source, Vector, Version, VolumeCommand, VolumeError,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -97,7 +97,9 @@ impl Merger {
                 }
                 Ok(()) if has_stalled => {
                     *self = Self::default();
-                    return Err(Failure::unavailable("a change has arrived before its cause"));
+                    let failure = Failure::unavailable("a change has arrived before its cause");
+                    note_failure(volume, first, &failure);
+                    return Err(failure);
                 }
                 Ok(()) => has_stalled = true,
                 // The changes before the one without bytes can still be merged.
@@ -105,6 +107,7 @@ impl Merger {
                     transfer.changes_max = count / 2
                 }
                 Err(failure) => {
+                    note_failure(volume, first, &failure);
                     busy.after(volume.env(), failure).await?;
                     if std::mem::take(&mut transfer.inline_bytes_max) == 0 {
                         transfer.changes_max = count.div_ceil(2);
@@ -206,6 +209,16 @@ impl Merger {
     }
 }
 
+fn note_failure(volume: &Volume, change: ChangeId, failure: &Failure) {
+    let why = match failure {
+        Failure::Volume(VolumeError::Busy) => {
+            "its metadata group is busy, or has no space for the next one".to_owned()
+        }
+        other => other.to_string(),
+    };
+    volume.state().stalls.on_failure(volume.now(), change, why);
+}
+
 /// Until the member has merged the change that adds the sender, it takes only those of the members that it knows.
 fn admissible<'a>(status: &MemberStatus, batch: &'a Batch) -> Result<&'a [Change], VolumeError> {
     if status.mode != Mode::Convergent || status.members.contains_key(&batch.sender) {
@@ -303,7 +316,7 @@ mod tests {
     use super::*;
     use mooseng_core::id::{IdKind, VolumeId};
     use mooseng_core::time::Stamp;
-    use mooseng_volume::{ChangeId, Epoch, FileWrite, MemberId};
+    use mooseng_volume::{Epoch, FileWrite, MemberId};
 
     fn inode(counter: u64) -> InodeId {
         InodeId::new(0, IdKind::File, VolumeId::new(1).unwrap().slot(), counter).unwrap()

@@ -54,12 +54,18 @@ fn argument(volume: &Volume) -> String {
     if is_plain { volume.name.clone() } else { volume.id.get().to_string() }
 }
 
+fn shown_reason(why: &str) -> &str {
+    if why.is_empty() { "an operator's `mooseng status` has the reason" } else { why }
+}
+
 fn judge_member(topic: &mut Topic, regions: &Regions, volume: &Volume, status: &MemberStatus) {
     let name = argument(volume);
     let resync = format!("`mooseng volume resync {name}`");
     if let Some(why) = &volume.obstacle {
-        let why = if why.is_empty() { "an operator's `mooseng status` has the reason" } else { why.as_str() };
-        topic.warn(format!("the resync of volume {name} waits: {why}"));
+        topic.warn(format!("the resync of volume {name} waits: {}", shown_reason(why)));
+    }
+    if let Some(why) = &volume.merge_failure {
+        topic.warn(format!("volume {name} cannot merge the changes of other regions: {}", shown_reason(why)));
     }
     match &status.progress.phase {
         Phase::Active => {

@@ -76,7 +76,9 @@ fn without_names(mut report: RegionReport) -> RegionReport {
             reason.clear();
         }
     }
-    report.gateways.iter_mut().flat_map(|gateway| gateway.obstacles.values_mut()).for_each(String::clear);
+    for gateway in &mut report.gateways {
+        gateway.obstacles.values_mut().chain(gateway.merge_failures.values_mut()).for_each(String::clear);
+    }
     report
 }
 

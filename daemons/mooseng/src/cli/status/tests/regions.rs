@@ -70,6 +70,7 @@ fn expect(level: Level, phrase: &str, fault: impl FnOnce(&mut Regions)) {
         status: Some(member(id)),
         lags,
         obstacle: None,
+        merge_failure: None,
     };
     let mut regions = Regions {
         name: "r1".into(),
@@ -118,6 +119,13 @@ fn a_foreign_path_cannot_put_a_command_into_a_remedy() {
     expect(Level::Error, "`mooseng volume resync 1`", |regions| {
         regions.volumes[0].name = "/a;reboot".into();
         status(regions).progress.phase = Phase::Stopped { reason: "malformed".into() };
+    });
+}
+
+#[test]
+fn failing_merges_show() {
+    expect(Level::Warning, "/shared cannot merge the changes of other regions: no space", |regions| {
+        regions.volumes[0].merge_failure = Some("no space".into());
     });
 }
 
