@@ -13,6 +13,8 @@ use mooseng_volume::{Place, Vector};
 use std::collections::{BTreeMap, BTreeSet};
 
 const MARK: &str = ".conflict-";
+/// Max length of an extension, with its dot.
+const EXTENSION_BYTES_MAX: usize = 16;
 /// Max continuation bytes of one character in UTF-8.
 const CONTINUATION_BYTES_MAX: usize = 3;
 
@@ -211,12 +213,15 @@ impl Pass<'_> {
     }
 
     fn conflict_name(&self, claim: &ClaimId, attempt: u64) -> Result<Name> {
-        let plain = claim.place.name.as_bytes();
+        let (plain, extension) = match claim.inode.kind() {
+            IdKind::File => split_extension(&claim.place.name),
+            IdKind::Directory => (claim.place.name.as_bytes(), ""),
+        };
         let number = if attempt == 0 { String::new() } else { format!(".{attempt}") };
-        let mut suffix = self.suffix(claim.inode) + number.as_str();
+        let mut suffix = self.suffix(claim.inode) + number.as_str() + extension;
         if plain.len() + suffix.len() + CONTINUATION_BYTES_MAX >= NAME_BYTES_MAX {
             // Two long names of one file may be equal once they are cut. Their tags differ.
-            suffix = self.suffix(claim.tag) + number.as_str();
+            suffix = self.suffix(claim.tag) + number.as_str() + extension;
         }
         let limit = plain.len().min(NAME_BYTES_MAX.saturating_sub(suffix.len()));
         let is_boundary = |length: &usize| plain.get(*length).is_none_or(|byte| byte & 0xc0 != 0x80);
@@ -248,9 +253,10 @@ impl Pass<'_> {
         name: &Name,
     ) -> Result<BTreeSet<Name>> {
         let mut found = BTreeSet::new();
+        let (_, extension) = split_extension(name);
         for at in marks(name) {
             let stem = &name.as_bytes()[..at];
-            found.extend(Name::new(stem.to_vec()).ok());
+            found.extend(Name::new([stem, extension.as_bytes()].concat()).ok());
             if name.as_bytes().len() + CONTINUATION_BYTES_MAX >= NAME_BYTES_MAX {
                 for directory in union {
                     let claims = self.all::<Claim>(table.of(*directory).bytes(stem))?;
@@ -260,6 +266,20 @@ impl Pass<'_> {
         }
         Ok(found)
     }
+}
+
+/// Splits `report.docx` before its dot. An extension has a letter and no hyphen, so no suffix looks like one.
+fn split_extension(name: &Name) -> (&[u8], &str) {
+    let bytes = name.as_bytes();
+    if let Some(at @ 1..) = bytes.iter().rposition(|byte| *byte == b'.')
+        && bytes.len() - at <= EXTENSION_BYTES_MAX
+        && bytes[at + 1..].iter().all(u8::is_ascii_alphanumeric)
+        && bytes[at + 1..].iter().any(u8::is_ascii_alphabetic)
+        && let Ok(extension) = str::from_utf8(&bytes[at..])
+    {
+        return (&bytes[..at], extension);
+    }
+    (bytes, "")
 }
 
 /// The offsets at which the suffix of a conflict name may begin.

@@ -37,7 +37,10 @@ pub fn any_entry(rng: &mut impl Rng, tree: &Tree) -> Option<(Place, InodeId)> {
 pub fn any_place(rng: &mut impl Rng, root: InodeId, tree: &Tree, names: u64) -> Place {
     let directories =
         Vec::from_iter(tree.values().copied().filter(|inode| is_directory(*inode)).chain([root]));
-    Place { directory: *rng.pick(&directories), name: name(&format!("n{}", rng.below(names))) }
+    let directory = *rng.pick(&directories);
+    let number = rng.below(names);
+    let extension = if number % 2 == 0 { ".txt" } else { "" };
+    Place { directory, name: name(&format!("n{number}{extension}")) }
 }
 
 #[derive(Clone, Debug)]

@@ -128,7 +128,17 @@ impl Rules<'_> {
         if attempt > 0 {
             suffix += &format!(".{attempt}");
         }
-        let kept = name.as_bytes().len().min(255 - suffix.len());
-        Name::new([&name.as_bytes()[..kept], suffix.as_bytes()].concat()).expect("a valid name")
+        let mut stem = str::from_utf8(name.as_bytes()).expect("simulated names are text");
+        if let Some((start, extension)) = stem.rsplit_once('.')
+            && !is_directory(inode)
+            && !start.is_empty()
+            && extension.len() < 16
+            && extension.chars().all(|letter| letter.is_ascii_alphanumeric())
+            && extension.contains(char::is_alphabetic)
+        {
+            stem = start;
+            suffix += &format!(".{extension}");
+        }
+        crate::name(&format!("{}{suffix}", &stem[..stem.len().min(255 - suffix.len())]))
     }
 }
