@@ -17,17 +17,34 @@ use std::collections::BTreeMap;
 
 /// History to examine when a change is stable. For one change, the variants run in this order.
 pub(crate) enum Due {
-    Links { file: InodeId, tag: Option<Tag> },
-    Version { version: Version, original: InodeId },
+    /// This change began a conflict copy. It holds up the queue until the horizon has reached this stamp.
+    Fork(Stamp),
+    Links {
+        file: InodeId,
+        tag: Option<Tag>,
+    },
+    Version {
+        version: Version,
+        original: InodeId,
+    },
     Move(u64),
     Claim(ClaimId),
     Directory(InodeId),
     Times(InodeId),
-    Register { inode: InodeId, original: InodeId, register: Bytes },
-    Values { inode: InodeId, register: Bytes, assigned: Dot },
+    Register {
+        inode: InodeId,
+        original: InodeId,
+        register: Bytes,
+    },
+    Values {
+        inode: InodeId,
+        register: Bytes,
+        assigned: Dot,
+    },
 }
 
 fields!(enum Due {
+    0 => Fork(inner),
     1 => Links { file, tag },
     2 => Version { version, original },
     3 => Move(inner),
@@ -39,11 +56,16 @@ fields!(enum Due {
 });
 
 impl Due {
+    fn is_ready(&self, dot: Dot, horizon: Stamp) -> bool {
+        dot.stamp <= horizon && !matches!(self, Self::Fork(until) if *until > horizon)
+    }
+
     pub(crate) fn key(&self, dot: Dot) -> Key {
         let bytes = self.to_bytes();
         let key = Table::Due.key().oldest_first(dot).bytes(&bytes[..1]);
-        // These two visit all that is older, so the oldest goes first.
         match self {
+            Self::Fork(_) => key,
+            // These two visit all that is older, so the oldest goes first.
             Self::Claim(claim) => key.oldest_first(claim.added).inode(claim.inode).inode(claim.tag),
             Self::Values { assigned, .. } => key.oldest_first(*assigned).bytes(&bytes[1..]),
             _ => key.bytes(&bytes[1..]),
@@ -67,7 +89,7 @@ pub fn forget(
 /// Whether [`forget`] has work to do, or an error to report.
 pub fn can_forget(records: &dyn Records, horizon: Stamp) -> bool {
     match table::first::<(Dot, Due)>(records, &Table::Due.key()) {
-        Ok(first) => first.is_some_and(|(dot, _)| dot.stamp <= horizon),
+        Ok(first) => first.is_some_and(|(dot, due)| due.is_ready(dot, horizon)),
         Err(_) => true,
     }
 }
@@ -81,12 +103,18 @@ impl Pass<'_> {
         self.put(&key, &(dot, due));
     }
 
+    /// Keeps the history from a copy's first write on, until all that is merged now is stable. Before that, a member
+    /// may know the write, but not that it has lost.
+    pub(crate) fn keep_fork(&mut self, first: Dot) {
+        self.schedule(first, Due::Fork(self.summary.latest));
+    }
+
     pub(crate) fn forget_up_to(&mut self, horizon: Stamp, work_max: u64) -> Result<Vec<Version>> {
         let queue = Table::Due.key();
         let mut versions = Vec::new();
         let mut rounds = BTreeMap::<Vec<u8>, u32>::new();
         while let Some((key, (stable, due))) = table::seek::<(Dot, Due)>(self.records(), &queue, &queue)? {
-            if stable.stamp > horizon {
+            if !due.is_ready(stable, horizon) {
                 break;
             }
             self.delete(&key);
@@ -94,6 +122,7 @@ impl Pass<'_> {
             *round += 1;
             require(*round < ROUNDS_MAX, "the history forms a cycle")?;
             match due {
+                Due::Fork(_) => {}
                 Due::Links { file, tag } => self.forget_links(file, tag, stable)?,
                 Due::Version { version, original } => {
                     self.forget_version(version)?;

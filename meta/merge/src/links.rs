@@ -227,7 +227,7 @@ impl Pass<'_> {
     /// Decides which links of a file come back. That needs no replay if one link outlasts the present change.
     pub(crate) fn decide_links(&mut self, id: InodeId) -> Result<()> {
         let mut file = self.file(id)?;
-        let dot = self.event.dot;
+        let dot = self.pending.undone_from.unwrap_or(self.event.dot);
         let is_discarded = file.original != id && !file.was_linked && file.is_version_deleted;
         if file.original != id
             && let Some(link) = self.link(id, id)?

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use mooseng_core::codec::Field;
 use mooseng_core::fields;
 use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::time::Stamp;
 use mooseng_volume::{Change, Effect, Node, Place, Records, TreeEdit, Vector, VolumeStore};
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,9 +27,11 @@ pub(crate) struct Summary {
     /// Whether the history has had concurrent changes since it was last empty.
     pub(crate) has_concurrent: bool,
     merged: Vector,
+    /// The highest stamp that is merged.
+    pub(crate) latest: Stamp,
 }
 
-fields!(struct Summary { history_bytes, conflicts, has_concurrent, merged });
+fields!(struct Summary { history_bytes, conflicts, has_concurrent, merged, latest });
 
 pub(crate) struct Pass<'a> {
     pub(crate) store: &'a mut dyn VolumeStore,
@@ -46,6 +49,8 @@ pub(crate) struct Pass<'a> {
 #[derive(Default)]
 pub(crate) struct Pending {
     pub(crate) files: BTreeSet<InodeId>,
+    /// The first of the writes that a file has lost to a conflict copy.
+    pub(crate) undone_from: Option<Dot>,
     pub(crate) directories: BTreeSet<InodeId>,
     /// Directories that have gained or lost one that is united with them for good.
     pub(crate) unions: BTreeSet<InodeId>,
@@ -84,6 +89,7 @@ impl<'a> Pass<'a> {
         self.event = Event::of(change);
         self.summary.has_concurrent |= !change.seen.covers(&self.summary.merged);
         self.summary.merged.advance(change.id);
+        self.summary.latest = self.summary.latest.max(change.stamp);
         for (index, effect) in (0..).zip(&change.effects) {
             self.apply_effect(change, index, effect)?;
         }

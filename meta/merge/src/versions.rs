@@ -1,4 +1,4 @@
-//! M4: of several versions with the same base, the one begun first stays the file. Each other becomes a copy.
+//! M4: of several versions with the same base, the one begun last stays the file. Each other becomes a copy.
 
 use crate::forgetting::Due;
 use crate::links::{File, Link};
@@ -88,7 +88,8 @@ impl Pass<'_> {
         if let Some(rival) = branch.first {
             let other = self.written(rival)?;
             written.base_written = other.base_written;
-            if plant!("newest-version-stays", dot < other.event.dot, dot > other.event.dot) {
+            if plant!("oldest-version-stays", dot > other.event.dot, dot < other.event.dot) {
+                self.pending.undone_from = Some(other.event.dot);
                 self.fork(owner, rival, &other)?;
                 let moved = Written { owner: rival, ..self.written(last)? };
                 self.put(&Table::Versions.of(last), &moved);
@@ -146,6 +147,7 @@ impl Pass<'_> {
         let record = File::copy_of(&self.file(source)?);
         self.put(&Table::Files.of(copy), &record);
         self.pending.files.insert(copy);
+        self.keep_fork(first.event.dot);
         let place = match &first.place {
             Some(place) => place.clone(),
             None => Place {

@@ -42,7 +42,7 @@ fn the_model_demands_both_of_two_concurrent_writes() {
     let view = archive.view(&left.progress()).unwrap();
     let sizes =
         Vec::from_iter(view.tree().iter().map(|(place, file)| (place.name.clone(), view.size(*file))));
-    assert_eq!(sizes, [(name("f"), 3), (name("f.conflict-r2-2"), 5)]);
+    assert_eq!(sizes, [(name("f"), 5), (name("f.conflict-r1-3"), 3)]);
     assert!(view.check_tree(&right.store.tree).is_err());
     assert!(view.check_nothing_lost(&BTreeSet::from([view.version(view.tree()[&place])])).is_err());
     assert!(view.check_listed(&[]).is_err());

@@ -15,7 +15,7 @@ pub(super) struct Written<'a> {
 #[derive(Default)]
 pub(super) struct Files<'a> {
     pub(super) writes: BTreeMap<Version, Written<'a>>,
-    /// For each version, the first one that was based on it.
+    /// For each version, the last one that was based on it.
     successors: BTreeMap<Version, Version>,
     /// For each file, conflict copy and version, the file that it goes back to.
     originals: BTreeMap<InodeId, InodeId>,
@@ -68,9 +68,7 @@ impl<'a> Files<'a> {
                     files
                         .writes
                         .insert(write.version, Written { turn, write, base: *base, place: place.as_ref() });
-                    if *files.successors.entry(*base).or_insert(write.version) != write.version {
-                        inodes.push(write.version);
-                    }
+                    inodes.extend(files.successors.insert(*base, write.version));
                 }
                 Effect::AddLink { file, tag, place } => {
                     let relinking = relinkings.entry(*file).or_default().entry(turn).or_default();
