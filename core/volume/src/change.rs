@@ -124,6 +124,13 @@ pub enum Effect {
         session: Option<SessionId>,
     },
     Control(Control),
+    /// Who could reach `version` after this change, in the maker's region. It matters if that has lost a conflict.
+    Access {
+        file: InodeId,
+        version: Version,
+        permissions: Option<Attribute>,
+        place: Option<Place>,
+    },
 }
 
 fields!(enum Effect {
@@ -140,6 +147,7 @@ fields!(enum Effect {
     11 => Lock { region, session, op },
     12 => EndSessions { region, session },
     13 => Control(inner),
+    14 => Access { file, version, permissions, place },
 });
 
 /// An effect on the volume itself.

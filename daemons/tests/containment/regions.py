@@ -212,16 +212,25 @@ def parent_of_waiting_volume():
 
 
 def private_conflict_copy():
-    """Bytes that were written to a file with mode 0600 stay private."""
+    """Bytes that were written with mode 0600, or in a private directory, stay private whichever version wins."""
     with Regions() as regions:
-        write(regions.path("r1", "shared/file"), b"public\n")
+        orders = {"early": ("r2", "r1"), "late": ("r1", "r2")}
+        files = [(f"shared/{way}-{when}", order) for way in ("chmod", "move") for when, order in orders.items()]
+        os.mkdir(regions.path("r1", "shared/private"), 0o700)
+        for name, _ in files:
+            write(regions.path("r1", name), b"public\n")
         regions.sync("/shared")
         regions.run("wan cut r1")
-        write(regions.path("r1", "shared/file"), b"one\n", os.O_APPEND)
-        path = regions.path("r2", "shared/file")
-        write(path, b"two\n", os.O_APPEND)
-        path.chmod(0o600)
-        write(path, b"SECRET\n", os.O_APPEND)
+        for name, order in files:
+            for region in order:
+                write(regions.path(region, name), region.encode(), os.O_APPEND)
+                time.sleep(0.05)
+            path = regions.path("r2", name)
+            if "chmod" in name:
+                path.chmod(0o600)
+            else:
+                path = path.rename(path.parent / "private" / path.name)
+            write(path, b"SECRET\n", os.O_APPEND)
         regions.run("wan heal")
         regions.sync("/shared")
         nobody = {"user": 65534, "group": 65534, "extra_groups": []}

@@ -63,6 +63,10 @@ pub(crate) fn register_of(value: &Attribute) -> Bytes {
     }
 }
 
+pub(crate) fn is_permissions(value: &Attribute) -> bool {
+    matches!(value, Attribute::Permissions { .. })
+}
+
 pub(crate) fn set_attribute(node: &mut Node, value: &Attribute) {
     set_register(node, &register_of(value), Some(value));
 }
@@ -75,7 +79,7 @@ fn set_register(node: &mut Node, register: &Bytes, value: Option<&Attribute>) {
 }
 
 /// Returns `None` if the value grants no privilege.
-fn without_privilege(value: &Attribute) -> Option<Attribute> {
+pub(crate) fn without_privilege(value: &Attribute) -> Option<Attribute> {
     let mut revoked = value.clone();
     match &mut revoked {
         Attribute::Permissions { mode, .. } => *mode &= !(SET_UID | SET_GID),
@@ -113,13 +117,18 @@ impl Pass<'_> {
         let mut register = LWWReg { val: None, marker };
         register.update(Some(value), self.event.dot);
         let Some(value) = plant!("attribute-by-arrival", register.val, Some(value)) else { return Ok(()) };
-        if inode.kind() == IdKind::Directory && matches!(value, Attribute::Permissions { .. }) {
+        if inode.kind() == IdKind::Directory && is_permissions(value) {
             let last = Some((self.event.dot, value.clone()));
             self.alter_directory(inode, |directory| directory.last_permissions = last)?;
             if self.union_of(inode)?.len() > 1 {
                 let host = self.directory(inode)?.host;
                 self.pending.permissions.extend(host);
             }
+        }
+        if inode != original && is_permissions(value) {
+            let mut copy = self.file(inode)?;
+            copy.has_own_permissions = true;
+            self.put(&Table::Files.of(inode), &copy);
         }
         if !is_time && inode.kind() == IdKind::File {
             let key = privilege_key(original, inode, &register_of(value));

@@ -1,6 +1,6 @@
 //! Turns the steps of a local operation into effects, which name links by their tags and versions by their bases.
 
-use crate::attributes::register_of;
+use crate::attributes::{is_permissions, register_of};
 use crate::claims::{ClaimId, Entry};
 use crate::links::Link;
 use crate::pass::Pass;
@@ -20,6 +20,11 @@ pub fn describe(
     let mut description = Description { pass: Pass::new(store, context)?, steps, effects: Vec::new() };
     for step in steps {
         description.add_step(step)?;
+    }
+    if context.keeps_history {
+        for step in steps {
+            description.add_access(step)?;
+        }
     }
     Ok(description.effects)
 }
@@ -50,6 +55,42 @@ impl Description<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Any version with history may have lost a conflict of which this region has not heard.
+    fn add_access(&mut self, step: &TreeEdit) -> Result<()> {
+        let is_unstable = |file: InodeId| crate::needs_version(self.pass.records(), self.version_of(file));
+        let (file, permissions, place) = match step {
+            TreeEdit::Write(write) => {
+                let node = self.pass.edited_node(write.file)?;
+                (write.file, node.attributes.into_iter().find(is_permissions), None)
+            }
+            TreeEdit::Set { inode, value, .. } if is_permissions(value) && is_unstable(*inode) => {
+                (*inode, Some(value.clone()), None)
+            }
+            TreeEdit::Unlink { inode, .. } if is_unstable(*inode) => (*inode, None, self.place_of(*inode)?),
+            _ => return Ok(()),
+        };
+        if permissions.is_some() || place.is_some() {
+            self.effects.push(Effect::Access { file, version: self.version_of(file), permissions, place });
+        }
+        Ok(())
+    }
+
+    /// One place that a file has after the operation.
+    fn place_of(&self, file: InodeId) -> Result<Option<Place>> {
+        if let Some(target) = self.target_of(file) {
+            return Ok(Some(target));
+        }
+        for link in self.pass.scan::<Link>(Table::Links.of(file)) {
+            let id = link?.id;
+            let removes =
+                |effect: &Effect| matches!(effect, Effect::RemoveLink { tag, .. } if *tag == id.tag);
+            if !self.effects.iter().any(removes) {
+                return Ok(Some(id.place));
+            }
+        }
+        Ok(None)
     }
 
     fn unlink(&mut self, file: InodeId, place: &Place) -> Result<()> {
@@ -111,8 +152,7 @@ impl Description<'_> {
     }
 
     fn write(&mut self, write: &FileWrite) -> Result<()> {
-        let link = self.pass.first::<Link>(&Table::Links.of(write.file))?;
-        let place = self.target_of(write.file).or(link.map(|link| link.id.place));
+        let place = self.place_of(write.file)?;
         let base = self.version_of(write.file);
         self.effects.push(Effect::Write { write: write.clone(), base, place });
         Ok(())

@@ -1,10 +1,11 @@
-//! The merge rules of volumes, M1 to M8. They turn a change into edits of the tree that programs see.
+//! The merge rules of volumes, M1 to M9. They turn a change into edits of the tree that programs see.
 //!
 //! The tree is a function of the set of merged changes. This crate knows no slices, sessions or members.
 
 mod attributes;
 mod claims;
 mod conflict_list;
+mod copies;
 mod describing;
 mod directories;
 mod edits;

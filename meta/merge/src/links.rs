@@ -21,6 +21,10 @@ pub(crate) struct File {
     pub(crate) written: Dot,
     /// The file itself, unless it is a conflict copy.
     pub(crate) original: InodeId,
+    /// The last version of a conflict copy whose writer did not know the copy.
+    pub(crate) anchor: Option<Version>,
+    /// Whether a program has set the permissions of a conflict copy.
+    pub(crate) has_own_permissions: bool,
     /// Whether a program has ever given it a name.
     was_linked: bool,
     /// Whether a program has deleted `version`, perhaps as that of another file.
@@ -38,7 +42,7 @@ pub(crate) struct File {
 
 fields!(struct File {
     version, written, original, was_linked, is_version_deleted, is_gone, last_change, last_unlink, stable, gaps,
-    deleted
+    deleted, anchor, has_own_permissions
 });
 
 impl File {
@@ -162,7 +166,7 @@ impl Pass<'_> {
         Ok(file)
     }
 
-    fn link(&self, file: InodeId, tag: Tag) -> Result<Option<Link>> {
+    pub(crate) fn link(&self, file: InodeId, tag: Tag) -> Result<Option<Link>> {
         match self.get::<Link>(&Table::Links.of(file).inode(tag))? {
             None => self.get(&Table::RemovedLinks.of(file).inode(tag)),
             found => Ok(found),

@@ -1,8 +1,8 @@
 //! One pass over the records. Each stage marks what the next one has to decide again:
 //!
 //! ```text
-//! versions (M4) -> links (M1, M3) -+-> claims -> directories (M6) -> names (M2, M7) -> edits
-//!                       moves (M5) -+
+//! versions (M4, M9) -> links (M1, M3) -+-> claims -> directories (M6) -> names (M2, M7) -> edits
+//!                           moves (M5) -+
 //! ```
 
 use crate::claims::{ClaimId, Entry};
@@ -48,6 +48,7 @@ pub(crate) struct Pass<'a> {
 /// What a stage leaves for the later ones.
 #[derive(Default)]
 pub(crate) struct Pending {
+    pub(crate) copies: BTreeSet<InodeId>,
     pub(crate) files: BTreeSet<InodeId>,
     /// The first of the writes that a file has lost to a conflict copy.
     pub(crate) undone_from: Option<Dot>,
@@ -94,6 +95,9 @@ impl<'a> Pass<'a> {
             self.apply_effect(change, index, effect)?;
         }
         self.remove_directories()?;
+        while let Some(copy) = self.pending.copies.pop_first() {
+            self.decide_access(copy)?;
+        }
         while let Some(file) = self.pending.files.pop_first() {
             self.decide_links(file)?;
         }
@@ -136,6 +140,9 @@ impl<'a> Pass<'a> {
                 self.move_directory(stay)
             }
             Effect::Write { write, base, place } => self.add_version(change, write, *base, place.as_ref()),
+            Effect::Access { file, version, permissions, place } => {
+                self.note_access(*file, *version, permissions.as_ref(), place.as_ref())
+            }
             Effect::Set { inode, value, before } => self.assign(*inode, value, before.as_deref()),
             Effect::ClearConflict { inode } => self.clear_known_conflicts(*inode),
             Effect::RemoveDirectory { .. }

@@ -1,6 +1,6 @@
 //! Checks a change from another region, as far as that needs no state.
 
-use crate::attributes::register_of;
+use crate::attributes::{is_permissions, register_of};
 use crate::{Result, require};
 use mooseng_core::extent::SIZE_MAX;
 use mooseng_core::id::{IdKind, InodeId, RegionId, VolumeId};
@@ -84,6 +84,12 @@ impl Check {
                     check_attribute(*inode, before)?;
                 }
                 check_attribute(*inode, value)
+            }
+            Effect::Access { file, version, permissions, place } => {
+                self.files(&[*file, *version])?;
+                require(permissions.iter().all(is_permissions), "the permissions of a version")?;
+                permissions.iter().try_for_each(|value| check_attribute(*file, value))?;
+                place.iter().try_for_each(|place| self.place(place))
             }
             Effect::Discard { file } => self.files(&[*file]),
             Effect::ClearConflict { inode } => self.inode(*inode),

@@ -1,5 +1,6 @@
 //! M4: of several versions with the same base, the one begun last stays the file. Each other becomes a copy.
 
+use crate::copies::Access;
 use crate::forgetting::Due;
 use crate::links::{File, Link};
 use crate::order::{Dot, Event};
@@ -10,7 +11,7 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Name;
 use mooseng_core::{fields, plant};
 use mooseng_volume::{Attribute, Change, Effect, FileWrite, Place, TreeEdit, Version};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A version above the horizon, with all that a conflict copy would begin with.
 pub(crate) struct Written {
@@ -23,12 +24,14 @@ pub(crate) struct Written {
     /// The change that wrote `base`. It may be stable before a removal that did not know it.
     base_written: Dot,
     rank: Rank,
-    place: Option<Place>,
+    pub(crate) place: Option<Place>,
     /// The attributes that the same change gave the file.
     pub(crate) attributes: Vec<Attribute>,
+    /// For each file that a change took it for.
+    pub(crate) access: BTreeMap<InodeId, Access>,
 }
 
-fields!(struct Written { event, named, owner, base, base_written, rank, place, attributes });
+fields!(struct Written { event, named, owner, base, base_written, rank, place, attributes, access });
 
 /// A version's position in its run: versions that were merged on top of each other without a fork.
 #[derive(Clone, Copy)]
@@ -84,6 +87,7 @@ impl Pass<'_> {
             rank: Rank { run: version, index: 0 },
             place: place.cloned(),
             attributes: attributes.collect(),
+            access: BTreeMap::new(),
         };
         if let Some(rival) = branch.first {
             let other = self.written(rival)?;
@@ -91,6 +95,10 @@ impl Pass<'_> {
             if plant!("oldest-version-stays", dot > other.event.dot, dot < other.event.dot) {
                 self.pending.undone_from = Some(other.event.dot);
                 self.fork(owner, rival, &other)?;
+                self.set_anchor(rival, last)?;
+                if other.named != owner {
+                    self.set_anchor(owner, base)?;
+                }
                 let moved = Written { owner: rival, ..self.written(last)? };
                 self.put(&Table::Versions.of(last), &moved);
             } else {
@@ -104,6 +112,9 @@ impl Pass<'_> {
             });
         }
         let file = written.owner;
+        if file != write.file {
+            self.set_anchor(file, version)?;
+        }
         self.alter_file(file, |record| {
             record.version = version;
             record.written = dot;
@@ -147,7 +158,6 @@ impl Pass<'_> {
         let record = File::copy_of(&self.file(source)?);
         self.put(&Table::Files.of(copy), &record);
         self.pending.files.insert(copy);
-        self.keep_fork(first.event.dot);
         let place = match &first.place {
             Some(place) => place.clone(),
             None => Place {
@@ -159,7 +169,11 @@ impl Pass<'_> {
         self.save_link(&link)
     }
 
-    fn written(&self, version: Version) -> Result<Written> {
+    pub(crate) fn owner_of(&self, version: Version) -> Result<InodeId> {
+        Ok(self.written(self.branch_after(version)?.last)?.owner)
+    }
+
+    pub(crate) fn written(&self, version: Version) -> Result<Written> {
         self.get::<Written>(&Table::Versions.of(version))?.ok_or_else(|| malformed("an unknown version"))
     }
 

@@ -8,6 +8,7 @@ pub mod home;
 mod long_cut;
 pub mod model;
 mod operation;
+mod privacy;
 mod replica;
 pub mod ring;
 mod store;

@@ -4,6 +4,7 @@
 //! the links of a spanning tree heal. The members must then become equal, and keep no history.
 
 use crate::operation::{MIXES, Mix, Operation};
+use crate::privacy::Privacy;
 use crate::replica::{Replica, unexpected, volume};
 use crate::{Archive, Checked, StepLog, check_without_history, ensure};
 use mooseng_core::codec::Field;
@@ -40,6 +41,7 @@ struct Ring<'a> {
     rng: &'a mut ChaCha8Rng,
     log: StepLog<'a>,
     archive: Archive,
+    privacy: Privacy,
     replicas: Vec<Replica>,
     in_flight: Vec<Reply>,
     /// Each vector that a member has had, oldest first.
@@ -94,6 +96,7 @@ impl<'a> Ring<'a> {
             rng,
             log,
             archive,
+            privacy: Privacy::default(),
             replicas,
             in_flight: Vec::new(),
             vectors: Vec::new(),
@@ -170,6 +173,7 @@ impl<'a> Ring<'a> {
             self.replicas[own].operate(&operation)?;
             if let Some(change) = self.replicas[own].made.last() {
                 (self.log)(&|| format!("{change:?}"));
+                self.privacy.observe(&self.replicas[own].store, change);
                 return self.check(own);
             }
         }
@@ -178,6 +182,7 @@ impl<'a> Ring<'a> {
 
     fn check(&mut self, own: usize) -> Checked {
         let member = self.replicas[own].member();
+        self.privacy.check(&self.replicas[own].store, &member.vector)?;
         self.vectors.push((member.id, member.vector));
         self.replicas[own].check(&mut self.archive).map_err(|what| format!("r{}: {what}", own + 1))
     }

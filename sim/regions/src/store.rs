@@ -19,12 +19,13 @@ pub(crate) struct Inode {
     pub(crate) parents: Vec<InodeId>,
     /// They make up its contents.
     pub(crate) writes: Vec<FileWrite>,
-    is_alias: bool,
+    /// The directory whose alias it is.
+    pub(crate) host: Option<InodeId>,
 }
 
 impl Inode {
     fn new(node: Node) -> Self {
-        Self { node, parents: Vec::new(), writes: Vec::new(), is_alias: false }
+        Self { node, parents: Vec::new(), writes: Vec::new(), host: None }
     }
 
     pub(crate) fn bytes(&self) -> Vec<u8> {
@@ -136,7 +137,7 @@ impl Store {
             }
             TreeEdit::Alias { directory, into } => {
                 self.check_unused(*directory)?;
-                self.inode(*directory)?.is_alias = into.is_some();
+                self.inode(*directory)?.host = *into;
             }
             TreeEdit::Set { inode, value, .. } => self.inode(*inode)?.set(value),
             TreeEdit::Write(write) => {
@@ -163,11 +164,11 @@ impl Store {
     }
 
     fn link(&mut self, inode: InodeId, place: &Place) -> Checked {
-        ensure!(!self.inode(place.directory)?.is_alias, "the parent is an alias");
+        ensure!(self.inode(place.directory)?.host.is_none(), "the parent is an alias");
         ensure!(!self.is_within(place.directory, inode), "it would be inside itself");
         ensure!(self.tree.insert(place.clone(), inode).is_none(), "the place is taken");
         let own = self.inode(inode)?;
-        ensure!(!own.is_alias, "it is an alias");
+        ensure!(own.host.is_none(), "it is an alias");
         ensure!(own.parents.is_empty() || !is_directory(inode), "it has another place");
         own.parents.push(place.directory);
         Ok(())
@@ -181,7 +182,10 @@ impl Store {
 
     pub(crate) fn check_reachable(&self) -> Checked {
         for (inode, own) in self.inodes.iter().filter(|(inode, _)| is_directory(**inode)) {
-            ensure!(own.is_alias || self.is_within(*inode, self.volume.root()), "{inode:?} has no path");
+            ensure!(
+                own.host.is_some() || self.is_within(*inode, self.volume.root()),
+                "{inode:?} has no path"
+            );
         }
         Ok(())
     }

@@ -37,6 +37,7 @@ pub(super) fn edited_by(effect: &Effect) -> Vec<InodeId> {
         Effect::RemoveDirectory { directory, place } => vec![*directory, place.directory],
         Effect::Write { write, .. } => vec![write.file],
         Effect::Discard { .. }
+        | Effect::Access { .. }
         | Effect::ClearConflict { .. }
         | Effect::Lock { .. }
         | Effect::EndSessions { .. }

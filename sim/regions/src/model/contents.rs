@@ -67,6 +67,8 @@ impl View<'_> {
         let mut values = Vec::new();
         if let Some(first) = self.files.writes.get(&inode) {
             values.extend(self.values(first.write.file, Some(first.turn)).iter().map(without_privileges));
+            let (permissions, _) = self.files.left_by_writer(&self.history, inode);
+            values.extend(permissions.map(without_privileges));
         }
         for (turn, effect) in self.history.effects() {
             match effect {

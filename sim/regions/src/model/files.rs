@@ -1,8 +1,8 @@
-//! M1, M3 and M4: the versions of files, and their links.
+//! M1, M3, M4 and M9: the versions of files, and their links.
 
 use super::{Claim, History, Turn, is_directory};
 use mooseng_core::id::InodeId;
-use mooseng_volume::{Effect, FileWrite, Place, Tag, Version};
+use mooseng_volume::{Attribute, Effect, FileWrite, Place, Tag, Version};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) struct Written<'a> {
@@ -95,7 +95,8 @@ impl<'a> Files<'a> {
                 {
                     continue;
                 }
-                let link = first.place.map(|place| Link::new(file, file, place, first.turn));
+                let (_, place) = files.left_by_writer(history, file);
+                let link = place.map(|place| Link::new(file, file, place, first.turn));
                 own.entry(first.turn).or_default().added.extend(link);
             }
             let links = files.replay_links(history, file, own);
@@ -115,6 +116,29 @@ impl<'a> Files<'a> {
             version = *next;
         }
         version
+    }
+
+    /// The permissions and the place that a conflict copy last had in the regions that did not know it.
+    pub(super) fn left_by_writer(
+        &self,
+        history: &History<'a>,
+        copy: InodeId,
+    ) -> (Option<&'a Attribute>, Option<&'a Place>) {
+        let versions = std::iter::successors(Some(&copy), |version| self.successors.get(*version));
+        let anchor =
+            versions.filter(|version| self.writes[*version].write.file != copy).last().unwrap_or(&copy);
+        let mut last_permissions = None;
+        let mut last_place = self.writes[anchor].place;
+        for (_, effect) in history.effects() {
+            if let Effect::Access { file, version, permissions, place } = effect
+                && version == anchor
+                && *file != copy
+            {
+                last_permissions = permissions.as_ref().or(last_permissions);
+                last_place = place.as_ref().or(last_place);
+            }
+        }
+        (last_permissions, last_place)
     }
 
     /// Is it the name with which a conflict copy began?
