@@ -264,18 +264,6 @@ impl Pass<'_> {
         self.alter_directory(id, |directory| directory.is_remembered |= other.id.place.directory != id)
     }
 
-    /// Marks the names in a union on which a forgotten claim has an effect.
-    pub(crate) fn note_outcomes(&mut self, host: InodeId) -> Result<()> {
-        for directory in self.directory(host)?.hosted {
-            for claim in self.all::<Claim>(Table::Claims.of(directory))? {
-                if !claim.displaced_in.is_empty() || !claim.blocked.is_empty() {
-                    self.pending.names.insert(claim.id.place);
-                }
-            }
-        }
-        Ok(())
-    }
-
     fn keep_outcome(&mut self, ended: &Claim, table: Table, union: &BTreeSet<InodeId>) -> Result<()> {
         let name = &ended.id.place.name;
         for directory in union {

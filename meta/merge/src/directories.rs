@@ -8,14 +8,11 @@ use crate::moves::{Stay, claim_of};
 use crate::order::{Dot, Event};
 use crate::pass::{Altered, Pass};
 use crate::table::Table;
-use crate::{Result, malformed, require};
+use crate::{Result, malformed};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::{fields, plant};
 use mooseng_volume::{Attribute, ConflictKind, Node, Vector};
 use std::collections::BTreeSet;
-
-/// Max times that one pass alters one directory. Only forged records come near it.
-const ROUNDS_MAX: u32 = 100_000;
 
 #[derive(Default)]
 pub(crate) struct Directory {
@@ -96,8 +93,7 @@ impl Pass<'_> {
 
     pub(crate) fn note_altered(&mut self, id: InodeId, host_before: Option<InodeId>) -> Result<()> {
         let altered = self.pending.altered.entry(id).or_insert(Altered { host_before, rounds: 0 });
-        altered.rounds += 1;
-        require(altered.rounds < ROUNDS_MAX, "directories form a cycle")
+        altered.count_rounds(1)
     }
 
     /// The present change moves a directory or puts something into it. No merged removal knew that.

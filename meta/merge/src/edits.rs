@@ -13,6 +13,9 @@ use std::mem::take;
 impl Pass<'_> {
     /// All entries go before any is added, so no step finds its name taken or closes a cycle.
     pub(crate) fn take_edits(&mut self) -> Result<Vec<TreeEdit>> {
+        while let Some(directory) = self.pending.permissions.pop_first() {
+            self.decide_permissions(directory)?;
+        }
         let mut edits = Vec::new();
         let mut aliases = Vec::new();
         let mut removals = Vec::new();

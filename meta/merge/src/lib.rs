@@ -16,9 +16,11 @@ mod names;
 mod order;
 mod pass;
 mod queries;
+mod sweeps;
 mod table;
 #[cfg(test)]
 mod tests;
+mod unfinished;
 mod validation;
 mod versions;
 
@@ -29,6 +31,7 @@ pub use queries::{
     collected_with, conflicts_count, has_contested, has_history, history_bytes, needs_version, on_collected,
     place, version,
 };
+pub use unfinished::{is_unfinished, resume};
 pub use validation::validate;
 
 use mooseng_core::id::{RegionId, VolumeId};
@@ -38,11 +41,16 @@ use std::collections::BTreeMap;
 
 type Result<T, E = VolumeError> = std::result::Result<T, E>;
 
+/// The usual [`Context::work_max`].
+pub const PASS_WORK_MAX: u64 = 4_096;
+
 pub struct Context<'a> {
     pub volume: VolumeId,
     /// Only a convergent volume has concurrent changes.
     pub keeps_history: bool,
     pub region_names: &'a BTreeMap<RegionId, String>,
+    /// A merge that unites or separates directories pauses when it has read this many records.
+    pub work_max: u64,
 }
 
 #[derive(Default, Debug)]
@@ -60,6 +68,8 @@ pub fn record(store: &mut dyn VolumeStore, context: &Context<'_>, change: &Chang
 }
 
 /// Merges a valid change, once and after its causes. After an error the caller discards the written records.
+///
+/// The caller must then [`resume`] it while it [`is_unfinished`].
 pub fn merge(store: &mut dyn VolumeStore, context: &Context<'_>, change: &Change) -> Result<Merged> {
     Pass::new(store, context)?.apply(change)
 }

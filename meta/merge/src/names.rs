@@ -9,7 +9,7 @@ use crate::{Result, malformed};
 use mooseng_core::id::{IdKind, InodeId, RegionId};
 use mooseng_core::namespace::{NAME_BYTES_MAX, Name};
 use mooseng_core::plant;
-use mooseng_volume::{Place, Vector};
+use mooseng_volume::Place;
 use std::collections::{BTreeMap, BTreeSet};
 
 const MARK: &str = ".conflict-";
@@ -157,7 +157,10 @@ impl Pass<'_> {
         for other in before.into_iter().chain(host).filter(|other| *other != id) {
             self.pending.permissions.insert(other);
             if is_remembered {
-                self.note_outcomes(other)?;
+                // A forgotten claim in this directory has an effect on some name of that union.
+                for united in self.directory(other)?.hosted {
+                    self.begin_sweep(Table::Claims, united, united)?;
+                }
             }
         }
         let mut affected = self.union_of(id)?;
@@ -176,15 +179,12 @@ impl Pass<'_> {
             self.alter_directory(host, |directory| directory.hosted.extend([id]))?;
             affected.insert(id);
         }
-        let claims = self.all::<Claim>(Table::Claims.of(id))?;
-        let mut names: Vec<Name> = claims.into_iter().map(|claim| claim.id.place.name).collect();
-        if affected.iter().any(|other| *other != id) || self.union_of(id)?.len() > 1 {
-            names.extend(
-                self.all::<(Name, Vector)>(Table::KnownAtEnds.of(id))?.into_iter().map(|(name, _)| name),
-            );
-        }
+        let is_united = affected.iter().any(|other| *other != id) || self.union_of(id)?.len() > 1;
         for directory in affected {
-            self.pending.names.extend(names.iter().map(|name| Place { directory, name: name.clone() }));
+            self.begin_sweep(Table::Claims, id, directory)?;
+            if is_united {
+                self.begin_sweep(Table::KnownAtEnds, id, directory)?;
+            }
         }
         Ok(())
     }

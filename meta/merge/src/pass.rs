@@ -9,6 +9,7 @@ use crate::claims::{ClaimId, Entry};
 use crate::links::Removal;
 use crate::moves::Stay;
 use crate::order::{Dot, Event};
+use crate::sweeps::Sweep;
 use crate::table::{self, Key, Table};
 use crate::{Context, Merged, Result, require};
 use bytes::Bytes;
@@ -19,6 +20,9 @@ use mooseng_core::time::Stamp;
 use mooseng_volume::{Change, Effect, Node, Place, Records, TreeEdit, Vector, VolumeStore};
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// Max times that one merge alters one directory. Only forged records come near it.
+const ROUNDS_MAX: u32 = 100_000;
 
 #[derive(Default)]
 pub(crate) struct Summary {
@@ -56,6 +60,7 @@ pub(crate) struct Pending {
     /// Directories that have gained or lost one that is united with them for good.
     pub(crate) unions: BTreeSet<InodeId>,
     pub(crate) names: BTreeSet<Place>,
+    pub(crate) sweeps: BTreeSet<Sweep>,
     /// Present and former hosts of unions whose permissions may have changed.
     pub(crate) permissions: BTreeSet<InodeId>,
     pub(crate) altered: BTreeMap<InodeId, Altered>,
@@ -70,6 +75,15 @@ pub(crate) struct Pending {
 pub(crate) struct Altered {
     pub(crate) host_before: Option<InodeId>,
     pub(crate) rounds: u32,
+}
+
+fields!(struct Altered { host_before, rounds });
+
+impl Altered {
+    pub(crate) fn count_rounds(&mut self, rounds: u32) -> Result<()> {
+        self.rounds = self.rounds.saturating_add(rounds);
+        require(self.rounds < ROUNDS_MAX, "directories form a cycle")
+    }
 }
 
 impl<'a> Pass<'a> {
@@ -105,10 +119,13 @@ impl<'a> Pass<'a> {
             self.decide_presence(directory)?;
         }
         self.decide_names()?;
-        while let Some(directory) = self.pending.permissions.pop_first() {
-            self.decide_permissions(directory)?;
-        }
-        let edits = self.take_edits()?;
+        self.run_sweeps()?;
+        let edits = if self.pending.sweeps.is_empty() {
+            self.take_edits()?
+        } else {
+            self.suspend()?;
+            Vec::new()
+        };
         if !self.context.keeps_history {
             self.forget_up_to(change.stamp, u64::MAX)?;
         }

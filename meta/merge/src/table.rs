@@ -36,6 +36,8 @@ pub(crate) enum Table {
     Privileges,
     /// The versions at which a file ends, or goes on in another run.
     RunExits,
+    /// The rest of a merge that takes several passes.
+    Unfinished,
 }
 
 impl Table {

@@ -38,6 +38,13 @@ impl FileStateMachine {
     /// overloaded group could refuse the retry forever. Only the leader does this: a follower may have
     /// applied more than a leader with a slow disk, whose lease reads would then miss an acknowledged change.
     pub(crate) fn admission(&self, kind: &mut CommandKind, client: &ClientState, turn: Turn) -> Admission {
+        // No export can be checked while a directory has no name.
+        if let Some(volume) = self.changed_volume(kind)
+            && self.group.state.is_merging(volume)
+            && self.waits_for_volume(volume, kind)
+        {
+            return Admission::Hold(volume);
+        }
         if let Some(reply) =
             self.redirection(kind, client).map(Ok).or_else(|| self.confine_change(kind, client))
         {

@@ -26,12 +26,18 @@ pub enum CutLoad {
     LockDirectory,
 }
 
-/// The work of both sides.
-#[derive(Clone, Copy, Debug)]
+/// The work of some merges.
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Replay {
     pub work: u64,
-    /// Of one change.
+    /// Of one pass.
     pub work_max: u64,
+}
+
+impl Replay {
+    pub(crate) fn join(self, other: Self) -> Self {
+        Self { work: self.work + other.work, work_max: self.work_max.max(other.work_max) }
+    }
 }
 
 fn place(text: &str) -> Place {
@@ -103,5 +109,5 @@ pub fn long_cut(load: CutLoad, changes: u64) -> Checked<Replay> {
     left.acknowledge(&right.progress());
     left.trim(u64::MAX)?;
     check_without_history(&left.store)?;
-    Ok(Replay { work: work.iter().sum(), work_max: work.iter().copied().max().unwrap_or(0) })
+    Ok(work.into_iter().fold(Replay::default(), Replay::join))
 }

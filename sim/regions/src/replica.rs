@@ -3,7 +3,7 @@
 use crate::model::{is_directory, registers};
 use crate::operation::Operation;
 use crate::store::Store;
-use crate::{Archive, Checked, check_conflicts, ensure};
+use crate::{Archive, Checked, Replay, check_conflicts, ensure};
 use mooseng_core::id::{InodeId, RegionId, VolumeId};
 use mooseng_core::time::WallTime;
 use mooseng_meta_merge::{self as merge, Context};
@@ -31,6 +31,7 @@ fn context(member: &Member) -> Context<'_> {
         volume: volume(),
         keeps_history: member.mode == Mode::Convergent,
         region_names: &member.region_names,
+        work_max: merge::PASS_WORK_MAX,
     }
 }
 
@@ -57,6 +58,8 @@ pub(crate) struct Replica {
     pub(crate) store: Store,
     /// Its wall clock, from the start of the run.
     pub(crate) clock_ms: i64,
+    /// Of one pass of a merge.
+    pub(crate) work_max: u64,
     /// The changes that it has made, until a driver takes them.
     pub(crate) made: Vec<Change>,
     /// The changes that it has deleted from its log.
@@ -103,7 +106,13 @@ impl Replica {
         });
         let mut store = Store::new(volume(), region);
         member.save(&mut store);
-        Self { store, clock_ms: 0, made: Vec::new(), trimmed: Vector::default() }
+        Self {
+            store,
+            clock_ms: 0,
+            work_max: merge::PASS_WORK_MAX,
+            made: Vec::new(),
+            trimmed: Vector::default(),
+        }
     }
 
     pub(crate) fn member(&self) -> Member {
@@ -201,7 +210,7 @@ impl Replica {
     }
 
     /// Merges all that the source has. Returns the work of each merge.
-    pub(crate) fn pull(&mut self, source: &Self) -> Checked<Vec<u64>> {
+    pub(crate) fn pull(&mut self, source: &Self) -> Checked<Vec<Replay>> {
         let mut work = Vec::new();
         loop {
             let more = self.merge(&source.changes_for(&self.progress()).map_err(unexpected)?)?;
@@ -213,7 +222,7 @@ impl Replica {
     }
 
     /// Returns the work of each change that was merged.
-    pub(crate) fn merge(&mut self, batch: &Batch) -> Checked<Vec<u64>> {
+    pub(crate) fn merge(&mut self, batch: &Batch) -> Checked<Vec<Replay>> {
         let mut member = self.member();
         let mut work = Vec::new();
         for change in &batch.changes {
@@ -232,7 +241,7 @@ impl Replica {
         Ok(work)
     }
 
-    fn merge_next(&mut self, member: &mut Member, change: &Change) -> Checked<u64> {
+    fn merge_next(&mut self, member: &mut Member, change: &Change) -> Checked<Replay> {
         let id = change.id;
         ensure!(member.vector.covers(&change.seen), "{id:?} is merged before its cause");
         ensure!(
@@ -245,17 +254,31 @@ impl Replica {
         }
         merge::validate(volume(), change).map_err(unexpected)?;
         self.store.held.extend(change.writes().map(|write| write.version));
-        let merged = merge::merge(&mut self.store, &context(member), change).map_err(unexpected)?;
-        self.store.execute(&merged.edits).map_err(|what| format!("the merge of {id:?}: {what}"))?;
+        let context = Context { work_max: self.work_max, ..context(member) };
+        let mut merged = merge::merge(&mut self.store, &context, change).map_err(unexpected)?;
+        let mut replay = Replay::default();
+        loop {
+            self.store.execute(&merged.edits).map_err(|what| format!("the merge of {id:?}: {what}"))?;
+            replay = replay.join(Replay { work: merged.work, work_max: merged.work });
+            if !merge::is_unfinished(&self.store) {
+                break;
+            }
+            merged = merge::resume(&mut self.store, &context).map_err(unexpected)?;
+        }
         member.append(&mut self.store, change);
-        Ok(merged.work)
+        Ok(replay)
     }
 
     /// Offers a hostile change to the rules. Whatever they answer, they must not panic or hang.
     pub(crate) fn try_merge(mut self, change: &Change) -> Result<(), VolumeError> {
         let member = self.member();
         merge::validate(volume(), change)?;
-        merge::merge(&mut self.store, &context(&member), change).map(drop)
+        let context = Context { work_max: self.work_max, ..context(&member) };
+        merge::merge(&mut self.store, &context, change)?;
+        while merge::is_unfinished(&self.store) {
+            merge::resume(&mut self.store, &context)?;
+        }
+        Ok(())
     }
 
     /// Deletes some history, and then the data and the orphans that the rules no longer ask for.

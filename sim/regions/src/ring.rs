@@ -85,6 +85,7 @@ impl<'a> Ring<'a> {
         for replica in &mut replicas {
             replica.check(&mut archive)?;
             replica.clock_ms = *rng.pick(&[0, 0, 0, 30, -30, YEAR_MS]);
+            replica.work_max = *rng.pick(&[1, 1, 40, ALL_WORK]);
         }
         let mut mix = *rng.pick(MIXES);
         if rng.chance(500_000) {

@@ -16,6 +16,12 @@ fn the_work_after_a_cut_grows_in_step_with_its_changes() {
 }
 
 #[test]
+fn no_pass_grows_with_a_united_directory() {
+    let replay = long_cut(CutLoad::UnitedDirectory, 2_000).unwrap();
+    assert!(replay.work_max < mooseng_meta_merge::PASS_WORK_MAX + 100, "{replay:?}");
+}
+
+#[test]
 fn members_match_the_model() {
     for seed in 0..10 {
         let rng = &mut random::stream(seed, "volumes", 0, 0);

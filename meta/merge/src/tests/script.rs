@@ -4,7 +4,7 @@
 //! began. In a listing, `=~B1` is the version that this change wrote.
 
 use super::store::{Store, volume};
-use crate::{Context, describe, forget, merge, record, validate};
+use crate::{Context, describe, forget, is_unfinished, merge, record, resume, validate};
 use bytes::Bytes;
 use mooseng_core::id::{IdKind, InodeId, RegionId};
 use mooseng_core::namespace::{FileKind, Name};
@@ -20,7 +20,7 @@ const REGIONS: [&str; 3] = ["A", "B", "C"];
 static NO_NAMES: BTreeMap<RegionId, String> = BTreeMap::new();
 
 pub(super) fn context(keeps_history: bool) -> Context<'static> {
-    Context { volume: volume(), keeps_history, region_names: &NO_NAMES }
+    Context { volume: volume(), keeps_history, region_names: &NO_NAMES, work_max: 30 }
 }
 
 pub(super) fn permissions(mode: u16) -> Attribute {
@@ -123,6 +123,10 @@ impl Script {
         for change in changes {
             let merged = merge(&mut region.store, &context(!self.has_home), &change).unwrap();
             region.store.execute(&merged.edits);
+            while is_unfinished(&region.store) {
+                let edits = resume(&mut region.store, &context(true)).unwrap().edits;
+                region.store.execute(&edits);
+            }
             region.append(change);
             self.work += merged.work;
         }

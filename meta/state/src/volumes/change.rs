@@ -4,7 +4,8 @@ use super::Volume;
 use super::records::Table;
 use crate::Inode;
 use mooseng_core::id::InodeId;
-use mooseng_meta_merge::Context;
+use mooseng_core::limit;
+use mooseng_meta_merge::{Context, PASS_WORK_MAX};
 use mooseng_meta_regions::Member;
 use mooseng_volume::{Change, Control, Effect, Mode, Origin, VolumeError};
 use std::collections::BTreeSet;
@@ -12,7 +13,12 @@ use std::sync::Arc;
 
 pub(super) fn context(member: &Member) -> Context<'_> {
     let keeps_history = member.mode == Mode::Convergent;
-    Context { volume: member.volume.id, keeps_history, region_names: &member.region_names }
+    Context {
+        volume: member.volume.id,
+        keeps_history,
+        region_names: &member.region_names,
+        work_max: limit!(PASS_WORK_MAX, 1),
+    }
 }
 
 /// The inodes that a change names, also for a lock. A contested change may alter others.

@@ -24,11 +24,20 @@ pub(super) enum Purpose {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum ClearStep {
-    Names { directory: InodeId, path: Bytes },
-    Inodes { after: Option<InodeId> },
+    Names {
+        directory: InodeId,
+        path: Bytes,
+    },
+    Inodes {
+        after: Option<InodeId>,
+    },
     File(InodeId),
     HeldData,
     Records,
+    /// Empties the directories that a failed merge has left without a name.
+    Unplaced {
+        after: Option<InodeId>,
+    },
 }
 
 /// What a resync remembers of an inode.
@@ -50,6 +59,7 @@ fields!(enum ClearStep {
     3 => File(file),
     4 => HeldData,
     5 => Records,
+    6 => Unplaced { after },
 });
 fields!(struct Previous { class, contents, size });
 
@@ -82,9 +92,12 @@ impl View<'_> {
 
 impl Volume<'_> {
     pub(super) fn begin_clearing(&mut self, purpose: Purpose) {
-        let names = ClearStep::Names { directory: self.id.root(), path: Bytes::new() };
-        let steps = [names, ClearStep::Inodes { after: None }, ClearStep::HeldData, ClearStep::Records];
-        self.steps.extend(steps.map(|step| Step::Clear { purpose, step }));
+        let mut steps = vec![ClearStep::Names { directory: self.id.root(), path: Bytes::new() }];
+        if self.state.is_merging(self.id) {
+            steps.push(ClearStep::Unplaced { after: None });
+        }
+        steps.extend([ClearStep::Inodes { after: None }, ClearStep::HeldData, ClearStep::Records]);
+        self.steps.extend(steps.into_iter().map(|step| Step::Clear { purpose, step }));
     }
 
     /// Returns the steps that take its place.
@@ -98,6 +111,16 @@ impl Volume<'_> {
                 let path = child_path(path, place.name.as_bytes());
                 steps.extend(self.clear_name(purpose, place, inode, path)?);
                 step
+            }
+            ClearStep::Unplaced { after } => {
+                let Some((directory, record)) = self.view().inodes_after(*after).next() else {
+                    return Ok(steps);
+                };
+                if is_unplaced(directory, record) {
+                    let path = directory.raw().to_string().into();
+                    steps.push(Step::Clear { purpose, step: ClearStep::Names { directory, path } });
+                }
+                ClearStep::Unplaced { after: Some(directory) }
             }
             ClearStep::Inodes { after } => {
                 let next = self.view().inodes_after(*after).next().map(|(inode, _)| inode);

@@ -1,6 +1,6 @@
 //! Applies the edits of the merge rules to the usual tables. No permission or quota is checked.
 //!
-//! Names and attributes change at once, so the tree is whole after each log entry. Data follow in queued steps.
+//! Names and attributes change at once, except in a merge that takes several log entries. Data follow in queued steps.
 
 use super::queue::Step;
 use super::records::{Number, Table};
@@ -135,7 +135,7 @@ impl Volume<'_> {
         let Some(record) = changed.cloned() else { return Ok(()) };
         if is_unplaced(id, &record) && !is_root(id) {
             let is_alias = self.state.alias_of(id).is_some() && self.state.is_empty(id);
-            return require(is_alias, "a directory is left without a name");
+            return require(is_alias || self.state.is_merging(self.id), "a directory is left without a name");
         }
         if record.links == 0 {
             self.state.orphans.insert(id, Orphan);

@@ -2,6 +2,7 @@
 
 use super::change::context;
 use super::command::NewSlices;
+use super::queue::Step;
 use super::records::Table;
 use super::space::{Space, span};
 use super::{Volume, require};
@@ -106,7 +107,7 @@ impl Volume<'_> {
                     let merged = mooseng_meta_merge::merge(self, &context(member), change)?;
                     work = work.saturating_add(merged.work);
                     altered.extend(self.apply_edits(&merged.edits)?);
-                    if merged.edits.len() > LISTED_EDITS_MAX {
+                    if self.queue_rest_of_merge() || merged.edits.len() > LISTED_EDITS_MAX {
                         altered.insert(self.id.held_file());
                     }
                     member.append(self, change);
@@ -117,6 +118,27 @@ impl Volume<'_> {
             *good += 1;
         }
         Ok(altered)
+    }
+
+    /// Ends this entry's work if the merge rules have more to do, and returns true then.
+    fn queue_rest_of_merge(&mut self) -> bool {
+        let is_unfinished = self.state.is_merging(self.id);
+        if is_unfinished {
+            self.steps.push_front(Step::Merge);
+            self.work_left = 0;
+        }
+        is_unfinished
+    }
+
+    /// The merge began with the recall of all leases, and a volume that waits grants none.
+    pub(super) fn resume_merge(&mut self) -> Result<(), VolumeError> {
+        let mut member = self.state.volume_member(self.id).ok_or(VolumeError::Unknown)?;
+        self.atomically(&mut member, |volume, member| {
+            let merged = mooseng_meta_merge::resume(volume, &context(member))?;
+            volume.apply_edits(&merged.edits)
+        })?;
+        self.queue_rest_of_merge();
+        Ok(())
     }
 
     /// Returns false if a payload is not held yet. A cache takes remote bytes in its place.

@@ -181,6 +181,11 @@ impl State {
             .map_or(Availability::Absent, |member| self.view(volume).availability(&member))
     }
 
+    /// Has a merge edited only a part of the tree? Some directories may then have no name.
+    pub fn is_merging(&self, volume: VolumeId) -> bool {
+        mooseng_meta_merge::is_unfinished(&self.view(volume))
+    }
+
     pub fn volume_status(&self, volume: VolumeId) -> Option<MemberStatus> {
         let view = self.view(volume);
         let mut status = self.volume_member(volume)?.status(&view);

@@ -62,6 +62,8 @@ pub(super) enum Step {
         step: ClearStep,
     },
     ListUnsent(Listing),
+    /// Continues an unfinished merge.
+    Merge,
 }
 
 fields!(enum Step {
@@ -76,6 +78,7 @@ fields!(enum Step {
     9 => Evict { file, offset },
     10 => Clear { purpose, step },
     11 => ListUnsent(listing),
+    12 => Merge,
 });
 
 impl Step {
@@ -181,6 +184,7 @@ impl Volume<'_> {
             }
             Step::Survey { space, offset } => return Ok(Vec::from_iter(self.survey(space, offset))),
             Step::Evict { file, offset } => return self.evict_from(file, offset),
+            Step::Merge => self.resume_merge()?,
             Step::ListUnsent(listing) => return self.list_unsent(listing).map(Vec::from_iter),
             Step::Clear { purpose, step } => return self.clear(purpose, step),
         }
