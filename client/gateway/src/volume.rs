@@ -2,6 +2,7 @@
 
 mod campaign;
 pub(crate) mod data;
+mod duplicates;
 mod filling;
 pub(crate) mod forwarding;
 mod merging;
@@ -144,6 +145,7 @@ async fn exchange(volume: &Volume) {
             pulling::run(volume).boxed(),
             forwarding::run(volume).boxed(),
             upkeep::acknowledge(volume).boxed(),
+            duplicates::run(volume).boxed(),
         ];
         race(volume.changed.until(|| !is_active()), async {
             join_all(tasks).await;

@@ -105,7 +105,7 @@ pub enum Effect {
         value: Attribute,
         before: Option<Box<Attribute>>,
     },
-    /// A file that never had a name was closed.
+    /// A file that never had a name was closed, or a duplicate was removed. No handle may use it any more.
     Discard {
         file: InodeId,
     },

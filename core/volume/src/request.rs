@@ -180,6 +180,8 @@ pub enum VolumeCommand {
         source: Source,
         range: ByteRange,
     },
+    /// The caller has found the bytes equal. Does nothing if either file has changed since.
+    RemoveDuplicate(Duplicate),
 }
 
 fields!(enum VolumeCommand {
@@ -195,6 +197,7 @@ fields!(enum VolumeCommand {
     10 => Evict(inner),
     11 => Continue,
     12 => MarkLost { source, range },
+    13 => RemoveDuplicate(inner),
 });
 
 /// A question that the state alone answers.
@@ -218,6 +221,10 @@ pub enum VolumeQuery {
     Digests {
         after: Option<InodeId>,
     },
+    /// Searches one page of the conflicts for files that this region has created.
+    Duplicates {
+        after: Option<InodeId>,
+    },
 }
 
 fields!(enum VolumeQuery {
@@ -227,6 +234,7 @@ fields!(enum VolumeQuery {
     4 => Classes(inner),
     5 => Conflicts { after },
     6 => Digests { after },
+    7 => Duplicates { after },
 });
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -277,6 +285,18 @@ pub struct InodeDigest {
 
 fields!(struct InodeDigest { inode, hash, version, size });
 
+/// A file that has lost its name to `holder`, and differs from that at most in its bytes and times.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Duplicate {
+    pub file: InodeId,
+    pub version: Version,
+    pub holder: InodeId,
+    pub holder_version: Version,
+    pub size: u64,
+}
+
+fields!(struct Duplicate { file, version, holder, holder_version, size });
+
 /// Both paths begin at the volume's root, without a slash.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ListedConflict {
@@ -315,6 +335,11 @@ pub enum VolumeReply {
         piece: Bytes,
         is_last: bool,
     },
+    /// The next page begins behind `last`, if there is one.
+    Duplicates {
+        found: Vec<Duplicate>,
+        last: Option<InodeId>,
+    },
 }
 
 fields!(enum VolumeReply {
@@ -328,4 +353,5 @@ fields!(enum VolumeReply {
     8 => Digests { vector, digests },
     9 => Work(inner),
     10 => Piece { piece, is_last },
+    11 => Duplicates { found, last },
 });

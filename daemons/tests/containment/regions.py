@@ -238,6 +238,30 @@ def private_conflict_copy():
         return not found.stdout, f"`nobody` reads the secret in: {found.stdout.decode().strip() or 'no file'}"
 
 
+def equal_files():
+    """Two new files with equal contents and permissions become one, once they are closed."""
+    with Regions() as regions:
+        def conflicts():
+            return sorted(re.sub(r"-\d+", "", path.name) for path in regions.path("r3", "shared").glob("*.conflict-*"))
+
+        data = os.urandom(MIB + 1)
+        regions.run("wan cut r1")
+        for region in "r1", "r2":
+            for name, contents in ("same.txt", data), ("bytes.txt", data + region.encode()), ("mode", b"x"), ("open", b"x"):
+                write(regions.path(region, f"shared/{name}"), contents)
+        regions.path("r1", "shared/mode").chmod(0o600)
+        different = ["bytes.conflict-r1.txt", "mode.conflict-r1"]
+        with open(regions.path("r1", "shared/open"), "ab"):
+            regions.run("wan heal")
+            regions.sync("/shared")
+            wait_for(lambda: "same.conflict-r1.txt" not in conflicts(), 30)
+            time.sleep(3)
+            before = conflicts()
+        passed = wait_for(lambda: conflicts() == different, 30) and before == [*different, "open.conflict-r1"]
+        is_kept = regions.path("r3", "shared/same.txt").read_bytes() == data
+        return passed and is_kept, f"conflicts: {before}; after the close: {conflicts()}"
+
+
 def removed_files_count_as_held():
     """`--held` bounds the data that a convergent volume keeps for an absent region."""
     with Regions() as regions:
@@ -350,7 +374,7 @@ def union_pause():
 
 CASES = [home_lost_in_resync, full_region_frees_space, full_memory_heals, blip_spares_local_files, parent_of_waiting_volume,
          private_conflict_copy, removed_files_count_as_held, huge_change, one_link_down, open_file_in_cache,
-         truncation_without_cut, union_pause]
+         truncation_without_cut, union_pause, equal_files]
 
 if __name__ == "__main__":
     by_name = {case.__name__: case for case in CASES}

@@ -178,7 +178,7 @@ impl CalledVolume<'_> {
         for _ in 0..PROPOSALS_MAX {
             let client = ClientState { requester: self.requester.clone(), ..ClientState::default() };
             let reply = match handle.change(CommandKind::Volume(Box::new(step.clone())), client, None).await {
-                // The entry is too large, has too much inline data, or finds no space.
+                // The entry is too large, has too much inline data, finds no space, or would remove an open file.
                 Err(Denied::Refused(Code::Invalid | Code::StoreFirst | Code::NoSpace, _)) => return Ok(BUSY),
                 done => done?.reply,
             };

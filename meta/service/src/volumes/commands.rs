@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const ENTRY_BYTES_MIN: usize = BATCH_BYTES_MAX * 3 / 2;
 const SMALL_ENTRIES: Denied =
     Denied::Refused(Code::Unimplemented, "volumes need journal segments of at least 512 KiB");
+const STILL_OPEN: Denied = Denied::Refused(Code::Invalid, "a program may have the file open");
 
 fn new_data(command: &VolumeCommand) -> Vec<&Stored> {
     match command {
@@ -53,6 +54,11 @@ impl FileStateMachine {
             && self.group.config().group.entry_bytes_max() < ENTRY_BYTES_MIN
         {
             return Some(SMALL_ENTRIES);
+        }
+        if let VolumeCommand::RemoveDuplicate(duplicate) = command
+            && !(self.opens.is_complete() && self.opens.may_collect(duplicate.file))
+        {
+            return Some(STILL_OPEN);
         }
         let is_draining = Handover::drains(self.handover.as_ref(), step.volume.slot());
         let waits = match command {

@@ -127,6 +127,10 @@ impl Volume<'_> {
                     self.set(Table::Openers, &[inode.raw()], &origin.request);
                 }
             }
+            // A program that still has a duplicate open must get an error, and not write to an orphan.
+            Effect::Discard { file } if member.mode == Mode::Convergent && self.view().is_removed(*file) => {
+                self.count_replacement(*file)
+            }
             Effect::AddLink { file, .. } | Effect::Discard { file } => {
                 self.remove(Table::Openers, &[file.raw()]);
                 self.remove(Table::Discards, &[file.raw()]);

@@ -219,6 +219,10 @@ impl Volume<'_> {
                 *altered = self
                     .atomically(member, |volume, member| volume.resolve_conflict(member, conflict, *keep))?;
             }
+            VolumeCommand::RemoveDuplicate(duplicate) => {
+                *altered =
+                    self.atomically(member, |volume, member| volume.remove_duplicate(member, *duplicate))?;
+            }
             VolumeCommand::Load { image, member: id, number, piece, is_last } => {
                 let piece =
                     Piece { image: *image, member: *id, number: *number, bytes: piece, is_last: *is_last };

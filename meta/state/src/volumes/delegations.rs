@@ -35,7 +35,9 @@ pub(crate) fn ends_delegations(state: &State, step: &VolumeStep) -> bool {
             effects.any(|effect| !matches!(effect, Effect::Control(_) | Effect::EndSessions { .. }))
         }),
         VolumeCommand::Execute { forwarded, .. } => matches!(forwarded.call, ForwardedCall::Op { .. }),
-        VolumeCommand::Resolve { .. } | VolumeCommand::Load { .. } => true,
+        VolumeCommand::Resolve { .. } | VolumeCommand::RemoveDuplicate(_) | VolumeCommand::Load { .. } => {
+            true
+        }
         command => ends_all_leases(command),
     }
 }

@@ -15,6 +15,7 @@ mod change;
 mod clear;
 mod command;
 mod delegations;
+mod duplicates;
 mod edits;
 mod federation;
 mod forward;

@@ -87,7 +87,10 @@ impl View<'_> {
                 VolumeReply::Classes(inodes.iter().filter_map(class).collect())
             }
             VolumeQuery::Conflicts { after } => VolumeReply::Conflicts(self.conflicts(*after)),
-            VolumeQuery::Digests { .. } if self.has_steps() => return Err(VolumeError::Busy),
+            VolumeQuery::Digests { .. } | VolumeQuery::Duplicates { .. } if self.has_steps() => {
+                return Err(VolumeError::Busy);
+            }
+            VolumeQuery::Duplicates { after } => self.duplicates(member, *after),
             VolumeQuery::Digests { after } => {
                 let named = self
                     .inodes_after(*after)

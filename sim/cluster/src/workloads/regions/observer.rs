@@ -14,7 +14,7 @@ use mooseng_meta_state::{State, check};
 use mooseng_sim_machine::lock;
 use mooseng_sim_plan::NodeRole;
 use mooseng_sim_regions::{Archive, Checked, check_without_history};
-use mooseng_volume::{Effect, MemberId, MemberStatus, Mode, Phase, VolumeQuery};
+use mooseng_volume::{Effect, MemberId, MemberStatus, Mode, Phase, VolumeQuery, VolumeReply};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -319,8 +319,21 @@ impl Observer {
                 Err("a forwarded request has no reply".to_owned())
             } else {
                 check_without_history(&state.volume_records(volume))
+                    .and_then(|()| self.check_no_duplicate(site, volume, &state))
             };
             result.map_err(|what| (CONVERGES, format!("{volume:?} in {site}: {what}")))?;
+        }
+        Ok(())
+    }
+
+    fn check_no_duplicate(&self, site: Site, volume: VolumeId, state: &State) -> Checked {
+        let reply = uncounted(|| state.query_volume(volume, &VolumeQuery::Duplicates { after: None }));
+        let VolumeReply::Duplicates { found, .. } = reply else { return Err(format!("{reply:?}")) };
+        for duplicate in found {
+            let contents = self.contents(site, volume, &[duplicate.file, duplicate.holder])?;
+            if contents[0] == contents[1] {
+                return Err(format!("{duplicate:?} is still a conflict"));
+            }
         }
         Ok(())
     }

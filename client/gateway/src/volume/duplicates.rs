@@ -1,0 +1,95 @@
+//! Compares the bytes of files that want the same name, and has equal ones removed.
+
+use super::Volume;
+use super::data::{READ_BYTES_MAX, pieces, whole};
+use crate::failure::Failure;
+use crate::link::Lane;
+use bytes::Bytes;
+use mooseng_core::env::sleep;
+use mooseng_volume::{
+    ByteRange, Duplicate, Mode, Source, VolumeCommand, VolumeError, VolumeQuery, VolumeReply, Work,
+};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The pause before each page of conflicts.
+const PAGE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Whether the bytes are equal. Versions never change, so each pair is read once.
+type Verdicts = BTreeMap<Duplicate, bool>;
+
+pub(super) async fn run(volume: &Volume) {
+    let mut verdicts = Verdicts::new();
+    let mut searched = None;
+    loop {
+        let is_due = |work: &Work| {
+            work.status.mode == Mode::Convergent && work.status.conflicts > 0 && searched != Some(work.token)
+        };
+        let token = volume.work_where(is_due).await.token;
+        match search(volume, &mut verdicts).await {
+            Ok(()) => searched = Some(token),
+            Err(failure) => volume.pause_after("remove a duplicate", &failure).await,
+        }
+    }
+}
+
+/// A file that is open or unreadable holds up no other. Its failure is returned at the end.
+async fn search(volume: &Volume, verdicts: &mut Verdicts) -> Result<(), Failure> {
+    let mut current = Verdicts::new();
+    let mut result = Ok(());
+    let mut after = None;
+    loop {
+        sleep(volume.env(), PAGE_INTERVAL).await;
+        let VolumeReply::Duplicates { found, last } = volume.query(VolumeQuery::Duplicates { after }).await?
+        else {
+            return Err(Failure::unexpected());
+        };
+        for duplicate in found {
+            result = result.and(remove_if_equal(volume, duplicate, verdicts).await);
+            current.extend(verdicts.get_key_value(&duplicate));
+        }
+        after = last;
+        if after.is_none() {
+            *verdicts = current;
+            return result;
+        }
+    }
+}
+
+async fn remove_if_equal(
+    volume: &Volume,
+    duplicate: Duplicate,
+    verdicts: &mut Verdicts,
+) -> Result<(), Failure> {
+    let is_equal = match verdicts.get(&duplicate) {
+        Some(is_equal) => *is_equal,
+        None => has_equal_bytes(volume, duplicate).await?,
+    };
+    verdicts.insert(duplicate, is_equal);
+    if is_equal {
+        volume.command(VolumeCommand::RemoveDuplicate(duplicate)).await?;
+    }
+    Ok(())
+}
+
+async fn has_equal_bytes(volume: &Volume, duplicate: Duplicate) -> Result<bool, Failure> {
+    let own = Source::File { file: duplicate.file, version: duplicate.version };
+    let other = Source::File { file: duplicate.holder, version: duplicate.holder_version };
+    for range in pieces(whole(duplicate.size), READ_BYTES_MAX) {
+        if read(volume, own, range).await? != read(volume, other, range).await? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// A cache may lack the bytes.
+async fn read(volume: &Volume, source: Source, range: ByteRange) -> Result<Bytes, Failure> {
+    match volume.read(source, range).await {
+        Err(Failure::Volume(VolumeError::Gone)) => {
+            let suppliers = volume.suppliers(&volume.any_work().await.status, None, Lane::Bulk);
+            volume.fetch(&suppliers, source, range).await
+        }
+        result => result,
+    }
+}

@@ -1,0 +1,64 @@
+//! The removal of a file that equals the one which has its name.
+
+use super::region::{Region, root};
+use super::{conflicts, pair};
+use crate::fixtures::name;
+use mooseng_core::namespace::{AttrChange, Op};
+use mooseng_volume::{Duplicate, Mode, VolumeCommand, VolumeQuery, VolumeReply};
+
+fn duplicates(region: &Region) -> Vec<Duplicate> {
+    let VolumeReply::Duplicates { found, .. } = region.ask(&VolumeQuery::Duplicates { after: None }) else {
+        panic!("no page")
+    };
+    found
+}
+
+/// Both regions have created `n`. The first one's has lost.
+fn with_duplicate() -> (Region, Region, Duplicate) {
+    let (mut first, mut second, _) = pair(Mode::Convergent, 1);
+    first.create(root(), "n", b"equal");
+    second.create(root(), "n", b"equal");
+    first.pull(&second);
+    assert_eq!(duplicates(&first), [], "the other region may have written more");
+    first.sync(&mut second);
+    assert_eq!(duplicates(&second), []);
+    let duplicate = duplicates(&first)[0];
+    (first, second, duplicate)
+}
+
+#[test]
+fn one_file_stays_even_if_a_user_removes_it_meanwhile() {
+    for is_removed in [false, true] {
+        let (mut first, mut second, duplicate) = with_duplicate();
+        let unlink = Op::Unlink { parent: root(), name: name("n") };
+        let opened = second.state.attr(duplicate.file).unwrap();
+        first.command(VolumeCommand::RemoveDuplicate(duplicate)).unwrap();
+        if is_removed {
+            second.run(&unlink).unwrap();
+        }
+        first.sync(&mut second);
+        assert_eq!(conflicts(&second), []);
+        assert_eq!(second.read(second.find(root(), "n")), b"equal");
+        assert!(second.state.attr(duplicate.file).unwrap().replacements > opened.replacements);
+        second.run(&unlink).unwrap();
+        first.sync(&mut second);
+        assert_eq!(first.state.entries_after(root(), 0).count(), 1);
+    }
+}
+
+#[test]
+fn a_file_stays_if_either_has_changed_since_the_comparison() {
+    for case in 0..4 {
+        let (mut first, mut second, duplicate) = with_duplicate();
+        let change = AttrChange { mode: Some(0o600), ..AttrChange::default() };
+        match case {
+            0 => first.write(duplicate.file, 0, b"E"),
+            1 => first.write(duplicate.holder, 0, b"E"),
+            2 => second.write(duplicate.file, 0, b"E"),
+            _ => drop(first.run(&Op::SetAttr { inode: duplicate.file, change })),
+        }
+        first.command(VolumeCommand::RemoveDuplicate(duplicate)).unwrap();
+        first.sync(&mut second);
+        assert_eq!(conflicts(&second)[0].conflict.inode, duplicate.file, "case {case}");
+    }
+}
