@@ -307,11 +307,12 @@ impl StateMachine for FileStateMachine {
     }
 
     fn alarm(&self) -> Option<Instant> {
-        self.transactions.due()
+        self.transactions.due().into_iter().chain(self.volumes.alarm()).min()
     }
 
     fn wake(&mut self) {
         self.drive(|leader, cx| leader.tick(cx));
+        self.wake_volumes();
     }
 
     fn tick(&mut self, paused: bool) {

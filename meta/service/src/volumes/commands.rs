@@ -1,5 +1,6 @@
 //! Admits the commands of gateways, and recalls the leases that they need.
 
+use super::CONTINUE_TIMEOUT;
 use crate::leases::{KeptLease, MappedWriter};
 use crate::request::{NO_SPACE, STORE_FIRST};
 use crate::slots::handover::Handover;
@@ -169,10 +170,11 @@ impl FileStateMachine {
     pub(super) fn continue_volume(&mut self, volume: VolumeId) {
         if self.may_propose_upkeep()
             && let Some(led) = self.volumes.led.get_mut(&volume)
-            && !led.is_continuing
+            && self.group.now() >= led.continue_at
             && self.group.state.volume_has_work(volume)
         {
-            led.is_continuing = true;
+            led.continued_at = self.group.now();
+            led.continue_at = led.continued_at + CONTINUE_TIMEOUT;
             self.propose_upkeep(volume, VolumeCommand::Continue);
         }
     }

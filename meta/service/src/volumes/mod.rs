@@ -33,6 +33,10 @@ use std::time::Duration;
 
 /// How long a call is held. Its client gives up an attempt after 300 ms.
 const HOLD_MAX: Duration = Duration::from_millis(150);
+/// The pause after a `Continue`. With a fast journal, the server's thread would otherwise never read its sockets.
+const CONTINUE_PAUSE: Duration = Duration::from_millis(1);
+/// A `Continue` that is not applied in this time may have been refused.
+const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Max held calls of each kind, for each volume.
 const HELD_MAX: usize = 1_024;
 /// An earlier attempt of a change may have reached the home.
@@ -47,6 +51,8 @@ pub(crate) struct LedVolumes {
     is_loaded: bool,
     /// The volumes whose waiting calls need a review.
     changed: BTreeSet<VolumeId>,
+    /// The volumes that pause after a `Continue`, by the end of the pause.
+    paused: BTreeSet<(Instant, VolumeId)>,
 }
 
 /// Held calls count toward no limit of the group. Otherwise they could keep out the merge that they wait for.
@@ -71,8 +77,10 @@ struct LedVolume {
     /// Only for a cache.
     eviction: Option<Eviction>,
     makes_changes: bool,
-    /// A `Continue` is on its way through the log.
-    is_continuing: bool,
+    /// When the last `Continue` was proposed.
+    continued_at: Instant,
+    /// No `Continue` is proposed before this time, so that other calls wait for at most one.
+    continue_at: Instant,
 }
 
 struct Held<T> {
@@ -92,6 +100,10 @@ impl LedVolume {
 impl LedVolumes {
     pub(crate) fn refuse(&mut self, denied: &Denied) {
         std::mem::take(self).led.into_values().for_each(|led| led.refuse(denied));
+    }
+
+    pub(crate) fn alarm(&self) -> Option<Instant> {
+        self.paused.first().map(|(end, _)| *end)
     }
 
     pub(crate) fn needs_review(&self) -> bool {
@@ -214,9 +226,25 @@ impl FileStateMachine {
         self.refresh_volume(step.volume);
         self.follow_replay();
 
-        if step.command == VolumeCommand::Continue {
-            self.volumes.led.entry(step.volume).and_modify(|led| led.is_continuing = false);
-            self.continue_volume(step.volume);
+        if step.command == VolumeCommand::Continue
+            && let Some(led) = self.volumes.led.get_mut(&step.volume)
+        {
+            let now = self.group.now();
+            let mut pause = CONTINUE_PAUSE;
+            if self.group.state.is_merging(step.volume) {
+                // A large union takes at most half of the time, so a call of several round trips fits between its steps.
+                pause += now.since(led.continued_at).min(CONTINUE_TIMEOUT);
+            }
+            led.continue_at = now + pause;
+            self.volumes.paused.insert((led.continue_at, step.volume));
+        }
+    }
+
+    pub(crate) fn wake_volumes(&mut self) {
+        while self.volumes.alarm().is_some_and(|alarm| alarm <= self.group.now())
+            && let Some((_, volume)) = self.volumes.paused.pop_first()
+        {
+            self.continue_volume(volume);
         }
     }
 
@@ -258,8 +286,6 @@ impl FileStateMachine {
     /// Deletes history, and keeps caches within their size.
     pub(crate) fn maintain_volumes(&mut self) {
         for volume in Vec::from_iter(self.volumes.led.keys().copied()) {
-            // The last proposal may have been refused.
-            self.volumes.led.entry(volume).and_modify(|led| led.is_continuing = false);
             self.continue_volume(volume);
             self.evict_files(volume);
             self.claim_overdue_reply(volume);
