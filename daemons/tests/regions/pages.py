@@ -29,8 +29,8 @@ def replaced_pages(regions):
     regions.sync("shared")
     for loser, winner in (b"a", b"b"), (b"c", b"d"):
         regions.run("wan cut r1")
-        write(there, winner * PAGE, 0)
         write(here, loser * PAGE, 0)
+        write(there, winner * PAGE, 0)
         old = os.open(here, os.O_RDWR)
         reader = subprocess.Popen([sys.executable, "-c", READER, here], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         assert reader.stdout.read(1) == loser
