@@ -127,7 +127,7 @@ impl Pass<'_> {
         }
         if inode != original && is_permissions(value) {
             let mut copy = self.file(inode)?;
-            copy.has_own_permissions = true;
+            copy.permissions.own = Some((self.event.seen.clone(), value.clone()));
             self.put(&Table::Files.of(inode), &copy);
         }
         if !is_time && inode.kind() == IdKind::File {
@@ -206,6 +206,7 @@ impl Pass<'_> {
     }
 
     fn show_attribute(&mut self, inode: InodeId, value: Attribute) -> Result<()> {
+        let value = self.limit_permissions(inode, value)?;
         let key = Table::RemovedNodes.of(inode);
         if let Some(mut node) = self.get::<Node>(&key)? {
             set_attribute(&mut node, &value);

@@ -3,6 +3,7 @@
 
 use crate::claims::{Claim, ClaimId};
 use crate::conflict_list::Reason;
+use crate::copies::CopyPermissions;
 use crate::forgetting::Due;
 use crate::order::{Dot, Event};
 use crate::pass::Pass;
@@ -23,8 +24,7 @@ pub(crate) struct File {
     pub(crate) original: InodeId,
     /// The last version of a conflict copy whose writer did not know the copy.
     pub(crate) anchor: Option<Version>,
-    /// Whether a program has set the permissions of a conflict copy.
-    pub(crate) has_own_permissions: bool,
+    pub(crate) permissions: CopyPermissions,
     /// Whether a program has ever given it a name.
     was_linked: bool,
     /// Whether a program has deleted `version`, perhaps as that of another file.
@@ -42,7 +42,7 @@ pub(crate) struct File {
 
 fields!(struct File {
     version, written, original, was_linked, is_version_deleted, is_gone, last_change, last_unlink, stable, gaps,
-    deleted, anchor, has_own_permissions
+    deleted, anchor, permissions
 });
 
 impl File {

@@ -1,6 +1,7 @@
 //! The bytes of files, and M8: their attributes.
 
 use super::{Turn, View, is_directory};
+use bytes::Bytes;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::XattrName;
 use mooseng_core::random::mix;
@@ -65,10 +66,11 @@ impl View<'_> {
     /// All values of an inode's attributes, oldest first. A conflict copy begins with those that its writer knew.
     fn values(&self, inode: InodeId, known_to: Option<Turn>) -> Vec<Attribute> {
         let mut values = Vec::new();
+        let mut left = None;
         if let Some(first) = self.files.writes.get(&inode) {
             values.extend(self.values(first.write.file, Some(first.turn)).iter().map(without_privileges));
-            let (permissions, _) = self.files.left_by_writer(&self.history, inode);
-            values.extend(permissions.map(without_privileges));
+            left = self.files.left_by_writer(&self.history, inode).0;
+            values.extend(left.map(|(_, value)| without_privileges(value)));
         }
         for (turn, effect) in self.history.effects() {
             match effect {
@@ -77,11 +79,16 @@ impl View<'_> {
                     values.extend_from_slice(&node.attributes)
                 }
                 Effect::Set { inode: own, value, .. } if *own == inode => {
-                    values.push(if self.is_written_beside(inode, turn) {
-                        without_privileges(value)
-                    } else {
-                        value.clone()
-                    });
+                    let unknown = left.filter(|(written, _)| !self.history.knew(turn, *written));
+                    values.push(
+                        if let Some(both) = unknown.and_then(|(_, left)| allowed_by_both(left, value)) {
+                            both
+                        } else if self.is_written_beside(inode, turn) {
+                            without_privileges(value)
+                        } else {
+                            value.clone()
+                        },
+                    );
                 }
                 Effect::Set { inode: united, value: value @ Attribute::Permissions { .. }, .. }
                     if self.names.hosts.get(united) == Some(&inode) =>
@@ -102,6 +109,21 @@ impl View<'_> {
                     && self.files.original(written.base) == self.files.original(inode)
             })
     }
+}
+
+/// `None` unless both are permissions.
+fn allowed_by_both(left: &Attribute, own: &Attribute) -> Option<Attribute> {
+    let parts = |value: &Attribute| match value {
+        Attribute::Permissions { uid, gid, mode, access_acl, .. } => {
+            Some((*mode, (*uid, *gid, access_acl.is_empty())))
+        }
+        _ => None,
+    };
+    let (left_mode, (uid, gid, is_plain)) = parts(left)?;
+    let (own_mode, users) = parts(own)?;
+    let mask = if is_plain && users == (uid, gid, true) { 0o1777 } else { 0o700 };
+    let mode = left_mode & own_mode & mask;
+    Some(Attribute::Permissions { uid, gid, mode, access_acl: Bytes::new(), default_acl: Bytes::new() })
 }
 
 fn without_privileges(value: &Attribute) -> Attribute {

@@ -123,18 +123,18 @@ impl<'a> Files<'a> {
         &self,
         history: &History<'a>,
         copy: InodeId,
-    ) -> (Option<&'a Attribute>, Option<&'a Place>) {
+    ) -> (Option<(Turn, &'a Attribute)>, Option<&'a Place>) {
         let versions = std::iter::successors(Some(&copy), |version| self.successors.get(*version));
         let anchor =
             versions.filter(|version| self.writes[*version].write.file != copy).last().unwrap_or(&copy);
         let mut last_permissions = None;
         let mut last_place = self.writes[anchor].place;
-        for (_, effect) in history.effects() {
+        for (turn, effect) in history.effects() {
             if let Effect::Access { file, version, permissions, place } = effect
                 && version == anchor
                 && *file != copy
             {
-                last_permissions = permissions.as_ref().or(last_permissions);
+                last_permissions = permissions.as_ref().map(|value| (turn, value)).or(last_permissions);
                 last_place = place.as_ref().or(last_place);
             }
         }
