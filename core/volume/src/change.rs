@@ -131,6 +131,10 @@ pub enum Effect {
         permissions: Option<Attribute>,
         place: Option<Place>,
     },
+    /// The maker relies on this file's contents. No concurrent change deletes it.
+    Keep {
+        file: InodeId,
+    },
 }
 
 fields!(enum Effect {
@@ -148,6 +152,7 @@ fields!(enum Effect {
     12 => EndSessions { region, session },
     13 => Control(inner),
     14 => Access { file, version, permissions, place },
+    15 => Keep { file },
 });
 
 /// An effect on the volume itself.

@@ -99,15 +99,10 @@ impl Pass<'_> {
         })
     }
 
-    /// If the present change gives this name to another inode, that is no party to the conflicts that it knew.
+    /// If the present change makes one of these claims to a name, it is no party to the conflicts that it knew.
     pub(crate) fn note_reused_name(&mut self, claims: &[Claim]) -> Result<()> {
         let dot = self.event.dot;
-        let has_name = |inode: InodeId| {
-            claims
-                .iter()
-                .any(|claim| claim.id.inode == inode && claim.id.added != dot && !claim.has_conflict_name())
-        };
-        if claims.iter().all(|claim| claim.id.added != dot || has_name(claim.id.inode)) {
+        if claims.iter().all(|claim| claim.id.added != dot) {
             return Ok(());
         }
         for claim in claims {

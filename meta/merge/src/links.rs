@@ -1,5 +1,6 @@
 //! M1: the links of a file are an observed-remove set. M3: only a change that knew the file's last version, and
 //! knew that it removed the last link, deletes the file. Otherwise the link removed last comes back.
+//! It also does if a concurrent change keeps the file.
 
 use crate::claims::{Claim, ClaimId};
 use crate::conflict_list::Reason;
@@ -31,6 +32,8 @@ pub(crate) struct File {
     pub(crate) is_version_deleted: bool,
     /// It is deleted, and no change can bring it back.
     pub(crate) is_gone: bool,
+    /// The changes above the horizon that keep it.
+    kept_by: Vec<Dot>,
     last_change: Dot,
     last_unlink: Option<Dot>,
     /// The replay is final up to here.
@@ -42,7 +45,7 @@ pub(crate) struct File {
 
 fields!(struct File {
     version, written, original, was_linked, is_version_deleted, is_gone, last_change, last_unlink, stable, gaps,
-    deleted, anchor, permissions
+    deleted, anchor, permissions, kept_by
 });
 
 impl File {
@@ -93,7 +96,7 @@ pub(crate) struct Removal {
     pub(crate) event: Event,
     /// It is no part of a rename.
     pub(crate) deletes: bool,
-    /// The version that its maker knew, if the maker took the link for the last one.
+    /// The version that its maker knew, if the maker took the link for the last one, and no concurrent change keeps it.
     pub(crate) deleted: Option<Version>,
 }
 
@@ -201,7 +204,7 @@ impl Pass<'_> {
         file: InodeId,
         tag: Tag,
         place: &Place,
-        removal: Removal,
+        mut removal: Removal,
     ) -> Result<()> {
         let mut found = self.link(file, tag)?;
         if plant!("unlink-by-name", false, true)
@@ -213,7 +216,8 @@ impl Pass<'_> {
         let file = link.id.inode;
         let dot = self.event.dot;
         let unlink = removal.deletes.then_some(dot);
-        self.alter_file(file, |record| record.last_unlink = record.last_unlink.max(unlink))?;
+        let File { kept_by, .. } =
+            self.alter_file(file, |record| record.last_unlink = record.last_unlink.max(unlink))?;
         self.pending.files.insert(file);
         if let Some(version) = removal.deleted {
             let owner =
@@ -223,9 +227,32 @@ impl Pass<'_> {
                 self.pending.files.insert(owner);
             }
         }
+        if kept_by.iter().any(|dot| !self.event.knew(*dot)) {
+            removal.deleted = None;
+        }
         link.removals.push(removal);
         self.schedule(dot, Due::Links { file, tag: Some(link.id.tag) });
         self.save_link(&link)
+    }
+
+    /// A concurrent removal counts as if its maker had seen one more link, whichever is merged first.
+    pub(crate) fn keep_file(&mut self, file: InodeId) -> Result<()> {
+        let dot = self.event.dot;
+        self.alter_file(file, |record| record.kept_by.push(dot))?;
+        self.schedule(dot, Due::Links { file, tag: None });
+        self.pending.files.insert(file);
+        for table in [Table::Links, Table::RemovedLinks] {
+            for mut link in self.all::<Link>(table.of(file))? {
+                for removal in link.removals.iter_mut().filter(|removal| !self.event.knew(removal.event.dot))
+                {
+                    removal.deleted = None;
+                    self.pending.undone_from =
+                        Some(self.pending.undone_from.unwrap_or(dot).min(removal.event.dot));
+                }
+                self.put(&link.key(table), &link);
+            }
+        }
+        Ok(())
     }
 
     /// Decides which links of a file come back. That needs no replay if one link outlasts the present change.
@@ -341,6 +368,7 @@ impl Pass<'_> {
     pub(crate) fn forget_links(&mut self, id: InodeId, tag: Option<Tag>, stable: Dot) -> Result<()> {
         let Some(mut file) = self.find_file(id)? else { return Ok(()) };
         file.stable = file.stable.max(Some(stable));
+        file.kept_by.retain(|dot| *dot > stable);
         let mut tags: BTreeSet<Tag> = tag.into_iter().collect();
         let has_name = self.has(&Table::Links.of(id));
         if !has_name && file.last_change <= stable {

@@ -54,7 +54,7 @@ pub(crate) struct Pass<'a> {
 pub(crate) struct Pending {
     pub(crate) copies: BTreeSet<InodeId>,
     pub(crate) files: BTreeSet<InodeId>,
-    /// The first of the writes that a file has lost to a conflict copy.
+    /// The first of the writes that a file has lost to a conflict copy, or of the deletions that no longer count.
     pub(crate) undone_from: Option<Dot>,
     pub(crate) directories: BTreeSet<InodeId>,
     /// Directories that have gained or lost one that is united with them for good.
@@ -161,6 +161,7 @@ impl<'a> Pass<'a> {
                 self.note_access(*file, *version, permissions.as_ref(), place.as_ref())
             }
             Effect::Set { inode, value, before } => self.assign(*inode, value, before.as_deref()),
+            Effect::Keep { file } => self.keep_file(*file),
             Effect::ClearConflict { inode } => self.clear_known_conflicts(*inode),
             Effect::RemoveDirectory { .. }
             | Effect::Discard { .. }

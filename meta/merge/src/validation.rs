@@ -91,7 +91,7 @@ impl Check {
                 permissions.iter().try_for_each(|value| check_attribute(*file, value))?;
                 place.iter().try_for_each(|place| self.place(place))
             }
-            Effect::Discard { file } => self.files(&[*file]),
+            Effect::Discard { file } | Effect::Keep { file } => self.files(&[*file]),
             Effect::ClearConflict { inode } => self.inode(*inode),
             Effect::Lock { .. } | Effect::EndSessions { .. } | Effect::Control(_) => Ok(()),
         }

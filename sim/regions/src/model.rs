@@ -33,6 +33,13 @@ impl<'a> History<'a> {
         changes.iter().all(|change| self.knew(*change, other))
     }
 
+    /// Does a change that is concurrent with this one keep the file?
+    fn keeps_beside(&self, file: InodeId, turn: Turn) -> bool {
+        self.0.iter().enumerate().any(|(other, change)| {
+            change.effects.contains(&Effect::Keep { file }) && !self.knew(turn.max(other), turn.min(other))
+        })
+    }
+
     fn effects(&self) -> Vec<(Turn, &'a Effect)> {
         let changes = self.0.iter().copied().enumerate();
         changes.flat_map(|(turn, change)| change.effects.iter().map(move |effect| (turn, effect))).collect()

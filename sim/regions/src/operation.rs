@@ -10,7 +10,7 @@ use mooseng_core::time::WallTime;
 use mooseng_volume::{Attribute, ByteRange, FileWrite, Place, TreeEdit, VolumeStore};
 use std::collections::BTreeSet;
 
-/// The weights of the variants of [`Operation`], in their order.
+/// The weights of the variants of [`Operation`], in their order. `Keep` shares that of `Link`.
 pub(crate) type Mix = [u32; 9];
 
 pub(crate) const MIXES: &[Mix] = &[
@@ -55,6 +55,8 @@ pub(crate) enum Operation {
     Exchange(Place, Place),
     Link(Place, Place),
     Set(Place, Attribute),
+    /// What a gateway does to a file whose duplicate it removes.
+    Keep(Place),
 }
 
 impl Operation {
@@ -70,6 +72,7 @@ impl Operation {
             4 => Self::Remove(old),
             5 => Self::Rename(old, new),
             6 => Self::Exchange(old, other),
+            7 if rng.chance(300_000) => Self::Keep(old),
             7 => Self::Link(old, new),
             _ if rng.chance(600_000) => Self::Set(old, permissions(rng.below(0o10000) as u16)),
             _ => {
@@ -110,6 +113,7 @@ impl Operation {
             Self::Truncate(place, size) => {
                 vec![TreeEdit::Write(FileWrite { size: *size, ..empty_write(store, place)? })]
             }
+            Self::Keep(place) => file_at(store, place).map(|_| Vec::new())?,
             Self::Remove(place) => remove(store, place)?,
             Self::Rename(source, target) => rename(store, source, target)?,
             Self::Exchange(one, other) => {

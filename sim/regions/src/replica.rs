@@ -189,7 +189,10 @@ impl Replica {
             }
             _ => None,
         }));
-        let effects = merge::describe(store, &context(&member), &steps).map_err(unexpected)?;
+        let mut effects = merge::describe(store, &context(&member), &steps).map_err(unexpected)?;
+        if let Operation::Keep(place) = operation {
+            effects.push(Effect::Keep { file: store.tree[place] });
+        }
         let change = member.make(store, time, effects, None);
         let merged = merge::record(store, &context(&member), &change).map_err(unexpected)?;
         store.execute(&merged.edits)?;

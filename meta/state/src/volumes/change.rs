@@ -44,6 +44,7 @@ pub(super) fn edited_by(effect: &Effect) -> Vec<InodeId> {
         Effect::Write { write, .. } => vec![write.file],
         Effect::Discard { .. }
         | Effect::Access { .. }
+        | Effect::Keep { .. }
         | Effect::ClearConflict { .. }
         | Effect::Lock { .. }
         | Effect::EndSessions { .. }

@@ -73,12 +73,11 @@ impl Volume<'_> {
         let conflict =
             conflict_of(&view, file).filter(|conflict| view.duplicate(member, conflict) == Some(duplicate));
         let Some(conflict) = conflict else { return Ok(BTreeSet::new()) };
-        let unlink = TreeEdit::Unlink { inode: file, place: conflict.place };
-        let mut altered = self.apply_edits(std::slice::from_ref(&unlink))?;
-        // A user may remove the holder meanwhile, and rely on the duplicate. A second link to its name survives that.
-        let link = TreeEdit::Link { inode: holder, place: conflict.wanted };
-        let mut effects = describe(self, &context(member), &[unlink, link])?;
-        effects.push(Effect::Discard { file });
+        let steps = [TreeEdit::Unlink { inode: file, place: conflict.place }];
+        let mut altered = self.apply_edits(&steps)?;
+        let mut effects = describe(self, &context(member), &steps)?;
+        // A user may remove the holder meanwhile, and rely on the duplicate.
+        effects.extend([Effect::Discard { file }, Effect::Keep { file: holder }]);
         altered.extend(self.make_change(member, effects, None)?);
         Ok(altered)
     }

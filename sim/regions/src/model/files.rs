@@ -79,7 +79,9 @@ impl<'a> Files<'a> {
                     relinking.removed.push(*tag);
                     relinking.deleted.extend(deletes.then_some(*tag));
                     if *deletes && *is_last {
-                        relinking.deleted_versions.push(*version);
+                        relinking
+                            .deleted_versions
+                            .extend((!history.keeps_beside(*file, turn)).then_some(*version));
                         deleted.insert(*version);
                     }
                 }

@@ -1,7 +1,7 @@
 //! The removal of a file that equals the one which has its name.
 
 use super::region::{Region, root};
-use super::{conflicts, pair};
+use super::{conflicts, pair, rename};
 use crate::fixtures::name;
 use mooseng_core::namespace::{AttrChange, Op};
 use mooseng_volume::{Duplicate, Mode, VolumeCommand, VolumeQuery, VolumeReply};
@@ -37,12 +37,55 @@ fn one_file_stays_even_if_a_user_removes_it_meanwhile() {
             second.run(&unlink).unwrap();
         }
         first.sync(&mut second);
-        assert_eq!(conflicts(&second), []);
+        assert_eq!(conflicts(&second).len(), usize::from(is_removed), "an undone removal is listed");
         assert_eq!(second.read(second.find(root(), "n")), b"equal");
         assert!(second.state.attr(duplicate.file).unwrap().replacements > opened.replacements);
         second.run(&unlink).unwrap();
         first.sync(&mut second);
         assert_eq!(first.state.entries_after(root(), 0).count(), 1);
+    }
+}
+
+#[test]
+fn a_file_that_is_saved_meanwhile_keeps_the_name() {
+    let (mut first, mut second, duplicate) = with_duplicate();
+    second.create(root(), "t", b"saved");
+    second.run(&rename(root(), "t", root(), "n")).unwrap();
+    // These give the removal the later stamp.
+    for file in ["a", "b", "c", "d"] {
+        first.create(root(), file, b"other");
+    }
+    first.command(VolumeCommand::RemoveDuplicate(duplicate)).unwrap();
+    first.sync(&mut second);
+    for region in [&first, &second] {
+        assert_eq!(region.read(region.find(root(), "n")), b"saved");
+        assert_eq!(conflicts(region)[0].conflict.inode, duplicate.holder);
+    }
+}
+
+#[test]
+fn a_file_that_is_renamed_meanwhile_has_one_name() {
+    let (mut first, mut second, duplicate) = with_duplicate();
+    second.run(&rename(root(), "n", root(), "n.bak")).unwrap();
+    first.command(VolumeCommand::RemoveDuplicate(duplicate)).unwrap();
+    first.sync(&mut second);
+    for region in [&first, &second] {
+        assert_eq!(region.find(root(), "n.bak"), duplicate.holder);
+        assert_eq!(region.state.entries_after(root(), 0).count(), 2);
+        assert_eq!(conflicts(region), []);
+    }
+}
+
+#[test]
+fn a_duplicate_that_is_renamed_over_the_other_meanwhile_stays() {
+    let (mut first, mut second, duplicate) = with_duplicate();
+    let shown = conflicts(&second).remove(0).conflict.place.name;
+    second.run(&rename(root(), str::from_utf8(shown.as_bytes()).unwrap(), root(), "n")).unwrap();
+    first.command(VolumeCommand::RemoveDuplicate(duplicate)).unwrap();
+    first.sync(&mut second);
+    for region in [&first, &second] {
+        assert_eq!(region.find(root(), "n"), duplicate.file);
+        assert_eq!(region.read(duplicate.file), b"equal");
     }
 }
 
