@@ -13,9 +13,6 @@ const LIVE_FOR: Duration = Duration::from_secs(1);
 /// Reports of two gateways overtake each other by less than this. A later step back is real.
 const REORDER_MAX: Duration = Duration::from_secs(4);
 
-/// The refusal for a region that is neither a member nor invited.
-pub(crate) const UNINVITED: &str = "this region is not invited to the volume, or was removed from it";
-
 pub(crate) type Observations = BTreeMap<RegionId, Observation>;
 
 #[derive(Clone, Debug)]

@@ -19,7 +19,7 @@ use mooseng_net::proto::regions::{self as wire, BodyOnly, GatewayHandler, Packed
 use mooseng_net::rpc::{Admission, Call, Code, ServerConfig, Status, serve};
 use mooseng_volume::{
     Contact, FederationCommand, FederationReply, FederationRequest, Joiner, Order, OrderReply, PeerCall,
-    PeerReply, PeerRequest, TableEdit, VolumeReply,
+    PeerReply, PeerRequest, TableEdit, VolumeError, VolumeReply,
 };
 use std::sync::Arc;
 
@@ -170,7 +170,7 @@ fn check_edit(view: &View, caller: RegionId, edit: &TableEdit) -> Result<(), Fai
     };
     match view.table()?.volumes.values().find(|entry| entry.nonce == nonce) {
         Some(entry) if !entry.regions.contains(&caller) && *edit != TableEdit::PutVolume(entry.clone()) => {
-            Err(Failure::refused(crate::members::UNINVITED))
+            Err(VolumeError::Uninvited.into())
         }
         _ => Ok(()),
     }

@@ -209,6 +209,8 @@ pub enum VolumeError {
     Lost(ByteRange),
     #[error("the source has lost changes that it had sent, and has made others in their place")]
     RolledBack,
+    #[error("this region is not invited to the volume, or was removed from it")]
+    Uninvited,
 }
 
 fields!(enum VolumeError {
@@ -222,4 +224,5 @@ fields!(enum VolumeError {
     8 => Refused(inner),
     9 => Lost(inner),
     10 => RolledBack,
+    11 => Uninvited,
 });

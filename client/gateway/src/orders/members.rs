@@ -4,7 +4,7 @@ use super::Running;
 use crate::election::{is_working_home, next_epoch, voters};
 use crate::failure::Failure;
 use crate::link::{CONNECT_MAX, Lane, SILENCE_MAX};
-use crate::members::{UNINVITED, find_strangers, member_in, other_regions, takes_part};
+use crate::members::{find_strangers, member_in, other_regions, takes_part};
 use crate::ring::{can_relay, has_forked, has_known};
 use crate::volume::Volume;
 use futures::future::{join_all, try_join_all};
@@ -252,9 +252,7 @@ async fn leave(
     for region in regions {
         match volume.status_of(region).await {
             Ok(peer) => members.push(peer),
-            Err(Failure::Volume(VolumeError::Refused(why)))
-                if why == UNINVITED && is_removed_by(own, region) =>
-            {
+            Err(Failure::Volume(VolumeError::Uninvited)) if is_removed_by(own, region) => {
                 return Ok(());
             }
             Err(Failure::Volume(VolumeError::Unknown)) => {}
@@ -307,7 +305,7 @@ pub(super) async fn stay(volume: &Volume) -> Result<(), Failure> {
     for region in regions {
         is_removed |= match volume.status_of(region).await {
             Ok(peer) => takes_part(&peer.progress) && !peer.members.contains_key(&own.progress.member),
-            Err(Failure::Volume(VolumeError::Refused(why))) if why == UNINVITED => true,
+            Err(Failure::Volume(VolumeError::Uninvited)) => true,
             Err(Failure::Volume(VolumeError::Unknown)) => false,
             Err(failure) => return Err(waits(volume, region, failure)),
         };

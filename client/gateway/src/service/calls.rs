@@ -2,7 +2,7 @@
 
 use crate::failure::Failure;
 use crate::link::Lane;
-use crate::members::{UNINVITED, admits, is_cache, may_use, member_in};
+use crate::members::{admits, is_cache, may_use, member_in};
 use crate::packing::hash;
 use crate::volume::{Volume, forwarding, lane_of_changes, streams};
 use mooseng_core::id::RegionId;
@@ -39,7 +39,7 @@ pub(super) async fn answer(
 /// An invited region may enter. Only a member gets names and data, and each speaks only for itself.
 fn check(status: &MemberStatus, caller: RegionId, call: &PeerCall) -> Result<(), VolumeError> {
     if !admits(status, caller) {
-        return Err(VolumeError::Refused(UNINVITED.to_owned()));
+        return Err(VolumeError::Uninvited);
     }
     let is_member = match call {
         // A voter may lack the change that added the candidate.
@@ -155,6 +155,11 @@ mod tests {
             assert!(callers(read(Source::File { file, version: file })).is_empty());
         }
         assert!(callers(read(Source::Previous(own.root()))).is_empty());
+    }
+
+    #[test]
+    fn a_stranger_gets_an_error_of_its_own_kind() {
+        assert_eq!(check(&status(Mode::Home, 0), region(4), &PeerCall::Status), Err(VolumeError::Uninvited));
     }
 
     #[test]

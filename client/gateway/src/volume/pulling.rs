@@ -6,7 +6,7 @@ use crate::copies::is_dispensable;
 use crate::election::is_working_home;
 use crate::failure::Failure;
 use crate::link::{Endpoint, Lane, Link};
-use crate::members::{UNINVITED, is_established, may_use, member_in};
+use crate::members::{is_established, may_use, member_in};
 use crate::ring::{Ring, has_known};
 use crate::tasks::{lock, race};
 use futures::channel::mpsc;
@@ -116,7 +116,7 @@ async fn attempt(
     };
     let is_final = match &error {
         VolumeError::Diverged | VolumeError::Gone | VolumeError::NotMember => true,
-        VolumeError::Refused(why) => must_know_member && why == UNINVITED,
+        VolumeError::Uninvited => must_know_member,
         _ => false,
     };
     if is_final && status.progress.phase == Phase::Active {
@@ -169,7 +169,7 @@ async fn give_up(
             return volume.set_phase(Phase::Joining).await.map(drop);
         }
     }
-    if !has_home || matches!(error, VolumeError::Refused(_)) {
+    if !has_home || *error == VolumeError::Uninvited {
         return volume.stop(reason).await.map(drop);
     }
     let home = volume.status_of(source).await?;
