@@ -1,4 +1,4 @@
-//! Decides when a voter of a strong volume may delete its copy for a resync. Pure.
+//! Decides when a voter of a strong volume may resync. No election can use its copy meanwhile. Pure.
 
 use crate::election::voters;
 use crate::members::{Observations, takes_part};

@@ -95,6 +95,12 @@ fields!(enum Phase {
     8 => Dropped,
 });
 
+impl Phase {
+    pub fn is_resync(&self) -> bool {
+        matches!(self, Self::Joining | Self::Loading { .. } | Self::Filling)
+    }
+}
+
 /// Starts a member. The first one of a volume is active at once.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NewMember {

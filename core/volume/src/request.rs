@@ -182,6 +182,8 @@ pub enum VolumeCommand {
     },
     /// The caller has found the bytes equal. Does nothing if either file has changed since.
     RemoveDuplicate(Duplicate),
+    /// Gives up an unfinished resync. A member that takes no part is then `Restored`, with its last whole copy.
+    Revert,
 }
 
 fields!(enum VolumeCommand {
@@ -198,6 +200,7 @@ fields!(enum VolumeCommand {
     11 => Continue,
     12 => MarkLost { source, range },
     13 => RemoveDuplicate(inner),
+    14 => Revert,
 });
 
 /// A question that the state alone answers.

@@ -143,7 +143,7 @@ impl Member {
 
     /// Does its resync start again and again? It goes on, because a majority may need this member, but calls fail.
     pub fn is_outrun(&self, time: WallTime) -> bool {
-        matches!(self.phase, Phase::Joining | Phase::Loading { .. } | Phase::Filling)
+        self.phase.is_resync()
             && self.resyncs >= RESYNCS_MAX
             && time.0.saturating_sub(self.first_resync_at.0) >= RESYNC_NANOS_MAX
     }
@@ -192,24 +192,33 @@ impl Member {
             VolumeError::NotMember,
         )?;
         // A deposed home may lack changes that this member has helped to make safe.
-        let last_position = self.voting_position();
-        require(self.mode != Mode::Strong || last_position <= Some(position), VolumeError::NotHome)?;
+        require(self.mode != Mode::Strong || self.voting_position() <= Some(position), VolumeError::NotHome)?;
+        self.take_history(Self { id, ..source });
+        Ok(())
+    }
+
+    /// Returns to what [`Self::shared`] gave before a resync.
+    pub fn revert(&mut self, shared: &[u8]) -> Result<(), VolumeError> {
+        self.take_history(Self::from_bytes(shared).map_err(malformed)?);
+        Ok(())
+    }
+
+    fn take_history(&mut self, source: Self) {
+        let position = source.position;
         // A former home may have made more changes in its epoch than the source has.
         let is_ended = source.mode != Mode::Convergent && position.epoch.home == self.region;
         *self = Self {
-            id,
             region: self.region,
             phase: self.phase.clone(),
             promised: if self.may_follow(position.epoch) { position.epoch } else { self.promised },
             limits: self.limits,
             term: Term { is_ended, ..source.term },
             voted: self.voted,
-            last_position,
+            last_position: self.voting_position(),
             resyncs: self.resyncs,
             first_resync_at: self.first_resync_at,
             ..source
         };
-        Ok(())
     }
 
     /// The leader fills in `safe`.

@@ -38,10 +38,11 @@ fn regions_meet_their_aims() {
 }
 
 #[test]
-fn a_strong_volume_survives_disasters_of_two_voters() {
+fn a_volume_survives_disasters_of_two_members() {
     for (disaster, probe) in [
         (Disaster::RestoreBehindCut, "a restored voter refuses a deposed home"),
         (Disaster::LostResyncSource, "a resync loses its source"),
+        (Disaster::LostHomeInResync, "all followers lose the source of their resync"),
     ] {
         let plans = (0..).map(|seed| draw("regions", seed));
         let is_reached = plans.filter(|plan| plan.workloads.disaster == disaster).take(30).any(|plan| {

@@ -69,13 +69,15 @@ pub enum Disaster {
     RestoreBehindCut,
     /// One of three voters of a `strong` volume resyncs, and meanwhile the home falls silent.
     LostResyncSource,
+    /// All followers of a `home` volume resync at once, and meanwhile the home is lost.
+    LostHomeInResync,
 }
 
 impl Disaster {
     fn regions_min(self) -> u32 {
         match self {
             Self::LostRegion | Self::RestoreBehindCut | Self::LostResyncSource => 3,
-            Self::LostChunks | Self::Departure | Self::Intrusion => 2,
+            Self::LostChunks | Self::Departure | Self::Intrusion | Self::LostHomeInResync => 2,
             _ => 1,
         }
     }

@@ -323,13 +323,16 @@ pub(super) async fn promote(
     is_forced: bool,
     target: &mut Option<Position>,
 ) -> Result<(), Failure> {
-    let own = volume.status().await?;
+    let mut own = volume.status().await?;
     if own.limits.cache_bytes_max.is_some() {
         return Err(Failure::refused("this region has only a cache of the volume; promote a full member"));
     }
-    if is_forced && matches!(own.progress.phase, Phase::Stopped { .. }) {
-        volume.set_phase(Phase::Restored).await?;
-        return Err(waits(volume, own.region, "has not taken over yet"));
+    if is_forced && !takes_part(&own.progress) {
+        if own.progress.phase.is_resync() {
+            require_no_source(volume, &own).await?;
+        }
+        volume.command(VolumeCommand::Revert).await?;
+        own = volume.status().await?;
     }
     if own.mode == Mode::Convergent {
         return match own.progress.phase {
@@ -365,12 +368,25 @@ async fn answering_peers(volume: &Volume, own: &MemberStatus) -> Vec<MemberStatu
     join_all(calls).await.into_iter().flatten().collect()
 }
 
-async fn force(volume: &Volume, own: &MemberStatus) -> Result<(), Failure> {
+/// The members that a forced promotion must not take for lost.
+async fn surviving_peers(volume: &Volume, own: &MemberStatus) -> Result<Vec<MemberStatus>, Failure> {
     // A gateway that has just started would take all peers for silent.
     if volume.now() < volume.gateway.started_at + CONNECT_MAX + SILENCE_MAX {
         return Err(Failure::unavailable("the gateway has just started"));
     }
-    let mut peers = answering_peers(volume, own).await;
+    Ok(answering_peers(volume, own).await)
+}
+
+/// A resync returns to the old copy only if no active member can complete it.
+async fn require_no_source(volume: &Volume, own: &MemberStatus) -> Result<(), Failure> {
+    let peers = surviving_peers(volume, own).await?;
+    peers.iter().find(|peer| is_active_and_full(peer)).map_or(Ok(()), |peer| {
+        Err(waits(volume, peer.region, "is active, and this region resyncs; promote that region instead"))
+    })
+}
+
+async fn force(volume: &Volume, own: &MemberStatus) -> Result<(), Failure> {
+    let mut peers = surviving_peers(volume, own).await?;
     let mut epoch = next_epoch(own, &volume.heard());
     epoch.number =
         peers.iter().map(|peer| peer.progress.promised.number.saturating_add(1)).fold(epoch.number, u64::max);
@@ -423,7 +439,6 @@ pub(super) async fn resync(
     has_begun: &mut bool,
 ) -> Result<(), Failure> {
     let own = volume.status().await?;
-    let is_running = matches!(own.progress.phase, Phase::Joining | Phase::Loading { .. } | Phase::Filling);
     if !*has_begun {
         if source == Some(own.region) || is_working_home(&own) {
             return Err(Failure::refused("this region is the source; run the command in another one"));
@@ -434,7 +449,7 @@ pub(super) async fn resync(
         // Calls wait during a resync, so it begins only if it can end.
         volume.find_source(&own, source).await?;
         volume.state().resync_source = source;
-        if !is_running {
+        if !own.progress.phase.is_resync() {
             volume.set_phase(Phase::Joining).await?;
         }
         *has_begun = true;

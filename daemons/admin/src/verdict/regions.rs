@@ -75,6 +75,7 @@ fn judge_member(topic: &mut Topic, regions: &Regions, volume: &Volume, status: &
         }
         Phase::Joining | Phase::Loading { .. } | Phase::Filling => {
             topic.warn(format!("volume {name} copies the state of another region; calls in it wait until then"));
+            judge_sources(topic, regions, volume);
         }
         Phase::Leaving => {
             // `volume join` takes no number.
@@ -95,6 +96,19 @@ fn judge_member(topic: &mut Topic, regions: &Regions, volume: &Volume, status: &
             let reason = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
             topic.error(format!("volume {name} merges nothing{reason}; run {resync}"));
         }
+    }
+}
+
+fn judge_sources(topic: &mut Topic, regions: &Regions, volume: &Volume) {
+    let is_silent = |region: &String| !regions.hears(region);
+    let mut full = volume.lags.iter().filter(|lag| !lag.is_cache).peekable();
+    let is_alone = full.peek().is_some() && full.all(|lag| is_silent(&lag.region));
+    if is_alone || (volume.mode == Mode::Home && volume.home.as_ref().is_some_and(is_silent)) {
+        let name = argument(volume);
+        topic.warn(format!(
+            "the source of volume {name} is silent; repair the link, or accept a loss and return to the copy from \
+             before the resync with `mooseng volume promote {name} --force`"
+        ));
     }
 }
 

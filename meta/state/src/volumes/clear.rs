@@ -134,8 +134,9 @@ impl Volume<'_> {
                 return Ok(steps);
             }
             ClearStep::HeldData => {
-                let is_unwanted =
-                    |space: &Space| purpose == Purpose::Drop || !matches!(space, Space::Previous(_));
+                let is_unwanted = |space: &Space| {
+                    purpose == Purpose::Drop || !matches!(space, Space::Previous(_) | Space::OldPiece(_))
+                };
                 let Some(space) = self.view().first_held_space().filter(is_unwanted) else {
                     if purpose == Purpose::Drop {
                         self.raise_counter_above_versions();

@@ -227,7 +227,11 @@ impl Volume<'_> {
                 let piece =
                     Piece { image: *image, member: *id, number: *number, bytes: piece, is_last: *is_last };
                 self.atomically(member, |volume, member| volume.load(member, &piece))?;
+                if member.phase == Phase::Joining {
+                    return Err(VolumeError::Busy);
+                }
             }
+            VolumeCommand::Revert => self.revert(member)?,
             VolumeCommand::Fill { source, stored } => self.fill(*source, &slices.extents(stored))?,
             VolumeCommand::MarkLost { source, range } => self.mark_lost(member, *source, *range)?,
             VolumeCommand::Evict(files) => self.evict(member, files),
@@ -264,6 +268,10 @@ impl Volume<'_> {
             MemberCommand::TakeOver { .. } | MemberCommand::SetPhase(Phase::Active | Phase::Leaving)
         );
         if activates && self.view().number(Number::IsDataPartial) != 0 {
+            // The steps may be rebuilding the old copy.
+            if self.view().has_steps() {
+                return Err(VolumeError::Busy);
+            }
             return Err(VolumeError::Refused("a resync was interrupted; run `mooseng volume resync`".into()));
         }
         if let MemberCommand::SetPhase(Phase::Loading { .. } | Phase::Filling) = command {

@@ -16,7 +16,7 @@ use mooseng_volume::{Control, Effect, ForwardedCall, MemberCommand, Mode, Phase,
 /// Must all leases in the volume end before this command?
 pub fn ends_all_leases(command: &VolumeCommand) -> bool {
     let VolumeCommand::Member(command) = command else {
-        return matches!(command, VolumeCommand::Load { number: 0, .. });
+        return matches!(command, VolumeCommand::Load { number: 0, .. } | VolumeCommand::Revert);
     };
     matches!(
         command,

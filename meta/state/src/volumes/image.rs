@@ -72,13 +72,55 @@ fields!(enum Item {
 });
 
 /// Where a walk continues.
-enum Cursor {
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Cursor {
     Parts(PartKey),
     Entries { directory: InodeId, cookie: u64 },
     Inodes { after: Option<InodeId> },
     Versions { first: u64 },
     Data { space: Space, offset: u64 },
     Member,
+}
+
+fields!(enum Cursor {
+    1 => Parts(key),
+    2 => Entries { directory, cookie },
+    3 => Inodes { after },
+    4 => Versions { first },
+    5 => Data { space, offset },
+    6 => Member,
+});
+
+pub(super) fn first_cursors(volume: VolumeId) -> Vec<Cursor> {
+    vec![
+        Cursor::Member,
+        Cursor::Versions { first: 0 },
+        Cursor::Inodes { after: None },
+        Cursor::Entries { directory: volume.root(), cookie: 0 },
+        Cursor::Parts((RecordKey::new(&[SHARED_TABLES.start]), 0)),
+    ]
+}
+
+fn is_full_piece(bytes: usize, visits: usize) -> bool {
+    bytes >= limit!(VOLUME_PIECE_BYTES, 2_048) || visits >= VISITS_MAX
+}
+
+/// Walks on for one piece, and returns the number of visits, too. Several pieces may create a file with several names.
+pub(super) fn next_items(view: View<'_>, member: Member, cursors: &mut Vec<Cursor>) -> (Vec<Item>, usize) {
+    let mut walk = Walk::new(member, std::mem::take(cursors));
+    let mut items = Vec::new();
+    let mut bytes = 0;
+    let mut visits = 0;
+    while !is_full_piece(bytes, visits)
+        && let Some(cursor) = walk.cursors.pop()
+    {
+        walk.advance(view, cursor);
+        visits += 1;
+        bytes += walk.items.iter().map(|item| item.to_bytes().len()).sum::<usize>();
+        items.extend(walk.items.drain(..));
+    }
+    *cursors = walk.cursors;
+    (items, visits)
 }
 
 /// Produces the pieces from a copy of the state, so the volume can keep changing.
@@ -108,14 +150,7 @@ impl VolumeImage {
             return Err(VolumeError::Busy);
         }
         let header = Header { member: member.shared(), history: view.history(&member) };
-        let cursors = vec![
-            Cursor::Member,
-            Cursor::Versions { first: 0 },
-            Cursor::Inodes { after: None },
-            Cursor::Entries { directory: volume.root(), cookie: 0 },
-            Cursor::Parts((RecordKey::new(&[SHARED_TABLES.start]), 0)),
-        ];
-        let walk = Walk { member, cursors, items: VecDeque::new(), linked: BTreeSet::new() };
+        let walk = Walk::new(member, first_cursors(volume));
         Ok(Self { state: state.clone(), header: Some(header.to_bytes()), walk })
     }
 
@@ -127,7 +162,7 @@ impl VolumeImage {
         let walk = &mut self.walk;
         let mut piece = Vec::<u8>::new();
         let mut visits = 0;
-        while piece.len() < limit!(VOLUME_PIECE_BYTES, 2_048) && visits < VISITS_MAX {
+        while !is_full_piece(piece.len(), visits) {
             if let Some(item) = walk.items.pop_front() {
                 item.write(&mut piece);
                 continue;
@@ -156,6 +191,10 @@ fn creation(inode: InodeId, mut node: Node) -> TreeEdit {
 }
 
 impl Walk {
+    fn new(member: Member, cursors: Vec<Cursor>) -> Self {
+        Self { member, cursors, items: VecDeque::new(), linked: BTreeSet::new() }
+    }
+
     /// Adds the items at a cursor, and the cursors behind it. `None` if it was at its end.
     fn advance(&mut self, view: View<'_>, cursor: Cursor) -> Option<()> {
         match cursor {

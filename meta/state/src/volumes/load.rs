@@ -10,7 +10,7 @@ use super::{View, Volume, malformed, require};
 use crate::{Field, Reader};
 use bytes::Bytes;
 use mooseng_core::class::CHUNK_BYTES;
-use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::id::{IdKind, InodeId, RegionId, SessionId};
 use mooseng_meta_regions::Member;
 use mooseng_volume::{ByteRange, MemberId, Phase, TreeEdit, VolumeError};
 
@@ -36,6 +36,7 @@ impl View<'_> {
 }
 
 impl Volume<'_> {
+    /// A member that is still `Joining` afterwards needs the piece again.
     pub(super) fn load(&mut self, member: &mut Member, piece: &Piece<'_>) -> Result<(), VolumeError> {
         let is_loaded = self.view().number(Number::Image) == piece.image;
         match member.phase {
@@ -43,6 +44,9 @@ impl Volume<'_> {
                 let header = Header::from_bytes(piece.bytes).map_err(malformed)?;
                 // The tree must not be given up for an image that the member will refuse.
                 member.clone().adopt(&header.member, piece.member)?;
+                if self.view().has_unsaved_old_changes(member, &header.history) {
+                    return self.rebuild_old_copy(member);
+                }
                 self.begin_resync(member, &header.history);
                 member.phase = Phase::Loading { image: piece.image, pieces: 1 };
             }
@@ -60,9 +64,21 @@ impl Volume<'_> {
             _ => return Err(VolumeError::Gone),
         }
         require(piece.is_last == (member.phase == Phase::Filling), "an image ends in the wrong place")?;
+        self.note_resync();
+        self.run_steps()
+    }
+
+    pub(super) fn note_resync(&mut self) {
         let position = self.state.ownership(self.id.slot()).position(self.state.applied());
         self.set_number(Number::ResyncedAt, position);
-        self.run_steps()
+    }
+
+    pub(super) fn invalidate_handles(&mut self) {
+        for session in self.lock_holders(self.region) {
+            self.fence(session);
+        }
+        let replacements = self.change_number(Number::ReplacementsMax, |count| count + 1);
+        self.set_number(Number::ReplacementsMin, replacements);
     }
 
     fn begin_resync(&mut self, member: &Member, source: &History) {
@@ -71,12 +87,9 @@ impl Volume<'_> {
                 self.skip_past(id);
             }
         }
-        for session in self.lock_holders(self.region) {
-            self.fence(session);
-        }
+        self.invalidate_handles();
         self.state.lose_replies(self.id, |position| !source.has_position(position));
-        let replacements = self.change_number(Number::ReplacementsMax, |count| count + 1);
-        self.set_number(Number::ReplacementsMin, replacements);
+        self.keep_old_copy(member, source);
         let purpose = self.begin_saving(member, source);
         self.set_number(Number::IsDataPartial, 1);
         self.begin_clearing(purpose);
@@ -94,11 +107,7 @@ impl Volume<'_> {
                 self.apply_edits(&edits)?;
             }
             Item::File { file, size, is_unnamed } => {
-                require(self.view().size_of(file)? == 0, "an image has a file twice")?;
-                self.resize(file, size)?;
-                if is_unnamed {
-                    self.mark_unnamed(file);
-                }
+                self.load_file(file, size, is_unnamed)?;
                 if self.view().is_unchanged(file) {
                     self.steps.push_back(Step::copy(Space::Previous(file), Space::File(file), ALL_BYTES));
                     self.steps
@@ -106,13 +115,7 @@ impl Volume<'_> {
                 }
             }
             Item::Data { space, range } => self.load_data(space, range, fetches)?,
-            Item::Lock { region, session, op } => {
-                self.apply_lock(region, session, &op)?;
-                // Its handle is stale, so the holder might never unlock the file.
-                if region == self.region && !self.is_uninvolved(session) {
-                    self.fence(session);
-                }
-            }
+            Item::Lock { region, session, op } => self.load_lock(region, session, &op)?,
             Item::Member(shared) => {
                 member.adopt(&shared, piece.member)?;
                 member.phase = Phase::Filling;
@@ -123,8 +126,36 @@ impl Volume<'_> {
         Ok(())
     }
 
+    pub(super) fn load_file(
+        &mut self,
+        file: InodeId,
+        size: u64,
+        is_unnamed: bool,
+    ) -> Result<(), VolumeError> {
+        require(self.view().size_of(file)? == 0, "an image has a file twice")?;
+        self.resize(file, size)?;
+        if is_unnamed {
+            self.mark_unnamed(file);
+        }
+        Ok(())
+    }
+
+    pub(super) fn load_lock(
+        &mut self,
+        region: RegionId,
+        session: SessionId,
+        op: &Bytes,
+    ) -> Result<(), VolumeError> {
+        self.apply_lock(region, session, op)?;
+        // Its handle is stale, so the holder might never unlock the file.
+        if region == self.region && !self.is_uninvolved(session) {
+            self.fence(session);
+        }
+        Ok(())
+    }
+
     /// Each part but a value's first must follow a full one, or no removal would find it.
-    fn load_part(&mut self, key: PartKey, bytes: Bytes) -> Result<(), VolumeError> {
+    pub(super) fn load_part(&mut self, key: PartKey, bytes: Bytes) -> Result<(), VolumeError> {
         let slot = self.id.slot();
         let parts = &mut self.state.volume_parts;
         let is_full = |number: u32| {
@@ -148,7 +179,7 @@ impl Volume<'_> {
             Space::Written(version) | Space::Replaced(version) => {
                 self.view().version_record(version).is_some()
             }
-            Space::Original(_) | Space::Previous(_) => false,
+            Space::Original(_) | Space::Previous(_) | Space::OldPiece(_) => false,
         };
         require(is_known && (1..=CHUNK_BYTES).contains(&range.length), "an invalid range in an image")?;
         self.put_remote(space, bounds(range))?;

@@ -27,6 +27,7 @@ mod locks;
 mod merge;
 mod node;
 mod observe;
+mod old_copy;
 mod orphans;
 mod query;
 mod queue;

@@ -3,6 +3,7 @@
 //! Every invariant of the state holds between two steps. A step may put further ones in its own place.
 
 use super::clear::{ClearStep, Purpose};
+use super::old_copy::OldCopyStep;
 use super::records::Table;
 use super::space::{ALL_BYTES, Space};
 use super::unsent::Listing;
@@ -64,6 +65,7 @@ pub(super) enum Step {
     ListUnsent(Listing),
     /// Continues an unfinished merge.
     Merge,
+    OldCopy(OldCopyStep),
 }
 
 fields!(enum Step {
@@ -79,6 +81,7 @@ fields!(enum Step {
     10 => Clear { purpose, step },
     11 => ListUnsent(listing),
     12 => Merge,
+    13 => OldCopy(step),
 });
 
 impl Step {
@@ -185,6 +188,7 @@ impl Volume<'_> {
             Step::Survey { space, offset } => return Ok(Vec::from_iter(self.survey(space, offset))),
             Step::Evict { file, offset } => return self.evict_from(file, offset),
             Step::Merge => self.resume_merge()?,
+            Step::OldCopy(step) => return self.run_old_copy_step(step),
             Step::ListUnsent(listing) => return self.list_unsent(listing).map(Vec::from_iter),
             Step::Clear { purpose, step } => return self.clear(purpose, step),
         }

@@ -94,6 +94,10 @@ pub(super) enum Table {
     Closed = 0x96,
     /// Session: it has lost its locks.
     Fenced = 0x97,
+    /// One record: what the member was before its unfinished resync.
+    OldMember = 0xa0,
+    /// Number of a piece: some items of that member's image.
+    OldPieces = 0xa1,
     /// Position in the queue: some steps.
     Steps = 0xff,
 }

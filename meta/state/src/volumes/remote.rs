@@ -71,7 +71,7 @@ impl View<'_> {
             Space::File(file) => (Source::File { file, version: version(&self, file) }, file),
             Space::Written(version) => (Source::Written(version), written(version)),
             Space::Replaced(version) => (Source::Replaced(version), written(version)),
-            Space::Original(_) | Space::Previous(_) => return Vec::new(),
+            Space::Original(_) | Space::Previous(_) | Space::OldPiece(_) => return Vec::new(),
         };
         let class = self.class_of(file);
         let missing = |range: Range<u64>| {

@@ -26,8 +26,10 @@ pub(super) enum Space {
     Replaced(Version),
     /// An orphan before this region changed it.
     Original(InodeId),
-    /// A file before the resync. These come last in the table.
+    /// A file before the resync. These and the next kind come last in the table.
     Previous(InodeId),
+    /// The data of one piece of the old copy, in a row.
+    OldPiece(u64),
 }
 
 fields!(enum Space {
@@ -36,6 +38,7 @@ fields!(enum Space {
     3 => Replaced(id),
     4 => Original(id),
     5 => Previous(id),
+    6 => OldPiece(number),
 });
 
 impl Space {
@@ -46,6 +49,7 @@ impl Space {
             Self::Replaced(id) => [3, id.raw()],
             Self::Original(id) => [4, id.raw()],
             Self::Previous(id) => [5, id.raw()],
+            Self::OldPiece(number) => [6, number],
         }
     }
 

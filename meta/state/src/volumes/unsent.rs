@@ -56,6 +56,18 @@ fields!(struct ForcedTakeover { change, counters });
 fields!(struct Listing { after, text, files });
 
 impl History {
+    /// The changes that both have.
+    pub(super) fn common(&self, other: &Self, mode: Mode) -> Vector {
+        if mode != Mode::Convergent {
+            return self.common_prefix(other);
+        }
+        let mut common = Vector::default();
+        for last in self.vector.latest() {
+            common.advance(ChangeId { number: last.number.min(other.vector.get(last.member)), ..last });
+        }
+        common
+    }
+
     /// With a home, equal numbers of different epochs are different changes.
     fn common_prefix(&self, other: &Self) -> Vector {
         let shorter = self.vector.get(MemberId::HOME).min(other.vector.get(MemberId::HOME));

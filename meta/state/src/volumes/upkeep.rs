@@ -3,6 +3,7 @@
 use super::change::{context, removed_by};
 use super::clear::Purpose;
 use super::locks::session_key;
+use super::old_copy::OldCopyStep;
 use super::queue::Step;
 use super::records::{Number, Table};
 use super::space::Space;
@@ -75,6 +76,7 @@ impl Volume<'_> {
             Phase::Dropped => self.begin_clearing(Purpose::Drop),
             Phase::Filling => {
                 member.phase = Phase::Active;
+                self.steps.push_back(OldCopyStep::Delete.into());
                 self.set_number(Number::IsDataPartial, 0);
             }
             _ => {

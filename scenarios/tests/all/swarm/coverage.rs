@@ -76,6 +76,7 @@ fn probes(scenario: &str) -> Vec<&'static str> {
             "local changes are committed",
             "a restored voter refuses a deposed home",
             "a resync loses its source",
+            "all followers lose the source of their resync",
         ],
         "limits" => vec!["a file takes another slot than its directory"],
         "cluster-beyond" => vec!["a rebuild outlasts its round"],

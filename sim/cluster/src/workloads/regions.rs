@@ -16,6 +16,7 @@ mod member;
 mod observer;
 mod operator;
 mod region;
+mod resyncs;
 mod users;
 mod voters;
 
@@ -149,6 +150,7 @@ impl Workload for Regions {
             Disaster::Intrusion => self.intrude(run),
             Disaster::RestoreBehindCut => self.restore_behind_cut(run),
             Disaster::LostResyncSource => self.lose_resync_source(run),
+            Disaster::LostHomeInResync => self.lose_home_in_resync(run),
             _ => self.check_bypass(run),
         });
         for region in &self.regions[1..] {

@@ -73,6 +73,7 @@ impl Plan {
             4 => Disaster::Intrusion,
             5 if has_three_voters => Disaster::RestoreBehindCut,
             6 if has_three_voters => Disaster::LostResyncSource,
+            5..8 if self.workloads.volumes == Volumes::Home => Disaster::LostHomeInResync,
             _ => Disaster::None,
         }
     }

@@ -23,12 +23,12 @@ fn next_epoch(region: &Region) -> Epoch {
     Epoch { number: 1_000, home: region.member().region }
 }
 
-fn take_over(region: &mut Region) {
+pub(super) fn take_over(region: &mut Region) {
     region.order(MemberCommand::TakeOver { epoch: next_epoch(region), removed: BTreeSet::new() });
 }
 
 /// The text of each saved file, by its path.
-fn saved(region: &Region) -> BTreeMap<String, String> {
+pub(super) fn saved(region: &Region) -> BTreeMap<String, String> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     conflicts(region)
         .iter()

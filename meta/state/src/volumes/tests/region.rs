@@ -259,21 +259,29 @@ impl Region {
         }
     }
 
-    pub(super) fn load_from(&mut self, source: &mut Self) {
+    /// Enters the volume again, and returns the commands that load the image.
+    pub(super) fn enter_at(&mut self, source: &mut Self) -> Vec<VolumeCommand> {
         let member = MemberId(self.member().id.0 + 100);
         self.order(MemberCommand::SetPhase(Phase::Joining));
         source.order(MemberCommand::Control(Control::Add { member, peer: self.peer.clone() }));
+        let image = self.state.applied();
         let mut pieces = VolumeImage::new(&source.state, volume()).unwrap();
+        let mut loads = Vec::new();
         for number in 0..100 {
             let (piece, is_last) = pieces.next_piece();
-            let load = VolumeCommand::Load { image: member.0, member, number, piece, is_last };
-            self.command(load.clone()).unwrap();
-            self.command(load).unwrap();
+            loads.push(VolumeCommand::Load { image, member, number, piece, is_last });
             if is_last {
-                return;
+                return loads;
             }
         }
         panic!("the image does not end");
+    }
+
+    pub(super) fn load_from(&mut self, source: &mut Self) {
+        for load in self.enter_at(source) {
+            self.command(load.clone()).unwrap();
+            self.command(load).unwrap();
+        }
     }
 
     pub(super) fn fill_from(&mut self, source: &Self) {

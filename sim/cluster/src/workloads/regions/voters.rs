@@ -16,16 +16,16 @@ const ORDER_MAX: Duration = Duration::from_secs(3);
 /// The last changes of a closed mount reach the other voter within this time.
 const QUIET_AFTER: Duration = Duration::from_secs(2);
 /// Shorter than any resync.
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The region's servers and mounts go on.
-fn cut_off(run: &ClusterRun<'_>, region: &Region) {
+pub(super) fn cut_off(run: &ClusterRun<'_>, region: &Region) {
     for node in region.nodes(&[NodeRole::Gateway]) {
         run.inject(&Fault::Crash { node, restart_ms: None });
     }
 }
 
-fn reconnect(run: &mut ClusterRun<'_>, region: &Region) {
+pub(super) fn reconnect(run: &mut ClusterRun<'_>, region: &Region) {
     region.start(run, &[NodeRole::Gateway]);
 }
 
@@ -38,7 +38,7 @@ impl Regions {
         }
     }
 
-    fn latest_home(&self, volume: Volume) -> Judged<&Arc<Region>> {
+    pub(super) fn latest_home(&self, volume: Volume) -> Judged<&Arc<Region>> {
         let homes = self.regions.iter().filter_map(|region| {
             let status = self.observer.status(region.site, volume.id).ok()?;
             status.is_home.then_some((status.progress.promised, region))

@@ -1,0 +1,100 @@
+//! Resyncs that lose their source.
+
+use super::pair;
+use super::recovery::{saved, take_over};
+use super::region::{Region, mkdir, root};
+use crate::fixtures::name;
+use mooseng_core::namespace::{Op, XattrMode, XattrName};
+use mooseng_volume::{MemberCommand, Mode, Phase, VolumeCommand, VolumeError, VolumeQuery};
+
+const MODES: [Mode; 3] = [Mode::Convergent, Mode::Home, Mode::Strong];
+const DIGESTS: VolumeQuery = VolumeQuery::Digests { after: None };
+
+#[test]
+fn a_member_returns_to_its_old_copy_from_each_phase_of_a_resync() {
+    for (mode, pieces) in MODES.into_iter().flat_map(|mode| (0..4).map(move |pieces| (mode, pieces))) {
+        let (mut source, mut member, file) = pair(mode, 1);
+        source.run(&mkdir(root(), "d")).unwrap();
+        let parent = source.find(root(), "d");
+        let removed = source.create(parent, "g", b"removed");
+        source.write(removed, 9, b"!");
+        member.pull(&source);
+        let before = member.ask(&DIGESTS);
+        source.run(&Op::Unlink { parent, name: name("g") }).unwrap();
+        source.write(file, 0, b"O");
+        if pieces == 3 {
+            member.load_from(&mut source);
+        }
+        for load in member.enter_at(&mut source).into_iter().take(pieces) {
+            member.command(load).unwrap();
+        }
+        for _ in 0..2 {
+            member.command(VolumeCommand::Revert).unwrap();
+        }
+        assert_eq!(member.ask(&DIGESTS), before, "{mode:?} after {pieces} pieces");
+        take_over(&mut member);
+        member.command(VolumeCommand::Revert).unwrap();
+        assert_eq!(member.read(file), b"original");
+        assert_eq!(member.read(removed), b"removed\0\0!");
+        member.write(file, 1, b"R");
+        if mode != Mode::Convergent {
+            source.order(MemberCommand::Follow(member.member().promised));
+        }
+        source.load_from(&mut member);
+        source.fill_from(&member);
+        member.sync(&mut source);
+        assert_eq!(saved(&source)["f"], "Original");
+    }
+}
+
+#[test]
+fn an_old_copy_of_several_pieces_returns_whole() {
+    let (mut source, mut member, file) = pair(Mode::Home, 1);
+    source.run(&Op::Link { inode: file, parent: root(), name: name("link") }).unwrap();
+    let files = ["a", "b", "c", "d"].map(|text| {
+        let inode = source.create(root(), text, text.as_bytes());
+        let name = XattrName::new("user.a").unwrap();
+        source
+            .run(&Op::SetXattr { inode, name, value: vec![7; 50_000].into(), mode: XattrMode::Set })
+            .unwrap();
+        source.sync(&mut member);
+        inode
+    });
+    let before = member.ask(&DIGESTS);
+    let first = member.enter_at(&mut source).remove(0);
+    member.command(first).unwrap();
+    member.command(VolumeCommand::Revert).unwrap();
+    assert_eq!(member.ask(&DIGESTS), before);
+    assert_eq!(files.map(|file| member.read(file)).concat(), b"abcd");
+}
+
+#[test]
+fn what_a_second_source_lacks_of_the_old_copy_is_saved() {
+    for mode in [Mode::Convergent, Mode::Home] {
+        let (mut lost, mut member, file) = pair(mode, 1);
+        let mut behind = lost.invite(3);
+        lost.write(file, 0, b"O");
+        member.pull(&lost);
+        lost.write(file, 1, b"R");
+        member.load_from(&mut lost);
+        if mode == Mode::Home {
+            take_over(&mut behind);
+        }
+        let loads = member.enter_at(&mut behind);
+        assert_eq!(member.command(loads[0].clone()), Err(VolumeError::Busy));
+        loads.into_iter().for_each(|load| member.command(load).unwrap());
+        member.fill_from(&behind);
+        assert_eq!(member.read(file), b"original");
+        assert_eq!(saved(&member)["f"], "Original", "{mode:?}");
+    }
+}
+
+#[test]
+fn a_first_join_has_no_copy_to_return_to() {
+    let (mut source, ..) = pair(Mode::Home, 1);
+    let mut new = Region::new(3, Mode::Home);
+    assert!(new.command(VolumeCommand::Revert).is_err());
+    new.load_from(&mut source);
+    assert!(new.command(VolumeCommand::Revert).is_err());
+    assert_eq!(new.member().phase, Phase::Filling);
+}
