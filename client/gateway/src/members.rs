@@ -148,6 +148,7 @@ pub(crate) mod tests {
             region: region(own),
             is_home: mode != Mode::Convergent && own == 0,
             successor: None,
+            next_id: None,
             members: (0..3).map(|number| (member(number), peer(number))).collect(),
             settings: Settings {
                 invited: (0..4).map(region).collect(),

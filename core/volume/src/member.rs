@@ -144,6 +144,8 @@ pub struct MemberStatus {
     pub is_home: bool,
     /// Set between a `HandOver` and the next `Takeover`.
     pub successor: Option<RegionId>,
+    /// The ID that the running resync has chosen.
+    pub next_id: Option<MemberId>,
     /// Includes this member, but no removed one.
     pub members: BTreeMap<MemberId, Peer>,
     pub settings: Settings,
@@ -158,7 +160,7 @@ pub struct MemberStatus {
 }
 
 fields!(struct MemberStatus {
-    progress, mode, region, is_home, successor, members, settings, limits, horizon, backlog_changes,
+    progress, mode, region, is_home, successor, next_id, members, settings, limits, horizon, backlog_changes,
     backlog_bytes, held_bytes, conflicts, lags
 });
 

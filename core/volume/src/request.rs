@@ -122,6 +122,11 @@ pub enum MemberCommand {
         peer: Peer,
         replaces: Option<MemberId>,
     },
+    /// Chooses the ID under which all gateways enter in this resync, unless the choice is no longer `replaces`.
+    ChooseId {
+        member: MemberId,
+        replaces: Option<MemberId>,
+    },
 }
 
 fields!(enum MemberCommand {
@@ -134,6 +139,7 @@ fields!(enum MemberCommand {
     7 => SetPhase(inner),
     8 => Resync { phase, position },
     9 => Enter { member, peer, replaces },
+    10 => ChooseId { member, replaces },
 });
 
 /// One log entry. Each may be repeated.

@@ -26,6 +26,8 @@ const RESYNC_NANOS_MAX: i64 = 60 * 1_000_000_000;
 pub struct Member {
     pub volume: VolumeKey,
     pub id: MemberId,
+    /// The ID that the running resync has chosen. It has numbered no change, so each attempt can use it.
+    pub next_id: Option<MemberId>,
     pub mode: Mode,
     pub region: RegionId,
     pub phase: Phase,
@@ -50,7 +52,7 @@ pub struct Member {
 }
 
 fields!(struct Member {
-    volume, id, mode, region, phase, vector, position, promised, horizon, settings, limits, region_names, log,
+    volume, id, next_id, mode, region, phase, vector, position, promised, horizon, settings, limits, region_names, log,
     roster, term, voted, last_position, resyncs, first_resync_at
 });
 
@@ -64,6 +66,7 @@ impl Member {
         Self {
             volume: new.volume,
             id: new.id,
+            next_id: None,
             mode: new.mode,
             region,
             phase: if new.is_first { Phase::Active } else { Phase::Joining },
@@ -87,6 +90,9 @@ impl Member {
     pub fn load(records: &dyn Records) -> Option<Self> {
         let mut member = Self::from_bytes(&records.record(&MEMBER_KEY)?).ok()?;
         member.last_position = member.voting_position();
+        if !member.phase.is_resync() {
+            member.next_id = None;
+        }
         Some(member)
     }
 
@@ -110,6 +116,12 @@ impl Member {
             MemberCommand::Control(control) => self.control(records, time, control),
             MemberCommand::Enter { member, peer, replaces } => {
                 self.enter(records, time, *member, peer, *replaces)
+            }
+            MemberCommand::ChooseId { member, replaces } => {
+                if self.phase == Phase::Joining && self.next_id == *replaces && *member != self.id {
+                    self.next_id = Some(*member);
+                }
+                Ok(())
             }
             MemberCommand::Acknowledge(vectors) => self.acknowledge(vectors),
             MemberCommand::Vote(ballot) => self.vote(ballot),
@@ -208,6 +220,7 @@ impl Member {
         // A former home may have made more changes in its epoch than the source has.
         let is_ended = source.mode != Mode::Convergent && position.epoch.home == self.region;
         *self = Self {
+            next_id: self.next_id,
             region: self.region,
             phase: self.phase.clone(),
             promised: if self.may_follow(position.epoch) { position.epoch } else { self.promised },
@@ -247,6 +260,7 @@ impl Member {
             region: self.region,
             is_home: self.is_home(),
             successor: self.term.successor,
+            next_id: self.next_id,
             members: self.roster.peers().map(|(id, peer)| (id, peer.clone())).collect(),
             settings: self.settings.clone(),
             limits: self.limits,

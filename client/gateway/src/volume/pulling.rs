@@ -159,7 +159,7 @@ async fn give_up(
         return Ok(());
     }
     let reason = format!("{} refuses to send changes: {error}", volume.gateway.view().name(source));
-    // A second gateway has entered under another ID during the last resync. Another resync loses nothing.
+    // An `Add` of an earlier resync has arrived late, with a higher stamp. Another resync loses nothing.
     if !has_home && *error == VolumeError::NotMember && own.vector.get(own.member) == 0 {
         let peer = volume.status_of(source).await?;
         if member_in(&peer, status.region).is_some_and(|member| member != own.member)

@@ -1,6 +1,6 @@
 //! The first steps of a resync: the member enters the volume at a source, and loads its image. `filling` follows.
 
-use super::{PAUSE, Volume, unpack_status};
+use super::{PAUSE, Volume};
 use crate::election::{is_confirmed_home, is_working_home, voters};
 use crate::failure::Failure;
 use crate::link::Lane;
@@ -54,15 +54,15 @@ async fn attempt(volume: &Volume) -> Result<(), Failure> {
     }
     let wanted = volume.state().resync_source;
     let source = volume.find_source(&status, wanted).await?;
-    if status.mode == Mode::Convergent {
-        // The last view may lack a gateway that has just started, and that drives the volume now.
-        volume.gateway.fresh_view().await?;
-    }
-    // Otherwise this would replace the member that another gateway loads.
-    if !volume.is_driver() || volume.status().await?.progress.phase != Phase::Joining {
+    let status = volume.status().await?;
+    if status.progress.phase != Phase::Joining {
         return Ok(());
     }
-    let member = kept_id(&status, &source).unwrap_or_else(|| MemberId(volume.gateway.random_id()));
+    let member = match kept_id(&status, &source).or(status.next_id) {
+        // Disks that were rolled back may offer an ID that has made changes since.
+        Some(member) if source.progress.vector.get(member) == 0 => member,
+        _ => choose_id(volume, status.next_id).await?,
+    };
     let image = volume.gateway.random_id();
     if plant!("image-before-add", false, true) {
         fetch(volume, source.region, image, 0).await?;
@@ -71,11 +71,16 @@ async fn attempt(volume: &Volume) -> Result<(), Failure> {
     let is_cache = status.limits.cache_bytes_max.is_some();
     // `source` must be older than the check of the phase, or it could name a member that is loaded already.
     let replaces = member_in(&source, status.region);
-    ask(volume, source.region, PeerCall::Enter { member, is_cache, replaces }).await?;
+    let entered = ask(volume, source.region, PeerCall::Enter { member, is_cache, replaces }).await;
+    if entered == Err(VolumeError::NotMember.into()) {
+        // The ID was removed after an earlier attempt.
+        choose_id(volume, Some(member)).await?;
+    }
+    entered?;
     volume.log(&format!("loads its image from {}", volume.gateway.view().name(source.region)));
     let result = load_image(volume, &source, image, member).await;
     if result.is_err() {
-        // Each attempt may leave a member ID behind.
+        // Each attempt leaves an open image at the source.
         sleep(volume.env(), STALLED_AFTER).await;
     }
     result
@@ -92,9 +97,6 @@ async fn load_image(
         let Piece { bytes, is_last } = piece;
         let loading = load(volume, VolumeCommand::Load { image, member, number, piece: bytes, is_last });
         if is_last {
-            if source.mode == Mode::Convergent {
-                confirm_member(volume, source.region, member).await?;
-            }
             loading.await?;
             break;
         }
@@ -104,10 +106,10 @@ async fn load_image(
     Ok(())
 }
 
-/// Fails if a second gateway has entered since. The member would accept writes that no other region merges.
-async fn confirm_member(volume: &Volume, source: RegionId, member: MemberId) -> Result<(), Failure> {
-    let status = unpack_status(ask(volume, source, PeerCall::Status).await?, source)?;
-    if status.members.contains_key(&member) { Ok(()) } else { Err(VolumeError::NotMember.into()) }
+/// The member's log decides between gateways. If each entered under its own ID, the last would remove the loaded member.
+async fn choose_id(volume: &Volume, replaces: Option<MemberId>) -> Result<MemberId, Failure> {
+    volume.step(MemberCommand::ChooseId { member: MemberId(volume.gateway.random_id()), replaces }).await?;
+    Ok(volume.status().await?.next_id.ok_or(VolumeError::Busy)?)
 }
 
 /// With a home, an ID numbers no changes, so the member keeps it. After a restore, it has no vote until it is active.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use mooseng_core::class::CHUNK_BYTES;
 use mooseng_core::id::{IdKind, InodeId, RegionId, SessionId};
 use mooseng_meta_regions::Member;
-use mooseng_volume::{ByteRange, MemberId, Phase, TreeEdit, VolumeError};
+use mooseng_volume::{ByteRange, MemberId, Mode, Phase, TreeEdit, VolumeError};
 
 const KEY_BYTES_MAX: usize = 4_096;
 /// Every read of a record joins its parts. No change, and so no honest record, has that many.
@@ -41,6 +41,10 @@ impl Volume<'_> {
         let is_loaded = self.view().number(Number::Image) == piece.image;
         match member.phase {
             Phase::Joining if piece.number == 0 => {
+                // A late piece of an earlier resync has an ID that is used or replaced.
+                if member.mode == Mode::Convergent && member.next_id != Some(piece.member) {
+                    return Err(VolumeError::Gone);
+                }
                 let header = Header::from_bytes(piece.bytes).map_err(malformed)?;
                 // The tree must not be given up for an image that the member will refuse.
                 member.clone().adopt(&header.member, piece.member)?;

@@ -148,12 +148,32 @@ fn an_interrupted_resync_saves_each_file_once() {
 }
 
 #[test]
+fn two_gateways_that_resync_from_different_regions_stop_no_member() {
+    for winner in [0, 1] {
+        let (mut first, mut member, file) = pair(Mode::Convergent, 1);
+        let mut third = first.invite(3);
+        let images = [member.enter_at(&mut first), member.enter_at(&mut third)];
+        images[winner].iter().for_each(|load| member.command(load.clone()).unwrap());
+        member.fill_from([&first, &third][winner]);
+        member.write(file, 0, b"O");
+        first.pull(&third);
+        member.pull(&first);
+        first.pull(&member);
+        assert_eq!(member.member().phase, Phase::Active);
+        assert_eq!(first.read(file), b"Original");
+
+        assert_ne!(member.choose_id(77), member.member().id);
+        assert_eq!(member.command(images[1 - winner][0].clone()), Err(VolumeError::Gone));
+    }
+}
+
+#[test]
 fn a_damaged_image_leaves_a_consistent_state() {
     let (mut first, mut second, file) = pair(Mode::Convergent, 1);
     first.run(&mkdir(root(), "d")).unwrap();
     first.write(file, 0, b"O");
-    second.order(MemberCommand::SetPhase(Phase::Joining));
-    let member = second.member().id;
+    second.enter_at(&mut first);
+    let member = second.member().next_id.unwrap();
     let load = |number, piece| VolumeCommand::Load { image: 1, member, number, piece, is_last: number == 1 };
     let mut pieces = VolumeImage::new(&first.state, volume()).unwrap();
     second.command(load(0, pieces.next_piece().0)).unwrap();

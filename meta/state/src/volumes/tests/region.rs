@@ -259,10 +259,16 @@ impl Region {
         }
     }
 
+    /// Begins a resync, and returns its ID.
+    pub(super) fn choose_id(&mut self, proposed: u64) -> MemberId {
+        self.order(MemberCommand::SetPhase(Phase::Joining));
+        self.order(MemberCommand::ChooseId { member: MemberId(proposed), replaces: None });
+        self.member().next_id.unwrap()
+    }
+
     /// Enters the volume again, and returns the commands that load the image.
     pub(super) fn enter_at(&mut self, source: &mut Self) -> Vec<VolumeCommand> {
-        let member = MemberId(self.member().id.0 + 100);
-        self.order(MemberCommand::SetPhase(Phase::Joining));
+        let member = self.choose_id(self.member().id.0 + 10_000 * self.state.applied());
         source.order(MemberCommand::Control(Control::Add { member, peer: self.peer.clone() }));
         let image = self.state.applied();
         let mut pieces = VolumeImage::new(&source.state, volume()).unwrap();

@@ -24,6 +24,7 @@ fn member(id: VolumeId) -> MemberStatus {
         region: RegionId::default(),
         is_home: false,
         successor: None,
+        next_id: None,
         members: Default::default(),
         settings: Settings {
             invited: Default::default(),
