@@ -15,7 +15,7 @@ use mooseng_core::time::Instant;
 use mooseng_net::proto::regions::RegionClient;
 use mooseng_net::rpc::liveness::LivenessConfig;
 use mooseng_net::rpc::{Channel, ChannelConfig};
-use mooseng_volume::{LinkReport, PeerReply, PeerRequest, Position, VolumeReply};
+use mooseng_volume::{LinkReport, PeerCall, PeerReply, PeerRequest, Position, VolumeReply};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -210,7 +210,7 @@ impl Link {
     }
 
     pub(crate) async fn call(&self, lane: Lane, request: &PeerRequest) -> Result<PeerReply, Failure> {
-        let endpoint = self.endpoint(volume_of(request))?;
+        let endpoint = self.endpoint(volume_call(request).map(|(volume, _)| volume))?;
         self.call_at(&endpoint, lane, request).await
     }
 
@@ -271,9 +271,11 @@ impl Link {
     }
 }
 
-pub(crate) fn volume_of(request: &PeerRequest) -> Option<VolumeId> {
+pub(crate) fn volume_call(request: &PeerRequest) -> Option<(VolumeId, &PeerCall)> {
     match request {
-        PeerRequest::Volume { volume, .. } => Some(volume.id),
+        PeerRequest::Volume { volume, call }
+        | PeerRequest::Relay { volume, call, .. }
+        | PeerRequest::Relayed { volume, call, .. } => Some((volume.id, call)),
         _ => None,
     }
 }

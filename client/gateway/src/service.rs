@@ -1,11 +1,12 @@
 //! The gateway's listener, for other regions, joining regions and this region's operators.
 
 mod calls;
+mod relay;
 
 use crate::failure::Failure;
 use crate::gateway::Gateway;
 use crate::heartbeat;
-use crate::link::{CALL_MAX, Lane, Link, volume_of};
+use crate::link::{CALL_MAX, Lane, Link, volume_call};
 use crate::orders::Orders;
 use crate::packing::{decode, pack, plain, unpack};
 use crate::supervisor::REPORT_INTERVAL;
@@ -86,10 +87,12 @@ impl wire::Region for Service {
         let link = self.caller(&call)?;
         link.state().bytes_received += body.len() as u64;
         let request: PeerRequest = decode(&unpack(&self.gateway.env, head, body).await?)?;
-        let volume = volume_of(&request);
+        let volume = volume_call(&request).map(|(volume, _)| volume);
         // Further pulls mostly wait, and their stream answers one at a time.
-        let is_exempt = matches!(&request, PeerRequest::Volume { call, .. }
-            if matches!(**call, PeerCall::Vote(_) | PeerCall::Pull { number: 1.., .. }));
+        let is_exempt = matches!(
+            volume_call(&request),
+            Some((_, PeerCall::Vote(_) | PeerCall::Pull { number: 1.., .. }))
+        );
         let _place = if is_exempt {
             None
         } else {
@@ -130,6 +133,13 @@ async fn answer(
         PeerRequest::Volume { volume, call } => {
             let volume = gateway.volume(volume)?;
             return calls::answer(&volume, caller, *call).await;
+        }
+        PeerRequest::Relay { volume, target, call } => {
+            let volume = gateway.volume(volume).map_err(Failure::unavailable)?;
+            return relay::pass_on(&volume, caller, target, call).await;
+        }
+        PeerRequest::Relayed { volume, origin, call } => {
+            return relay::answer(&*gateway.volume(volume)?, caller, origin, *call).await;
         }
         PeerRequest::Describe => gateway.fresh_view().await?,
         PeerRequest::Edit(edit) => {

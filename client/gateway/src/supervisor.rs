@@ -10,7 +10,7 @@ use mooseng_core::env::{Address, sleep};
 use mooseng_core::id::RegionId;
 use mooseng_core::identity::{Principal, Role};
 use mooseng_volume::{FederationRequest, GatewayReport, VolumeKey};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,12 +40,17 @@ pub(crate) async fn report(gateway: Arc<Gateway>) {
             .iter()
             .filter_map(|volume| Some((volume.key, volume.merge_failure()?)))
             .collect();
+        let mut detours = BTreeSet::new();
+        for volume in gateway.all_volumes() {
+            detours.extend(volume.detour_targets().into_iter().map(|region| (volume.key, region)));
+        }
         let report = GatewayReport {
             gateway: gateway.config.entry.clone(),
             links,
             volumes,
             obstacles,
             merge_failures,
+            detours,
         };
         if let Err(failure) = gateway.federate(FederationRequest::Report(report)).await {
             gateway.warn("cannot report to the metadata servers".to_owned(), &failure);

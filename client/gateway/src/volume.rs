@@ -8,6 +8,7 @@ pub(crate) mod forwarding;
 mod merging;
 mod pulling;
 mod resync;
+mod routes;
 pub(crate) mod streams;
 mod upkeep;
 mod upload;
@@ -34,6 +35,7 @@ use mooseng_volume::{
     MemberCommand, MemberStatus, Mode, PeerCall, PeerReply, PeerRequest, Phase, Progress, VolumeCommand,
     VolumeError, VolumeKey, VolumeQuery, VolumeReply, VolumeRequest, Work,
 };
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -66,6 +68,7 @@ pub(crate) struct VolumeState {
     work: Option<Arc<Work>>,
     watched_at: Instant,
     heard: Observations,
+    detours: BTreeMap<RegionId, routes::Detour>,
     /// The leader may refuse inline bytes until then.
     inline_after: Instant,
     pub(crate) election: Election,
@@ -79,6 +82,7 @@ pub(crate) async fn run(volume: Arc<Volume>) {
     let volume = &*volume;
     let tasks = [
         watch(volume).boxed(),
+        routes::keep_detours(volume).boxed(),
         campaign::report_peers(volume).boxed(),
         upload::release(volume).boxed(),
         drive(volume).boxed(),
@@ -377,8 +381,7 @@ impl Volume {
         lane: Lane,
         call: PeerCall,
     ) -> Result<PeerReply, Failure> {
-        let link = self.gateway.link(region)?;
-        link.call(lane, &self.request(call)).await
+        self.route(region)?.call(lane, call).await
     }
 
     pub(crate) async fn status_of(&self, region: RegionId) -> Result<MemberStatus, Failure> {

@@ -226,9 +226,11 @@ pub struct GatewayReport {
     pub obstacles: BTreeMap<VolumeKey, String>,
     /// Why the merges of these volumes keep failing.
     pub merge_failures: BTreeMap<VolumeKey, String>,
+    /// The members that the gateway reaches only through another one.
+    pub detours: BTreeSet<(VolumeKey, RegionId)>,
 }
 
-fields!(struct GatewayReport { gateway, links, volumes, obstacles, merge_failures });
+fields!(struct GatewayReport { gateway, links, volumes, obstacles, merge_failures, detours });
 
 /// Has the last report of each live gateway.
 #[derive(Clone, PartialEq, Eq, Debug)]

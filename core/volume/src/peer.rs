@@ -45,6 +45,18 @@ pub enum PeerRequest {
     },
     /// The caller's gateways, which may all have new addresses.
     Addresses(Vec<Address>),
+    /// Asks a member to pass a call on to a region that the caller does not reach.
+    Relay {
+        volume: VolumeKey,
+        target: RegionId,
+        call: Box<PeerCall>,
+    },
+    /// A call that the caller passes on.
+    Relayed {
+        volume: VolumeKey,
+        origin: RegionId,
+        call: Box<PeerCall>,
+    },
 }
 
 fields!(enum PeerRequest {
@@ -52,6 +64,8 @@ fields!(enum PeerRequest {
     2 => Edit(inner),
     3 => Volume { volume, call },
     4 => Addresses(inner),
+    5 => Relay { volume, target, call },
+    6 => Relayed { volume, origin, call },
 });
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -93,6 +107,8 @@ pub enum PeerCall {
     },
     /// Stops the member's writes before its planned removal.
     Leave,
+    /// Takes the place of a heartbeat on a detour. The gateway replies without its leader.
+    Progress,
 }
 
 fields!(enum PeerCall {
@@ -106,6 +122,7 @@ fields!(enum PeerCall {
     8 => Control(inner),
     9 => Digests { after },
     10 => Leave,
+    11 => Progress,
 });
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -45,6 +45,8 @@ pub struct Volume {
     pub obstacle: Option<String>,
     /// Why its merges keep failing. Empty likewise.
     pub merge_failure: Option<String>,
+    /// The members that this region reaches only through another one.
+    pub detours: Vec<String>,
 }
 
 /// What another region has not acknowledged.
@@ -88,6 +90,11 @@ impl Regions {
             let mut members = report.gateways.iter().flat_map(|gateway| &gateway.volumes);
             let status = members.find(|status| status.progress.volume == key);
             let epoch = status.map(|status| status.progress.position.epoch);
+            let detours = report
+                .gateways
+                .iter()
+                .flat_map(|gateway| &gateway.detours)
+                .filter(|(volume, _)| *volume == key);
             Volume {
                 id: *id,
                 name: if entry.path.is_empty() { id.get().to_string() } else { entry.path.clone() },
@@ -103,6 +110,7 @@ impl Regions {
                     .iter()
                     .find_map(|gateway| gateway.merge_failures.get(&key))
                     .cloned(),
+                detours: detours.map(|(_, region)| region_name(table, *region)).collect(),
             }
         });
         Self {
@@ -121,6 +129,11 @@ impl Regions {
 
     pub fn hears(&self, region: &str) -> bool {
         region == self.name || self.links.iter().any(|link| link.name == region && link.is_up())
+    }
+
+    /// Directly, or through another member of the volume.
+    pub fn reaches(&self, volume: &Volume, region: &str) -> bool {
+        self.hears(region) || volume.detours.iter().any(|other| other == region)
     }
 
     /// The most that any volume of a region is behind.

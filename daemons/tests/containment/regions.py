@@ -316,8 +316,12 @@ def one_link_down():
         other = next(region for region in REGIONS if region != home)
         regions.run(f"wan cut {home} {other}")
         writes = ends(15, "touch", regions.path(other, "strong/file"))
+        for volume in "strong", "mirror":
+            target = f"of={regions.path(other, volume)}/large"
+            writes = writes and ends(60, "dd", "if=/dev/urandom", target, "bs=3M", "count=1", "conv=fsync")
+        time.sleep(3)  # `status` calls a link silent after this time.
         advises = "--force" in regions.run("status", other, check=False).stdout
-        return writes, f"only {home}-{other} is cut; a write in {other} ends: {writes}; `status` advises `promote --force`: {advises}"
+        return writes and not advises, f"only {home}-{other} is cut; a write in {other} ends: {writes}; `status` advises `promote --force`: {advises}"
 
 
 def open_file_in_cache():

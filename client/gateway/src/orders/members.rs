@@ -374,6 +374,12 @@ async fn surviving_peers(volume: &Volume, own: &MemberStatus) -> Result<Vec<Memb
     if volume.now() < volume.gateway.started_at + CONNECT_MAX + SILENCE_MAX {
         return Err(Failure::unavailable("the gateway has just started"));
     }
+    let peers = answering_peers(volume, own).await;
+    if peers.len() == other_regions(own).len() {
+        return Ok(peers);
+    }
+    // A link may have failed just now.
+    volume.find_detours(own).await;
     Ok(answering_peers(volume, own).await)
 }
 

@@ -24,16 +24,20 @@ pub(super) async fn answer(
         None => return Err(Failure::unavailable("the gateway does not reach the volume's leader")),
     };
     check(&status, caller, &call)?;
-    let lane = match call {
+    let lane = lane_of_reply(&status, caller, &call);
+    Ok((execute(volume, &status, caller, call).await?, lane))
+}
+
+pub(super) fn lane_of_reply(status: &MemberStatus, caller: RegionId, call: &PeerCall) -> Lane {
+    match call {
         PeerCall::Pull { .. } | PeerCall::Read { source: Source::Written(_), .. } => {
             lane_of_changes(status.mode)
         }
         PeerCall::Read { source: Source::Forwarded(_), .. } => Lane::Urgent,
-        PeerCall::Read { .. } if is_cache(&status, caller) => Lane::Urgent,
+        PeerCall::Read { .. } if is_cache(status, caller) => Lane::Urgent,
         PeerCall::Read { .. } | PeerCall::Image { .. } | PeerCall::Digests { .. } => Lane::Bulk,
         _ => Lane::Control,
-    };
-    Ok((execute(volume, &status, caller, call).await?, lane))
+    }
 }
 
 /// An invited region may enter. Only a member gets names and data, and each speaks only for itself.
@@ -43,7 +47,7 @@ fn check(status: &MemberStatus, caller: RegionId, call: &PeerCall) -> Result<(),
     }
     let is_member = match call {
         // A voter may lack the change that added the candidate.
-        PeerCall::Status | PeerCall::Enter { .. } | PeerCall::Vote(_) => true,
+        PeerCall::Status | PeerCall::Progress | PeerCall::Enter { .. } | PeerCall::Vote(_) => true,
         // The leader refuses an unknown puller. Only it knows whether that is removed or new.
         PeerCall::Pull { puller, .. } => may_use(status, caller, puller.member),
         PeerCall::Image { .. } if plant!("image-before-add", false, true) => true,
@@ -71,7 +75,7 @@ fn check(status: &MemberStatus, caller: RegionId, call: &PeerCall) -> Result<(),
             Control::Add { .. } | Control::Takeover | Control::Forced => false,
         },
         PeerCall::Digests { after } => after.is_none_or(|inode| inode.volume() == Some(own.volume.id)),
-        PeerCall::Status | PeerCall::Image { .. } | PeerCall::Leave => true,
+        PeerCall::Status | PeerCall::Progress | PeerCall::Image { .. } | PeerCall::Leave => true,
     };
     if is_allowed {
         Ok(())
@@ -87,6 +91,7 @@ async fn execute(
     call: PeerCall,
 ) -> Result<PeerReply, Failure> {
     let progress = match call {
+        PeerCall::Progress => status.progress.clone(),
         PeerCall::Status => return volume.query(VolumeQuery::Status).await.map(PeerReply::Volume),
         PeerCall::Digests { after } => {
             return volume.query(VolumeQuery::Digests { after }).await.map(PeerReply::Volume);

@@ -107,13 +107,9 @@ impl Volume {
         }
         regions.sort_by_cached_key(|region| {
             let round_trip = self.gateway.link(*region).map_or(Duration::MAX, |link| link.state().round_trip);
-            (is_cache(status, *region), Some(*region) != first, round_trip)
+            (is_cache(status, *region), Some(*region) != first, !self.reaches_directly(*region), round_trip)
         });
         Suppliers { regions, lane }
-    }
-
-    pub(super) fn reaches(&self, region: RegionId) -> bool {
-        self.gateway.link(region).is_ok_and(|link| !link.reachable().is_empty())
     }
 
     pub(super) async fn fetch(

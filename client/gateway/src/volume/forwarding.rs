@@ -86,17 +86,15 @@ fn payload_bytes(forwarded: &Forwarded) -> u64 {
 }
 
 async fn send(volume: &Volume, epoch: Epoch, forwarded: &Forwarded) -> Result<(), Failure> {
-    let link = volume.gateway.link(epoch.home)?;
-    let endpoint = link.endpoint(Some(volume.key.id))?;
+    let route = volume.route(epoch.home)?;
     let payload = match payload_bytes(forwarded) {
         length @ 1..=READ_BYTES_MAX => {
             Some(volume.read(Source::Forwarded(forwarded.request), whole(length)).await?)
         }
         _ => None,
     };
-    let request =
-        volume.request(PeerCall::Forward { epoch, forwarded: Box::new(forwarded.clone()), payload });
-    link.call_at(&endpoint, Lane::Urgent, &request).await.map(drop)
+    let call = PeerCall::Forward { epoch, forwarded: Box::new(forwarded.clone()), payload };
+    route.call(Lane::Urgent, call).await.map(drop)
 }
 
 /// Runs in the home.

@@ -1,11 +1,12 @@
 //! Keeps a stream of pulls open to each source that the ring names, and merges what arrives.
 
 use super::merging::{Delivery, Merger};
+use super::routes::Route;
 use super::{PAUSE, TICK, Volume, lane_of_changes};
 use crate::copies::is_dispensable;
 use crate::election::is_working_home;
 use crate::failure::Failure;
-use crate::link::{Endpoint, Lane, Link};
+use crate::link::Lane;
 use crate::members::{is_established, may_use, member_in};
 use crate::ring::{Ring, has_known};
 use crate::tasks::{lock, race};
@@ -17,7 +18,7 @@ use mooseng_core::id::RegionId;
 use mooseng_volume::{MemberStatus, Mode, PeerCall, PeerReply, Phase, Progress, VolumeError};
 use std::collections::BTreeSet;
 use std::future::pending;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 
 /// Pulls in flight in one stream.
 const DEPTH: usize = 8;
@@ -47,7 +48,7 @@ pub(super) async fn run(volume: &Volume) {
         let work = volume.any_work().await;
         let heard = volume.heard();
         let mut sources = lock(&pulling.ring).sources(volume.now(), &work.status, &heard);
-        sources.retain(|source| volume.gateway.link(*source).is_ok_and(|link| !link.reachable().is_empty()));
+        sources.retain(|source| route_to(volume, work.status.mode, *source).is_ok());
         lock(&pulling.sources).clone_from(&sources);
         for source in sources {
             if running.insert(source) {
@@ -62,6 +63,11 @@ pub(super) async fn run(volume: &Volume) {
         };
         race(ended, timeout(volume.env(), TICK, changed).map(|result| result.is_ok())).await;
     }
+}
+
+/// A ring needs no detour, because the relay supplies the same changes itself.
+fn route_to(volume: &Volume, mode: Mode, source: RegionId) -> Result<Route, Failure> {
+    if mode == Mode::Convergent { volume.route_through(source, source) } else { volume.route(source) }
 }
 
 /// Pulls while the region is a source, and then returns it.
@@ -102,10 +108,8 @@ async fn attempt(
     let earlier = std::mem::take(refusals);
     let status = volume.status().await?;
     let must_know_member = knows_member(volume, &status, source);
-    let link = volume.gateway.link(source)?;
-    let endpoint = link.endpoint(Some(volume.key.id))?;
-    let stream =
-        Stream { link, endpoint, lane: lane_of_changes(status.mode), id: volume.gateway.random_id() };
+    let route = route_to(volume, status.mode, source)?;
+    let stream = Stream { route, lane: lane_of_changes(status.mode), id: volume.gateway.random_id() };
     let error = match stream.pull(volume, status.progress.clone(), 0).await {
         Ok(first) => match receive(volume, pulling, &stream, first).await {
             Err(Failure::Volume(error @ VolumeError::Diverged)) => error,
@@ -203,7 +207,7 @@ async fn receive(
     stream: &Stream,
     first: Delivery,
 ) -> Result<(), Failure> {
-    let source = stream.link.region;
+    let source = stream.route.target;
     let (sender, mut arrived) = mpsc::channel(DEPTH);
     let pull = async {
         stream.pull_all(volume, sender).await;
@@ -217,7 +221,8 @@ async fn receive(
                 merger.merge(volume, source, delivery).await?;
             }
             volume.forget_setbacks();
-            if !pulling.wants(source) {
+            let has_shorter_route = stream.route.is_detour() && volume.reaches_directly(source);
+            if !pulling.wants(source) || has_shorter_route {
                 return Ok(());
             }
             delivery = next_delivery(&mut arrived).await.map_err(Failure::unavailable)?;
@@ -240,8 +245,7 @@ async fn next_delivery(arrived: &mut mpsc::Receiver<Result<Delivery, Failure>>) 
 }
 
 struct Stream {
-    link: Arc<Link>,
-    endpoint: Arc<Endpoint>,
+    route: Route,
     lane: Lane,
     id: u64,
 }
@@ -265,18 +269,18 @@ impl Stream {
     }
 
     async fn pull(&self, volume: &Volume, puller: Progress, number: u64) -> Result<Delivery, Failure> {
-        let request = volume.request(PeerCall::Pull { puller: Box::new(puller), stream: self.id, number });
-        let reply = self.link.call_at(&self.endpoint, self.lane, &request).await?;
+        let call = PeerCall::Pull { puller: Box::new(puller), stream: self.id, number };
+        let reply = self.route.call(self.lane, call).await?;
         let PeerReply::Changes { batch, sender, payloads } = reply else { return Err(Failure::unexpected()) };
         let work = volume.any_work().await;
-        if batch.sender != sender.member || !may_use(&work.status, self.link.region, batch.sender) {
+        if batch.sender != sender.member || !may_use(&work.status, self.route.target, batch.sender) {
             return Err(Failure::unavailable("the batch names a member of another region"));
         }
         let is_of_home = batch.epoch == sender.promised && is_established(&sender);
         if work.status.mode != Mode::Convergent && !is_of_home {
             return Err(VolumeError::Busy.into());
         }
-        volume.observe(self.link.region, *sender);
+        volume.observe(self.route.target, *sender);
         Ok(Delivery { batch, payloads })
     }
 }

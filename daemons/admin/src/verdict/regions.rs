@@ -100,7 +100,7 @@ fn judge_member(topic: &mut Topic, regions: &Regions, volume: &Volume, status: &
 }
 
 fn judge_sources(topic: &mut Topic, regions: &Regions, volume: &Volume) {
-    let is_silent = |region: &String| !regions.hears(region);
+    let is_silent = |region: &String| !regions.reaches(volume, region);
     let mut full = volume.lags.iter().filter(|lag| !lag.is_cache).peekable();
     let is_alone = full.peek().is_some() && full.all(|lag| is_silent(&lag.region));
     if is_alone || (volume.mode == Mode::Home && volume.home.as_ref().is_some_and(is_silent)) {
@@ -128,16 +128,25 @@ fn judge_home(topic: &mut Topic, regions: &Regions, volume: &Volume, status: &Me
     let Some(home) = &volume.home else { return };
     let own = usize::from(status.limits.cache_bytes_max.is_none());
     let voters = volume.lags.iter().filter(|lag| !lag.is_cache);
-    let heard = own + voters.clone().filter(|lag| regions.hears(&lag.region)).count();
+    let heard = own + voters.clone().filter(|lag| regions.reaches(volume, &lag.region)).count();
     let is_minority = volume.mode == Mode::Strong && 2 * heard <= own + voters.count();
-    let problem = if is_minority && (status.is_home || !regions.hears(home)) {
-        "most of its regions are silent".to_owned()
-    } else if !regions.hears(home) {
-        format!("its home {home} is silent")
-    } else {
-        return;
-    };
     let name = argument(volume);
+    let reaches_home = regions.reaches(volume, home);
+    let problem = if is_minority && (status.is_home || !reaches_home) {
+        "most of its regions are silent".to_owned()
+    } else if reaches_home {
+        if !regions.hears(home) {
+            topic.facts.push(format!("volume {name} reaches its home {home} through another region"));
+        }
+        return;
+    } else if volume.mode == Mode::Strong {
+        return topic.error(format!(
+            "writes to volume {name} wait for an election, because its home {home} is silent; if that lasts, run \
+             `mooseng status` in the other regions"
+        ));
+    } else {
+        format!("its home {home} is silent")
+    };
     topic.error(format!(
         "writes to volume {name} wait, because {problem}; repair the link, or accept a loss with \
          `mooseng volume promote {name} --force`"

@@ -10,6 +10,7 @@
 //! | `confined` | A region reads and alters nothing outside its volumes. |
 
 pub mod aims;
+mod detours;
 mod disaster;
 mod intruders;
 mod member;
@@ -151,7 +152,8 @@ impl Workload for Regions {
             Disaster::RestoreBehindCut => self.restore_behind_cut(run),
             Disaster::LostResyncSource => self.lose_resync_source(run),
             Disaster::LostHomeInResync => self.lose_home_in_resync(run),
-            _ => self.check_bypass(run),
+            _ if self.volumes[0].mode == Mode::Convergent => self.check_bypass(run),
+            _ => self.check_detour(run),
         });
         for region in &self.regions[1..] {
             if let Some(found) = region.record.audits.finding() {
@@ -337,9 +339,6 @@ impl Regions {
     /// While one link of the ring is cut, changes and acknowledgements must take another way.
     fn check_bypass(&self, run: &mut ClusterRun<'_>) -> Judged {
         let [first, second, _, ..] = &self.regions[..] else { return Ok(()) };
-        if self.volumes[0].mode != Mode::Convergent {
-            return Ok(());
-        }
         let [left, right] = [first, second].map(|region| region.nodes(&[NodeRole::Gateway]));
         run.inject(&Fault::Partition { left, right, for_ms: None });
         let task = users::write_once(first.clone(), run.sim.env(first.client), self.volumes[0]);

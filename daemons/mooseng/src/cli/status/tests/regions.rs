@@ -72,6 +72,7 @@ fn expect(level: Level, phrase: &str, fault: impl FnOnce(&mut Regions)) {
         lags,
         obstacle: None,
         merge_failure: None,
+        detours: Vec::new(),
     };
     let mut regions = Regions {
         name: "r1".into(),
@@ -105,6 +106,19 @@ fn a_volume_that_takes_no_writes_is_an_error_with_a_remedy() {
             regions.volumes[0].mode = mode;
             status(regions).conflicts = 0;
             regions.volumes[0].home = Some("r2".into());
+            link(regions).silent_ms = 9_000;
+        });
+    }
+}
+
+#[test]
+fn a_home_behind_a_detour_is_no_error() {
+    for mode in [Mode::Home, Mode::Strong] {
+        expect(Level::Warning, "r2 has been silent", |regions| {
+            regions.volumes[0].mode = mode;
+            status(regions).conflicts = 0;
+            regions.volumes[0].home = Some("r2".into());
+            regions.volumes[0].detours = vec!["r2".into()];
             link(regions).silent_ms = 9_000;
         });
     }
