@@ -3,6 +3,7 @@
 use crate::GatewayConfig;
 use crate::failure::Failure;
 use crate::link::{Lane, Link};
+use crate::members::member_in;
 use crate::tasks::{Signal, lock};
 use crate::view::View;
 use crate::volume::Volume;
@@ -14,7 +15,8 @@ use mooseng_core::id::{RegionId, VolumeId};
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use mooseng_volume::{
-    FederationCommand, FederationRequest, PeerReply, PeerRequest, TableEdit, VolumeError, VolumeKey,
+    FederationCommand, FederationRequest, FederationTable, PeerReply, PeerRequest, TableEdit, VolumeError,
+    VolumeKey,
 };
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
@@ -118,6 +120,23 @@ impl Gateway {
         self.federate(FederationRequest::Command(command)).await
     }
 
+    /// Adopting ends the trust in ambiguous regions. Any region can forge a table, so that must remove no member.
+    pub(crate) async fn adopt(&self, table: FederationTable) -> Result<Arc<View>, Failure> {
+        let view = self.fresh_view().await?;
+        let ambiguous = Vec::from_iter(view.table()?.ambiguous_regions(&table));
+        for region in ambiguous {
+            for key in &view.federation.accepted {
+                if member_in(&self.volume(*key)?.status().await?, region).is_some() {
+                    return Err(Failure::refused(format!(
+                        "another region has the number of {}; remove one of them with `mooseng region remove`",
+                        view.name(region)
+                    )));
+                }
+            }
+        }
+        self.command(FederationCommand::Adopt(table)).await
+    }
+
     /// Edits the table at its home, and adopts the result.
     pub(crate) async fn edit(&self, edit: TableEdit) -> Result<Arc<View>, Failure> {
         let view = self.fresh_view().await?;
@@ -127,7 +146,7 @@ impl Gateway {
         }
         let link = self.link(home)?;
         match link.call(Lane::Urgent, &PeerRequest::Edit(edit)).await {
-            Ok(PeerReply::Description { table, .. }) => self.command(FederationCommand::Adopt(table)).await,
+            Ok(PeerReply::Description { table, .. }) => self.adopt(table).await,
             Ok(_) => Err(Failure::unexpected()),
             Err(Failure::Unavailable(why)) => Err(Failure::Unavailable(format!(
                 "{why}; if {} is lost, move the table here with `mooseng region promote --force`",

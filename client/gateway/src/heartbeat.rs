@@ -194,7 +194,7 @@ async fn describe(gateway: &Gateway, link: &Link, exchanged: &mut Exchanged) -> 
     exchanged.description_hash = hash;
     exchanged.known = gateway.view().peer(link.region).cloned();
     if table.position > view.position() {
-        gateway.command(FederationCommand::Adopt(table)).await?;
+        gateway.adopt(table).await?;
     }
     Ok(())
 }

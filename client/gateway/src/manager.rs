@@ -76,16 +76,18 @@ impl Manager {
         if status.mode == Mode::Home && status.successor == Some(status.region) && is_established(own) {
             return Some(Step::TakeOver(next_epoch(status, &around.heard)));
         }
+        let removal = status.members.iter().find(|(_, peer)| around.removed.contains(&peer.region));
+        let removal = removal.map(|(member, _)| Step::Remove(*member));
         if has_home && !is_working_home(status) {
-            return None;
+            // The home may still trust that region, so this member asks it.
+            let reaches_home = around.heard.get(&own.promised.home).is_some_and(|seen| seen.is_live(now));
+            return if reaches_home { removal } else { None };
         }
         if let Some((region, _)) = self.locks_end.iter().find(|(_, end)| now >= **end) {
             return Some(Step::DropLocks(*region));
         }
-        if let Some((member, _)) =
-            status.members.iter().find(|(_, peer)| around.removed.contains(&peer.region))
-        {
-            return Some(Step::Remove(*member));
+        if removal.is_some() {
+            return removal;
         }
         let levels = others.iter().map(|region| around.levels.get(region).copied().unwrap_or(0));
         let level = levels.fold(CHANGE_LEVEL, u8::min);
@@ -135,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_maker_of_changes_removes_members() {
+    fn a_follower_removes_a_member_only_through_a_live_home() {
         let around = Surroundings { removed: [region(2)].into(), ..Surroundings::default() };
         let plan = |mode, own| Manager::default().plan(at(0), &status(mode, own), &around);
         let remove = Some(Step::Remove(member(2)));
@@ -143,6 +145,8 @@ mod tests {
             [plan(Mode::Convergent, 1), plan(Mode::Home, 0), plan(Mode::Home, 1)],
             [remove, remove, None]
         );
+        let around = Surroundings { removed: around.removed.clone(), ..hearing(0, &status(Mode::Home, 0)) };
+        assert_eq!(Manager::default().plan(at(0), &status(Mode::Home, 1), &around), remove);
     }
 
     #[test]

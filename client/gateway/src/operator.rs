@@ -90,24 +90,24 @@ impl Operator {
         Ok(self.view().await?.federation)
     }
 
-    /// Ends the trust in a region here, and then through the table in all others.
+    /// Ends the trust in a region here. The gateways then remove it from the volumes that this region has.
     pub async fn remove_region(&self, name: &str) -> Result<(), String> {
         let view = self.view().await?;
         let table = view.table().map_err(line)?;
         let found =
             table.regions.iter().rev().find(|(_, entry)| entry.name == name).map(|(region, _)| *region);
-        let region = found.ok_or_else(|| format!("{name}: no such region; see `mooseng region ls`"))?;
+        // A successor of the same name is trusted only after this.
+        let region = view
+            .peer_named(name)
+            .or(found)
+            .ok_or_else(|| format!("{name}: no such region; see `mooseng region ls`"))?;
         if region == view.region() {
             return Err(format!("{name} is this region; run the command in another one"));
         }
-        self.command(FederationCommand::Distrust(region)).await?;
         if table.position.epoch.home == region {
             self.command(FederationCommand::TakeOver).await?;
         }
-        let result = self.edit(TableEdit::RemoveRegion(region)).await;
-        result
-            .map(drop)
-            .map_err(|why| format!("this region no longer trusts {name}, but the others do: {why}"))
+        self.command(FederationCommand::Distrust(region)).await
     }
 
     /// Has a gateway execute the order. The reply is neither `Failed` nor `Waiting`.

@@ -176,7 +176,7 @@ fn check_edit(view: &View, caller: RegionId, edit: &TableEdit) -> Result<(), Fai
     let nonce = match edit {
         TableEdit::PutVolume(entry) => entry.nonce,
         TableEdit::RemoveVolume(key) => key.nonce,
-        TableEdit::AddRegion { .. } | TableEdit::RemoveRegion(_) => return Ok(()),
+        TableEdit::AddRegion { .. } => return Ok(()),
     };
     match view.table()?.volumes.values().find(|entry| entry.nonce == nonce) {
         Some(entry) if !entry.regions.contains(&caller) && *edit != TableEdit::PutVolume(entry.clone()) => {

@@ -22,6 +22,7 @@ fields!(struct Contact { gateways, authorities, revoked_gateways });
 pub struct RegionEntry {
     pub name: String,
     pub contact: Contact,
+    /// Each region decides this for itself. Another one's table counts only for an entry that is new here.
     pub is_removed: bool,
 }
 
@@ -47,13 +48,21 @@ pub struct FederationTable {
 
 fields!(struct FederationTable { position, regions, volumes });
 
+impl FederationTable {
+    /// The numbers that two homes have given to different joiners. An invitation could reach the wrong one.
+    pub fn ambiguous_regions(&self, other: &Self) -> impl Iterator<Item = RegionId> {
+        self.regions.iter().filter_map(|(region, entry)| {
+            (!entry.is_removed && other.regions.get(region)?.name != entry.name).then_some(*region)
+        })
+    }
+}
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum TableEdit {
     AddRegion {
         name: String,
         contact: Contact,
     },
-    RemoveRegion(RegionId),
     /// Replaces the entry with this nonce, or takes a free number.
     PutVolume(VolumeEntry),
     RemoveVolume(VolumeKey),
@@ -61,7 +70,6 @@ pub enum TableEdit {
 
 fields!(enum TableEdit {
     1 => AddRegion { name, contact },
-    2 => RemoveRegion(inner),
     3 => PutVolume(inner),
     4 => RemoveVolume(inner),
 });

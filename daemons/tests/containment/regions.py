@@ -309,6 +309,21 @@ def huge_change():
         return merges, f"r2 has {os.listdir(regions.path('r2', 'shared'))}, and its status is {regions.health('r2')}"
 
 
+def removal_by_a_stranger():
+    """`region remove` ends memberships only in the volumes of the region that runs it."""
+    with Regions() as regions:
+        def peers(name):
+            return [lag["region"] for lag in regions.volume(name)["lags"]]
+
+        regions.run("volume create /private --regions r1,r2")
+        regions.run("volume join /private", "r2")
+        regions.run("region remove r2 --yes", "r3")
+        is_removed = wait_for(lambda: peers("/shared") == peers("/mirror") == ["r3"], 30)
+        write(regions.path("r1", "private/file"), b"x")
+        arrives = wait_for(regions.path("r2", "private/file").exists, 20)
+        return is_removed and arrives, f"r2 has left the volumes of r3: {is_removed}; it still gets /private: {arrives}"
+
+
 def one_link_down():
     """A region of a strong volume writes while it reaches a majority."""
     with Regions() as regions:
@@ -378,7 +393,7 @@ def union_pause():
 
 CASES = [home_lost_in_resync, full_region_frees_space, full_memory_heals, blip_spares_local_files, parent_of_waiting_volume,
          private_conflict_copy, removed_files_count_as_held, huge_change, one_link_down, open_file_in_cache,
-         truncation_without_cut, union_pause, equal_files]
+         truncation_without_cut, union_pause, equal_files, removal_by_a_stranger]
 
 if __name__ == "__main__":
     by_name = {case.__name__: case for case in CASES}

@@ -1,7 +1,8 @@
 //! The rules of the federation's record in the root group.
 //!
 //! The table comes from other regions, so it grants nothing: a region is trusted while it is in `known` and not
-//! removed there. A table can introduce or remove a region, but can neither rename it nor replace its CAs.
+//! removed there. A table can introduce a region, but can neither rename it nor replace its CAs. Only this region's
+//! operator removes one, unless two regions have got the same number.
 
 mod table;
 #[cfg(test)]
@@ -17,6 +18,7 @@ use mooseng_volume::{
 use std::collections::BTreeMap;
 use table::{AUTHORITIES_MAX, GATEWAYS_MAX, require, share_authority};
 
+const NO_PEER: &str = "region: must be another region of `mooseng region ls`";
 const TOKENS_MAX: usize = 256;
 /// Max rise of the epoch or the number in one step. Otherwise a hostile region could use up the positions.
 const ADVANCE_MAX: u64 = 1 << 24;
@@ -65,10 +67,7 @@ fn execute(
         FederationCommand::Announce { region, contact, trusts } => {
             announce(federation, *region, contact, trusts)?
         }
-        FederationCommand::Distrust(region) => {
-            known_of(federation, *region)?;
-            distrust(federation, *region);
-        }
+        FederationCommand::Distrust(region) => remove(federation, *region)?,
         FederationCommand::SetRate { region, bytes_per_second_max } => {
             require(*bytes_per_second_max != Some(0), "rate: must be above 0")?;
             known_of(federation, *region)?.bytes_per_second_max = *bytes_per_second_max;
@@ -92,8 +91,7 @@ fn table_of(federation: &mut Federation) -> Result<&mut FederationTable, VolumeE
 }
 
 fn known_of(federation: &mut Federation, region: RegionId) -> Result<&mut KnownRegion, VolumeError> {
-    let remedy = "region: must be another region of `mooseng region ls`";
-    federation.known.get_mut(&region).ok_or_else(|| VolumeError::Refused(remedy.to_owned()))
+    federation.known.get_mut(&region).ok_or_else(|| VolumeError::Refused(NO_PEER.to_owned()))
 }
 
 fn entry_of(federation: &Federation, region: RegionId) -> Option<&RegionEntry> {
@@ -168,12 +166,28 @@ fn adopt(federation: &mut Federation, offered: &FederationTable) -> Result<(), V
         table.volumes.retain(|_, other| other.path != own.path);
         table.volumes.insert(key.id, own);
     }
-    for (region, entry) in &current.regions {
-        // If two homes have given one number to different joiners, an invitation could reach the wrong one.
-        let is_gone = |new: &RegionEntry| new.is_removed || new.name != entry.name;
-        let is_removed = entry.is_removed || offered.regions.get(region).is_some_and(is_gone);
-        table.regions.insert(*region, RegionEntry { is_removed, ..entry.clone() });
+    let ambiguous = Vec::from_iter(current.ambiguous_regions(offered));
+    for (region, entry) in current.regions {
+        let is_removed = entry.is_removed || ambiguous.contains(&region);
+        table.regions.insert(region, RegionEntry { is_removed, ..entry });
     }
+    install(federation, table);
+    Ok(())
+}
+
+/// Concerns only this region, because no region can prove to a third one what its operator has decided.
+fn remove(federation: &mut Federation, region: RegionId) -> Result<(), VolumeError> {
+    let mut table = table_of(federation)?.clone();
+    require(region != federation.region && table.regions.contains_key(&region), NO_PEER)?;
+    table.regions.entry(region).and_modify(|entry| entry.is_removed = true);
+    if table.position.epoch.home == federation.region {
+        // The paths of volumes that only removed regions had become free.
+        let count = table.volumes.len();
+        let stays = |region: &RegionId| table.regions.get(region).is_some_and(|entry| !entry.is_removed);
+        table.volumes.retain(|_, volume| volume.regions.iter().any(stays));
+        table.position.number += u64::from(table.volumes.len() < count);
+    }
+    distrust(federation, region);
     install(federation, table);
     Ok(())
 }
@@ -183,8 +197,11 @@ fn install(federation: &mut Federation, table: FederationTable) {
     let mut others = table.regions.clone();
     others.remove(&federation.region);
     federation.table = Some(table);
-    for (region, _) in others.iter().filter(|(_, entry)| entry.is_removed) {
-        distrust(federation, *region);
+    for (region, _) in others.extract_if(.., |_, entry| entry.is_removed) {
+        // An entry that has arrived as removed gets no trust, but must end no membership either.
+        if federation.known.contains_key(&region) {
+            distrust(federation, region);
+        }
     }
     for (region, entry) in others {
         let has_name = |other| entry_of(federation, other).is_some_and(|other| other.name == entry.name);

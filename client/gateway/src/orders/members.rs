@@ -75,15 +75,6 @@ pub(super) async fn sync(volume: &Volume, target: &mut Option<SyncTarget>) -> Re
         .map_or(Ok(()), |member| Err(waits(volume, member.region, "has not merged all changes")))
 }
 
-/// Makes the change here, or has the home make it.
-async fn control(volume: &Volume, own: &MemberStatus, control: Control) -> Result<(), Failure> {
-    let home = own.progress.promised.home;
-    if own.mode == Mode::Convergent || home == own.region {
-        return volume.control(control).await.map(drop);
-    }
-    volume.call_peer(home, Lane::Urgent, PeerCall::Control(control)).await.map(drop)
-}
-
 pub(super) async fn configure(
     volume: &Volume,
     settings: &Settings,
@@ -100,7 +91,7 @@ pub(super) async fn configure(
         ));
     }
     if !*is_made {
-        control(volume, &own, Control::Configure(settings.clone())).await?;
+        volume.request_control(&own, Control::Configure(settings.clone())).await?;
         *is_made = true;
     }
     Err(waits(volume, own.region, "has not merged the new settings"))
@@ -156,11 +147,11 @@ pub(super) async fn remove(
                 return Err(waits(volume, region, "still accepts writes"));
             }
         }
-        control(volume, &own, Control::Remove { member }).await?;
+        volume.request_control(&own, Control::Remove { member }).await?;
     } else if own.settings.invited.contains(&region) {
         let mut settings = own.settings.clone();
         settings.invited.remove(&region);
-        control(volume, &own, Control::Configure(settings)).await?;
+        volume.request_control(&own, Control::Configure(settings)).await?;
     }
     // The table grants nothing, so a removal does not depend on its home.
     let mut entry = volume.gateway.view().table()?.volumes.get(&volume.key.id).cloned();
@@ -358,7 +349,7 @@ pub(super) async fn promote(
         if own.progress.position < *target.get_or_insert(home.progress.position) {
             return Err(waits(volume, own.region, "has not merged all changes"));
         }
-        control(volume, &own, Control::HandOver { successor: own.region }).await?;
+        volume.request_control(&own, Control::HandOver { successor: own.region }).await?;
     }
     Err(waits(volume, own.region, "has not taken over yet"))
 }
@@ -412,7 +403,7 @@ async fn force(volume: &Volume, own: &MemberStatus) -> Result<(), Failure> {
         if let Some(home) = home
             && (own.mode == Mode::Home || (has_majority && home.progress.position <= own.progress.position))
         {
-            control(volume, own, Control::HandOver { successor: own.region }).await?;
+            volume.request_control(own, Control::HandOver { successor: own.region }).await?;
             return Err(waits(volume, own.region, "has not taken over yet"));
         }
         let full =

@@ -2,10 +2,13 @@
 
 use super::{PAUSE, TICK, Volume};
 use crate::failure::Failure;
+use crate::link::Lane;
 use crate::manager::{Manager, Step, Surroundings};
 use crate::ring::Acknowledgements;
 use mooseng_core::env::{sleep, timeout};
-use mooseng_volume::{Control, MemberCommand, MemberId, Mode, Progress, Settings, VolumeCommand};
+use mooseng_volume::{
+    Control, MemberCommand, MemberId, MemberStatus, Mode, PeerCall, Progress, Settings, VolumeCommand,
+};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -68,7 +71,7 @@ async fn take_step(volume: &Volume, manager: &mut Manager) -> Result<(), Failure
             volume.step(MemberCommand::TakeOver { epoch, removed: BTreeSet::new() }).await
         }
         Step::Stop(reason) => volume.stop(reason.to_owned()).await,
-        Step::Remove(member) => volume.control(Control::Remove { member }).await,
+        Step::Remove(member) => return volume.request_control(&status, Control::Remove { member }).await,
         Step::DropLocks(region) => volume.command(VolumeCommand::DropLocks(region)).await,
         Step::RaiseLevel(level) => {
             volume.control(Control::Configure(Settings { level, ..status.settings })).await
@@ -79,6 +82,15 @@ async fn take_step(volume: &Volume, manager: &mut Manager) -> Result<(), Failure
 }
 
 impl Volume {
+    /// Makes the change here, or has the home make it.
+    pub(crate) async fn request_control(&self, own: &MemberStatus, control: Control) -> Result<(), Failure> {
+        let home = own.progress.promised.home;
+        if own.mode == Mode::Convergent || home == own.region {
+            return self.control(control).await.map(drop);
+        }
+        self.call_peer(home, Lane::Urgent, PeerCall::Control(control)).await.map(drop)
+    }
+
     /// Makes a change of the volume itself, in this region.
     pub(crate) async fn control(&self, control: Control) -> Result<Progress, Failure> {
         if let Control::Remove { member } = control {

@@ -54,7 +54,7 @@ enum RegionChange {
         #[arg(value_parser = parse_fingerprint)]
         fingerprint: Fingerprint,
     },
-    /// End the trust in another region, and remove it from all volumes
+    /// End this region's trust in another, and remove it from the volumes that both share
     Remove {
         name: String,
         /// Confirm the removal
@@ -135,7 +135,10 @@ async fn execute(own: &RegionSession<'_>, change: RegionChange) -> Result<Printo
         }
         RegionChange::Remove { name, yes: true } => {
             own.operator.remove_region(&name).await.map_err(failed)?;
-            (format!("region {name} is removed"), json!({ "removed": name }))
+            (
+                format!("region {name} is removed here; repeat this in each other region"),
+                json!({ "removed": name }),
+            )
         }
         RegionChange::Promote { force } => {
             own.command(FederationCommand::TakeOver).await?;

@@ -22,15 +22,6 @@ pub(super) fn require(holds: bool, otherwise: &str) -> Result<(), VolumeError> {
 pub(super) fn edit(table: &mut FederationTable, edit: &TableEdit) -> Result<(), VolumeError> {
     match edit {
         TableEdit::AddRegion { name, contact } => add_region(table, name, contact)?,
-        TableEdit::RemoveRegion(region) => {
-            require(
-                *region != table.position.epoch.home,
-                "the region keeps the table; run `mooseng region promote --force` in another one first",
-            )?;
-            require(table.regions.contains_key(region), "region: is unknown; see `mooseng region ls`")?;
-            table.regions.entry(*region).and_modify(|entry| entry.is_removed = true);
-            table.volumes.retain(|_, volume| !volume.regions.remove(region) || !volume.regions.is_empty());
-        }
         TableEdit::PutVolume(entry) => put_volume(table, entry)?,
         TableEdit::RemoveVolume(key) => {
             table.volumes.retain(|id, entry| *id != key.id || entry.nonce != key.nonce)
@@ -56,7 +47,7 @@ fn add_region(table: &mut FederationTable, name: &str, contact: &Contact) -> Res
 }
 
 fn put_volume(table: &mut FederationTable, entry: &VolumeEntry) -> Result<(), VolumeError> {
-    let exists = |region: &RegionId| table.regions.get(region).is_some_and(|region| !region.is_removed);
+    let exists = |region: &RegionId| table.regions.contains_key(region);
     require(entry.regions.iter().all(exists), "regions: one is unknown; see `mooseng region ls`")?;
     if let Some(old) = table.volumes.values_mut().find(|old| old.nonce == entry.nonce) {
         require(old.path == entry.path && old.mode == entry.mode, "a volume keeps its path and its mode")?;
