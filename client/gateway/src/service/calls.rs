@@ -50,7 +50,6 @@ fn check(status: &MemberStatus, caller: RegionId, call: &PeerCall) -> Result<(),
         PeerCall::Status | PeerCall::Progress | PeerCall::Enter { .. } | PeerCall::Vote(_) => true,
         // The leader refuses an unknown puller. Only it knows whether that is removed or new.
         PeerCall::Pull { puller, .. } => may_use(status, caller, puller.member),
-        PeerCall::Image { .. } if plant!("image-before-add", false, true) => true,
         _ => member_in(status, caller).is_some(),
     };
     if plant!("uninvited-region-served", !is_member, false) {

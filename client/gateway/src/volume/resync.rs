@@ -9,7 +9,6 @@ use bytes::Bytes;
 use futures::future::{join_all, try_join};
 use mooseng_core::env::sleep;
 use mooseng_core::id::RegionId;
-use mooseng_core::plant;
 use mooseng_volume::{
     Ballot, Epoch, MemberCommand, MemberId, MemberStatus, Mode, PeerCall, PeerReply, Phase, VolumeCommand,
     VolumeError, VolumeReply,
@@ -64,10 +63,6 @@ async fn attempt(volume: &Volume) -> Result<(), Failure> {
         _ => choose_id(volume, status.next_id).await?,
     };
     let image = volume.gateway.random_id();
-    if plant!("image-before-add", false, true) {
-        fetch(volume, source.region, image, 0).await?;
-        sleep(volume.env(), STALLED_AFTER).await;
-    }
     let is_cache = status.limits.cache_bytes_max.is_some();
     // `source` must be older than the check of the phase, or it could name a member that is loaded already.
     let replaces = member_in(&source, status.region);
