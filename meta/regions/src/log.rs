@@ -86,6 +86,12 @@ impl Log {
         self.clock.0 < COUNT_MAX && lasts.eq(vector.latest()) && self.streams.values().all(is_valid)
     }
 
+    /// The bytes that the logged changes have written.
+    pub(crate) fn payload_bytes(&self) -> u64 {
+        let logged = |stream: &Stream| stream.last.total_bytes.saturating_sub(stream.trimmed.total_bytes);
+        self.streams.values().map(logged).fold(0, u64::saturating_add).saturating_sub(self.bytes)
+    }
+
     fn last(&self, maker: MemberId) -> Line {
         self.streams.get(&maker).map(|stream| stream.last).unwrap_or_default()
     }

@@ -98,11 +98,11 @@ impl Volume<'_> {
         for effect in &change.effects {
             self.apply_effect(member, &change, effect)?;
             self.track_late_create(change.id, effect);
-            if member.mode != Mode::Convergent
-                && let Some(file) = removed_by(effect).filter(|file| self.view().is_removed(*file))
-            {
+            if let Some(file) = removed_by(effect).filter(|file| self.view().is_removed(*file)) {
                 self.pin(file, change.id);
-                self.release_foreign_locks(file);
+                if member.mode != Mode::Convergent {
+                    self.release_foreign_locks(file);
+                }
             }
         }
         if let Some(id) = change.effects.iter().filter_map(allocated_by).max_by_key(|id| id.counter()) {

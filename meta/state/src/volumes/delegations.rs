@@ -72,7 +72,7 @@ impl State {
         let view = self.view(volume);
         self.volume_member(volume).filter(|member| {
             member.makes_changes()
-                && !view.is_full(member)
+                && !view.is_full(member, true)
                 && !mooseng_meta_merge::has_contested(&view)
                 && self.has_spare_ids(volume.slot())
         })

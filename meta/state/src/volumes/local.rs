@@ -266,7 +266,16 @@ impl Volume<'_> {
     fn judge(&mut self, member: &Member, call: &Call<'_>) -> Outcome {
         let view = self.view();
         let next = self.state.next_id(0, IdKind::File, self.id.slot());
-        let is_full = !self.state.is_prepaid && view.is_full(member);
+        // A full backlog takes no new name, so the removals that pass it are bounded.
+        let frees = match call.op {
+            Op::Unlink { .. } | Op::Rmdir { .. } => true,
+            Op::SetAttr { inode, change } => {
+                change.size == Some(0) && view.size_of(*inode).is_ok_and(|size| size > 0)
+            }
+            _ => false,
+        };
+        let writes_data = matches!(call.op, Op::Commit { .. } | Op::CopyRange { .. });
+        let is_full = !self.state.is_prepaid && !frees && view.is_full(member, writes_data);
         if is_full || next.is_none_or(|next| next.counter() > COUNTER_MAX - SPARE_IDS) {
             return Err(Refusal::NoSpace);
         }

@@ -124,10 +124,11 @@ impl View<'_> {
         }
     }
 
-    /// Has the backlog reached a limit?
-    fn is_full(self, member: &Member) -> bool {
+    /// Has the backlog reached a limit? That on held data concerns only a change that writes data.
+    fn is_full(self, member: &Member, writes_data: bool) -> bool {
+        let held_bytes = if writes_data { self.number(Number::HeldBytes) } else { 0 };
         member.mode == Mode::Convergent
-            && member.is_full(mooseng_meta_merge::history_bytes(&self), self.number(Number::HeldBytes))
+            && member.is_full(mooseng_meta_merge::history_bytes(&self), held_bytes)
     }
 
     /// May an inode of the volume's tree have this id?
