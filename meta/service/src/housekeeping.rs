@@ -79,7 +79,7 @@ impl FileStateMachine {
             || self.barrier_until.is_some()
             || state.has_cuts()
             || state.has_returns()
-            || state.orphans_from(None).any(|orphan| !state.is_pinned(orphan))
+            || state.orphans_from(None).next().is_some_and(|orphan| orphan.volume().is_none())
             || self.volumes.has_timed_work(state)
             || !self.known_groups.slots().news_for(state, 1).is_empty()
     }
@@ -151,8 +151,10 @@ impl FileStateMachine {
         self.opens.forget_collected(|inode| awaits_collection(state, inode));
         let orphans =
             state.orphans_from(plant!("orphan-kept-for-ever", None, state.orphans_from(None).next()));
+        // The slots of volumes come last.
+        let orphans = orphans.take_while(|orphan| orphan.volume().is_none());
+        let orphans = orphans.chain(self.volumes.unpinned_orphans(state, ids_max));
         let orphans = orphans.filter(|orphan| !Handover::covers(self.handover.as_ref(), *orphan));
-        let orphans = orphans.filter(|orphan| !state.is_pinned(*orphan));
         // The writer of a temporary file keeps its delegation. A reader may only have deferred its close.
         let orphans = orphans.filter(|orphan| !self.opens.has_writer(*orphan));
         // Clients may serve an orphan from their cache until its leases are recalled.

@@ -6,6 +6,7 @@ mod cache;
 mod calls;
 mod changes;
 mod commands;
+mod orphans;
 mod reads;
 mod safety;
 
@@ -27,6 +28,7 @@ use mooseng_meta_state::volumes::{Availability, VolumeStep, changed_inodes};
 use mooseng_meta_state::{SlotSet, State};
 use mooseng_net::rpc::Code;
 use mooseng_volume::{Mode, Phase, VolumeCommand, VolumeReply};
+use orphans::OrphanSweep;
 use safety::Safety;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -74,6 +76,7 @@ struct LedVolume {
     /// The first request of the outbox, if it has its reply.
     unclaimed: Option<Held<RequestId>>,
     demands: Demands,
+    orphans: OrphanSweep,
     /// Only for a cache.
     eviction: Option<Eviction>,
     makes_changes: bool,
@@ -115,10 +118,18 @@ impl LedVolumes {
         self.led.iter().any(|(volume, led)| {
             led.changes.len() + led.reads.len() + led.dropped.len() > 0
                 || !led.demands.is_empty()
+                || !led.orphans.is_idle(state, *volume)
                 || led.eviction.as_ref().is_some_and(|eviction| eviction.excess(state, *volume) > 0)
                 || state.volume_has_work(*volume)
                 || state.has_outbox(volume.slot())
         })
+    }
+
+    /// The next orphans that no volume pins. The volumes with such work share `count_max`.
+    pub(crate) fn unpinned_orphans(&mut self, state: &State, count_max: usize) -> Vec<InodeId> {
+        let busy = self.led.iter().filter(|(volume, led)| !led.orphans.is_idle(state, **volume)).count();
+        let share = count_max.div_ceil(busy.max(1));
+        self.led.iter_mut().flat_map(|(volume, led)| led.orphans.next(state, *volume, share)).collect()
     }
 
     /// The replies to changes stay in this group, so their volume may leave only when all of them are final.

@@ -6,7 +6,7 @@ use super::records::{Number, Table};
 use super::space::{ALL_BYTES, Space};
 use super::{Availability, View, Volume, stop};
 use crate::{Inode, State, fields};
-use mooseng_core::id::{InodeId, RegionId};
+use mooseng_core::id::{InodeId, RegionId, VolumeId};
 use mooseng_core::namespace::FileKind;
 use mooseng_meta_regions::Member;
 use mooseng_volume::{Attribute, ChangeId, Effect, Node, RequestId, VolumeError};
@@ -153,6 +153,10 @@ pub(crate) fn before_collection(state: &mut State, file: InodeId) -> bool {
 }
 
 impl State {
+    pub fn orphans_count(&self, volume: VolumeId) -> usize {
+        self.orphans.summary_of(volume.slot()).records
+    }
+
     /// Would `Collect` leave this orphan as it is?
     pub fn is_pinned(&self, orphan: InodeId) -> bool {
         let member = orphan.volume().and_then(|volume| self.volume_member(volume));
