@@ -17,6 +17,7 @@ pub(crate) fn is_dispensable(own: &MemberStatus, home: &MemberStatus, heard: &Ob
         **region != home.region
             && voters.get(&seen.progress.member) == Some(*region)
             && takes_part(&seen.progress)
+            && !seen.progress.lacks_data
             && (seen.progress.position, **region) > rank
     });
     let copies = 1 + ahead.count();

@@ -51,7 +51,7 @@ impl Election {
         let silence = self.silence(now, status, heard);
         let own = &status.progress;
         let voters = voters(status);
-        if own.phase != Phase::Active || !voters.contains_key(&own.member) {
+        if own.phase != Phase::Active || own.lacks_data || !voters.contains_key(&own.member) {
             return None;
         }
         if status.successor == Some(status.region) && own.promised == own.position.epoch {

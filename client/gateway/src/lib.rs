@@ -19,6 +19,7 @@ mod rate;
 mod ring;
 mod service;
 mod setbacks;
+mod shortage;
 mod stalls;
 mod supervisor;
 mod tasks;

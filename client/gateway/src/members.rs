@@ -142,6 +142,7 @@ pub(crate) mod tests {
                 position: Position { epoch, number: 0 },
                 promised: epoch,
                 safe: 0,
+                lacks_data: false,
                 acknowledged: BTreeMap::new(),
             },
             mode,
@@ -161,6 +162,7 @@ pub(crate) mod tests {
             backlog_changes: 0,
             backlog_bytes: 0,
             held_bytes: 0,
+            size: None,
             conflicts: 0,
             lags: BTreeMap::new(),
         }

@@ -121,7 +121,11 @@ impl Acknowledgements {
             let is_member = status.members.get(&peer.member).is_some_and(|member| member.region == *region);
             // A member that has promised a later epoch may have got its last changes after its vote.
             let is_of_epoch = peer.position.epoch == self.epoch && is_established(peer);
-            if is_member && takes_part(peer) && is_of_epoch && !has_forked(own, peer) {
+            // History stays for a member that lacks data. But two full regions must not wait for each other's space.
+            let are_both_full =
+                own.lacks_data && !is_cache(status, status.region) && !is_cache(status, *region);
+            let counts = !peer.lacks_data || are_both_full;
+            if is_member && takes_part(peer) && counts && is_of_epoch && !has_forked(own, peer) {
                 offered.push((peer.member, peer.vector.clone()));
                 offered.extend(peer.acknowledged.clone());
             }
@@ -216,6 +220,18 @@ mod tests {
         assert_eq!(acknowledgements.due(&home, &heard(at(0), &[&voter])).len(), 1);
         voter.progress.promised.number = 2;
         assert!(acknowledgements.due(&home, &heard(at(0), &[&voter])).is_empty());
+    }
+
+    #[test]
+    fn a_member_that_lacks_data_acknowledges_only_to_another_such_full_member() {
+        let [mut own, mut peer] = [0, 1].map(|number| status(Mode::Convergent, number));
+        peer.progress.lacks_data = true;
+        let count = |own: &MemberStatus| Acknowledgements::default().due(own, &heard(at(0), &[&peer])).len();
+        assert_eq!(count(&own), 0);
+        own.progress.lacks_data = true;
+        assert_eq!(count(&own), 1);
+        own.members.get_mut(&member(1)).unwrap().is_cache = true;
+        assert_eq!(count(&own), 0);
     }
 
     #[test]

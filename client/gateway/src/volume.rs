@@ -7,6 +7,7 @@ mod filling;
 pub(crate) mod forwarding;
 mod merging;
 mod pulling;
+mod relief;
 mod resync;
 mod routes;
 pub(crate) mod streams;
@@ -32,8 +33,8 @@ use mooseng_core::extent::INLINE_BYTES_MAX;
 use mooseng_core::id::RegionId;
 use mooseng_core::time::Instant;
 use mooseng_volume::{
-    MemberCommand, MemberStatus, Mode, PeerCall, PeerReply, PeerRequest, Phase, Progress, VolumeCommand,
-    VolumeError, VolumeKey, VolumeQuery, VolumeReply, VolumeRequest, Work,
+    MemberCommand, MemberStatus, Mode, PeerCall, PeerReply, PeerRequest, Phase, Progress, Vector,
+    VolumeCommand, VolumeError, VolumeKey, VolumeQuery, VolumeReply, VolumeRequest, Work,
 };
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -71,6 +72,8 @@ pub(crate) struct VolumeState {
     detours: BTreeMap<RegionId, routes::Detour>,
     /// The leader may refuse inline bytes until then.
     inline_after: Instant,
+    /// With full disks, these changes are merged before their payloads.
+    deferrable: Vector,
     pub(crate) election: Election,
     /// The operator's choice for the running resync.
     pub(crate) resync_source: Option<RegionId>,
@@ -150,6 +153,7 @@ async fn exchange(volume: &Volume) {
             forwarding::run(volume).boxed(),
             upkeep::acknowledge(volume).boxed(),
             duplicates::run(volume).boxed(),
+            relief::run(volume).boxed(),
         ];
         race(volume.changed.until(|| !is_active()), async {
             join_all(tasks).await;

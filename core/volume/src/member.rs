@@ -132,9 +132,11 @@ pub struct Progress {
     /// The number up to which it knows its changes to be safe.
     pub safe: u64,
     pub acknowledged: BTreeMap<MemberId, Vector>,
+    /// It has yet to fetch bytes of merged changes, so the others must keep their history.
+    pub lacks_data: bool,
 }
 
-fields!(struct Progress { volume, member, phase, vector, hashes, position, promised, safe, acknowledged });
+fields!(struct Progress { volume, member, phase, vector, hashes, position, promised, safe, acknowledged, lacks_data });
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MemberStatus {
@@ -157,12 +159,24 @@ pub struct MemberStatus {
     pub conflicts: u64,
     /// What each other member has not acknowledged.
     pub lags: BTreeMap<MemberId, Lag>,
+    /// Only in the reply to `Status`, because it takes a walk.
+    pub size: Option<TreeSize>,
 }
 
 fields!(struct MemberStatus {
     progress, mode, region, is_home, successor, next_id, members, settings, limits, horizon, backlog_changes,
-    backlog_bytes, held_bytes, conflicts, lags
+    backlog_bytes, held_bytes, conflicts, lags, size
 });
+
+/// The names that a member shows, the lengths of their files, and the bytes of removed files that it still holds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct TreeSize {
+    pub names: u64,
+    pub bytes: u64,
+    pub removed_bytes: u64,
+}
+
+fields!(struct TreeSize { names, bytes, removed_bytes });
 
 /// `bytes` includes payloads.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]

@@ -45,7 +45,8 @@ pub struct Stored {
 
 fields!(struct Stored { slices, extents });
 
-/// All or a part of the payload of a write, which has `length` bytes.
+/// All or a part of the payload of a write, which has `length` bytes. Without extents, it is deferred: the member
+/// merges the write, and fetches the bytes later.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Payload {
     pub version: Version,
@@ -262,6 +263,10 @@ pub enum VolumeRequest {
         image: u64,
         number: u64,
     },
+    /// Asks that the next merges may exceed the metadata budget. `shrinks`: fewer names will be left.
+    Overdraw {
+        shrinks: bool,
+    },
 }
 
 fields!(enum VolumeRequest {
@@ -270,6 +275,7 @@ fields!(enum VolumeRequest {
     3 => Watch { token, wait_ms },
     4 => Heard(inner),
     5 => Image { image, number },
+    6 => Overdraw { shrinks },
 });
 
 /// What a gateway has to do for a volume.

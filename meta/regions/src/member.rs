@@ -234,7 +234,7 @@ impl Member {
         };
     }
 
-    /// The leader fills in `safe`.
+    /// The leader fills in `safe` and `lacks_data`.
     pub fn progress(&self) -> Progress {
         let acknowledged = self.acknowledgements().map(|(id, vector)| (id, vector.clone()));
         Progress {
@@ -246,6 +246,7 @@ impl Member {
             position: self.position,
             promised: self.promised,
             safe: 0,
+            lacks_data: false,
             acknowledged: if takes_part(&self.phase) { acknowledged.collect() } else { BTreeMap::new() },
         }
     }
@@ -268,6 +269,7 @@ impl Member {
             backlog_changes: self.lag(records, &Vector::default()).changes,
             backlog_bytes: self.log.bytes,
             held_bytes: 0,
+            size: None,
             conflicts: 0,
             lags: others.map(|(id, vector)| (id, self.lag(records, vector))).collect(),
         }

@@ -160,8 +160,10 @@ impl FileStateMachine {
 
     fn exceeds_memory_budget(&self, kind: &CommandKind) -> bool {
         match kind {
-            CommandKind::Mutate { op: Op::GrantSlices { .. }, .. } => {
-                self.memory_level() == MemoryLevel::Full
+            CommandKind::Mutate { op: Op::GrantSlices { inode, .. }, .. } => {
+                let is_for_merge =
+                    |volume: VolumeId| *inode == volume.held_file() && self.may_overdraw(volume);
+                self.memory_level() == MemoryLevel::Full && !inode.volume().is_some_and(is_for_merge)
             }
             CommandKind::Mutate { op, .. } => op.grows() && self.memory_level() >= MemoryLevel::NearlyFull,
             _ => false,

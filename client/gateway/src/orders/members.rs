@@ -50,6 +50,13 @@ pub(super) fn require_part(volume: &Volume, member: &MemberStatus) -> Result<(),
     }
 }
 
+fn require_data(volume: &Volume, member: &MemberStatus) -> Result<(), Failure> {
+    if member.progress.lacks_data && member.limits.cache_bytes_max.is_none() {
+        return Err(waits(volume, member.region, "has not fetched all data; its disks may be full"));
+    }
+    Ok(())
+}
+
 pub(super) async fn sync(volume: &Volume, target: &mut Option<SyncTarget>) -> Result<(), Failure> {
     let own = volume.status().await?;
     let mut members = peer_statuses(volume, &own).await?;
@@ -69,6 +76,7 @@ pub(super) async fn sync(volume: &Volume, target: &mut Option<SyncTarget>) -> Re
         }
         Mode::Home | Mode::Strong => member.progress.position < target.position,
     };
+    members.iter().try_for_each(|member| require_data(volume, member))?;
     members
         .iter()
         .find(is_behind)
@@ -171,7 +179,9 @@ fn refuse_last_copy(own: &MemberStatus, region: RegionId) -> Result<(), Failure>
 }
 
 fn is_active_and_full(member: &MemberStatus) -> bool {
-    member.limits.cache_bytes_max.is_none() && member.progress.phase == Phase::Active
+    member.limits.cache_bytes_max.is_none()
+        && member.progress.phase == Phase::Active
+        && !member.progress.lacks_data
 }
 
 /// Writes end in the leaver only if its removal can end, too.
@@ -268,7 +278,11 @@ async fn leave(
     }
     if !is_forced && takes_part(&own.progress) {
         require_stable(volume, own, &members)?;
-    } else if !is_forced && !members.iter().any(|peer| peer.progress.vector.covers(&own.progress.vector)) {
+    } else if !is_forced
+        && !members
+            .iter()
+            .any(|peer| !peer.progress.lacks_data && peer.progress.vector.covers(&own.progress.vector))
+    {
         return Err(Failure::refused(
             "only this region has some changes; save them with `mooseng volume resync` first",
         ));
@@ -344,6 +358,7 @@ pub(super) async fn promote(
     }
     // The manager or the election does the rest, also if this order ends.
     if own.successor != Some(own.region) {
+        require_data(volume, &own)?;
         // Writes pause from the handover on, so the backlog travels before it.
         let home = peer_status(volume, own.progress.promised.home).await?;
         if own.progress.position < *target.get_or_insert(home.progress.position) {

@@ -1,10 +1,12 @@
-//! Fetches bytes that this region lacks: for a resync, a reader of a cache, or a repair.
+//! Fetches bytes that this region lacks: for a resync, a reader of a cache, a repair, or a deferred payload.
 
 use super::data::Suppliers;
 use super::upload::Upload;
 use super::{PAUSE, Volume};
 use crate::failure::Failure;
 use crate::link::Lane;
+use crate::members::is_cache;
+use crate::shortage::is_refusal_final;
 use futures::stream::{self, StreamExt};
 use mooseng_core::env::sleep;
 use mooseng_volume::{ByteRange, Missing, Phase, Source, VolumeCommand, VolumeError};
@@ -32,8 +34,12 @@ async fn round(volume: &Volume, gone_rounds: &mut u32) -> Result<(), Failure> {
     let mut suppliers =
         volume.suppliers(&work.status, None, if is_resync { Lane::Bulk } else { Lane::Urgent });
     suppliers.regions.retain(|region| volume.gateway.link(*region).is_ok());
-    let fills =
-        Vec::from_iter(work.missing.iter().map(|missing| fill(volume, &suppliers, missing, is_resync)));
+    let own = &work.status;
+    let has_deferred = !is_resync && own.progress.lacks_data && !is_cache(own, own.region);
+    let is_final = has_deferred && is_refusal_final(own, &volume.heard());
+    let fills = Vec::from_iter(
+        work.missing.iter().map(|missing| fill(volume, &suppliers, missing, is_resync, is_final)),
+    );
     let mut results: Vec<Result<(), Failure>> =
         stream::iter(fills).buffer_unordered(FILLS_MAX).collect().await;
     if results.contains(&Ok(())) {
@@ -64,8 +70,13 @@ async fn fill(
     suppliers: &Suppliers,
     missing: &Missing,
     is_resync: bool,
+    is_final: bool,
 ) -> Result<(), Failure> {
     let Missing { source, range, class, has_previous } = *missing;
+    // Otherwise each attempt would fetch the bytes again.
+    if volume.gateway.store.is_full(class) {
+        return Err(Failure::unavailable("the chunk servers are full"));
+    }
     let previous = match source {
         Source::File { file, .. } if has_previous => volume.read(Source::Previous(file), range).await.ok(),
         _ => None,
@@ -81,6 +92,17 @@ async fn fill(
                 ));
             }
             return volume.command(VolumeCommand::MarkLost { source, range: lost }).await.map(drop);
+        }
+        // The region that had the deferred bytes is lost. The repair keeps looking for them.
+        Err(failure) if is_final && asks_all && reaches_all() => {
+            let range = match failure {
+                Failure::Volume(VolumeError::Lost(lost)) if contains(range, lost) => lost,
+                Failure::Volume(VolumeError::Gone) => range,
+                _ if suppliers.regions.is_empty() => range,
+                _ => return Err(failure),
+            };
+            volume.command(VolumeCommand::MarkLost { source, range }).await?;
+            return Err(failure);
         }
         result => result?,
     };

@@ -11,9 +11,10 @@ use mooseng_core::class::StorageClass;
 use mooseng_core::codec::Field;
 use mooseng_core::extent::COMMIT_SLICES_MAX;
 use mooseng_core::id::{InodeId, RegionId};
+use mooseng_core::plant;
 use mooseng_volume::{
     BATCH_BYTES_MAX, BATCH_CHANGES_MAX, Batch, ByteRange, Change, ChangeId, Effect, MemberStatus, Mode,
-    Payload, RequestId, Source, Vector, Version, VolumeCommand, VolumeError,
+    Payload, RequestId, Source, Stored, Vector, Version, VolumeCommand, VolumeError,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -162,7 +163,7 @@ impl Merger {
         let classes = transfer.classes(&batch.changes, &needed).await?;
         // Otherwise each attempt would fetch the bytes again.
         if classes.iter().any(|class| transfer.volume.gateway.store.is_full(*class)) {
-            return Err(Failure::unavailable("the chunk servers are full"));
+            return self.merge_deferred(transfer.volume, batch).await;
         }
         if !fit_one_entry(&needed) {
             for (one, class) in std::mem::take(&mut needed).into_iter().zip(classes.clone()) {
@@ -184,6 +185,23 @@ impl Merger {
             self.held.insert(one.version, one.length);
             lock(&transfer.fetched).remove(&one.version);
         }
+        Ok(())
+    }
+
+    /// Merges the first changes that need no disk space: those without a payload, and those that may defer it.
+    async fn merge_deferred(&mut self, volume: &Volume, mut batch: Batch) -> Result<(), Failure> {
+        let deferrable =
+            plant!("merge-waits-for-disks", volume.state().deferrable.clone(), Vector::default());
+        let passes = |change: &&Change| deferrable.has(change.id) || self.needed(change).is_empty();
+        batch.changes.truncate(batch.changes.iter().take_while(passes).count());
+        if batch.changes.is_empty() {
+            return Err(Failure::unavailable("the chunk servers are full"));
+        }
+        let needed = batch.changes.iter().flat_map(|change| self.needed(change));
+        let payloads = needed
+            .map(|Needed { version, length, .. }| Payload { version, length, stored: Stored::default() })
+            .collect();
+        self.merged = volume.command(VolumeCommand::Merge { batch, payloads }).await?.vector;
         Ok(())
     }
 

@@ -90,7 +90,8 @@ async fn load_image(
     let mut piece = fetch(volume, source.region, image, 0).await?;
     for number in 0_u64.. {
         let Piece { bytes, is_last } = piece;
-        let loading = load(volume, VolumeCommand::Load { image, member, number, piece: bytes, is_last });
+        let loading =
+            load(volume, source, VolumeCommand::Load { image, member, number, piece: bytes, is_last });
         if is_last {
             loading.await?;
             break;
@@ -198,9 +199,21 @@ async fn fetch(volume: &Volume, source: RegionId, image: u64, number: u64) -> Re
     }
 }
 
-/// The leader is busy until it has cleared the old tree.
-async fn load(volume: &Volume, command: VolumeCommand) -> Result<(), Failure> {
+/// The leader is busy until it has cleared the old tree, and while it lacks memory. A smaller image may fit then.
+async fn load(volume: &Volume, source: &MemberStatus, command: VolumeCommand) -> Result<(), Failure> {
+    let names = |status: &MemberStatus| status.size.map_or(0, |size| size.names);
+    let mut compared_at = volume.now();
     loop {
+        if volume.now().since(compared_at) >= RETRY_FOR {
+            compared_at = volume.now();
+            // A busy source must not restart each long resync, so it must have lost a tenth.
+            let smaller = names(source) - names(source) / 10;
+            if volume.status_of(source.region).await.is_ok_and(|status| names(&status) < smaller) {
+                return Err(Failure::unavailable(
+                    "the leader does not take the image; the next one is smaller",
+                ));
+            }
+        }
         match volume.command(command.clone()).await {
             Err(Failure::Volume(VolumeError::Busy)) => sleep(volume.env(), PAUSE).await,
             result => return result.map(drop),

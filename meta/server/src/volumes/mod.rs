@@ -138,6 +138,10 @@ impl CalledVolume<'_> {
                 }
             }
             VolumeRequest::Heard(progress) => self.progress(Some(progress)).await,
+            VolumeRequest::Overdraw { shrinks } => {
+                self.handle.call_volume(self.volume, |reply| VolumeCall::Overdraw { shrinks, reply }).await?;
+                self.progress(None).await
+            }
             VolumeRequest::Image { image, number } => self.read_image(image, number).await,
         }
     }

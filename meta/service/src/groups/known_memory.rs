@@ -43,7 +43,22 @@ impl KnownMemory {
 
     /// The level of the fullest among this server and these peers. Every replica must hold what a leader admits.
     pub fn level_with(&self, peers: impl Iterator<Item = ServerId>, now: Instant) -> MemoryLevel {
-        let levels = peers.filter_map(|server| self.of_peer(server, now)).map(MetadataMemory::level);
-        levels.fold(self.own.level(), MemoryLevel::max)
+        self.level_after_freeing(0, peers, now)
+    }
+
+    /// The same, once each of them has freed `bytes`.
+    pub fn level_after_freeing(
+        &self,
+        bytes: u64,
+        peers: impl Iterator<Item = ServerId>,
+        now: Instant,
+    ) -> MemoryLevel {
+        let level = |memory: MetadataMemory| {
+            MetadataMemory { used: memory.used.saturating_sub(bytes), ..memory }.level()
+        };
+        peers
+            .filter_map(|server| self.of_peer(server, now))
+            .map(level)
+            .fold(level(self.own), MemoryLevel::max)
     }
 }

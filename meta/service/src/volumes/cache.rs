@@ -44,9 +44,11 @@ struct Demand {
 }
 
 /// Whether the other regions may never send the file. They do not always notify a member of its removal.
+/// A full member that lacks data may have no space for them.
 fn is_uncertain(state: &State, file: InodeId) -> bool {
     let member = file.volume().and_then(|volume| state.volume_member(volume));
     state.is_orphan(file)
+        || file.volume().is_some_and(|volume| state.is_unfilled(volume))
         || member.is_some_and(|member| matches!(member.phase, Phase::Leaving | Phase::Stopped { .. }))
 }
 

@@ -43,6 +43,11 @@ pub enum VolumeCall {
         shown: Shown,
         reply: Responder<()>,
     },
+    /// Asks that the next merges may exceed the metadata budget.
+    Overdraw {
+        shrinks: bool,
+        reply: Responder<()>,
+    },
     /// Has these ranges fetched from other regions.
     Repair {
         ranges: Vec<LostRange>,
@@ -66,7 +71,9 @@ impl VolumeCall {
             Self::Query { reply, .. } | Self::Watch { reply, .. } | Self::Progress { reply, .. } => {
                 drop(reply.send(Err(denied)))
             }
-            Self::AwaitSafety { reply, .. } | Self::Repair { reply, .. } => drop(reply.send(Err(denied))),
+            Self::AwaitSafety { reply, .. } | Self::Overdraw { reply, .. } | Self::Repair { reply, .. } => {
+                drop(reply.send(Err(denied)))
+            }
         }
     }
 }
@@ -108,6 +115,10 @@ impl FileStateMachine {
             VolumeCall::Progress { heard, reply } => {
                 drop(reply.send(Ok(self.exchange_progress(volume, heard))))
             }
+            VolumeCall::Overdraw { shrinks, reply } => {
+                self.consider_overdraft(volume, shrinks);
+                let _ = reply.send(Ok(()));
+            }
             VolumeCall::Repair { ranges, reply } => {
                 if let Some(led) = self.volumes.led.get_mut(&volume) {
                     led.demands.add_lost(&ranges, self.group.now());
@@ -122,15 +133,18 @@ impl FileStateMachine {
         self.volumes.led.get(&volume)?.safety.as_ref()
     }
 
-    fn safe_number(&self, volume: VolumeId) -> u64 {
-        self.safety(volume).map_or(0, Safety::safe)
+    /// Adds what the member's record does not know.
+    fn complete_progress(&self, progress: &mut Progress) {
+        let volume = progress.volume.id;
+        progress.safe = self.safety(volume).map_or(0, Safety::safe);
+        progress.lacks_data = self.group.state.is_unfilled(volume);
     }
 
     fn answer_volume_query(&self, volume: VolumeId, query: &VolumeQuery) -> VolumeReply {
         let mut reply = self.group.state.query_volume(volume, query);
         match &mut reply {
-            VolumeReply::Status(status) => status.progress.safe = self.safe_number(volume),
-            VolumeReply::Changes { sender, .. } => sender.safe = self.safe_number(volume),
+            VolumeReply::Status(status) => self.complete_progress(&mut status.progress),
+            VolumeReply::Changes { sender, .. } => self.complete_progress(sender),
             _ => {}
         }
         reply
@@ -145,17 +159,22 @@ impl FileStateMachine {
             self.volumes.changed.insert(volume);
             self.advance_safety(volume);
         }
-        VolumeReply::Progress(Box::new(Progress { safe: self.safe_number(volume), ..member.progress() }))
+        let mut progress = member.progress();
+        self.complete_progress(&mut progress);
+        VolumeReply::Progress(Box::new(progress))
     }
 
     fn work(&self, volume: VolumeId) -> Option<Box<Work>> {
         let state = &self.group.state;
         let mut status = state.volume_status(volume)?;
-        status.progress.safe = self.safe_number(volume);
-        let missing = match status.progress.phase {
-            Phase::Filling => state.missing_for_resync(volume, WORK_ITEMS_MAX),
+        self.complete_progress(&mut status.progress);
+        let mut missing = match status.progress.phase {
+            Phase::Filling => Vec::new(),
             _ => self.volumes.led.get(&volume)?.demands.missing(state),
         };
+        let mut ahead = state.missing_for_resync(volume, WORK_ITEMS_MAX);
+        ahead.retain(|range| !missing.contains(range));
+        missing.extend(ahead);
         let mut work = Work { token: 0, status, forwarded: state.forwarded(volume, WORK_ITEMS_MAX), missing };
         // A collision only delays the work until the watch ends.
         work.token = u64::from(crc32c(&work.to_bytes())) + 1;

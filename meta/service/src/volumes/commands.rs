@@ -11,11 +11,13 @@ use mooseng_core::plant;
 use mooseng_meta_raft::handle::Denied;
 use mooseng_meta_state::command::CommandKind;
 use mooseng_meta_state::data::map_memory::used;
-use mooseng_meta_state::volumes::{Availability, VolumeStep, changed_inodes, ends_all_leases, named_inodes};
+use mooseng_meta_state::volumes::{
+    Availability, VolumeStep, changed_inodes, decode_op, ends_all_leases, named_inodes,
+};
 use mooseng_meta_state::{INLINE_RECORD_BYTES, SlotSet};
 use mooseng_net::memory::MemoryLevel;
 use mooseng_net::rpc::Code;
-use mooseng_volume::{BATCH_BYTES_MAX, Stored, VolumeCommand};
+use mooseng_volume::{BATCH_BYTES_MAX, ForwardedCall, Stored, VolumeCommand};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A log entry must take a batch or a piece of an image from any other region, with the recalled inodes.
@@ -30,6 +32,16 @@ fn new_data(command: &VolumeCommand) -> Vec<&Stored> {
         VolumeCommand::Merge { payloads, .. } => payloads.iter().map(|payload| &payload.stored).collect(),
         VolumeCommand::Execute { stored, .. } | VolumeCommand::Fill { stored, .. } => vec![stored],
         _ => Vec::new(),
+    }
+}
+
+/// A forwarded removal passes a full home, as a local one does.
+fn adds_records(command: &VolumeCommand) -> bool {
+    match command {
+        VolumeCommand::Execute { forwarded, .. } => {
+            matches!(&forwarded.call, ForwardedCall::Op { op, .. } if decode_op(op).is_ok_and(|op| op.grows()))
+        }
+        _ => matches!(command, VolumeCommand::Merge { .. } | VolumeCommand::Load { .. }),
     }
 }
 
@@ -73,12 +85,10 @@ impl FileStateMachine {
             return Some(Denied::Overloaded);
         }
         let extents = new_extents_max(command);
-        let grows = extents > 0
-            || matches!(
-                command,
-                VolumeCommand::Merge { .. } | VolumeCommand::Execute { .. } | VolumeCommand::Load { .. }
-            );
-        if (grows && (self.group.is_short_of_space() || self.memory_level() == MemoryLevel::Full))
+        let grows = extents > 0 || adds_records(command);
+        let lacks_memory = self.memory_level() == MemoryLevel::Full
+            && (matches!(command, VolumeCommand::Execute { .. }) || !self.may_overdraw(step.volume));
+        if (grows && (self.group.is_short_of_space() || lacks_memory))
             || (extents > 0 && used(state) + self.extents_in_flight() + extents > self.extents_limit())
         {
             return Some(NO_SPACE);

@@ -7,6 +7,7 @@ mod calls;
 mod changes;
 mod commands;
 mod orphans;
+mod overdraft;
 mod reads;
 mod safety;
 
@@ -77,6 +78,7 @@ struct LedVolume {
     unclaimed: Option<Held<RequestId>>,
     demands: Demands,
     orphans: OrphanSweep,
+    overdraws_until: Instant,
     /// Only for a cache.
     eviction: Option<Eviction>,
     makes_changes: bool,

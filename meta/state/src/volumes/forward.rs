@@ -45,7 +45,7 @@ pub(super) fn encode_op(op: &Op) -> Bytes {
     proto::Op::from(op).encode_to_vec().into()
 }
 
-pub(super) fn decode_op(bytes: &Bytes) -> Result<Op, VolumeError> {
+pub fn decode_op(bytes: &Bytes) -> Result<Op, VolumeError> {
     let wire = proto::Op::decode(bytes.clone()).map_err(|_| malformed("an operation does not decode"))?;
     Op::try_from(wire).map_err(|error| VolumeError::Malformed(error.to_string()))
 }

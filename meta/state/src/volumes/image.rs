@@ -146,7 +146,10 @@ impl VolumeImage {
         if member.limits.cache_bytes_max.is_some() {
             return Err(VolumeError::Refused("a cache cannot be the source of a resync".into()));
         }
-        if view.has_steps() || !matches!(member.phase, Phase::Active | Phase::Leaving) {
+        if view.has_steps()
+            || state.is_unfilled(volume)
+            || !matches!(member.phase, Phase::Active | Phase::Leaving)
+        {
             return Err(VolumeError::Busy);
         }
         let header = Header { member: member.shared(), history: view.history(&member) };

@@ -1,4 +1,5 @@
-//! Merges the changes of other members: each wholly or not at all, after its causes, and only with its payload.
+//! Merges the changes of other members: each wholly or not at all, after its causes, and with its payload unless
+//! the gateway defers that.
 
 use super::change::context;
 use super::command::NewSlices;
@@ -11,7 +12,7 @@ use mooseng_core::extent::COMMIT_EXTENTS_MAX;
 use mooseng_core::id::InodeId;
 use mooseng_core::plant;
 use mooseng_meta_regions::{Member, Verdict};
-use mooseng_volume::{Batch, Change, Effect, FileWrite, Payload, Phase, VolumeError};
+use mooseng_volume::{Batch, Change, Effect, FileWrite, Payload, Phase, Version, VolumeError};
 use std::collections::BTreeSet;
 
 /// An entry merges no further change once the merge rules have read this many records.
@@ -64,17 +65,24 @@ impl Volume<'_> {
         member.admit(batch)?;
         let new = batch.changes.iter().filter(|change| !member.vector.has(change.id));
         let wanted = BTreeSet::from_iter(new.flat_map(|change| change.writes()).map(|write| write.version));
+        let mut deferred = BTreeSet::new();
         for payload in payloads.iter().filter(|payload| wanted.contains(&payload.version)) {
             self.hold_payload(payload, slices)?;
+            if payload.stored.extents.is_empty() {
+                deferred.insert(payload.version);
+            }
         }
         // A copy of the state for each change would cost more than the change, so a failure repeats the good ones.
         let mut good = 0;
-        match self.atomically(member, |volume, member| volume.merge_all(member, &batch.changes, &mut good)) {
+        match self.atomically(member, |volume, member| {
+            volume.merge_all(member, &batch.changes, &deferred, &mut good)
+        }) {
             Ok(inodes) => *altered = inodes,
             Err(error) => {
                 let changes = &batch.changes[..good];
-                *altered =
-                    self.atomically(member, |volume, member| volume.merge_all(member, changes, &mut 0))?;
+                *altered = self.atomically(member, |volume, member| {
+                    volume.merge_all(member, changes, &deferred, &mut 0)
+                })?;
                 return Err(error);
             }
         }
@@ -86,6 +94,7 @@ impl Volume<'_> {
         &mut self,
         member: &mut Member,
         changes: &[Change],
+        deferred: &BTreeSet<Version>,
         good: &mut usize,
     ) -> Result<BTreeSet<InodeId>, VolumeError> {
         let mut altered = BTreeSet::new();
@@ -100,7 +109,7 @@ impl Volume<'_> {
                     mooseng_meta_merge::validate(self.id, change)?;
                     if work >= MERGE_WORK_MAX
                         || self.work_left < reserve
-                        || !self.add_versions(member, change)?
+                        || !self.add_versions(member, change, deferred)?
                     {
                         break;
                     }
@@ -141,8 +150,13 @@ impl Volume<'_> {
         Ok(())
     }
 
-    /// Returns false if a payload is not held yet. A cache takes remote bytes in its place.
-    fn add_versions(&mut self, member: &Member, change: &Change) -> Result<bool, VolumeError> {
+    /// Returns false if a payload is not held yet. Remote bytes stand for a deferred one, and for all in a cache.
+    fn add_versions(
+        &mut self,
+        member: &Member,
+        change: &Change,
+        deferred: &BTreeSet<Version>,
+    ) -> Result<bool, VolumeError> {
         let ranges = || change.writes().flat_map(|write| &write.ranges);
         let is_bounded = ranges().count() <= RANGES_MAX && ranges().all(|range| range.length <= CHUNK_BYTES);
         require(is_bounded, "a write is larger than any commit")?;
@@ -150,13 +164,14 @@ impl Volume<'_> {
             volume.view().holes(Space::Written(write.version), 0..write.payload_bytes())
         };
         let is_cache = member.limits.cache_bytes_max.is_some();
-        if !is_cache && change.writes().any(|write| !holes(self, write).is_empty()) {
+        let is_remote = |write: &FileWrite| is_cache || deferred.contains(&write.version);
+        if change.writes().any(|write| !is_remote(write) && !holes(self, write).is_empty()) {
             plant!("merge-without-data", return Ok(false), ());
         }
         for effect in &change.effects {
             let Effect::Write { write, base, .. } = effect else { continue };
             self.add_version(write, *base)?;
-            if is_cache {
+            if is_remote(write) {
                 for hole in holes(self, write) {
                     self.put_remote(Space::Written(write.version), hole)?;
                 }

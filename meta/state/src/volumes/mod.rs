@@ -49,6 +49,7 @@ pub use command::{VolumeStep, named_inodes};
 pub use delegations::ends_all_leases;
 pub(crate) use delegations::{ends_delegations, execute_batched};
 pub(crate) use federation::{DecodedFederation, FederationPart};
+pub use forward::decode_op;
 pub use image::VolumeImage;
 pub(crate) use local::mutate;
 pub(crate) use locks::is_foreign;
@@ -95,12 +96,22 @@ struct Volume<'a> {
     /// The work that [`Self::run_steps`] has yet to do or to store.
     steps: VecDeque<Step>,
     work_left: usize,
+    is_cache: bool,
 }
 
 impl<'a> Volume<'a> {
     fn new(state: &'a mut State, member: &Member, time: WallTime) -> Self {
         let work_left = limit!(VOLUME_WORK_MAX, 64);
-        Self { state, id: member.volume.id, region: member.region, time, steps: VecDeque::new(), work_left }
+        let is_cache = member.limits.cache_bytes_max.is_some();
+        Self {
+            state,
+            id: member.volume.id,
+            region: member.region,
+            time,
+            steps: VecDeque::new(),
+            work_left,
+            is_cache,
+        }
     }
 
     fn view(&self) -> View<'_> {
@@ -173,6 +184,10 @@ impl State {
 
     pub fn volume_member(&self, volume: VolumeId) -> Option<Member> {
         Member::load(&self.view(volume))
+    }
+
+    pub fn volume_memory(&self, volume: VolumeId) -> u64 {
+        self.slot_summary(volume.slot()).bytes as u64
     }
 
     pub fn volume_records(&self, volume: VolumeId) -> impl Records + '_ {

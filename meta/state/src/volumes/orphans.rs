@@ -107,6 +107,7 @@ impl Volume<'_> {
             let bytes = self.state.inodes.get(&file).map_or(0, Inode::covered);
             self.set(Table::Pins, &[file.raw()], &(change, bytes));
             self.change_number(Number::HeldBytes, |held| held.saturating_add(bytes));
+            self.change_number(Number::RemovedBytes, |removed| removed.saturating_add(bytes));
         }
     }
 
@@ -115,6 +116,7 @@ impl Volume<'_> {
         if let Some((_, bytes)) = pin.filter(|(pinned_by, _)| *pinned_by == change) {
             self.remove(Table::Pins, &[file.raw()]);
             self.change_number(Number::HeldBytes, |held| held.saturating_sub(bytes));
+            self.change_number(Number::RemovedBytes, |removed| removed.saturating_sub(bytes));
         }
     }
 

@@ -12,8 +12,8 @@ use mooseng_core::id::{InodeId, VolumeId};
 use mooseng_core::namespace::{Answer, Caller, FileExtent, FileKind, Outcome, Query, Refusal, SliceInfo};
 use mooseng_meta_regions::Member;
 use mooseng_volume::{
-    ByteRange, InodeDigest, ListedConflict, Place, Source, Stored, Version, VolumeError, VolumeQuery,
-    VolumeReply,
+    ByteRange, InodeDigest, ListedConflict, Place, Source, Stored, TreeSize, Version, VolumeError,
+    VolumeQuery, VolumeReply,
 };
 use std::ops::Range;
 
@@ -75,7 +75,14 @@ impl View<'_> {
     fn answer(self, member: &Member, query: &VolumeQuery) -> Result<VolumeReply, VolumeError> {
         Ok(match query {
             VolumeQuery::Status => {
-                VolumeReply::Status(Box::new(self.state.volume_status(self.id).ok_or(VolumeError::Unknown)?))
+                let mut status = self.state.volume_status(self.id).ok_or(VolumeError::Unknown)?;
+                let totals = self.state.totals(self.id.root());
+                status.size = Some(TreeSize {
+                    names: totals.files.saturating_add(totals.directories),
+                    bytes: totals.bytes,
+                    removed_bytes: self.number(Number::RemovedBytes),
+                });
+                VolumeReply::Status(Box::new(status))
             }
             VolumeQuery::Changes { puller, after } => VolumeReply::Changes {
                 batch: member.changes(&self, puller, after)?,

@@ -56,7 +56,7 @@ pub(super) enum Table {
     Takeovers = 0x79,
     /// Region: how many of its sessions have ended.
     EndCounts = 0x7a,
-    /// Space: it has remote bytes that the resync must fetch.
+    /// Space: it has remote bytes that a full member must fetch.
     Unfilled = 0x80,
     /// Orphan: the logged change that removed it, and its bytes.
     Pins = 0x81,
@@ -122,6 +122,8 @@ pub(super) enum Number {
     IsDataPartial = 9,
     /// The records in [`Table::Saved`].
     Saved = 10,
+    /// The part of the held bytes that is in [`Table::Pins`].
+    RemovedBytes = 19,
     DeposedAt = 20,
     /// 1 if the next merge needs the recall of all leases. Finding that out can take longer than a gateway waits.
     RecallsAll = 21,

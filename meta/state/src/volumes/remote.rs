@@ -1,5 +1,6 @@
 //! Bytes that only other regions have. Their extents all refer to one slice of the volume, which has no parts. A cache
-//! miss, a repair and a resync take the same path: `Missing`, a read in another region, `Fill`.
+//! miss, a repair, a resync and a deferred payload take the same path:
+//! `Missing`, a read in another region, `Fill`.
 
 use super::queue::Step;
 use super::records::{Number, Table};
@@ -33,8 +34,18 @@ impl View<'_> {
     }
 
     pub(super) fn has_remote_bytes(self, file: InodeId) -> bool {
-        let mut extents = self.extents(Space::File(file), ALL_BYTES);
-        self.remote_slice().is_some_and(|remote| extents.any(|extent| extent.slice == remote))
+        self.state.first_remote_byte(file).is_some()
+    }
+
+    /// Surveys for those of the first unfilled spaces whose listed byte was overwritten or freed.
+    pub(super) fn due_surveys(self, count_max: usize) -> Vec<Step> {
+        let listed = self.scan::<(Space, u64)>(Table::Unfilled, &[], 0).take(count_max);
+        let due = listed.filter(|(_, (space, offset))| {
+            !self
+                .extents(*space, *offset..offset.saturating_add(1))
+                .any(|extent| self.state.is_remote(extent.slice))
+        });
+        due.map(|(_, (space, offset))| Step::Survey { space, offset }).collect()
     }
 
     fn missing_ranges(
@@ -117,6 +128,18 @@ impl Volume<'_> {
         result
     }
 
+    /// Notes a remote byte that a full member must fetch. Regional copies are fetched only if they return to a file.
+    pub(super) fn list_unfilled(&mut self, space: Space, offset: u64) {
+        let listed = self.view().get::<(Space, u64)>(Table::Unfilled, &space.key());
+        let is_fetched = match space {
+            Space::File(file) => !self.view().has(Table::Saved, &[file.raw()]),
+            _ => matches!(space, Space::Written(_) | Space::Replaced(_)),
+        };
+        if is_fetched && listed.is_none_or(|(_, first)| offset < first) {
+            self.set(Table::Unfilled, &space.key(), &(space, offset));
+        }
+    }
+
     /// Notes where the first remote byte of a space is. It has none before `offset`. Returns the step that continues.
     pub(super) fn survey(&mut self, space: Space, offset: u64) -> Option<Step> {
         let remote = self.view().remote_slice();
@@ -160,9 +183,11 @@ impl Volume<'_> {
         source: Source,
         range: ByteRange,
     ) -> Result<(), VolumeError> {
-        if member.phase != Phase::Filling || !(1..=BLOCK_BYTES).contains(&range.length) {
+        if !(member.phase == Phase::Filling || self.state.is_unfilled(self.id))
+            || !(1..=BLOCK_BYTES).contains(&range.length)
+        {
             return Err(VolumeError::Refused(
-                "only a resync marks bytes as lost, at most 1 MiB at once".into(),
+                "only a member that lacks bytes marks them as lost, at most 1 MiB at once".into(),
             ));
         }
         let view = self.view();
@@ -223,6 +248,19 @@ impl State {
         slice.slot().volume().is_some() && self.live.get(&slice).is_some_and(Live::is_remote)
     }
 
+    pub fn first_remote_byte(&self, file: InodeId) -> Option<u64> {
+        let view = self.view(file.volume()?);
+        let remote = view.remote_slice()?;
+        view.extents(Space::File(file), ALL_BYTES)
+            .find(|extent| extent.slice == remote)
+            .map(|extent| extent.offset)
+    }
+
+    /// Has a full member yet to fetch bytes of an image or of deferred payloads?
+    pub fn is_unfilled(&self, volume: VolumeId) -> bool {
+        self.view(volume).has(Table::Unfilled, &[])
+    }
+
     pub(crate) fn remote_slices_count(&self) -> usize {
         self.volumes().into_iter().filter(|volume| self.view(*volume).remote_slice().is_some()).count()
     }
@@ -236,15 +274,17 @@ impl State {
         view.map(|view| view.missing(Space::File(file), offset, lost, READ_AHEAD_RANGES)).unwrap_or_default()
     }
 
-    /// The next ranges that a member must fetch to end its resync.
+    /// The next ranges that a member must fetch to end its resync, or for deferred payloads.
     pub fn missing_for_resync(&self, volume: VolumeId, limit: usize) -> Vec<Missing> {
         let view = self.view(volume);
-        if view.has_steps() || self.volume_member(volume).is_none_or(|member| member.phase != Phase::Filling)
-        {
+        let fetches =
+            |member: Member| matches!(member.phase, Phase::Filling | Phase::Active | Phase::Leaving);
+        if !self.is_unfilled(volume) || view.has_steps() || !self.volume_member(volume).is_some_and(fetches) {
             return Vec::new();
         }
         let spaces = view.scan::<(Space, u64)>(Table::Unfilled, &[], 0);
         spaces
+            .take(limit)
             .flat_map(|(_, (space, offset))| view.missing(space, offset, &BTreeSet::new(), limit))
             .take(limit)
             .collect()

@@ -175,6 +175,9 @@ impl<'a> View<'a> {
 impl Volume<'_> {
     /// Adds an extent of a live slice. It overwrites a file, but fills only the holes of a held space.
     pub(super) fn put(&mut self, space: Space, extent: FileExtent) -> Result<(), VolumeError> {
+        if !self.is_cache && self.state.is_remote(extent.slice) {
+            self.list_unfilled(space, extent.offset);
+        }
         if let Space::File(file) = space {
             require(extent.end() <= self.view().size_of(file)?, "data beyond the end of a file")?;
             if !self.state.is_remote(extent.slice) || !self.view().has(Table::Saved, &[file.raw()]) {

@@ -33,6 +33,7 @@ impl View<'_> {
                 member.can_trim(&self, self.number(Number::HeldBytes))
                     || can_forget(&self, member.horizon)
                     || self.has(Table::Previous, &[])
+                    || !self.due_surveys(1).is_empty()
                     || self.expired_payload().is_some()
                     || self.closed_session(member).is_some()
             }
@@ -99,6 +100,8 @@ impl Volume<'_> {
     }
 
     fn free_leftovers(&mut self) {
+        let surveys = self.view().due_surveys(self.work_left / 8);
+        self.steps.extend(surveys);
         if let Some(version) = self.view().expired_payload() {
             self.free_version(version);
         }

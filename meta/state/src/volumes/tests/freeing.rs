@@ -1,7 +1,8 @@
 //! Members whose backlog or disks are full.
 
 use super::*;
-use mooseng_volume::{Control, LocalLimits, Settings};
+use crate::volumes::VolumeImage;
+use mooseng_volume::{Control, LocalLimits, Payload, Settings, Stored};
 
 fn unlink(text: &str) -> Op {
     Op::Unlink { parent: root(), name: name(text) }
@@ -34,4 +35,49 @@ fn a_full_backlog_takes_only_removals_until_it_is_acknowledged() {
     first.run(&unlink("f")).unwrap();
     first.sync(&mut second);
     first.run(&mkdir(root(), "d")).unwrap();
+}
+
+fn pull_without_data(region: &mut Region, source: &Region) {
+    let batch = region.batch_from(source);
+    let writes = batch.changes.iter().flat_map(|change| change.writes());
+    let payloads = writes
+        .map(|write| Payload {
+            version: write.version,
+            length: write.payload_bytes(),
+            stored: Stored::default(),
+        })
+        .collect();
+    region.command(VolumeCommand::Merge { batch, payloads }).unwrap();
+}
+
+#[test]
+fn two_full_members_fetch_deferred_bytes_also_into_conflict_copies() {
+    let (mut first, mut second, file) = pair(Mode::Convergent, 1);
+    first.write(file, 0, b"A");
+    second.write(file, 1, b"B");
+    pull_without_data(&mut first, &second);
+    pull_without_data(&mut second, &first);
+    first.sync(&mut second);
+    assert!(VolumeImage::new(&first.state, volume()).is_err());
+    first.fill_from(&second);
+    second.fill_from(&first);
+    for region in [first, second] {
+        let copy = conflicts(&region)[0].conflict.inode;
+        let found = BTreeSet::from([region.read(file), region.read(copy)]);
+        assert_eq!(found, BTreeSet::from([b"Ariginal".to_vec(), b"oBiginal".to_vec()]));
+        assert!(!region.state.is_unfilled(volume()));
+    }
+}
+
+#[test]
+fn deferred_bytes_of_a_removed_file_need_no_fetch() {
+    let (mut home, mut other, file) = pair(Mode::Home, 1);
+    home.write(file, 0, b"too large");
+    home.run(&unlink("f")).unwrap();
+    pull_without_data(&mut other, &home);
+    assert!(other.state.is_unfilled(volume()));
+    home.sync(&mut other);
+    other.apply(CommandKind::Collect { orphans: vec![file] });
+    other.finish_work();
+    assert!(!other.state.is_unfilled(volume()));
 }

@@ -16,6 +16,7 @@ fn member(id: VolumeId) -> MemberStatus {
         position: Default::default(),
         promised: Default::default(),
         safe: 0,
+        lacks_data: false,
         acknowledged: Default::default(),
     };
     MemberStatus {
@@ -37,6 +38,7 @@ fn member(id: VolumeId) -> MemberStatus {
         backlog_changes: 1,
         backlog_bytes: 1,
         held_bytes: 0,
+        size: None,
         conflicts: 2,
         lags: Default::default(),
     }

@@ -1,0 +1,82 @@
+//! Decides when a member without space merges anyway. Pure.
+//!
+//! Removed data and history are freed once their changes are stable, and for that a member must merge all earlier and
+//! concurrent ones. If those need space, it would wait for ever. So it goes on, but only if that brings the space back.
+
+use crate::members::{Observations, other_regions, takes_part};
+use mooseng_volume::{ChangeId, MemberId, MemberStatus, Mode, Vector};
+
+/// What a member may do to catch up with its peers.
+#[derive(Default, PartialEq, Eq, Debug)]
+pub(crate) struct Relief {
+    /// With full disks, it merges these changes before their payloads.
+    pub(crate) deferrable: Vector,
+    /// The new names need about as much memory as its history frees, or less.
+    pub(crate) overdraws: bool,
+    pub(crate) shrinks: bool,
+}
+
+impl Relief {
+    pub(crate) fn add_peer(&mut self, own: &MemberStatus, peer: &MemberStatus) {
+        let (Some(size), Some(next)) = (own.size, peer.size) else { return };
+        let Some(lag) = peer.lags.get(&own.progress.member) else { return };
+        if own.progress.vector.covers(&peer.progress.vector) {
+            return;
+        }
+        self.overdraws |= next.names <= size.names.saturating_add(own.backlog_changes);
+        self.shrinks |= next.names < size.names;
+        // An old but whole copy is worth more than one with gaps that it cannot fill.
+        let written = lag.bytes.saturating_sub(peer.backlog_bytes);
+        let missing = written.saturating_sub(next.removed_bytes).min(next.bytes);
+        let fits = next.bytes.saturating_add(missing) <= size.bytes.saturating_add(own.held_bytes);
+        if !fits || own.held_bytes.max(peer.held_bytes) == 0 {
+            return;
+        }
+        if own.mode != Mode::Strong {
+            self.deferrable.join(&peer.progress.vector);
+        } else if peer.progress.safe > own.progress.position.number {
+            // Its position helps to make changes safe, so a majority without it must have the bytes.
+            self.deferrable.advance(ChangeId { member: MemberId::HOME, number: peer.progress.safe });
+        }
+    }
+}
+
+/// Whether a refusal of all members means that none has the deferred bytes: each has the same versions, or never will.
+pub(crate) fn is_refusal_final(own: &MemberStatus, heard: &Observations) -> bool {
+    other_regions(own).iter().all(|region| {
+        heard
+            .get(region)
+            .is_some_and(|seen| !takes_part(&seen.progress) || seen.progress.vector == own.progress.vector)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::members::tests::{member, status};
+    use mooseng_volume::{Lag, TreeSize};
+
+    /// The member has 100 bytes. The home has 9 more changes, of which 5 are safe.
+    fn deferred(mode: Mode, added: u64, overwritten: u64, removed_bytes: u64) -> u64 {
+        let [mut home, mut own] = [0, 1].map(|number| status(mode, number));
+        own.size = Some(TreeSize { names: 1, bytes: 100, removed_bytes: 0 });
+        home.size = Some(TreeSize { names: 1, bytes: 100 + added - removed_bytes, removed_bytes });
+        home.held_bytes = overwritten + removed_bytes;
+        home.lags.insert(member(1), Lag { changes: 9, bytes: added + overwritten, oldest: None });
+        home.progress.vector.advance(ChangeId { member: MemberId::HOME, number: 9 });
+        home.progress.safe = 5;
+        let mut relief = Relief::default();
+        relief.add_peer(&own, &home);
+        relief.deferrable.get(MemberId::HOME)
+    }
+
+    #[test]
+    fn payloads_are_deferred_only_if_removals_make_space_for_them() {
+        assert_eq!(deferred(Mode::Home, 10, 0, 5), 0);
+        assert_eq!(deferred(Mode::Home, 0, 50, 0), 0);
+        assert_eq!(deferred(Mode::Home, 10, 0, 20), 9);
+        assert_eq!(deferred(Mode::Home, 1_000, 0, 1_000), 9);
+        assert_eq!(deferred(Mode::Home, 0, 1_000, 100), 9);
+        assert_eq!(deferred(Mode::Strong, 10, 0, 20), 5);
+    }
+}
