@@ -41,6 +41,10 @@ impl<K: Ord, V: Ord + Copy> MultiMap<K, V> {
         self.sets.contains_key(key)
     }
 
+    pub(super) fn keys_from(&self, first: K) -> impl Iterator<Item = &K> {
+        self.sets.range(first..).map(|(key, _)| key)
+    }
+
     pub(super) fn keys(&self) -> impl Iterator<Item = &K> {
         self.sets.keys()
     }

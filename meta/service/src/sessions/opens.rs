@@ -217,6 +217,11 @@ impl Opens {
         self.holders.get(&inode).any(|other| other != session && self.writes(other, inode))
     }
 
+    /// The open inodes from `first` on, in the order of their ids.
+    pub(crate) fn inodes_from(&self, first: InodeId) -> impl Iterator<Item = InodeId> {
+        self.holders.keys_from(first).copied()
+    }
+
     pub fn has_writer(&self, inode: InodeId) -> bool {
         self.holders.get(&inode).any(|session| self.writes(session, inode))
     }

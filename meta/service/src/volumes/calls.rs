@@ -137,7 +137,7 @@ impl FileStateMachine {
     fn complete_progress(&self, progress: &mut Progress) {
         let volume = progress.volume.id;
         progress.safe = self.safety(volume).map_or(0, Safety::safe);
-        progress.lacks_data = self.group.state.is_unfilled(volume);
+        progress.lacks_data = self.group.state.is_unfilled(volume) || self.needs_removed_data(volume);
     }
 
     fn answer_volume_query(&self, volume: VolumeId, query: &VolumeQuery) -> VolumeReply {
@@ -173,6 +173,7 @@ impl FileStateMachine {
             _ => self.volumes.led.get(&volume)?.demands.missing(state),
         };
         let mut ahead = state.missing_for_resync(volume, WORK_ITEMS_MAX);
+        ahead.extend(self.missing_of_orphans(volume, WORK_ITEMS_MAX));
         ahead.retain(|range| !missing.contains(range));
         missing.extend(ahead);
         let mut work = Work { token: 0, status, forwarded: state.forwarded(volume, WORK_ITEMS_MAX), missing };

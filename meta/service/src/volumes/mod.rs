@@ -6,6 +6,7 @@ mod cache;
 mod calls;
 mod changes;
 mod commands;
+mod open_orphans;
 mod orphans;
 mod overdraft;
 mod reads;
