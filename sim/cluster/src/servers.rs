@@ -33,7 +33,7 @@ use mooseng_sim_model::{TreeDump, TreeEntry};
 use mooseng_sim_oracle::repair_order::PlannedRound;
 use mooseng_sim_oracle::snapshots::{StoredSnapshots, log_bytes_due};
 use mooseng_sim_oracle::{Fact, FinalReplica};
-use mooseng_sim_plan::{NodeName, NodeRole, Plan, WIRE_VERSION};
+use mooseng_sim_plan::{Disaster, NodeName, NodeRole, Plan, WIRE_VERSION};
 use mooseng_storage::{JournalConfig, JournalHook, SnapshotReader, snapshot};
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -43,6 +43,8 @@ use std::time::Duration;
 pub(super) const GROUP: GroupId = GroupId::ROOT;
 pub const CLUSTER: ClusterId = ClusterId(0x6d6f_6f73_656e_6721);
 const PORT: u16 = 9421;
+/// Ordinary users stay below this metadata budget, and a few dozen large attributes fill it.
+const SMALL_BUDGET_BYTES: u64 = 1 << 20;
 /// Timeouts for formatting a disk and for a reply from a group's task.
 const FORMAT_MAX: Duration = Duration::from_secs(30);
 const INSPECT_MAX: Duration = Duration::from_millis(100);
@@ -533,6 +535,7 @@ pub(super) fn server_config(plan: &Plan, number: u32) -> MetaServerConfig {
     config.groups = (1..=plan.topology.groups.into()).map(GroupId).collect();
     config.balance_pause = interval(knobs.leader_balance_ms);
     config.balance = balance_config(plan);
+    config.memory_budget = (plan.workloads.disaster == Disaster::FullMemory).then_some(SMALL_BUDGET_BYTES);
     config.replaced_check_pause = interval(knobs.replaced_check_ms);
     config.journal = JournalConfig {
         segment_bytes: knobs.segment_bytes,

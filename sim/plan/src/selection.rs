@@ -61,6 +61,10 @@ pub enum Disaster {
     LostRegion,
     /// A region loses the disks of all its chunk servers. The other regions repair its volumes.
     LostChunks,
+    /// The disks of some regions fill up while writes are on their way. Users then remove files.
+    FullDisks,
+    /// All regions have a small metadata budget. Users fill it, and then remove their files.
+    FullMemory,
     /// A region leaves its volumes amid writes, and joins them again.
     Departure,
     /// Thieves have credentials of two regions. The operator then removes one of those.
@@ -77,6 +81,7 @@ impl Disaster {
     fn regions_min(self) -> u32 {
         match self {
             Self::LostRegion | Self::RestoreBehindCut | Self::LostResyncSource => 3,
+            Self::FullDisks | Self::FullMemory => 2,
             Self::LostChunks | Self::Departure | Self::Intrusion | Self::LostHomeInResync => 2,
             _ => 1,
         }

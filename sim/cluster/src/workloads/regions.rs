@@ -6,12 +6,14 @@
 //! | `one-tree` | A member shows the tree and the bytes that the model computes from its changes. |
 //! | `no-lost-write` | A synced version stays until a change that knew it replaces it. Each conflict is listed. |
 //! | `safe` | What a client of a `strong` volume sees, a majority has, and it stays. No request takes effect twice. With a home, a lock excludes all regions. |
+//! | `frees` | With full disks, memory or backlogs, removals succeed, the space returns, and all work resumes. |
 //! | `converges` | After healing, all members accept writes, become equal, and delete their history. |
 //! | `confined` | A region reads and alters nothing outside its volumes. |
 
 pub mod aims;
 mod detours;
 mod disaster;
+mod freeing;
 mod intruders;
 mod member;
 mod observer;
@@ -147,6 +149,8 @@ impl Workload for Regions {
         self.observer.report(match run.plan.workloads.disaster {
             Disaster::LostRegion => self.lose_region(run, &region),
             Disaster::LostChunks => self.lose_chunks(run, &region),
+            Disaster::FullDisks => self.fill_disks(run, &region),
+            Disaster::FullMemory => self.fill_memory(run, &region),
             Disaster::Departure => self.leave_and_return(run, &region),
             Disaster::Intrusion => self.intrude(run),
             Disaster::RestoreBehindCut => self.restore_behind_cut(run),

@@ -31,7 +31,7 @@ impl Plan {
         plan.schedules = vec![rng.word()];
         plan.topology = draw_topology(rng, plan.topology);
         plan.workloads.volumes = VOLUMES[rng.weighted(&[1, 20, 12, 17])];
-        if rng.chance(400_000) {
+        if rng.chance(530_000) {
             plan.workloads.disaster = plan.draw_regional_disaster(rng);
         }
         plan.faults_end = Duration::from_millis([800, 1_500, 3_000][rng.weighted(&[9, 9, 2])]);
@@ -65,6 +65,9 @@ impl Plan {
     }
 
     fn draw_regional_disaster(&self, rng: &mut impl Rng) -> Disaster {
+        if rng.chance(250_000) {
+            return *rng.pick(&[Disaster::FullDisks, Disaster::FullMemory]);
+        }
         let has_three_voters = self.topology.regions == 3 && self.workloads.volumes == Volumes::Strong;
         match rng.below(8) {
             0 | 1 if self.topology.regions >= 3 => Disaster::LostRegion,

@@ -315,6 +315,8 @@ impl Observer {
             let MemberStatus { backlog_changes, held_bytes, .. } = self.status(site, volume)?;
             let result = if backlog_changes > 0 || held_bytes > 0 {
                 Err(format!("{backlog_changes} changes and {held_bytes} held bytes remain"))
+            } else if state.is_unfilled(volume) {
+                Err("deferred payloads are not fetched".to_owned())
             } else if !state.forwarded(volume, 1).is_empty() {
                 Err("a forwarded request has no reply".to_owned())
             } else {

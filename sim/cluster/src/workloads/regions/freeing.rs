@@ -1,0 +1,199 @@
+//! Freeing needs no space. Only the users' removals end these shortages: no fault heals, and no limit rises.
+
+use super::region::Region;
+use super::users::{READ_AND_WRITE, ROOT};
+use super::{Judged, Regions, Volume, WAIT_STEP, check_writable, eventually};
+use crate::ClusterRun;
+use mooseng_client::mount::{FsError, Mount, NewFile, WriteMode};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{Op, Refusal, XattrMode, XattrName};
+use mooseng_core::random::{self, Rng};
+use mooseng_sim_machine::Fault;
+use mooseng_sim_plan::NodeRole;
+use mooseng_sim_regions::model::pattern;
+use mooseng_sim_regions::name;
+use mooseng_volume::Mode;
+use std::sync::Arc;
+use std::time::Duration;
+
+const FREES: &str = "frees";
+/// Just too little for a chunk server to get new parts.
+const FULL_DISK_FREE_BYTES: u64 = (64 << 20) - (64 << 10);
+/// Gateways learn of full disks within this time, and users fill the memory.
+const CUT: Duration = Duration::from_secs(6);
+/// It is erasure-coded like the writes that wait, so its removal frees as many servers as those need.
+const FILE_BYTES: u64 = 140_000;
+const DATA_FILES: u32 = 16;
+const ATTRIBUTE_BYTES: u64 = 30_000;
+/// So many attributes exceed the budget.
+const ATTRIBUTES_MAX: u32 = 48;
+
+#[derive(Clone, Copy)]
+enum Action {
+    Write,
+    SetAttribute,
+    Remove,
+}
+
+async fn execute(mount: &Mount, parent: InodeId, text: &str, action: Action) -> Result<(), FsError> {
+    let name = name(text);
+    if let Action::Remove = action {
+        return mount.change(ROOT, &Op::Unlink { parent, name }).await.map(drop);
+    }
+    let (attr, handle) = mount.create(ROOT, NewFile::plain(parent, name), READ_AND_WRITE).await?;
+    let result = if let Action::Write = action {
+        let written = mount.write(handle, 0, &pattern(FILE_BYTES), WriteMode::default()).await;
+        written.and(mount.fsync(handle).await)
+    } else {
+        let name = XattrName::new("user.a").expect("a valid name");
+        let value = pattern(ATTRIBUTE_BYTES).into();
+        mount
+            .change(ROOT, &Op::SetXattr { inode: attr.inode, name, value, mode: XattrMode::Set })
+            .await
+            .map(drop)
+    };
+    result.and(mount.release(handle).await)
+}
+
+/// The files with which one region fills a directory.
+#[derive(Clone, Copy)]
+struct Ballast<'a> {
+    parent: InodeId,
+    maker: &'a Arc<Region>,
+}
+
+impl Ballast<'_> {
+    /// Returns false if the call finds no space, or a removal no file. Any other failure is a finding.
+    fn apply(
+        self,
+        run: &mut ClusterRun<'_>,
+        region: &Arc<Region>,
+        number: u32,
+        action: Action,
+    ) -> Judged<bool> {
+        let text = format!("ballast-{}-{number}", self.maker.site);
+        let parent = self.parent;
+        let env = run.sim.env(region.client);
+        let own = region.clone();
+        region.finish(run, FREES, async move {
+            let mount = own.mount(&env).await?;
+            let result = execute(&mount, parent, &text, action).await;
+            let _ = mount.close().await;
+            match (action, result) {
+                (Action::Remove, Err(FsError::Refused(Refusal::NotFound)))
+                | (
+                    Action::Write | Action::SetAttribute,
+                    Err(FsError::Refused(Refusal::NoSpace) | FsError::NoSpace { .. }),
+                ) => Ok(false),
+                (_, result) => result.map(|()| true),
+            }
+        })
+    }
+
+    /// Waits for the space that a file needs.
+    fn add(self, run: &mut ClusterRun<'_>, number: u32, action: Action) -> Judged {
+        eventually(run, |run| match self.apply(run, self.maker, number, action)? {
+            true => Ok(()),
+            false => Err((FREES, format!("{} has no space in {:?}", self.maker.site, self.parent))),
+        })
+    }
+
+    fn fill_memory(self, run: &mut ClusterRun<'_>, count_max: u32) -> Judged {
+        for number in 0..count_max {
+            if !self.apply(run, self.maker, number, Action::SetAttribute)? {
+                break;
+            }
+            run.run_for(WAIT_STEP / 2);
+        }
+        Ok(())
+    }
+
+    fn remove(self, run: &mut ClusterRun<'_>, region: &Arc<Region>) -> Judged {
+        let mut number = 0;
+        while self.apply(run, region, number, Action::Remove)? {
+            number += 1;
+        }
+        Ok(())
+    }
+}
+
+fn leave_free(run: &ClusterRun<'_>, regions: &[Arc<Region>], free_bytes: u64) {
+    for node in regions.iter().flat_map(|region| region.nodes(&[NodeRole::Chunk])) {
+        run.inject(&Fault::DiskFull { node, free_bytes, for_ms: None });
+    }
+}
+
+impl Regions {
+    /// The home, or without one another region than `region`.
+    fn writer(&self, volume: Volume, region: &Region) -> &Arc<Region> {
+        let is_home =
+            |one: &&Arc<Region>| self.observer.status(one.site, volume.id).is_ok_and(|status| status.is_home);
+        self.regions.iter().find(is_home).unwrap_or(self.next_after(region))
+    }
+
+    fn cut_for_a_while(&self, run: &ClusterRun<'_>, region: &Region) {
+        let left = region.nodes(&[NodeRole::Gateway]);
+        let for_ms = Some(CUT.as_millis() as u64);
+        run.inject(&Fault::Partition { left, right: self.gateways_outside(region), for_ms });
+    }
+
+    pub(super) fn fill_disks(&self, run: &mut ClusterRun<'_>, region: &Arc<Region>) -> Judged {
+        let mut rng = random::stream(run.plan.seed, "full disks", 0, 0);
+        let volume = *rng.pick(&self.volumes);
+        let writer = self.writer(volume, region);
+        let other = self.next_after(writer);
+        let ballast = Ballast { parent: volume.id.root(), maker: writer };
+        (0..DATA_FILES).try_for_each(|number| ballast.add(run, number, Action::Write))?;
+        self.wait_for_members(run)?;
+        // The cut keeps writes on their way. A strong volume of two regions can have none that has ended.
+        if volume.mode != Mode::Strong || self.regions.len() > 2 {
+            self.cut_for_a_while(run, other);
+        }
+        check_writable(run, writer, volume)?;
+        let mut remover = writer;
+        if volume.mode == Mode::Convergent {
+            check_writable(run, other, volume)?;
+            remover = rng.pick(&self.regions);
+        }
+        let full = if rng.chance(500_000) { &self.regions } else { std::slice::from_ref(other) };
+        leave_free(run, full, FULL_DISK_FREE_BYTES);
+        run.run_for(CUT + Duration::from_millis(rng.below(2_000)));
+        ballast.remove(run, remover)?;
+        self.check_resumed(run, Action::Write)?;
+        leave_free(run, full, 1 << 30);
+        self.check_at_rest(run)
+    }
+
+    pub(super) fn fill_memory(&self, run: &mut ClusterRun<'_>, region: &Arc<Region>) -> Judged {
+        let mut rng = random::stream(run.plan.seed, "full memory", 0, 0);
+        let volume = *rng.pick(&self.volumes);
+        let writer = self.writer(volume, region);
+        let other = self.next_after(writer);
+        let mut ballasts = vec![Ballast { parent: volume.id.root(), maker: writer }];
+        match volume.mode {
+            Mode::Convergent => {
+                self.cut_for_a_while(run, other);
+                ballasts.push(Ballast { maker: other, ..ballasts[0] });
+            }
+            // The follower is full before its home.
+            Mode::Home => {
+                Ballast { parent: InodeId::ROOT, maker: other }.fill_memory(run, ATTRIBUTES_MAX / 4)?
+            }
+            Mode::Strong => {}
+        }
+        ballasts.iter().try_for_each(|ballast| ballast.fill_memory(run, ATTRIBUTES_MAX))?;
+        run.run_for(CUT * rng.below(2) as u32);
+        for ballast in ballasts {
+            ballast.remove(run, ballast.maker)?;
+        }
+        self.check_resumed(run, Action::SetAttribute)?;
+        self.check_at_rest(run)
+    }
+
+    /// All members merge and delete their history, and each region has space outside its volumes.
+    fn check_resumed(&self, run: &mut ClusterRun<'_>, action: Action) -> Judged {
+        self.wait_for_members(run).map_err(|(_, what)| (FREES, what))?;
+        let mut local = self.regions.iter().map(|maker| Ballast { parent: InodeId::ROOT, maker });
+        local.try_for_each(|ballast| ballast.add(run, ATTRIBUTES_MAX, action))
+    }
+}
