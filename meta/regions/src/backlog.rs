@@ -30,11 +30,13 @@ impl Member {
     }
 
     /// Whether local changes are refused. A volume with a home drops its oldest changes instead.
-    ///
-    /// A removal takes no disk space. So held bytes count only as far as logged writes have taken their place.
     pub fn is_full(&self, history_bytes: u64, held_bytes: u64) -> bool {
-        self.mode == Mode::Convergent
-            && self.exceeds_limits(history_bytes, held_bytes.min(self.log.payload_bytes()))
+        self.mode == Mode::Convergent && self.exceeds_limits(history_bytes, self.displaced_bytes(held_bytes))
+    }
+
+    /// The held bytes whose place logged writes have taken. A removal alone takes no disk space.
+    pub fn displaced_bytes(&self, held_bytes: u64) -> u64 {
+        held_bytes.min(self.log.payload_bytes())
     }
 
     fn exceeds_limits(&self, history_bytes: u64, held_bytes: u64) -> bool {

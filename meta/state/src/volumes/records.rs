@@ -122,6 +122,8 @@ pub(super) enum Number {
     IsDataPartial = 9,
     /// The records in [`Table::Saved`].
     Saved = 10,
+    /// With a home, the wall time since which the held bytes exceed their limit, or 0.
+    ExcessSince = 18,
     /// The part of the held bytes that is in [`Table::Pins`].
     RemovedBytes = 19,
     DeposedAt = 20,

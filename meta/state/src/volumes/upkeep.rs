@@ -17,6 +17,8 @@ use mooseng_volume::{Effect, Mode, Phase, Version, VolumeError};
 
 /// A payload whose change has not followed for this long is freed. A gateway can send it again.
 const AWAITED_NANOS_MAX: i64 = 3_600 * 1_000_000_000;
+/// After a large removal, followers have this long to merge it before they need a resync.
+const EXCESS_NANOS_MAX: u64 = 60 * 1_000_000_000;
 
 impl View<'_> {
     fn has_work(self, member: &Member) -> bool {
@@ -30,7 +32,8 @@ impl View<'_> {
             }
             Phase::Filling => !self.has(Table::Unfilled, &[]),
             Phase::Active | Phase::Leaving => {
-                member.can_trim(&self, self.number(Number::HeldBytes))
+                member.can_trim(&self, self.limited_held_bytes(member))
+                    || self.excess_since(member) != self.number(Number::ExcessSince)
                     || can_forget(&self, member.horizon)
                     || self.has(Table::Previous, &[])
                     || !self.due_surveys(1).is_empty()
@@ -39,6 +42,24 @@ impl View<'_> {
             }
             _ => false,
         }
+    }
+
+    /// What [`Number::ExcessSince`] should be now.
+    fn excess_since(self, member: &Member) -> u64 {
+        if member.mode == Mode::Convergent || self.number(Number::HeldBytes) <= member.limits.held_bytes_max {
+            return 0;
+        }
+        match self.number(Number::ExcessSince) {
+            0 => self.state.time().0.max(1) as u64,
+            since => since,
+        }
+    }
+
+    /// The held bytes that count toward the limit.
+    fn limited_held_bytes(self, member: &Member) -> u64 {
+        let held_bytes = self.number(Number::HeldBytes);
+        let age = (self.state.time().0 as u64).saturating_sub(self.excess_since(member));
+        if age > EXCESS_NANOS_MAX { held_bytes } else { member.displaced_bytes(held_bytes) }
     }
 
     /// Looks only at the first one. The others follow it.
@@ -113,7 +134,8 @@ impl Volume<'_> {
 
     /// A version is freed when neither the log nor the merge rules need it. The limits let one entry free them all.
     fn trim(&mut self, member: &mut Member) -> Result<(), VolumeError> {
-        let held_bytes = self.view().number(Number::HeldBytes);
+        self.set_number(Number::ExcessSince, self.view().excess_since(member));
+        let held_bytes = self.view().limited_held_bytes(member);
         let work_max = self.work_left;
         let mut versions: Vec<Version> = Vec::new();
         for change in member.trim(self, held_bytes, work_max / 8) {

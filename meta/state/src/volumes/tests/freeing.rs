@@ -1,7 +1,9 @@
 //! Members whose backlog or disks are full.
 
 use super::*;
-use crate::volumes::VolumeImage;
+use crate::command::Command;
+use crate::volumes::{VolumeImage, VolumeStep};
+use mooseng_core::time::{Stamp, WallTime};
 use mooseng_volume::{Control, LocalLimits, Payload, Settings, Stored};
 
 fn unlink(text: &str) -> Op {
@@ -80,4 +82,28 @@ fn deferred_bytes_of_a_removed_file_need_no_fetch() {
     other.apply(CommandKind::Collect { orphans: vec![file] });
     other.finish_work();
     assert!(!other.state.is_unfilled(volume()));
+}
+
+#[test]
+fn a_home_keeps_a_large_removal_for_a_minute() {
+    let (mut home, mut other, file) = pair(Mode::Home, 1);
+    home.order(MemberCommand::SetLimits(LocalLimits { cache_bytes_max: None, held_bytes_max: 2 }));
+    home.run(&unlink("f")).unwrap();
+    home.finish_work();
+    other.pull(&home);
+    let time = WallTime(61_000_000_000);
+    let step = VolumeStep {
+        volume: volume(),
+        session: MOUNT,
+        recalled: BTreeSet::new(),
+        command: VolumeCommand::Continue,
+    };
+    let kind = CommandKind::Volume(Box::new(step));
+    let index = home.state.applied() + 1;
+    crate::apply::apply(
+        &mut home.state,
+        index,
+        &Command { time, stamp: Stamp::new(61_000, 0), region: 0, deleted_max: 1, kind },
+    );
+    assert!(!home.state.is_pinned(file));
 }
