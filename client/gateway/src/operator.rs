@@ -27,6 +27,7 @@ use token::Token;
 /// How long one step of a command waits for gateways and other regions.
 const STEP_MAX: Duration = Duration::from_secs(30);
 const CALL_MAX: Duration = Duration::from_secs(5);
+const BACKLOG_BYTES_MAX: u64 = 1 << 30;
 const NO_GATEWAY: &str = "this cluster has no gateway; start `mooseng gateway`";
 const WAY_BACK: &str =
     "; if the region is `leaving` now, repeat this command, or undo it there with `mooseng volume join`";
@@ -38,6 +39,8 @@ pub struct Operator {
     session: Session,
     channels: Channels,
     rng: Arc<Mutex<ChaCha8Rng>>,
+    /// Of the volumes that it creates.
+    backlog_bytes_max: u64,
 }
 
 fn line(error: impl std::fmt::Display) -> String {
@@ -48,7 +51,13 @@ impl Operator {
     pub fn new(env: &Env, session: Session) -> Self {
         let channels = Channels::new(env.clone(), ChannelConfig::default());
         let rng = Arc::new(Mutex::new(env.rng("operator of regions", env.clock().now().as_nanos())));
-        Self { env: env.clone(), session, channels, rng }
+        Self { env: env.clone(), session, channels, rng, backlog_bytes_max: BACKLOG_BYTES_MAX }
+    }
+
+    /// Keeps the backlog of a new volume within a metadata budget. A backlog takes several times its size in memory.
+    #[must_use]
+    pub fn with_memory_budget(self, bytes: u64) -> Self {
+        Self { backlog_bytes_max: (bytes / 8).clamp(1, BACKLOG_BYTES_MAX), ..self }
     }
 
     /// Makes this cluster the first region of a new federation.

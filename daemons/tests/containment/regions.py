@@ -168,6 +168,10 @@ def full_memory_heals():
             found = re.search(r"([\d.]+) MiB of 16", regions.run("status", region, check=False).stdout)
             return float(found[1]) if found else 0
 
+        if (limit := regions.volume("/shared")["backlog_bytes_max"]) > 2 * MIB:
+            return False, f"the default backlog of {limit} bytes does not follow the budget"
+        regions.run("volume set /shared --backlog 1GiB")
+        regions.sync("/shared")
         regions.run("wan cut r2")
         for region in "r1", "r2":
             while used_mib(region) < 11:

@@ -15,7 +15,6 @@ use mooseng_volume::{
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-const BACKLOG_BYTES_MAX: u64 = 1 << 30;
 const FAILOVER_AFTER_MS: u64 = 400;
 /// How long a new entry of the table may take to arrive in this region.
 const ARRIVAL_MAX: Duration = Duration::from_secs(10);
@@ -258,7 +257,7 @@ impl Operator {
             },
             settings: Settings {
                 invited: entry.regions.clone(),
-                backlog_bytes_max: BACKLOG_BYTES_MAX,
+                backlog_bytes_max: self.backlog_bytes_max,
                 failover_after_ms: FAILOVER_AFTER_MS,
                 level: CHANGE_LEVEL,
             },

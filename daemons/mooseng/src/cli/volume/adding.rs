@@ -8,6 +8,9 @@ use crate::cli::slot::moving::Mover;
 use clap::Args;
 use mooseng_admin::regions::mode_name;
 use mooseng_core::id::{GroupId, VolumeId};
+use mooseng_net::hosts::LeaderRoute;
+use mooseng_net::proto::cluster::{ClusterClient, StatusRequest};
+use mooseng_net::rpc::ChannelConfig;
 use mooseng_volume::{LocalLimits, Mode};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,7 +62,8 @@ pub(in crate::cli) async fn create(
     let CreateOptions { path, mode, regions, group } = options;
     let group = choose_group(own, *group).await?;
     let limits = default_limits(own, None).await?;
-    let volume = own.operator.create_volume(path, *mode, regions, limits).await.map_err(failed)?;
+    let operator = own.operator.clone().with_memory_budget(memory_budget(own).await?);
+    let volume = operator.create_volume(path, *mode, regions, limits).await.map_err(failed)?;
     place(own, volume, path, group).await?;
     let line = format!("volume {path} is created; in each other region: mooseng volume join {path}");
     Ok(Printout::new(line, json!({ "volume": volume.get(), "name": path, "group": group })))
@@ -96,6 +100,22 @@ async fn default_limits(
         servers.iter().map(|chunk| ((chunk.disk, (chunk.disk == 0).then_some(chunk.server)), chunk.total));
     let total = BTreeMap::from_iter(disks).into_values().fold(0, u64::saturating_add);
     Ok(LocalLimits { cache_bytes_max, held_bytes_max: HELD_BYTES_MIN.max(total / 10) })
+}
+
+/// The metadata budget of the server that answers.
+async fn memory_budget(own: &RegionSession<'_>) -> Result<u64, CliError> {
+    let settings = &own.namespace.settings;
+    let mut route = LeaderRoute::new(
+        &own.namespace.env,
+        settings.servers.clone(),
+        ChannelConfig::default(),
+        settings.timeout,
+    )
+    .dividing_timeout();
+    let status = route
+        .call(|channel, end| async move { ClusterClient::new(channel).status(&StatusRequest {}, end).await })
+        .await?;
+    Ok(status.memory.map(|memory| memory.budget).filter(|budget| *budget > 0).unwrap_or(u64::MAX))
 }
 
 fn mover(own: &RegionSession<'_>) -> Mover {
