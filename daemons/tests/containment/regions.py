@@ -156,9 +156,10 @@ def full_region_frees_space():
             path.unlink()
         is_freed = wait_for(lambda: regions.stored_mib("r1") < before / 2, 60)
         merges = regions.sync("/shared", 10)
-        local = refusal(write, regions.path("r1", "local"), os.urandom(MIB))
-        seen = f"{before} MiB before `rm`, {regions.stored_mib('r1')} after; r1 merges: {merges}; a local write: {local or 'ok'}"
-        return is_freed and merges, seen
+        # A mount learns of free space within seconds.
+        writes = wait_for(lambda: not refusal(write, regions.path("r1", "local"), os.urandom(MIB)), 10)
+        seen = f"{before} MiB before `rm`, {regions.stored_mib('r1')} after; r1 merges: {merges}; it writes again: {writes}"
+        return is_freed and merges and writes, seen
 
 
 def full_memory_heals():
