@@ -159,7 +159,11 @@ fn writing_clears_set_id_bits() {
          chmod /f 6700
          as 5 truncate /f 7 => AccessDenied
          as 5 write /f 7
-         stat /f mode=2700 size=7");
+         stat /f mode=700 size=7
+         chown /f 1:6
+         chmod /f 6700
+         as 5:6 write /f 8
+         stat /f mode=2700 size=8");
 }
 
 #[test]
