@@ -766,6 +766,9 @@ pub enum Refusal {
     CrossesVolumes,
     #[error("it is the root of a volume")]
     VolumeRoot,
+    /// The change was sent before its client could know of the loss.
+    #[error("the locks of this region in the volume were dropped")]
+    LocksLost,
 }
 
 /// The outcome of an [`Op`] or a [`Query`].

@@ -8,7 +8,7 @@
 //! The last close of a delegated read-only file is *deferred*: the leader still counts the file as open, so the next
 //! open needs no request. The release follows when the lease ends.
 
-use mooseng_core::id::{GroupId, InodeId};
+use mooseng_core::id::{GroupId, InodeId, VolumeId};
 use mooseng_core::namespace::OPENS_MAX;
 use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet};
@@ -123,10 +123,16 @@ impl Holds {
         self.open.get(&inode).is_some_and(|open| !open.is_writer)
     }
 
-    /// Fences all files that are open for writing. Returns their number.
-    pub fn fence_writers(&mut self) -> usize {
-        self.open.values_mut().for_each(|open| open.is_fenced = open.is_writer);
-        self.open.values().filter(|open| open.is_fenced).count()
+    /// Fences the files that are open for writing: those in one volume, or else all. Returns their number.
+    pub fn fence_writers(&mut self, volume: Option<VolumeId>) -> usize {
+        let mut count = 0;
+        for (inode, open) in &mut self.open {
+            if open.is_writer && (volume.is_none() || inode.volume() == volume) {
+                open.is_fenced = true;
+                count += 1;
+            }
+        }
+        count
     }
 
     pub fn is_fenced(&self, inode: InodeId) -> bool {

@@ -13,6 +13,7 @@ mod jobs;
 mod keep_alive;
 mod link;
 mod local;
+mod lock_epochs;
 mod locking;
 mod numbers;
 mod proofs;
@@ -171,6 +172,7 @@ struct SessionInner {
     /// The group that was last asked for a compaction job.
     asked_for_job: Option<GroupId>,
     idle_groups: jobs::IdleGroups,
+    lock_epochs: lock_epochs::LockEpochs,
     lost: Option<SessionLoss>,
 }
 
@@ -232,6 +234,7 @@ impl Session {
             granted_until: Instant::ZERO,
             asked_for_job: None,
             idle_groups: Default::default(),
+            lock_epochs: Default::default(),
             lost: None,
         };
         let (env, inner) = (env.clone(), Mutex::new(inner));

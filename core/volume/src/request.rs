@@ -80,18 +80,20 @@ fields!(struct Forwarded { request, low_water, round, call });
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ForwardedCall {
-    /// `op` is a protobuf message. Of a commit's extents, only the offsets and lengths count.
+    /// `op` is a protobuf message. Of a commit's extents, only the offsets and lengths count. `known` is the
+    /// sender's last change at the time of the call.
     Op {
         op: Bytes,
         caller: Caller,
         payload_bytes: u64,
+        known: Position,
     },
     EndSession,
     Discard(InodeId),
 }
 
 fields!(enum ForwardedCall {
-    1 => Op { op, caller, payload_bytes },
+    1 => Op { op, caller, payload_bytes, known },
     2 => EndSession,
     3 => Discard(inner),
 });

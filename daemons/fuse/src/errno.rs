@@ -40,6 +40,7 @@ fn refused(refusal: Refusal) -> Errno {
         Refusal::Deadlock => Errno::EDEADLK,
         Refusal::ReadOnly => Errno::EROFS,
         Refusal::QuotaExceeded => Errno::EDQUOT,
+        Refusal::LocksLost => Errno::EIO,
         Refusal::CrossesVolumes => Errno::EXDEV,
         Refusal::VolumeRoot => Errno::EBUSY,
         // Internal to the protocol. Applications see these only if the client and the service are out of

@@ -270,7 +270,7 @@ pub enum ReadReply {
     },
     /// Wraps a reply if the session must attach: the leader of this term does not know its open files.
     Unattached(Box<ReadReply>, u64),
-    Recalls(Recalls, TenureStatus),
+    Recalls(Recalls, TenureStatus, Vec<(VolumeId, u64)>),
     /// The request is for another owner of the slot.
     Redirect {
         slot: Slot,

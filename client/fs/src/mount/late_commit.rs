@@ -51,7 +51,8 @@ impl<'a> LateCommit<'a> {
         let Some(request) = self.replay.request(late) else { return Ok(()) };
         let outcome = self.send(&request).await?;
         if late.is_exclusive && outcome == Err(Refusal::Exists) {
-            let count = self.sessions.holds().fence_writers();
+            let volume = late.new_name().and_then(|(parent, _)| parent.volume());
+            let count = self.sessions.holds().fence_writers(volume);
             self.sessions.env.note(Event::Note(format!(
                 "another client has taken a name that was created exclusively here; writes to {count} open files fail \
                  until they are closed"

@@ -12,7 +12,7 @@ use crate::file::{FileError, OpenFileSet};
 use crate::{ClientError, Session};
 use futures::channel::oneshot;
 use mooseng_core::env::{Env, timeout};
-use mooseng_core::id::{InodeId, SessionId};
+use mooseng_core::id::{InodeId, SessionId, VolumeId};
 use mooseng_core::namespace::{
     Answer, Attr, Caller, FileLock, HeldRange, LockKind, LockOwner, LockRange, Op, Query, Refusal, held_in,
     set_range,
@@ -33,8 +33,20 @@ struct OwnerLocks {
 
 struct LockState {
     ranges: Vec<HeldRange>,
-    /// The locks end with this session.
-    session: Option<Session>,
+    grant: Option<Grant>,
+}
+
+/// Locks end with their session, or with its lock epoch in their volume.
+struct Grant {
+    session: Session,
+    volume: Option<VolumeId>,
+    epoch: u64,
+}
+
+impl Grant {
+    fn is_dropped(&self) -> bool {
+        self.session.lock_epoch(self.volume) != self.epoch
+    }
 }
 
 impl OwnerLocks {
@@ -47,10 +59,11 @@ impl OwnerLocks {
         state.ranges = set_range(&state.ranges, range, to);
     }
 
-    /// True if locks were lost with their session and the owner has not released them yet.
+    /// True if locks were lost and the owner has not released them yet.
     fn is_lost(&self) -> bool {
         let state = self.state();
-        !state.ranges.is_empty() && state.session.as_ref().is_some_and(Session::is_lost)
+        !state.ranges.is_empty()
+            && state.grant.as_ref().is_some_and(|grant| grant.session.is_lost() || grant.is_dropped())
     }
 }
 
@@ -93,12 +106,24 @@ impl OwnerTable {
         owners.any(|(_, held)| held.is_lost())
     }
 
+    /// A file with an exclusive lock that the volume has granted in this epoch or later, and has dropped.
+    pub(super) fn lost_exclusive(&self, volume: VolumeId, epoch: u64) -> Option<InodeId> {
+        let is_lost =
+            |grant: &Grant| grant.volume == Some(volume) && grant.epoch >= epoch && grant.is_dropped();
+        self.lock().iter().find_map(|(&(inode, _), held)| {
+            let state = held.state();
+            let is_exclusive = state.ranges.iter().any(|held| held.exclusive);
+            (is_exclusive && state.grant.as_ref().is_some_and(is_lost)).then_some(inode)
+        })
+    }
+
     /// For each exclusive lock of a session, a query for a conflicting lock of another owner.
     pub(super) fn takeover_queries(&self, session: SessionId) -> Vec<Query> {
         let mut queries = Vec::new();
         for (&(inode, owner), held) in self.lock().iter() {
             let state = held.state();
-            if state.session.as_ref().is_some_and(|holder| holder.id() == session) {
+            if state.grant.as_ref().is_some_and(|grant| grant.session.id() == session && !grant.is_dropped())
+            {
                 let exclusive = state.ranges.iter().filter(|held| held.exclusive);
                 queries.extend(exclusive.map(|&held| Query::GetLock {
                     inode,
@@ -141,7 +166,7 @@ impl MountLocks {
 
     fn enter(&self, key: Key) -> Arc<OwnerLocks> {
         let new = || {
-            let state = Mutex::new(LockState { ranges: Vec::new(), session: None });
+            let state = Mutex::new(LockState { ranges: Vec::new(), grant: None });
             Arc::new(OwnerLocks { serial: futures::lock::Mutex::new(()), state })
         };
         self.table().entry(key).or_insert_with(new).clone()
@@ -226,13 +251,18 @@ impl MountLocks {
             flushed?;
         }
         let session = self.sessions.current().await?;
+        let volume = change.inode.volume();
+        let grant = Grant { epoch: session.lock_epoch(volume), session, volume };
         let outcome = loop {
-            match session.begin(&change.op()).await {
+            match grant.session.begin(&change.op()).await {
+                // A new grant must not hide the loss of the owner's other ranges.
+                Ok(_) if held.is_lost() || grant.is_dropped() => break Err(ClientError::SessionLost),
                 Ok(request) => break request.without_limit().execute(&change.op()).await,
                 Err(ClientError::NotReached { .. }) => {}
                 Err(error) => break Err(error),
             }
         };
+        let outcome = if grant.is_dropped() { Err(ClientError::SessionLost) } else { outcome };
         let answer = match outcome {
             Ok(answered) => answered.outcome,
             Err(ClientError::SessionLost) if to.is_none() => return self.forget_lost(held, range).await,
@@ -241,7 +271,7 @@ impl MountLocks {
         // The locks of a file that is gone are gone as well.
         if answer.is_ok() || answer == Err(Refusal::Stale) {
             held.update(range, to.filter(|_| answer.is_ok()));
-            held.state().session = Some(session);
+            held.state().grant = Some(grant);
         }
         match answer? {
             Answer::Done => Ok(None),

@@ -6,6 +6,7 @@
 //! Locks end with their session. One lock often guards many files, as a database's lock file does. So if another
 //! client holds a lock that was lost here, the mount fences its buffered data and every file that it has open for
 //! writing. After an eviction it does so even if the lock is still free, because its next holder is about to come.
+//! A volume can also take its own locks from a living session. That fences only the files in the volume.
 
 use super::locks::OwnerTable;
 use super::pages::PageVersions;
@@ -22,10 +23,10 @@ use futures::lock::Mutex;
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::export::{Export, Squash};
-use mooseng_core::id::{GroupId, InodeId, SessionId};
-use mooseng_core::limit;
-use mooseng_core::namespace::{Access, Answer, Attr, Caller, Op, Outcome, Query, RequestFate};
+use mooseng_core::id::{GroupId, InodeId, SessionId, VolumeId};
+use mooseng_core::namespace::{Access, Answer, Attr, Caller, Op, Outcome, Query, Refusal, RequestFate};
 use mooseng_core::time::Instant;
+use mooseng_core::{limit, plant};
 use mooseng_net::proto::cluster::ChunkServersReply;
 use mooseng_net::slot_map::SlotMap;
 use std::collections::BTreeMap;
@@ -159,6 +160,7 @@ impl MountSessions {
                     what: "the mount has moved to another region".to_owned(),
                 });
             }
+            self.fence_volumes(session);
             if let Some(loss) = session.loss() {
                 // First, because the next call may time out, and the owners may unlock before another attempt.
                 if takeover_queries.is_empty() {
@@ -197,7 +199,22 @@ impl MountSessions {
         indexes.insert(group, index);
         *self.takeover.lock().unwrap_or_else(PoisonError::into_inner) =
             Takeover { map: self.slots.map(), indexes };
-        let count = self.holds().fence_writers();
+        self.fence_writers(locked, None);
+    }
+
+    /// Fences the volumes in which exclusive locks were lost. Every open and every change passes here first.
+    fn fence_volumes(&self, session: &Session) {
+        // No other task may go on between the two steps.
+        let _fencing = self.takeover.lock().unwrap_or_else(PoisonError::into_inner);
+        for (volume, epoch) in session.take_ended_lock_epochs() {
+            if let Some(locked) = self.locks.lost_exclusive(volume, epoch) {
+                self.fence_writers(locked, plant!("lost-lock-fences-other-volumes", Some(volume), None));
+            }
+        }
+    }
+
+    fn fence_writers(&self, locked: InodeId, volume: Option<VolumeId>) {
+        let count = self.holds().fence_writers(volume);
         self.env.note(Event::Note(format!(
             "another client may hold the lost lock on {locked:?}; writes to {count} open files fail until they are closed"
         )));
@@ -280,13 +297,18 @@ impl MountSessions {
         self.flush_before(op).await?;
         Box::pin(self.check_source(caller, op)).await?;
         let (outcome, hold) = loop {
-            let mut change = self.current().await?.begin(op).await?;
+            let session = self.current().await?;
+            let mut change = session.begin(op).await?;
+            self.fence_volumes(&session);
             self.check_fence(op)?;
             change.require_replacements(op, replacements);
             let result = match opens {
                 Opens::Any | Opens::New => change.create_open_as(caller, op).await,
                 Opens::No => change.execute_as(caller, op).await.map(|answered| (answered, None)),
             };
+            if matches!(result, Ok((Answered { outcome: Err(Refusal::LocksLost), .. }, _))) {
+                continue;
+            }
             if result
                 .as_ref()
                 .is_ok_and(|(answered, _)| self.waits_for_quota(op, &answered.outcome, &mut refused))

@@ -431,6 +431,7 @@ impl SessionShared {
         reply: wire::RecallsReply,
     ) -> PollResult {
         self.link_to(&reply.gaining_groups);
+        self.learn_lock_epochs(&reply.lock_epochs);
         let is_idle = reply.inodes.is_empty() && reply.epoch == sent.epoch;
         let recalls = PollReply {
             epoch: reply.epoch,

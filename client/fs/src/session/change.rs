@@ -45,6 +45,8 @@ pub struct NumberedChange {
     /// The volume whose root this mkdir attaches.
     pub(super) attached_volume: Option<VolumeId>,
     replacements: Vec<u32>,
+    /// That of its volume, from before its caller has checked its locks.
+    lock_epoch: u64,
     /// Set for a late change. The cache does not keep its reply, because later changes are still queued.
     pub(crate) late: Option<LateTerms>,
     /// The leases in the reply to a batch. Its sender updates the cache.
@@ -62,6 +64,7 @@ impl NumberedChange {
         end: Instant,
     ) -> Self {
         Self {
+            lock_epoch: shared.lock_epoch(volume),
             shared,
             sequence,
             slot: Slot::default(),
@@ -186,7 +189,7 @@ impl NumberedChange {
             creating.inspect(|creating| creating.goes_to(self.group));
             match self.send_once(&mut retry, request.clone()).await? {
                 Some(result) if result.reply.is_pending => retry.on_pending(),
-                Some(result) if !(self.is_withdrawn && is_stale(&result.reply)) => return Ok(result),
+                Some(result) if !self.starts_again(op, &result.reply) => return Ok(result),
                 Some(_) => {
                     retry.maybe_executed = false;
                     self.release_number();
@@ -206,6 +209,20 @@ impl NumberedChange {
         }
     }
 
+    /// Must the change be repeated under a new number, because it has had no effect?
+    fn starts_again(&mut self, op: &Op, reply: &wire::MutateReply) -> bool {
+        if self.volume.is_none() || !is_refused(reply, Refusal::LocksLost) {
+            return self.is_withdrawn && is_refused(reply, Refusal::Stale);
+        }
+        self.shared.learn_lock_epochs(&reply.lock_epochs);
+        let sent = std::mem::replace(&mut self.lock_epoch, self.shared.lock_epoch(self.volume));
+        // A late change replaces no data.
+        let may_rely_on_lock =
+            self.late.is_none() && (op.written_file().is_some() || matches!(op, Op::Lock { .. }));
+        // With the same epoch, the lost locks were those of other sessions.
+        sent == self.lock_epoch || !may_rely_on_lock
+    }
+
     async fn send_once(
         &self,
         retry: &mut RetryState<'_>,
@@ -213,6 +230,7 @@ impl NumberedChange {
     ) -> Result<Option<TimedReply<wire::MutateReply>>, ClientError> {
         request.sequence = self.sequence;
         request.uncertain = self.uncertain;
+        request.lock_epoch = self.lock_epoch;
         request.group = put_group(self.group);
         request.slot_moves = retry.owner.moves();
         request.low_water = self.shared.low_water(self.domain());
@@ -316,8 +334,8 @@ impl NumberedChange {
     }
 }
 
-fn is_stale(reply: &wire::MutateReply) -> bool {
-    matches!(reply.outcome.clone().map(Outcome::try_from), Some(Ok(Err(Refusal::Stale))))
+fn is_refused(reply: &wire::MutateReply, refusal: Refusal) -> bool {
+    matches!(reply.outcome.clone().map(Outcome::try_from), Some(Ok(Err(found))) if found == refusal)
 }
 
 impl Drop for NumberedChange {

@@ -46,6 +46,7 @@ impl Session {
                 self.shared.keep_proofs(proofs);
                 Ok(match answered(outcome, change.group, index)?.outcome {
                     Err(Refusal::Stale) if change.is_withdrawn => RequestFate::NeverApplied,
+                    Err(Refusal::LocksLost) => RequestFate::NeverApplied,
                     outcome => RequestFate::Applied { outcome, index },
                 })
             }

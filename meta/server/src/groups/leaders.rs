@@ -7,7 +7,7 @@ use crate::exports::across_groups;
 use crate::namespace::locations::describe_slices;
 use crate::upgrade::group_survey;
 use futures::stream::{self, FuturesUnordered, StreamExt};
-use mooseng_core::id::{GroupId, ReplicaId, ServerId, SessionId};
+use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_meta_raft::handle::Input;
 use mooseng_meta_raft::inbox::Lane;
 use mooseng_meta_state::{Field, State};
@@ -120,22 +120,13 @@ impl MetaServer {
     pub(super) async fn answer(&self, request: AskLeaderRequest) -> Result<AskLeaderReply, Status> {
         let (group, question) = (GroupId(request.group), convert::required("question", request.question)?);
         if group == GroupId::ROOT
-            && !matches!(
-                question,
-                Question::Climb(_)
-                    | Question::Locate(_)
-                    | Question::ListLockWaits(_)
-                    | Question::EndSession(_)
-            )
+            && !matches!(question, Question::Climb(_) | Question::Locate(_) | Question::ListLockWaits(_))
         {
             return Err(Status::new(Code::Invalid, "group: name a group other than the root"));
         }
         let (handle, view, state) = self.confirmed(group).await?;
         let mut reply = AskLeaderReply::default();
         match question {
-            Question::EndSession(ended) if group == GroupId::ROOT => {
-                reply.has_session = handle.evict(SessionId(ended.session)).await?
-            }
             Question::EndSession(ended) => {
                 reply.has_session = self.end_session(&handle, state, ended).await?
             }

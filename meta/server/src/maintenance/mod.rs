@@ -145,7 +145,6 @@ pub(super) async fn run(server: Arc<MetaServer>, group: GroupId) {
         }
         round.count(health, lost).await;
         round.repair_across_regions(lost).await;
-        round.evict_fenced_sessions().await;
         // The other groups copy the modes of the chunk servers.
         if group == GroupId::ROOT {
             round.count_down().await;

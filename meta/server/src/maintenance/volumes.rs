@@ -1,11 +1,9 @@
-//! Has the lost slices of volumes fetched from other regions, and evicts the sessions that volumes have fenced.
+//! Has the lost slices of volumes fetched from other regions.
 
 use super::MaintenanceRound;
-use mooseng_core::id::{GroupId, InodeId, SliceId, VolumeId};
+use mooseng_core::id::{InodeId, SliceId, VolumeId};
 use mooseng_meta_service::volumes::{LostRange, VolumeCall};
 use mooseng_meta_state::State;
-use mooseng_net::proto::groups::EndedSession;
-use mooseng_net::proto::groups::ask_leader_request::Question;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Max slices in one search, and max ranges that one round passes on.
@@ -61,16 +59,6 @@ impl MaintenanceRound<'_> {
         for (volume, ranges) in search.advance(&self.state, self.server.config.maintenance.slices_max) {
             // If the call fails, a later round repeats it.
             let _ = self.handle.call_volume(volume, |reply| VolumeCall::Repair { ranges, reply }).await;
-        }
-    }
-
-    /// Only the root group ends a session.
-    pub(super) async fn evict_fenced_sessions(&self) {
-        for session in self.state.fenced_sessions() {
-            let question = Question::EndSession(EndedSession { session: session.0, map_index: 0 });
-            if Box::pin(self.server.ask_group(GroupId::ROOT, question)).await.is_err() {
-                return;
-            }
         }
     }
 }

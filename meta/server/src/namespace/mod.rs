@@ -7,7 +7,7 @@ use super::exports::{no_export, requester};
 use crate::MetaServer;
 use crate::volumes::given_plan;
 use futures::TryFutureExt;
-use mooseng_core::id::{SessionId, Slot};
+use mooseng_core::id::{SessionId, Slot, VolumeId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{LockKind, Op, Query, Refusal, RequestFate};
 use mooseng_core::telemetry::{SlotUse, Trace};
@@ -25,9 +25,9 @@ use mooseng_net::convert;
 use mooseng_net::proto::metadata::hold_request::What;
 use mooseng_net::proto::metadata::{
     ClientInfo, CloseSessionReply, CloseSessionRequest, FindAnswerReply, FindAnswerRequest, HoldReply,
-    HoldRequest, KeepAliveReply, KeepAliveRequest, Metadata, MutateReply, MutateRequest, OpenSessionReply,
-    OpenSessionRequest, QueryReply, QueryRequest, RecallsReply, RecallsRequest, WaitForLockReply,
-    WaitForLockRequest,
+    HoldRequest, KeepAliveReply, KeepAliveRequest, LockEpoch, Metadata, MutateReply, MutateRequest,
+    OpenSessionReply, OpenSessionRequest, QueryReply, QueryRequest, RecallsReply, RecallsRequest,
+    WaitForLockReply, WaitForLockRequest,
 };
 use mooseng_net::rpc::{Call, Code, Status};
 use mooseng_net::slot_map::wrong_group;
@@ -148,8 +148,12 @@ fn mutate_reply(done: ChangeReply, requester: Option<&Requester>) -> Result<Muta
         delegated: granted.delegated,
         pause_ms: milliseconds(pause),
         proofs: requester.and_then(|requester| requester.prove_reply(&outcome, &granted.attrs)),
-        is_pending: false,
+        ..MutateReply::default()
     })
+}
+
+fn put_lock_epochs(epochs: Vec<(VolumeId, u64)>) -> Vec<LockEpoch> {
+    epochs.into_iter().map(|(volume, epoch)| LockEpoch { volume: volume.get().into(), epoch }).collect()
 }
 
 fn leased(granted: &Grant) -> (u64, Vec<u64>) {
@@ -271,6 +275,9 @@ impl Metadata for MetadataService {
         if let Some(late) = request.late {
             plan.get_or_insert_default().late = Some(late.into());
         }
+        if volume.is_some() && request.lock_epoch != 0 {
+            plan.get_or_insert_default().lock_epoch = request.lock_epoch;
+        }
         let kind = CommandKind::Mutate {
             session,
             sequence: convert::count("sequence", request.sequence)?,
@@ -306,7 +313,12 @@ impl Metadata for MetadataService {
         if done.reply == Reply::UnknownSession {
             return Err(self.server.refuse_session(session).await);
         }
-        mutate_reply(done, requester.as_deref())
+        let has_lost_locks = matches!(done.reply, Reply::Outcome { outcome: Err(Refusal::LocksLost), .. });
+        let mut reply = mutate_reply(done, requester.as_deref())?;
+        if has_lost_locks {
+            reply.lock_epochs = put_lock_epochs(Box::pin(group.copy()).await?.1.lock_epochs(session));
+        }
+        Ok(reply)
     }
 
     async fn find_answer(&self, call: Call, request: FindAnswerRequest) -> Result<FindAnswerReply, Status> {
@@ -461,7 +473,7 @@ impl Metadata for MetadataService {
         let requester = requester(&call, request.proofs.as_ref())?;
         let group = self.server.with_session(self.server.named_group(request.group)?, session).await?;
         match self.read(&call, group, session, ReadRequest::Recalls(poll), requester).await? {
-            (ReadReply::Recalls(recalls, status), attach_term) => {
+            (ReadReply::Recalls(recalls, status, lock_epochs), attach_term) => {
                 let inodes = recalls.inodes.iter().map(|inode| inode.raw()).collect();
                 let (epoch, number, lease_ms) = (recalls.epoch, recalls.number, milliseconds(recalls.lease));
                 let claims_granted = recalls.claims_granted;
@@ -475,6 +487,7 @@ impl Metadata for MetadataService {
                     claims_granted,
                     gaining_groups,
                     tenure: Some((&status).into()),
+                    lock_epochs: put_lock_epochs(lock_epochs),
                 })
             }
             _ => Err(self.server.refuse_session(session).await),

@@ -73,6 +73,7 @@ impl Change {
             plan.recalled.clone_from(&given.recalled);
             plan.replacements.clone_from(&given.replacements);
             plan.late = given.late;
+            plan.lock_epoch = given.lock_epoch;
         }
     }
 

@@ -98,6 +98,8 @@ pub struct Plan {
     pub recalled: BTreeSet<InodeId>,
     /// The counts of replacements that the inodes of the operation must still have, in their order.
     pub replacements: Vec<u32>,
+    /// The session's lock epoch in the volume, as far as its client knows it.
+    pub lock_epoch: u64,
     /// For a batch. `None` stands for the default terms.
     pub batch: Option<BatchTerms>,
     pub late: Option<LateTerms>,
@@ -145,11 +147,13 @@ impl Field for Plan {
             || !self.replacements.is_empty()
             || self.batch.is_some()
             || self.late.is_some()
+            || self.lock_epoch != 0
         {
             self.recalled.write(sink);
             self.replacements.write(sink);
             self.batch.write(sink);
-            self.late.iter().for_each(|terms| terms.write(sink));
+            self.late.write(sink);
+            self.lock_epoch.write(sink);
         }
     }
 
@@ -162,7 +166,8 @@ impl Field for Plan {
             recalled: if reader.is_empty() { BTreeSet::new() } else { Field::read(reader)? },
             replacements: if reader.is_empty() { Vec::new() } else { Field::read(reader)? },
             batch: if reader.is_empty() { None } else { Field::read(reader)? },
-            late: if reader.is_empty() { None } else { Some(Field::read(reader)?) },
+            late: if reader.is_empty() { None } else { Field::read(reader)? },
+            lock_epoch: if reader.is_empty() { 0 } else { Field::read(reader)? },
         })
     }
 }

@@ -292,7 +292,7 @@ fn take_attr(reader: &mut Reader<'_>) -> Result<Attr, &'static str> {
 }
 
 /// The encoding of refusals in images. It must never change.
-const REFUSALS: [(u8, Refusal); 26] = [
+const REFUSALS: [(u8, Refusal); 27] = [
     (1, Refusal::NotFound),
     (2, Refusal::Exists),
     (3, Refusal::NotDirectory),
@@ -319,6 +319,7 @@ const REFUSALS: [(u8, Refusal); 26] = [
     (200, Refusal::CrossesVolumes),
     (201, Refusal::VolumeRoot),
     (202, Refusal::ReadOnly),
+    (203, Refusal::LocksLost),
 ];
 
 fn refusal_number(refusal: Refusal) -> u8 {

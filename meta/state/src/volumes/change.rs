@@ -141,11 +141,15 @@ impl Volume<'_> {
             }
             Effect::Lock { region, session, op } => self.apply_lock(*region, *session, op)?,
             Effect::EndSessions { region, session: Some(session) } => self.end_session(*region, *session)?,
-            Effect::EndSessions { region, session: None } => self.drop_locks(*region),
+            Effect::EndSessions { region, session: None } => self.drop_locks(*region, change),
+            // The region resyncs, which makes the handles of its lock holders stale.
+            Effect::Control(Control::Add { peer, .. }) if member.mode != Mode::Convergent => {
+                self.drop_locks(peer.region, change);
+            }
             Effect::Control(Control::Takeover) => self.note_takeover(change),
             Effect::Control(Control::Remove { .. }) if member.mode != Mode::Convergent => {
                 let removed = member.region_names.keys().filter(|region| !member.has_member_in(**region));
-                removed.for_each(|region| self.drop_locks(*region));
+                removed.for_each(|region| self.drop_locks(*region, change));
             }
             Effect::Control(Control::Forced) => self.note_forced_takeover(change),
             _ => {}

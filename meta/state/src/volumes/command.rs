@@ -287,6 +287,12 @@ impl Volume<'_> {
             && let Some(change) = member.last_change(&self.view())
         {
             self.finish_change(member, change)?;
+        } else if let MemberCommand::Enter { peer, .. } = command
+            && member.mode != Mode::Convergent
+            && member.makes_changes()
+        {
+            // The member keeps its ID, so no `Add` drops the locks that its mounts lose in the resync.
+            self.make_change(member, vec![Effect::EndSessions { region: peer.region, session: None }], None)?;
         }
         Ok(())
     }

@@ -1,7 +1,6 @@
 //! Directory delegations in a volume. They exist only while this region alone changes it, so no merge rule meets one.
 
 use super::local::Call;
-use super::records::Table;
 use super::{Availability, Volume, VolumeStep};
 use crate::State;
 use crate::apply::ApplyContext;
@@ -53,7 +52,7 @@ pub(crate) fn execute_batched(
 ) -> Outcome {
     let mut member = state.volume_member(id).ok_or(Refusal::ReadOnly)?;
     let view = state.view(id);
-    if view.availability(&member) != Availability::Writes || view.has(Table::Fenced, &[ctx.session.0]) {
+    if view.availability(&member) != Availability::Writes {
         return Err(Refusal::ReadOnly);
     }
     let plan = Plan { recalled: view.inodes_of(op), ..Plan::default() };

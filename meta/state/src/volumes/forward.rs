@@ -133,6 +133,7 @@ impl Volume<'_> {
     /// Puts a request into the outbox, unless this region refuses it.
     pub(super) fn forward(
         &mut self,
+        member: &Member,
         request: &SessionRequest,
         ctx: &ApplyContext<'_>,
         op: &Op,
@@ -155,6 +156,7 @@ impl Volume<'_> {
             op: encode_op(&op),
             caller: ctx.caller.clone(),
             payload_bytes: payload_bytes(&op),
+            known: member.position,
         };
         let request = RequestId { region: self.region, session, sequence };
         let forwarded = Forwarded { request, low_water, round: self.view().round(self.region), call };
@@ -224,7 +226,8 @@ impl Volume<'_> {
     ) -> Result<Outcome, Reply> {
         let forwarded = &outgoing.forwarded;
         let availability = self.view().availability(member);
-        let (Ok(op), ForwardedCall::Op { caller, .. }) = (decode_op(&outgoing.op), &forwarded.call) else {
+        let (Ok(op), ForwardedCall::Op { caller, known, .. }) = (decode_op(&outgoing.op), &forwarded.call)
+        else {
             return Ok(Err(Refusal::Invalid));
         };
         let ctx = ApplyContext { caller, ..*ctx };
@@ -233,7 +236,7 @@ impl Volume<'_> {
             // The request stays until its client has given up, so that a repetition gets no other answer.
             None if !merges(member) => return Err(Reply::AnswerGone),
             None if availability != Availability::Writes => return Err(Reply::Forwarded),
-            None if self.view().has(Table::Fenced, &[ctx.session.0]) => return Err(Reply::HasToWait),
+            None if self.view().has_dropped_locks(self.region, *known) => Err(Refusal::LocksLost),
             None | Some(Err(Refusal::Stale)) if self.is_on_removed_file(&op) => {
                 self.state.require_recalled(self.view().cached_inodes_of(&op), &plan.recalled)?;
                 self.execute_regionally(&ctx, &op)?
@@ -324,7 +327,7 @@ impl Volume<'_> {
             }
             _ => return Ok(BTreeSet::new()),
         };
-        let op = match self.admit_op(op, &key, local) {
+        let op = match self.admit_op(op, forwarded, local) {
             Ok(op) => op,
             Err(refusal) => {
                 return self.make_change(member, Vec::new(), Some(origin_of(forwarded, &Err(refusal))));
@@ -369,7 +372,7 @@ impl Volume<'_> {
     }
 
     /// Decodes a forwarded operation, and confines it to what the regions share of this volume.
-    fn admit_op(&self, op: &Bytes, session_key: &[u64], session: SessionId) -> Result<Op, Refusal> {
+    fn admit_op(&self, op: &Bytes, forwarded: &Forwarded, session: SessionId) -> Result<Op, Refusal> {
         let op = decode_op(op).map_err(|_| Refusal::Invalid)?;
         let is_valid = match &op {
             Op::Commit { slices, extents, .. } => {
@@ -383,12 +386,12 @@ impl Volume<'_> {
             return Err(Refusal::Invalid);
         }
         let has_ended = !super::is_foreign(session) && !self.state.has_session(session);
-        if has_ended
-            || self.is_uninvolved(session)
-            || self.view().has(Table::Evicted, session_key)
-            || self.is_on_removed_file(&op)
-        {
+        if has_ended || self.is_uninvolved(session) || self.is_on_removed_file(&op) {
             return Err(Refusal::Stale);
+        }
+        let ForwardedCall::Op { known, .. } = forwarded.call else { return Err(Refusal::Invalid) };
+        if self.view().has_dropped_locks(forwarded.request.region, known) {
+            return Err(Refusal::LocksLost);
         }
         Ok(op)
     }

@@ -10,7 +10,7 @@ use super::{View, Volume, malformed, require};
 use crate::{Field, Reader};
 use bytes::Bytes;
 use mooseng_core::class::CHUNK_BYTES;
-use mooseng_core::id::{IdKind, InodeId, RegionId, SessionId};
+use mooseng_core::id::{IdKind, InodeId, SessionId};
 use mooseng_meta_regions::Member;
 use mooseng_volume::{ByteRange, MemberId, Mode, Phase, TreeEdit, VolumeError};
 
@@ -78,9 +78,10 @@ impl Volume<'_> {
     }
 
     pub(super) fn invalidate_handles(&mut self) {
-        for session in self.lock_holders(self.region) {
-            self.fence(session);
-        }
+        // The image may skip both the grant of a forwarded lock and its drop.
+        let mut holders = self.lock_holders(self.region);
+        holders.extend(self.view().members(Table::Sessions).map(SessionId));
+        holders.into_iter().for_each(|session| self.fence(session));
         let replacements = self.change_number(Number::ReplacementsMax, |count| count + 1);
         self.set_number(Number::ReplacementsMin, replacements);
     }
@@ -119,7 +120,7 @@ impl Volume<'_> {
                 }
             }
             Item::Data { space, range } => self.load_data(space, range, fetches)?,
-            Item::Lock { region, session, op } => self.load_lock(region, session, &op)?,
+            Item::Lock { region, session, op } => self.apply_lock(region, session, &op)?,
             Item::Member(shared) => {
                 member.adopt(&shared, piece.member)?;
                 member.phase = Phase::Filling;
@@ -140,20 +141,6 @@ impl Volume<'_> {
         self.resize(file, size)?;
         if is_unnamed {
             self.mark_unnamed(file);
-        }
-        Ok(())
-    }
-
-    pub(super) fn load_lock(
-        &mut self,
-        region: RegionId,
-        session: SessionId,
-        op: &Bytes,
-    ) -> Result<(), VolumeError> {
-        self.apply_lock(region, session, op)?;
-        // Its handle is stale, so the holder might never unlock the file.
-        if region == self.region && !self.is_uninvolved(session) {
-            self.fence(session);
         }
         Ok(())
     }

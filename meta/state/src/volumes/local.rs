@@ -4,7 +4,6 @@
 use super::change::context;
 use super::forward::{encode_op, encode_outcome};
 use super::observe::Observation;
-use super::records::Table;
 use super::space::{Space, in_a_row};
 use super::{Availability, Volume, is_root, malformed, stop};
 use crate::apply::{ApplyContext, DataMode, execute};
@@ -89,8 +88,11 @@ impl Volume<'_> {
             return Ok(Err(Refusal::CrossesVolumes));
         }
         let availability = self.view().availability(member);
-        if availability == Availability::Waits || self.view().has(Table::Fenced, &[ctx.session.0]) {
+        if availability == Availability::Waits {
             return Err(Reply::HasToWait);
+        }
+        if plan.lock_epoch < self.view().lock_epoch(ctx.session) {
+            return Ok(Err(Refusal::LocksLost));
         }
         let resolved = self.resolve_aliases(op, plan)?;
         let op = resolved.as_ref().unwrap_or(op);
@@ -108,7 +110,7 @@ impl Volume<'_> {
             Availability::Writes => {
                 self.execute_with_recall(member, &Call { ctx: *ctx, op, forwarded: None, payload: &[] }, plan)
             }
-            Availability::Forwards => self.forward(request, ctx, op),
+            Availability::Forwards => self.forward(member, request, ctx, op),
             _ if matches!(op, Op::Unlock { .. }) => self.execute_regionally(ctx, op),
             _ => Ok(Err(Refusal::ReadOnly)),
         }

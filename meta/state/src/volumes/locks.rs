@@ -1,4 +1,9 @@
 //! File locks and sessions in a volume with a home. Every member has all locks, so they survive a failover.
+//!
+//! A session that loses its locks in a volume lives on. Two checks keep it from writing as if it still had them:
+//!
+//! - The home refuses the requests that a region has accepted before it merged the drop of its locks.
+//! - That merge raises the session's *lock epoch*, and the region refuses the requests that name an older one.
 
 use super::forward::decode_op;
 use super::records::Table;
@@ -6,10 +11,10 @@ use super::{View, Volume, malformed, require};
 use crate::locks::records::LockKey;
 use crate::{SlotSet, State};
 use bytes::Bytes;
-use mooseng_core::id::{InodeId, RegionId, SessionId};
+use mooseng_core::id::{InodeId, RegionId, SessionId, VolumeId};
 use mooseng_core::limit;
 use mooseng_core::namespace::Op;
-use mooseng_volume::VolumeError;
+use mooseng_volume::{Change, Position, VolumeError};
 use std::collections::BTreeSet;
 
 /// Above these bits, the session of another region's lock has that region's number plus 1.
@@ -43,6 +48,16 @@ impl View<'_> {
     /// The first round whose ended sessions are still known.
     pub(super) fn oldest_round(self, region: RegionId) -> u64 {
         self.round(region).saturating_sub(1)
+    }
+
+    pub(super) fn lock_epoch(self, session: SessionId) -> u64 {
+        self.get(Table::LockEpochs, &[session.0]).unwrap_or(0)
+    }
+
+    /// Were the locks of a region dropped after this change?
+    pub(super) fn has_dropped_locks(self, region: RegionId, after: Position) -> bool {
+        let last = self.get::<Position>(Table::LockDrops, &[region.get().into()]);
+        last.is_some_and(|last| last > after)
     }
 }
 
@@ -93,7 +108,7 @@ impl Volume<'_> {
         Ok(())
     }
 
-    /// Is this an open session that has neither locked nor forwarded anything? No other region may get it evicted.
+    /// Is this an open session that has neither locked nor forwarded anything? No other region may get it fenced.
     pub(super) fn is_uninvolved(&self, session: SessionId) -> bool {
         self.state.has_session(session) && !self.view().has(Table::Sessions, &[session.0])
     }
@@ -135,7 +150,6 @@ impl Volume<'_> {
         let key = session_key(region, session);
         self.remove_range(Table::Replies, &key, 0..u64::MAX);
         self.remove_range(Table::LowWaters, &key, 0..u64::MAX);
-        self.remove(Table::Evicted, &key);
         self.record_end(region, session);
         if region == self.region {
             self.remove(Table::Closed, &[session.0]);
@@ -163,13 +177,11 @@ impl Volume<'_> {
         }
     }
 
-    /// The holders may still act as if they had their locks, so the home refuses all their further requests.
-    pub(super) fn drop_locks(&mut self, region: RegionId) {
-        for session in self.lock_holders(region) {
-            self.set(Table::Evicted, &session_key(region, session), &());
-            if region == self.region {
-                self.fence(session);
-            }
+    pub(super) fn drop_locks(&mut self, region: RegionId, change: &Change) {
+        let position = Position { epoch: change.epoch, number: change.id.number };
+        self.set(Table::LockDrops, &[region.get().into()], &position);
+        if region == self.region {
+            self.lock_holders(region).into_iter().for_each(|session| self.fence(session));
         }
         let own = self.region;
         self.release_locks(|holder| owner_of(own, holder).0 == region);
@@ -177,16 +189,17 @@ impl Volume<'_> {
 
     pub(super) fn fence(&mut self, session: SessionId) {
         if self.track_session(session) {
-            self.set(Table::Fenced, &[session.0], &());
+            let epoch = self.state.ownership(self.id.slot()).position(self.state.applied());
+            self.set(Table::LockEpochs, &[session.0], &epoch);
         }
     }
 }
 
 impl State {
-    /// The sessions that the leader must evict, because they have lost their locks.
-    pub fn fenced_sessions(&self) -> Vec<SessionId> {
-        let fenced = self.volumes().into_iter().flat_map(|volume| self.view(volume).members(Table::Fenced));
-        BTreeSet::from_iter(fenced).into_iter().map(SessionId).collect()
+    /// The volumes in which a session has ever lost locks, with its lock epochs there.
+    pub fn lock_epochs(&self, session: SessionId) -> Vec<(VolumeId, u64)> {
+        let epochs = self.volumes().into_iter().map(|volume| (volume, self.view(volume).lock_epoch(session)));
+        epochs.filter(|(_, epoch)| *epoch != 0).collect()
     }
 
     /// The requests of an ended session leave the outboxes, because their pending slices are gone.
@@ -201,7 +214,7 @@ impl State {
                 volume.remove_range(Table::Outbox, &key, 0..u64::MAX);
                 volume.remove(Table::Outbox, &[session.0, u64::MAX]);
                 volume.remove(Table::Sessions, &key);
-                volume.remove(Table::Fenced, &key);
+                volume.remove(Table::LockEpochs, &key);
                 volume.set(Table::Closed, &key, &());
             }
         }

@@ -155,7 +155,9 @@ impl Volume<'_> {
                     steps.push(Step::Copy { source, start, end, target: space, offset: range.offset });
                     start = end;
                 }
-                Item::Lock { region, session, op } => self.load_lock(region, session, &op)?,
+                // The resync has fenced its holder, which will never unlock it.
+                Item::Lock { region, .. } if region == self.region => {}
+                Item::Lock { region, session, op } => self.apply_lock(region, session, &op)?,
                 Item::Member(_) => {}
             }
         }

@@ -46,8 +46,8 @@ pub(super) enum Table {
     LowWaters = 0x74,
     /// Region, session: the round in which it has ended. Its late requests are ignored.
     Ended = 0x75,
-    /// Region, session: the home has dropped its locks.
-    Evicted = 0x76,
+    /// Region: the position of the last change that has dropped its locks.
+    LockDrops = 0x76,
     /// Unnamed file: the forwarded request that created it.
     Openers = 0x77,
     /// One record: the latest takeovers by force, oldest first.
@@ -92,8 +92,8 @@ pub(super) enum Table {
     Sessions = 0x95,
     /// Session: it has ended, and the home has not logged that yet.
     Closed = 0x96,
-    /// Session: it has lost its locks.
-    Fenced = 0x97,
+    /// Session: its lock epoch, which is the position in the slot's log at which it has last lost its locks.
+    LockEpochs = 0x97,
     /// One record: what the member was before its unfinished resync.
     OldMember = 0xa0,
     /// Number of a piece: some items of that member's image.

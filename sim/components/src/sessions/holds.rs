@@ -256,7 +256,7 @@ impl Driver {
         self.files.values_mut().for_each(|file| file.is_fenced |= file.is_writer);
         same(
             "fenced files",
-            self.table.fence_writers(),
+            self.table.fence_writers(None),
             self.files.values().filter(|file| file.is_fenced).count(),
         )
     }

@@ -143,8 +143,14 @@ impl Region {
         })
     }
 
+    /// The plan of a client that knows which locks it has lost.
+    fn plan(&self, session: SessionId) -> Plan {
+        Plan { lock_epoch: self.state.view(volume()).lock_epoch(session), ..Plan::default() }
+    }
+
     pub(super) fn run_as(&mut self, session: SessionId, sequence: u64, op: &Op) -> Outcome {
-        let plan = Plan { recalled: self.state.attrs().map(|attr| attr.inode).collect(), ..Plan::default() };
+        let plan =
+            Plan { recalled: self.state.attrs().map(|attr| attr.inode).collect(), ..self.plan(session) };
         let reply = self.request(session, sequence, op, plan);
         let Reply::Outcome { outcome, .. } = reply else { panic!("{reply:?}") };
         outcome
@@ -318,7 +324,7 @@ impl Region {
 
     pub(super) fn forward(&mut self, home: &mut Self, op: &Op) -> Outcome {
         let sequence = self.next_sequence();
-        assert_eq!(self.request(MOUNT, sequence, op, Plan::default()), Reply::Forwarded);
+        assert_eq!(self.request(MOUNT, sequence, op, self.plan(MOUNT)), Reply::Forwarded);
         self.deliver(home);
         assert_eq!(self.state.forward_stage(volume(), MOUNT, sequence), Some(false));
         self.pull(home);
