@@ -15,6 +15,7 @@ use mooseng_core::delegation::TenureStatus;
 use mooseng_core::id::{GroupId, InodeId, SessionId, SliceId, Slot, VolumeId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{Access, Caller, Outcome, Query, RequestFate};
+use mooseng_core::plant;
 use mooseng_core::slot_table::Ownership;
 use mooseng_core::telemetry::Trace;
 use mooseng_meta_raft::handle::{Denied, GroupHandle, Input, Responder};
@@ -341,6 +342,21 @@ impl ReadRequest {
             Self::Open { inode, .. } => Some(*inode),
             _ => None,
         }
+    }
+
+    /// Like [`Self::inode`], if the request may wait for that inode's volume. The attributes of a volume's root never do,
+    /// because a listing of its parent shows them.
+    pub fn inode_in_volume(&self) -> Option<InodeId> {
+        let inode = self.inode()?;
+        let is_listed = inode == inode.volume()?.root()
+            && matches!(
+                self,
+                Self::Query {
+                    query: Query::GetAttr { .. } | Query::GetXattr { .. } | Query::ListXattr { .. },
+                    ..
+                }
+            );
+        plant!("listing-waits-for-volume", !is_listed, true).then_some(inode)
     }
 
     /// The inodes that the request reports as open.

@@ -69,7 +69,7 @@ impl MetadataService {
             _ => {}
         }
         let send = |request| read_at(group.clone(), session, request, requester.clone());
-        let asked = request.inode();
+        let asked = request.inode_in_volume();
         let (reply, attach_term) = self.server.until_decided(requester.as_deref(), request, send).await?;
         self.server.await_safe_read(&group, asked, &reply, call.deadline).await?;
         Ok((reply, attach_term))

@@ -115,7 +115,12 @@ impl MetaServer {
             _ => None,
         };
         let mut volumes = BTreeMap::<VolumeId, Vec<InodeId>>::new();
-        for inode in asked.iter().chain(&found).chain(&granted.inodes) {
+        let is_listed_root = |inode: InodeId| {
+            inode.volume().is_some_and(|volume| volume.root() == inode)
+                && plant!("listing-waits-for-volume", true, false)
+        };
+        let others = found.iter().chain(&granted.inodes).filter(|inode| !is_listed_root(**inode));
+        for inode in asked.iter().chain(others) {
             if let Some(volume) = inode.volume()
                 && plant!("read-before-safe", true, false)
             {

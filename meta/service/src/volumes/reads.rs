@@ -46,7 +46,9 @@ impl FileStateMachine {
         result: &ReadReply,
         now: Instant,
     ) -> Option<PendingRead> {
-        let Some(volume) = read.request.inode().and_then(InodeId::volume) else { return Some(read) };
+        let Some(volume) = read.request.inode_in_volume().and_then(InodeId::volume) else {
+            return Some(read);
+        };
         let state = &self.group.state;
         let mut waits = state.availability(volume) == Availability::Waits;
         let mut led = self.volumes.led.get_mut(&volume);

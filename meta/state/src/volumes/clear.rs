@@ -253,7 +253,10 @@ impl Volume<'_> {
 
     fn finish_clearing(&mut self, purpose: Purpose) {
         let root = self.id.root();
-        self.remove_xattrs(root);
+        // Programs can read them during a resync, so they stay until the image replaces them.
+        if purpose == Purpose::Drop {
+            self.remove_xattrs(root);
+        }
         self.state.set_quota(root, QuotaLimits::default());
         self.state.inodes.change(&root, |record| {
             record.set_flags(InodeFlags::NONE);

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use mooseng_core::class::CHUNK_BYTES;
 use mooseng_core::id::{IdKind, InodeId, SessionId};
 use mooseng_meta_regions::Member;
-use mooseng_volume::{ByteRange, MemberId, Mode, Phase, TreeEdit, VolumeError};
+use mooseng_volume::{Attribute, ByteRange, MemberId, Mode, Phase, TreeEdit, VolumeError};
 
 const KEY_BYTES_MAX: usize = 4_096;
 /// Every read of a record joins its parts. No change, and so no honest record, has that many.
@@ -109,7 +109,7 @@ impl Volume<'_> {
                     matches!(edit, TreeEdit::Create { .. } | TreeEdit::Link { .. } | TreeEdit::Set { .. })
                 };
                 require(edits.iter().all(builds), "an image has an edit that builds nothing")?;
-                self.apply_edits(&edits)?;
+                self.load_edits(&edits)?;
             }
             Item::File { file, size, is_unnamed } => {
                 self.load_file(file, size, is_unnamed)?;
@@ -143,6 +143,16 @@ impl Volume<'_> {
             self.mark_unnamed(file);
         }
         Ok(())
+    }
+
+    pub(super) fn load_edits(&mut self, edits: &[TreeEdit]) -> Result<(), VolumeError> {
+        // The permissions are the first of the root's attributes.
+        if let [TreeEdit::Set { inode, value: Attribute::Permissions { .. }, .. }] = edits[..]
+            && inode == self.id.root()
+        {
+            self.remove_xattrs(inode);
+        }
+        self.apply_edits(edits).map(drop)
     }
 
     /// Each part but a value's first must follow a full one, or no removal would find it.

@@ -147,7 +147,7 @@ impl Volume<'_> {
                     edits.retain(
                         |edit| !matches!(edit, TreeEdit::Create { inode, .. } if inodes.contains(inode)),
                     );
-                    self.apply_edits(&edits)?;
+                    self.load_edits(&edits)?;
                 }
                 Item::File { file, size, is_unnamed } => self.load_file(file, size, is_unnamed)?,
                 Item::Data { space, range } => {
