@@ -1,7 +1,7 @@
 //! Runs FUSE requests and turns their results into replies.
 
 use super::contents::{cache_flags, release_unsent};
-use super::convert::{attributes, open_mode};
+use super::convert::{attributes, file_type, open_mode};
 use super::errno::errno;
 use super::kernel::{Kernel, ReplyGuard};
 use super::locks::LockCalls;
@@ -422,14 +422,20 @@ impl Replier {
                     }
                     (ttls.0.min(ttls.1), self.attributes(attr))
                 }
-                // The kernel uses only the name of these entries.
-                None => (NO_CACHE, FileAttr { ino: inode, kind: FileType::Directory, ..NEGATIVE_ENTRY }),
+                // The kernel lists an entry with an impossible size, but caches nothing of it. Node 0 would do that too,
+                // but fuser also sends it as the inode number, and programs skip such entries.
+                None => (
+                    NO_CACHE,
+                    FileAttr { ino: inode, kind: file_type(entry.kind), size: u64::MAX, ..NEGATIVE_ENTRY },
+                ),
             };
             if reply.add(inode, entry.offset, name, &ttl, &attributes, GENERATION) {
                 break;
             }
             if let Some(attr) = attr {
                 self.mount.known().looked_up(attr, entry_key.as_ref().ok());
+            } else if !entry.is_dot() {
+                self.mount.known().expect_forget(entry.inode);
             }
         }
         reply.ok();

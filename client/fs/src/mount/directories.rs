@@ -5,9 +5,12 @@ use super::{FsError, HandleId, Mount, attr, unexpected_reply};
 use futures::future::join;
 use futures::lock::Mutex;
 use futures::stream::{self, StreamExt, TryStreamExt};
+use mooseng_core::env::timeout_at;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, FileKind, Name, Query, Refusal};
+use mooseng_core::time::Instant;
 use mooseng_core::{limit, plant, probe};
+use std::time::Duration;
 
 /// Entries per request.
 const PAGE_ENTRIES: u32 = 1_000;
@@ -26,6 +29,9 @@ pub(super) struct OpenDir {
 }
 
 impl Mount {
+    /// How long a listing waits for attributes from another group, which may have no quorum.
+    pub const LISTED_ATTRIBUTES_WAIT_MAX: Duration = Duration::from_secs(1);
+
     /// `keeps_atime`: listing it leaves its access time as it is (O_NOATIME).
     pub async fn opendir(
         &self,
@@ -144,8 +150,8 @@ impl Mount {
         }
     }
 
-    /// Like [`Self::readdir`], with each entry's attributes (`None` for `.` and `..`). Skips entries that
-    /// were removed meanwhile.
+    /// Like [`Self::readdir`], with each entry's attributes. Skips entries that were removed meanwhile. `.` and `..`
+    /// have no attributes, and neither has an entry in another group that is silent.
     pub async fn readdir_with_attributes(
         &self,
         handle: HandleId,
@@ -163,7 +169,8 @@ impl Mount {
             let batch = self.list(handle, (after, entries_max), true).await?;
             let Some(last) = batch.last() else { return Ok(Vec::new()) };
             after = last.offset;
-            let listed = batch.into_iter().map(|entry| self.with_attributes(directory, entry));
+            let end = self.env.clock().now() + Self::LISTED_ATTRIBUTES_WAIT_MAX;
+            let listed = batch.into_iter().map(|entry| self.with_attributes(directory, entry, end));
             let listed: Vec<_> = stream::iter(listed).buffered(GETATTRS_MAX).try_collect().await?;
             let listed: Vec<_> = listed.into_iter().flatten().collect();
             // An empty result would mark the end, so continue if the whole page was removed.
@@ -178,12 +185,23 @@ impl Mount {
         &self,
         directory: &OpenDir,
         entry: ListEntry,
+        end: Instant,
     ) -> Result<Option<(ListEntry, Option<Attr>)>, FsError> {
         if entry.is_dot() {
             return Ok(Some((entry, None)));
         }
         // Listing includes the attributes; search permission is checked separately.
-        match self.getattr(&Caller::ROOT, entry.inode).await {
+        let root = Caller::ROOT;
+        let query = self.getattr(&root, entry.inode);
+        let found = if self.sessions.is_one_group(directory.inode, entry.inode) {
+            query.await
+        } else {
+            let Ok(found) = timeout_at(&self.env, end, Box::pin(query)).await else {
+                return Ok(Some((entry, None)));
+            };
+            found
+        };
+        match found {
             Ok(attr) => Ok(Some((entry, Some(attr)))),
             Err(FsError::Refused(Refusal::Stale)) => {
                 plant!("listing-drops-replaced-entry", self.look_up_again(directory, entry).await, Ok(None))

@@ -26,7 +26,7 @@ pub struct ListEntry {
 
 impl ListEntry {
     /// `.` or `..`.
-    pub(super) fn is_dot(&self) -> bool {
+    pub fn is_dot(&self) -> bool {
         self.offset <= AFTER_PARENT
     }
 

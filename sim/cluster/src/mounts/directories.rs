@@ -2,7 +2,7 @@
 
 use super::super::client::StepError;
 use super::{MountClient, is_uncertain};
-use mooseng_client::mount::{FsError, HandleId, ListEntry};
+use mooseng_client::mount::{FsError, HandleId, ListEntry, Mount};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, Name, Query, Refusal};
 use mooseng_sim_machine::lock;
@@ -18,13 +18,9 @@ pub(super) struct OpenListing {
     offset: u64,
 }
 
-fn is_dot(entry: &ListEntry) -> bool {
-    [&b"."[..], b".."].contains(&&entry.name[..])
-}
-
 /// The names and inodes in a page, without `.` and `..`.
 fn entries<'a>(page: impl Iterator<Item = &'a ListEntry>) -> Result<Vec<(Name, InodeId)>, Refusal> {
-    let entries = page.filter(|entry| !is_dot(entry));
+    let entries = page.filter(|entry| !entry.is_dot());
     entries.map(|entry| Ok((Name::new(entry.name.clone())?, entry.inode))).collect()
 }
 
@@ -145,7 +141,9 @@ impl MountClient {
         };
         self.set_caller(&caller);
         self.record_read(directory);
+        let began = self.env.clock().now();
         let page = self.mount.readdir_with_attributes(handle, offset, entries_max).await;
+        let has_timed_out = self.env.clock().now() >= began + Mount::LISTED_ATTRIBUTES_WAIT_MAX;
         let checked = self.check_page(
             (handle, directory),
             page.as_ref().map(|page| page.iter().map(|(entry, _)| entry)),
@@ -156,7 +154,7 @@ impl MountClient {
             return checked;
         };
         checked?;
-        for (entry, attr) in &page {
+        for (entry, attr) in page.iter().filter(|(_, attr)| attr.is_some() || !has_timed_out) {
             self.check_attr(entry, attr.as_ref())?;
         }
         match page.last() {
@@ -171,7 +169,7 @@ impl MountClient {
 
     fn check_attr(&self, entry: &ListEntry, attr: Option<&Attr>) -> Result<(), StepError> {
         let Some(attr) = attr else {
-            return if is_dot(entry) { Ok(()) } else { Err(self.unexpected(entry, &FsError::Unsupported)) };
+            return if entry.is_dot() { Ok(()) } else { Err(self.unexpected(entry, &FsError::Unsupported)) };
         };
         let outcome = Ok(Answer::Attr(*attr));
         self.trace(|| format!("{:?} is listed as {outcome:?}", entry.name));

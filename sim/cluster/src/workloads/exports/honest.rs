@@ -152,7 +152,10 @@ async fn save(mount: &Mount, round: u8) -> Result<(), FsError> {
         listed.extend(page);
     }
     mount.releasedir(directory)?;
-    let saved = listed.iter().find_map(|(entry, found)| found.filter(|_| entry.name == "saved"));
+    let saved = match listed.iter().find(|(entry, _)| entry.name == "saved") {
+        Some((entry, None)) => Some(mount.getattr(&USER, entry.inode).await?),
+        other => other.and_then(|(_, found)| *found),
+    };
     expect(
         saved.is_some_and(|saved| (saved.inode, saved.size) == (attr.inode, 10)),
         "the saved file is listed",
