@@ -87,15 +87,32 @@ pub enum ForwardedCall {
         caller: Caller,
         payload_bytes: u64,
         known: Position,
+        pages: Pages,
     },
     EndSession,
     Discard(InodeId),
 }
 
 fields!(enum ForwardedCall {
-    1 => Op { op, caller, payload_bytes, known },
+    1 => Op { op, caller, payload_bytes, known, pages },
     2 => EndSession,
     3 => Discard(inner),
+});
+
+/// Whether a commit writes mapped pages back. Those also have bytes that their program has not changed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Pages {
+    None,
+    /// They lack no write up to this version.
+    Current(Version),
+    /// They lack a write of another client.
+    Outdated,
+}
+
+fields!(enum Pages {
+    1 => None,
+    2 => Current(version),
+    3 => Outdated,
 });
 
 /// A step of a member that concerns no file.

@@ -75,3 +75,28 @@ def forwarded_pages(regions):
         synced.result()
     regions.check_equal("mirror")
     assert regions.path("r1", "mirror/file").read_bytes()[::PAGE] == b"bc"
+
+
+def outdated_pages(regions):
+    """A mapped page that lacks a write of the home gets an error, and does not undo that write."""
+    regions.start()
+    home = regions.path("r1", "mirror/file")
+    write(home, b"a" * PAGE)
+    regions.sync("mirror")
+    # It starts early, because a later child would close the file, and so wait for the home.
+    script = "read _ && mooseng wan heal >&2"
+    healer = regions.enter_context(subprocess.Popen(["sh", "-c", script], stdin=subprocess.PIPE, bufsize=0))
+    file = os.open(regions.path("r2", "mirror/file"), os.O_RDWR)
+    with mmap.mmap(file, 0) as view:
+        regions.run("wan cut r2")
+        write(home, b"b", 0)
+        view[1] = ord("c")
+        healer.stdin.write(b"\n")
+        assert refusal(view.flush) == errno.EIO
+        regions.sync("mirror")
+        assert view[:2] == home.read_bytes()[:2] == b"ba"
+    refusal(os.close, file)
+    with open(regions.path("r2", "mirror/file"), "rb+") as file, mmap.mmap(file.fileno(), 0) as view:
+        view[1] = ord("d")
+        view.flush()
+    assert home.read_bytes()[:2] == b"bd"

@@ -17,9 +17,10 @@ use mooseng_core::extent::{COMMIT_BYTES_MAX, COMMIT_SLICES_MAX};
 use mooseng_core::namespace::Op;
 use mooseng_net::proto::namespace as wire;
 use mooseng_volume::{
-    Epoch, Forwarded, ForwardedCall, PeerCall, Progress, Source, Stored, VolumeCommand, Work,
+    Epoch, Forwarded, ForwardedCall, Pages, PeerCall, Progress, Source, Stored, Version, VolumeCommand, Work,
 };
 use prost::Message;
+use std::collections::BTreeSet;
 use std::future::pending;
 use std::time::Duration;
 
@@ -39,7 +40,7 @@ pub(super) async fn run(volume: &Volume) {
         // A new home executes its own outbox.
         if is_established(own) && own.promised.home != work.status.region {
             for forwarded in &work.forwarded {
-                if !running.contains(forwarded) {
+                if !running.iter().any(|other| is_same(other, forwarded)) {
                     running.push(forwarded.clone());
                     calls.push(forward(volume, own.promised, forwarded.clone()));
                 }
@@ -58,14 +59,42 @@ pub(super) async fn run(volume: &Volume) {
     }
 }
 
+/// A merge can change the pages of a request. If that cancelled its attempt, a busy file could starve it.
+fn is_same(first: &Forwarded, second: &Forwarded) -> bool {
+    first.request == second.request && first.round == second.round
+}
+
+/// The home can judge mapped pages only while it has the versions after their base. If a busy file outruns each
+/// transfer, the write-back must fail instead of waiting for ever.
+fn next_attempt(forwarded: &Forwarded, bases: &mut BTreeSet<Version>) -> Forwarded {
+    const BASES_MAX: usize = 16;
+    let mut attempt = forwarded.clone();
+    if let ForwardedCall::Op { pages, .. } = &mut attempt.call
+        && let Pages::Current(base) = *pages
+    {
+        if bases.len() < BASES_MAX {
+            bases.insert(base);
+        } else {
+            *pages = Pages::Outdated;
+        }
+    }
+    attempt
+}
+
 /// Repeats the request until it has its reply or the epoch ends, and then returns it.
 async fn forward(volume: &Volume, epoch: Epoch, forwarded: Forwarded) -> Forwarded {
-    let is_over =
-        |work: &Work| work.status.progress.promised != epoch || !work.forwarded.contains(&forwarded);
+    let is_over = |work: &Work| {
+        work.status.progress.promised != epoch
+            || !work.forwarded.iter().any(|other| is_same(other, &forwarded))
+    };
     let repeat = async {
         let mut pause = REPEAT_AFTER;
+        let mut bases = BTreeSet::new();
         loop {
-            match send(volume, epoch, &forwarded).await {
+            let work = volume.any_work().await;
+            let current = work.forwarded.iter().find(|other| is_same(other, &forwarded));
+            let attempt = next_attempt(current.unwrap_or(&forwarded), &mut bases);
+            match send(volume, epoch, &attempt).await {
                 Ok(()) => {
                     sleep(volume.env(), pause).await;
                     pause += REPEAT_AFTER;

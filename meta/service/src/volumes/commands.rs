@@ -129,8 +129,12 @@ impl FileStateMachine {
 
     fn mapped_writers(&self, step: &VolumeStep) -> Vec<MappedWriter> {
         let forwarded = self.volumes.led.get(&step.volume).into_iter().flat_map(|led| &led.dropped);
-        let writers = forwarded.filter_map(|(&(session, _), dropped)| {
+        let writers = forwarded.filter_map(|(&(session, sequence), dropped)| {
             let file = dropped.mapped_file?;
+            // After the reply, the state may no longer record what the pages miss.
+            if self.group.state.forward_stage(step.volume, session, sequence) != Some(false) {
+                return None;
+            }
             Some(MappedWriter { session, file, has_old_pages: !self.alters_only_for(step, file, session) })
         });
         writers.collect()

@@ -139,6 +139,7 @@ impl Volume<'_> {
                     self.state.inodes.change(file, |record| record.add_links(0));
                 }
             }
+            Effect::Write { write, .. } => self.record_missed_write(change, write),
             Effect::Lock { region, session, op } => self.apply_lock(*region, *session, op)?,
             Effect::EndSessions { region, session: Some(session) } => self.end_session(*region, *session)?,
             Effect::EndSessions { region, session: None } => self.drop_locks(*region, change),

@@ -28,7 +28,7 @@ use mooseng_meta_regions::Member;
 use mooseng_net::convert::SEQUENCE_RANGE_BITS;
 use mooseng_net::proto::namespace as proto;
 use mooseng_volume::{
-    Effect, Epoch, Forwarded, ForwardedCall, Mode, Origin, Phase, RequestId, Stored, VolumeError,
+    Effect, Epoch, Forwarded, ForwardedCall, Mode, Origin, Pages, Phase, RequestId, Stored, VolumeError,
 };
 use prost::Message;
 use std::collections::BTreeSet;
@@ -80,6 +80,15 @@ impl<'a> View<'a> {
 
     fn outbox(self) -> impl Iterator<Item = Forwarded> + use<'a> {
         self.scan::<Outgoing>(Table::Outbox, &[], 0).map(|(_, outgoing)| outgoing.forwarded)
+    }
+
+    fn with_current_pages(self, mut forwarded: Forwarded) -> Forwarded {
+        if let ForwardedCall::Op { op, pages: pages @ Pages::Current(_), .. } = &mut forwarded.call
+            && let Ok(op) = decode_op(op)
+        {
+            *pages = self.pages_of(forwarded.request.session, &op);
+        }
+        forwarded
     }
 
     /// The requests in the outbox for which no client waits any more.
@@ -152,11 +161,13 @@ impl Volume<'_> {
             slices.clear();
         }
         let SessionRequest { session, sequence, low_water } = *request;
+        self.watch_pages(session, &op);
         let call = ForwardedCall::Op {
             op: encode_op(&op),
             caller: ctx.caller.clone(),
             payload_bytes: payload_bytes(&op),
             known: member.position,
+            pages: self.view().pages_of(session, &op),
         };
         let request = RequestId { region: self.region, session, sequence };
         let forwarded = Forwarded { request, low_water, round: self.view().round(self.region), call };
@@ -241,6 +252,7 @@ impl Volume<'_> {
                 self.state.require_recalled(self.view().cached_inodes_of(&op), &plan.recalled)?;
                 self.execute_regionally(&ctx, &op)?
             }
+            None if self.view().pages_of(ctx.session, &op) == Pages::Outdated => Err(Refusal::Conflict),
             // The change carries the reply, because a late copy of the request may reach a later home.
             None => {
                 self.state.require_recalled(self.view().cached_inodes_of(&op), &plan.recalled)?;
@@ -251,6 +263,7 @@ impl Volume<'_> {
         };
         if self.state.shortage.is_none() {
             self.remove(Table::Outbox, &[forwarded.request.session.0, forwarded.request.sequence]);
+            self.unwatch_pages(ctx.session, &op);
         }
         Ok(outcome)
     }
@@ -309,7 +322,7 @@ impl Volume<'_> {
         let local =
             self.local_session(region, session).map_err(|error| VolumeError::Refused(error.to_string()))?;
         let key = session_key(region, session);
-        let (op, caller) = match &forwarded.call {
+        let (op, caller, pages) = match &forwarded.call {
             ForwardedCall::EndSession if !self.view().has(Table::Ended, &key) => {
                 return self.make_change(
                     member,
@@ -320,16 +333,17 @@ impl Volume<'_> {
             ForwardedCall::Discard(file) if self.view().is_unnamed(*file) => {
                 return self.make_change(member, vec![Effect::Discard { file: *file }], None);
             }
-            ForwardedCall::Op { op, caller, .. }
+            ForwardedCall::Op { op, caller, pages, .. }
                 if plant!("forward-executed-twice", !self.view().was_executed(forwarded.request), true) =>
             {
-                (op, caller)
+                (op, caller, *pages)
             }
             _ => return Ok(BTreeSet::new()),
         };
         let op = match self.admit_op(op, forwarded, local) {
-            Ok(op) => op,
-            Err(refusal) => {
+            Ok(op) if !self.view().would_undo_write(&op, pages)? => op,
+            refused => {
+                let refusal = refused.err().unwrap_or(Refusal::Conflict);
                 return self.make_change(member, Vec::new(), Some(origin_of(forwarded, &Err(refusal))));
             }
         };
@@ -415,7 +429,10 @@ impl State {
         let discards = files.map(|file| notice(0, file.raw(), ForwardedCall::Discard(file)));
         let open =
             view.outbox().filter(|call| !view.was_executed(call.request) && !view.is_abandoned(call.request));
-        ends.chain(open.map(|call| Forwarded { round, ..call })).chain(discards).take(limit).collect()
+        ends.chain(open.map(|call| view.with_current_pages(Forwarded { round, ..call })))
+            .chain(discards)
+            .take(limit)
+            .collect()
     }
 
     /// `None` unless the request is in the outbox. True if its `Mutate` would now end it.

@@ -107,6 +107,9 @@ impl Volume<'_> {
             return self.execute_regionally(ctx, op);
         }
         match availability {
+            Availability::Writes if self.view().has_missed_write(ctx.session, op) => {
+                Ok(Err(Refusal::Conflict))
+            }
             Availability::Writes => {
                 self.execute_with_recall(member, &Call { ctx: *ctx, op, forwarded: None, payload: &[] }, plan)
             }

@@ -215,6 +215,7 @@ impl State {
                 volume.remove(Table::Outbox, &[session.0, u64::MAX]);
                 volume.remove(Table::Sessions, &key);
                 volume.remove(Table::LockEpochs, &key);
+                volume.unwatch_all_pages(session);
                 volume.set(Table::Closed, &key, &());
             }
         }

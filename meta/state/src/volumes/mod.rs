@@ -29,6 +29,7 @@ mod node;
 mod observe;
 mod old_copy;
 mod orphans;
+mod pages;
 mod query;
 mod queue;
 mod records;

@@ -17,7 +17,7 @@ const LATER_VERSIONS_MAX: usize = 65_536;
 
 pub(super) struct VersionRecord {
     pub(super) write: FileWrite,
-    base: Version,
+    pub(super) base: Version,
     /// The size of the base, once the replaced bytes are held.
     size_before: Option<u64>,
 }
@@ -32,7 +32,7 @@ pub(super) fn bounds(range: ByteRange) -> Range<u64> {
 }
 
 /// The sorted ranges in which a write may differ from its base.
-fn touched(write: &FileWrite) -> Vec<Range<u64>> {
+pub(super) fn touched(write: &FileWrite) -> Vec<Range<u64>> {
     let mut ranges = Vec::from_iter(write.ranges.iter().copied().chain(write.hole).map(bounds));
     ranges.push(write.size..u64::MAX);
     ranges.sort_unstable_by_key(|range| range.start);

@@ -122,3 +122,37 @@ fn ended_sessions_are_forgotten_and_requests_from_their_time_must_be_sent_again(
     other.pull(&home);
     other.run_as(MOUNT, first_sequence(), &op).unwrap();
 }
+
+#[test]
+fn a_mapped_page_undoes_no_write_of_the_home() {
+    for is_merged_first in [false, true] {
+        for (offset, refusal, contents) in [(0, Some(Refusal::Conflict), b"oHiginal"), (4, None, b"oHigPAGE")]
+        {
+            let (mut home, mut other, file) = pair(Mode::Home, 1);
+            let terms = CommitTerms { delegated_since: other.state.applied(), ..CommitTerms::default() };
+            let page = other.commit(file, offset, b"PAGE", terms);
+            assert_eq!(other.request(MOUNT, first_sequence(), &page, Plan::default()), Reply::Forwarded);
+            home.write(file, 1, b"H");
+            if is_merged_first {
+                home.sync(&mut other);
+            }
+            other.deliver(&mut home);
+            other.pull(&home);
+            assert_eq!(other.run_as(MOUNT, first_sequence(), &page).err(), refusal);
+            let of_same_lease = other.commit(file, 0, b"PAGE", terms);
+            assert_eq!(other.forward(&mut home, &of_same_lease), Err(Refusal::Conflict));
+            assert_eq!(home.read(file), contents);
+            if is_merged_first {
+                depose(&mut home, &mut other);
+                let as_home = other.commit(file, 0, b"PAGE", terms);
+                assert_eq!(other.run(&as_home), Err(Refusal::Conflict));
+                continue;
+            }
+
+            let terms = CommitTerms { delegated_since: other.state.applied(), ..terms };
+            let of_next_lease = other.commit(file, 0, b"PAGE", terms);
+            other.forward(&mut home, &of_next_lease).unwrap();
+            assert!(!other.state.view(volume()).has(Table::MissedWrites, &[]));
+        }
+    }
+}
