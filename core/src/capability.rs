@@ -48,6 +48,7 @@ enum Purpose {
     Slice,
     Read,
     Write,
+    Revocation,
 }
 
 /// Must this principal prove its rights? Operators and metadata servers may do everything anyway.
@@ -86,6 +87,11 @@ impl Key {
             Tagged::File(inode) => self.mac(Purpose::File, principal, inode.raw()),
             Tagged::Slice(slice) => self.mac(Purpose::Slice, principal, slice.raw()),
         })
+    }
+
+    /// Proves with the tag key that a leader has revoked an export.
+    pub fn revocation_tag(&self, principal: PrincipalId) -> u64 {
+        first_word(&self.mac(Purpose::Revocation, principal.0, 0))
     }
 
     /// Computes a capability with a server's key.

@@ -5,13 +5,18 @@
 
 use crate::MetaServer;
 use bytes::Bytes;
+use mooseng_core::capability::PrincipalId;
 use mooseng_core::event::Event;
 use mooseng_core::identity::Principal;
 use mooseng_meta_state::State;
 use mooseng_meta_state::command::CommandKind;
+use mooseng_meta_state::exports::ExportCommand;
 use mooseng_meta_state::hosts::HostCommand;
-use mooseng_net::proto::cluster::Revocations;
+use mooseng_net::proto::cluster::{ExportRevocation, Revocations};
 use mooseng_net::rpc::Status;
+
+/// Max revoked exports in one reply. A chunk server stores as many.
+const EXPORTS_MAX: usize = 4_096;
 
 fn keyed_hash(root: &State, principals: &[String]) -> Option<blake3::Hash> {
     let key = blake3::derive_key("mooseng revocations", &root.authority()?.sealed_key);
@@ -32,6 +37,23 @@ pub(super) fn undone(root: &State, list: &Revocations) -> Vec<Principal> {
     principals.filter(|principal| !root.is_revoked(principal)).collect()
 }
 
+/// The revoked exports that the state still has. Each has a tag of its own, because chunk servers collect them.
+pub(crate) fn of_exports(root: &State) -> Vec<ExportRevocation> {
+    let Some(keys) = root.keys() else { return Vec::new() };
+    let tagged = |id: PrincipalId| ExportRevocation { principal: id.0, tag: keys.tag_key.revocation_tag(id) };
+    root.revoked_principals().take(EXPORTS_MAX).map(tagged).collect()
+}
+
+/// The exports of this state for which the list has a genuine revocation.
+pub(super) fn undone_exports(root: &State, list: &Revocations) -> Vec<Principal> {
+    let undone = |revocation: &ExportRevocation| {
+        let id = PrincipalId(revocation.principal);
+        let export = root.export(id)?;
+        (root.keys()?.tag_key.revocation_tag(id) == revocation.tag).then(|| export.principal.clone())
+    };
+    list.exports.iter().filter_map(undone).collect()
+}
+
 impl MetaServer {
     pub(crate) async fn revoke_again(&self, list: &Revocations) -> Result<(), Status> {
         let (handle, view, root) = self.leading().await?;
@@ -45,6 +67,13 @@ impl MetaServer {
                 handle.propose(CommandKind::Hosts(HostCommand::RevokeAgain { principal })).await?;
                 line
             };
+            self.env.note(Event::Note(line));
+        }
+        for principal in undone_exports(&root, list) {
+            let line =
+                format!("the export of {principal} was revoked before the restore, and is revoked again");
+            // That ends its sessions in the root group, and the other groups follow.
+            handle.propose(CommandKind::Export(ExportCommand::Revoke(principal))).await?;
             self.env.note(Event::Note(line));
         }
         Ok(())

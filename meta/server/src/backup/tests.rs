@@ -3,7 +3,9 @@
 use super::file::{Encoder, read, read_info};
 use super::images::{ImageReader, ImageTable};
 use super::revocations;
+use mooseng_core::capability::Key;
 use mooseng_core::checksum::crc32c;
+use mooseng_core::export::Export;
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::identity::Certificate;
 use mooseng_core::setting::Setting;
@@ -92,10 +94,32 @@ fn a_chunk_server_cannot_invent_a_revocation() {
     let (mut root, _) = with_file();
     root.found_authority(AuthorityRecord { certificate: Certificate("ca".into()), sealed_key: "key".into() });
     let principals = vec!["operator/anna".to_owned()];
-    let mut list = Revocations { generation: 0, tag: revocations::tag(&root, &principals), principals };
+    let mut list =
+        Revocations { tag: revocations::tag(&root, &principals), principals, ..Revocations::default() };
     assert_eq!(revocations::undone(&root, &list), ["operator/anna".parse().unwrap()]);
     list.principals.push("operator/bert".to_owned());
     assert_eq!(revocations::undone(&root, &list), []);
+}
+
+#[test]
+fn only_a_genuine_revocation_ends_a_restored_export() {
+    use mooseng_meta_state::exports::{ExportCommand, apply};
+
+    let (mut root, _) = with_file();
+    let export = Export {
+        principal: "mount/laptop.1".parse().unwrap(),
+        root: InodeId::ROOT,
+        path: "/".into(),
+        rule: Default::default(),
+    };
+    apply(&mut root, &ExportCommand::RotateKeys { epoch: 1, key: Key([1; 32]) });
+    apply(&mut root, &ExportCommand::Grant(export.clone()));
+    let restored = root.clone();
+    apply(&mut root, &ExportCommand::Revoke(export.principal.clone()));
+    let mut list = Revocations { exports: revocations::of_exports(&root), ..Revocations::default() };
+    assert_eq!(revocations::undone_exports(&restored, &list), [export.principal]);
+    list.exports[0].tag ^= 1;
+    assert_eq!(revocations::undone_exports(&restored, &list), []);
 }
 
 #[test]

@@ -108,7 +108,7 @@ fn credentials(plan: &Regrouped) -> Vec<String> {
     valid.into_iter().map(|credential| credential.principal).collect()
 }
 
-/// The path of each export, by its name. No chunk server reports that one was revoked later.
+/// The path of each export, by its name.
 fn exports(plan: &Regrouped) -> BTreeMap<String, String> {
     let valid = plan.states[0].exports.iter().filter(|(_, record)| record.revoked.is_none());
     valid
@@ -145,9 +145,7 @@ fn lines(plan: &Regrouped) -> Vec<String> {
     }
     let exports = exports(plan);
     if !exports.is_empty() {
-        lines.push(
-            "these exports return, even if revoked since; end one with `mooseng access revoke NAME`:".into(),
-        );
+        lines.push("these exports are valid until a chunk server reports a later revocation:".into());
         lines.extend(exports.iter().map(|(name, path)| format!("  {} {}", escaped(name), escaped(path))));
     }
     lines

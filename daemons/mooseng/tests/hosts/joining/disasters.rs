@@ -143,6 +143,7 @@ fn the_runbook_restores_the_right_backup_after_a_wrong_one_and_revokes_again() {
     book.nodes[0].run(&["credential", "fetch", &token, "--out", &anna]);
     let as_anna = |node: &Node| node.output(&["ns", "ls", "/", "--credential", &anna, "--timeout", "5s"]);
     stdout(as_anna(&book.nodes[0]));
+    book.nodes[0].run(&["access", "grant", "stolen", "/", "rw"]);
     let laptop = Laptop::mount(&book.nodes[0], "writer");
     for (number, file) in [(0, &older), (1, &newer)] {
         write(&laptop, number);
@@ -150,6 +151,7 @@ fn the_runbook_restores_the_right_backup_after_a_wrong_one_and_revokes_again() {
         fs::remove_dir_all(laptop.point.path().join(number.to_string())).expect("rm");
     }
     drop(laptop);
+    book.nodes[0].run(&["access", "revoke", "stolen"]);
     book.nodes[0].run(&["credential", "revoke", "operator/anna"]);
     book.nodes[2].servers.clear();
     book.nodes[0].run(&["node", "remove", "node3", "--force", "--wait"]);
@@ -163,6 +165,8 @@ fn the_runbook_restores_the_right_backup_after_a_wrong_one_and_revokes_again() {
         let first = &book.nodes[0];
         let is_revoked = |listed: &String| !listed.contains("anna") && !listed.contains("host-3");
         wait_for("they are revoked again", || first.run(&["credential", "ls"]), is_revoked);
+        let is_revoked = |listed: &String| listed.contains("writer") && !listed.contains("stolen");
+        wait_for("the export is revoked again", || first.run(&["access", "ls"]), is_revoked);
         assert!(failure(as_anna(first)).1.contains("was removed"));
         assert!(failure(first.output(&["backup", &newer])).1.contains("not confirmed yet"));
         assert!(failure(first.output(&["node", "retire", "103"])).1.contains("cluster confirm"));
