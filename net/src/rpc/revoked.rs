@@ -16,6 +16,10 @@ impl Revoked {
         self.0.write().unwrap_or_else(PoisonError::into_inner).extend(principals);
     }
 
+    pub fn count(&self) -> u64 {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).len() as u64
+    }
+
     /// All principals, unless the caller knows as many.
     pub fn list_unless_known(&self, count: u64) -> Vec<String> {
         let set = self.0.read().unwrap_or_else(PoisonError::into_inner);

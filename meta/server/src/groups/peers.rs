@@ -7,6 +7,7 @@ use crate::MetaServer;
 use crate::upgrade::group_survey;
 use mooseng_core::env::{Address, sleep};
 use mooseng_core::id::{GroupId, InodeId, ServerId};
+use mooseng_core::plant;
 use mooseng_core::slot_table::Ownership;
 use mooseng_meta_raft::quiescence::Presence;
 use mooseng_meta_state::quota::Restrictions;
@@ -48,6 +49,7 @@ pub(super) async fn send_heartbeats(server: Arc<MetaServer>) {
             let memory = Some(server.known_groups.memory().own());
             let heartbeat = ServerHeartbeat {
                 memory,
+                revoked_count: server.admission.revoked.count(),
                 generation: server.known_groups.generation(),
                 replicas: server.presence.lock().own().iter().map(put).collect(),
             };
@@ -80,6 +82,25 @@ impl MetaServer {
         self.known_groups.memory().set_peer(sender, heartbeat.memory.unwrap_or_default(), now);
         let woken = self.presence.lock().receive(sender, replicas, now);
         self.wake(woken);
+        if plant!(
+            "lagging-replica-admits-removed-host",
+            heartbeat.revoked_count < self.admission.revoked.count(),
+            false
+        ) {
+            self.send_revoked(sender);
+        }
+    }
+
+    /// A server must refuse these principals even while its replica of the root group lags, or has no working disk.
+    fn send_revoked(&self, peer: ServerId) {
+        let Some(address) = self.addresses().get(&peer).cloned() else { return };
+        let reports = GroupReports {
+            generation: self.known_groups.generation(),
+            revoked: self.admission.revoked.list_unless_known(0),
+            ..GroupReports::default()
+        };
+        // If it is lost, the next heartbeat asks again.
+        _ = GroupsClient::new(self.channels.to_server(&address, peer)).send_reports(&reports);
     }
 
     /// `root` is the state of this server's replica of the root group.
@@ -104,6 +125,7 @@ impl MetaServer {
                 moves: std::mem::take(&mut moves),
                 scarce_quotas: put_restricted(&restrictions.scarce),
                 moving_directories: put_restricted(&restrictions.moving),
+                revoked: Vec::new(),
             };
             self.peer_clients().iter().for_each(|client| _ = client.send_reports(&reports));
             self.on_reports(reports);
@@ -111,6 +133,7 @@ impl MetaServer {
     }
 
     pub(super) fn on_reports(&self, reports: GroupReports) {
+        self.admission.revoked.extend(reports.revoked.iter().filter_map(|principal| principal.parse().ok()));
         reports.groups.into_iter().take(REPORTS_MAX).for_each(|report| self.known_groups.add_report(report));
         let lines = reports.moves.into_iter().take(MOVES_MAX).filter_map(|line| {
             let owner = Ownership { group: convert::group(line.owner?.group), epoch: line.epoch };

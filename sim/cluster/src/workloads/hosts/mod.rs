@@ -105,6 +105,7 @@ impl Workload for Hosts {
     fn check(&mut self, run: &mut ClusterRun<'_>) {
         self.script(run, |run| {
             run.check_removed()?;
+            run.revoke_beside_hung_disk()?;
             run.steal()
         });
     }

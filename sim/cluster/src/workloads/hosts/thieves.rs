@@ -4,14 +4,16 @@ use super::actions::HOUR;
 use super::{Checked, HostsRun};
 use futures::future::join_all;
 use mooseng_core::env::{Address, timeout};
+use mooseng_core::id::GroupId;
 use mooseng_core::identity::{Credential, Principal, Role};
 use mooseng_meta_state::hosts::Grant;
 use mooseng_net::hosts::{self, Token, TokenSecret, random_bytes};
 use mooseng_net::proto::chunk::{ChunkClient, ChunkStatusRequest};
 use mooseng_net::proto::cluster::{ClusterClient, StatusRequest};
-use mooseng_net::proto::hosts::JoiningHost;
+use mooseng_net::proto::hosts::revoke_identity_request::Subject;
+use mooseng_net::proto::hosts::{HostsClient, JoiningHost, RevokeIdentityRequest};
 use mooseng_net::rpc::{Channel, ChannelConfig};
-use mooseng_sim_machine::{Simulated, lock};
+use mooseng_sim_machine::{Fault, Simulated, lock};
 use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -108,6 +110,39 @@ impl HostsRun<'_, '_> {
             }
         }));
         Ok(self.finish(attempts)?.into_iter().flatten().collect())
+    }
+
+    /// A server whose disk hangs applies no revocation, and must still obey it.
+    pub(super) fn revoke_beside_hung_disk(&mut self) -> Checked {
+        if !self.cluster.plan.seed.is_multiple_of(4) {
+            return Ok(());
+        }
+        let voters = self.wait_for_voters()?;
+        let leader = self.leader_node(GroupId::ROOT);
+        let follower =
+            self.members().into_iter().find(|host| host.is_metadata_member() && Some(host.meta) != leader);
+        let Some(follower) = follower.filter(|_| voters.len() >= 3) else { return Ok(()) };
+        let node = self.cluster.sim.control().name(follower.meta).to_string();
+        self.cluster.inject(&Fault::DiskStall { node, for_ms: 2_000 });
+        let principal: Principal = "reader/stolen".parse().expect("a valid name");
+        let request =
+            RevokeIdentityRequest { subject: Some(Subject::Principal(principal.to_string())), force: true };
+        let mut leader = self.route(&self.operator(), TIMEOUT);
+        let revoked = self.finish(async move {
+            let request = &request;
+            leader
+                    .call(|channel, end| async move {
+                        HostsClient::new(channel).revoke_identity(request, end).await
+                    })
+                    .await
+        })?;
+        self.ensure(revoked.is_ok(), "progress", || format!("a revocation fails: {revoked:?}"))?;
+        self.pause(SECOND)?;
+        let replies = self.call_all(principal.clone())?;
+        self.ensure(!replies.contains(&true), "removed", || {
+            format!("servers reply to {principal}: {replies:?}")
+        })?;
+        self.pause(SECOND)
     }
 
     /// Removed hosts get new certificates here, so that expiry hides nothing.
