@@ -9,8 +9,10 @@
 //! | `frees` | With full disks, memory or backlogs, removals succeed, the space returns, and all work resumes. |
 //! | `converges` | After healing, all members accept writes, become equal, and delete their history. |
 //! | `confined` | A region reads and alters nothing outside its volumes. |
+//! | `contained` | A volume that waits, or drops its locks, breaks no call outside it. |
 
 pub mod aims;
+mod bystander;
 mod detours;
 mod disaster;
 mod freeing;
@@ -146,6 +148,10 @@ impl Workload for Regions {
 
     fn destroy(&mut self, run: &mut ClusterRun<'_>) {
         let region = self.rng.pick(&self.regions).clone();
+        if run.plan.workloads.disaster == Disaster::None && self.rng.chance(500_000) {
+            self.observer
+                .report(self.check_containment(run, &region).and_then(|()| self.wait_for_members(run)));
+        }
         self.observer.report(match run.plan.workloads.disaster {
             Disaster::LostRegion => self.lose_region(run, &region),
             Disaster::LostChunks => self.lose_chunks(run, &region),

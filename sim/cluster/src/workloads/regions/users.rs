@@ -30,7 +30,7 @@ pub(super) const READ_AND_WRITE: AccessMode =
 const NAMES: u64 = 3;
 /// A write of this length is erasure-coded, and does not travel with its change.
 const STRIPED_BYTES: u64 = 140_000;
-const WHOLE_FILE: FileLock = FileLock {
+pub(super) const WHOLE_FILE: FileLock = FileLock {
     owner: LockOwner { kind: LockKind::Flock, number: 1 },
     held: HeldRange { range: LockRange::ALL, exclusive: true, pid: 1 },
 };
