@@ -40,7 +40,7 @@ pub fn any_place(rng: &mut impl Rng, root: InodeId, tree: &Tree, names: u64) -> 
         Vec::from_iter(tree.values().copied().filter(|inode| is_directory(*inode)).chain([root]));
     let directory = *rng.pick(&directories);
     let number = rng.below(names);
-    let extension = if number % 2 == 0 { ".txt" } else { "" };
+    let extension = if number.is_multiple_of(2) { ".txt" } else { "" };
     Place { directory, name: name(&format!("n{number}{extension}")) }
 }
 
