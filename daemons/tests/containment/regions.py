@@ -121,7 +121,8 @@ class Regions:
         time.sleep(4)
         self.run("wan set --rate 512KiB")
         self.run("wan heal")
-        wait_for(lambda: all(self.volume("/mirror", region)["state"] == "resyncing" for region in REGIONS[1:]), 30)
+        if not wait_for(lambda: all(self.volume("/mirror", region)["state"] == "resyncing" for region in REGIONS[1:]), 30):
+            raise RuntimeError("r2 and r3 do not resync")
         time.sleep(5)
 
 
