@@ -183,9 +183,11 @@ def full_memory_heals():
         percent = regions.volume("/shared", "r2")["backlog_percent"]
         regions.run("wan heal")
         merges = regions.sync("/shared", 60)
+        # The history goes once all regions have acknowledged it.
+        is_freed = wait_for(lambda: max(map(used_mib, REGIONS)) < 8, 60)
         local = refusal(os.mknod, regions.path("r1", "local"))
         used = [used_mib(region) for region in REGIONS]
-        return merges, f"backlog {percent} %; merges: {merges}; the empty volume uses {used} of 16 MiB; a local create: {local or 'ok'}"
+        return merges and is_freed and not local, f"backlog {percent} %; merges: {merges}; the empty volume uses {used} of 16 MiB; a local create: {local or 'ok'}"
 
 
 def blip_spares_local_files():
