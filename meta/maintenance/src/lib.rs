@@ -9,6 +9,7 @@ pub mod group_balance;
 pub mod health;
 pub mod inventory;
 pub mod leader_balance;
+mod placements;
 pub mod registry;
 pub mod repair;
 pub mod replica_balance;

@@ -8,7 +8,7 @@ use crate::MetaServer;
 use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::namespace::SliceInfo;
 use mooseng_core::time::Instant;
-use mooseng_meta_maintenance::health::{self, HealthPass, HealthView, SliceHealth};
+use mooseng_meta_maintenance::health::{self, HealthPass, HealthView, SliceHealth, StopCheck};
 use mooseng_meta_maintenance::registry::{Registry, ServerSpace};
 use mooseng_meta_maintenance::repair::{RepairSpeed, awaited_server};
 use mooseng_meta_raft::handle::{Denied, GroupView};
@@ -21,8 +21,10 @@ use mooseng_net::proto::admin::{
     TreePosition,
 };
 use mooseng_net::proto::cluster::ChunkServerLiveness;
+use mooseng_net::proto::drain::CheckStopRequest;
 use mooseng_net::proto::groups::ask_leader_request::Question;
 use mooseng_net::rpc::{Code, Status};
+use std::collections::BTreeSet;
 use std::sync::PoisonError;
 
 /// Max slices, or directory entries and extents, that one call visits.
@@ -66,16 +68,51 @@ impl MetaServer {
             ..LeaderReport::default()
         };
         if let Some(view) = HealthView::new(&state, registry, now) {
-            let (counter, bytes) = (tables.health.clone(), state.live.len().min(RECORDS_MAX) * RECORD_BYTES);
+            let bytes = batch_bytes(&state);
+            let counter = tables.health.clone();
+            let tracker = tables.tolerance.clone();
             let count = move || {
-                counter.lock().unwrap_or_else(PoisonError::into_inner).advance(&state, &view, RECORDS_MAX)
+                let mut counter = counter.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut tracker = tracker.lock().unwrap_or_else(PoisonError::into_inner);
+                (counter.advance(&state, &view, RECORDS_MAX), tracker.advance(&state, &view, RECORDS_MAX))
             };
-            match self.env.compute(bytes, count).await {
-                Some(pass) => add_counts(&mut report, pass, progress.speed, now),
-                None => report.counting = true,
+            let (pass, complete) = self.env.compute(bytes, count).await;
+            if let Some(pass) = pass {
+                report.tolerance = complete.map(|complete| pass.tolerance(&complete));
+                add_counts(&mut report, pass, progress.speed, now);
             }
+            report.counting = report.tolerance.is_none();
         }
         report
+    }
+
+    fn health_view(&self, state: &State) -> Result<HealthView, Denied> {
+        let registry = self.tables(state.group()).with_registry(|registry| registry.clone());
+        HealthView::new(state, registry, self.env.clock().now())
+            .ok_or_else(|| Denied::Unavailable("the new leader waits for heartbeats of chunk servers".into()))
+    }
+
+    /// The classes of some slices of one group that a stop of chunk servers would make unreadable.
+    pub(super) async fn check_stop_in(
+        &self,
+        state: State,
+        request: CheckStopRequest,
+    ) -> Result<BTreeSet<u32>, Status> {
+        let view = self.health_view(&state)?;
+        let tracker = self.tables(state.group()).tolerance.clone();
+        let bytes = batch_bytes(&state);
+        let begin = move || {
+            let complete =
+                tracker.lock().unwrap_or_else(PoisonError::into_inner).advance(&state, &view, RECORDS_MAX);
+            Box::new(StopCheck::new(state, view, &request, complete))
+        };
+        let mut check = self.env.compute(bytes, begin).await;
+        loop {
+            match self.env.compute(bytes, move || (check.advance(RECORDS_MAX), check)).await {
+                (Some(classes), _) => return Ok(classes),
+                (None, unfinished) => check = unfinished,
+            }
+        }
     }
 
     /// Continues the walk in the group that owns its next inode.
@@ -97,12 +134,7 @@ impl MetaServer {
         request: FindFilesRequest,
     ) -> Result<FindFilesReply, Status> {
         let (wanted, from) = parse_search(request)?;
-        let registry = self.tables(state.group()).with_registry(|registry| registry.clone());
-        let Some(view) = HealthView::new(&state, registry, self.env.clock().now()) else {
-            return Err(
-                Denied::Unavailable("the new leader waits for heartbeats of chunk servers".into()).into()
-            );
-        };
+        let view = self.health_view(&state)?;
         let find = move || health::find_files(&state, |info| wanted(&view, info), &from, RECORDS_MAX);
         let found = self.env.compute(RECORDS_MAX * RECORD_BYTES, find).await;
         let next = found.next.map(|position| TreePosition { visits: position.to_bytes() });
@@ -114,12 +146,16 @@ impl MetaServer {
     }
 }
 
+fn batch_bytes(state: &State) -> usize {
+    state.live.len().min(RECORDS_MAX) * RECORD_BYTES
+}
+
 type Filter = Box<dyn Fn(&HealthView, &SliceInfo) -> bool + Send>;
 
 fn parse_search(request: FindFilesRequest) -> Result<(Filter, health::TreePosition), Status> {
     let wanted: Filter = match request.filter() {
         FileFilter::Unreadable => Box::new(|view, info| view.health(info).is_unreadable()),
-        FileFilter::AtRisk => Box::new(|view, info| view.health(info) == SliceHealth::AtRisk),
+        FileFilter::AtRisk => Box::new(HealthView::is_at_risk),
         FileFilter::Incomplete => Box::new(|view, info| view.health(info) != SliceHealth::Complete),
         FileFilter::Kind => {
             let kind = convert::required("kind", request.kind)?;

@@ -8,7 +8,7 @@ use crate::volumes::VolumeImages;
 use mooseng_core::extent::EXTENT_BYTES;
 use mooseng_core::id::SessionId;
 use mooseng_meta_maintenance::compaction::{CompactionConfig, Planner};
-use mooseng_meta_maintenance::health::HealthCounter;
+use mooseng_meta_maintenance::health::{HealthCounter, ToleranceTracker};
 use mooseng_meta_maintenance::registry::Registry;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,6 +20,7 @@ pub(super) struct LeaderTables {
     volume_images: Mutex<VolumeImages>,
     pub(super) planner: Arc<Mutex<Planner>>,
     pub(super) health: Arc<Mutex<HealthCounter>>,
+    pub(super) tolerance: Arc<Mutex<ToleranceTracker>>,
     /// The root group's leader holds this while it relies on a seal, and another while it copies the chunk servers.
     pub(super) changing_modes: futures::lock::Mutex<()>,
     /// The task that drives a move out of this group holds this.
@@ -43,6 +44,7 @@ impl LeaderTables {
             volume_images: Mutex::default(),
             planner: Arc::new(Mutex::new(planner)),
             health: Arc::default(),
+            tolerance: Arc::default(),
             changing_modes: futures::lock::Mutex::new(()),
             moving_slots: futures::lock::Mutex::new(()),
             searching_deadlocks: futures::lock::Mutex::new(()),

@@ -19,6 +19,16 @@ pub enum OperatorFact<'a> {
     Evicted(SessionId),
     /// The last attempt to learn which data cannot be read. `reported` is `None` if it failed.
     Searched { reported: Option<&'a DataLoss>, actual: &'a DataLoss },
+    /// The last attempt to learn which failures the data survive.
+    Assessed { reported: Option<&'a Survival>, actual: &'a Survival },
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Survival {
+    /// How many servers, hosts and racks may fail. `None` without data.
+    pub failures: Option<[u32; 3]>,
+    /// For each set of servers that the operator has asked about.
+    pub may_stop: Vec<bool>,
 }
 
 /// The number of unreadable slices, and the sorted paths of their files.
@@ -119,6 +129,9 @@ impl Operators {
                 self.evicted.insert(session);
                 let is_gone = self.all(|model| !model.sessions.contains(&session));
                 is_gone.map_err(|group| format!("{session} was reported as gone, but {group} has it"))
+            }
+            OperatorFact::Assessed { reported, actual } if reported != Some(actual) => {
+                Err(format!("the operator learns of {reported:?} instead of {actual:?}"))
             }
             OperatorFact::Searched { reported, actual } if reported != Some(actual) => {
                 Err(format!("the operator learns of {reported:?} instead of {actual:?}"))

@@ -4,13 +4,17 @@
 //! Pure. Only operators use the results; no decision of the cluster depends on them.
 
 mod kinds;
+mod stop;
 mod sum;
 #[cfg(test)]
 mod tests;
+mod tolerance;
 mod walk;
 
 pub use kinds::KindCounts;
+pub use stop::StopCheck;
 pub use sum::sum;
+pub use tolerance::ToleranceTracker;
 pub use walk::{FoundFiles, TreePosition, find_files};
 
 use crate::batch::{Batch, suspects};
@@ -18,10 +22,11 @@ use crate::registry::{Registry, ServerLiveness};
 use crate::repair::{DrainCounter, DrainCounts};
 use mooseng_core::id::{PartId, ServerId, SliceId};
 use mooseng_core::namespace::SliceInfo;
+use mooseng_core::plant;
 use mooseng_core::setting::Drain;
 use mooseng_core::time::Instant;
-use mooseng_meta_state::State;
-use mooseng_net::proto::admin::SliceKind;
+use mooseng_meta_state::{FailureDomains, ServerPlace, State, Tolerance};
+use mooseng_net::proto::admin::{DataTolerance, SliceKind};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -52,6 +57,7 @@ pub struct HealthView {
     /// The servers that count as silent only because they are in maintenance.
     away: BTreeSet<ServerId>,
     drains: DrainCounter,
+    domains: FailureDomains,
 }
 
 impl HealthView {
@@ -69,11 +75,21 @@ impl HealthView {
         }
         let alive = servers.values().filter(|liveness| **liveness == ServerLiveness::Alive).count();
         let drains = DrainCounter::new(state, &registry, now);
-        Some(Self { registry, now, servers, alive, away, drains })
+        let domains = FailureDomains::new(state.chunk_servers().map(|(server, record)| ServerPlace {
+            server,
+            disk: registry.space(server).disk,
+            address: &record.address,
+            rack: &record.rack,
+        }));
+        Some(Self { registry, now, servers, alive, away, drains, domains })
+    }
+
+    fn is_alive(&self, server: ServerId) -> bool {
+        self.servers.get(&server) == Some(&ServerLiveness::Alive)
     }
 
     fn is_suspect(&self, server: ServerId) -> bool {
-        self.servers.get(&server) != Some(&ServerLiveness::Alive) || self.drains.drains.contains_key(&server)
+        !self.is_alive(server) || self.drains.drains.contains_key(&server)
     }
 
     /// The servers of the parts that are not known to be damaged.
@@ -81,6 +97,21 @@ impl HealthView {
         (0..).zip(&info.parts).filter_map(|(index, server)| {
             server.filter(|server| !self.registry.is_damaged(PartId { slice: info.slice, index }, *server))
         })
+    }
+
+    fn usable(&self, info: &SliceInfo) -> impl Iterator<Item = ServerId> {
+        self.intact(info).filter(|server| self.is_alive(*server))
+    }
+
+    /// Can one failure make the slice unreadable, although its class is redundant?
+    pub fn is_at_risk(&self, info: &SliceInfo) -> bool {
+        match self.health(info) {
+            SliceHealth::Complete | SliceHealth::UnderReplicated => {
+                let placed = self.domains.of_complete(info.class, &info.parts);
+                placed.is_some_and(|placed| tolerance::unwanted(&self.domains, placed).is_some())
+            }
+            health => health == SliceHealth::AtRisk,
+        }
     }
 
     /// Counts the intact parts on live servers, and those on silent servers.
@@ -163,13 +194,23 @@ pub struct HealthPass {
     pub begun: Instant,
     /// Unreadable slices that only a backup refers to. They affect no file, so they are not in `counts`.
     pub held_unreadable: u64,
+    /// The further failures that all visited slices survive.
+    least: Option<Tolerance>,
 }
 
 impl HealthPass {
+    /// The tolerance of all slices. `complete` comes from the [`ToleranceTracker`].
+    pub fn tolerance(&self, complete: &DataTolerance) -> DataTolerance {
+        let least = plant!("tolerance-ignores-failed-servers", self.least.map(Into::into), None);
+        tolerance::combine(complete, &DataTolerance { least, ..DataTolerance::default() })
+    }
+
     fn add(&mut self, view: &HealthView, info: &SliceInfo, is_held: bool) {
         let (counts, health) = (&mut self.counts, view.health(info));
         if !is_held && let Some(kind) = view.kind(info) {
             self.kinds.add(kind, 1, info.length.into());
+            let own = view.domains.tolerance(view.usable(info), info.class.data().into());
+            self.least = Tolerance::least(self.least.into_iter().chain([own]));
         }
         match health {
             SliceHealth::Unavailable | SliceHealth::Lost if is_held => self.held_unreadable += 1,
@@ -244,6 +285,15 @@ impl HealthCounter {
             Some(next) => self.current = Some((pass, next)),
             None => self.complete = Some(pass.finish(state)),
         }
-        self.complete.clone()
+        let mut pass = self.complete.clone()?;
+        // A part may have arrived behind the pass, or after it. Its server is not drained then.
+        for &server in self.drains.keys() {
+            let parts = state.parts_digest(server).parts;
+            if parts > 0 {
+                let late = DrainCounts { parts, bytes: state.part_bytes(server), ..DrainCounts::default() };
+                pass.drains.entry(server).or_insert(late);
+            }
+        }
+        Some(pass)
     }
 }

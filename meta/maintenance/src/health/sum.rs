@@ -1,6 +1,7 @@
 //! Adds up the health reports of several groups. Pure.
 
 use super::KindCounts;
+use super::tolerance::combine;
 use mooseng_core::id::GroupId;
 use mooseng_net::proto::admin::{
     ChunkServerHealth, DrainProgress, LeaderReport, RebalanceReport, RebalanceState, SliceHealthCounts,
@@ -54,6 +55,8 @@ fn add_report(total: &mut LeaderReport, share: &LeaderReport) {
     };
     total.repair_ms_left = longer(repair(total), repair(share));
     total.slices = total.slices.zip(share.slices).map(|(total, share)| add_counts(total, share));
+    total.tolerance =
+        total.tolerance.as_ref().zip(share.tolerance.as_ref()).map(|(one, other)| combine(one, other));
     let mut kinds = KindCounts::default();
     for count in total.slice_kinds.iter().chain(&share.slice_kinds) {
         kinds.add(count.kind.unwrap_or_default(), count.slices, count.bytes);

@@ -6,10 +6,11 @@ use crate::repair::tests::Cluster;
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{InodeId, PartId, ServerId, SessionId, SliceId};
 use mooseng_core::namespace::{Answer, FileExtent, Op, RenameMode};
-use mooseng_meta_state::Field;
+use mooseng_core::setting::Drain;
 use mooseng_meta_state::command::CommandKind;
 use mooseng_meta_state::fixtures::slots::{groups, move_slots, write};
 use mooseng_meta_state::fixtures::{apply_next, create, mutate, name, share};
+use mooseng_meta_state::{Field, ServerMode};
 
 const ALL: [u64; 6] = [1, 2, 3, 4, 5, 6];
 
@@ -109,6 +110,18 @@ fn counts_from_before_a_failure_or_an_election_are_never_returned() {
     cluster.registry.lead(2, cluster.now);
     cluster.wait(3, &ALL[1..]);
     assert_eq!(four_batches(&cluster), [None, None, Some((5, 5)), Some((5, 5))]);
+}
+
+#[test]
+fn a_server_that_gets_a_part_behind_the_count_is_not_drained() {
+    let mut cluster = Cluster::new();
+    let mut counter = HealthCounter::default();
+    cluster.state.set_server_mode(ServerId(1), ServerMode { drain: Drain::KeepSpread, ..Default::default() });
+    (2..=3).for_each(|slice| _ = cluster.slice(slice, "copies=3", &[2, 3, 0]));
+    assert_eq!(advance(&mut counter, &cluster, 1), None);
+    cluster.slice(1, "copies=2", &[1, 2]);
+    let pass = counter.advance(&cluster.state, &view(&cluster).unwrap(), 1).unwrap();
+    assert_eq!(pass.drains.get(&ServerId(1)).map(|left| left.parts), Some(1));
 }
 
 /// A cluster whose servers 1 and 2 are silent, and one complete, one at-risk and one unavailable slice.

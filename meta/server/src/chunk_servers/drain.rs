@@ -20,8 +20,8 @@ use mooseng_net::convert::{self, DAMAGE_SLICES_MAX};
 use mooseng_net::proto::chunk::{ChunkClient, InventoryRequest};
 use mooseng_net::proto::cluster::DamagedPart;
 use mooseng_net::proto::drain::{
-    self, FindDamageReply, FindDamageRequest, RetireChunkServerReply, RetireChunkServerRequest,
-    SetDrainReply, SetDrainRequest, SetMaintenanceReply, SetMaintenanceRequest,
+    self, CheckStopReply, CheckStopRequest, FindDamageReply, FindDamageRequest, RetireChunkServerReply,
+    RetireChunkServerRequest, SetDrainReply, SetDrainRequest, SetMaintenanceReply, SetMaintenanceRequest,
 };
 use mooseng_net::proto::groups::ask_leader_request::Question;
 use mooseng_net::rpc::{Call, Code, Status};
@@ -88,6 +88,14 @@ impl MetaServer {
         if state.server_mode(server).is_retired {
             return followed.map(drop);
         }
+        if !state.may_delete_parts() {
+            let why = format!(
+                "chunk server {} may hold parts that the restored metadata do not list; run \
+                 `mooseng cluster confirm` first",
+                server.0
+            );
+            return Err(Status::new(Code::Invalid, why));
+        }
         if state.chunk_server(server).is_none() {
             state.host_of(&Principal::chunk(server)).ok_or_else(|| unknown(server))?;
             // It may register at any time. After a restore, it may also hold parts.
@@ -98,14 +106,6 @@ impl MetaServer {
         }
         if force {
             return self.change_mode(server, ModeChange::RetireByForce).await.map(drop);
-        }
-        if !state.may_delete_parts() {
-            let why = format!(
-                "chunk server {} may hold parts that the restored metadata do not list; run \
-                 `mooseng cluster confirm` first",
-                server.0
-            );
-            return Err(Status::new(Code::Invalid, why));
         }
         followed?;
         // The log tracks new parts only of a draining server. The first check keeps a refusal from starting a drain,
@@ -260,6 +260,15 @@ impl drain::Drain for DrainService {
         }
         self.server.change_mode(server, ModeChange::Maintain { duration_ms }).await?;
         Ok(SetMaintenanceReply {})
+    }
+
+    async fn check_stop(&self, _: Call, request: CheckStopRequest) -> Result<CheckStopReply, Status> {
+        let root = self.server.current_state().await?;
+        let mut classes = self.server.check_stop_in(root.clone(), request.clone()).await?;
+        let replies = self.server.ask_all(Question::CheckStop(request)).await?;
+        require_all_slots(&root, &replies)?;
+        classes.extend(replies.iter().flat_map(|reply| &reply.unreadable_classes));
+        Ok(CheckStopReply { classes: classes.into_iter().collect() })
     }
 
     async fn retire_chunk_server(

@@ -28,7 +28,9 @@ fn timeout(question: &Question) -> Duration {
         Question::Survey(_) => Duration::from_millis(400),
         Question::GiveSlots(_) => Duration::from_secs(60),
         // These visit all slices.
-        Question::CheckRetirement(_) | Question::CountSlices(_) => Duration::from_secs(30),
+        Question::CheckRetirement(_) | Question::CountSlices(_) | Question::CheckStop(_) => {
+            Duration::from_secs(30)
+        }
         _ => Duration::from_secs(1),
     }
 }
@@ -175,6 +177,9 @@ impl MetaServer {
             Question::FindFiles(request) => reply.files = Some(self.find_files_in(state, request).await?),
             Question::FindDamage(request) => reply.damaged = self.find_damage_in(&state, &request.slices)?,
             Question::CheckRetirement(server) => self.check_retirement_in(state, ServerId(server)).await?,
+            Question::CheckStop(request) => {
+                reply.unreadable_classes.extend(self.check_stop_in(state, request).await?)
+            }
             Question::CountSlices(_) => {
                 let pass = self.count_slices(state).await.map_err(|why| Status::new(Code::Invalid, why))?;
                 reply.incomplete_slices = pass.counts.incomplete();

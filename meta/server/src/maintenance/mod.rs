@@ -30,7 +30,7 @@ use mooseng_meta_state::State;
 use mooseng_meta_state::command::{CommandKind, ModeChange};
 use mooseng_net::convert::PARTS_MAX;
 use mooseng_net::proto::chunk::{ChunkClient, DeletePartsRequest, PartName, RebuildMark};
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 /// The pause between the rounds of a task that has more work.
@@ -124,6 +124,7 @@ pub(super) async fn run(server: Arc<MetaServer>, group: GroupId) {
         let term = view.answer.term;
         if cursor.take_if(|cursor| !leads(&view) || cursor.leadership.term != term).is_some() {
             tables.with_progress(|progress| *progress = MaintenanceProgress::default());
+            *tables.tolerance.lock().unwrap_or_else(PoisonError::into_inner) = Default::default();
         }
         if !leads(&view) {
             continue;

@@ -17,6 +17,7 @@ pub(crate) mod regions;
 pub(crate) mod slot_moves;
 pub(crate) mod spares;
 mod steps;
+mod tolerance;
 mod trees;
 pub(crate) mod upgrades;
 
@@ -84,5 +85,6 @@ pub(super) const ALL: &[fn(&mut ClusterRun<'_>) -> Selected] = &[
     borders::select,
     racks::select,
     fsck::select,
+    tolerance::select,
     health::select,
 ];

@@ -1,0 +1,61 @@
+//! Looks for slices that could not be read if some chunk servers stopped. Pure.
+
+use super::HealthView;
+use crate::batch::{Batch, suspects};
+use mooseng_core::id::{ServerId, SliceId};
+use mooseng_core::namespace::SliceInfo;
+use mooseng_core::plant;
+use mooseng_meta_state::State;
+use mooseng_net::proto::admin::DataTolerance;
+use mooseng_net::proto::drain::CheckStopRequest;
+use std::collections::BTreeSet;
+
+pub struct StopCheck {
+    state: State,
+    view: HealthView,
+    stopping: BTreeSet<ServerId>,
+    /// Those, and the servers that count as stopped already.
+    down: BTreeSet<ServerId>,
+    /// All complete slices survive, so only the suspects need a visit.
+    is_covered: bool,
+    from: Option<SliceId>,
+}
+
+impl StopCheck {
+    /// `complete` comes from the [`super::ToleranceTracker`].
+    pub fn new(
+        state: State,
+        view: HealthView,
+        request: &CheckStopRequest,
+        complete: Option<DataTolerance>,
+    ) -> Self {
+        let stopping = request.servers.iter().copied().map(ServerId).collect();
+        let down = request.servers.iter().chain(&request.absent).copied().map(ServerId).collect();
+        let least = complete.and_then(|complete| complete.least);
+        let is_covered = least.is_some_and(|least| view.domains.covers(least.into(), &down));
+        let is_covered = plant!("stop-check-skips-complete-slices", is_covered, true);
+        Self { state, view, stopping, down, is_covered, from: None }
+    }
+
+    /// Visits up to `slices_max` slices. At the first that would become unreadable, or at the end, returns their classes.
+    pub fn advance(&mut self, slices_max: usize) -> Option<BTreeSet<u32>> {
+        let is_suspect = |server| {
+            if self.is_covered { !self.view.is_alive(server) } else { self.stopping.contains(&server) }
+        };
+        let ids = suspects(&self.state, &self.view.registry, self.from, is_suspect);
+        let Batch { slices, next } = Batch::new(&self.state, ids, slices_max);
+        let harmed = slices.iter().filter(|info| self.becomes_unreadable(info));
+        let classes = BTreeSet::from_iter(harmed.map(|info| info.class.to_raw()));
+        self.from = next;
+        (next.is_none() || !classes.is_empty()).then_some(classes)
+    }
+
+    fn becomes_unreadable(&self, info: &SliceInfo) -> bool {
+        let needed = usize::from(info.class.data());
+        let usable = || self.view.usable(info);
+        usable().filter(|server| !self.down.contains(server)).count() < needed
+            && usable().count() >= needed
+            && usable().any(|server| self.stopping.contains(&server))
+            && !self.state.is_held(info.slice)
+    }
+}

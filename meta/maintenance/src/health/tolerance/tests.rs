@@ -1,0 +1,119 @@
+//! Tests the tolerance of the data, and the check before a stop.
+
+use super::ToleranceTracker;
+use crate::health::{HealthCounter, HealthView, StopCheck};
+use crate::repair::tests::Cluster;
+use mooseng_core::class::StorageClass;
+use mooseng_core::id::ServerId;
+use mooseng_meta_state::ChunkServerRecord;
+use mooseng_meta_state::command::CommandKind;
+use mooseng_meta_state::fixtures::apply_next;
+use mooseng_net::proto::admin::DataTolerance;
+use mooseng_net::proto::drain::CheckStopRequest;
+
+/// Each letter is the host, or the rack, of one server.
+fn arrange(cluster: &mut Cluster, hosts: &str, racks: &str) {
+    for (server, (host, rack)) in (1..).zip(hosts.chars().zip(racks.chars())) {
+        let record =
+            ChunkServerRecord { address: format!("{host}:{server}").into(), rack: rack.to_string().into() };
+        cluster.state.chunk_servers.insert(ServerId(server), record);
+    }
+}
+
+fn three_hosts() -> Cluster {
+    let mut cluster = Cluster::new();
+    arrange(&mut cluster, "aabbcc", "xxxxxx");
+    cluster
+}
+
+fn view(cluster: &Cluster) -> HealthView {
+    HealthView::new(&cluster.state, cluster.registry.clone(), cluster.now).unwrap()
+}
+
+/// The disks, hosts and racks that may fail, and what the classes depend on.
+fn text(tolerance: Option<DataTolerance>) -> String {
+    let Some(tolerance) = tolerance else { return "unknown".to_owned() };
+    let Some(least) = tolerance.least else { return "no data".to_owned() };
+    let mut text = format!("{} {} {}", least.disks, least.hosts, least.racks);
+    for (domain, classes) in
+        [("host", tolerance.classes_needing_a_host), ("rack", tolerance.classes_needing_a_rack)]
+    {
+        for class in classes {
+            text += &format!(", {} needs a {domain}", StorageClass::from_raw(class).unwrap());
+        }
+    }
+    text
+}
+
+fn advance(tracker: &mut ToleranceTracker, cluster: &Cluster) -> String {
+    text(tracker.advance(&cluster.state, &view(cluster), 10))
+}
+
+#[test]
+fn the_tolerance_follows_new_moved_and_deleted_slices() {
+    let mut cluster = three_hosts();
+    let tracker = &mut ToleranceTracker::default();
+    assert_eq!(advance(tracker, &cluster), "no data");
+    cluster.slice(1, "ec=4+2", &[1, 2, 3, 4, 5, 6]);
+    assert_eq!(advance(tracker, &cluster), "2 1 0");
+    let wide = cluster.slice(2, "ec=5+1", &[1, 2, 3, 4, 5, 6]);
+    assert_eq!(advance(tracker, &cluster), "1 0 0, ec=5+1 needs a host");
+    cluster.mark_garbage(wide);
+    let crowded = cluster.slice(3, "copies=2", &[1, 2]);
+    assert_eq!(advance(tracker, &cluster), "1 0 0, copies=2 needs a host");
+    cluster.state.assign_part(crowded, 1, Some(ServerId(5)));
+    cluster.slice(4, "copies=3", &[1, 3, 5]);
+    assert_eq!(advance(tracker, &cluster), "1 1 0");
+    arrange(&mut cluster, "aabbcc", "xxxxyy");
+    assert_eq!(advance(tracker, &cluster), "1 1 0, ec=4+2 needs a rack");
+    arrange(&mut cluster, "aaaaaa", "xxyyzz");
+    assert_eq!(advance(tracker, &cluster), "1 0 0", "one host offers nothing better");
+    arrange(&mut cluster, "aabbcc", "xxyyzz");
+    assert_eq!(advance(tracker, &cluster), "1 1 1");
+    cluster.slice(5, "copies=1", &[1]);
+    assert_eq!(advance(tracker, &cluster), "0 0 0", "the class asks for no more");
+}
+
+#[test]
+fn old_slices_are_visited_once_and_an_old_state_changes_nothing() {
+    let mut cluster = three_hosts();
+    let tracker = &mut ToleranceTracker::default();
+    (1..=25).for_each(|counter| _ = cluster.slice(counter, "copies=3", &[1, 3, 5]));
+    assert_eq!([(); 4].map(|()| advance(tracker, &cluster)), ["unknown", "unknown", "2 2 0", "2 2 0"]);
+    let old = cluster.state.clone();
+    apply_next(&mut cluster.state, CommandKind::OpenSession { nonce: [1; 16], caches: false });
+    cluster.slice(26, "copies=2", &[1, 3]);
+    assert_eq!(advance(tracker, &cluster), "1 1 0");
+    assert_eq!(text(tracker.advance(&old, &view(&cluster), 10)), "1 1 0");
+}
+
+#[test]
+fn silent_servers_lower_the_tolerance() {
+    let mut cluster = three_hosts();
+    cluster.slice(1, "ec=4+2", &[1, 2, 3, 4, 5, 6]);
+    cluster.wait(3, &[2, 3, 4, 5, 6]);
+    let pass = HealthCounter::default().advance(&cluster.state, &view(&cluster), 9).unwrap();
+    let complete = ToleranceTracker::default().advance(&cluster.state, &view(&cluster), 9).unwrap();
+    assert_eq!(text(Some(pass.tolerance(&complete))), "1 0 0");
+}
+
+/// Whether the servers may stop, and in how many steps of one slice the check finds that.
+fn may_stop(cluster: &Cluster, servers: &[u64], absent: &[u64]) -> (bool, usize) {
+    let complete = ToleranceTracker::default().advance(&cluster.state, &view(cluster), 99);
+    let request = CheckStopRequest { servers: servers.to_vec(), absent: absent.to_vec() };
+    let mut check = StopCheck::new(cluster.state.clone(), view(cluster), &request, complete);
+    (1..99).find_map(|steps| Some((check.advance(1)?.is_empty(), steps))).unwrap()
+}
+
+#[test]
+fn a_stop_is_judged_by_the_parts_that_would_remain() {
+    let mut cluster = three_hosts();
+    (1..=9).for_each(|counter| _ = cluster.slice(counter, "copies=3", &[1, 3, 5]));
+    cluster.slice(10, "copies=2", &[1, 3]);
+    assert_eq!(may_stop(&cluster, &[1, 2], &[]), (true, 1), "all slices survive one host");
+    assert_eq!(may_stop(&cluster, &[1, 2], &[5]), (true, 10));
+    assert_eq!(may_stop(&cluster, &[1, 2], &[3]), (false, 10));
+    assert!(may_stop(&cluster, &[2], &[1, 3]).0, "it adds no harm");
+    cluster.wait(3, &[1, 2, 4, 5, 6]);
+    assert!(!may_stop(&cluster, &[1], &[]).0 && may_stop(&cluster, &[3], &[]).0);
+}
