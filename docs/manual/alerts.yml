@@ -23,6 +23,11 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "{{ $value }} slices survive no further loss. Run `mooseng file ls --at-risk`."}
+      - alert: MooseNGDataInOneFailureDomain
+        expr: mooseng_cluster_classes_at_risk > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations: {summary: "The loss of one {{ $labels.domain }} makes data unreadable. Run `mooseng file ls --at-risk`."}
       - alert: MooseNGDataUnderReplicated
         expr: mooseng_cluster_slices_under_replicated > 0
         for: 1h

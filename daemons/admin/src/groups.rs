@@ -35,6 +35,8 @@ pub struct GroupSummary {
     /// Unknown if no replica answers.
     pub voters: Option<usize>,
     pub voters_available: usize,
+    /// The servers of the voters that follow the leader, including its own.
+    pub(crate) following: Vec<u64>,
     pub slots: u32,
     pub inodes: Option<u64>,
     /// The addresses of its replicas.
@@ -105,12 +107,16 @@ impl GroupSummary {
             })
         };
         let followers = |leader: &GroupStatus| {
-            running().filter(|(_, other)| (other.leader, other.term) == (leader.replica, leader.term)).count()
+            let all =
+                running().filter(|(_, other)| (other.leader, other.term) == (leader.replica, leader.term));
+            Vec::from_iter(all.map(|(reply, _)| reply.server))
         };
         // A deposed leader still names itself.
         let is_majority = |count: usize| count > voters.len() / 2;
-        let leader = running().find(|(_, own)| own.leader == own.replica && is_majority(followers(own)));
-        let voters_available = leader.map_or(running().count(), |(_, leader)| followers(leader));
+        let leader =
+            running().find(|(_, own)| own.leader == own.replica && is_majority(followers(own).len()));
+        let following = leader.map(|(_, leader)| followers(leader));
+        let voters_available = following.as_ref().map_or(running().count(), Vec::len);
         let state = match leader {
             Some(_) if voters_available == voters.len() => GroupState::Healthy,
             Some(_) => GroupState::Degraded,
@@ -123,6 +129,7 @@ impl GroupSummary {
             leader: leader.map(|(reply, _)| reply.server),
             voters: newest.map(|_| voters.len()),
             voters_available,
+            following: following.unwrap_or_default(),
             slots,
             inodes: newest.and_then(|replica| replica.inodes),
             servers,
@@ -135,6 +142,10 @@ impl GroupSummary {
             memory_bytes,
             is_quiescent: leader.is_some_and(|(_, leader)| leader.quiescent),
         }
+    }
+
+    pub(crate) fn quorum(&self) -> usize {
+        self.voters.unwrap_or(0) / 2 + 1
     }
 
     pub fn to_json(&self) -> Value {

@@ -4,7 +4,7 @@ use crate::groups::{GroupSummary, summaries};
 use crate::survey::{MetaReplies, Survey};
 use crate::verdict::Verdict;
 use crate::words::liveness_name;
-use crate::{ca, rebalance};
+use crate::{ca, rebalance, tolerance};
 use mooseng_core::time::WallTime;
 use mooseng_machine::calendar::utc;
 use mooseng_net::proto::admin::{ChunkServerHealth, LeaderReport};
@@ -24,6 +24,7 @@ pub fn report(survey: &Survey, verdict: &Verdict) -> Value {
         "servers": survey.servers.iter().map(meta_server).collect::<Vec<_>>(),
         "groups": summaries(survey).iter().map(GroupSummary::to_json).collect::<Vec<_>>(),
         "chunk_servers": chunks.map(|chunk| chunk_server(survey, chunk)).collect::<Vec<_>>(),
+        "tolerance": tolerance::to_json(survey),
         "slices": survey.report().and_then(slices),
         "backup": survey.report().and_then(backup),
         "rebalance": survey.report().and_then(rebalance::to_json),

@@ -8,6 +8,8 @@ pub mod json;
 pub mod local;
 pub mod rebalance;
 pub mod regions;
+pub mod stop;
 pub mod survey;
+pub mod tolerance;
 pub mod verdict;
 pub mod words;

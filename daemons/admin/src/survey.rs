@@ -40,6 +40,8 @@ pub struct Survey {
     pub chunks: BTreeMap<u64, Result<ChunkStatusReply, CallError>>,
     /// Empty without a leader. The hosts of `mooseng up` are left out, because they are all one computer.
     pub hosts: Vec<HostStatus>,
+    /// Those of `mooseng up`.
+    pub local_hosts: Vec<HostStatus>,
     /// Present if repair cannot complete some slices. A client may have committed them so.
     pub incomplete: Option<IncompleteFile>,
     /// Empty without a leader.
@@ -141,7 +143,9 @@ impl Surveyor {
         });
         let replies = join_all(replies).await;
         survey.chunks = replies.into_iter().collect();
-        survey.hosts = survey.fetch_hosts(self, deadline()).await;
+        let hosts = survey.fetch_hosts(self, deadline()).await.into_iter();
+        (survey.local_hosts, survey.hosts) =
+            hosts.partition(|host| crate::local::is_own_host(&host.name, &host.address));
         if let Some(leader) = self.leader_channel(&survey) {
             let now = env.clock().wall();
             survey.regions = Regions::fetch(leader, now, deadline()).await.ok().flatten().unwrap_or_default();
@@ -201,7 +205,6 @@ impl Survey {
                 _ => break,
             }
         }
-        hosts.retain(|host| !crate::local::is_own_host(&host.name, &host.address));
         hosts
     }
 
@@ -229,6 +232,11 @@ impl Survey {
             report.chunk_servers.iter().all(|chunk| chunk.liveness() == ChunkServerLiveness::Alive)
                 && report.slices.is_some_and(|counts| counts.lost > 0 || counts.short_of_servers > 0)
         })
+    }
+
+    /// The hosts that are not removed, including those of `mooseng up`.
+    pub fn all_hosts(&self) -> impl Iterator<Item = &HostStatus> {
+        self.hosts.iter().chain(&self.local_hosts).filter(|host| host.stage() != HostStage::Removed)
     }
 
     /// The host of a metadata or chunk server.

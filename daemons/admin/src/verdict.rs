@@ -8,6 +8,7 @@ mod memory;
 mod metadata;
 mod regions;
 mod storage;
+mod tolerance;
 
 pub use drain::{DrainState, drain_state};
 pub use metadata::space_warning;
@@ -66,11 +67,13 @@ impl Verdict {
         let mut topics = ["metadata", "chunk servers", "data"].map(Topic::new);
         let [of_metadata, of_chunk_servers, of_data] = &mut topics;
         metadata::judge(of_metadata, survey);
+        tolerance::judge_metadata(of_metadata, survey);
         memory::judge(of_metadata, survey);
         if let Some(report) = survey.report() {
             report.rotation.iter().for_each(|rotation| metadata::judge_rotation(of_metadata, rotation));
             storage::judge_servers(of_chunk_servers, survey, report);
             storage::judge_data(of_data, survey, report);
+            tolerance::judge_data(of_data, report);
             if let Some(file) = &survey.incomplete
                 && survey.is_repair_stuck()
             {

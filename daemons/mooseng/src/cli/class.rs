@@ -8,6 +8,7 @@ use super::ns::path::NsPath;
 use super::ns::{Namespace, with_namespace};
 use super::output::print_line;
 use clap::{ArgMatches, Command, Subcommand};
+use mooseng_admin::tolerance::check_class;
 use mooseng_core::class::StorageClass;
 use mooseng_core::namespace::Op;
 use serde_json::json;
@@ -33,6 +34,9 @@ enum ClassCommand {
         /// Do not wait; the cluster converts the data anyway
         #[arg(long, requires = "recursive")]
         no_wait: bool,
+        /// Accept a class that the loss of one host or rack makes unreadable
+        #[arg(long)]
+        force: bool,
         #[arg(long)]
         json: bool,
     },
@@ -50,10 +54,10 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
 async fn execute(namespace: &Namespace, subcommand: ClassCommand) -> Result<(), CliError> {
     let (path, json) = match subcommand {
         ClassCommand::Get { path, json } => (path, json),
-        ClassCommand::Set { path, class, recursive, no_wait, json } => {
+        ClassCommand::Set { path, class, recursive, no_wait, force, json } => {
             let inode = namespace.find(&path).await?.inode;
-            let servers = namespace.session.chunk_servers().await?.servers.len();
-            check_width(class, servers)?;
+            let servers = namespace.session.chunk_servers().await?.servers;
+            check_class(class, &servers, force).map_err(CliError::Other)?;
             if recursive {
                 tree::convert(namespace, &path, class, !no_wait).await?;
             } else {
@@ -67,30 +71,5 @@ async fn execute(namespace: &Namespace, subcommand: ClassCommand) -> Result<(), 
         print_line(json!({ "path": path.to_string(), "class": class.to_string() }))
     } else {
         print_line(class)
-    }
-}
-
-/// Checks that there is a separate server for each part.
-fn check_width(class: StorageClass, servers: usize) -> Result<(), CliError> {
-    let parts = usize::from(class.parts());
-    if parts <= servers {
-        return Ok(());
-    }
-    Err(CliError::Other(format!(
-        "class: {class} has {parts} parts on separate servers, but there are {servers} chunk servers; \
-         use a class with at most {servers} parts, or add servers"
-    )))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_class_wider_than_the_cluster_is_refused() {
-        let class: StorageClass = "ec=4+2".parse().unwrap();
-        assert!(check_width(class, 6).is_ok());
-        let line = check_width(class, 5).unwrap_err().to_string();
-        assert!(line.starts_with("class: ec=4+2 has 6 parts") && line.contains("5 chunk servers"), "{line}");
     }
 }

@@ -121,7 +121,7 @@ impl Watched {
         let local = mount.point.path().join(&path[1..]);
         fs::create_dir_all(local.parent().expect("a parent")).expect("mkdir");
         File::create(&local).expect("create");
-        stdout(self.run(&["class", "set", path, class]));
+        stdout(self.run(&["class", "set", path, class, "--force"]));
         fs::write(&local, CONTENTS).expect("write");
         self.hosts_of(path)
     }

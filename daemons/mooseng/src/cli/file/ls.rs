@@ -13,7 +13,7 @@ pub(super) struct LsOptions {
     /// List files with data that cannot be read now
     #[arg(long, group = "filter")]
     unreadable: bool,
-    /// List files with data that have lost parts and cannot survive another loss
+    /// List files with data that have lost their redundancy, or depend on one host or rack
     #[arg(long, group = "filter")]
     at_risk: bool,
     /// List files with data that lack any part. These hold up restarts with permission

@@ -202,9 +202,6 @@ fn cluster_metrics(health: &HealthReply) -> Metrics {
         ("chunk_servers_alive", chunks(ChunkServerLiveness::Alive)),
         ("chunk_servers_silent", chunks(ChunkServerLiveness::Silent)),
         ("chunk_servers_lost", chunks(ChunkServerLiveness::Lost)),
-        ("data_bytes", report.bytes),
-        ("dead_bytes", report.bytes_dead),
-        ("slices_garbage", report.garbage),
         ("slices_counted", u64::from(report.slices.is_some())),
         ("restore_unconfirmed", u64::from(report.backup.is_some_and(|backup| backup.unconfirmed))),
         ("ca_rotation_step", report.rotation.as_ref().map_or(0, ca::step_number)),
@@ -215,10 +212,37 @@ fn cluster_metrics(health: &HealthReply) -> Metrics {
     for (name, get) in SLICE_GAUGES {
         metrics.gauge(&format!("mooseng_cluster_{name}"), report.slices.as_ref().map(get));
     }
+    for (name, sum) in
+        [("data_bytes", report.bytes), ("dead_bytes", report.bytes_dead), ("slices_garbage", report.garbage)]
+    {
+        metrics.gauge(&format!("mooseng_cluster_{name}"), report.silent_groups.is_empty().then_some(sum));
+    }
+    tolerance_metrics(&mut metrics, report);
     mode_metrics(&mut metrics, report);
     rebalance_metrics(&mut metrics, report);
     metrics.add("mooseng_cluster_parts_repaired_total", "counter", [(Labels::new(), report.repaired)]);
     metrics
+}
+
+fn tolerance_metrics(metrics: &mut Metrics, report: &LeaderReport) {
+    let tolerance = report.tolerance.as_ref();
+    let sample = |domain: &str, value: u64| (vec![("domain", domain.to_owned())], value);
+    let failures = tolerance.and_then(|tolerance| tolerance.least).into_iter().flat_map(|least| {
+        [("server", least.servers), ("disk", least.disks), ("host", least.hosts), ("rack", least.racks)]
+    });
+    metrics.add(
+        "mooseng_cluster_failures_tolerated",
+        "gauge",
+        failures.map(|(domain, count)| sample(domain, count.into())),
+    );
+    let classes = tolerance.into_iter().flat_map(|tolerance| {
+        [("host", &tolerance.classes_needing_a_host), ("rack", &tolerance.classes_needing_a_rack)]
+    });
+    metrics.add(
+        "mooseng_cluster_classes_at_risk",
+        "gauge",
+        classes.map(|(domain, all)| sample(domain, all.len() as u64)),
+    );
 }
 
 fn rebalance_metrics(metrics: &mut Metrics, report: &LeaderReport) {
