@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 
 const PAUSE: Duration = Duration::from_secs(1);
 const IDLE_PAUSE: Duration = Duration::from_secs(9);
-const CALL_MAX: Duration = Duration::from_secs(3);
+pub(crate) const CALL_MAX: Duration = Duration::from_secs(3);
 /// A request waits for the next survey if the last one is older.
 const AGE_MS_MAX: i64 = 2_000;
 
@@ -83,6 +83,11 @@ impl ClusterView {
             space.used_bytes = space.used_bytes.saturating_add(chunk.total.saturating_sub(chunk.free));
         }
         (space.total_bytes > 0).then_some(space)
+    }
+
+    /// The space for the forecast, which a sum over only some groups would distort.
+    pub(crate) fn complete_space(&self) -> Option<Space> {
+        if self.report.silent_groups.is_empty() { self.space() } else { None }
     }
 }
 

@@ -166,7 +166,7 @@ impl Console {
 
     pub(crate) async fn capacity(&self, plan: &CapacityPlan) -> Result<Capacity> {
         let mut history = self.store.spaces(self.now()).await?;
-        history.extend(self.cluster.recent(self.now_ms()).await.space());
+        history.extend(self.cluster.recent(self.now_ms()).await.complete_space());
         forecast(history, plan)
     }
 }

@@ -61,7 +61,7 @@ async fn write_all(console: Arc<Console>, mut batches: Receiver<Batch>) {
 async fn write(console: &Console, batch: &Batch, minute: &mut i64) -> Result<()> {
     if *minute != batch.time / 60 {
         console.store.compact(batch.time, STORE_BYTES_MAX).await?;
-        if let Some(space) = console.cluster.last().space() {
+        if let Some(space) = console.cluster.last().complete_space() {
             console.store.write_space(space).await?;
         }
         *minute = batch.time / 60;

@@ -9,8 +9,8 @@ use crate::cluster::ClusterView;
 use crate::console::{Console, lock};
 use crate::forecast::Space;
 use crate::usage::Load;
-use mooseng_admin::rebalance;
 use mooseng_admin::verdict::Verdict;
+use mooseng_admin::{rebalance, tolerance};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -28,6 +28,9 @@ pub(crate) struct Health {
     /// The gravest come first.
     pub(crate) reasons: Vec<Reason>,
     facts: BTreeMap<&'static str, Vec<String>>,
+    tolerance: serde_json::Value,
+    /// That of the data, in words.
+    data_tolerance: Option<String>,
     /// Set while no leader answers: when one last did, or 0.
     leaderless_since_ms: Option<i64>,
     /// Set while one is running.
@@ -68,6 +71,8 @@ impl Snapshot {
             level: verdict.level().word().to_owned(),
             reasons,
             facts: verdict.topics.into_iter().map(|topic| (topic.name, topic.facts)).collect(),
+            tolerance: tolerance::to_json(&view.survey),
+            data_tolerance: view.survey.report().and_then(tolerance::describe_data),
             leaderless_since_ms: view.survey.report().is_none().then_some(view.report_ms),
             rebalance: view
                 .survey

@@ -3,7 +3,7 @@
 import { reloadAll, request } from "./api.js";
 import { h, render } from "./dom.js";
 import { SIZE_PATTERN, count, exactSize, parseSize, quoted, sentence, size, sum } from "./format.js";
-import { redraw, state, toast } from "./state.js";
+import { go, link, redraw, state, toast } from "./state.js";
 import { clientName, isChunk, notice, options } from "./widgets.js";
 
 const dialog = document.querySelector("dialog");
@@ -17,8 +17,8 @@ function commandLine(label, text) {
   return h(".command", h("small", label), h("code", text), h("button", { key: text, type: "button", onclick }, "Copy"));
 }
 
-/** `command` and `call` take the values of the fields. `call` returns the arguments of `request`. */
-export function confirm({ title, effect, warnings = [], fields, verb, command, call, then = (done) => toast(sentence(done.message)) }) {
+/** `warnings`, `command` and `call` take the values of the fields. `call` returns the arguments of `request`. */
+export function confirm({ title, effect, warnings = () => [], fields, verb, command, call, then = (done) => toast(sentence(done.message)) }) {
   const key = performance.now();
   const values = () => Object.fromEntries(new FormData(dialog.querySelector("form") ?? undefined));
   const close = (text) => h("button", { type: "button", onclick: () => dialog.close() }, text);
@@ -27,8 +27,8 @@ export function confirm({ title, effect, warnings = [], fields, verb, command, c
   const show = ({ error, isBusy } = {}) =>
     frame(
       h("p", effect),
-      warnings.map((text) => notice("warning", text)),
       h("fieldset", { inert: isBusy }, fields),
+      warnings(values()).filter(Boolean).map((text) => notice("warning", text)),
       commandLine("The same on the command line", `mooseng ${command(values())}`),
       error && h("div", { role: "alert" }, notice("error", error)),
       h(".buttons", close(isBusy ? "Close" : "Cancel"), h("button.primary", { disabled: isBusy }, isBusy ? "Working…" : verb)),
@@ -74,15 +74,15 @@ function drainWarnings(source) {
     widest && working < partsPerSlice(widest) &&
       `too few servers: data of class ${widest.class} need ${count(partsPerSlice(widest), "working chunk server")}, and ${working} would remain. ` +
       "If this server has such data, the drain gets stuck until you add a server or bring one back.",
-  ].filter(Boolean);
+  ];
 }
 
 export const drain = ({ source, server, parts, part_bytes }) =>
   confirm({
     title: `Drain chunk server ${server}`,
-    effect: `It gets no new data, and its ${count(parts, "part")} (${size(part_bytes)}) move to other servers. It keeps serving meanwhile. ` +
+    effect: `It gets no new data, and its ${parts == null ? "parts" : `${count(parts, "part")} (${size(part_bytes)})`} move to other servers. It keeps serving meanwhile. ` +
       "If the others are silent, full or too few, the drain waits. You can stop it at any time.",
-    warnings: drainWarnings(source),
+    warnings: () => drainWarnings(source),
     fields: h("div",
       check("racks", "Finish the drain even if data become less safe"),
       h("small", "Copies of the same data are kept in different racks and on different hosts. If no such place is left, the drain waits. " +
@@ -105,10 +105,13 @@ export const startMaintenance = ({ server }) =>
   confirm({
     title: `Maintenance of chunk server ${server}`,
     effect: "During this time it does not count as lost, so its parts are not rebuilt. While it is down, they have less redundancy.",
-    fields: menu("minutes", "Duration", [[30, "30 minutes"], [120, "2 hours"], [480, "8 hours"], [1440, "1 day"]]),
+    fields: [
+      menu("minutes", "Duration", [[30, "30 minutes"], [120, "2 hours"], [480, "8 hours"], [1440, "1 day"]]),
+      check("force", "Force it, even if data become unreadable while it is down"),
+    ],
     verb: "Start maintenance",
-    command: ({ minutes }) => `node maintenance ${server} ${minutes}m`,
-    call: ({ minutes }) => ["POST", `servers/${server}/maintenance`, { minutes: +minutes }],
+    command: ({ minutes, force }) => `node maintenance ${server} ${minutes}m${force ? " --force" : ""}`,
+    call: ({ minutes, force }) => ["POST", `servers/${server}/maintenance`, { minutes: +minutes, force: Boolean(force) }],
   });
 
 export const endMaintenance = ({ server }) =>
@@ -118,6 +121,31 @@ export const endMaintenance = ({ server }) =>
     verb: "End maintenance",
     command: () => `node maintenance ${server} off`,
     call: () => ["DELETE", `servers/${server}/maintenance`],
+  });
+
+export const retire = ({ server, host, parts, state: condition }) =>
+  confirm({
+    title: `Retire chunk server ${server}`,
+    effect: `This removes it from ${host} for good, and cannot be undone. The cluster refuses if that would lose data. ` +
+      "To replace its disk, run “mooseng node add-disk” on that host afterwards.",
+    warnings: () => [parts > 0 && condition !== "lost" && `it still holds ${count(parts, "part")}. Drain it first.`],
+    verb: "Retire",
+    command: () => `node retire ${server}`,
+    call: () => ["POST", `servers/${server}/retire`],
+    then: (done) => {
+      toast(sentence(done.message));
+      go(link("/servers"));
+    },
+  });
+
+export const replaceHost = ({ host, host_number }) =>
+  confirm({
+    title: `Replace host ${host_number} (${host})`,
+    effect: "You get a command with which a new computer takes its place. Nothing changes until that joins. " +
+      "Then the old host's data and vote move elsewhere, and all its servers are removed for good.",
+    verb: "Create token",
+    command: () => `node replace ${host_number}`,
+    call: () => ["POST", `hosts/${host_number}/replace`],
   });
 
 export const rebalance = () =>
@@ -220,10 +248,13 @@ export const setClass = (entry) =>
     effect: entry.kind === "directory"
       ? `New files in ${entry.name} get this class. Existing files keep theirs.`
       : `New data of ${entry.name} are stored in this class.`,
-    fields: input("class", "Class, such as copies=3 or ec=4+2", { required: true, value: entry.class }),
+    fields: [
+      input("class", "Class, such as copies=3 or ec=4+2", { required: true, value: entry.class }),
+      check("force", "Force it, even if the loss of one host or rack makes the data unreadable"),
+    ],
     verb: "Set class",
-    command: (values) => `class set ${quoted(entry.name)} ${quoted(values.class)}`,
-    call: (values) => ["POST", "files/class", { ...values, path: entry.name }],
+    command: (values) => `class set ${quoted(entry.name)} ${quoted(values.class)}${values.force ? " --force" : ""}`,
+    call: (values) => ["POST", "files/class", { ...values, path: entry.name, force: Boolean(values.force) }],
     then: () => toast("The class is set"),
   });
 

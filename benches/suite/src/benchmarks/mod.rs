@@ -88,6 +88,8 @@ pub struct BenchmarkInfo {
     pub summary: String,
     /// Whether a request without benchmarks runs it.
     pub default: bool,
+    /// It drops the kernel's caches of the whole computer.
+    pub cold: bool,
 }
 
 pub fn list() -> Vec<BenchmarkInfo> {
@@ -96,6 +98,7 @@ pub fn list() -> Vec<BenchmarkInfo> {
         kind: description.kind,
         summary: description.summary.to_owned(),
         default: DEFAULT.contains(&description.name),
+        cold: description.needs.iter().any(|need| matches!(need, Need::ColdCaches)),
     };
     CATALOG.iter().map(info).collect()
 }

@@ -28,6 +28,7 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(exports, grant_export))
         .routes(routes!(revoke_export))
         .routes(routes!(tokens, create_token))
+        .routes(routes!(replace_host))
         .routes(routes!(revoke_token))
 }
 
@@ -176,8 +177,18 @@ async fn create_token(user: User, Json(new): Json<NewToken>) -> Result<Json<Done
             ));
         }
     };
-    let token = token_for(&user, kind.clone()).await?;
-    let mut result = done(&user, format!("created a token for {}", admitted_by(&kind)));
+    invite(&user, kind, command).await
+}
+
+/// Returns the command with which a new host takes the place of an old one. Nothing changes until it joins.
+#[utoipa::path(post, path = "/hosts/{host}/replace", responses((status = 200, body = Done)))]
+async fn replace_host(user: User, Path(host): Path<u64>) -> Result<Json<Done>> {
+    invite(&user, Kind::Replacement(host), "node join").await
+}
+
+async fn invite(user: &User, kind: Kind, command: &str) -> Result<Json<Done>> {
+    let token = token_for(user, kind.clone()).await?;
+    let mut result = done(user, format!("created a token for {}", admitted_by(&kind)));
     result.command = Some(format!("mooseng {command} {token}"));
     Ok(result)
 }

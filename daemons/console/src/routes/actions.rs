@@ -1,14 +1,19 @@
 //! What operators do to servers, groups and sessions.
 
 use super::{Done, Routes, done};
+use crate::cluster::CALL_MAX;
 use crate::console::TIMEOUT;
 use crate::error::{ConsoleError, Result};
 use crate::sign_in::User;
 use axum::Json;
 use axum::extract::Path;
+use mooseng_admin::stop::Stop;
+use mooseng_admin::survey::Surveyor;
 use mooseng_admin::words::long_duration;
 use mooseng_net::proto::admin::{AdminClient, EvictSessionRequest, SetRebalanceRequest};
-use mooseng_net::proto::drain::{DrainClient, DrainMode, SetDrainRequest, SetMaintenanceRequest};
+use mooseng_net::proto::drain::{
+    DrainClient, DrainMode, RetireChunkServerRequest, SetDrainRequest, SetMaintenanceRequest,
+};
 use mooseng_net::proto::groups::{LayoutClient, MoveLeaderRequest};
 use serde::Deserialize;
 use std::time::Duration;
@@ -22,6 +27,7 @@ pub(super) fn routes() -> Routes {
     Routes::default()
         .routes(routes!(start_drain, cancel_drain))
         .routes(routes!(start_maintenance, end_maintenance))
+        .routes(routes!(retire))
         .routes(routes!(start_rebalance, stop_rebalance))
         .routes(routes!(move_leader))
         .routes(routes!(evict))
@@ -54,6 +60,9 @@ async fn cancel_drain(user: User, Path(server): Path<u64>) -> Result<Json<Done>>
 #[serde(deny_unknown_fields)]
 struct Maintenance {
     minutes: u32,
+    /// Accept that data become unreadable while it is down.
+    #[serde(default)]
+    force: bool,
 }
 
 /// Keeps a chunk server from counting as lost for a while.
@@ -64,6 +73,18 @@ async fn start_maintenance(
     Json(body): Json<Maintenance>,
 ) -> Result<Json<Done>> {
     let duration_ms = u64::from(body.minutes) * 60_000;
+    if !body.force && duration_ms > 0 {
+        // The last survey may lack the maintenance that was ordered just before.
+        let survey = Surveyor::light(&user.console.env, CALL_MAX).survey(&user.console.servers()).await;
+        let stop = Stop { chunk_servers: vec![server], ..Stop::default() };
+        let reply = call!(user.leader(), DrainClient::check_stop, stop.request(&survey))?;
+        let why = stop.obstacles(&survey, &reply).join("; ");
+        if !why.is_empty() {
+            return Err(ConsoleError::Invalid(format!(
+                "server: {server} must not stop: {why}; wait, or force it"
+            )));
+        }
+    }
     call!(user.leader(), DrainClient::set_maintenance, SetMaintenanceRequest { server, duration_ms })?;
     Ok(done(&user, format!("put chunk server {server} in maintenance for {}", long_duration(duration_ms))))
 }
@@ -73,6 +94,17 @@ async fn start_maintenance(
 async fn end_maintenance(user: User, Path(server): Path<u64>) -> Result<Json<Done>> {
     call!(user.leader(), DrainClient::set_maintenance, SetMaintenanceRequest { server, duration_ms: 0 })?;
     Ok(done(&user, format!("ended the maintenance of chunk server {server}")))
+}
+
+/// Removes a chunk server for good. It must hold no parts, or be lost while all data can be read without it.
+#[utoipa::path(post, path = "/servers/{server}/retire", responses((status = 200, body = Done)))]
+async fn retire(user: User, Path(server): Path<u64>) -> Result<Json<Done>> {
+    call!(
+        user.leader(),
+        DrainClient::retire_chunk_server,
+        RetireChunkServerRequest { server, force: false }
+    )?;
+    Ok(done(&user, format!("retired chunk server {server}")))
 }
 
 #[derive(Deserialize, ToSchema)]

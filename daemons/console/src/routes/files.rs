@@ -9,9 +9,11 @@ use crate::tree::{Tree, path_text, unexpected};
 use axum::Json;
 use axum::extract::Query;
 use futures::{StreamExt, stream};
+use mooseng_admin::tolerance::check_class;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{self, Answer, Attr, FileKind, Limit, Op, QuotaLimits};
 use mooseng_net::proto::admin::{AdminClient, FileFilter, FindFilesRequest, SliceKind};
+use mooseng_net::proto::cluster::{ChunkServersRequest, ClusterClient};
 use mooseng_net::proto::drain::{DrainClient, FindDamageRequest};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -266,18 +268,17 @@ struct NewClass {
     path: String,
     #[schema(example = "copies=2")]
     class: String,
+    /// Accept a class that the loss of one host or rack makes unreadable.
+    #[serde(default)]
+    force: bool,
 }
 
 /// Sets the storage class of a file, or that of new files in a directory.
 #[utoipa::path(post, path = "/files/class", responses((status = 200, body = Done)))]
 async fn set_class(user: User, Json(new): Json<NewClass>) -> Result<Json<Done>> {
     let class = parse_class(&new.class)?;
-    let servers = user.console.cluster.recent(user.console.now_ms()).await.report.chunk_servers.len();
-    if usize::from(class.parts()) > servers {
-        let line =
-            format!("class: {class} needs more than the {servers} chunk servers; use one with fewer parts");
-        return Err(ConsoleError::Invalid(line));
-    }
+    let servers = call!(user.leader(), ClusterClient::chunk_servers, ChunkServersRequest {})?.servers;
+    check_class(class, &servers, new.force).map_err(ConsoleError::Invalid)?;
     let tree = open(&user).await?;
     let changed = tree.change(&new.path, |inode| Op::SetClass { inode, class }).await;
     tree.close().await;

@@ -4,6 +4,7 @@ use crate::cluster::ClusterView;
 use crate::processes::Process;
 use crate::records::role_of;
 use mooseng_admin::json::state_name;
+use mooseng_admin::local::is_own_host;
 use mooseng_admin::verdict::drain_state;
 use mooseng_admin::words::liveness_name;
 use mooseng_core::placement::host_of;
@@ -29,6 +30,8 @@ pub(crate) struct Server {
     pub(crate) server: u64,
     address: String,
     host: String,
+    /// Null if the server was started by hand.
+    host_number: Option<u64>,
     rack: String,
     /// Such as `alive`, `leader`, `draining`, `no answer`, `silent`, `lost` or `slow disk`.
     pub(crate) state: String,
@@ -36,8 +39,9 @@ pub(crate) struct Server {
     pub(crate) slow_disk: bool,
     disk_bytes: u64,
     disk_free_bytes: u64,
-    parts: u64,
-    part_bytes: u64,
+    /// These two are null until all groups have counted.
+    parts: Option<u64>,
+    part_bytes: Option<u64>,
     /// The progress of a drain, in words.
     drain: Option<String>,
     maintenance_ms_left: Option<u64>,
@@ -70,6 +74,7 @@ fn meta_server(view: &ClusterView, member: &MemberHealth) -> Server {
 }
 
 fn chunk_server(view: &ClusterView, chunk: &ChunkServerHealth) -> Server {
+    let is_counted = view.report.slices.is_some();
     let state = match view.survey.chunks.get(&chunk.server) {
         _ if view.survey.report().is_none() => "unknown",
         _ if chunk.liveness() != ChunkServerLiveness::Alive => liveness_name(chunk.liveness()),
@@ -90,8 +95,8 @@ fn chunk_server(view: &ClusterView, chunk: &ChunkServerHealth) -> Server {
         state: state.to_owned(),
         disk_bytes: chunk.total,
         disk_free_bytes: chunk.free,
-        parts: chunk.parts_expected,
-        part_bytes: chunk.part_bytes,
+        parts: is_counted.then_some(chunk.parts_expected),
+        part_bytes: is_counted.then_some(chunk.part_bytes),
         drain: drain_state(&view.report, chunk).map(|(_, text)| text),
         maintenance_ms_left: chunk.maintenance_ms_left,
         ..Server::default()
@@ -125,14 +130,17 @@ pub(crate) fn list(view: &ClusterView, processes: &BTreeMap<String, Process>) ->
         servers.extend(processes.values().filter_map(unlisted));
     }
     let mut hosts = BTreeMap::new();
-    for host in &view.hosts {
+    for host in view.hosts.iter().chain(&view.survey.local_hosts) {
         hosts.insert(format!("meta/{}", host.number), host);
         hosts.extend(host.disks.iter().map(|disk| (format!("chunk/{}", disk.server), host)));
     }
     let limits = BTreeMap::from(["meta", "chunk"].map(|role| (role, slow_seconds(processes, role))));
     for server in &mut servers {
         if let Some(host) = hosts.get(&server.source) {
-            server.host.clone_from(&host.name);
+            server.host_number = Some(host.number);
+            if !is_own_host(&host.name, &host.address) {
+                server.host.clone_from(&host.name);
+            }
         }
         server.process = processes.get(&server.source).cloned();
         let load = server.process.as_ref().map(|process| process.load).unwrap_or_default();

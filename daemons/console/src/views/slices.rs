@@ -7,18 +7,20 @@ use utoipa::ToSchema;
 
 #[derive(Clone, Serialize, ToSchema)]
 pub(crate) struct Slices {
-    /// If false, the leader is still counting, and the counts of slices are 0.
+    /// If false, some group has not counted its slices, and all sums are null.
     counted: bool,
-    live: u64,
-    under_replicated: u64,
-    at_risk: u64,
-    unreadable: u64,
-    repairing: u64,
+    /// The metadata groups that do not answer.
+    silent_groups: Vec<u64>,
+    live: Option<u64>,
+    under_replicated: Option<u64>,
+    at_risk: Option<u64>,
+    unreadable: Option<u64>,
+    repairing: Option<u64>,
     /// The parts that this leader has rebuilt.
-    repaired: u64,
+    repaired: Option<u64>,
     repair_ms_left: Option<u64>,
-    bytes: u64,
-    dead_bytes: u64,
+    bytes: Option<u64>,
+    dead_bytes: Option<u64>,
     kinds: Vec<SliceKind>,
     /// The time of the last complete backup.
     backup_ms: Option<i64>,
@@ -38,6 +40,7 @@ pub(crate) struct SliceKind {
 
 pub(crate) fn of(report: &LeaderReport) -> Slices {
     let counts = report.slices.unwrap_or_default();
+    let total = |sum: u64| report.slices.is_some().then_some(sum);
     let kinds = report.slice_kinds.iter().filter_map(|count| {
         let class = StorageClass::from_raw(count.kind?.class)?;
         Some(SliceKind {
@@ -51,15 +54,16 @@ pub(crate) fn of(report: &LeaderReport) -> Slices {
     let backup = report.backup.as_ref();
     Slices {
         counted: report.slices.is_some(),
-        live: counts.live,
-        under_replicated: counts.under_replicated,
-        at_risk: counts.at_risk,
-        unreadable: counts.unavailable.saturating_add(counts.lost),
-        repairing: counts.repairing,
-        repaired: report.repaired,
+        silent_groups: report.silent_groups.clone(),
+        live: total(counts.live),
+        under_replicated: total(counts.under_replicated),
+        at_risk: total(counts.at_risk),
+        unreadable: total(counts.unavailable.saturating_add(counts.lost)),
+        repairing: total(counts.repairing),
+        repaired: total(report.repaired),
         repair_ms_left: report.repair_ms_left,
-        bytes: report.bytes,
-        dead_bytes: report.bytes_dead,
+        bytes: total(report.bytes),
+        dead_bytes: total(report.bytes_dead),
         kinds: kinds.collect(),
         backup_ms: backup.filter(|backup| backup.index != 0).map(|backup| backup.time / 1_000_000),
         backup_running: backup.is_some_and(|backup| backup.running),

@@ -23,6 +23,11 @@ function start({ directory, benchmarks }) {
   confirm({
     title: "Start a benchmark",
     effect: `It works in a new directory in ${directory}, and deletes that afterwards. Its load slows other clients down.`,
+    warnings: (values) => {
+      const cold = benchmarks.filter((one) => one.cold && values[one.name]).map(({ name }) => name).join(", ");
+      return [cold && `cold benchmarks (${cold}) drop the kernel's caches of the console's whole computer, in every round. ` +
+        "Its servers and other programs then read from disk again."];
+    },
     fields: [
       h(".pairs", benchmarks.map((one) => h("div", { title: one.summary }, check(one.name, one.name, one.default)))),
       menu("profile", "Profile", [["quick", "Quick"], ["full", "Full: larger and longer"], ["smoke", "Smoke: one tiny round"]]),

@@ -5,7 +5,7 @@ import { drawing, key } from "../charts.js";
 import { h } from "../dom.js";
 import { count, date, dateTime, duration, number, parseSize, size, sum } from "../format.js";
 import { link, parameter, state } from "../state.js";
-import { badge, bar, card, choice, empty, facts, figure, filter, fromLeader, fullness, loaded, prose, table } from "../widgets.js";
+import { anchor, badge, bar, card, choice, empty, facts, figure, filter, fromLeader, fullness, loaded, notice, prose, table } from "../widgets.js";
 
 const DAY = 86400;
 const CLASSES = ["copies=2", "copies=3", "ec=4+2", "ec=8+3"];
@@ -18,7 +18,7 @@ const LINES = [
 const filesLink = (filters) => state.user.operator && link("/files", filters);
 
 function matrix({ kinds, counted }) {
-  if (!counted) return empty("The leader is counting the slices.");
+  if (!counted) return empty("Unknown until every metadata group has counted its slices.");
   if (!kinds.length) return empty("No data are on chunk servers yet. Copy a file into a mount; `mooseng mount DIRECTORY` starts one.");
   const cell = (row, losses) => {
     const kind = row.find((kind) => kind.bearable_losses === losses);
@@ -36,12 +36,19 @@ function matrix({ kinds, counted }) {
   ]);
 }
 
+function tolerance({ data, metadata }) {
+  const rows = [{ name: "All data", ...data }, { name: "The metadata quorum", ...metadata }];
+  const column = (name) => ({ name, kind: "number", cell: (row) => number(row[name.toLowerCase()]) });
+  return card("Failure tolerance", "how many of one kind may still fail, whichever they are",
+    table("tolerance", rows, [{ name: "Of", cell: (row) => h("b", row.name) }, ...["Servers", "Disks", "Hosts", "Racks"].map(column)]));
+}
+
 function repair({ counted, live, repairing, repaired, repair_ms_left, under_replicated, unreadable }) {
   const complete = live - under_replicated - unreadable;
   const waiting = complete < live ? badge("warning", "waits for servers") : badge("healthy", "nothing to repair");
   return card("Repair", counted && (repairing ? badge("warning", `${count(repairing, "slice")} to rebuild`) : waiting), facts({
     "Complete slices": counted ? [`${number(complete)} of ${number(live)}`, bar(complete / live)] : "–",
-    "Rebuilt by this leader": count(repaired, "part"),
+    "Rebuilt by this leader": counted ? count(repaired, "part") : "–",
     "Time left": repair_ms_left && duration(repair_ms_left / 1000),
   }));
 }
@@ -83,17 +90,20 @@ function space() {
 }
 
 export default function data() {
-  const { slices } = state.live;
+  const { slices, health } = state.live;
+  const silent = slices.silent_groups.map((group) => `group ${group}`).join(", ");
   const counted = (name, value, level, detail, find) =>
-    figure(name, value ? h(`span.mark.${level}`, number(value)) : slices.counted ? "0" : "–", detail, filesLink({ find }));
+    figure(name, value ? h(`span.mark.${level}`, number(value)) : number(value), detail, filesLink({ find }));
   return fromLeader(
+    silent && notice("error", `no answer from ${silent}, so the totals are unknown`, anchor("/metadata", {}, "See why")),
     h(".figures",
-      figure("Data", size(slices.bytes), `in ${count(slices.live, "slice")}`, filesLink()),
+      figure("Data", size(slices.bytes), slices.counted ? `in ${count(slices.live, "slice")}` : "not counted", filesLink()),
       figure("Reclaimable", size(slices.dead_bytes), "overwritten, not yet compacted"),
       counted("Under-replicated", slices.under_replicated, "warning", "slices that lack a part", "incomplete"),
       counted("At risk", slices.at_risk, "warning", "one failure from unreadable", "at-risk"),
       counted("Unreadable", slices.unreadable, "error", "slices with too few parts", "unreadable")),
     card("Redundancy", "slices, by how many more servers they can lose", matrix(slices)),
+    tolerance(health.tolerance),
     h(".columns", repair(slices), backup(slices)),
     space());
 }

@@ -1,6 +1,6 @@
 // The verdict of `mooseng status` with its remedies, the load, and all servers at a glance.
 
-import { drain, startMaintenance } from "../actions.js";
+import { drain, retire, startMaintenance } from "../actions.js";
 import { resource } from "../api.js";
 import { h } from "../dom.js";
 import { clock, count, date, day, duration, number, sentence, size, speed } from "../format.js";
@@ -24,6 +24,7 @@ function reason({ level, topic, text }) {
   return notice(level.toLowerCase(), server ? text.replace(/server \d+/, serverName(source)) : text.replace(hint, ""),
     find && state.user.operator && button("Show files", "/files", { find }),
     server && button("Show server", `/servers/${source}`),
+    server?.state === "lost" && action("Retire", () => retire(server)),
     isDown && server.maintenance_ms_left == null && action("Start maintenance", () => startMaintenance(server)));
 }
 
@@ -36,7 +37,8 @@ const slowDisk = (server) =>
 function verdict() {
   const { health, servers } = state.live;
   const notices = [...health.reasons.map(reason), ...servers.filter((server) => server.slow_disk).map(slowDisk)];
-  if (!notices.length) return notice("healthy", `all ${servers.length} servers answer, and all data have their full redundancy`);
+  const survival = health.data_tolerance ? `. ${sentence(health.data_tolerance)}` : "";
+  if (!notices.length) return notice("healthy", `all ${servers.length} servers answer, and all data have their full redundancy${survival}`);
   return limited("reasons", notices, 5, (first) => h(".notices", first, silenceNotice(servers)));
 }
 

@@ -1,6 +1,6 @@
 // Racks as columns, hosts as cards and disks as bars; a table of all servers; and the page of one server.
 
-import { addHost, cancelDrain, drain, endMaintenance, rebalance, startMaintenance, stopRebalance } from "../actions.js";
+import { addHost, cancelDrain, drain, endMaintenance, rebalance, replaceHost, retire, startMaintenance, stopRebalance } from "../actions.js";
 import { h } from "../dom.js";
 import { count, date, dateTime, duration, number, percent, sentence, size } from "../format.js";
 import { chart, series } from "../history.js";
@@ -28,7 +28,7 @@ function rack([name, servers]) {
   const disk = (server) =>
     h("a.meter", { key: server.source, href: link(`/servers/${server.source}`) },
       h("b", sentence(serverName(server.source))), stateBadges(server), fullness(used(server)),
-      h("small", space(server)), isChunk(server) && h("small", count(server.parts, "part")));
+      h("small", space(server)), server.parts != null && h("small", count(server.parts, "part")));
   const host = ([host, disks]) => h(".card.host", h("h3", host), disks.map(disk));
   return h("section.rack", { key: name },
     h("h2", name, h("small", count(servers.length, "server"))),
@@ -79,7 +79,7 @@ function details(server) {
     card("Disk", null, facts({
       Space: [space(server), fullness(used(server))],
       Free: server.disk_bytes ? size(server.disk_free_bytes) : null,
-      Parts: isChunk(server) ? `${number(server.parts)}, with ${size(server.part_bytes)}` : null,
+      Parts: server.parts != null ? `${number(server.parts)}, with ${size(server.part_bytes)}` : null,
       "Mean operation": duration(process?.load.disk_mean),
     })),
     card("Round trips", null, roundTrips(server).length ? facts(trips) : empty("It has not reported a call to another server.")));
@@ -93,9 +93,11 @@ function one(source) {
   const reasons = state.live.health.reasons.filter((reason) => reason.topic === topic && reason.text.startsWith(`server ${server.server} `));
   return [
     h(".toolbar", h("h2.title", sentence(serverName(source))), stateBadges(server),
-      isChunk(server) && h(".buttons",
+      h(".buttons", isChunk(server) && [
         maintenance == null ? action("Start maintenance", () => startMaintenance(server)) : action("End maintenance", () => endMaintenance(server)),
-        server.drain ? action("Stop drain", () => cancelDrain(server)) : action("Drain", () => drain(server)))),
+        server.drain ? action("Stop drain", () => cancelDrain(server)) : action("Drain", () => drain(server)),
+        action("Retire", () => retire(server)),
+      ], server.host_number != null && action("Replace host", () => replaceHost(server)))),
     reasons.map(({ level, text }) => notice(level.toLowerCase(), text)),
     server.drain && !reasons.some(({ text }) => text.endsWith(server.drain)) && notice("info", `it ${server.drain}`),
     maintenance != null && notice("info", `it is in maintenance for another ${duration(maintenance / 1000)}`),
