@@ -21,7 +21,7 @@ def routes(cluster):
 def test_no_route_answers_without_a_sign_in(cluster):
     revoked, signed_out = Api(cluster.link("operator/eve")), Api(cluster.link())
     signed_out.ok("DELETE", "login")
-    cluster.run("credential", "revoke", "operator/eve")
+    cluster.run("credential", "revoke", "--yes", "operator/eve")
     wait_until("the console knows of the revocation", lambda: "revoked" in revoked.send("GET", "login").text)
     unused_link = cluster.link().split("#")[1]
     for token in None, "0" * 32, unused_link, revoked.token, signed_out.token:
@@ -57,7 +57,7 @@ def test_a_reader_has_no_buttons_and_a_revocation_ends_the_live_page(cluster, vi
         reader.open(name)
         expect(reader.main.locator("[aria-busy], button, .notice.error")).to_have_count(0)
     # This page uses only the WebSocket.
-    cluster.run("credential", "revoke", "reader/ben")
+    cluster.run("credential", "revoke", "--yes", "reader/ben")
     reader.sees("was revoked")
 
 

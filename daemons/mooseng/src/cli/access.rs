@@ -1,6 +1,7 @@
 //! `mooseng access`: grants, lists and revokes exports.
 
 use super::client::{parse_subcommand, run_client, with_subcommands};
+use super::consent::Consent;
 use super::failure::CliError;
 use super::leader::Leader;
 use super::ns::path::NsPath;
@@ -43,6 +44,8 @@ enum AccessCommand {
     Revoke {
         /// The name that `access ls` shows
         name: String,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 
@@ -67,7 +70,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
                 }
                 lines(&exports).iter().try_for_each(print_line)
             }
-            AccessCommand::Revoke { name } => revoke(&mut leader, &name).await,
+            AccessCommand::Revoke { name, consent } => revoke(&mut leader, &name, consent).await,
         }
     })
 }
@@ -170,12 +173,15 @@ async fn list(leader: &mut Leader) -> Result<Vec<(Export, ExportStatus)>, CliErr
 }
 
 /// Waits until the sessions have ended. It names the principal, so that a repeated request cannot hit a new grant.
-async fn revoke(leader: &mut Leader, name: &str) -> Result<(), CliError> {
+async fn revoke(leader: &mut Leader, name: &str, consent: Consent) -> Result<(), CliError> {
     let mut all = list(leader).await?;
     all.retain(|(export, _)| export.name() == name);
     if all.is_empty() {
         return Err(CliError::Other(format!("{name} has no export; see `mooseng access ls`")));
     }
+    let effect =
+        format!("The mounts of {name} end, and lose what they have not synced. It will need a new token.");
+    consent.ask_on_terminal(&effect).await?;
     for (export, _) in all {
         let request = RevokeExportRequest { principal: export.principal.to_string() };
         let revoke =

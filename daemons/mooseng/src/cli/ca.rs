@@ -1,6 +1,7 @@
 //! `mooseng ca`: replaces the cluster's CA and master key, and shows how far that is.
 
 use super::client::{ClientSettings, parse_subcommand, run_client, with_subcommands};
+use super::consent::Consent;
 use super::failure::CliError;
 use super::leader::Leader;
 use super::node::hosts::call;
@@ -21,6 +22,9 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// A running member takes a step within this many intervals. The command names those that take longer.
 const QUIET_INTERVALS: u32 = 30;
 
+const EFFECT: &str = "This replaces the CA and the master key. All unused tokens end, and so do the credentials \
+                      that no running process uses.";
+
 #[derive(Subcommand)]
 enum CaCommand {
     /// Replace the CA, all certificates and the master key, or follow the rotation in progress
@@ -32,6 +36,8 @@ enum CaCommand {
         /// Go on without the members that do not follow; they need a new token afterwards
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Show the CA, the step of a rotation, and the members that it waits for
     Status {
@@ -48,7 +54,7 @@ pub(super) fn command() -> Command {
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let (settings, subcommand) = parse_subcommand(matches)?;
     run_client(settings, async |env, settings| match subcommand {
-        CaCommand::Rotate { force } => rotate(&env, settings, force).await,
+        CaCommand::Rotate { force, consent } => rotate(&env, settings, force, consent).await,
         CaCommand::Status { json } => {
             let status = status(&mut Leader::new(&env, settings)).await?;
             if json {
@@ -66,7 +72,12 @@ async fn status(leader: &mut Leader) -> Result<RotationStatusReply, CliError> {
         .await
 }
 
-async fn rotate(env: &RealEnv, settings: ClientSettings, force: bool) -> Result<(), CliError> {
+async fn rotate(
+    env: &RealEnv,
+    settings: ClientSettings,
+    force: bool,
+    consent: Consent,
+) -> Result<(), CliError> {
     // The command's own credential takes part, like that of a mount.
     let path = credential::of_client(
         settings.credential.clone(),
@@ -76,6 +87,11 @@ async fn rotate(env: &RealEnv, settings: ClientSettings, force: bool) -> Result<
     renewal::keep_every(INTERVAL, env, &path, (&settings.servers, &MemberList::default()))?;
     let leader = &mut Leader::new(env, settings);
     let request = RotateAuthorityRequest { steps: status(leader).await?.steps, force };
+    // Without force, the command only follows a rotation in progress.
+    if force || request.steps.is_multiple_of(RotationStage::ALL.len() as u64) {
+        let skipped = if force { " Hosts and mounts that do not follow are shut out." } else { "" };
+        consent.ask(&format!("{EFFECT}{skipped}")).await?;
+    }
     call(leader, async |client, deadline| client.rotate_authority(&request, deadline).await).await?;
     let end = (request.steps + 1).next_multiple_of(RotationStage::ALL.len() as u64);
     let (mut steps, mut intervals, mut named) = (None, 0, Vec::new());

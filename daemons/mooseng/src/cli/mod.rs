@@ -16,6 +16,7 @@ mod client;
 mod cluster;
 mod completion;
 mod conflict;
+mod consent;
 mod console;
 mod credential;
 mod du;

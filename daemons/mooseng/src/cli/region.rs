@@ -1,6 +1,7 @@
 //! `mooseng region`: joins clusters into a federation, and manages the trust between them.
 
 use super::client::{parse_subcommand, run_client};
+use super::consent::Consent;
 use super::failure::CliError;
 use super::federation::{
     Printout, Rate, RegionSession, describe, failed, parse_rate, with_json, with_region,
@@ -57,15 +58,16 @@ enum RegionChange {
     /// End this region's trust in another, and remove it from the volumes that both share
     Remove {
         name: String,
-        /// Confirm the removal
-        #[arg(long)]
-        yes: bool,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Edit the table of regions and volumes here, after the loss of the region that did
     Promote {
         /// Accept the loss of the edits that this region has not received
         #[arg(long, required = true)]
         force: bool,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 
@@ -129,18 +131,19 @@ async fn execute(own: &RegionSession<'_>, change: RegionChange) -> Result<Printo
             own.order(Order::Trust { region: own.find_region(&name).await?, authority: fingerprint }).await?;
             (format!("{name} is trusted with the CA {text}"), json!({ "region": name, "fingerprint": text }))
         }
-        RegionChange::Remove { name, yes: false } => {
-            let loss = "the changes that it has not sent never arrive";
-            return Err(CliError::Usage(format!("this removes {name} for good, and {loss}; pass --yes")));
-        }
-        RegionChange::Remove { name, yes: true } => {
+        RegionChange::Remove { name, consent } => {
+            consent
+                .ask(&format!("This removes {name} for good. The changes that it has not sent never arrive."))
+                .await?;
             own.operator.remove_region(&name).await.map_err(failed)?;
             (
                 format!("region {name} is removed here; repeat this in each other region"),
                 json!({ "removed": name }),
             )
         }
-        RegionChange::Promote { force } => {
+        RegionChange::Promote { force, consent } => {
+            let effect = "This region takes over the table of regions and volumes. Edits that it has not received are lost.";
+            consent.ask_on_terminal(effect).await?;
             own.command(FederationCommand::TakeOver).await?;
             ("this region now edits the table of regions and volumes".to_owned(), json!({ "forced": force }))
         }

@@ -1,6 +1,7 @@
 //! `mooseng session`: lists the clients of a cluster, and evicts them.
 
 use super::client::{parse_subcommand, run_client, with_subcommands};
+use super::consent::Consent;
 use super::failure::CliError;
 use super::leader::Leader;
 use super::output::{human_duration, or_dash, print_line, silent_groups, table};
@@ -28,6 +29,8 @@ enum SessionCommand {
         /// The number that `session ls` shows
         #[arg(value_parser = value_parser!(u64).range(1..))]
         session: u64,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 
@@ -47,7 +50,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             SessionCommand::Ls { json: false } => {
                 lines(&list(&mut leader).await?).iter().try_for_each(print_line)
             }
-            SessionCommand::Evict { session } => evict(&mut leader, session).await,
+            SessionCommand::Evict { session, consent } => evict(&mut leader, session, consent).await,
         }
     })
 }
@@ -81,7 +84,13 @@ pub(super) async fn list(leader: &mut Leader) -> Result<Vec<SessionStatus>, CliE
 }
 
 /// Repeats the request until the session is gone, because a new leader does not know of it.
-async fn evict(leader: &mut Leader, session: u64) -> Result<(), CliError> {
+async fn evict(leader: &mut Leader, session: u64, consent: Consent) -> Result<(), CliError> {
+    if consent.is_interactive()
+        && let Some(status) = list(leader).await?.into_iter().find(|status| status.session == session)
+    {
+        lines(&[status]).iter().try_for_each(print_line)?;
+        consent.ask("This client loses its locks, and may lose writes that it has not synced.").await?;
+    }
     let (request, mut existed) = (EvictSessionRequest { session }, false);
     while leader.call(async |admin, deadline| admin.evict_session(&request, deadline).await).await?.exists {
         existed = true;

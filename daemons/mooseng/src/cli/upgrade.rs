@@ -3,6 +3,7 @@
 mod status;
 
 use super::client::{parse_subcommand, run_client, with_subcommands};
+use super::consent::Consent;
 use super::failure::CliError;
 use super::leader::Leader;
 use super::output::{escaped, print_line};
@@ -25,7 +26,7 @@ enum UpgradeCommand {
         json: bool,
     },
     /// Let the servers write the formats of their build; older builds cannot run afterwards
-    Finish,
+    Finish(Consent),
     /// Print the oldest and the newest format level that this program supports
     Levels,
 }
@@ -45,7 +46,10 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         let mut leader = Leader::new(&env, settings);
         match subcommand {
             UpgradeCommand::Status { json } => show(&mut leader, json).await,
-            UpgradeCommand::Finish => finish(&mut leader).await,
+            UpgradeCommand::Finish(consent) => {
+                consent.ask("The servers will write the formats of their build. No older build can run afterwards.").await?;
+                finish(&mut leader).await
+            }
             UpgradeCommand::Levels => Ok(()),
         }
     })

@@ -4,6 +4,7 @@
 mod disasters;
 mod groups;
 mod rotation;
+mod safety;
 
 use crate::binary::{failure, mooseng, stdout};
 use crate::support::{self, KillOnDrop, TempDir, wait_for, wait_until};
@@ -215,7 +216,7 @@ fn seven_hosts_join_and_a_dead_one_is_replaced_while_the_first_is_down() {
     nodes[0].expect(0, &["5 of 5 voters available, node", "2 more may fail", "7 of 7 alive"]);
     nodes[6].run(&["ns", "mkdir", "/before"]);
     // Otherwise a standby would take the vote on a slow machine.
-    nodes[6].run(&["node", "maintenance", &name, "1h"]);
+    nodes[6].run_when_safe(&["node", "maintenance", &name, "1h"]);
     nodes[dead - 1].servers.clear();
     let remedy = format!("run `mooseng node replace {name}`");
     nodes[0].expect(1, &["4 of 5 voters", &format!("{name} has not answered for "), &remedy]);
@@ -245,7 +246,7 @@ fn seven_hosts_join_and_a_dead_one_is_replaced_while_the_first_is_down() {
 
     let leaving = format!("node{}", racks[2][0]);
     assert_eq!(
-        new.run(&["node", "remove", &leaving, "--wait"]),
+        new.run(&["node", "remove", &leaving, "--wait", "--yes"]),
         format!("{leaving} is no longer admitted; stop its servers if they still run\n")
     );
     new.expect(0, &["5 of 5 voters", "6 of 6 alive"]);
@@ -266,7 +267,7 @@ fn a_cluster_of_three_grows_and_refuses_mistakes() {
     }
     assert!(nodes[0].refusal(&["cluster", "init"]).contains("this host is node1 of cluster "));
     assert!(
-        failure(nodes[0].output(&["node", "remove", "node3"]))
+        failure(nodes[0].output(&["node", "remove", "node3", "--yes"]))
             .1
             .contains("only one metadata server would vote")
     );
@@ -298,16 +299,16 @@ fn a_cluster_of_three_grows_and_refuses_mistakes() {
     fourth.run(&["node", "add-disk", &unused, "--root", fourth.root.as_str()]);
     fourth.expect(1, &["server 1002 of node4 has never registered", "`mooseng node retire 1002 --force`"]);
     assert!(failure(nodes[0].output(&["node", "retire", "1002"])).1.contains("use --force"));
-    nodes[0].run(&["node", "retire", "1002", "--force"]);
+    nodes[0].run(&["node", "retire", "1002", "--force", "--yes"]);
     fourth.expect(0, &["3 of 3 voters", "5 of 5 alive"]);
 
     let laptop = Node::new(5);
     laptop.run(&["credential", "fetch", &for_reader]);
     laptop.expect(0, &[]);
-    let (_, line) = failure(nodes[0].output(&["credential", "revoke", "reader/grafna"]));
+    let (_, line) = failure(nodes[0].output(&["credential", "revoke", "reader/grafna", "--yes"]));
     assert!(line.contains("no token for reader/grafna is recorded"), "{line}");
-    nodes[0].run(&["credential", "revoke", "reader/outside", "--force"]);
-    nodes[0].run(&["credential", "revoke", "reader/grafana"]);
+    nodes[0].run(&["credential", "revoke", "reader/outside", "--force", "--yes"]);
+    nodes[0].run(&["credential", "revoke", "reader/grafana", "--yes"]);
     laptop.expect_revoked();
 
     // One host loses its credentials, and comes back at another address.

@@ -146,7 +146,7 @@ fn a_revoked_operator_is_refused(mounted: &Mounted) {
     let path = laptop.path("late");
     let change = || fs::create_dir(&path).and_then(|()| fs::remove_dir(&path));
     change().expect("the operator is admitted");
-    mounted.cluster.run_ok(&["credential", "revoke", "operator/anna"]);
+    mounted.cluster.run_ok(&["credential", "revoke", "operator/anna", "--yes"]);
     wait_until("changes fail with EACCES", || errno(change()) == Some(13));
 }
 

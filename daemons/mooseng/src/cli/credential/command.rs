@@ -2,6 +2,7 @@
 
 use super::{directory, ls};
 use crate::cli::client::{parse_subcommand, run_client, run_without_credential, with_subcommands};
+use crate::cli::consent::Consent;
 use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
 use crate::cli::node::hosts::{call, invitation, parse_lifetime};
@@ -51,6 +52,8 @@ enum CredentialCommand {
         /// Accept a name for which the cluster has recorded no token, such as one from an outside CA
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 
@@ -85,13 +88,19 @@ pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             let words = invitation(leader, &grant, (1, lifetime), "mooseng credential fetch").await?;
             print_line(format_args!("on the computer of {principal}, {words}"))
         }),
-        CredentialCommand::Revoke { principal, force } => run_client(settings, async |env, settings| {
-            let subject = Some(revoke_identity_request::Subject::Principal(principal.to_string()));
-            let (leader, request) =
-                (&mut Leader::new(&env, settings), RevokeIdentityRequest { subject, force });
-            call(leader, async |client, deadline| client.revoke_identity(&request, deadline).await).await?;
-            print_line(format_args!("{principal} is no longer admitted"))
-        }),
+        CredentialCommand::Revoke { principal, force, consent } => {
+            run_client(settings, async |env, settings| {
+                consent
+                    .ask(&format!("All servers will refuse {principal}. The name cannot be used again."))
+                    .await?;
+                let subject = Some(revoke_identity_request::Subject::Principal(principal.to_string()));
+                let (leader, request) =
+                    (&mut Leader::new(&env, settings), RevokeIdentityRequest { subject, force });
+                call(leader, async |client, deadline| client.revoke_identity(&request, deadline).await)
+                    .await?;
+                print_line(format_args!("{principal} is no longer admitted"))
+            })
+        }
     }
 }
 

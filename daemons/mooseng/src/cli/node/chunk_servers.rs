@@ -2,28 +2,63 @@
 
 use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
-use crate::cli::output::escaped;
+use crate::cli::output::{escaped, human_size};
+use mooseng_admin::stop::{Stop, numbered};
 use mooseng_core::time::Instant;
-use mooseng_net::proto::admin::{HealthRequest, LeaderReport};
+use mooseng_net::proto::admin::{ChunkServerHealth, HealthRequest, LeaderReport};
 use mooseng_net::proto::drain::DrainClient;
+use mooseng_net::proto::hosts::HostStatus;
 use mooseng_net::rpc::{CallError, Code, Status};
 
-/// The numbers of the chunk servers that `node` names.
-pub(super) async fn resolve(leader: &mut Leader, node: &str) -> Result<Vec<u64>, CliError> {
-    let report = report(leader).await?;
-    let is_registered = |number: &u64| report.chunk_servers.iter().any(|chunk| chunk.server == *number);
-    if let Some(number) = node.parse().ok().filter(is_registered) {
-        return Ok(vec![number]);
+/// A host with its registered chunk servers, or one chunk server.
+pub(super) struct Node {
+    pub(super) host: Option<HostStatus>,
+    pub(super) chunks: Vec<ChunkServerHealth>,
+}
+
+impl Node {
+    pub(super) fn of_host(host: &HostStatus, report: LeaderReport) -> Self {
+        let mut chunks = report.chunk_servers;
+        chunks.retain(|chunk| host.disks.iter().any(|disk| disk.server == chunk.server));
+        Self { host: Some(host.clone()), chunks }
     }
-    let hosts = super::hosts::list(leader).await?;
-    let disks = super::hosts::select(&hosts, node).into_iter().flat_map(|host| &host.disks);
-    match disks.map(|disk| disk.server).filter(is_registered).collect::<Vec<_>>() {
-        servers if servers.is_empty() => Err(CliError::Other(format!(
+
+    pub(super) async fn find(leader: &mut Leader, name: &str) -> Result<Option<Self>, CliError> {
+        let report = report(leader).await?;
+        if let Some(chunk) = report.chunk_servers.iter().find(|chunk| name.parse() == Ok(chunk.server)) {
+            return Ok(Some(Self { host: None, chunks: vec![chunk.clone()] }));
+        }
+        let hosts = super::hosts::list(leader).await?;
+        Ok(super::hosts::select(&hosts, name).map(|host| Self::of_host(host, report)))
+    }
+
+    pub(super) fn chunk_servers(&self) -> Vec<u64> {
+        self.chunks.iter().map(|chunk| chunk.server).collect()
+    }
+
+    pub(super) fn add_to(&self, stop: &mut Stop) {
+        stop.chunk_servers.extend(self.chunk_servers());
+        stop.metadata_servers.extend(self.host.iter().filter(|host| host.metadata).map(|host| host.number));
+    }
+
+    /// Such as `1.5 TiB on chunk servers 102, 1001`.
+    pub(super) fn describe_data(&self) -> String {
+        if self.chunks.is_empty() {
+            return "no chunk server".to_owned();
+        }
+        let bytes = self.chunks.iter().map(|chunk| chunk.part_bytes).fold(0, u64::saturating_add);
+        format!("{} on {}", human_size(bytes), numbered("chunk server", &self.chunk_servers()))
+    }
+}
+
+/// Finds a node that has chunk servers.
+pub(super) async fn resolve(leader: &mut Leader, name: &str) -> Result<Node, CliError> {
+    Node::find(leader, name).await?.filter(|node| !node.chunks.is_empty()).ok_or_else(|| {
+        CliError::Other(format!(
             "node: there is no chunk server `{}`; `mooseng status -v` lists them",
-            escaped(node)
-        ))),
-        servers => Ok(servers),
-    }
+            escaped(name)
+        ))
+    })
 }
 
 pub(in crate::cli) async fn report(leader: &mut Leader) -> Result<LeaderReport, CliError> {

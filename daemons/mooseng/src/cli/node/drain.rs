@@ -1,6 +1,7 @@
 //! `mooseng node drain`: moves all parts off chunk servers while they still serve.
 
 use super::chunk_servers::{call, report, resolve};
+use crate::cli::consent::Consent;
 use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
 use crate::cli::output::print_line;
@@ -12,6 +13,8 @@ use std::time::Duration;
 const POLL_PAUSE: Duration = Duration::from_millis(500);
 /// The polls between two lines of progress. A drain that is stuck for as many has outlasted any restart of a server.
 const POLLS_PER_LINE: u32 = 20;
+/// Writers learn of a drain within 2 s, and use the server until then. So it must stay empty for this many polls.
+const DRAINED_POLLS_MIN: u32 = 7;
 
 #[derive(Args)]
 pub(super) struct DrainOptions {
@@ -26,10 +29,24 @@ pub(super) struct DrainOptions {
     /// Also move parts whose slices then lie in fewer racks or on fewer hosts
     #[arg(long)]
     ignore_racks: bool,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 pub(super) async fn run(leader: &mut Leader, options: &DrainOptions) -> Result<(), CliError> {
-    let servers = resolve(leader, &options.node).await?;
+    let node = resolve(leader, &options.node).await?;
+    if let Some(host) = &node.host
+        && !options.cancel
+    {
+        let effect = format!(
+            "This drains the WHOLE HOST {} (number {}): {}.",
+            host.name,
+            host.number,
+            node.describe_data()
+        );
+        options.consent.ask(&effect).await?;
+    }
+    let servers = node.chunk_servers();
     let (mode, done) = match (options.cancel, options.ignore_racks) {
         (true, _) => (DrainMode::Off, "takes new parts again"),
         (false, true) => (DrainMode::IgnoreRacks, "is draining"),
@@ -50,6 +67,7 @@ pub(super) async fn run(leader: &mut Leader, options: &DrainOptions) -> Result<(
 /// Waits until these draining servers hold no parts.
 pub(super) async fn wait(leader: &mut Leader, servers: &[u64]) -> Result<(), CliError> {
     let (mut polls, mut stuck_polls) = (0_u32, 0);
+    let mut drained_polls = 0;
     loop {
         let report = report(leader).await?;
         let mut states = Vec::new();
@@ -60,7 +78,14 @@ pub(super) async fn wait(leader: &mut Leader, servers: &[u64]) -> Result<(), Cli
             let (state, text) = drain_state(&report, chunk).ok_or_else(cancelled)?;
             states.push((state, format!("chunk server {} {text}", chunk.server)));
         }
-        let is_drained = states.iter().all(|(state, _)| *state == DrainState::Drained);
+        let is_empty = states.iter().all(|(state, _)| *state == DrainState::Drained);
+        // A report without counts, as during a slot move, says nothing about new parts.
+        if is_empty {
+            drained_polls += 1;
+        } else if report.slices.is_some() {
+            drained_polls = 0;
+        }
+        let is_drained = drained_polls >= DRAINED_POLLS_MIN;
         let is_moving =
             states.iter().any(|(state, _)| matches!(state, DrainState::Moving | DrainState::Hindered));
         let stuck = states.iter().find(|(state, _)| *state == DrainState::Stuck && !is_moving);
@@ -68,7 +93,7 @@ pub(super) async fn wait(leader: &mut Leader, servers: &[u64]) -> Result<(), Cli
         if let Some((_, text)) = stuck.filter(|_| stuck_polls >= POLLS_PER_LINE) {
             return Err(CliError::Other(text.clone()));
         }
-        if is_drained || polls.is_multiple_of(POLLS_PER_LINE) {
+        if is_drained || (!is_empty && polls.is_multiple_of(POLLS_PER_LINE)) {
             states.iter().try_for_each(|(_, text)| print_line(text))?;
         }
         if is_drained {

@@ -7,6 +7,7 @@ pub(crate) mod hosts;
 mod join;
 mod ls;
 mod maintenance;
+mod ok_to_stop;
 mod remove;
 mod replace;
 mod retire;
@@ -37,6 +38,8 @@ enum NodeCommand {
     Drain(drain::DrainOptions),
     /// Keep a host or one chunk server from counting as lost for a while
     Maintenance(maintenance::MaintenanceOptions),
+    /// Check that all data stay readable, and all quorums hold, if these hosts or servers stop
+    OkToStop(ok_to_stop::OkToStopOptions),
     /// Remove one chunk server, and so one disk, for good
     Retire(retire::RetireOptions),
 }
@@ -53,7 +56,8 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         _ => {}
     }
     run_client(settings, async |env, settings| {
-        let leader = &mut Leader::new(&env, settings);
+        let leader = &mut Leader::new(&env, settings.clone());
+        let survey = async || super::status::survey(&env, &settings).await;
         match subcommand {
             NodeCommand::Join(_) | NodeCommand::AddDisk(_) => unreachable!("they use the host's own files"),
             NodeCommand::Token(options) => token::run(leader, &options).await,
@@ -61,7 +65,8 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             NodeCommand::Replace(options) => replace::run(leader, &options).await,
             NodeCommand::Remove(options) => remove::run(leader, &options).await,
             NodeCommand::Drain(options) => drain::run(leader, &options).await,
-            NodeCommand::Maintenance(options) => maintenance::run(leader, &options).await,
+            NodeCommand::Maintenance(options) => maintenance::run(leader, survey, &options).await,
+            NodeCommand::OkToStop(options) => ok_to_stop::run(leader, survey, &options).await,
             NodeCommand::Retire(options) => retire::run(leader, &options).await,
         }
     })

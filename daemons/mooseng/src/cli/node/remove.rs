@@ -1,6 +1,8 @@
 //! `mooseng node remove`: has the leader move a host's data and vote elsewhere, and then refuse it.
 
+use super::chunk_servers::{Node, report};
 use super::hosts::{call, find, leader_health};
+use crate::cli::consent::Consent;
 use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
 use crate::cli::output::{escaped, print_line};
@@ -25,10 +27,23 @@ pub(super) struct RemoveOptions {
     /// Wait until all data have moved; fail if they cannot
     #[arg(long)]
     wait: bool,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 pub(super) async fn run(leader: &mut Leader, options: &RemoveOptions) -> Result<(), CliError> {
-    let request = RemoveHostRequest { host: find(leader, &options.node).await?.number, force: options.force };
+    let host = find(leader, &options.node).await?;
+    if host.stage() == HostStage::Member {
+        let data = Node::of_host(&host, report(leader).await?).describe_data();
+        let vote = if host.metadata { "a metadata server, and " } else { "" };
+        let effect = format!(
+            "This removes the host {} (number {}) FOR GOOD, and cannot be cancelled. It has {vote}{data}. Other hosts \
+             take over first.",
+            host.name, host.number
+        );
+        options.consent.ask(&effect).await?;
+    }
+    let request = RemoveHostRequest { host: host.number, force: options.force };
     call(leader, async |client, deadline| client.remove_host(&request, deadline).await).await?;
     let departure = follow(leader, request.host, (!options.wait).then_some(BRIEF_WAIT)).await?;
     match departure.host.stage() {

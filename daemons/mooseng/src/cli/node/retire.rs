@@ -1,11 +1,17 @@
 //! `mooseng node retire`: removes one chunk server, and so one disk, for good.
 
-use super::chunk_servers::call;
+use super::chunk_servers::{call, report};
+use crate::cli::consent::Consent;
 use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
-use crate::cli::output::print_line;
+use crate::cli::output::{human_size, liveness_name, print_line};
 use clap::{Args, value_parser};
-use mooseng_net::proto::drain::RetireChunkServerRequest;
+use mooseng_net::proto::admin::LeaderReport;
+use mooseng_net::proto::cluster::ChunkServerLiveness;
+use mooseng_net::proto::drain::{CheckStopRequest, RetireChunkServerRequest};
+
+/// How often the command waits for a drain. A slow writer can commit a part after the server was empty.
+const WAITS_MAX: u32 = 5;
 
 #[derive(Args)]
 pub(super) struct RetireOptions {
@@ -15,10 +21,60 @@ pub(super) struct RetireOptions {
     /// Remove it in any case. Data that no other server has are lost
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 pub(super) async fn run(leader: &mut Leader, options: &RetireOptions) -> Result<(), CliError> {
-    let request = RetireChunkServerRequest { server: options.number, force: options.force };
-    call(leader, async |client, deadline| client.retire_chunk_server(&request, deadline).await).await?;
-    print_line(format_args!("chunk server {} is removed for good; stop it if it still runs", options.number))
+    let server = options.number;
+    if options.force && !options.consent.is_given() {
+        options.consent.ask(&effect_of_force(leader, server).await?).await?;
+    }
+    let request = RetireChunkServerRequest { server, force: options.force };
+    let mut waits = 0;
+    while let Err(error) =
+        call(leader, async |client, deadline| client.retire_chunk_server(&request, deadline).await).await
+    {
+        let is_refusal = matches!(error, CliError::Other(_));
+        if !is_refusal || waits == WAITS_MAX || !is_draining(&report(leader).await?, server) {
+            return Err(error);
+        }
+        print_line(format_args!("chunk server {server} has parts left; waiting for its drain"))?;
+        super::drain::wait(leader, &[server]).await?;
+        waits += 1;
+    }
+    print_line(format_args!("chunk server {server} is removed for good; stop it if it still runs"))
+}
+
+/// Whether only the end of its drain keeps the server from being retired.
+fn is_draining(report: &LeaderReport, server: u64) -> bool {
+    let own = report.chunk_servers.iter().find(|chunk| chunk.server == server);
+    own.is_some_and(|chunk| chunk.draining && chunk.liveness() != ChunkServerLiveness::Lost)
+        && !report.backup.as_ref().is_some_and(|backup| backup.unconfirmed)
+}
+
+async fn effect_of_force(leader: &mut Leader, server: u64) -> Result<String, CliError> {
+    let report = report(leader).await?;
+    let Some(chunk) = report.chunk_servers.iter().find(|chunk| chunk.server == server) else {
+        return Ok(format!(
+            "Chunk server {server} is not registered. This removes it FOR GOOD, with any data on its disk."
+        ));
+    };
+    let request = CheckStopRequest { servers: vec![server], absent: Vec::new() };
+    let check = call(leader, async |client, deadline| client.check_stop(&request, deadline).await).await;
+    let loss = match (check, report.slices) {
+        (Ok(reply), _) if !reply.classes.is_empty() => {
+            "Some files cannot be read without it: their data will be LOST."
+        }
+        (Ok(_), Some(counts)) if counts.unavailable == 0 && counts.lost == 0 => {
+            "All files can be read without it now."
+        }
+        _ => "Data that no other server has will be LOST, even if its disk returns.",
+    };
+    Ok(format!(
+        "This removes chunk server {server} at {} FOR GOOD. It is {}, and holds {}. {loss}",
+        chunk.address,
+        liveness_name(chunk.liveness()),
+        human_size(chunk.part_bytes)
+    ))
 }

@@ -1,6 +1,7 @@
 //! The commands for a volume that wait for other regions.
 
 use crate::cli::conflict::save_unsent;
+use crate::cli::consent::Consent;
 use crate::cli::failure::CliError;
 use crate::cli::federation::{Printout, RegionSession, failed};
 use crate::cli::node::hosts::parse_lifetime;
@@ -43,6 +44,8 @@ pub(super) enum VolumeOrder {
         /// Do without the old home and its unsent changes; after a restore, make this state that of all regions
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Replace this region's state by another's; unsent files go to /lost+found
     Resync {
@@ -51,6 +54,8 @@ pub(super) enum VolumeOrder {
         /// The region to copy from
         #[arg(long, value_name = "NAME")]
         from: Option<String>,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Stop sharing the volume with a region
     RemoveRegion {
@@ -60,14 +65,15 @@ pub(super) enum VolumeOrder {
         /// Do not wait for the changes that it has not sent
         #[arg(long)]
         force: bool,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Delete this region's copy of the volume, with all its files
     Rm {
         /// The path or number of the volume
         volume: String,
-        /// Confirm the deletion
-        #[arg(long)]
-        yes: bool,
+        #[command(flatten)]
+        consent: Consent,
     },
 }
 
@@ -77,6 +83,7 @@ pub(super) async fn run(
     is_json: bool,
 ) -> Result<(), CliError> {
     let (volume, path) = command.find(own).await?;
+    command.confirm(&path).await?;
     let mut json = json!({ "volume": volume.get(), "name": path });
     let line = match command {
         VolumeOrder::Sync(subject) => {
@@ -96,7 +103,7 @@ pub(super) async fn run(
             json["differences"] = json!([]);
             format!("{path} is equal in all regions")
         }
-        VolumeOrder::Promote { subject, force } => {
+        VolumeOrder::Promote { subject, force, .. } => {
             subject.order(own, Order::Promote { volume, is_forced: *force }).await?;
             let mut line = format!("writes to {path} run in this region");
             if *force {
@@ -105,7 +112,7 @@ pub(super) async fn run(
             }
             line
         }
-        VolumeOrder::Resync { subject, from } => {
+        VolumeOrder::Resync { subject, from, .. } => {
             let source = match from {
                 Some(name) => Some(own.find_region(name).await?),
                 None => None,
@@ -121,16 +128,10 @@ pub(super) async fn run(
                 format!("{path} is resynced; {target} has {}", count(unsent.len() as u64, "unsent file"))
             }
         }
-        VolumeOrder::RemoveRegion { subject, name, force } => {
+        VolumeOrder::RemoveRegion { subject, name, force, .. } => {
             let region = own.find_region(name).await?;
             subject.order(own, Order::RemoveMember { volume, region, is_forced: *force }).await?;
             format!("{name} no longer shares {path}")
-        }
-        VolumeOrder::Rm { yes: false, .. } => {
-            return Err(CliError::Usage(
-                "this deletes the volume's files here, also those that no other region has; pass --yes"
-                    .to_owned(),
-            ));
         }
         VolumeOrder::Rm { .. } => {
             own.operator.remove_volume(volume).await.map_err(failed)?;
@@ -151,6 +152,35 @@ impl VolumeOrder {
             }
         }
         own.find_volume(self.volume()).await.map(|(volume, entry)| (volume, entry.path))
+    }
+
+    async fn confirm(&self, path: &str) -> Result<(), CliError> {
+        match self {
+            Self::Promote { force: true, consent, .. } => {
+                let effect = format!(
+                    "All regions will follow this state of {path}, without the changes that it lacks."
+                );
+                consent.ask_on_terminal(&effect).await
+            }
+            Self::Resync { consent, .. } => {
+                let effect =
+                    format!("Another region's state replaces {path} here. Unsent files go to /lost+found.");
+                consent.ask_on_terminal(&effect).await
+            }
+            Self::RemoveRegion { name, force: true, consent, .. } => {
+                consent
+                    .ask_on_terminal(&format!("{name} leaves {path}. Its unsent changes never arrive."))
+                    .await
+            }
+            Self::Rm { consent, .. } => {
+                consent
+                    .ask(&format!(
+                        "This DELETES the files of {path} here, also those that no other region has."
+                    ))
+                    .await
+            }
+            _ => Ok(()),
+        }
     }
 
     fn volume(&self) -> &str {

@@ -152,9 +152,9 @@ fn the_runbook_restores_the_right_backup_after_a_wrong_one_and_revokes_again() {
     }
     drop(laptop);
     book.nodes[0].run(&["access", "revoke", "stolen"]);
-    book.nodes[0].run(&["credential", "revoke", "operator/anna"]);
+    book.nodes[0].run(&["credential", "revoke", "operator/anna", "--yes"]);
     book.nodes[2].servers.clear();
-    book.nodes[0].run(&["node", "remove", "node3", "--force", "--wait"]);
+    book.nodes[0].run(&["node", "remove", "node3", "--force", "--wait", "--yes"]);
     let stored =
         || book.shell(1, "grep -r --include=revocations host-3 /var/lib/").output().expect("sh starts");
     wait_for("a chunk server stores the revocations", stored, |output| output.status.success());
@@ -170,6 +170,11 @@ fn the_runbook_restores_the_right_backup_after_a_wrong_one_and_revokes_again() {
         assert!(failure(as_anna(first)).1.contains("was removed"));
         assert!(failure(first.output(&["backup", &newer])).1.contains("not confirmed yet"));
         assert!(failure(first.output(&["node", "retire", "103"])).1.contains("cluster confirm"));
+        assert!(
+            failure(first.output(&["node", "retire", "103", "--force", "--yes"]))
+                .1
+                .contains("cluster confirm")
+        );
         wait_for(
             "fsck is clean",
             || first.output(&["fsck", "--timeout", "2s"]),

@@ -32,7 +32,7 @@ fn added_groups_follow_the_hosts() {
     nodes.extend([4, 5].map(Node::new));
     let token = token_in(&nodes[2].run(&["node", "token"]));
     nodes[3].join(&token, "a");
-    nodes[2].run(&["node", "remove", "node1", "--wait"]);
+    nodes[2].run(&["node", "remove", "node1", "--wait", "--yes"]);
     nodes[..2].iter_mut().for_each(|node| node.servers.clear());
     let token = token_in(&nodes[2].run(&["node", "replace", "node2"]));
     nodes[4].replace("node2", &token, "b");
@@ -59,7 +59,7 @@ fn groups_spread_over_five_hosts_and_leave_one_that_is_removed() {
     nodes[0].run(&["slot", "move", "/work", "--to", "2"]);
     nodes[0].run(&["group", "move", "2", "--to", "5"]);
     let made = std::thread::scope(|scope| {
-        let removing = scope.spawn(|| nodes[0].run(&["node", "remove", "node5", "--wait"]));
+        let removing = scope.spawn(|| nodes[0].run(&["node", "remove", "node5", "--wait", "--yes"]));
         let numbers = (0..).take_while(|_| !removing.is_finished());
         numbers.inspect(|number| drop(nodes[1].run(&["ns", "mkdir", &format!("/work/{number}")]))).count()
     });

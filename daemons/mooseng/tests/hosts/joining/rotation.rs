@@ -68,7 +68,7 @@ fn a_rotation_locks_the_old_ca_out_while_a_mount_writes() {
     let rotate = |arguments: &[&str]| {
         KillOnDrop(nodes[0].command(arguments).stdout(Stdio::null()).spawn().expect("the binary starts"))
     };
-    let first = rotate(&["ca", "rotate"]);
+    let first = rotate(&["ca", "rotate", "--yes"]);
     let is_held =
         |text: &String| text.contains("step 1 of 3") && text.contains("waiting for meta/3 on node3");
     wait_for("the rotation waits for node3", || nodes[1].run(&["ca", "status"]), is_held);
@@ -76,7 +76,7 @@ fn a_rotation_locks_the_old_ca_out_while_a_mount_writes() {
     let json: Value = serde_json::from_str(&nodes[1].run(&["ca", "status", "--json"])).expect("JSON");
     assert!(json["step"] == 1 && json["forced"] == false, "{json}");
     drop(first);
-    let (mut forced, mut written) = (rotate(&["ca", "rotate", "--force"]), 0_u8);
+    let (mut forced, mut written) = (rotate(&["ca", "rotate", "--force", "--yes"]), 0_u8);
     let write_and_ask = || {
         laptop.write(written % 16);
         written = written.saturating_add(1);

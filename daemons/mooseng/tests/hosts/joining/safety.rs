@@ -1,0 +1,126 @@
+//! The commands that keep an operator from losing data, on three hosts.
+
+use super::rotation::Laptop;
+use super::{Node, build};
+use crate::binary::{failure, stdout};
+use crate::mount::can_mount;
+use crate::support::wait_for;
+use serde_json::{Value, json};
+use std::fs;
+use std::io::Write;
+use std::process::{Output, Stdio};
+
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+impl Node {
+    /// Repeats a command that an election may hold up.
+    pub(super) fn run_when_safe(&self, arguments: &[&str]) -> String {
+        stdout(wait_for("the command succeeds", || self.output(arguments), |output| output.status.success()))
+    }
+
+    #[track_caller]
+    fn refuses(&self, line: &str, phrase: &str) {
+        let attempt = || {
+            let (code, text) = failure(self.output(&words(line)));
+            assert_eq!((code, text.lines().count()), (Some(1), 1), "{line}: {text}");
+            text
+        };
+        wait_for(&format!("`{line}` says {phrase:?}"), attempt, |text| text.contains(phrase));
+    }
+
+    fn answer(&self, line: &str, answer: &str) -> Output {
+        let mut command = self.command(&words(line));
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut process = command.spawn().expect("the binary starts");
+        writeln!(process.stdin.take().expect("piped"), "{answer}").expect("write");
+        process.wait_with_output().expect("wait")
+    }
+
+    fn expect_status(&self, pointer: &str, expected: &Value) {
+        let status = || serde_json::from_slice(&self.output(&["status", "--json"]).stdout).expect("JSON");
+        wait_for(pointer, status, |status: &Value| status.pointer(pointer) == Some(expected));
+    }
+}
+
+fn write(laptop: &Laptop, name: &str, bytes: usize) {
+    let mut file = fs::File::create(laptop.point.path().join(name)).expect("create");
+    file.write_all(&vec![7; bytes]).and_then(|()| file.sync_all()).expect("write");
+}
+
+#[test]
+fn health_and_maintenance_count_hosts_and_voters() {
+    if !can_mount("health_and_maintenance_count_hosts_and_voters") {
+        return;
+    }
+    let (mut nodes, _) = build(3);
+    for node in &mut nodes {
+        let disk = format!("{}/second", node.root.as_str());
+        node.complete(node.command(&["node", "add-disk", &disk, "--root", node.root.as_str()]));
+    }
+    let first = &nodes[0];
+    first.expect(0, &["3 of 3 voters", "6 of 6 alive"]);
+    let laptop = Laptop::mount(first, "laptop");
+    first.refuses("class set / ec=5+1", "one host would make ec=5+1 unreadable; use a class such as ec=4+2");
+    write(&laptop, "wide", 0);
+    first.run(&words("class set /wide ec=5+1 --force"));
+    write(&laptop, "wide", 2 << 20);
+    first.expect(1, &["the loss of one host would make data in ec=5+1 unreadable"]);
+    assert_eq!(first.run(&words("file ls --at-risk")), "/wide\n");
+    first.refuses("node ok-to-stop node2", "data in ec=5+1 would become unreadable");
+    first.refuses("node maintenance node2 1h", "data in ec=5+1 would become unreadable");
+    first.run_when_safe(&words("node ok-to-stop 102"));
+
+    first.run(&words("class set -r / ec=4+2"));
+    // The two servers of each host share a disk.
+    first.expect(0, &["all data survive the loss of any 2 chunk servers, 1 disk, 1 host or 1 rack"]);
+    first.expect_status("/tolerance/metadata", &json!({ "servers": 1, "hosts": 1, "racks": 1 }));
+    first.run_when_safe(&words("node maintenance node2 1h"));
+    first.refuses("node maintenance 103 1h", "already down or in maintenance: chunk servers 102, 1002");
+
+    fs::remove_file(laptop.point.path().join("wide")).expect("rm");
+    first.expect_status("/slices/live", &json!(0));
+    first.run_when_safe(&words("node ok-to-stop 103 1003"));
+    first.refuses("node maintenance node3 1h", "would have no quorum");
+    first.run(&words("node maintenance node3 1h --force"));
+}
+
+#[test]
+fn irreversible_commands_ask_and_a_retirement_waits_for_late_parts() {
+    if !can_mount("irreversible_commands_ask_and_a_retirement_waits_for_late_parts") {
+        return;
+    }
+    let (nodes, _) = build(3);
+    let first = &nodes[0];
+    first.expect(0, &["3 of 3 voters", "3 of 3 alive"]);
+    let laptop = Laptop::mount(first, "laptop");
+    for (line, effect) in [
+        ("node drain 2", "WHOLE HOST node2 (number 2): 0 B on chunk server 102"),
+        ("node remove 2 --force", "host node2 (number 2) FOR GOOD"),
+        ("node retire 102 --force", "removes chunk server 102"),
+        ("credential revoke reader/anna --force", "refuse reader/anna"),
+        ("ca rotate", "replaces the CA"),
+        ("upgrade finish", "No older build"),
+    ] {
+        let output = first.answer(line, "no");
+        assert!(String::from_utf8_lossy(&output.stdout).contains(effect), "{line}: {output:?}");
+        assert_eq!(output.status.code(), Some(1), "{line}");
+        first.refuses(line, "--yes");
+    }
+    first.expect_status("/chunk_servers/1/server", &json!(102));
+    first.expect_status("/chunk_servers/1/draining", &json!(false));
+
+    assert!(stdout(first.answer("node drain 2 --wait", "yes")).contains("is drained"));
+    // Three copies need the drained server. Their conversion to two frees it again.
+    write(&laptop, "late", 0);
+    first.run(&words("class set /late copies=3,strict"));
+    write(&laptop, "late", 200_000);
+    first.refuses("node retire 102", "cannot move");
+    assert!(
+        String::from_utf8_lossy(&first.answer("node retire 102 --force", "no").stdout).contains("holds 195")
+    );
+    first.run(&words("class set -r /late copies=2"));
+    first.run(&words("node retire 102"));
+    first.expect(0, &["2 of 2 alive"]);
+}
