@@ -71,7 +71,7 @@ impl CapabilityKeys {
         {
             return Err(Status::new(
                 Code::Denied,
-                format!("{principal} has no valid capability for {slice}"),
+                format!("{principal} has no valid capability for slice {slice}"),
             ));
         }
         Ok(())

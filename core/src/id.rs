@@ -13,6 +13,9 @@
 //! `kind` selects the rule, so the id alone locates an inode.
 //!
 //! Kinds 2 and 3 are the files and directories of a volume. Their `slot` field is the number of the volume.
+//!
+//! `Display` is the one spelling for logs, disks, commands and the console. `Debug` is a short form for the simulator's
+//! traces and for assertions.
 
 use std::fmt;
 
@@ -188,6 +191,13 @@ impl fmt::Debug for InodeId {
     }
 }
 
+/// The number is that of `ls -i`.
+impl fmt::Display for InodeId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "inode {}", self.0)
+    }
+}
+
 /// Id of a slice, an immutable run of bytes. It has the layout of an inode id, with the kind and slot of
 /// the file it was granted for.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -242,9 +252,10 @@ impl fmt::Debug for SliceId {
     }
 }
 
+/// The names of parts on disk begin with this, so it can never change.
 impl fmt::Display for SliceId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(self, f)
+        write!(f, "{:016x}", self.0)
     }
 }
 
@@ -263,12 +274,12 @@ impl fmt::Debug for PartId {
 
 impl fmt::Display for PartId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(self, f)
+        write!(f, "{}-{:02x}", self.slice, self.index)
     }
 }
 
 macro_rules! plain_id {
-    ($($(#[$doc:meta])* $name:ident($prefix:literal);)*) => {$(
+    ($($(#[$doc:meta])* $name:ident($prefix:literal, $noun:literal);)*) => {$(
         $(#[$doc])*
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
         pub struct $name(pub u64);
@@ -281,7 +292,7 @@ macro_rules! plain_id {
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                fmt::Debug::fmt(self, f)
+                write!(f, concat!($noun, "{}"), self.0)
             }
         }
     )*};
@@ -289,16 +300,16 @@ macro_rules! plain_id {
 
 plain_id! {
     /// A cluster. Chosen randomly at format time, so that disks of other clusters can be rejected.
-    ClusterId("cluster-");
+    ClusterId("cluster-", "cluster-");
     /// A server (a process with its disks). Assigned once by the operator or by `mooseng up`.
-    ServerId("s");
+    ServerId("s", "server ");
     /// A Raft group.
-    GroupId("g");
+    GroupId("g", "group ");
     /// One incarnation of a group member: Raft's node id, never 0. A server that lost synced state must
     /// rejoin under a new id.
-    ReplicaId("r");
+    ReplicaId("r", "replica ");
     /// A mount's session, allocated by the group and never reused.
-    SessionId("n");
+    SessionId("n", "session ");
 }
 
 impl GroupId {

@@ -112,7 +112,7 @@ impl ChunkService {
         if server == own {
             return Ok(());
         }
-        Err(Status::new(Code::NotHere, format!("server: this is s{own}, not s{server}")))
+        Err(Status::new(Code::NotHere, format!("server: this is server {own}, not server {server}")))
     }
 
     fn rebuild_mark(&self) -> RebuildMark {

@@ -171,15 +171,14 @@ pub(crate) fn role_of(source: &str) -> &str {
     source.split_once('/').map_or(source, |(role, _)| role)
 }
 
-/// Rewords a message that starts like `g2/r3`. It is stored so, because a search must find what the pages show.
+/// Adds the server to a message that starts like `group 2: replica 3`. It is stored so, because a search must find what
+/// the pages show.
 fn spelled_out(source: &str, message: &str) -> Option<String> {
     // A replica's number need not be that of its server.
     let server = source.strip_prefix("meta/")?;
-    let (group, rest) = message.strip_prefix('g')?.split_once("/r")?;
+    let (group, rest) = message.strip_prefix("group ")?.split_once(": replica ")?;
     let group: u64 = group.parse().ok()?;
     let (replica, rest) = rest.split_at(rest.find([' ', ':'])?);
-    let rest = rest.replace(" voted for r", " voted for replica ");
-    let rest = rest.replace(" leadership to r", " leadership to replica ");
     Some(format!("group {group}: metadata server {server}{rest} (it is replica {replica})"))
 }
 
@@ -190,14 +189,14 @@ mod tests {
     #[test]
     fn an_event_of_a_replica_names_its_group_and_server() {
         assert_eq!(
-            spelled_out("meta/1", "g2/r3 became leader in term 7").as_deref(),
+            spelled_out("meta/1", "group 2: replica 3 became leader in term 7").as_deref(),
             Some("group 2: metadata server 1 became leader in term 7 (it is replica 3)")
         );
         assert_eq!(
-            spelled_out("meta/4", "g2/r5 voted for r3 in term 7").as_deref(),
+            spelled_out("meta/4", "group 2: replica 5 voted for replica 3 in term 7").as_deref(),
             Some("group 2: metadata server 4 voted for replica 3 in term 7 (it is replica 5)")
         );
         assert_eq!(spelled_out("meta/1", "gave up on /run again"), None);
-        assert_eq!(spelled_out("chunk/104", "g2/r3 became leader in term 7"), None);
+        assert_eq!(spelled_out("chunk/104", "group 2: replica 3 became leader in term 7"), None);
     }
 }

@@ -67,7 +67,7 @@ impl FileNames {
         let number = file.raw();
         match self.0.get().and_then(|find| find(file)) {
             Some(path) => format!("{}: {what} (inode {number})", path.to_string_lossy().escape_debug()),
-            None => format!("inode {number}: {what}; `find MOUNTPOINT -inum {number}` names the file"),
+            None => format!("inode {number}: {what}; `mooseng file which {number}` names the file"),
         }
     }
 }
@@ -198,59 +198,61 @@ fn format_event(event: &Event, files: &FileNames) -> Option<String> {
     Some(match event {
         Event::LeaseRead { .. } | Event::Acknowledged { .. } | Event::Committed { .. } => return None,
         Event::Applied { group, replica, index, term, .. } => {
-            format!("{group}/{replica} applied index {index} of term {term}")
+            format!("{group}: {replica} applied index {index} of term {term}")
         }
         Event::SessionEnded { group, replica, index, session } => {
-            format!("{group}/{replica} ended {session:?} at index {index}")
+            format!("{group}: {replica} ended {session} at index {index}")
         }
         Event::MapsFull { session, sequence, extents } => {
             format!(
-                "request {sequence} of {session:?} is delayed or refused: file maps are full ({extents} extents)"
+                "request {sequence} of {session} is delayed or refused: file maps are full ({extents} extents)"
             )
         }
         Event::Voted { group, replica, term, candidate } => {
-            format!("{group}/{replica} voted for {candidate} in term {term}")
+            format!("{group}: {replica} voted for {candidate} in term {term}")
         }
         Event::Recovered { group, replica, term, last, applied, waits, .. } => {
             let waits = if *waits { ", non-voting until the group confirms its log" } else { "" };
-            format!("{group}/{replica} recovered: term {term}, last index {last}, applied {applied}{waits}")
+            format!("{group}: {replica} recovered: term {term}, last index {last}, applied {applied}{waits}")
         }
         Event::Cleared { group, replica, end, vouched: true } => {
-            format!("{group}/{replica} can vote again: its log is complete up to index {end}")
+            format!("{group}: {replica} can vote again: its log is complete up to index {end}")
         }
         Event::Cleared { group, replica, end, vouched: false } => format!(
-            "{group}/{replica} can vote again: its log ends at index {end}, but acknowledged changes may be lost: \
+            "{group}: {replica} can vote again: its log ends at index {end}, but acknowledged changes may be lost: \
              too few voters have an intact log to confirm that its unreadable journal write held none"
         ),
-        Event::Elected { group, replica, term } => format!("{group}/{replica} became leader in term {term}"),
+        Event::Elected { group, replica, term } => format!("{group}: {replica} became leader in term {term}"),
         Event::SteppedDown { group, replica, term } => {
-            format!("{group}/{replica} stepped down in term {term}")
+            format!("{group}: {replica} stepped down in term {term}")
         }
         Event::HandingOver { group, replica, term, target } => {
-            format!("{group}/{replica} is transferring leadership to {target} in term {term}")
+            format!("{group}: {replica} is transferring leadership to {target} in term {term}")
         }
         Event::SnapshotTaken { group, replica, index, .. } => {
-            format!("{group}/{replica} took a snapshot at index {index}")
+            format!("{group}: {replica} took a snapshot at index {index}")
         }
         Event::SnapshotInstalled { group, replica, index, .. } => {
-            format!("{group}/{replica} installed a snapshot at index {index}")
+            format!("{group}: {replica} installed a snapshot at index {index}")
         }
         Event::SnapshotFetchFailed { group, replica, index, why } => {
-            format!("{group}/{replica} could not fetch the snapshot at index {index}: {why}")
+            format!("{group}: {replica} could not fetch the snapshot at index {index}: {why}")
         }
         Event::Members { group, replica, voters, learners } => {
-            format!("{group}/{replica} membership: voters {voters:?}, learners {learners:?}")
+            let [voters, learners] =
+                [voters, learners].map(|all| Vec::from_iter(all.iter().map(|one| one.0)));
+            format!("{group}: {replica} membership: voters {voters:?}, learners {learners:?}")
         }
-        Event::Fenced { group, replica, reason } => format!("{group}/{replica} is fenced: {reason}"),
+        Event::Fenced { group, replica, reason } => format!("{group}: {replica} is fenced: {reason}"),
         Event::WriteBackFailed { file, why, .. } => {
             files.line(*file, format_args!("write-back failed: {why}"))
         }
         Event::DiskSpace { group, replica, short: true, free_bytes, reserved_bytes } => format!(
-            "{group}/{replica}: disk nearly full: {free_bytes} bytes free, {reserved_bytes} reserved for \
+            "{group}: {replica}: disk nearly full: {free_bytes} bytes free, {reserved_bytes} reserved for \
              the journal and a snapshot; changes that add metadata are refused until space is freed"
         ),
         Event::DiskSpace { group, replica, short: false, free_bytes, .. } => {
-            format!("{group}/{replica}: disk has space again: {free_bytes} bytes free")
+            format!("{group}: {replica}: disk has space again: {free_bytes} bytes free")
         }
         Event::DiskStalled { is_stalled: true } => {
             "the disk has not answered for 10 s; this server stays out of service until it does".to_owned()
@@ -269,7 +271,10 @@ mod tests {
     fn formats_events_and_skips_frequent_ones() {
         let (group, replica) = (GroupId(0), ReplicaId(3));
         let (elected, files) = (Event::Elected { group, replica, term: 7 }, FileNames::default());
-        assert_eq!(format_event(&elected, &files).as_deref(), Some("g0/r3 became leader in term 7"));
+        assert_eq!(
+            format_event(&elected, &files).as_deref(),
+            Some("group 0: replica 3 became leader in term 7")
+        );
         let lease = Event::LeaseRead { group, replica, term: 7, applied: 1 };
         assert_eq!(format_event(&lease, &files), None);
     }

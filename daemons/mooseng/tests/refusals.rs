@@ -344,7 +344,7 @@ fn mismatched_metadata_directories_are_rejected() {
     group::create(&data, "127.0.0.1:9999", 1);
     assert_fails(
         &meta("2"),
-        "identity: the data directory belongs to s1, not to s2; point each server at its own",
+        "identity: the data directory belongs to server 1, not to server 2; point each server at its own",
     );
     let (code, line) = refusal(&[&meta("1")[..], &["--cluster", "77"]].concat());
     assert_eq!(code, Some(1), "{line}");
@@ -547,7 +547,7 @@ fn mismatched_chunk_directories_are_rejected() {
     };
     let mut first = mooseng(&chunk("101", "5")).stderr(Stdio::piped()).spawn().expect("the binary starts");
     let mut lines = BufReader::new(first.stderr.take().expect("piped")).lines().map_while(Result::ok);
-    assert!(lines.any(|line| line.contains("s101 stores 0 parts")), "the server did not start");
+    assert!(lines.any(|line| line.contains("server 101 stores 0 parts")), "the server did not start");
     first.kill().and_then(|()| first.wait()).expect("a live process");
     assert_fails(
         &chunk("101", "6"),
@@ -555,7 +555,7 @@ fn mismatched_chunk_directories_are_rejected() {
     );
     assert_fails(
         &chunk("102", "5"),
-        "identity: the data directory belongs to s101, not to s102; point each server at its own",
+        "identity: the data directory belongs to server 101, not to server 102; point each server at its own",
     );
     let taken = TcpListener::bind(&address).expect("the port is free");
     assert_fails(

@@ -93,7 +93,7 @@ impl Replay {
                     return Err(format!("record at {position} is for {}, not for {group}", checkpoint.group));
                 }
                 if self.replica().is_some_and(|replica| replica != checkpoint.replica) {
-                    return Err(format!("record at {position} is for replica {}", checkpoint.replica));
+                    return Err(format!("record at {position} is for {}", checkpoint.replica));
                 }
                 self.apply_checkpoint(&checkpoint)?;
                 let hard_state = checkpoint.hard_state.clone();

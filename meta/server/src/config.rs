@@ -221,21 +221,21 @@ mod tests {
     fn a_server_finds_its_own_replica_among_the_voters() {
         assert_eq!(format_config().check(), Ok(ReplicaId(2)));
         let non_voter = FormatConfig { server: ServerId(9), ..format_config() };
-        assert_eq!(non_voter.check(), Err("voters: s9 is not among them".into()));
+        assert_eq!(non_voter.check(), Err("voters: server 9 is not among them".into()));
     }
 
     #[test]
     fn invalid_voters_are_named_in_the_error() {
         let mut twice = format_config();
         twice.voters[2].0 = ReplicaId(1);
-        assert_eq!(twice.check(), Err("voters: r1 or s3 is named twice".into()));
+        assert_eq!(twice.check(), Err("voters: replica 1 or server 3 is named twice".into()));
         let mut same_address = format_config();
         same_address.voters[2].2 = Address::new("s1:9421");
         let expected = "voters: s1:9421 is named twice; give each server its own address";
         assert_eq!(same_address.check(), Err(expected.into()));
         let mut out_of_range = format_config();
         out_of_range.voters[0].0 = ReplicaId(1_000);
-        assert_eq!(out_of_range.check(), Err("voters: r1000 must be from 1 to 999".into()));
+        assert_eq!(out_of_range.check(), Err("voters: replica 1000 must be from 1 to 999".into()));
         let mut no_address = format_config();
         no_address.voters[0].2 = Address::new("");
         assert!(no_address.check().is_err_and(|line| line.starts_with("address:")));

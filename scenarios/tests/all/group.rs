@@ -421,7 +421,7 @@ fn a_dead_replica_that_is_no_voter_is_reported() {
     notes.retain(|note| note.starts_with("dead-replicas"));
     assert_eq!(
         notes,
-        ["dead-replicas: 9 is not among the other known voters of g1, whose replica IDs are [2, 3]"]
+        ["dead-replicas: 9 is not among the other known voters of group 1, whose replica IDs are [2, 3]"]
     );
 }
 

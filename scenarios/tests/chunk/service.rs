@@ -173,7 +173,11 @@ fn another_clusters_or_servers_disk_is_refused() {
             8,
             "identity: the data directory belongs to cluster-7, another cluster; point the server at its own",
         ),
-        (2, 7, "identity: the data directory belongs to s1, not to s2; point each server at its own"),
+        (
+            2,
+            7,
+            "identity: the data directory belongs to server 1, not to server 2; point each server at its own",
+        ),
     ] {
         let mut fixture = Fixture::new(6, 1);
         fixture.run(|caller| async move { assert!(caller.inventory(1).await.is_empty()) });

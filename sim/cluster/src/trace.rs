@@ -115,51 +115,53 @@ pub fn describe_event(event: &Event) -> String {
     match event {
         Event::Recovered { group, replica, term, last, applied, waits, .. } => {
             let waits = if *waits { ", log tail uncertain" } else { "" };
-            format!("recovered {replica} of {group}: term {term}, log to {last}, applied to {applied}{waits}")
+            format!(
+                "recovered {replica:?} of {group:?}: term {term}, log to {last}, applied to {applied}{waits}"
+            )
         }
         Event::Cleared { replica, end, vouched, .. } => {
             let known = if *vouched { "nothing is missing" } else { "entries may be missing" };
-            format!("{replica} is cleared: {known} up to {end}")
+            format!("{replica:?} is cleared: {known} up to {end}")
         }
         Event::Elected { group, replica, term } => {
-            format!("{replica} is elected leader of {group}, term {term}")
+            format!("{replica:?} is elected leader of {group:?}, term {term}")
         }
         Event::SteppedDown { group, replica, term } => {
-            format!("{replica} steps down as leader of {group}, term {term}")
+            format!("{replica:?} steps down as leader of {group:?}, term {term}")
         }
         Event::Voted { replica, term, candidate, .. } => {
-            format!("{replica} votes for {candidate} in term {term}")
+            format!("{replica:?} votes for {candidate:?} in term {term}")
         }
         Event::Acknowledged { replica, term, leader, index, .. } => {
-            format!("{replica} acknowledges the log up to {index} to {leader} in term {term}")
+            format!("{replica:?} acknowledges the log up to {index} to {leader:?} in term {term}")
         }
         Event::Committed { replica, term, index, counted, .. } => {
-            format!("{replica} counts a majority up to {index} (term {counted}) in term {term}")
+            format!("{replica:?} counts a majority up to {index} (term {counted}) in term {term}")
         }
         Event::HandingOver { group, replica, term, target } => {
-            format!("{replica} hands {group} over to {target}, term {term}")
+            format!("{replica:?} hands {group:?} over to {target:?}, term {term}")
         }
         Event::Applied { index, term, request, .. } => match request {
             Some((session, sequence)) => {
-                format!("applied {index} (term {term}): request {session}.{sequence}")
+                format!("applied {index} (term {term}): request {session:?}.{sequence}")
             }
             None => format!("applied {index} (term {term})"),
         },
         Event::LeaseRead { replica, term, applied, .. } => {
-            format!("{replica} serves a lease read in term {term}, at index {applied}")
+            format!("{replica:?} serves a lease read in term {term}, at index {applied}")
         }
-        Event::SnapshotTaken { replica, index, .. } => format!("{replica} took a snapshot at {index}"),
+        Event::SnapshotTaken { replica, index, .. } => format!("{replica:?} took a snapshot at {index}"),
         Event::SnapshotInstalled { replica, index, .. } => {
-            format!("{replica} installed a snapshot of {index}")
+            format!("{replica:?} installed a snapshot of {index}")
         }
         Event::SnapshotFetchFailed { index, why, .. } => {
             format!("snapshot {index} could not be fetched: {why}")
         }
         Event::Members { group, voters, learners, .. } => {
-            format!("{group} has the voters {voters:?} and the learners {learners:?}")
+            format!("{group:?} has the voters {voters:?} and the learners {learners:?}")
         }
-        Event::Fenced { replica, reason, .. } => format!("{replica} is fenced: {reason}"),
-        Event::SessionEnded { index, session, .. } => format!("{session} ended at index {index}"),
+        Event::Fenced { replica, reason, .. } => format!("{replica:?} is fenced: {reason}"),
+        Event::SessionEnded { index, session, .. } => format!("{session:?} ended at index {index}"),
         Event::WriteBackFailed { file, why, .. } => {
             format!("{file:?}: write-back failed: {why}")
         }
@@ -170,7 +172,7 @@ pub fn describe_event(event: &Event) -> String {
         Event::DiskStalled { is_stalled: true } => "disk has not answered for 10 s".to_owned(),
         Event::DiskStalled { is_stalled: false } => "disk answers again".to_owned(),
         Event::MapsFull { session, sequence, extents } => {
-            format!("no map memory for {session}.{sequence}: {extents} extents are in use")
+            format!("no map memory for {session:?}.{sequence}: {extents} extents are in use")
         }
         Event::Info(text) | Event::Note(text) => text.clone(),
     }

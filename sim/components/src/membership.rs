@@ -52,8 +52,11 @@ impl Replica {
 }
 
 fn draw_newcomer(rng: &mut ChaCha8Rng, replica: ReplicaId, server: ServerId) -> Newcomer {
-    let address =
-        if rng.chance(5_000) { "x".repeat(ADDRESS_BYTES_MAX) } else { format!("{server}:{}", rng.below(3)) };
+    let address = if rng.chance(5_000) {
+        "x".repeat(ADDRESS_BYTES_MAX)
+    } else {
+        format!("{server:?}:{}", rng.below(3))
+    };
     Newcomer { replica, server, address: Address::new(address), auto_promote: rng.chance(700_000) }
 }
 

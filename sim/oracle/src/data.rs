@@ -131,7 +131,9 @@ mod tests {
         assert!(error_after(|tree| _ = tree.live.pop()).ends_with("refers to a slice that is not live"));
         assert!(error_after(|tree| tree.extents[0].1.offset = 9).ends_with("overlaps another"));
         assert!(error_after(|tree| tree.live.push(slice(9))).ends_with("is live but unreferenced"));
-        assert!(error_after(|tree| tree.sessions.clear()).ends_with("is pending for n7, which is gone"));
+        assert!(
+            error_after(|tree| tree.sessions.clear()).ends_with("is pending for session 7, which is gone")
+        );
         assert!(error_after(|tree| tree.garbage.push(slice(1))).ends_with("also pending or garbage"));
     }
 

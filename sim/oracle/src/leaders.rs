@@ -111,7 +111,7 @@ mod tests {
         assert_eq!(observe(&mut oracle, &script, &elected(2, 5)), Ok(()));
         let violation = observe(&mut oracle, &script, &elected(3, 5)).unwrap_err();
         assert_eq!((violation.oracle, violation.promise), ("leaders", Promise(1)));
-        assert_eq!(violation.what, "g1 has two leaders in term 5: r2 and r3");
+        assert_eq!(violation.what, "group 1 has two leaders in term 5: replica 2 and replica 3");
     }
 
     fn acknowledged(leader: u64, term: u64) -> Event {
@@ -130,7 +130,7 @@ mod tests {
             assert_eq!(observe(&mut oracle, &script, &right), Ok(()));
         }
         let violation = observe(&mut oracle, &script, &voted(4, 3)).unwrap_err();
-        assert_eq!(violation.what, "r1 votes in term 4 for r2 and for r3");
+        assert_eq!(violation.what, "replica 1 votes in term 4 for replica 2 and for replica 3");
     }
 
     #[test]
@@ -163,7 +163,7 @@ mod tests {
         assert_eq!(observe(&mut oracle, &script, &lease_read(1, 4, 0)), Ok(()));
         assert_eq!(observe(&mut oracle, &script, &elected(2, 5)), Ok(()));
         let violation = observe(&mut oracle, &script, &lease_read(1, 4, 0)).unwrap_err();
-        assert!(violation.what.contains("r2 leads in term 5"), "{violation}");
+        assert!(violation.what.contains("replica 2 leads in term 5"), "{violation}");
     }
 
     #[test]

@@ -152,7 +152,8 @@ mod tests {
         let promised = [voted(4, 3), voted(5, 2), voted(5, 2)];
         assert_eq!(check(&promised, &recovered(5, Some(2), 1, false)), None);
         assert_eq!(check(&promised, &recovered(6, None, 1, false)), None);
-        let forgotten = "r1 restarted with term 4 and a log to 1, and lost its vote for r2 in term 5";
+        let forgotten =
+            "replica 1 restarted with term 4 and a log to 1, and lost its vote for replica 2 in term 5";
         assert_eq!(check(&promised, &recovered(4, Some(3), 1, false)).unwrap(), forgotten);
         assert!(check(&promised, &recovered(5, None, 1, false)).is_some());
         assert!(check(&promised, &recovered(5, Some(1), 1, false)).is_some());

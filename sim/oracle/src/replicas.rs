@@ -123,7 +123,10 @@ mod tests {
         }
         let violation = observe(&mut oracle, &script, &applied(2, 2, 1, 21)).unwrap_err();
         assert_eq!((violation.oracle, violation.promise), ("replicas", Promise(2)));
-        assert!(violation.what.contains("r2 and r1 differ in their state after index 2"), "{violation}");
+        assert!(
+            violation.what.contains("replica 2 and replica 1 differ in their state after index 2"),
+            "{violation}"
+        );
         let violation = observe(&mut oracle, &script, &applied(3, 2, 2, 20)).unwrap_err();
         assert!(violation.what.contains("different terms"), "{violation}");
     }

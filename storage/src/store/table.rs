@@ -111,8 +111,7 @@ pub(super) struct LargeFile {
 impl LargeFile {
     pub(super) fn name(&self) -> String {
         let Self { part, content, incarnation, length } = self;
-        let mut name =
-            format!("{:016x}-{:02x}-{incarnation:016x}-{length:08x}", part.slice.raw(), part.index);
+        let mut name = format!("{part}-{incarnation:016x}-{length:08x}");
         for word in content.encode().as_chunks().0 {
             name += &format!("-{:016x}", u64::from_be_bytes(*word));
         }

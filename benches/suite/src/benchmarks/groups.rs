@@ -248,8 +248,8 @@ fn time_elections(cluster: &Cluster, mut groups: BTreeSet<u64>) -> Result<Durati
     Ok(start.elapsed())
 }
 
-/// Parses `… g7/r3 became leader in term 2`.
+/// Parses `… group 7: replica 3 became leader in term 2`.
 fn elected_group(line: &str) -> Option<u64> {
     let (before, _) = line.split_once(" became leader")?;
-    before.rsplit_once(" g")?.1.split_once('/')?.0.parse().ok()
+    before.rsplit_once(" group ")?.1.split_once(':')?.0.parse().ok()
 }

@@ -33,14 +33,14 @@ impl Key {
     /// `None` if the cache gives no file this name.
     pub(super) fn parse(name: &str) -> Option<Self> {
         let mut fields = name.split('-');
-        let slice = SliceId::from_raw(fields.next()?.parse().ok()?)?;
+        let slice = SliceId::from_raw(u64::from_str_radix(fields.next()?, 16).ok()?)?;
         let key = Self { slice, from: fields.next()?.parse().ok()?, to: fields.next()?.parse().ok()? };
         let is_valid = key.from < key.to && key.to <= SLICE_BYTES_MAX && key.from.is_multiple_of(LEAF_BYTES);
         (is_valid && key.name() == name).then_some(key)
     }
 
     fn name(self) -> String {
-        format!("{}-{}-{}", self.slice.raw(), self.from, self.to)
+        format!("{}-{}-{}", self.slice, self.from, self.to)
     }
 
     pub(super) fn path(self) -> String {
@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn any_flipped_or_missing_byte_is_noticed() {
         let codec = codec(1, 1, 5_000);
-        let key = Key::parse("1-0-5000").unwrap();
+        let key = Key::parse("0000000000000001-0-5000").unwrap();
         let encoded = codec.encode(0, &[7; 5_000]);
         let mut decoded = Vec::new();
         assert_eq!(codec.decode(key, &encoded, &mut decoded), Some(()));
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn a_leaf_of_another_cluster_slice_or_offset_is_refused() {
-        let key = Key::parse("1-0-4096").unwrap();
+        let key = Key::parse("0000000000000001-0-4096").unwrap();
         let accepts = |writer: LeafCodec, from| {
             codec(1, 1, 9_000).decode(key, &writer.encode(from, &[7; LEAF]), &mut Vec::new()).is_some()
         };
@@ -146,7 +146,7 @@ mod tests {
 
     #[test]
     fn a_slice_with_the_same_id_and_other_bytes_is_refused() {
-        let key = Key::parse("1-0-9").unwrap();
+        let key = Key::parse("0000000000000001-0-9").unwrap();
         let [old, new] = [1, 2].map(|checksum| {
             let mut info = SliceInfo::stored(key.slice, StorageClass::default(), 9, Vec::new());
             info.digest = Some(SliceDigest::trusted(std::iter::once(checksum)));
@@ -158,7 +158,16 @@ mod tests {
 
     #[test]
     fn other_names_are_no_keys() {
-        for name in ["", "1-0", "1-0-0", "1-5-9", "1-4096-9", "01-0-9", "1-0-9-9", "1-0-4000000000"] {
+        for name in [
+            "",
+            "0000000000000001-0",
+            "0000000000000001-0-0",
+            "0000000000000001-5-9",
+            "0000000000000001-4096-9",
+            "1-0-9",
+            "0000000000000001-0-9-9",
+            "0000000000000001-0-4000000000",
+        ] {
             assert_eq!(Key::parse(name), None, "{name}");
         }
     }

@@ -53,7 +53,7 @@ impl SharedFile {
                 match error {
                     DataError::TimedOut { .. } if clock.now() < deadline => {
                         if !std::mem::replace(&mut is_reported, true) {
-                            let line = format!("a read of {:?} waits for chunk servers: {error}", self.inode);
+                            let line = format!("a read of {} waits for chunk servers: {error}", self.inode);
                             self.mount.env.note(Event::Note(line));
                         }
                         sleep(&self.mount.env, RETRY_DELAY).await
@@ -68,7 +68,7 @@ impl SharedFile {
     }
 
     fn unreadable(&self, error: DataError) -> FileError {
-        self.mount.env.note(Event::Note(format!("{:?} cannot be read: {error}", self.inode)));
+        self.mount.env.note(Event::Note(format!("{} cannot be read: {error}", self.inode)));
         error.into()
     }
 

@@ -216,7 +216,7 @@ impl MountSessions {
     fn fence_writers(&self, locked: InodeId, volume: Option<VolumeId>) {
         let count = self.holds().fence_writers(volume);
         self.env.note(Event::Note(format!(
-            "another client may hold the lost lock on {locked:?}; writes to {count} open files fail until they are closed"
+            "another client may hold the lost lock on {locked}; writes to {count} open files fail until they are closed"
         )));
     }
 

@@ -156,7 +156,7 @@ async fn first_slices(user: &User, tree: &Tree, attr: Attr) -> Result<(Vec<FileS
             damaged: damage.iter().any(|part| part.slice == *id && part.index == index),
         });
         FileSlice {
-            slice: id.to_string(),
+            slice: slice.slice.to_string(),
             class: slice.class.to_string(),
             bytes: slice.length,
             parts: parts.collect(),

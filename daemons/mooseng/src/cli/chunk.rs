@@ -112,10 +112,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             tokio::spawn(http::serve(listener, env.clone(), role, revoked));
         }
         let (server, address) = (config.server, &config.address);
-        stderr::log(format_args!(
-            "chunk server {server} starts at {address}, data directory {}",
-            data.display()
-        ));
+        stderr::log(format_args!("chunk {server} starts at {address}, data directory {}", data.display()));
         tokio::spawn(members_file::keep(
             path,
             config.cluster,

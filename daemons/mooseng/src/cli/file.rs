@@ -183,7 +183,7 @@ impl FileInfo {
                 "chunk": extent.offset / CHUNK_BYTES,
                 "offset": extent.offset,
                 "length": extent.length,
-                "slice": extent.slice.raw().to_string(),
+                "slice": extent.slice.to_string(),
                 "slice_offset": extent.slice_offset,
             })
         });
@@ -200,7 +200,7 @@ impl FileInfo {
         };
         let slices = self.slices.values().map(|slice| {
             json!({
-                "slice": slice.slice.raw().to_string(),
+                "slice": slice.slice.to_string(),
                 "class": slice.class.to_string(),
                 "length": slice.length,
                 "inline": slice.is_inline(),

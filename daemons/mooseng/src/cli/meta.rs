@@ -177,7 +177,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             tokio::spawn(grpc::serve(listener, config.address.clone(), env.clone(), role, revoked));
         }
         stderr::log(format_args!(
-            "{} starts at {}, data directory {}",
+            "metadata {} starts at {}, data directory {}",
             config.server,
             config.address,
             data.display()

@@ -28,7 +28,7 @@ impl<M: StateMachine> RaftGroup<M> {
     pub(super) fn dispute(&mut self, index: u64) {
         let Some(own) = self.own_hash(index).filter(|_| self.hash_vote.is_none()) else { return };
         self.env.note(Event::Note(format!(
-            "{}/{}: state hashes differ after index {index}; asking the voters",
+            "{}: {}: state hashes differ after index {index}; asking the voters",
             self.replica.group(),
             own.replica
         )));
@@ -78,7 +78,7 @@ impl<M: StateMachine> RaftGroup<M> {
         };
         if vote.differing_hash().is_some() && !std::mem::replace(&mut self.is_tie_logged, true) {
             let (group, replica) = (self.replica.group(), self.replica.id());
-            let line = format!("{group}/{replica}: no majority decides which state is right; {TIE_REMEDY}");
+            let line = format!("{group}: {replica}: no majority decides which state is right; {TIE_REMEDY}");
             self.env.note(Event::Note(line));
         }
         let milestone = self.recent_hashes.milestone_after(vote.own.index);

@@ -135,7 +135,7 @@ impl<M: StateMachine> RaftGroup<M> {
             members.quorum(|voter| (voter == own || tail.lost.contains(&voter)).then_some(())).is_some();
         if waits && is_new {
             self.env.note(Event::Note(format!(
-                "{group}/{own} cannot read its last journal write, and {peer} has lost its log. Bring that data \
+                "{group}: {own} cannot read its last journal write, and {peer} has lost its log. Bring that data \
                  back, or restart this server with `--dead-replicas {}` added, which may lose acknowledged changes",
                 peer.0
             )));

@@ -209,7 +209,7 @@ impl<'a> FileSearch<'a> {
     pub(super) fn finish(self) -> Findings {
         let mut findings = self.findings;
         for (part, server) in self.repaired {
-            let text = format!("part {} of {} was damaged on server {}", part.index, part.slice, server.0);
+            let text = format!("part {part} was damaged on {server}");
             findings.add(FindingKind::Repaired, self.files.get(&part.slice).copied().flatten(), text);
         }
         for finding in &mut findings.listed {

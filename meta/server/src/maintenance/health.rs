@@ -34,7 +34,8 @@ impl MaintenanceRound<'_> {
         let before = self.tables.with_progress(|progress| progress.counts.replace(counts));
         if let Some(slice) = lost.filter(|_| before.is_none_or(|before| before.lost != counts.lost)) {
             probe!("a slice has too few parts to be read");
-            let text = format!("{} slices have too few parts to be read, {slice} among them", counts.lost);
+            let text =
+                format!("{} slices have too few parts to be read, slice {slice} among them", counts.lost);
             self.server.env.note(Event::Note(text));
         }
     }

@@ -76,17 +76,17 @@ impl CrossCheck {
             let names = self.names.remove(id).unwrap_or_default();
             let is_parent = |directory| self.parents.get(id).is_none_or(|parent| *parent == directory);
             if names.len() != *count {
-                defects.add(*id, Err(format!("{id:?} needs {count} further names, but has {}", names.len())));
+                defects.add(*id, Err(format!("{id} needs {count} further names, but has {}", names.len())));
             } else if !names.iter().all(|(named_kind, directory)| named_kind == kind && is_parent(*directory))
             {
-                defects.add(*id, Err(format!("{id:?} has another kind or parent than its name")));
+                defects.add(*id, Err(format!("{id} has another kind or parent than its name")));
             }
         }
         for id in self.names.keys() {
-            defects.add(*id, Err(format!("{id:?} does not exist, or has more names than links")));
+            defects.add(*id, Err(format!("{id} does not exist, or has more names than links")));
         }
         for id in directories_on_cycles(self.parents) {
-            defects.add(id, Err(format!("{id:?} is its own ancestor")));
+            defects.add(id, Err(format!("{id} is its own ancestor")));
         }
         for Defect { inode, text } in self.loans.defects(|_| true) {
             defects.add(inode, Err(text));

@@ -35,7 +35,7 @@ pub(super) fn check_extents(state: &State, defects: &mut Defects) {
     let mut check_extent = |inode: InodeId, extent: FileExtent| {
         let file = files.entry(inode).or_default();
         file.bytes += u64::from(extent.length);
-        let error = |what: &str| Err(format!("{extent:?} of {inode:?}: {what}"));
+        let error = |what: &str| Err(format!("{extent:?} of {inode}: {what}"));
         let Some(record) = state.inodes.get(&inode) else { return error("the file does not exist") };
         if record.kind != FileKind::Regular {
             return error("not a file");
@@ -62,7 +62,7 @@ pub(super) fn check_extents(state: &State, defects: &mut Defects) {
         if record.covered() != covered {
             defects.add(
                 *inode,
-                Err(format!("{inode:?}: extents cover {covered} bytes, not {}", record.covered())),
+                Err(format!("{inode}: extents cover {covered} bytes, not {}", record.covered())),
             );
         }
     }
@@ -74,7 +74,7 @@ pub(super) fn check_inline(state: &State) -> Result<(), String> {
     for (slice, live) in state.live.iter().filter(|(_, live)| live.is_inline()) {
         let bytes = state.inline.get(slice).map_or(0, |record| record.bytes.len());
         if bytes != live.length as usize {
-            return Err(format!("{slice:?} has length {}, but {bytes} inline bytes", live.length));
+            return Err(format!("slice {slice} has length {}, but {bytes} inline bytes", live.length));
         }
         count += 1;
     }
@@ -104,7 +104,7 @@ pub(super) fn check_slices(state: &State) -> Result<(), String> {
         if slice.counter() < next {
             Ok(())
         } else {
-            Err(format!("{slice:?} exists, and will be allocated again"))
+            Err(format!("slice {slice} exists, and will be allocated again"))
         }
     };
     for (slice, live) in state.live.iter() {
@@ -112,37 +112,37 @@ pub(super) fn check_slices(state: &State) -> Result<(), String> {
         let (referring, bytes) = extents.get(slice).copied().unwrap_or_default();
         let is_held = state.is_held(*slice);
         if (referring == 0) != is_held || referring + u32::from(is_held) != live.extents {
-            return Err(format!("{slice:?} counts {} extents, but there are {referring}", live.extents));
+            return Err(format!("slice {slice} counts {} extents, but there are {referring}", live.extents));
         }
         if live.referred != u32::MAX && u64::from(live.referred) != bytes {
-            return Err(format!("{slice:?} counts {} live bytes, but there are {bytes}", live.referred));
+            return Err(format!("slice {slice} counts {} live bytes, but there are {bytes}", live.referred));
         }
         let parts = live.servers.iter().count();
         if !live.is_inline() && parts != usize::from(live.class.parts()) {
-            return Err(format!("{slice:?} has the wrong number of parts for its class"));
+            return Err(format!("slice {slice} has the wrong number of parts for its class"));
         }
         if state.garbage.get(slice).is_some() || state.pending.get(slice).is_some() {
-            return Err(format!("{slice:?} is live, and {:?} too", state.slice_state(*slice)));
+            return Err(format!("slice {slice} is live, and {:?} too", state.slice_state(*slice)));
         }
     }
     check_usage(state)?;
     state.check_part_index()?;
     if let Some((slice, _)) = state.slice_marks.iter().find(|(slice, _)| state.live.get(slice).is_none()) {
-        return Err(format!("{slice:?} has a mark, but is not live"));
+        return Err(format!("slice {slice} has a mark, but is not live"));
     }
     for (slice, _) in state.garbage.iter() {
         granted(*slice)?;
         if state.pending.get(slice).is_some() {
-            return Err(format!("{slice:?} is both garbage and pending"));
+            return Err(format!("slice {slice} is both garbage and pending"));
         }
     }
     for (slice, pending) in state.pending.iter() {
         granted(*slice)?;
         if state.sessions.get(&pending.session).is_none() {
-            return Err(format!("{slice:?} is pending for {:?}, which does not exist", pending.session));
+            return Err(format!("slice {slice} is pending for {:?}, which does not exist", pending.session));
         }
         if state.pending_of.get(&(pending.session, *slice)).is_none() {
-            return Err(format!("{slice:?} is missing from its session's pending index"));
+            return Err(format!("slice {slice} is missing from its session's pending index"));
         }
         assert_eq!(state.slice_state(*slice), SliceState::Pending(pending.session));
     }

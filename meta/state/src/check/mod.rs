@@ -102,7 +102,7 @@ fn check_namespace(state: &State, defects: &mut Defects) {
 /// Checks that orphans and extended attributes have an inode.
 fn check_owners(state: &State) -> Result<(), String> {
     if let Some((id, _)) = state.orphans.iter().find(|(id, _)| state.inodes.get(id).is_none()) {
-        return Err(format!("the orphan {id:?} does not exist"));
+        return Err(format!("the orphan {id} does not exist"));
     }
     if let Some((key, _)) = state.xattrs.iter().find(|(key, _)| state.inodes.get(&key.inode).is_none()) {
         return Err(format!("{:?} has an extended attribute and does not exist", key.inode));
@@ -128,7 +128,7 @@ fn check_entries(state: &State, defects: &mut Defects) -> BTreeMap<InodeId, Link
     let mut names = BTreeSet::new();
     let mut count_entry = |EntryKey { directory, cookie }: EntryKey, entry: &EntryRecord| {
         let name = String::from_utf8_lossy(entry.name());
-        let error = |what: &str| Err(format!("{name:?} in {directory:?}: {what}"));
+        let error = |what: &str| Err(format!("{name:?} in {directory}: {what}"));
         // The entries of a directory are adjacent.
         if names.first().is_some_and(|(other, _)| *other != directory) {
             names.clear();
@@ -168,7 +168,7 @@ fn check_inode(state: &State, id: InodeId, record: &Inode, count: &LinkCounts) -
     let names = count.names;
     let links = u32::from(record.links).saturating_add(state.surplus_links(id));
     if !state.owns(id) {
-        return Err(format!("{id:?} belongs to another group"));
+        return Err(format!("{id} belongs to another group"));
     }
     if names == 0 && volumes::is_held_file(id) {
         return Ok(());
@@ -177,7 +177,7 @@ fn check_inode(state: &State, id: InodeId, record: &Inode, count: &LinkCounts) -
     let may_be_part_of = |expected: u32| !has_all_names(state) && names <= expected;
     if !record.is_directory() {
         if (names != links && !may_be_part_of(links)) || (links == 0) != state.orphans.get(&id).is_some() {
-            return Err(format!("{id:?}: a file with {names} names has {links} links"));
+            return Err(format!("{id}: a file with {names} names has {links} links"));
         }
         return Ok(());
     }
@@ -187,16 +187,16 @@ fn check_inode(state: &State, id: InodeId, record: &Inode, count: &LinkCounts) -
         }
     } else if volumes::is_unplaced(id, record) {
         if names != 0 {
-            return Err(format!("{id:?} is its own parent, but has {names} names"));
+            return Err(format!("{id} is its own parent, but has {names} names"));
         }
     } else if (names != 1 || count.parent != Some(record.parent())) && !may_be_part_of(1) {
         let (parent, in_directory) = (record.parent(), count.parent);
         return Err(format!(
-            "{id:?}: a directory with {names} names, in {in_directory:?}, has parent {parent:?}"
+            "{id}: a directory with {names} names, in {in_directory:?}, has parent {parent:?}"
         ));
     }
     if links != 2 + count.subdirectories {
-        return Err(format!("{id:?}: {} subdirectories, but {links} links", count.subdirectories));
+        return Err(format!("{id}: {} subdirectories, but {links} links", count.subdirectories));
     }
     Ok(())
 }
@@ -206,12 +206,10 @@ fn check_locks(state: &State) -> Result<(), String> {
     for (inode, session, lock) in state.locks() {
         let is_foreign = inode.volume().is_some() && volumes::is_foreign(session);
         if state.inodes.get(&inode).is_none() || !(is_foreign || state.has_session(session)) {
-            return Err(format!("{inode:?} is locked by {session:?}, and one of them does not exist"));
+            return Err(format!("{inode} is locked by {session}, and one of them does not exist"));
         }
         if let Some((other, _)) = state.conflicting_lock(inode, session, &lock) {
-            return Err(format!(
-                "{inode:?} is locked by {session:?} and {other:?}, and their locks conflict"
-            ));
+            return Err(format!("{inode} is locked by {session} and {other}, and their locks conflict"));
         }
     }
     Ok(())
@@ -221,7 +219,7 @@ fn check_locks(state: &State) -> Result<(), String> {
 fn check_targets(state: &State) -> Result<(), String> {
     for (id, record) in state.inodes.iter().filter(|(_, record)| record.kind == FileKind::Symlink) {
         if state.targets.get(id).map(SymlinkTarget::len) != Some(record.size()) {
-            return Err(format!("{id:?}: the symlink's size differs from its target's length"));
+            return Err(format!("{id}: the symlink's size differs from its target's length"));
         }
     }
     let links = state.inodes.iter().filter(|(_, record)| record.kind == FileKind::Symlink).count();
@@ -244,7 +242,7 @@ fn check_reachable(state: &State) -> Result<(), String> {
             let inode = entry.inode();
             if state.inodes.get(&inode).is_some_and(|record| record.is_directory()) {
                 if !reached.insert(inode) {
-                    return Err(format!("{inode:?} is reached twice"));
+                    return Err(format!("{inode} is reached twice"));
                 }
                 stack.push(inode);
             }
@@ -269,13 +267,13 @@ fn check_counters(state: &State) -> Result<(), String> {
         // Each region has its own counter for a volume.
         let is_own = |volume| regions.get(&volume) == Some(&id.region());
         if id.counter() >= next && id.volume().is_none_or(is_own) {
-            return Err(format!("{id:?} exists, but its slot's next counter is {next}"));
+            return Err(format!("{id} exists, but its slot's next counter is {next}"));
         }
     }
     if let Some((server, record)) =
         state.replicas.iter().find(|(_, record)| record.replica.0 >= state.scalars.next_replica)
     {
-        return Err(format!("{server:?} has {:?}, which will be allocated again", record.replica));
+        return Err(format!("{server} has {:?}, which will be allocated again", record.replica));
     }
     Ok(())
 }
@@ -286,14 +284,14 @@ fn check_sessions(state: &State) -> Result<(), String> {
     }
     for (id, session) in state.sessions.iter() {
         if id.0 >= state.scalars.next_session {
-            return Err(format!("{id:?} exists, and will be allocated again"));
+            return Err(format!("{id} exists, and will be allocated again"));
         }
         if state.nonces.get(&session.nonce) != Some(id) {
-            return Err(format!("{id:?} is missing from the nonce index"));
+            return Err(format!("{id} is missing from the nonce index"));
         }
     }
     if let Some((id, _)) = state.caching.iter().find(|(id, _)| state.sessions.get(id).is_none()) {
-        return Err(format!("{id:?} is marked as caching but does not exist"));
+        return Err(format!("{id} is marked as caching but does not exist"));
     }
     if let Some((key, _)) = state.volume_windows.iter().find(|(key, _)| !state.has_session(key.0)) {
         return Err(format!("{:?} has a window for a volume but does not exist", key.0));

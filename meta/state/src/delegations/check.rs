@@ -8,16 +8,14 @@ impl State {
         for (&session, tenure) in self.tenures.iter() {
             let count = self.delegations_of(session).count();
             if !self.has_session(session) || count == 0 || count != tenure.count as usize {
-                return Err(format!("{session:?} has {count} delegations and {tenure:?}, or does not exist"));
+                return Err(format!("{session} has {count} delegations and {tenure:?}, or does not exist"));
             }
         }
         for (&directory, delegation) in self.delegations.iter() {
             let session = delegation.session;
             let mut entries_left = usize::MAX;
             if self.tenure(session) == 0 || self.coverable(session, directory, &mut entries_left).is_none() {
-                return Err(format!(
-                    "{directory:?} is delegated to {session:?}, which does not have it alone"
-                ));
+                return Err(format!("{directory} is delegated to {session}, which does not have it alone"));
             }
             for range in &delegation.ids {
                 let slot = range.first.slot();
@@ -29,7 +27,7 @@ impl State {
                     || !self.owns_slot(slot)
                     || self.inodes.contains(&range.first)
                 {
-                    return Err(format!("{directory:?} has ids that are not reserved for it: {range:?}"));
+                    return Err(format!("{directory} has ids that are not reserved for it: {range:?}"));
                 }
             }
         }

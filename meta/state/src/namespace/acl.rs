@@ -94,11 +94,11 @@ impl State {
                 AclKind::Default => inode.is_directory(),
             });
             if !fits {
-                return Err(format!("{id:?} does not exist, or cannot have this ACL: {kind:?}, {acl:?}"));
+                return Err(format!("{id} does not exist, or cannot have this ACL: {kind:?}, {acl:?}"));
             }
         }
         match self.inodes.iter().find(|(id, inode)| inode.acls != self.acl_summary(**id)) {
-            Some((id, _)) => Err(format!("{id:?}: the summary of its ACLs is wrong")),
+            Some((id, _)) => Err(format!("{id}: the summary of its ACLs is wrong")),
             None => Ok(()),
         }
     }

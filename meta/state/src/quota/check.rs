@@ -101,7 +101,7 @@ impl TotalsCheck {
     pub fn finish(self) -> Result<(), String> {
         let Self { mut left, directories, names, batches, receipts } = self;
         if let Some((file, directory)) = names.keys().next() {
-            return Err(format!("the names of {file:?} in {directory:?} are miscounted"));
+            return Err(format!("the names of {file} in {directory} are miscounted"));
         }
         for (key, batch) in batches {
             match receipts.get(&key).filter(|receipt| receipt.number == batch.number) {
@@ -113,7 +113,7 @@ impl TotalsCheck {
             }
         }
         match left.0.into_iter().find(|(at, amount)| !amount.is_zero() && directories.contains(at)) {
-            Some((directory, amount)) => Err(format!("the totals of {directory:?} lack {amount:?}")),
+            Some((directory, amount)) => Err(format!("the totals of {directory} lack {amount:?}")),
             None => Ok(()),
         }
     }
@@ -156,22 +156,22 @@ impl State {
         for (&file, record) in self.inodes.iter().filter(|(_, record)| !record.is_directory()) {
             let names: u32 = self.names_of(file).map(|(_, count)| count).sum();
             if names != u32::from(record.links).saturating_add(self.surplus_links(file)) {
-                return Err(format!("{file:?} records {names} names, and has {} links", record.links));
+                return Err(format!("{file} records {names} names, and has {} links", record.links));
             }
         }
         let mut directories =
             self.totals.iter().map(|(at, _)| *at).chain(self.quotas.iter().map(|(at, _)| *at));
         if let Some(inode) = directories.find(|at| self.directory(*at).is_err()) {
-            return Err(format!("{inode:?} has a total or a quota, and is no directory"));
+            return Err(format!("{inode} has a total or a quota, and is no directory"));
         }
         if let Some((file, _)) = self.orphan_limits.iter().find(|(file, _)| !self.is_orphan(**file)) {
-            return Err(format!("{file:?} has the limit of an orphan and is none"));
+            return Err(format!("{file} has the limit of an orphan and is none"));
         }
         self.check_quota_caches()?;
         let running = |quota: &Quota| [quota.bytes_grace_end.is_some(), quota.inodes_grace_end.is_some()];
         for (&directory, quota) in self.quotas.iter().filter(|(at, _)| !self.is_border(**at)) {
             if running(quota) != running(&with_use(*quota, self.use_of(directory), WallTime(0))) {
-                return Err(format!("the grace periods of {directory:?} do not match its totals"));
+                return Err(format!("the grace periods of {directory} do not match its totals"));
             }
         }
         Ok(())

@@ -162,18 +162,18 @@ impl State {
         if let Some((at, _)) =
             self.place_use.iter().find(|(at, used)| self.count_use(**at, &pending) != **used)
         {
-            return Err(format!("the cached use of {at:?} differs from its totals"));
+            return Err(format!("the cached use of {at} differs from its totals"));
         }
         let mut fresh = self.clone();
         fresh.clear_quota_caches();
         for (&at, &nearest) in self.nearest_places.iter() {
             if self.directory(at).is_err() || fresh.nearest_place(at) != nearest {
-                return Err(format!("the cached quota of {at:?} is wrong"));
+                return Err(format!("the cached quota of {at} is wrong"));
             }
         }
         for (&(file, place), &count) in self.names_by_place.iter() {
             if !fresh.gains_of_growth(file, 1).contains(&(place, Amount::growth(1, count))) {
-                return Err(format!("the cached quotas of {file:?} are wrong"));
+                return Err(format!("the cached quotas of {file} are wrong"));
             }
         }
         Ok(())

@@ -102,13 +102,13 @@ impl State {
         for (directory, _, inode) in self.names() {
             let expected = if is_root(inode) { None } else { inode.volume() };
             if directory.volume() != expected {
-                return Err(format!("the name of {inode:?} in {directory:?} crosses the border of a volume"));
+                return Err(format!("the name of {inode} in {directory} crosses the border of a volume"));
             }
         }
         if let Some((inode, _)) =
             self.extents().find(|(inode, extent)| inode.volume() != extent.slice.slot().volume())
         {
-            return Err(format!("an extent of {inode:?} crosses the border of a volume"));
+            return Err(format!("an extent of {inode} crosses the border of a volume"));
         }
         for volume in self.volumes() {
             let held = self.inodes.get(&volume.held_file()).map(Inode::covered);

@@ -135,8 +135,8 @@ fn data_corrupted_in_transit_are_read_again() {
     let FetchStatus::Stuck { retry: RetryReason::Unavailable, what } = fetch.status() else {
         panic!("expected a retry")
     };
-    let described =
-        what.contains("part 0 on s1 has 1 bad leaves") && what.contains("part 1 on s2 is unavailable");
+    let described = what.contains("part 0 on server 1 has 1 bad leaves")
+        && what.contains("part 1 on server 2 is unavailable");
     assert!(described, "{what}");
     stored.unavailable.clear();
     stored.gone.insert(1);

@@ -119,7 +119,7 @@ fn ready(reply: &StatusReply) -> Result<(), String> {
         return Err("the server has no replica yet".to_owned());
     }
     match reply.groups.iter().find(|group| group.leader == 0) {
-        Some(group) => Err(format!("no known leader for g{}", group.group)),
+        Some(group) => Err(format!("no known leader for group {}", group.group)),
         None => space_warning(reply).map_or(Ok(()), |warning| Err(warning.to_owned())),
     }
 }
@@ -289,7 +289,7 @@ mod tests {
     #[test]
     fn readiness_requires_a_leader_and_disk_space() {
         assert_eq!(ready(&reply(2)), Ok(()));
-        assert_eq!(ready(&reply(0)), Err("no known leader for g1".to_owned()));
+        assert_eq!(ready(&reply(0)), Err("no known leader for group 1".to_owned()));
         assert!(ready(&StatusReply::default()).is_err());
         let mut short = reply(2);
         short.groups[0].space_level = DiskSpaceLevel::NearlyFull as i32;

@@ -18,15 +18,18 @@ impl State {
         }
         for (key @ (slot, slice), borrowed) in self.borrowed.iter() {
             if counts.remove(key) != Some((borrowed.extents, borrowed.referred)) {
-                return Err(format!("slot {} miscounts its extents of the borrowed {slice:?}", slot.get()));
+                return Err(format!(
+                    "slot {} miscounts its extents of the borrowed slice {slice}",
+                    slot.get()
+                ));
             }
             if self.returns.get(key).is_some() {
-                return Err(format!("slot {} returns {slice:?}, but still refers to it", slot.get()));
+                return Err(format!("slot {} returns slice {slice}, but still refers to it", slot.get()));
             }
         }
         match counts.keys().next() {
             Some((slot, slice)) => {
-                Err(format!("slot {} refers to {slice:?}, but has not borrowed it", slot.get()))
+                Err(format!("slot {} refers to slice {slice}, but has not borrowed it", slot.get()))
             }
             None => self.check_reservations(),
         }
@@ -39,13 +42,16 @@ impl State {
         }
         for (key @ (slice, _), loan) in self.loans.iter() {
             if !self.may_borrow(*slice) {
-                return Err(format!("{slice:?} has a loan, but is not live on chunk servers"));
+                return Err(format!("slice {slice} has a loan, but is not live on chunk servers"));
             }
             if *loan == Loan::default() || reserved.remove(key).unwrap_or(0) != loan.reservations {
-                return Err(format!("a loan of {slice:?} miscounts its intents"));
+                return Err(format!("a loan of slice {slice} miscounts its intents"));
             }
         }
-        reserved.keys().next().map_or(Ok(()), |(slice, _)| Err(format!("an intent has no loan of {slice:?}")))
+        reserved
+            .keys()
+            .next()
+            .map_or(Ok(()), |(slice, _)| Err(format!("an intent has no loan of slice {slice}")))
     }
 }
 
@@ -85,13 +91,13 @@ impl LoanCheck {
                 }
                 Some(_) => continue,
             };
-            let text = format!("slot {} has borrowed {slice:?}, which {fault}", slot.get());
+            let text = format!("slot {} has borrowed slice {slice}, which {fault}", slot.get());
             defects.push(Defect { inode: self.files.get(key).copied(), text });
         }
         for (key @ (slice, slot), (loan, _)) in self.loans.iter().filter(|((_, slot), _)| has_slot(*slot)) {
             let latest = self.borrowed.get(key).map(|borrowed| &borrowed.serial).or(self.returns.get(key));
             if loan.reservations == 0 && latest != loan.serial.as_ref() {
-                let text = format!("slot {} will never return its loan of {slice:?}", slot.get());
+                let text = format!("slot {} will never return its loan of slice {slice}", slot.get());
                 defects.push(Defect { inode: None, text });
             }
         }
