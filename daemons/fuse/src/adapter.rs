@@ -148,7 +148,7 @@ impl Adapter {
         }
     }
 
-    fn deadline_or_signal(&self, request: &Request) -> impl Future<Output = Errno> + use<> {
+    pub(super) fn deadline_or_signal(&self, request: &Request) -> impl Future<Output = Errno> + use<> {
         let process = Process::of(request);
         // A request may wait for several calls in a row, each with this timeout. One deadline covers them all.
         let limit = self.mount.operation_timeout() + DEADLINE_MARGIN;

@@ -18,11 +18,14 @@ use bytes::Bytes;
 use fuser::{
     Errno, FileHandle, FopenFlags, INodeNo, LockOwner, OpenFlags, ReplyData, ReplyOpen, ReplyWrite, Request,
 };
+use futures::FutureExt;
+use futures::future::select;
 use mooseng_client::cache::{INVALIDATE_TIMEOUT, RETURN_MAX};
 use mooseng_client::mount::{FsError, HandleId, WriteMode};
 use mooseng_core::namespace::Refusal;
 use rustix::fs::OFlags;
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
@@ -207,13 +210,26 @@ impl Adapter {
     pub(super) fn read_file(&self, request: &Request, io: FileIo, size: u32, reply: ReplyData) {
         self.kernel.reloads.end_open(io.inode.0, io.handle.0);
         let process = Process::of(request);
-        let work = move |mount: MountRef, _, kernel: Arc<Kernel>| async move {
-            match io.route {
-                IoRoute::Cached => io.read_pages(&mount, &kernel, process, size).await,
-                _ => mount.read(io.handle, io.offset, size as usize).await,
+        let kernel = self.kernel.clone();
+        let work = move |mount: MountRef, _| {
+            let kernel = kernel.clone();
+            async move {
+                match io.route {
+                    IoRoute::Cached => io.read_pages(&mount, &kernel, process, size).await,
+                    _ => mount.read(io.handle, io.offset, size as usize).await,
+                }
             }
         };
-        self.serve_with(request, Ok(self.kernel.clone()), work, move |result| match result {
+        let deadline_or_signal = self.deadline_or_signal(request);
+        let interrupted = async move {
+            if io.route != IoRoute::Cached {
+                return deadline_or_signal.await;
+            }
+            // Read-ahead keeps the file open after its thread has exited. Other readers of the pages ask again.
+            let exited = process.exited().map(|()| Errno::EINTR);
+            select(pin!(deadline_or_signal), pin!(exited)).await.factor_first().0
+        };
+        self.serve_until(request, interrupted, work, move |result| match result {
             Ok(bytes) => {
                 count_read(&bytes);
                 reply.data(&bytes);

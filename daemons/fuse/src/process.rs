@@ -6,6 +6,8 @@
 
 use fuser::Request;
 use mooseng_core::namespace::Caller;
+use rustix::io::Errno;
+use rustix::process::{Pid, test_kill_process};
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -80,6 +82,23 @@ impl Process {
         tokio::time::sleep(SIGNAL_POLL_DELAY).await;
         while self.status().is_none_or(|status| fatal_signals(&status) == 0) {
             tokio::time::sleep(SIGNAL_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Resolves when the thread has exited. Only read-ahead and asynchronous I/O outlive their thread.
+    pub(super) async fn exited(self) {
+        tokio::time::sleep(SIGNAL_POLL_DELAY).await;
+        while !self.has_exited() {
+            tokio::time::sleep(SIGNAL_POLL_INTERVAL).await;
+        }
+    }
+
+    fn has_exited(self) -> bool {
+        match self.status() {
+            Some(status) => field(&status, "State").starts_with(['Z', 'X']),
+            // /proc may hide the threads of other users.
+            None => Pid::from_raw(self.0.cast_signed())
+                .is_some_and(|pid| test_kill_process(pid) == Err(Errno::SRCH)),
         }
     }
 
