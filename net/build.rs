@@ -29,6 +29,7 @@ const FILES: &[&str] = &[
     "mooseng/v1/regions.proto",
     "mooseng/v1/rpc.proto",
     "mooseng/v1/slots.proto",
+    "mooseng/v1/support.proto",
     "mooseng/v1/telemetry.proto",
     "mooseng/v1/upgrade.proto",
 ];

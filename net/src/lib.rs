@@ -2,8 +2,10 @@
 //! I/O goes through [`mooseng_core::env`]. Other crates implement the services.
 
 pub mod convert;
+pub mod diagnostics;
 pub mod discovery;
 pub mod frame;
+pub mod holdings;
 pub mod hosts;
 pub mod memory;
 pub mod process;

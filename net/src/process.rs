@@ -5,6 +5,7 @@ mod gate;
 
 pub use gate::PERMIT_WINDOW;
 
+use crate::diagnostics::Diagnostics;
 use crate::proto::level::Levels;
 use crate::proto::upgrade::{
     AskRestartRequest, DescribeProcessRequest, PermitRestartReply, PermitRestartRequest, ProcessReport,
@@ -31,6 +32,7 @@ pub struct ProcessConfig {
     /// Tests widen this to play a newer build.
     pub levels: LevelRange,
     pub restart: Restart,
+    pub diagnostics: Diagnostics,
 }
 
 impl ProcessConfig {

@@ -26,6 +26,7 @@ use mooseng_core::env::Env;
 use mooseng_core::event::Event;
 use mooseng_core::random::Rng;
 use mooseng_net::proto::chunk::ChunkHandler;
+use mooseng_net::proto::support::SupportHandler;
 use mooseng_net::proto::upgrade::ProcessHandler;
 use mooseng_net::rpc;
 use mooseng_storage::{Identity, StorageError, Store, StoreError};
@@ -131,7 +132,8 @@ async fn start_and_serve(env: Env, mut config: ChunkServerConfig) -> Result<(), 
         env.spawn("check writes", maintenance::check_writes(server.clone(), pause));
     }
     let service = service::ChunkService { server: server.clone() };
-    let services = (ChunkHandler::new(service.clone()), ProcessHandler::new(service));
+    let support = SupportHandler::new(server.config.process.diagnostics.clone());
+    let services = (ChunkHandler::new(service.clone()), (ProcessHandler::new(service), support));
     join(rpc::serve(env, listener, services, rpc_config, admission), process::ask_for_restart(&server)).await;
     Ok(())
 }

@@ -11,6 +11,8 @@
 use mooseng_core::id::{GroupId, InodeId, VolumeId};
 use mooseng_core::namespace::OPENS_MAX;
 use mooseng_core::{plant, probe};
+use mooseng_net::holdings::REPORTED_MAX;
+use mooseng_net::proto::metadata::OpenFiles;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// With this many open files, no close is deferred. That leaves time to report the deferred ones before the leader's
@@ -313,6 +315,20 @@ impl Holds {
         }
         self.attached = self.begin_update();
         (self.attached, all, writes)
+    }
+
+    /// What programs have open, for operators.
+    pub(crate) fn report(&self) -> OpenFiles {
+        let count = self.open.len().saturating_sub(self.deferred.len());
+        let list = |is_listed: fn(&OpenCount) -> bool| {
+            let in_use = self.open.iter().filter(|(_, open)| open.count > 0).take(count);
+            let listed = in_use.filter(|(_, open)| is_listed(open)).take(REPORTED_MAX);
+            Vec::from_iter(listed.map(|(inode, _)| inode.raw()))
+        };
+        let read = list(|open| !open.is_writer);
+        let created = list(|open| open.is_unregistered);
+        let complete = read.len().max(created.len()) < REPORTED_MAX;
+        OpenFiles { count: count as u64, complete, read, created }
     }
 
     /// The files that are open, and the directories in which one is being created.

@@ -251,7 +251,7 @@ impl Session {
             holds,
             cache_owner: None,
         };
-        let (caches, client) = (cache.is_some(), shared.description());
+        let (caches, client) = (cache.is_some(), shared.short_description());
         let request =
             wire::OpenSessionRequest { nonce: nonce.into(), caches, client, predecessor: predecessor.0 };
         let TimedReply { reply, at, .. } = shared
@@ -276,6 +276,9 @@ impl Session {
         let (env, weak) = (&session.shared.env, Arc::downgrade(&session.shared));
         if session.shared.cache_owner.is_some() {
             env.spawn("session recalls", caching::wait_for_recalls(weak.clone(), GroupId::ROOT));
+            if session.shared.config.client.is_some() {
+                env.spawn("session reports", description::report_open_files(weak.clone()));
+            }
         }
         env.spawn("session keep-alive", keep_alive::run(weak, lifetime));
         Ok(session)

@@ -10,7 +10,8 @@ use mooseng_meta_state::command::{CommandKind, RebalanceChange, Reply};
 use mooseng_net::convert;
 use mooseng_net::proto::admin::{
     Admin, ClusterSetting, EvictSessionReply, EvictSessionRequest, FindFilesReply, FindFilesRequest,
-    HealthReply, HealthRequest, ListQuotasReply, ListQuotasRequest, ListSessionsReply, ListSessionsRequest,
+    FindReferencesReply, FindReferencesRequest, HealthReply, HealthRequest, ListHoldingsReply,
+    ListHoldingsRequest, ListQuotasReply, ListQuotasRequest, ListSessionsReply, ListSessionsRequest,
     ListSettingsReply, ListSettingsRequest, SetRebalanceReply, SetRebalanceRequest, SetSettingReply,
     SetSettingRequest,
 };
@@ -63,6 +64,22 @@ impl Admin for AdminService {
         self.confirm_leadership().await?;
         let sessions = self.server.group()?.list_sessions(SessionId(request.after)).await?;
         Ok(self.server.complete_sessions(sessions).await)
+    }
+
+    async fn list_holdings(
+        &self,
+        _: Call,
+        request: ListHoldingsRequest,
+    ) -> Result<ListHoldingsReply, Status> {
+        self.server.list_holdings(convert::required("subject", request.subject)?).await
+    }
+
+    async fn find_references(
+        &self,
+        _: Call,
+        request: FindReferencesRequest,
+    ) -> Result<FindReferencesReply, Status> {
+        self.server.find_references(request).await
     }
 
     async fn evict_session(

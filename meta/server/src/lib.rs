@@ -26,6 +26,7 @@ mod quota;
 mod replicas;
 mod sessions;
 mod slots;
+mod support;
 mod tables;
 mod transaction;
 mod upgrade;
@@ -69,6 +70,7 @@ use mooseng_net::proto::raft::RaftHandler;
 use mooseng_net::proto::recovery::RecoveryHandler;
 use mooseng_net::proto::regions::VolumesHandler;
 use mooseng_net::proto::slot_moves::SlotMovesHandler;
+use mooseng_net::proto::support::SupportHandler;
 use mooseng_net::proto::telemetry::ConsolesHandler;
 use mooseng_net::proto::upgrade::{ProcessHandler, UpgradeHandler};
 use mooseng_net::rpc::{self, Channels};
@@ -232,6 +234,7 @@ fn services(server: &Arc<MetaServer>) -> impl rpc::Handler + use<> {
     let rare = (rare, SlotMovesHandler::new(slots::SlotMovesService { server: server.clone() }));
     let rare = (rare, ConsolesHandler::new(hosts::consoles::ConsolesService::new(server.clone())));
     let rare = (rare, VolumesHandler::new(volumes::VolumesService { server: server.clone() }));
+    let rare = (rare, SupportHandler::new(support::SupportService { server: server.clone() }));
     (raft, (metadata, rare))
 }
 

@@ -84,6 +84,12 @@ impl MetaServer {
                 total.delegations = total.delegations.saturating_add(share.delegations);
             }
         }
+        for total in &mut sessions {
+            // The groups also count the files whose close the client has deferred.
+            if let Some(reported) = total.client.as_ref().and_then(|client| client.open_files.as_ref()) {
+                total.open_files = total.open_files.and(Some(reported.count));
+            }
+        }
         ListSessionsReply { sessions, silent_groups }
     }
 

@@ -33,7 +33,7 @@ use data::maps;
 use leases::leasing::{ChangeInfo, Leasing, Proposal};
 use leases::{BudgetShare, LeaseBudget, LeaseTable};
 use locks::waits::{LockWaits, WAITS_MAX};
-use mooseng_core::id::{GroupId, SessionId};
+use mooseng_core::id::GroupId;
 use mooseng_core::lease::CLAIMS_MAX;
 use mooseng_core::namespace::OPENS_MAX;
 use mooseng_core::time::{HybridClock, Instant};
@@ -48,13 +48,12 @@ use mooseng_net::rpc::{Load, Revoked};
 use reads::PendingReads;
 use request::{ChangeReply, FileRequest, ReadReply};
 use sessions::awaited::AwaitedSessions;
-use sessions::clients::ClientRecord;
+use sessions::clients::ClientRecords;
 use sessions::contacts::Contacts;
 use sessions::expired::ExpiredSessions;
 use sessions::opens::Opens;
 use slots::handover;
 use starvation::{Claimant, Starvation};
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use transaction::driver::Transactions;
@@ -77,7 +76,7 @@ pub struct FileStateMachine {
     clock_term: u64,
     reads: PendingReads,
     contacts: Contacts,
-    clients: BTreeMap<SessionId, ClientRecord>,
+    clients: ClientRecords,
     expired: ExpiredSessions,
     opens: Opens,
     awaited: AwaitedSessions,
@@ -124,7 +123,7 @@ impl FileStateMachine {
             clock_term: 0,
             reads: PendingReads::default(),
             contacts: Contacts::new(config.session_lifetime, drift_ppm),
-            clients: BTreeMap::new(),
+            clients: ClientRecords::new(),
             expired: ExpiredSessions::default(),
             opens: Opens::default(),
             awaited: AwaitedSessions::default(),
@@ -187,7 +186,14 @@ impl StateMachine for FileStateMachine {
         // Read barriers, the check-ins of sessions and the surveys of other groups may never cease.
         let is_barrier =
             matches!(&request, FileRequest::Read(read) if read.request == request::ReadRequest::KeepAlive);
-        if !is_barrier && !matches!(request, FileRequest::ListLockWaits(_) | FileRequest::Volume { .. }) {
+        if !is_barrier
+            && !matches!(
+                request,
+                FileRequest::ListLockWaits(_)
+                    | FileRequest::Volume { .. }
+                    | FileRequest::DescribeClient { .. }
+            )
+        {
             self.used_at = self.group.now();
         }
         match request {
@@ -198,6 +204,8 @@ impl StateMachine for FileStateMachine {
             }
             FileRequest::DescribeClient { session, client } => self.describe_client(session, *client),
             FileRequest::ListSessions { after, reply } => drop(reply.send(self.list_sessions(after))),
+            FileRequest::ListClients(reply) => drop(reply.send(Ok(self.clients.clone()))),
+            FileRequest::ListHoldings { question, reply } => drop(reply.send(self.list_holdings(question))),
             FileRequest::ListLostAndFound(reply) => drop(reply.send(Ok(self.lost_and_found()))),
             FileRequest::ListLockWaits(reply) => {
                 drop(reply.send(Ok(self.lock_waits.edges(&self.group.state))))
@@ -226,6 +234,8 @@ impl StateMachine for FileStateMachine {
             | FileRequest::EndSessions { .. } => {}
             FileRequest::Deliver { reply, .. } => drop(reply.send(Err(denied))),
             FileRequest::ListSessions { reply, .. } => drop(reply.send(Err(denied))),
+            FileRequest::ListClients(reply) => drop(reply.send(Err(denied))),
+            FileRequest::ListHoldings { reply, .. } => drop(reply.send(Err(denied))),
             FileRequest::ListLostAndFound(reply) => drop(reply.send(Err(denied))),
             FileRequest::Volume { call, .. } => call.refuse(denied),
             FileRequest::HandOver { step, .. } => step.refuse(denied),

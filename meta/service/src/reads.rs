@@ -45,6 +45,14 @@ impl PendingReads {
         self.queue.waiting.splice(..0, self.parked.drain(..));
     }
 
+    /// The sessions whose opens wait, with the inodes.
+    pub(super) fn waiting(&self) -> impl Iterator<Item = (SessionId, InodeId)> {
+        self.parked.iter().filter_map(|read| match read.request {
+            ReadRequest::Open { inode, .. } => Some((read.session, inode)),
+            _ => None,
+        })
+    }
+
     /// Does another session wait to open this file?
     fn has_other_open(&self, session: SessionId, file: InodeId) -> bool {
         self.parked.iter().chain(self.queue.iter()).any(|read| {

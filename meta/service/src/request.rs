@@ -4,7 +4,7 @@ use super::leases::{Grant, Recalls};
 use crate::exports::Requester;
 use crate::locks::deadlock::WaitEdge;
 use crate::locks::waits::WaitRequest;
-use crate::sessions::clients::ClientRecord;
+use crate::sessions::clients::{ClientRecord, ClientRecords};
 use crate::sessions::opens::{AttachTarget, OpenUpdate};
 use crate::slots::handover::HandoverStep;
 use crate::slots::redirect::planned_slot_moves;
@@ -22,7 +22,8 @@ use mooseng_meta_raft::handle::{Denied, GroupHandle, Input, Responder};
 use mooseng_meta_raft::inbox::Lane;
 use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_meta_state::{MoveId, State};
-use mooseng_net::proto::admin::SessionStatus;
+use mooseng_net::proto::admin::{ListHoldingsReply, SessionStatus};
+use mooseng_net::proto::groups::HoldingsQuestion;
 use mooseng_net::rpc::Code;
 use std::collections::BTreeSet;
 use std::ops::Deref;
@@ -73,6 +74,11 @@ pub enum FileRequest {
     ListSessions {
         after: SessionId,
         reply: Responder<Vec<SessionStatus>>,
+    },
+    ListClients(Responder<ClientRecords>),
+    ListHoldings {
+        question: HoldingsQuestion,
+        reply: Responder<ListHoldingsReply>,
     },
     ListLostAndFound(Responder<Vec<String>>),
     Evict {
@@ -235,6 +241,14 @@ impl FileServiceHandle {
     /// Lists the next page of sessions.
     pub async fn list_sessions(&self, after: SessionId) -> Result<Vec<SessionStatus>, Denied> {
         self.ask(Lane::Request, |reply| Input::Request(FileRequest::ListSessions { after, reply })).await
+    }
+
+    pub async fn list_clients(&self) -> Result<ClientRecords, Denied> {
+        self.ask(Lane::Report, |reply| Input::Request(FileRequest::ListClients(reply))).await
+    }
+
+    pub async fn list_holdings(&self, question: HoldingsQuestion) -> Result<ListHoldingsReply, Denied> {
+        self.ask(Lane::Report, |reply| Input::Request(FileRequest::ListHoldings { question, reply })).await
     }
 
     pub async fn lost_and_found(&self) -> Result<Vec<String>, Denied> {

@@ -66,6 +66,7 @@ fn may_call(role: Role, method: &str) -> Option<bool> {
         ("SlotMoves", "Transfer") => &[Meta],
         ("Layout" | "SlotMoves", _) => &[Operator],
         ("Admin", "SetSetting" | "SetRebalance" | "ListQuotas") => &[Operator],
+        ("Admin", "ListHoldings" | "FindReferences") | ("Support", _) => &[Operator],
         ("Metadata", "Recalls" | "WaitForLock") => &[Mount, Operator],
         ("Metadata", _) => &[Chunk, Mount, Operator, Gateway],
         ("Chunk", "Put" | "Read" | "ReadMany" | "ReportBad") => &[Meta, Chunk, Mount, Operator, Gateway],

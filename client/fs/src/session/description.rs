@@ -2,10 +2,37 @@
 
 use super::{Session, SessionShared};
 use crate::error::ClientError;
+use mooseng_core::env::sleep;
 use mooseng_core::id::InodeId;
+use mooseng_core::time::Instant;
 use mooseng_net::proto::metadata as wire;
 use std::collections::BTreeMap;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::{MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+const REPORT_PAUSE: Duration = Duration::from_secs(1);
+/// An unchanged report is repeated after this time. A leader may be new, or have dropped it under load.
+const REPORT_AGE_MAX: Duration = Duration::from_secs(20);
+
+/// Sends the description whenever the open files have changed. No open or close waits for that.
+pub(super) async fn report_open_files(session: Weak<SessionShared>) {
+    let mut reported = None;
+    let mut repeat_at = Instant::ZERO;
+    while let Some(shared) = session.upgrade() {
+        let env = shared.env.clone();
+        let description = shared.description();
+        if description != reported || env.clock().now() >= repeat_at {
+            reported = match shared.send_description(description.clone()).await {
+                Ok(()) => description,
+                Err(ClientError::SessionLost) => return,
+                Err(_) => None,
+            };
+            repeat_at = env.clock().now() + REPORT_AGE_MAX;
+        }
+        drop(shared);
+        sleep(&env, REPORT_PAUSE).await;
+    }
+}
 
 impl Session {
     /// Adds a directory of lost+found to the description. Returns false if it is there, or the client has none.
@@ -20,24 +47,36 @@ impl Session {
 
     /// Sends the description now.
     pub(crate) async fn describe(&self) -> Result<(), ClientError> {
-        let request = &wire::KeepAliveRequest {
-            session: self.shared.id.0,
-            client: self.shared.description(),
-            slot_map_version: self.shared.slots.map().version,
-            group: 0,
-            groups_left: self.shared.groups_left(),
-        };
-        self.shared
-            .call(|client, deadline| async move { client.keep_alive(request, deadline).await })
-            .await
-            .map(drop)
+        self.shared.send_description(self.shared.description()).await
     }
 }
 
 impl SessionShared {
-    pub(super) fn description(&self) -> Option<wire::ClientInfo> {
-        let client = self.config.client.clone()?;
-        Some(wire::ClientInfo { lost_and_found: self.lost_and_found().values().cloned().collect(), ..client })
+    async fn send_description(&self, client: Option<wire::ClientInfo>) -> Result<(), ClientError> {
+        let request = &wire::KeepAliveRequest {
+            session: self.id.0,
+            client,
+            slot_map_version: self.slots.map().version,
+            group: 0,
+            groups_left: self.groups_left(),
+        };
+        self.call(|client, deadline| async move { client.keep_alive(request, deadline).await })
+            .await
+            .map(drop)
+    }
+
+    fn description(&self) -> Option<wire::ClientInfo> {
+        let mut client = self.config.client.clone()?;
+        client.lost_and_found = self.lost_and_found().values().cloned().collect();
+        client.open_files = self.cache_owner.is_some().then(|| self.holds().report());
+        Some(client)
+    }
+
+    /// For a renewal, which has high priority only if it is small.
+    pub(super) fn short_description(&self) -> Option<wire::ClientInfo> {
+        let mut client = self.description()?;
+        client.open_files = client.open_files.as_ref().map(wire::OpenFiles::without_lists);
+        Some(client)
     }
 
     fn lost_and_found(&self) -> MutexGuard<'_, BTreeMap<InodeId, String>> {

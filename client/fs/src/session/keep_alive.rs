@@ -38,7 +38,7 @@ pub(super) async fn run(session: Weak<SessionShared>, mut lifetime: Duration) {
             sleep(&env, if has_failed { delay.min(RETRY_MAX) } else { delay }).await;
         }
         let Some(shared) = session.upgrade() else { return };
-        let client = if is_client_known { None } else { shared.description() };
+        let client = if is_client_known { None } else { shared.short_description() };
         let slot_map_version = shared.slots.map().version;
         let groups_left = shared.groups_left();
         let request =

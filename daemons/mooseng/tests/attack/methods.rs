@@ -46,7 +46,7 @@ const RIGHTS: [(Role, &str); 7] = [
     ),
     (
         Role::Operator,
-        "Metadata. Admin. Drain. Layout. SlotMoves.MoveSlots SlotMoves.Balance \
+        "Metadata. Admin. Drain. Support. Layout. SlotMoves.MoveSlots SlotMoves.Balance \
          Cluster.Status Cluster.ChunkServers Cluster.RemoveReplica Cluster.TransferLeader Chunk.Put \
          Chunk.Read Chunk.ReadMany Chunk.ReportBad Chunk.Status Chunk.Inventory Hosts.Join Hosts.Renew Hosts.AddDisk \
          Hosts.CheckAuthorities Hosts.RotateAuthority Hosts.RotationStatus Hosts.ListIdentities \

@@ -3,11 +3,13 @@
 use bytes::Bytes;
 use futures::future::{Either, join_all, select};
 use mooseng_core::env::{Address, Env, sleep};
-use mooseng_core::id::{GroupId, SliceId};
+use mooseng_core::id::{GroupId, InodeId, SliceId};
 use mooseng_core::time::Instant;
 use mooseng_meta_state::image::Restorer;
 use mooseng_meta_state::{CommitRecord, Field, IntentId, State};
 use mooseng_net::convert::put_group;
+use mooseng_net::proto::admin::list_holdings_request::Subject;
+use mooseng_net::proto::admin::{AdminClient, Holding, ListHoldingsRequest};
 use mooseng_net::proto::backup::{
     BackupClient, BackupStep, BarrierRequest, ChangeBackupRequest, EndBarrierRequest, GroupShare, ImageInfo,
     LocateSlicesReply, LocateSlicesRequest, OpenImageReply, OpenImageRequest, ReadImageRequest,
@@ -225,6 +227,14 @@ impl LeaderClient {
             slices: slices.iter().map(|slice| slice.raw()).collect(),
         };
         self.call(|client, deadline| async move { client.locate_slices(request, deadline).await }).await
+    }
+
+    pub(crate) async fn holdings(&mut self, inode: InodeId) -> Result<Vec<Holding>, BackupError> {
+        let request = &ListHoldingsRequest { subject: Some(Subject::Inode(inode.raw())) };
+        let reply = self.call(|client, deadline| async move {
+            AdminClient::new(client.channel().clone()).list_holdings(request, deadline).await
+        });
+        Ok(reply.await?.holdings)
     }
 
     /// Repeats a call to one server until the timeout.

@@ -77,15 +77,29 @@ pub async fn take(
 /// Lets a restored or recovered cluster delete parts. Without `force`, all files must be readable.
 pub async fn confirm(leader: &mut LeaderClient, force: bool) -> Result<(), BackupError> {
     let generation = leader.locate(GroupId::ROOT, &[]).await?.generation;
-    if !force && fsck::run(leader, false).await?.findings.counts.keys().any(|kind| kind.is_error()) {
-        let why = "`mooseng fsck` reports errors; start all chunk servers and try again, restore another backup, or \
-                   give up those files with --force";
-        return Err(BackupError(why.into()));
+    if !force {
+        require_no_errors(&fsck::run(leader, false).await?.findings)?;
     }
     if !leader.change(BackupStep::ConfirmGeneration, generation).await? {
         return Err(BackupError("the cluster was restored again meanwhile; check it again".into()));
     }
     Ok(())
+}
+
+fn require_no_errors(findings: &fsck::Findings) -> Result<(), BackupError> {
+    if !findings.counts.keys().any(|kind| kind.is_error()) {
+        return Ok(());
+    }
+    let mut why =
+        "`mooseng fsck` reports errors; start all chunk servers and try again, restore another backup, or \
+                   give up those files with --force"
+            .to_owned();
+    // No listing of the tree shows such a file.
+    if let Some((inode, text)) = findings.listed.iter().find_map(|one| Some((one.removed_file()?, &one.text)))
+    {
+        why += &format!(". One of them is {inode}, which has no path: {text}; close it there, or unmount");
+    }
+    Err(BackupError(why))
 }
 
 /// Opens an image of each group at one instant. Returns them with the header of their backup.

@@ -67,6 +67,13 @@ pub struct Finding {
     pub text: String,
 }
 
+impl Finding {
+    /// The file, if it is unreadable and has no name.
+    pub(crate) fn removed_file(&self) -> Option<InodeId> {
+        if self.kind == FindingKind::Unreadable && self.path.is_none() { self.inode } else { None }
+    }
+}
+
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Findings {
     /// Sorted by kind and path.

@@ -67,7 +67,22 @@ pub async fn run(leader: &mut LeaderClient, verify: bool) -> Result<FsckReport, 
         search.visit(&groups.next(leader).await?);
     }
     report.findings = search.finish();
+    name_holders(leader, &mut report.findings).await;
     Ok(report)
+}
+
+/// Adds who keeps each removed, unreadable file alive. The findings stand without that.
+async fn name_holders(leader: &mut LeaderClient, findings: &mut Findings) {
+    for finding in &mut findings.listed {
+        let Some(inode) = finding.removed_file() else { continue };
+        let Ok(holdings) = leader.holdings(inode).await else { return };
+        let holders =
+            BTreeMap::from_iter(holdings.into_iter().map(|holding| (holding.session, holding.client)));
+        for (session, client) in holders {
+            let client = client.escape_debug();
+            finding.text += &format!("; session {session} ({client}) holds the removed file");
+        }
+    }
 }
 
 async fn check_metadata(leader: &mut LeaderClient) -> Result<(ImageInfo, Findings), BackupError> {

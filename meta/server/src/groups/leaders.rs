@@ -143,6 +143,10 @@ impl MetaServer {
                 reply.has_session = across_groups::revoke(&handle, state, revoked).await?
             }
             Question::ListSessions(range) => reply.sessions = crate::sessions::list(&handle, range).await?,
+            Question::ListHoldings(question) => reply.holdings = Some(handle.list_holdings(question).await?),
+            Question::FindReferences(request) => {
+                reply.references = Some(self.find_references_in(state, request).await?)
+            }
             Question::ListLockWaits(_) => reply.lock_waits = crate::locks::list(&handle).await?,
             Question::Survey(_) => reply.survey = Some(group_survey(group, self.identity.server, &view)),
             Question::Close(_) => {

@@ -40,6 +40,21 @@ impl Awaited {
     }
 }
 
+impl super::Delegations {
+    /// The sessions whose requests are held, with the directories.
+    pub(crate) fn waiting(&self) -> impl Iterator<Item = (SessionId, InodeId)> {
+        let changes = self
+            .changes
+            .iter()
+            .filter_map(|held| Some((held.call.kind.request()?.0, held.awaited.directory)));
+        changes.chain(self.reads.iter().map(|held| (held.call.session, held.awaited.directory)))
+    }
+
+    pub(crate) fn is_recalled(&self, holder: SessionId, directory: InodeId) -> bool {
+        self.table.is_recalled(holder, directory)
+    }
+}
+
 /// The inodes whose local changes could alter this outcome. Totals show only committed changes.
 fn described(request: &ReadRequest, outcome: &Outcome) -> [Option<InodeId>; 2] {
     let found = if let Ok(Answer::Attr(attr)) = outcome { Some(attr.inode) } else { None };

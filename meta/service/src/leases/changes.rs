@@ -111,6 +111,14 @@ impl LeaseTable {
         self.changes.in_flight.contains_key(&number)
     }
 
+    /// The inodes of a change whose recalled leases have not returned.
+    pub(super) fn awaited(&self, number: u64) -> impl Iterator<Item = InodeId> {
+        let inodes = self.changes.in_flight.get(&number).into_iter().flat_map(|change| &change.inodes);
+        inodes
+            .copied()
+            .filter(|inode| self.holders(*inode).any(|holder| self.is_recalled(holder, *inode) == Some(true)))
+    }
+
     /// May a change in flight alter the inode?
     pub(crate) fn is_touched(&self, inode: InodeId) -> bool {
         self.changes.is_touched(inode)

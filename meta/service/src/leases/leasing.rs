@@ -127,6 +127,13 @@ impl Leasing {
         self.parked.len()
     }
 
+    /// The sessions whose changes wait for leases, with the inodes.
+    pub(crate) fn waiting(&self) -> impl Iterator<Item = (SessionId, InodeId)> {
+        let changes =
+            self.parked.iter().filter_map(|parked| Some((parked.kind.request()?.0, parked.change.number)));
+        changes.flat_map(|(session, number)| self.table.awaited(number).map(move |inode| (session, inode)))
+    }
+
     /// Parks a change until the parked changes are retried, which happens at once.
     pub(crate) fn park(&mut self, proposal: Proposal) {
         self.parked.push_back(proposal);

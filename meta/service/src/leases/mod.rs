@@ -256,6 +256,20 @@ impl LeaseTable {
         inherited || self.sessions.get(&session).is_some_and(|entry| entry.epoch != 0 && now < entry.until)
     }
 
+    pub(crate) fn holders(&self, inode: InodeId) -> impl Iterator<Item = SessionId> {
+        self.holders.get(&inode)
+    }
+
+    /// Is the session's lease on the inode recalled? `None` if it has none.
+    pub(crate) fn is_recalled(&self, session: SessionId, inode: InodeId) -> Option<bool> {
+        let entry = self.sessions.get(&session)?;
+        entry.leases.contains_key(&inode).then(|| entry.recalled.contains_key(&inode))
+    }
+
+    pub(crate) fn recalled(&self, session: SessionId) -> impl Iterator<Item = InodeId> {
+        self.sessions.get(&session).into_iter().flat_map(|entry| entry.recalled.keys().copied())
+    }
+
     /// May the session hold leases? If not, it caches nothing of its open files.
     pub fn may_hold(&self, session: SessionId) -> bool {
         self.sessions.contains_key(&session)

@@ -265,10 +265,14 @@ impl<R> LockWaits<R> {
         !waiter.reply.as_ref().is_some_and(self.is_canceled)
     }
 
+    /// All waits, in the order of their arrival.
+    pub(crate) fn waiting(&self) -> impl Iterator<Item = WaitRequest> {
+        self.waiters.values().filter(|waiter| self.is_waiting(waiter)).map(|waiter| waiter.wait)
+    }
+
     /// This group's part of the wait-for graph.
     pub fn edges(&self, state: &State) -> Vec<WaitEdge> {
-        let waiting = self.waiters.values().filter(|waiter| self.is_waiting(waiter));
-        let waits = waiting.map(|waiter| waiter.wait).filter(|wait| wait.lock.owner.kind == LockKind::Fcntl);
+        let waits = self.waiting().filter(|wait| wait.lock.owner.kind == LockKind::Fcntl);
         let edges = waits.take(EDGES_MAX).flat_map(|WaitRequest { session, number, inode, lock }| {
             state.conflicting_locks(inode, session, lock).map(move |(holder, held)| WaitEdge {
                 waiter: (session, lock.owner.number),

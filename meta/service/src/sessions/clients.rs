@@ -9,9 +9,11 @@ use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::identity::Principal;
 use mooseng_meta_raft::handle::Denied;
+use mooseng_net::holdings::REPORTED_MAX;
 use mooseng_net::proto::admin::SessionStatus;
-use mooseng_net::proto::metadata::ClientInfo;
-use std::collections::BTreeSet;
+use mooseng_net::proto::metadata::{ClientInfo, OpenFiles};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// Max sessions in one reply.
 const PAGE_SESSIONS_MAX: usize = 256;
@@ -24,8 +26,12 @@ const LOST_AND_FOUND_MAX: usize = 8;
 pub struct ClientRecord {
     peer: Address,
     principal: Option<Principal>,
-    info: ClientInfo,
+    /// It has only the count of the open files.
+    pub info: ClientInfo,
+    pub open_files: Option<OpenFiles>,
 }
+
+pub type ClientRecords = BTreeMap<SessionId, Arc<ClientRecord>>;
 
 impl ClientRecord {
     pub fn new(peer: Address, principal: Option<Principal>, info: &ClientInfo) -> Self {
@@ -33,7 +39,8 @@ impl ClientRecord {
             let end = (0..=TEXT_BYTES_MAX).rfind(|end| text.is_char_boundary(*end));
             text[..end.unwrap_or(0)].to_owned()
         };
-        let ClientInfo { program, build, host, process, mount_point, levels, lost_and_found } = info;
+        let ClientInfo { program, build, host, process, mount_point, levels, lost_and_found, open_files } =
+            info;
         let lost_and_found = lost_and_found.iter().take(LOST_AND_FOUND_MAX).map(|path| cut(path)).collect();
         let (program, build, host, mount_point) = (cut(program), cut(build), cut(host), cut(mount_point));
         Self {
@@ -47,7 +54,11 @@ impl ClientRecord {
                 mount_point,
                 levels: *levels,
                 lost_and_found,
+                open_files: open_files.as_ref().map(OpenFiles::without_lists),
             },
+            open_files: open_files
+                .clone()
+                .filter(|open| open.read.len().max(open.created.len()) <= REPORTED_MAX),
         }
     }
 }
@@ -60,11 +71,11 @@ pub(crate) fn being_evicted() -> Denied {
 impl FileStateMachine {
     pub(crate) fn describe_client(&mut self, session: SessionId, client: ClientRecord) {
         if self.group.state.has_session(session) {
-            self.clients.insert(session, client);
+            self.clients.insert(session, Arc::new(client));
         }
     }
 
-    fn check_ready_leader(&self) -> Result<(), Denied> {
+    pub(super) fn check_ready_leader(&self) -> Result<(), Denied> {
         if self.group.is_ready_leader() { Ok(()) } else { Err(self.group.not_leader()) }
     }
 

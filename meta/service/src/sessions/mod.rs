@@ -4,4 +4,5 @@ pub mod awaited;
 pub mod clients;
 pub mod contacts;
 pub mod expired;
+mod holdings;
 pub mod opens;

@@ -166,6 +166,14 @@ impl Opens {
         self.sessions.get(&session).filter(|opens| opens.attached).map(|opens| opens.open.len())
     }
 
+    pub(crate) fn of_session(&self, session: SessionId) -> impl Iterator<Item = InodeId> {
+        self.sessions.get(&session).into_iter().flat_map(|entry| entry.open.keys().copied())
+    }
+
+    pub(crate) fn holders(&self, inode: InodeId) -> impl Iterator<Item = SessionId> {
+        self.holders.get(&inode)
+    }
+
     /// The open inodes of all sessions.
     pub fn total(&self) -> usize {
         self.holders.pairs()

@@ -49,10 +49,20 @@ impl LockTable {
     }
 
     /// The locks of a file, each with its session.
-    pub(crate) fn of_file(&self, inode: InodeId) -> impl Iterator<Item = (SessionId, FileLock)> + '_ {
+    pub fn of_file(&self, inode: InodeId) -> impl Iterator<Item = (SessionId, FileLock)> + '_ {
         let walk = self.table.iter_from(&LockKey::first(inode));
         walk.take_while(move |(key, _)| key.inode == inode)
             .map(|(key, lock)| (key.session, file_lock(key, lock)))
+    }
+
+    /// The locks of a session, each with its file.
+    pub fn of_session(&self, session: SessionId) -> impl Iterator<Item = (InodeId, FileLock)> + '_ {
+        let files = self.counts.iter_from(&(session, InodeId::default()));
+        files.take_while(move |((of, _), _)| *of == session).flat_map(move |(&(_, inode), _)| {
+            let walk = self.table.iter_from(&LockKey { session, ..LockKey::first(inode) });
+            walk.take_while(move |(key, _)| (key.inode, key.session) == (inode, session))
+                .map(move |(key, lock)| (inode, file_lock(key, lock)))
+        })
     }
 
     /// The ranges that an owner holds in a file, by offset.

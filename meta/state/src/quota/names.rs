@@ -139,7 +139,7 @@ impl State {
     }
 
     /// The directories with names of a file, and the number of names. One directory may appear twice.
-    pub(crate) fn names_of(&self, file: InodeId) -> impl Iterator<Item = (InodeId, u32)> + '_ {
+    pub fn names_of(&self, file: InodeId) -> impl Iterator<Item = (InodeId, u32)> + '_ {
         let first = self.inodes.get(&file).and_then(Inode::named_in);
         first
             .map(|directory| (directory, 1))

@@ -26,6 +26,11 @@ pub(crate) fn is_foreign(session: SessionId) -> bool {
     session.0 >> SESSION_BITS != 0
 }
 
+/// The region of a lock's session and its id there, unless the session is in this region.
+pub fn foreign_session(session: SessionId) -> Option<(RegionId, SessionId)> {
+    is_foreign(session).then(|| owner_of(RegionId::default(), session))
+}
+
 /// The region of a lock's session, and the id that it has there.
 pub(super) fn owner_of(own: RegionId, session: SessionId) -> (RegionId, SessionId) {
     let region = ((session.0 >> SESSION_BITS) as u8).checked_sub(1).and_then(RegionId::new);

@@ -53,6 +53,7 @@ pub(crate) use federation::{DecodedFederation, FederationPart};
 pub use forward::decode_op;
 pub use image::VolumeImage;
 pub(crate) use local::mutate;
+pub use locks::foreign_session;
 pub(crate) use locks::is_foreign;
 pub(crate) use orphans::before_collection;
 pub(crate) use query::query;

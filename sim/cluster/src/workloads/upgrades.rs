@@ -136,7 +136,12 @@ impl Upgrades {
             upgrades.report(UpgradeFact::Permitted { node, slices: &slices });
             upgrades.kill(node);
         });
-        ProcessConfig { host: node.to_string(), levels: LevelRange::up_to(level), restart }
+        ProcessConfig {
+            host: node.to_string(),
+            levels: LevelRange::up_to(level),
+            restart,
+            ..ProcessConfig::default()
+        }
     }
 
     fn is_up(&self, node: NodeName) -> bool {

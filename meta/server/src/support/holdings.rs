@@ -1,0 +1,108 @@
+//! Collects the holdings of all groups, and corrects them by what the clients have reported to the root group.
+
+use crate::MetaServer;
+use mooseng_core::id::{GroupId, InodeId, SessionId};
+use mooseng_core::namespace::Name;
+use mooseng_meta_service::sessions::clients::ClientRecords;
+use mooseng_meta_state::State;
+use mooseng_meta_state::volumes::foreign_session;
+use mooseng_net::convert;
+use mooseng_net::proto::admin::list_holdings_request::Subject;
+use mooseng_net::proto::admin::{Holding, HoldingKind, ListHoldingsReply};
+use mooseng_net::proto::groups::HoldingsQuestion;
+use mooseng_net::proto::groups::ask_leader_request::Question;
+use mooseng_net::proto::metadata::{ClientInfo, OpenFiles};
+use mooseng_net::rpc::{Code, Status};
+
+impl MetaServer {
+    pub(crate) async fn list_holdings(&self, subject: Subject) -> Result<ListHoldingsReply, Status> {
+        let (handle, _, root) = self.confirmed(GroupId::ROOT).await?;
+        let clients = handle.list_clients().await?;
+        let mut question = HoldingsQuestion::default();
+        match subject {
+            Subject::Path(path) => question.inode = self.resolve_path(&root, &path).await?.raw(),
+            Subject::Inode(inode) => question.inode = convert::inode("inode", inode)?.raw(),
+            Subject::Session(session) if root.has_session(SessionId(session)) => {
+                question.session = session;
+                question.open_files = report_of(&clients, session).cloned();
+            }
+            Subject::Session(session) => {
+                let line = format!("session {session} does not exist; see `mooseng session ls`");
+                return Err(Status::new(Code::Invalid, line));
+            }
+        }
+        let for_others = Question::ListHoldings(question.clone());
+        let owner = InodeId::from_raw(question.inode).map(|inode| root.owner_of(inode));
+        let mut reply = match owner {
+            None | Some(GroupId::ROOT) => handle.list_holdings(question.clone()).await?,
+            Some(group) => {
+                convert::required("holdings", self.ask_group(group, for_others.clone()).await?.holdings)?
+            }
+        };
+        if owner.is_none() {
+            for (group, result) in self.ask_each(for_others).await {
+                let Some(share) = result.ok().and_then(|reply| reply.holdings) else {
+                    reply.silent_groups.push(group.0);
+                    continue;
+                };
+                reply.holdings.extend(share.holdings);
+                reply.truncated |= share.truncated;
+                reply.awaits_attach |= share.awaits_attach;
+            }
+        }
+        apply_reports(&mut reply, &question, &clients);
+        Ok(reply)
+    }
+
+    /// A lookup in a session would recall the delegations on the path, and wait for a holder that hangs.
+    async fn resolve_path(&self, root: &State, path: &[u8]) -> Result<InodeId, Status> {
+        let missing = || {
+            Status::new(Code::Invalid, "path: does not exist; for a removed file, see `mooseng file which`")
+        };
+        let names: Result<Vec<_>, _> = path
+            .split(|byte| *byte == b'/')
+            .filter(|name| !name.is_empty())
+            .map(|name| Name::new(name.to_vec()))
+            .collect();
+        let mut inode = InodeId::ROOT;
+        for name in names.map_err(|_| missing())? {
+            inode = self.look_up(root, inode, &name).await?.ok_or_else(missing)?;
+        }
+        Ok(inode)
+    }
+}
+
+fn report_of(clients: &ClientRecords, session: u64) -> Option<&OpenFiles> {
+    clients.get(&SessionId(session))?.open_files.as_ref()
+}
+
+/// Removes deferred closes, adds the opens of local creates, and names the clients.
+fn apply_reports(reply: &mut ListHoldingsReply, question: &HoldingsQuestion, clients: &ClientRecords) {
+    reply.holdings.retain(|holding| {
+        holding.kind() != HoldingKind::Read
+            || !report_of(clients, holding.session).is_some_and(|open| open.has_closed(holding.inode))
+    });
+    for (session, client) in clients {
+        let created = client.open_files.iter().flat_map(|open| &open.created).copied();
+        let wanted = created.filter(|inode| *inode == question.inode || session.0 == question.session);
+        reply.holdings.extend(
+            wanted
+                .filter_map(InodeId::from_raw)
+                .map(|inode| Holding::new(HoldingKind::Write, *session, inode)),
+        );
+    }
+    reply.sort_and_limit();
+    for holding in &mut reply.holdings {
+        if let Some((region, session)) = foreign_session(SessionId(holding.session)) {
+            holding.region = Some(region.get().into());
+            holding.session = session.0;
+        } else if let Some(client) = clients.get(&SessionId(holding.session)) {
+            holding.client = client_name(&client.info);
+        }
+    }
+}
+
+fn client_name(ClientInfo { program, mount_point, host, .. }: &ClientInfo) -> String {
+    let name = format!("{program} {mount_point}").trim_end().to_owned();
+    if host.is_empty() { name } else { format!("{name} on {host}") }
+}

@@ -1,0 +1,47 @@
+//! What an operator asks to understand a problem: logs, the holders of a file, and the paths behind an ID.
+
+mod holdings;
+mod references;
+
+use crate::MetaServer;
+use mooseng_core::env::timeout;
+use mooseng_net::proto::support::{
+    ListDiagnosticsReply, ListDiagnosticsRequest, ReadDiagnosticReply, ReadDiagnosticRequest, Support,
+};
+use mooseng_net::rpc::{Call, Status};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A server whose replica hangs must still list its logs.
+const STATE_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Clone)]
+pub(super) struct SupportService {
+    pub(super) server: Arc<MetaServer>,
+}
+
+impl Support for SupportService {
+    async fn list_diagnostics(
+        &self,
+        call: Call,
+        request: ListDiagnosticsRequest,
+    ) -> Result<ListDiagnosticsReply, Status> {
+        let server = &self.server;
+        let mut reply = server.config.process.diagnostics.list_diagnostics(call, request).await?;
+        if let Ok(group) = server.group()
+            && let Ok(Ok((_, state))) = timeout(&server.env, STATE_TIMEOUT, group.copy()).await
+        {
+            reply.chunk_servers =
+                state.chunk_servers().map(|(_, record)| record.address.to_string()).collect();
+        }
+        Ok(reply)
+    }
+
+    async fn read_diagnostic(
+        &self,
+        call: Call,
+        request: ReadDiagnosticRequest,
+    ) -> Result<ReadDiagnosticReply, Status> {
+        self.server.config.process.diagnostics.read_diagnostic(call, request).await
+    }
+}
