@@ -4,8 +4,10 @@
 pub mod ca;
 pub mod conflicts;
 pub mod groups;
+pub mod holders;
 pub mod json;
 pub mod local;
+pub mod paths;
 pub mod rebalance;
 pub mod regions;
 pub mod stop;

@@ -24,5 +24,4 @@ pub use otlp::Collector;
 pub use records::{Event, EventFilter, Trace, TraceFilter};
 pub use service::{Question, Top, TopRow};
 pub use store::Store;
-pub use tree::Tree;
 pub use usage::Load;

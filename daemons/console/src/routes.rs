@@ -16,6 +16,7 @@ pub(crate) mod bench;
 mod conflicts;
 mod files;
 mod history;
+mod holders;
 mod login;
 mod openapi;
 mod state;
@@ -54,6 +55,7 @@ pub(crate) fn router(console: &Arc<Console>) -> Router {
     let for_operators = actions::routes()
         .merge(access::routes())
         .merge(files::routes())
+        .merge(holders::routes())
         .merge(bench::routes())
         .merge(conflicts::routes());
     let for_users = state::routes().merge(history::routes()).merge(login::routes()).merge(openapi::routes());

@@ -7,16 +7,13 @@ use crate::error::{ConsoleError, Result};
 use mooseng_client::{Session, SessionConfig};
 use mooseng_core::env::Address;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Answer, Attr, DirEntry, FileKind, Name, Op, Query, Quota, Totals};
+use mooseng_core::namespace::{Answer, Attr, DirEntry, Name, Op, Query, Quota, Totals};
 use mooseng_machine::RealEnv;
 use mooseng_net::hosts::from_hex;
 use mooseng_net::proto::metadata::ClientInfo;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 const PAGE_ENTRIES: u32 = 500;
-/// A file does not know its names, so finding one means listing directories.
-const SEARCH_PAGES_MAX: usize = 1_000;
 
 pub(crate) fn path_text(bytes: &[u8]) -> String {
     let escape = |bytes: &[u8]| String::from_iter(bytes.iter().map(|byte| format!("\\x{byte:02x}")));
@@ -54,12 +51,16 @@ pub(crate) fn unexpected() -> ConsoleError {
     ConsoleError::Unavailable("unexpected reply from the metadata service".to_owned())
 }
 
-pub struct Tree {
+pub(crate) struct Tree {
     pub(crate) session: Session,
 }
 
 impl Tree {
-    pub async fn open(env: &RealEnv, servers: Vec<Address>, timeout: Duration) -> Result<Self, ConsoleError> {
+    pub(crate) async fn open(
+        env: &RealEnv,
+        servers: Vec<Address>,
+        timeout: Duration,
+    ) -> Result<Self, ConsoleError> {
         let build = env!("CARGO_PKG_VERSION").to_owned();
         let client = Some(ClientInfo { program: "console".to_owned(), build, ..ClientInfo::default() });
         let config = SessionConfig { operation_timeout: timeout, client, ..SessionConfig::new(servers) };
@@ -67,7 +68,7 @@ impl Tree {
     }
 
     /// If closing fails, the session expires.
-    pub async fn close(self) {
+    pub(crate) async fn close(self) {
         let _ = self.session.close().await;
     }
 
@@ -110,45 +111,6 @@ impl Tree {
         let Answer::Entries { entries, end } = self.query(query).await? else { return Err(unexpected()) };
         let next = if end { None } else { entries.last().map(|last| last.cookie) };
         Ok((entries, next))
-    }
-
-    /// Finds paths for inode numbers in decimal. It searches only the top of a large tree.
-    pub async fn paths_of(&self, inodes: Vec<String>) -> BTreeMap<String, String> {
-        let mut wanted = BTreeSet::new();
-        for text in inodes {
-            let Some(inode) = text.parse().ok().and_then(InodeId::from_raw) else { continue };
-            match self.attr(Query::GetAttr { inode }).await {
-                Ok(attr) if attr.links > 0 => _ = wanted.insert(inode),
-                Err(ConsoleError::Unavailable(_)) => return BTreeMap::new(),
-                _ => {}
-            }
-        }
-        let root = wanted.take(&InodeId::ROOT).map(|root| (root.raw().to_string(), "/".to_owned()));
-        let mut found = BTreeMap::from_iter(root);
-        let mut pages = VecDeque::from([(InodeId::ROOT, 0, String::new())]);
-        let mut pages_left = SEARCH_PAGES_MAX;
-        while !wanted.is_empty()
-            && let Some((directory, cookie, parent)) = pages.pop_front()
-        {
-            let (entries, next) = match self.page(directory, cookie).await {
-                Ok(page) => page,
-                Err(ConsoleError::NotFound(_)) => continue,
-                Err(_) => break,
-            };
-            for entry in entries {
-                let path = || format!("{parent}/{}", path_text(entry.name.as_bytes()));
-                if wanted.remove(&entry.inode) {
-                    found.insert(entry.inode.raw().to_string(), path());
-                }
-                if entry.kind == FileKind::Directory {
-                    pages.push_back((entry.inode, 0, path()));
-                }
-            }
-            pages.extend(next.map(|cookie| (directory, cookie, parent)));
-            pages_left -= 1;
-            pages.truncate(pages_left);
-        }
-        found
     }
 }
 

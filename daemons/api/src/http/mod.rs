@@ -87,8 +87,13 @@ async fn scrape(State(endpoint): State<Endpoint>, Extension(peer): Extension<Pee
         let remedy = "use HTTPS with the credential of a reader, or ask on loopback\n";
         return (StatusCode::FORBIDDEN, remedy).into_response();
     }
-    let all = endpoint.role.metrics().await.and(Metrics::of_process()).and(Metrics::of_recorder(&RECORDER));
-    ([(header::CONTENT_TYPE, prometheus_text::CONTENT_TYPE)], all.into_text()).into_response()
+    ([(header::CONTENT_TYPE, prometheus_text::CONTENT_TYPE)], metrics_text(&*endpoint.role).await)
+        .into_response()
+}
+
+/// The page `/metrics`.
+pub async fn metrics_text(role: &dyn Monitored) -> String {
+    role.metrics().await.and(Metrics::of_process()).and(Metrics::of_recorder(&RECORDER)).into_text()
 }
 
 #[cfg(test)]

@@ -18,6 +18,7 @@ const FILES: &[(&str, &str)] = embed![
     "dom.js",
     "format.js",
     "history.js",
+    "holders.js",
     "icon.svg",
     "index.html",
     "pages/bench.js",

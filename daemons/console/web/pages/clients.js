@@ -4,7 +4,8 @@ import { addUser, evict, grant, revokeExport, revokeToken } from "../actions.js"
 import { resource } from "../api.js";
 import { h } from "../dom.js";
 import { dateTime, number } from "../format.js";
-import { parameter, state } from "../state.js";
+import { sessionHoldings } from "../holders.js";
+import { link, parameter, state } from "../state.js";
 import { LOAD_COLUMNS, action, actionColumn, anchor, badge, card, choice, clientName, contains, empty, filter, fromLeader, loaded, table } from "../widgets.js";
 
 const KINDS = [["", "Mounts and commands"], ["workers", "Compaction workers"]];
@@ -24,7 +25,10 @@ function sessions() {
     { name: "Open files", format: number, value: (row) => row.open_files },
     { name: "Locks", format: number, value: (row) => row.locks },
     { name: "Delegated", format: number, value: (row) => row.delegations },
-    ...actionColumn((row) => (row.evicting ? badge("info", "evicting") : action("Evict", () => evict(row)))),
+    ...actionColumn((row) => [
+      h("a.button", { href: link("/clients", { session: row.session }) }, "Files"), " ",
+      row.evicting ? badge("info", "evicting") : action("Evict", () => evict(row)),
+    ]),
   ], (row) => row.session);
 }
 
@@ -50,6 +54,7 @@ function tokenTable(rows) {
 }
 
 export default () => fromLeader(
+  state.user.operator && parameter("session") && sessionHoldings(parameter("session")),
   card("Sessions", ["the busiest first", choice("Kind", "show", KINDS), filter("Host, principal or address")], sessions()),
   state.user.operator && state.live.health.leaderless_since_ms == null && [
     card("Exports", action("Grant access", () => grant("/")), loaded(resource("exports"), exportTable)),

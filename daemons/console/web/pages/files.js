@@ -4,6 +4,7 @@ import { grant, setClass, setQuota } from "../actions.js";
 import { resource } from "../api.js";
 import { h } from "../dom.js";
 import { count, date, number, size, sum } from "../format.js";
+import { fileHolders } from "../holders.js";
 import { changed, link, parameter, state } from "../state.js";
 import { action, anchor, badge, card, empty, figure, fullness, icon, loaded, notice, serverLevel, table } from "../widgets.js";
 
@@ -94,6 +95,7 @@ function browser(path) {
       entry && h(".buttons", action("Set class", () => setClass(entry)),
         entry.kind === "directory" && [action("Set quota", () => setQuota(entry)), action("Grant access", () => grant(path))])),
     loaded(listing, (value) => [summary(entry), entry.kind === "directory" ? directory(value) : file(value)]),
+    fileHolders(path),
   ];
 }
 

@@ -10,7 +10,7 @@ import { anchor, badge, bar, card, choice, clientName, empty, loaded, serverLink
 
 const STAGE_COLORS = new Map([["disk", "accent"], ["commit", "text"], ["queue", "pale"], ["no reply", "warning-mark"]]);
 
-/** Looks up each inode only once, because that lists directories. */
+/** Looks up each inode only once, because that searches directories. */
 function pathsOf(traces) {
   if (!state.user.operator) return {};
   const lookUp = async (known = {}) => {

@@ -106,6 +106,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         credential::adopt_for_server(&env, &settings, &Principal::chunk(config.server), servers)?;
         config.disk = env.file_system();
         let role = Arc::new(health::ChunkRole::new(&env, &config.address));
+        config.process.diagnostics = super::report::diagnostics(&SECTION, &settings, role.clone());
         report::start(&env, role.clone(), config.process.host.clone(), &config.metadata, &config.members);
         if let Some(listener) = listen(&settings, "http").await? {
             let revoked = config.revoked.get_or_insert_default().clone();

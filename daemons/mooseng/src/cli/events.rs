@@ -37,7 +37,7 @@ pub(super) fn command() -> Command {
     client::SECTION.flags(EventsOptions::augment_args(command))
 }
 
-fn line(Event { time_ms, level, source, message, .. }: &Event) -> String {
+pub(super) fn line(Event { time_ms, level, source, message, .. }: &Event) -> String {
     let time = utc(WallTime(time_ms.saturating_mul(1_000_000)));
     escaped(&format!("{time}  {level:7}  {source:9}  {message}"))
 }

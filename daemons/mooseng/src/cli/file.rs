@@ -1,6 +1,8 @@
 //! `mooseng file`. Its `info` shows a file's layout and where its parts are stored.
 
+mod holders;
 mod ls;
+mod which;
 
 use super::client::{parse_subcommand, with_subcommands};
 use super::failure::CliError;
@@ -29,16 +31,22 @@ enum FileCommand {
     },
     /// List the paths of files whose data are unreadable, at risk or incomplete
     Ls(ls::LsOptions),
+    /// Show who has a file or directory open, locked or delegated, and who waits
+    Holders(holders::HoldersOptions),
+    /// Find the paths behind an ID from a log, a disk or the console
+    Which(which::WhichOptions),
 }
 
 pub(super) fn command() -> Command {
-    with_subcommands::<FileCommand>("file", "Inspect a file's layout, or list files whose data are in danger")
+    with_subcommands::<FileCommand>("file", "Inspect a file's layout and holders, or find files")
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let (settings, path, json) = match parse_subcommand(matches)? {
         (settings, FileCommand::Info { path, json }) => (settings, path, json),
         (settings, FileCommand::Ls(options)) => return ls::run(settings, &options),
+        (settings, FileCommand::Holders(options)) => return holders::run(settings, &options),
+        (settings, FileCommand::Which(options)) => return which::run(settings, &options),
     };
     with_namespace(settings, async |namespace| {
         let mut info = FileInfo::fetch(namespace, &path).await?;

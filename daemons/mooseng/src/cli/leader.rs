@@ -16,6 +16,10 @@ impl Leader {
         Self(LeaderRoute::new(env, servers, ChannelConfig::default(), timeout).dividing_timeout())
     }
 
+    pub(super) fn route(&mut self) -> &mut LeaderRoute {
+        &mut self.0
+    }
+
     /// Tries one server after another until the timeout. The call must be idempotent.
     pub(super) async fn call<T>(
         &mut self,

@@ -162,6 +162,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         config.driver.group.seed = env.rng("elections", 0).word();
         let role = Arc::new(health::MetaRole::new(&env, &config.address));
         tokio::spawn(role.clone().log_changes());
+        config.process.diagnostics = super::report::diagnostics(&SECTION, &settings, role.clone());
         report::start(
             &env,
             role.clone(),

@@ -45,6 +45,7 @@ mod redeem;
 mod region;
 mod reload;
 mod renewal;
+mod report;
 mod restart;
 mod restore;
 mod session;
@@ -93,6 +94,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (top::command, top::run),
     (events::command, events::run),
     (trace::command, trace::run),
+    (report::command, report::run),
     (capacity::command, capacity::run),
     (node::command, node::run),
     (rebalance::command, rebalance::run),

@@ -16,6 +16,11 @@ pub(super) fn print_bytes(bytes: &[u8]) -> Result<(), CliError> {
     stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(write_error)
 }
 
+/// A path for JSON, which cannot carry other bytes than UTF-8.
+pub(super) fn path_text(path: &[u8]) -> String {
+    String::from_utf8_lossy(path).into_owned()
+}
+
 fn write_error(error: io::Error) -> CliError {
     match error.kind() {
         io::ErrorKind::BrokenPipe => CliError::BrokenPipe,

@@ -1,12 +1,13 @@
-//! `mooseng session`: lists the clients of a cluster, and evicts them.
+//! `mooseng session`: lists the clients of a cluster, shows what they hold, and evicts them.
 
 use super::client::{parse_subcommand, run_client, with_subcommands};
 use super::consent::Consent;
 use super::failure::CliError;
 use super::leader::Leader;
-use super::output::{human_duration, or_dash, print_line, silent_groups, table};
+use super::output::{human_duration, or_dash, path_text, print_line, silent_groups, table};
 use super::process::host_name;
 use clap::{ArgMatches, Command, Subcommand, value_parser};
+use mooseng_admin::holders::{Holders, Subject};
 use mooseng_net::proto::admin::{EvictSessionRequest, ListSessionsRequest, SessionStatus};
 use mooseng_net::proto::metadata::ClientInfo;
 use serde_json::{Value, json};
@@ -24,6 +25,15 @@ enum SessionCommand {
         #[arg(long)]
         json: bool,
     },
+    /// Show what a session has open, locked or delegated, what it waits for, and who waits for its files
+    Show {
+        /// The number that `session ls` shows
+        #[arg(value_parser = value_parser!(u64).range(1..))]
+        session: u64,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
     /// End a session as soon as its leases have expired, and release its locks and open files
     Evict {
         /// The number that `session ls` shows
@@ -35,7 +45,7 @@ enum SessionCommand {
 }
 
 pub(super) fn command() -> Command {
-    with_subcommands::<SessionCommand>("session", "List or evict mounts and other clients")
+    with_subcommands::<SessionCommand>("session", "List, inspect or evict mounts and other clients")
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
@@ -51,6 +61,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
                 lines(&list(&mut leader).await?).iter().try_for_each(print_line)
             }
             SessionCommand::Evict { session, consent } => evict(&mut leader, session, consent).await,
+            SessionCommand::Show { session, json } => show(&mut leader, session, json).await,
         }
     })
 }
@@ -64,7 +75,7 @@ pub(super) fn client_info(program: &str, mount_point: Option<&Path>) -> ClientIn
         host: host_name(),
         process: std::process::id(),
         mount_point: mount_point.map(|path| path.display().to_string()).unwrap_or_default(),
-        lost_and_found: Vec::new(),
+        ..ClientInfo::default()
     }
 }
 
@@ -81,6 +92,19 @@ pub(super) async fn list(leader: &mut Leader) -> Result<Vec<SessionStatus>, CliE
         }
         sessions.extend(page.sessions);
     }
+}
+
+async fn show(leader: &mut Leader, session: u64, json: bool) -> Result<(), CliError> {
+    let mut listed = list(leader).await?;
+    listed.retain(|status| status.session == session);
+    let holders = Holders::fetch(leader.route(), Subject::Session(session)).await?;
+    if json {
+        let mut object = holders.to_json(path_text);
+        object["session"] = listed.first().map(session_json).into();
+        return print_line(format_args!("{object:#}"));
+    }
+    let held = holders.lines("it has nothing open, locked or delegated");
+    print_line(format_args!("{}\n\n{}", lines(&listed).join("\n"), held.join("\n")))
 }
 
 /// Repeats the request until the session is gone, because a new leader does not know of it.
@@ -125,7 +149,7 @@ fn lines(sessions: &[SessionStatus]) -> Vec<String> {
     )
 }
 
-fn session_json(status: &SessionStatus) -> Value {
+pub(super) fn session_json(status: &SessionStatus) -> Value {
     let client = status.client.as_ref();
     json!({
         "session": status.session,

@@ -3,7 +3,7 @@
 
 #[cfg(test)]
 mod tests;
-mod text;
+pub(super) mod text;
 
 use super::client::{self, ClientSettings, run_client};
 use super::failure::CliError;

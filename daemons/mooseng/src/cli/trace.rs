@@ -3,14 +3,16 @@
 use super::client::{ClientSettings, parse_subcommand, run_client, with_subcommands};
 use super::console::{Consoles, parse_time, seconds_ago};
 use super::failure::CliError;
-use super::output::{long_duration, or_dash, print_line, table};
+use super::leader::Leader;
+use super::output::{long_duration, or_dash, path_text, print_line, table};
 use clap::{ArgMatches, Command, Subcommand, value_parser};
-use mooseng_console::{Question, Trace, TraceFilter, Tree};
+use mooseng_admin::paths::paths_of;
+use mooseng_console::{Question, Trace, TraceFilter};
 use mooseng_core::env::Net;
 use mooseng_core::identity::Role;
 use mooseng_machine::RealEnv;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 #[derive(Subcommand)]
@@ -41,14 +43,12 @@ pub(super) fn command() -> Command {
 
 /// Empty for a reader, and without a quorum.
 async fn paths(env: &RealEnv, settings: ClientSettings, traces: &[Trace]) -> BTreeMap<String, String> {
-    let inodes = Vec::from_iter(traces.iter().filter_map(|trace| trace.inode.clone()));
+    let inodes = BTreeSet::from_iter(traces.iter().filter_map(|trace| trace.inode.as_ref()?.parse().ok()));
     if inodes.is_empty() || env.net().identity().is_none_or(|own| own.principal.role() != Role::Operator) {
         return BTreeMap::new();
     }
-    let Ok(tree) = Tree::open(env, settings.servers, settings.timeout).await else { return BTreeMap::new() };
-    let paths = tree.paths_of(inodes).await;
-    tree.close().await;
-    paths
+    let paths = paths_of(Leader::new(env, settings).route(), &inodes).await.unwrap_or_default().into_iter();
+    paths.filter_map(|(inode, paths)| Some((inode.to_string(), path_text(paths.first()?)))).collect()
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {

@@ -14,7 +14,7 @@ const TOPIC_COLUMNS: usize = 15;
 /// Marks the further lines of a sentence.
 const INDENT: &str = "  ";
 
-pub(super) fn summary(verdict: &Verdict) -> Vec<String> {
+pub(in crate::cli) fn summary(verdict: &Verdict) -> Vec<String> {
     let mut lines = vec![verdict.level().word().to_owned()];
     for topic in &verdict.topics {
         let reasons =
@@ -47,7 +47,7 @@ fn wrap(sentence: &str) -> Vec<String> {
 }
 
 /// A table of the metadata servers, and one of the chunk servers.
-pub(super) fn servers(survey: &Survey) -> Vec<String> {
+pub(in crate::cli) fn servers(survey: &Survey) -> Vec<String> {
     let mut lines = vec![String::new()];
     let header = ["META", "ADDRESS", "REPLICA", "ROLE", "TERM", "APPLIED", "BUILD"];
     lines.extend(table(header, survey.servers.iter().map(|server| meta_row(survey, server))));

@@ -2,7 +2,8 @@
 
 use super::check;
 use mooseng_admin::regions::{Link, RegionLag, Regions, Volume};
-use mooseng_admin::verdict::Level;
+use mooseng_admin::survey::{IncompleteFile, Survey};
+use mooseng_admin::verdict::{Level, Verdict};
 use mooseng_core::id::{RegionId, VolumeId};
 use mooseng_volume::{LinkReport, LocalLimits, MemberStatus, Mode, Phase, Progress, Settings, VolumeKey};
 
@@ -52,8 +53,7 @@ fn link(regions: &mut Regions) -> &mut LinkReport {
     regions.links[0].report.as_mut().unwrap()
 }
 
-#[track_caller]
-fn expect(level: Level, phrase: &str, fault: impl FnOnce(&mut Regions)) {
+fn healthy_regions() -> Regions {
     let id = VolumeId::new(1).unwrap();
     let region = RegionId::new(1).unwrap();
     let report = LinkReport {
@@ -76,15 +76,43 @@ fn expect(level: Level, phrase: &str, fault: impl FnOnce(&mut Regions)) {
         merge_failure: None,
         detours: Vec::new(),
     };
-    let mut regions = Regions {
+    Regions {
         name: "r1".into(),
         gateways: vec!["g1".into()],
         links: vec![Link { name: "r2".into(), report: Some(report) }],
         volumes: vec![volume],
         ..Regions::default()
-    };
+    }
+}
+
+#[track_caller]
+fn expect(level: Level, phrase: &str, fault: impl FnOnce(&mut Regions)) {
+    let mut regions = healthy_regions();
     fault(&mut regions);
     check(level, phrase, |survey| survey.regions = regions);
+}
+
+#[test]
+fn the_status_of_a_report_names_no_file() {
+    let mut survey = Survey { regions: healthy_regions(), ..super::healthy() };
+    survey.regions.volumes[0].name = "/secret1".into();
+    survey.regions.volumes[0].obstacle = Some("secret2".into());
+    survey.regions.volumes[0].merge_failure = Some("secret3".into());
+    status(&mut survey.regions).progress.phase = Phase::Stopped { reason: "secret4".into() };
+    super::report(&mut survey).lost_and_found = vec!["/secret5/lost+found".into()];
+    super::counts(&mut survey).lost = 1;
+    survey.incomplete = Some(IncompleteFile::Path("/secret6".into()));
+    let names = |survey: &Survey| {
+        let text = format!(
+            "{}{}",
+            super::printed(survey),
+            mooseng_admin::json::report(survey, &Verdict::of(survey))
+        );
+        (1..=6).filter(|number| text.contains(&format!("secret{number}"))).count()
+    };
+    assert_eq!(names(&survey), 6);
+    crate::cli::report::cluster::remove_names(&mut survey);
+    assert_eq!(names(&survey), 0);
 }
 
 #[test]

@@ -1,0 +1,136 @@
+//! Who has a file open, locked or delegated, and who waits.
+
+use crate::paths::{Paths, paths_of};
+use crate::words::{or_dash, silent_groups, table};
+use mooseng_core::id::{IdKind, InodeId};
+use mooseng_net::hosts::{LeaderError, LeaderRoute};
+pub use mooseng_net::proto::admin::list_holdings_request::Subject;
+use mooseng_net::proto::admin::{AdminClient, Holding, HoldingKind, ListHoldingsRequest};
+use mooseng_net::proto::namespace::{FileLock, LockKind};
+use serde_json::{Value, json};
+
+pub struct Holders {
+    holdings: Vec<Holding>,
+    paths: Paths,
+    /// What the list may lack.
+    warnings: Vec<String>,
+}
+
+impl Holders {
+    pub async fn fetch(leader: &mut LeaderRoute, subject: Subject) -> Result<Self, LeaderError> {
+        let request = &ListHoldingsRequest { subject: Some(subject) };
+        let call = |channel, end| async move { AdminClient::new(channel).list_holdings(request, end).await };
+        let reply = leader.call(call).await?;
+        let mut warnings = Vec::from_iter(silent_groups(&reply.silent_groups));
+        if reply.truncated {
+            warnings.push("the list is too long, so this is only a part of it".to_owned());
+        }
+        if reply.awaits_attach {
+            warnings.push("a session has not reported its open files to a new leader yet".to_owned());
+        }
+        let inodes = reply.holdings.iter().map(|holding| holding.inode).collect();
+        let paths = paths_of(leader, &inodes).await.unwrap_or_else(|error| {
+            warnings.push(format!("the paths are unknown: {error}"));
+            Paths::new()
+        });
+        Ok(Self { holdings: reply.holdings, paths, warnings })
+    }
+
+    fn path(&self, holding: &Holding) -> Option<&[u8]> {
+        Some(self.paths.get(&holding.inode)?.first()?)
+    }
+
+    fn is_removed(&self, holding: &Holding) -> bool {
+        self.paths.get(&holding.inode).is_some_and(Vec::is_empty)
+    }
+
+    /// A table, or else the line `none`.
+    pub fn lines(&self, none: &str) -> Vec<String> {
+        let rows = self.holdings.iter().map(|holding| {
+            let file = match self.path(holding) {
+                Some(path) => String::from_utf8_lossy(path).into_owned(),
+                None if self.is_removed(holding) => format!("inode {} (removed)", holding.inode),
+                None => format!("inode {}", holding.inode),
+            };
+            [holding.session.to_string(), or_dash(client(holding)), state(holding), file]
+        });
+        let mut lines = match self.holdings.is_empty() {
+            true => vec![none.to_owned()],
+            false => table(["SESSION", "CLIENT", "STATE", "FILE"], rows),
+        };
+        lines.extend(self.warnings.iter().map(|warning| format!("warning: {warning}")));
+        lines
+    }
+
+    pub fn to_json(&self, path_text: fn(&[u8]) -> String) -> Value {
+        let holdings = self.holdings.iter().map(|holding| {
+            let lock = holding.lock.as_ref().map(|lock| {
+                json!({
+                    "call": lock_call(lock),
+                    "exclusive": lock.exclusive,
+                    "first": lock.first,
+                    "last": last_byte(lock),
+                    "process": lock.pid,
+                })
+            });
+            json!({
+                "session": holding.session,
+                "region": holding.region,
+                "client": client(holding),
+                "kind": holding.kind().as_str_name().trim_start_matches("HOLDING_KIND_").to_lowercase(),
+                "state": state(holding),
+                "recalled": holding.recalled,
+                "lock": lock,
+                "inode": holding.inode.to_string(),
+                "path": self.path(holding).map(path_text),
+                "removed": self.is_removed(holding),
+            })
+        });
+        json!({ "holdings": Value::from_iter(holdings), "warnings": self.warnings })
+    }
+}
+
+fn client(holding: &Holding) -> Option<String> {
+    match holding.region {
+        Some(region) => Some(format!("in another region (number {region})")),
+        None => (!holding.client.is_empty()).then(|| holding.client.clone()),
+    }
+}
+
+fn state(holding: &Holding) -> String {
+    let lock = holding.lock.as_ref().map(describe_lock).unwrap_or_default();
+    let is_directory =
+        InodeId::from_raw(holding.inode).is_some_and(|inode| inode.kind() == IdKind::Directory);
+    let state = match holding.kind() {
+        HoldingKind::LockWait => return format!("waits for {lock}"),
+        HoldingKind::Lock => return format!("holds {lock}"),
+        HoldingKind::RecallWait => "waits for a recall",
+        HoldingKind::Write => "open for writing",
+        HoldingKind::Read => "open for reading",
+        HoldingKind::Delegation if is_directory => "delegated for write-behind",
+        HoldingKind::Delegation => "delegated",
+        HoldingKind::Lease => "cached",
+        HoldingKind::Unspecified => "unknown",
+    };
+    if holding.recalled { format!("{state}, being recalled") } else { state.to_owned() }
+}
+
+fn lock_call(lock: &FileLock) -> &'static str {
+    if lock.owner.is_some_and(|owner| owner.kind() == LockKind::Flock) { "flock" } else { "fcntl" }
+}
+
+/// `None` for the end of the file, which Linux passes as the largest offset.
+fn last_byte(lock: &FileLock) -> Option<u64> {
+    (lock.last < i64::MAX.cast_unsigned()).then_some(lock.last)
+}
+
+fn describe_lock(lock: &FileLock) -> String {
+    let mode = if lock.exclusive { "an exclusive" } else { "a shared" };
+    let range = match (lock.first, last_byte(lock)) {
+        (0, None) => String::new(),
+        (first, None) => format!(" from byte {first}"),
+        (first, Some(last)) => format!(" on bytes {first} to {last}"),
+    };
+    let process = if lock.pid == 0 { String::new() } else { format!(" (process {})", lock.pid) };
+    format!("{mode} {} lock{range}{process}", lock_call(lock))
+}

@@ -1,0 +1,155 @@
+//! `mooseng file which`: leads from the ID of an inode, a slice or a part to its paths.
+
+use crate::cli::client::{ClientSettings, run_client};
+use crate::cli::failure::CliError;
+use crate::cli::leader::Leader;
+use crate::cli::output::{escaped, path_text, print_line};
+use clap::Args;
+use mooseng_admin::holders::{Holders, Subject};
+use mooseng_admin::paths::{Paths, files_of, paths_of};
+use mooseng_core::id::{IdKind, InodeId, SliceId, Slot};
+use mooseng_net::hosts::LeaderRoute;
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
+#[derive(Args)]
+pub(super) struct WhichOptions {
+    /// An inode number, a slice, a part, or the name of a file in a chunk server's `parts` or a mount's disk cache
+    #[arg(value_parser = Id::parse)]
+    id: Id,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+}
+
+/// What a text can mean. Only 16 decimal digits can mean both.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+struct Id {
+    inode: Option<InodeId>,
+    slice: Option<SliceId>,
+}
+
+impl Id {
+    fn parse(text: &str) -> Result<Self, String> {
+        let word =
+            text.trim().rsplit(['/', ' ']).next().unwrap_or_default().trim_end_matches([':', ',', ';', ')']);
+        if word.ends_with(".segment") || word.ends_with(".table") {
+            return Err(format!(
+                "`{text}` is shared by many files; `mooseng fsck --verify` names the damaged ones"
+            ));
+        }
+        let mut id = Self::parse_short(word).unwrap_or_default();
+        if !word.starts_with('0')
+            && let Ok(raw) = word.parse()
+        {
+            id.inode = InodeId::from_raw(raw);
+        }
+        if let Some(digits) = word.split('-').next()
+            && digits.len() == 16
+            && let Ok(raw) = u64::from_str_radix(digits, 16)
+        {
+            id.slice = SliceId::from_raw(raw);
+        }
+        if id == Self::default() {
+            return Err(format!(
+                "`{text}` is no ID of a file; pass an inode number, or a slice such as 0052500000000001"
+            ));
+        }
+        Ok(id)
+    }
+
+    /// The form in failed assertions, such as `f3@0.1317` or `x1@0.1317#2`.
+    fn parse_short(word: &str) -> Option<Self> {
+        let (letter, rest) = word.split('#').next()?.split_at_checked(1)?;
+        let (counter, place) = rest.split_once('@').unwrap_or((rest, "0.0"));
+        let (region, slot) = place.split_once('.')?;
+        let kind = if letter == "d" { IdKind::Directory } else { IdKind::File };
+        let id =
+            InodeId::new(region.parse().ok()?, kind, Slot::new(slot.parse().ok()?)?, counter.parse().ok()?)?;
+        match letter {
+            "d" | "f" => Some(Self { inode: Some(id), slice: None }),
+            "x" => Some(Self { inode: None, slice: SliceId::from_raw(id.raw()) }),
+            _ => None,
+        }
+    }
+
+    /// Fails if it leads to no inode.
+    async fn find(self, leader: &mut LeaderRoute) -> Result<Paths, CliError> {
+        let mut inodes = BTreeSet::from_iter(self.inode.map(InodeId::raw));
+        let mut reasons = Vec::new();
+        if let Some(slice) = self.slice {
+            match files_of(leader, slice).await? {
+                Ok(files) => inodes.extend(files),
+                Err(why) => reasons.push(format!("no file uses slice {slice}: {why}")),
+            }
+        }
+        let paths = paths_of(leader, &inodes).await?;
+        if paths.is_empty() {
+            reasons.extend(inodes.first().map(|inode| format!("inode {inode} does not exist")));
+            return Err(CliError::Other(escaped(&reasons.join("; "))));
+        }
+        Ok(paths)
+    }
+}
+
+fn without_path(inode: u64) -> String {
+    match InodeId::from_raw(inode).and_then(InodeId::volume) {
+        Some(volume) if volume.held_file().raw() == inode => {
+            format!("inode {inode} keeps the data that volume {} has yet to send", volume.get())
+        }
+        _ => format!("inode {inode} has no path: it is removed"),
+    }
+}
+
+pub(super) fn run(settings: ClientSettings, options: &WhichOptions) -> Result<(), CliError> {
+    run_client(settings, async |env, settings| {
+        let mut leader = Leader::new(&env, settings);
+        let mut objects = Vec::new();
+        let mut lines = Vec::new();
+        for (inode, paths) in options.id.find(leader.route()).await? {
+            let paths = Vec::from_iter(paths.iter().map(|path| path_text(path)));
+            let mut object = json!({ "inode": inode.to_string(), "paths": paths });
+            lines.extend(paths.iter().map(|path| escaped(path)));
+            if paths.is_empty() {
+                let holders = Holders::fetch(leader.route(), Subject::Inode(inode)).await?;
+                object["holders"] = holders.to_json(path_text);
+                lines.push(without_path(inode));
+                lines.extend(holders.lines("no client of this region has it open"));
+            }
+            objects.push(object);
+        }
+        match options.json {
+            true => print_line(format_args!("{:#}", Value::from(objects))),
+            false => lines.iter().try_for_each(print_line),
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mooseng_core::id::PartId;
+
+    #[test]
+    fn every_spelling_leads_back_to_its_id() {
+        for (region, slot) in [(0, 0), (0, 100), (0, 1_317), (4, 0), (62, 4_097)] {
+            let slot = Slot::new(slot).unwrap();
+            let slice = SliceId::new(region, slot, 7).unwrap();
+            let part = PartId { slice, index: 11 };
+            let file = format!("/srv/a disk/store/parts/{part}-0000000000000077-00001388.part");
+            for text in [format!("slice {slice}:"), part.to_string(), format!("{part:?}"), file] {
+                assert_eq!(Id::parse(&text).unwrap().slice, Some(slice), "{text}");
+            }
+            for kind in [IdKind::File, IdKind::Directory] {
+                let inode = InodeId::new(region, kind, slot, 7).unwrap();
+                for text in [inode.to_string(), inode.raw().to_string(), format!("{inode:?}")] {
+                    assert_eq!(Id::parse(&text).unwrap().inode, Some(inode), "{text}");
+                }
+            }
+        }
+        for text in ["", "0", "é", "x", "f1@64.0", "-", "99999999999999999999999", "0000000000000001.segment"]
+        {
+            assert!(Id::parse(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Collects what concerns the whole cluster: from all servers, from the leader if there is one, and from a console.
+
+use super::Report;
+use crate::cli::client::ClientSettings;
+use crate::cli::console::{Consoles, seconds_ago};
+use crate::cli::failure::CliError;
+use crate::cli::leader::Leader;
+use crate::cli::{events, session, status};
+use mooseng_admin::json;
+use mooseng_admin::survey::{IncompleteFile, Survey};
+use mooseng_admin::verdict::Verdict;
+use mooseng_console::{Event, EventFilter, Question, Top, TraceFilter};
+use mooseng_machine::RealEnv;
+use mooseng_net::proto::admin::ListSettingsRequest;
+use mooseng_volume::Phase;
+use serde_json::{Value, json};
+use std::time::Duration;
+
+const EVENTS_MAX: usize = 10_000;
+const SLOW_CALLS_AGE_MAX: Duration = Duration::from_secs(24 * 3_600);
+
+pub(super) async fn collect(
+    report: &mut Report,
+    env: &RealEnv,
+    settings: &ClientSettings,
+) -> Result<Survey, CliError> {
+    let mut survey = status::survey(env, settings).await?;
+    if !report.has_file_names {
+        remove_names(&mut survey);
+    }
+    let verdict = Verdict::of(&survey);
+    let lines = [status::text::summary(&verdict), status::text::servers(&survey)].concat();
+    report.texts.insert("status.txt".to_owned(), lines.join("\n") + "\n");
+    report.texts.insert("status.json".to_owned(), pretty(json::report(&survey, &verdict)));
+    // A server that hangs would cost each further call its timeout.
+    let answering = survey.servers.iter().filter(|server| server.status.is_ok());
+    let settings = ClientSettings {
+        servers: answering.map(|server| server.address.clone()).collect(),
+        ..settings.clone()
+    };
+    if settings.servers.is_empty() {
+        report.miss("settings, sessions, events and chunk servers", "no metadata server answers");
+        return Ok(survey);
+    }
+    if survey.report().is_some() {
+        let mut leader = Leader::new(env, settings.clone());
+        report.add("settings.json", cluster_settings(&mut leader).await.map(pretty));
+        let sessions = sessions(&mut leader, report.has_file_names).await;
+        report.add("sessions.json", sessions.map(pretty));
+    } else {
+        report.miss("settings.json and sessions.json", "no metadata leader answers");
+    }
+    if let Err(error) = ask_console(report, env, &settings).await {
+        report.miss("events, slow calls and the load of mounts", error);
+    }
+    Ok(survey)
+}
+
+fn pretty(value: Value) -> String {
+    format!("{value:#}\n")
+}
+
+pub(in crate::cli) fn remove_names(survey: &mut Survey) {
+    if let Some(file @ IncompleteFile::Path(_)) = &mut survey.incomplete {
+        *file = IncompleteFile::Unknown;
+    }
+    for report in survey.servers.iter_mut().filter_map(|server| server.health.as_mut().ok()?.report.as_mut())
+    {
+        report.lost_and_found.fill("lost+found".to_owned());
+    }
+    for volume in &mut survey.regions.volumes {
+        volume.name = volume.id.get().to_string();
+        volume.obstacle.iter_mut().chain(&mut volume.merge_failure).for_each(String::clear);
+        if let Some(Phase::Stopped { reason }) =
+            volume.status.as_mut().map(|status| &mut status.progress.phase)
+        {
+            reason.clear();
+        }
+    }
+}
+
+async fn cluster_settings(leader: &mut Leader) -> Result<Value, CliError> {
+    let reply =
+        leader.call(async |admin, deadline| admin.list_settings(&ListSettingsRequest {}, deadline).await);
+    Ok(reply.await?.settings.into_iter().map(|setting| (setting.name, setting.value)).collect())
+}
+
+async fn sessions(leader: &mut Leader, has_file_names: bool) -> Result<Value, CliError> {
+    let mut sessions = session::list(leader).await?;
+    if !has_file_names {
+        // A mount point is often named after the directory that it shows.
+        sessions
+            .iter_mut()
+            .flat_map(|status| &mut status.client)
+            .for_each(|client| client.mount_point.clear());
+    }
+    Ok(sessions.iter().map(session::session_json).collect())
+}
+
+async fn ask_console(report: &mut Report, env: &RealEnv, settings: &ClientSettings) -> Result<(), CliError> {
+    let mut consoles = Consoles::find(env, settings).await?;
+    let mut newest_first = Vec::<Event>::new();
+    while newest_first.len() < EVENTS_MAX {
+        let before = newest_first.last().map(|oldest| oldest.id);
+        let filter = EventFilter { before, limit: Some(u8::MAX), ..EventFilter::default() };
+        let page: Vec<Event> = consoles.ask(Question::Events(filter)).await?;
+        if page.is_empty() {
+            break;
+        }
+        newest_first.extend(page.into_iter().rev());
+    }
+    let lines = newest_first.iter().rev().map(|event| events::line(event) + "\n");
+    report.texts.insert("events.log".to_owned(), lines.collect());
+    let filter = TraceFilter {
+        from: Some(seconds_ago(env, SLOW_CALLS_AGE_MAX)),
+        limit: Some(100),
+        ..TraceFilter::default()
+    };
+    report.add("slow-calls.json", consoles.ask(Question::Traces(filter)).await.map(pretty));
+    let by_session =
+        |top: Top| pretty(top.clients.into_iter().map(|row| (row.name, json!(row.load))).collect());
+    report.add("mount-load.json", consoles.ask(Question::Top).await.map(by_session));
+    Ok(())
+}
