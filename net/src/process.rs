@@ -29,6 +29,8 @@ const ASK_INTERVAL: Duration = Duration::from_millis(500);
 pub struct ProcessConfig {
     /// The name of the host, for operators.
     pub host: String,
+    /// The path of the data directory, for operators.
+    pub data_path: String,
     /// Tests widen this to play a newer build.
     pub levels: LevelRange,
     pub restart: Restart,

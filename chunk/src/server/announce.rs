@@ -140,6 +140,7 @@ impl Announcer {
             free,
             incarnation: self.server.incarnation,
             disk: config.disk,
+            path: config.process.data_path.clone(),
             generation: self.server.generation.get(),
             levels: Some(config.process.levels.into()),
         };

@@ -349,6 +349,7 @@ impl Chunk for ChunkService {
             cluster: identity.cluster.0,
             server: identity.server.0,
             build: config.rpc.build.to_owned(),
+            generation: self.server.generation.get(),
             total: space.total,
             free: space.free,
             parts: usage.parts,

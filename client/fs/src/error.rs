@@ -1,5 +1,7 @@
 //! Errors that leave an operation without an outcome. A refusal by the namespace is an outcome, not an error.
 
+pub(crate) const RESTORED: &str = "the cluster was restored to an earlier state; unmount, and mount again";
+
 /// A failed call to the metadata service, classified by how the caller can react.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ClientError {
@@ -38,6 +40,10 @@ pub enum ClientError {
 impl ClientError {
     pub(crate) fn queue_lost() -> Self {
         Self::Refused { what: "queued changes were lost; the mount's log names them".to_owned() }
+    }
+
+    pub(crate) fn restored() -> Self {
+        Self::Refused { what: RESTORED.to_owned() }
     }
 
     pub(crate) fn queue_stalled() -> Self {

@@ -50,6 +50,7 @@ use rand_chacha::ChaCha8Rng;
 use retry::RetryState;
 use std::collections::BTreeMap;
 use std::future::Future;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -142,6 +143,8 @@ struct SessionShared {
     proofs: Arc<ProofStore>,
     slots: KnownSlots,
     lost_and_found: LostAndFound,
+    /// Set when the leader has refused a successor because of a restore.
+    is_restored: Arc<AtomicBool>,
     inner: Mutex<SessionInner>,
     /// The open files. Locked after `inner`, never before it.
     holds: Arc<Mutex<Holds>>,
@@ -156,6 +159,7 @@ struct Inherited {
     proofs: Arc<ProofStore>,
     slots: KnownSlots,
     lost_and_found: LostAndFound,
+    is_restored: Arc<AtomicBool>,
 }
 
 /// The directories in lost+found that the leader should name in `status`, with their paths.
@@ -217,7 +221,7 @@ impl Session {
     async fn open_with(
         env: &Env,
         config: SessionConfig,
-        Inherited { holds, proofs, slots, lost_and_found }: Inherited,
+        Inherited { holds, proofs, slots, lost_and_found, is_restored }: Inherited,
         cache: Option<Cache>,
         predecessor: SessionId,
     ) -> Result<Self, ClientError> {
@@ -247,6 +251,7 @@ impl Session {
             proofs,
             slots,
             lost_and_found,
+            is_restored,
             inner,
             holds,
             cache_owner: None,
@@ -260,6 +265,9 @@ impl Session {
                 async move { client.open_session(&request, deadline).await }
             })
             .await?;
+        if reply.restored {
+            return Err(shared.on_restored());
+        }
         shared.id = SessionId(reply.session);
         shared.export = reply.export.map(Export::try_from).transpose().map_err(malformed)?;
         if let Some(map) = reply.slot_map {

@@ -167,6 +167,8 @@ impl Cluster for ClusterService {
             groups,
             disk_bytes,
             disk_bytes_free,
+            generation: self.server.known_groups.generation(),
+            replaced: self.server.replicas.are_replaced(),
             condition,
             cluster_groups,
             memory: Some(self.server.known_groups.memory().own()),

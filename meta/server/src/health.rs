@@ -6,6 +6,7 @@ use super::groups::cover_all_slots;
 use super::maintenance::MaintenanceProgress;
 use crate::MetaServer;
 use mooseng_core::id::{GroupId, ServerId};
+use mooseng_core::identity::Principal;
 use mooseng_core::namespace::SliceInfo;
 use mooseng_core::time::Instant;
 use mooseng_meta_maintenance::health::{self, HealthPass, HealthView, SliceHealth, StopCheck};
@@ -20,6 +21,7 @@ use mooseng_net::proto::admin::{
     HealthRequest, LeaderReport, MemberHealth, RebalanceReport, RebalanceState, SliceHealthCounts,
     TreePosition,
 };
+use mooseng_net::proto::backup::HeldBackup;
 use mooseng_net::proto::cluster::ChunkServerLiveness;
 use mooseng_net::proto::drain::CheckStopRequest;
 use mooseng_net::proto::groups::ask_leader_request::Question;
@@ -64,6 +66,10 @@ impl MetaServer {
             bytes: state.usage().stored,
             bytes_dead: state.usage().dead,
             backup: Some(crate::backup::service::report(&state, self.env.clock().wall())),
+            held_backups: state
+                .confirmed_backups()
+                .map(|(index, time)| HeldBackup { index, time: time.0 })
+                .collect(),
             rebalance: rebalance_report(&state, &registry, &progress, now),
             ..LeaderReport::default()
         };
@@ -218,6 +224,7 @@ fn chunk_servers(state: &State, registry: &Registry, now: Instant) -> Vec<ChunkS
             server: server.0,
             address: record.address.to_string(),
             rack: record.rack.to_string(),
+            path: state.data_path(&Principal::chunk(server)).to_owned(),
             liveness: liveness.map_or(ChunkServerLiveness::Unspecified, wire_liveness) as i32,
             silent_ms: registry.silence(server, now).as_millis() as u64,
             total,

@@ -12,7 +12,7 @@ use crate::exports::{AccessKeys, ExportRecord};
 use crate::groups::layout;
 use crate::groups::membership::{Membership, Owners};
 use crate::hosts::{
-    AuthorityRecord, CertifiedClient, HostRecord, InvitedPrincipal, NextNumber, RevokedPrincipal,
+    AuthorityRecord, CertifiedClient, DataPath, HostRecord, InvitedPrincipal, NextNumber, RevokedPrincipal,
     RotationRecord, TokenRecord,
 };
 use crate::namespace::entry;
@@ -128,6 +128,7 @@ tables::state! {
         pub(crate) rotation: StateTable<RotationRecord>,
         pub(crate) invited: StateTable<InvitedPrincipal>,
         pub(crate) certified: StateTable<CertifiedClient>,
+        pub(crate) data_paths: StateTable<DataPath>,
         /// One record, unless the state is vacant.
         pub(crate) membership: StateTable<Membership>,
         pub(crate) added_groups: StateTable<layout::AddedGroup>,

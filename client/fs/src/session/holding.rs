@@ -11,6 +11,7 @@ use crate::cache::{CacheOwner, Granted};
 use crate::error::ClientError;
 use crate::holds::{Holds, Released};
 use mooseng_core::env::sleep;
+use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, Op, Query, Refusal};
 use mooseng_core::plant;
@@ -18,6 +19,7 @@ use mooseng_net::convert::{put_group, write_caller};
 use mooseng_net::proto::metadata::{self as wire, hold_request::What};
 use mooseng_net::proto::namespace as proto;
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -224,12 +226,17 @@ impl Session {
 
     /// Opens a session to replace this lost one. Open files carry over if they still exist.
     pub async fn open_successor(&self) -> Result<Self, ClientError> {
-        let SessionShared { env, config, holds, proofs, slots, lost_and_found, .. } = &*self.shared;
+        let SessionShared { env, config, holds, proofs, slots, lost_and_found, is_restored, .. } =
+            &*self.shared;
+        if is_restored.load(Ordering::Relaxed) {
+            return Err(ClientError::restored());
+        }
         let inherited = Inherited {
             holds: holds.clone(),
             proofs: proofs.clone(),
             slots: slots.clone(),
             lost_and_found: lost_and_found.clone(),
+            is_restored: is_restored.clone(),
         };
         let cache = self.cache().cloned();
         let session = Self::open_with(env, config.clone(), inherited, cache, self.id()).await?;
@@ -239,6 +246,13 @@ impl Session {
 }
 
 impl SessionShared {
+    /// No further call needs to look for a leader. Programs see only EIO, so the log has the remedy.
+    pub(super) fn on_restored(&self) -> ClientError {
+        self.is_restored.store(true, Ordering::Relaxed);
+        self.env.note(Event::Note(crate::error::RESTORED.to_owned()));
+        ClientError::restored()
+    }
+
     /// Opens a file for reading without a request, if its last close is still deferred.
     fn reopen(&self, caller: &Caller, inode: InodeId, access: Access) -> Option<Answered> {
         let cache_owner = self.cache_for(inode)?;

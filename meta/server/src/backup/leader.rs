@@ -17,6 +17,7 @@ use mooseng_net::proto::backup::{
 use mooseng_net::rpc::route::{Miss, Route};
 use mooseng_net::rpc::{CallError, Channels};
 use rand_chacha::ChaCha8Rng;
+use std::num::NonZeroU64;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -89,6 +90,11 @@ impl LeaderClient {
             return Err(BackupError("file: this cluster has never held its data; name another one".into()));
         }
         self.change(BackupStep::Release, backup.map_or(0, |backup| backup.index)).await.map(drop)
+    }
+
+    /// Releases the data of the backup that began at this log index.
+    pub async fn release_at(&mut self, index: NonZeroU64) -> Result<(), BackupError> {
+        self.change(BackupStep::Release, index.get()).await.map(drop)
     }
 
     /// Fetches the state of a group's leader, without a backup.

@@ -1,17 +1,26 @@
 //! Ends the old groups after a recovery. Their other servers may return and form majorities among themselves. They still
 //! count the survivor as a member, so each of them keeps asking all members whether its generation was replaced.
+//!
+//! The survivor may be down, or have another address. So a server also asks the chunk servers, at its start and while a
+//! member is silent. They are less trusted: their word stops the replicas, but discards nothing.
 
 use super::next_journal::NextJournal;
 use crate::MetaServer;
-use crate::replicas::HostedReplica;
+use futures::future::join;
 use futures::stream::{FuturesUnordered, StreamExt};
-use mooseng_core::env::sleep;
+use mooseng_core::env::{Address, sleep};
 use mooseng_core::event::Event;
-use mooseng_core::id::{GroupId, ReplicaId};
+use mooseng_core::id::{GroupId, ReplicaId, ServerId};
+use mooseng_core::identity::Principal;
+use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
+use mooseng_meta_raft::Members;
 use mooseng_meta_raft::records::{GroupCheckpoint, encode_checkpoint, encode_fenced};
+use mooseng_meta_state::State;
+use mooseng_net::proto::chunk::{ChunkClient, ChunkStatusRequest};
 use mooseng_net::proto::recovery::{CheckReplicaReply, CheckReplicaRequest, Recovery, RecoveryClient};
 use mooseng_net::rpc::{Call, Code, Status};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +28,10 @@ use std::time::Duration;
 const STARTING_PAUSE: Duration = Duration::from_millis(100);
 /// The server halts if its process has not restarted by then.
 const RESTART_MAX: Duration = Duration::from_secs(1);
+/// Max chunk servers that a round asks. The lowest numbers are mostly on different hosts.
+const ASKED_MAX: usize = 32;
+/// One hostile host must not stop the metadata servers.
+const WITNESS_HOSTS_MIN: usize = 2;
 
 #[derive(Clone)]
 pub(crate) struct RecoveryService {
@@ -51,41 +64,86 @@ impl MetaServer {
 
 /// Discards this server's replicas when a member reports a later generation.
 pub(crate) async fn watch(server: Arc<MetaServer>, pause: Duration) {
+    let deadline = || server.env.clock().now() + pause;
+    let mut have_all_answered = false;
     loop {
-        let has_asked = ask_members(&server, pause).await.is_some();
-        sleep(&server.env, if has_asked { pause } else { STARTING_PAUSE }).await;
+        let root = server.copy_root().await;
+        let Some((replica, members)) =
+            root.and_then(|(view, _)| Some((view.answer.replica?, view.answer.members)))
+        else {
+            sleep(&server.env, STARTING_PAUSE).await;
+            continue;
+        };
+        let ask = || ask_members(&server, replica, &members, deadline());
+        have_all_answered = match have_all_answered {
+            true => ask().await,
+            false => join(ask(), ask_chunk_servers(&server, deadline())).await.0,
+        };
+        sleep(&server.env, pause).await;
+        while server.replicas.are_replaced() {
+            ask().await;
+            sleep(&server.env, pause).await;
+        }
     }
 }
 
-async fn ask_members(server: &MetaServer, timeout: Duration) -> Option<()> {
-    let answer = server.copy_root().await?.0.answer;
-    let replica = answer.replica?;
+/// Returns whether all have answered.
+async fn ask_members(server: &MetaServer, replica: ReplicaId, members: &Members, deadline: Instant) -> bool {
     let request = &CheckReplicaRequest { replica: replica.0 };
-    let deadline = server.env.clock().now() + timeout;
     let mut asks = FuturesUnordered::new();
-    for (_, member) in answer.members.iter().filter(|(_, member)| member.server != server.identity.server) {
+    for (_, member) in members.iter().filter(|(_, member)| member.server != server.identity.server) {
         let client = RecoveryClient::new(server.channels.to_server(&member.address, member.server));
         asks.push(async move { (member.server, client.check_replica(request, deadline).await) });
     }
+    let mut have_all_answered = true;
     while let Some((other, reply)) = asks.next().await {
+        have_all_answered &= reply.is_ok();
         if plant!("replaced-group-keeps-serving", reply.is_ok_and(|reply| reply.replaced), false) {
             probe!("a replica learns that its group was replaced");
-            let checkpoint = GroupCheckpoint::first(GroupId::ROOT, replica, (0, 0), answer.members.clone());
+            let checkpoint = GroupCheckpoint::first(GroupId::ROOT, replica, (0, 0), members.clone());
             let why = format!("{other} belongs to a restored or recovered cluster, which replaces this one");
             Box::pin(start_afresh(server, &checkpoint, &why)).await;
             break;
         }
     }
-    Some(())
+    have_all_answered
+}
+
+/// Stops the replicas if enough chunk servers follow a later generation.
+async fn ask_chunk_servers(server: &MetaServer, deadline: Instant) {
+    let Some((_, state)) = server.copy_root().await else { return };
+    let mut asks = FuturesUnordered::new();
+    for (number, record) in state.chunk_servers().take(ASKED_MAX) {
+        let client = ChunkClient::new(server.channels.to_server(&Address::new(&*record.address), number));
+        asks.push(async move { (number, client.status(&ChunkStatusRequest {}, deadline).await) });
+    }
+    let mut witnesses = Vec::new();
+    while let Some((number, reply)) = asks.next().await {
+        if reply.is_ok_and(|reply| reply.generation > state.generation()) {
+            witnesses.push(number);
+        }
+        if plant!("old-voters-ignore-chunk-servers", are_enough(&state, &witnesses), false) {
+            server.replicas.mark_replaced();
+            let numbers = Vec::from_iter(witnesses.iter().map(|witness| witness.0.to_string())).join(", ");
+            return server.env.note(Event::Note(format!(
+                "chunk servers {numbers} follow a restored or recovered cluster, so this server stops serving its old \
+                 metadata; start the restored server"
+            )));
+        }
+    }
+}
+
+/// A chunk server without a host counts as one of its own.
+fn are_enough(state: &State, witnesses: &[ServerId]) -> bool {
+    let host =
+        |server: &ServerId| state.host_of(&Principal::chunk(*server)).map_or(*server, |(host, _)| host);
+    witnesses.iter().map(host).collect::<BTreeSet<_>>().len() >= WITNESS_HOSTS_MIN
 }
 
 /// Keeps only the members, in order to join them. The restart drops all that the process knows of the old groups.
 async fn start_afresh(server: &MetaServer, checkpoint: &GroupCheckpoint, why: &str) {
     let env = &server.env;
-    // No call reaches the old replicas from here on.
-    for group in server.replicas.groups() {
-        server.replicas.set(group, HostedReplica::Starting);
-    }
+    server.replicas.mark_replaced();
     let records = vec![encode_checkpoint(checkpoint), encode_fenced(why)];
     if let Err(error) = NextJournal([(GroupId::ROOT, records)].into()).write(env).await {
         return env.halt(format!("{why}; {error}"));

@@ -22,7 +22,7 @@ use mooseng_meta_state::{LOCATION_BYTES_MAX, State};
 use mooseng_core::capability::PrincipalId;
 
 use mooseng_core::id::{GroupId, PartId, ServerId, SessionId};
-use mooseng_core::identity::Role;
+use mooseng_core::identity::{Principal, Role};
 use mooseng_core::probe;
 use mooseng_net::convert::{self, DAMAGED_MAX};
 use mooseng_net::proto::cluster::{
@@ -120,6 +120,9 @@ impl MetaServer {
             if let (Reply::Refused(refusal), _) = proposed? {
                 return Err(Status::new(Code::Invalid, format!("registration refused: {refusal}")));
             }
+        }
+        if state.data_path(&Principal::chunk(server)) != request.path {
+            self.record_path(Principal::chunk(server), request.path).await?;
         }
         let now = self.env.clock().now();
         let heartbeat = self.with_registry(|registry| {

@@ -1,13 +1,15 @@
-//! Checks the addresses that servers advertise, and spreads this server's own.
+//! Checks the addresses that servers advertise, and spreads this server's own, with the path of its data.
 
 use crate::{MetaServer, is_wildcard};
-use mooseng_core::env::{Address, sleep};
+use mooseng_core::env::{Address, sleep, timeout};
 use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::identity::{Principal, Role};
 use mooseng_meta_raft::handle::Input;
 use mooseng_meta_raft::members::ADDRESS_BYTES_MAX;
 use mooseng_net::proto::chunk::{ChunkClient, ChunkStatusRequest};
-use mooseng_net::proto::hosts::{AddressAnnouncement, HostsClient, WallClockRequest};
+use mooseng_net::proto::hosts::{
+    AddressAnnouncement, HostsClient, SetDataPathCommand, WallClockRequest, hosts_command,
+};
 use mooseng_net::rpc::{Call, Code, Status};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -35,12 +37,14 @@ pub(crate) async fn announce(server: Arc<MetaServer>, address: Address) {
             pause = ANNOUNCE_INTERVAL;
             is_announced.insert(group);
             handle.notify(Input::Announced { server: own, address: address.clone() });
+            let path = if group == GroupId::ROOT { server.unrecorded_path().await } else { String::new() };
             let announcement =
-                AddressAnnouncement { group: group.0, server: own.0, address: address.to_string() };
+                AddressAnnouncement { group: group.0, server: own.0, address: address.to_string(), path };
             for (_, member) in view.answer.members.iter().filter(|(_, member)| member.server != own) {
                 let client = HostsClient::new(server.channels.to_server(&member.address, member.server));
                 let _ = client.announce_address(&announcement);
             }
+            server.record_announced_path(own, announcement.path).await;
         }
         sleep(&server.env, pause).await;
     }
@@ -55,7 +59,31 @@ impl MetaServer {
             && self.connect_back(Role::Meta, server, &address).await.is_ok()
         {
             handle.notify(Input::Announced { server, address });
+            self.record_announced_path(server, announcement.path).await;
         }
+    }
+
+    /// The path of this server's data directory. Empty if the state has it.
+    async fn unrecorded_path(&self) -> String {
+        let path = &self.config.process.data_path;
+        let own = Principal::meta(self.identity.server);
+        let is_new = !path.is_empty()
+            && self.copy_root().await.is_some_and(|(_, state)| state.data_path(&own) != path);
+        if is_new { path.clone() } else { String::new() }
+    }
+
+    /// Only the leader succeeds. The server repeats its announcement until then.
+    async fn record_announced_path(&self, server: ServerId, path: String) {
+        if !path.is_empty() {
+            let _ = timeout(&self.env, CONNECT_BACK_TIMEOUT, self.record_path(Principal::meta(server), path))
+                .await;
+        }
+    }
+
+    pub(crate) async fn record_path(&self, server: Principal, path: String) -> Result<(), Status> {
+        let command =
+            hosts_command::Kind::SetDataPath(SetDataPathCommand { principal: server.to_string(), path });
+        Box::pin(self.commit_hosts(command.try_into()?)).await.map(drop)
     }
 
     /// Refuses an address at which this server does not reach that one.

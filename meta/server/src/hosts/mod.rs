@@ -141,6 +141,7 @@ fn host_status(state: &State, number: ServerId, host: &HostRecord) -> HostStatus
         rack: host.rack.to_string(),
         address: host.address.to_string(),
         metadata: host.metadata,
+        metadata_path: state.data_path(&Principal::meta(number)).to_owned(),
         disks: disks.collect(),
         stage: match host.stage {
             Stage::Member => HostStage::Member,

@@ -164,8 +164,7 @@ fn milliseconds(lifetime: Duration) -> u64 {
     u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX)
 }
 
-pub(super) const REPLACED: &str =
-    "a restore has replaced this server's group; stop it, and empty its data directory";
+pub(super) const REPLACED: &str = "a restore has replaced this server's group; see `mooseng status`";
 
 impl MetaServer {
     /// The reply for a session that a group does not have. Only its own generation, or a later one, may end a session.
@@ -184,13 +183,10 @@ impl MetaServer {
 
 impl MetadataService {
     /// A mount must stay in its generation, because its caches and buffered data belong to that history.
-    async fn check_predecessor(&self, predecessor: SessionId) -> Result<(), Status> {
+    async fn is_restored_since(&self, predecessor: SessionId) -> Result<bool, Status> {
         match self.server.leading().await?.2.session_origin(predecessor) {
-            SessionOrigin::Current => Ok(()),
-            SessionOrigin::Earlier => Err(Status::new(
-                Code::Invalid,
-                "the cluster was restored to an earlier state; unmount, and mount again",
-            )),
+            SessionOrigin::Current => Ok(false),
+            SessionOrigin::Earlier => Ok(true),
             SessionOrigin::Later => Err(Status::new(Code::Unavailable, REPLACED)),
         }
     }
@@ -207,8 +203,8 @@ impl Metadata for MetadataService {
             self.admit(&call, requester).await?;
             nonce = requester.own_nonce(nonce);
         }
-        if request.predecessor != 0 {
-            self.check_predecessor(SessionId(request.predecessor)).await?;
+        if request.predecessor != 0 && self.is_restored_since(SessionId(request.predecessor)).await? {
+            return Ok(OpenSessionReply { restored: true, ..OpenSessionReply::default() });
         }
         let kind = CommandKind::OpenSession { nonce, caches: request.caches };
         match self.server.group()?.propose(kind).await? {
@@ -217,7 +213,14 @@ impl Metadata for MetadataService {
                 let lifetime_ms = milliseconds(self.server.config.files.session_lifetime);
                 let export = requester.and_then(|requester| requester.export()).as_ref().map(Into::into);
                 let slot_map = self.server.slot_map_since(0);
-                Ok(OpenSessionReply { session: session.0, lifetime_ms, index, export, slot_map })
+                Ok(OpenSessionReply {
+                    session: session.0,
+                    lifetime_ms,
+                    index,
+                    export,
+                    slot_map,
+                    restored: false,
+                })
             }
             (reply, _) => Err(refused(&reply)),
         }

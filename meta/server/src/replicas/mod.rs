@@ -10,6 +10,7 @@ use mooseng_meta_service::FileServiceHandle;
 use mooseng_net::rpc::{Code, Status};
 use mooseng_storage::{Manifest, SnapshotReader};
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// A snapshot that is kept open while peers fetch it.
@@ -29,12 +30,17 @@ pub(super) enum HostedReplica {
 pub(super) struct ReplicaTable {
     replicas: Mutex<BTreeMap<GroupId, HostedReplica>>,
     snapshots: Mutex<BTreeMap<GroupId, OpenSnapshot>>,
+    are_replaced: AtomicBool,
 }
 
 impl ReplicaTable {
     pub(super) fn new(groups: &[GroupId]) -> Self {
         let replicas = groups.iter().map(|group| (*group, HostedReplica::Starting)).collect();
-        Self { replicas: Mutex::new(replicas), snapshots: Mutex::new(BTreeMap::new()) }
+        Self {
+            replicas: Mutex::new(replicas),
+            snapshots: Mutex::new(BTreeMap::new()),
+            are_replaced: false.into(),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, HostedReplica>> {
@@ -48,7 +54,18 @@ impl ReplicaTable {
     pub(super) fn set(&self, group: GroupId, replica: HostedReplica) {
         // An open snapshot belongs to the previous replica.
         self.snapshots().remove(&group);
-        self.lock().insert(group, replica);
+        let mut replicas = self.lock();
+        replicas.insert(group, if self.are_replaced() { HostedReplica::Starting } else { replica });
+    }
+
+    /// Keeps all calls and Raft messages from the replicas, until the process ends.
+    pub(super) fn mark_replaced(&self) {
+        self.are_replaced.store(true, Ordering::Relaxed);
+        self.groups().into_iter().for_each(|group| self.set(group, HostedReplica::Starting));
+    }
+
+    pub(super) fn are_replaced(&self) -> bool {
+        self.are_replaced.load(Ordering::Relaxed)
     }
 
     pub(super) fn get(&self, group: GroupId) -> Option<HostedReplica> {
@@ -69,6 +86,7 @@ impl ReplicaTable {
         let unavailable = |why| Err(Status::new(Code::Unavailable, why));
         match self.get(group) {
             Some(HostedReplica::Serving(handle)) => Ok(handle),
+            _ if self.are_replaced() => unavailable(crate::namespace::REPLACED.to_owned()),
             Some(HostedReplica::Starting) => unavailable(format!("{group} is starting")),
             Some(HostedReplica::Lost(_)) => unavailable(format!("the replica of {group} is lost")),
             Some(HostedReplica::Absent) => Err(Status::not_leader(None)),

@@ -169,6 +169,8 @@ fn empty_groups(copies: &[GroupCopy], groups: u16) -> Vec<State> {
         state.chunk_servers = root.chunk_servers.clone();
         state.server_modes = root.server_modes.clone();
         state.access_keys = root.access_keys.clone();
+        // A group without this record would take an ended rebalance for a new order.
+        state.rebalance = root.rebalance.clone();
         states.push(state);
     }
     states

@@ -10,7 +10,7 @@ use mooseng_core::time::WallTime;
 use mooseng_net::convert::{self, Malformed};
 use mooseng_net::proto::hosts::{
     AddDiskCommand, BeginRotationCommand, CertifyCommand, CreateTokenCommand, HostsCommand, JoiningHost,
-    TokenGrant, UseTokenCommand, hosts_command, token_grant,
+    SetDataPathCommand, TokenGrant, UseTokenCommand, hosts_command, token_grant,
 };
 use mooseng_net::rpc::{Code, Status};
 use std::time::Duration;
@@ -40,6 +40,10 @@ pub enum HostCommand {
     AddDisk {
         host: ServerId,
         name: Box<str>,
+    },
+    SetDataPath {
+        server: Principal,
+        path: Box<str>,
     },
     Leave {
         host: ServerId,
@@ -224,6 +228,12 @@ impl TryFrom<hosts_command::Kind> for HostCommand {
             Kind::AddDisk(AddDiskCommand { host, name }) => {
                 Self::AddDisk { host: ServerId(host), name: check_name(&name).map_err(invalid)? }
             }
+            Kind::SetDataPath(SetDataPathCommand { principal, path }) => {
+                if path.len() > super::DATA_PATH_BYTES_MAX {
+                    return Err(Malformed::new("path", "use at most 255 bytes"));
+                }
+                Self::SetDataPath { server: principal.parse().map_err(invalid)?, path: path.into() }
+            }
             Kind::Leave(host) => Self::Leave { host: ServerId(host) },
             Kind::Remove(host) => Self::Remove { host: ServerId(host) },
             Kind::RevokeAgain(principal) => {
@@ -273,6 +283,10 @@ impl From<&HostCommand> for HostsCommand {
                 });
                 Kind::UseToken(UseTokenCommand { hash: bytes(hash), joiner: bytes(joiner), host })
             }
+            HostCommand::SetDataPath { server, path } => Kind::SetDataPath(SetDataPathCommand {
+                principal: server.to_string(),
+                path: path.to_string(),
+            }),
             HostCommand::AddDisk { host, name } => {
                 Kind::AddDisk(AddDiskCommand { host: host.0, name: name.to_string() })
             }

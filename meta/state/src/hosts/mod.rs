@@ -20,7 +20,9 @@ mod tests;
 pub use command::{HostCommand, HostRefusal, NewHost, check_name};
 pub use progress::RotationProgress;
 pub use records::{AuthorityRecord, Grant, HostRecord, Stage};
-pub(crate) use records::{CertifiedClient, InvitedPrincipal, NextNumber, RevokedPrincipal, TokenRecord};
+pub(crate) use records::{
+    CertifiedClient, DataPath, InvitedPrincipal, NextNumber, RevokedPrincipal, TokenRecord,
+};
 pub(crate) use rotation::RotationRecord;
 pub use rotation::RotationStage;
 pub use rules::{add_disk, add_host, after_new_group, execute};
@@ -32,6 +34,8 @@ use mooseng_core::identity::{CertificateAuthority, IdentityError, MasterKey, Pri
 use mooseng_core::setting::Setting;
 use mooseng_meta_raft::members::{Roster, RosterEntry};
 
+/// Max length of the path that a server reports.
+pub const DATA_PATH_BYTES_MAX: usize = 255;
 /// From this many hosts on, five vote.
 const LARGE_HOSTS_MIN: usize = 7;
 /// Begins the name of a host's own principal.
@@ -90,6 +94,11 @@ impl State {
 
     pub fn host(&self, number: ServerId) -> Option<&HostRecord> {
         self.hosts.get(&number)
+    }
+
+    /// Empty if the server has not reported it.
+    pub fn data_path(&self, server: &Principal) -> &str {
+        self.data_paths.get(server).map_or("", |path| &path.0)
     }
 
     /// The host to which a server's or a host's principal belongs.

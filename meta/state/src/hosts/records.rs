@@ -84,6 +84,10 @@ pub(crate) struct CertifiedClient {
     pub(super) expires: WallTime,
 }
 
+/// Where a server last had its data directory. It is replicated, because a server without its disk cannot report it.
+#[derive(Clone)]
+pub(crate) struct DataPath(pub(super) Box<str>);
+
 /// The lowest number that the next host, or the next further disk, may get.
 #[derive(Clone, Copy)]
 pub(crate) struct NextNumber {
@@ -237,6 +241,20 @@ impl StateRecord for InvitedPrincipal {
 
     fn take(reader: &mut Reader<'_>) -> Result<(Principal, Self), &'static str> {
         Ok((principal(reader, "invited principal")?, Self))
+    }
+}
+
+impl StateRecord for DataPath {
+    type Key = Principal;
+    const TABLE: u8 = 60;
+
+    fn put<S: Sink>(&self, server: &Principal, sink: &mut S) {
+        sink.bytes(server.to_string().as_bytes());
+        sink.bytes(self.0.as_bytes());
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<(Principal, Self), &'static str> {
+        Ok((principal(reader, "server of a path")?, Self(text(reader, "path of a server")?)))
     }
 }
 

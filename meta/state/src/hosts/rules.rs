@@ -2,8 +2,8 @@
 
 use super::records::{DISKS_PER_HOST_MAX, Joiner};
 use super::{
-    Grant, HostCommand, HostRecord, HostRefusal, InvitedPrincipal, NewHost, NextNumber, RevokedPrincipal,
-    Stage, TokenRecord, identities, reserved_number, rotation,
+    DataPath, Grant, HostCommand, HostRecord, HostRefusal, InvitedPrincipal, NewHost, NextNumber,
+    RevokedPrincipal, Stage, TokenRecord, identities, reserved_number, rotation,
 };
 use crate::State;
 use mooseng_core::id::ServerId;
@@ -40,6 +40,9 @@ pub fn execute(state: &mut State, time: WallTime, command: &HostCommand) -> Resu
             create_token(state, time, hash, (grant, *uses, *lifetime))?;
         }
         HostCommand::DeleteToken { hash } => drop(state.tokens.remove(hash)),
+        HostCommand::SetDataPath { server, path } => {
+            state.data_paths.insert(server.clone(), DataPath(path.clone()));
+        }
         HostCommand::Leave { host } => leave(state, *host)?,
         HostCommand::Remove { host } => remove(state, *host)?,
         HostCommand::Revoke { principal } => revoke(state, principal)?,

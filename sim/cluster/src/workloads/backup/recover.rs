@@ -5,7 +5,7 @@
 //! a current copy, only the lagging copy is left, or only a backup.
 //!
 //! The oracle `recovered` requires one tree, all files of the current copies, an earlier version of each other file,
-//! and that the old groups stop serving.
+//! and that the old groups stop serving, even while the new ones are down.
 
 use super::files::{Files, Tree};
 use super::operator::check_regrouped;
@@ -120,15 +120,34 @@ impl BackupRun<'_, '_> {
         let reader = mount.clone();
         let current = old_mount.files_within(&remains.current_slots());
         self.finish("recovered", async move { reader.adopt_mixture(&remains.history, &current).await })?;
-        self.finish("old-mount", async move { old_mount.check_fenced().await })?;
+        let stale = old_mount.clone();
+        self.finish("old-mount", async move { stale.check_fenced().await })?;
         self.confirm(RECOVERED)?;
         self.change_files(&mount)?;
-        self.start(LOST);
+        if self.own.rng.chance(500_000) {
+            self.start_old_voters_alone(old_mount)?;
+            self.start(SURVIVOR..=joining);
+        } else {
+            self.start(LOST);
+        }
         self.change_files(&mount)?;
         self.eventually(|run| run.check_joined(generation, joining))?;
         let fresh = self.mount(OLD, 2)?;
         self.wait_for_repair(1..=joining).map_err(|(_, what)| failed(what))?;
         self.finish("recovered", async move { fresh.adopt_one_of(&[mount.tree()]).await })
+    }
+
+    /// The old majority returns while the new servers are down. It must not lead, and an old mount must not wait.
+    fn start_old_voters_alone(&mut self, old_mount: Arc<Files>) -> Result<(), Failure> {
+        self.eventually(Self::check_followed)?;
+        self.kill(RECOVERED);
+        self.finish("old-mount", async move { old_mount.check_fenced().await })?;
+        self.start(LOST);
+        self.cluster.run_for(Duration::from_secs(10));
+        match self.leader(GroupId::ROOT) {
+            Some(_) => Err(failed("the old voters form a quorum, although the chunk servers have left them")),
+            None => Ok(()),
+        }
     }
 
     /// Every quorum includes the survivor. It has no time to learn that the last entries are committed.
