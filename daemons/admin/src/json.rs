@@ -125,6 +125,7 @@ fn chunk_server(survey: &Survey, status: &ChunkServerHealth) -> Value {
         "server": status.server,
         "address": status.address,
         "rack": status.rack,
+        "path": status.path,
         "liveness": liveness_name(status.liveness()),
         "silent_ms": status.silent_ms,
         "parts_expected": status.parts_expected,

@@ -9,14 +9,16 @@ use mooseng_core::placement::host_of;
 use mooseng_core::time::Instant;
 use mooseng_machine::RealEnv;
 use mooseng_net::proto::admin::{
-    AdminClient, FileFilter, FindFilesRequest, HealthReply, HealthRequest, LeaderReport, MemberHealth,
+    AdminClient, ChunkServerHealth, FileFilter, FindFilesRequest, HealthReply, HealthRequest, LeaderReport,
+    MemberHealth,
 };
 use mooseng_net::proto::chunk::{ChunkClient, ChunkStatusReply, ChunkStatusRequest};
 use mooseng_net::proto::cluster::{
     ChunkServerLiveness, ClusterClient, GroupStatus, StatusReply, StatusRequest,
 };
 use mooseng_net::proto::hosts::{HostStage, HostStatus, HostsClient, ListHostsRequest};
-use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Channels, Code};
+use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Channels, Code, Status};
+use mooseng_net::telemetry::list_consoles;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -24,6 +26,8 @@ use std::time::Duration;
 const ROUNDS: usize = 3;
 /// The search for a file begins no further call after this time.
 const SEARCH_MAX: Duration = Duration::from_secs(1);
+/// A lost chunk server is mostly dead, and must not hold up each survey.
+const LOST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The replies from one metadata server's address.
 pub struct MetaReplies {
@@ -36,7 +40,7 @@ pub struct MetaReplies {
 pub struct Survey {
     /// The configured addresses come first.
     pub servers: Vec<MetaReplies>,
-    /// The replies of the chunk servers that the leader counts as alive, by server ID.
+    /// The replies of the chunk servers that the leader counts as alive, and of lost ones that answer, by server ID.
     pub chunks: BTreeMap<u64, Result<ChunkStatusReply, CallError>>,
     /// Empty without a leader. The hosts of `mooseng up` are left out, because they are all one computer.
     pub hosts: Vec<HostStatus>,
@@ -46,6 +50,8 @@ pub struct Survey {
     pub incomplete: Option<IncompleteFile>,
     /// Empty without a leader.
     pub regions: Regions,
+    /// The cluster has hosts, and the leader knows no console.
+    pub lacks_console: bool,
 }
 
 /// The result of a short search for a file that lacks parts.
@@ -121,6 +127,22 @@ impl Surveyor {
         leaders.max().map(|(_, address)| self.channels.to(address))
     }
 
+    async fn ask_chunk_server(
+        &self,
+        chunk: &ChunkServerHealth,
+    ) -> Option<(u64, Result<ChunkStatusReply, CallError>)> {
+        let ask = async |timeout| {
+            let channel =
+                self.channels.to_server(&Address::new(chunk.address.as_str()), ServerId(chunk.server));
+            ChunkClient::new(channel).status(&ChunkStatusRequest {}, self.env.clock().now() + timeout).await
+        };
+        match chunk.liveness() {
+            ChunkServerLiveness::Alive => Some((chunk.server, ask(self.timeout).await)),
+            ChunkServerLiveness::Lost => Some((chunk.server, Ok(ask(LOST_TIMEOUT).await.ok()?))),
+            ChunkServerLiveness::Silent | ChunkServerLiveness::Unspecified => None,
+        }
+    }
+
     pub async fn survey(&self, servers: &[Address]) -> Survey {
         let env = &self.env;
         let deadline = || env.clock().now() + self.timeout;
@@ -132,21 +154,18 @@ impl Surveyor {
                 survey.servers.push(replies);
                 arrivals.push(arrived);
             }
+            survey.disregard_replaced();
             addresses = survey.unasked();
         }
         let chunks = survey.report().into_iter().flat_map(|report| &report.chunk_servers);
-        let alive = chunks.filter(|chunk| chunk.liveness() == ChunkServerLiveness::Alive);
-        let replies = alive.map(|chunk| async move {
-            let channel =
-                self.channels.to_server(&Address::new(chunk.address.as_str()), ServerId(chunk.server));
-            (chunk.server, ChunkClient::new(channel).status(&ChunkStatusRequest {}, deadline()).await)
-        });
-        let replies = join_all(replies).await;
-        survey.chunks = replies.into_iter().collect();
+        let replies = join_all(Vec::from_iter(chunks.map(|chunk| self.ask_chunk_server(chunk)))).await;
+        survey.chunks = replies.into_iter().flatten().collect();
         let hosts = survey.fetch_hosts(self, deadline()).await.into_iter();
         (survey.local_hosts, survey.hosts) =
             hosts.partition(|host| crate::local::is_own_host(&host.name, &host.address));
         if let Some(leader) = self.leader_channel(&survey) {
+            survey.lacks_console = !survey.hosts.is_empty()
+                && list_consoles(leader.clone(), deadline()).await.is_ok_and(|all| all.is_empty());
             let now = env.clock().wall();
             survey.regions = Regions::fetch(leader, now, deadline()).await.ok().flatten().unwrap_or_default();
         }
@@ -162,6 +181,32 @@ impl Surveyor {
 impl Survey {
     pub async fn take(env: &RealEnv, servers: &[Address], timeout: Duration) -> Self {
         Surveyor { is_thorough: true, ..Surveyor::light(env, timeout) }.survey(servers).await
+    }
+
+    /// The latest generation of any metadata server.
+    pub(crate) fn generation(&self) -> u64 {
+        self.servers
+            .iter()
+            .flat_map(|replies| &replies.status)
+            .map(|status| status.generation)
+            .max()
+            .unwrap_or(0)
+    }
+
+    /// Drops what servers of an earlier generation say about the cluster. Their terms may be the higher ones.
+    pub fn disregard_replaced(&mut self) {
+        let latest = self.generation();
+        for replies in &mut self.servers {
+            let has_state = replies.group().is_some_and(|group| group.applied > 0);
+            if let Ok(status) = &mut replies.status
+                && (status.replaced || has_state && status.generation < latest)
+            {
+                status.replaced = true;
+                status.groups.clear();
+                status.cluster_groups.clear();
+                replies.health = Err(Status::new(Code::Unavailable, "its groups were replaced").into());
+            }
+        }
     }
 
     /// The settings may still name a removed host, and its server may still run.

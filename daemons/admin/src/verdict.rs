@@ -1,6 +1,7 @@
 //! Judges the servers' replies. Pure. The cluster is healthy only if a confirmed leader has counted all slices, and
 //! no server or slice gives a reason against it.
 
+mod console;
 mod drain;
 mod groups;
 mod impairment;
@@ -9,7 +10,9 @@ mod metadata;
 mod regions;
 mod storage;
 mod tolerance;
+mod writes;
 
+pub use console::CONSOLE_HOSTS;
 pub use drain::{DrainState, drain_state};
 pub use metadata::space_warning;
 
@@ -22,7 +25,7 @@ pub enum Level {
     Healthy = 0,
     /// Redundancy is reduced or unknown, or a disk is full.
     Warning = 1,
-    /// There is no quorum or no answer, or data cannot be read.
+    /// There is no quorum or no answer, or data cannot be read or written.
     Error = 2,
 }
 
@@ -69,6 +72,7 @@ impl Verdict {
         metadata::judge(of_metadata, survey);
         tolerance::judge_metadata(of_metadata, survey);
         memory::judge(of_metadata, survey);
+        writes::judge_metadata(of_metadata, survey);
         if let Some(report) = survey.report() {
             report.rotation.iter().for_each(|rotation| metadata::judge_rotation(of_metadata, rotation));
             storage::judge_servers(of_chunk_servers, survey, report);
@@ -89,6 +93,7 @@ impl Verdict {
         if groups.len() > 1 && !impairment::is_view_partial(survey) {
             topics.insert(1, groups::judge(&groups));
         }
+        topics.extend(console::judge(survey));
         if survey.regions.is_federated() {
             topics.push(regions::judge(&survey.regions));
         }

@@ -75,6 +75,7 @@ def test_a_killed_chunk_server_is_found(cluster, visit):
         operator.check("killed-file")
         operator.open("Servers")
         operator.follow("chunk/104")
+        operator.sees("/chunk-104")
         operator.main.get_by_role("button", name="Drain", exact=True).click()
         expect(operator.page.get_by_role("dialog")).to_contain_text("can get stuck while")
         operator.check("killed-drain")

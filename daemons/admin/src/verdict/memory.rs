@@ -22,8 +22,10 @@ pub(super) fn judge(topic: &mut Topic, survey: &Survey) {
         MemoryLevel::Full => "its groups refuse new files and new data",
     };
     let name = survey.host_of(server).map_or(format!("server {server}"), |host| host.name.clone());
-    topic.warn(format!(
-        "{name} has used {} % of its memory budget: {consequence}; {REMEDY}",
-        memory.percent()
-    ));
+    let reason =
+        format!("{name} has used {} % of its memory budget: {consequence}; {REMEDY}", memory.percent());
+    match memory.level() {
+        MemoryLevel::Short => topic.warn(reason),
+        _ => topic.error(format!("writes fail, because {reason}")),
+    }
 }

@@ -21,6 +21,9 @@ const RESTART_MS_MAX: u64 = 600_000;
 const REFUSED: &str = "servers run, but do not accept this credential. Check the addresses, or get a new one on a \
     working host: `mooseng node token --for NODE` for a host, `mooseng credential token operator/NAME` for a person";
 
+const REPLACED_REMEDY: &str = "start the restored server, and read its log. If it has a new address, stop the old \
+    servers, set their key join to it, empty their data directories, and run `mooseng node add-disk DIRECTORY` for each";
+
 pub(super) fn judge(topic: &mut Topic, survey: &Survey) {
     let replies = || survey.servers.iter().filter_map(|server| Some((server, server.status.as_ref().ok()?)));
     if replies().next().is_none() {
@@ -45,6 +48,16 @@ pub(super) fn judge(topic: &mut Topic, survey: &Survey) {
             "these servers belong to different clusters; name only one cluster with \
              `mooseng status --metadata HOST:PORT`",
         );
+    }
+    let replaced = replies().filter(|(_, status)| status.replaced).map(|(server, _)| server.address.as_str());
+    let replaced = Vec::from_iter(replaced).join(", ");
+    if !replaced.is_empty() {
+        topic.error(format!(
+            "a restore or recovery has replaced the metadata at {replaced}; {REPLACED_REMEDY}"
+        ));
+        if survey.members().is_empty() {
+            return;
+        }
     }
     if impairment::is_view_partial(survey) {
         topic.facts.extend(survey.servers.iter().filter_map(failure));
@@ -105,6 +118,9 @@ fn judge_host(topic: &mut Topic, survey: &Survey, host: &HostStatus) {
         (&host.name, survey.members().iter().any(|member| member.server == host.number));
     match host.stage() {
         HostStage::Leaving => topic.facts.push(format!("{name} is leaving the cluster")),
+        HostStage::Member if !host.metadata_path.is_empty() && !has_replica => topic.warn(format!(
+            "{name} has no replica of the metadata; start its server and read its log, or run `mooseng node replace {name}`"
+        )),
         HostStage::Member if host.metadata && !has_replica => topic.warn(format!(
             "{name} has joined, but its metadata server has not; start it and read its log, or run \
              `mooseng node remove {name}`"
@@ -122,7 +138,11 @@ fn silent_host(host: &HostStatus, silent_ms: u64) -> String {
         HostStage::Member => format!("run `mooseng node replace {}`", host.name),
         _ => "it leaves when another metadata server is ready to vote".to_owned(),
     };
-    format!("has not answered for {}: {remedy}", long_duration(silent_ms))
+    let disk = match host.metadata_path.as_str() {
+        "" => String::new(),
+        path => format!(". If the host is up, first check that the disk for {path} is mounted"),
+    };
+    format!("has not answered for {}: {remedy}{disk}", long_duration(silent_ms))
 }
 
 fn failure(server: &MetaReplies) -> Option<String> {
@@ -306,7 +326,7 @@ fn judge_address(topic: &mut Topic, survey: &Survey, server: &MetaReplies) {
         Err(error) if serves => {
             topic.warn(format!("{name} does not report its health ({error}); read its log"))
         }
-        _ if is_member => {}
+        _ if is_member || status.replaced => {}
         _ => topic.warn(format!("{name} has not joined yet, or was removed; read its log")),
     }
     if let Some(warning) = space_warning(status) {

@@ -1,7 +1,7 @@
 //! Judges the chunk servers and the slices by the leader's report.
 
-use super::Topic;
 use super::drain::{DrainState, drain_state};
+use super::{Topic, writes};
 use crate::rebalance;
 use crate::survey::{IncompleteFile, Survey};
 use crate::words::{count, human_duration, human_estimate, human_size, silent_groups};
@@ -23,8 +23,10 @@ pub(super) fn judge_servers(topic: &mut Topic, survey: &Survey, report: &LeaderR
     }
     if all.is_empty() {
         topic.facts.push("none".to_owned());
-        return topic
-            .warn(format!("file data cannot be stored; add chunk servers with {}", add_command(survey)));
+        return topic.error(format!(
+            "writes fail: file data cannot be stored; add chunk servers with {}",
+            add_command(survey)
+        ));
     }
     let alive = || all.iter().filter(|chunk| chunk.liveness() == ChunkServerLiveness::Alive);
     // Servers on one disk share its space, and fail together. A disk of 0 is unknown.
@@ -54,17 +56,14 @@ pub(super) fn judge_servers(topic: &mut Topic, survey: &Survey, report: &LeaderR
     if let Some(warning) = rebalance::warning(report) {
         topic.warn(warning);
     }
-    let is_counted = all.iter().all(|chunk| chunk.liveness() != ChunkServerLiveness::Unspecified);
-    if is_counted && alive().filter(|chunk| chunk.free > 0).count() < 2 {
-        topic.warn("writes wait or fail, because two copies need two servers with space; start another one");
-    }
+    writes::judge_chunk_servers(topic, survey, report);
 }
 
-fn add_command(survey: &Survey) -> &'static str {
+pub(super) fn add_command(survey: &Survey) -> &'static str {
     if survey.has_hosts() {
         "`mooseng node token` or `mooseng node add-disk DIRECTORY`"
     } else {
-        "`mooseng chunk`"
+        "`mooseng chunk --create`"
     }
 }
 
@@ -106,6 +105,17 @@ fn judge_mode(topic: &mut Topic, report: &LeaderReport, chunk: &ChunkServerHealt
     }
 }
 
+/// The first advice for a host's server that does not run.
+fn check_disk(survey: &Survey, chunk: &ChunkServerHealth) -> String {
+    let mut disks = survey.hosts.iter().flat_map(|host| &host.disks);
+    match disks.find(|disk| disk.server == chunk.server) {
+        Some(disk) if !chunk.path.is_empty() => {
+            format!("check that disk {} is mounted for {}, and ", disk.name, chunk.path)
+        }
+        _ => String::new(),
+    }
+}
+
 fn problem(survey: &Survey, report: &LeaderReport, chunk: &ChunkServerHealth) -> Option<String> {
     // The leader's scans may take hours to notice an emptied disk. An old count includes parts deleted since.
     let is_fresh = report.slices.is_some_and(|counts| counts.age_ms <= FRESH_MS_MAX);
@@ -116,17 +126,29 @@ fn problem(survey: &Survey, report: &LeaderReport, chunk: &ChunkServerHealth) ->
         Some(format!("`systemctl start mooseng-chunk@{}` on {}", disk.name, host.name))
     });
     let start = unit.as_deref().unwrap_or("`mooseng chunk`");
+    let check = check_disk(survey, chunk);
     Some(match (chunk.liveness(), survey.chunks.get(&chunk.server)) {
         (ChunkServerLiveness::Unspecified, _) => "has not reported to the new leader yet".to_owned(),
         (ChunkServerLiveness::Silent, _) => {
-            format!("has been silent for {silence}; start it with {start}, or read its log if it runs")
+            format!("has been silent for {silence}; {check}start it with {start}, or read its log if it runs")
+        }
+        (ChunkServerLiveness::Lost, Some(Ok(reply))) if reply.generation > survey.generation() => {
+            "runs, and follows a restored or recovered cluster, so these metadata servers are outdated; stop them, and \
+             start the restored one".to_owned()
+        }
+        (ChunkServerLiveness::Lost, Some(Ok(_))) => format!(
+            "is lost after {silence} of silence, but runs; read its log, and check that its settings name the current \
+             metadata servers"
+        ),
+        (ChunkServerLiveness::Lost, _) if report.backup.is_some_and(|backup| backup.unconfirmed) => {
+            format!("is lost after {silence} of silence; {check}start it with {start}")
         }
         (ChunkServerLiveness::Lost, _) => {
             let retire = format!("`mooseng node retire {}`", chunk.server);
-            format!("is lost after {silence} of silence; start it with {start}, or remove it with {retire}")
+            format!("is lost after {silence} of silence; {check}start it with {start}, or remove it with {retire}")
         }
         (ChunkServerLiveness::Alive, Some(Err(error))) => {
-            format!("does not answer ({error}); start it with {start}, or check the network")
+            format!("does not answer ({error}); {check}start it with {start}, or check the network")
         }
         (ChunkServerLiveness::Alive, Some(Ok(reply))) if !reply.write_error.is_empty() => format!(
             "takes no new parts, because its disk refuses writes ({}); repair the disk, or run `mooseng node drain {}`",
@@ -142,7 +164,7 @@ fn problem(survey: &Survey, report: &LeaderReport, chunk: &ChunkServerHealth) ->
             format!("has found {}; check its disk", count(reply.damaged, "damaged part"))
         }
         (ChunkServerLiveness::Alive, _) if chunk.free < FREE_BYTES_MIN => {
-            format!("has only {} free; add space, or remove files", human_size(chunk.free))
+            format!("has only {} free; {}", human_size(chunk.free), writes::space_remedy(report))
         }
         (ChunkServerLiveness::Alive, _) => return None,
     })

@@ -33,6 +33,8 @@ pub(crate) struct Server {
     /// Null if the server was started by hand.
     host_number: Option<u64>,
     rack: String,
+    /// Its data directory; empty if unknown.
+    path: String,
     /// Such as `alive`, `leader`, `draining`, `no answer`, `silent`, `lost` or `slow disk`.
     pub(crate) state: String,
     pub(crate) in_trouble: bool,
@@ -61,10 +63,12 @@ fn meta_server(view: &ClusterView, member: &MemberHealth) -> Server {
         Some(_) if member.votes => "voter",
         Some(_) => "standby",
     };
+    let host = view.hosts.iter().find(|host| host.number == member.server);
     Server {
         source: format!("meta/{}", member.server),
         server: member.server,
         address: member.address.clone(),
+        path: host.map(|host| host.metadata_path.clone()).unwrap_or_default(),
         host: host_of(&member.address).to_owned(),
         state: state.to_owned(),
         disk_bytes: status.map_or(0, |status| status.disk_bytes),
@@ -92,6 +96,7 @@ fn chunk_server(view: &ClusterView, chunk: &ChunkServerHealth) -> Server {
         address: chunk.address.clone(),
         host: host_of(&chunk.address).to_owned(),
         rack: chunk.rack.clone(),
+        path: chunk.path.clone(),
         state: state.to_owned(),
         disk_bytes: chunk.total,
         disk_free_bytes: chunk.free,

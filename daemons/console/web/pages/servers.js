@@ -26,7 +26,7 @@ function expiry({ process }) {
 
 function rack([name, servers]) {
   const disk = (server) =>
-    h("a.meter", { key: server.source, href: link(`/servers/${server.source}`) },
+    h("a.meter", { key: server.source, href: link(`/servers/${server.source}`), title: server.path },
       h("b", sentence(serverName(server.source))), stateBadges(server), fullness(used(server)),
       h("small", space(server)), server.parts != null && h("small", count(server.parts, "part")));
   const host = ([host, disks]) => h(".card.host", h("h3", host), disks.map(disk));
@@ -77,6 +77,7 @@ function details(server) {
       "Certificate ends": process && expiry(server),
     })),
     card("Disk", null, facts({
+      Path: server.path || null,
       Space: [space(server), fullness(used(server))],
       Free: server.disk_bytes ? size(server.disk_free_bytes) : null,
       Parts: server.parts != null ? `${number(server.parts)}, with ${size(server.part_bytes)}` : null,

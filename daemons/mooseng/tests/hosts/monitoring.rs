@@ -157,8 +157,12 @@ fn status_follows_failures_without_waiting_for_servers_to_be_lost() {
     let name = format!("server {} at {}", cluster.hosts[other].number, cluster.hosts[other].address);
     cluster.stop(other);
     cluster.expect(
-        1,
-        &[&format!("{name} has been silent"), "1 slice under-replicated, 1 at risk, 0 unreadable"],
+        2,
+        &[
+            &format!("{name} has been silent"),
+            "writes wait or fail",
+            "1 slice under-replicated, 1 at risk, 0 unreadable",
+        ],
     );
     cluster.expect_files("--at-risk", &["/a/b/two\\ncopies"]);
     cluster.expect_files("--unreadable", &[]);
@@ -258,7 +262,7 @@ fn a_lost_server_and_its_repair_are_reported() {
     let victim =
         wait_for("the part has moved", || cluster.hosts_of("/file"), |hosts| !hosts.contains(&victim))[0];
     cluster.stop(victim);
-    cluster.expect(1, &["1 at risk", "too few servers are alive to complete 1 slice"]);
+    cluster.expect(2, &["writes wait or fail", "1 at risk", "too few servers are alive to complete 1 slice"]);
 }
 
 #[test]

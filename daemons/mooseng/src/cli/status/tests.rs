@@ -1,6 +1,7 @@
 //! Tests the verdict and its text on made-up replies.
 
 mod regions;
+mod stores;
 
 use super::text;
 use mooseng_admin::json;
@@ -165,6 +166,9 @@ fn check(level: Level, phrase: &str, fault: impl FnOnce(&mut Survey)) {
     assert!(text.split_whitespace().collect::<Vec<_>>().join(" ").contains(phrase), "{text}");
     assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
     for command in text.split('`').skip(1).step_by(2) {
+        if ["systemctl enable --now mooseng-console", "metadata-budget"].contains(&command) {
+            continue;
+        }
         if let Some(unit) = command.strip_prefix("systemctl start ") {
             assert!(["mooseng-meta", "mooseng-chunk@b"].contains(&unit), "{command:?}");
             continue;
@@ -315,8 +319,8 @@ fn a_chunk_server_that_cannot_help_is_a_warning() {
         survey.chunks.values_mut().flatten().for_each(|reply| reply.damaged = 1)
     });
     check(Level::Warning, "has only 9 B free", |survey| report(survey).chunk_servers[0].free = 9);
-    check(Level::Warning, "writes wait or fail", |survey| report(survey).chunk_servers.truncate(1));
-    check(Level::Warning, "cannot be stored", |survey| report(survey).chunk_servers.clear());
+    check(Level::Error, "writes wait or fail", |survey| report(survey).chunk_servers.truncate(1));
+    check(Level::Error, "cannot be stored", |survey| report(survey).chunk_servers.clear());
 }
 
 #[test]

@@ -1,0 +1,63 @@
+//! Judges whether the cluster accepts writes, and knows what frees space.
+
+use super::Topic;
+use super::storage::add_command;
+use crate::survey::Survey;
+use crate::words::{count, human_size};
+use mooseng_meta_raft::disk_space::majority_has_space;
+use mooseng_net::proto::admin::LeaderReport;
+use mooseng_net::proto::cluster::{ChunkServerLiveness, DiskSpaceLevel};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// With less, a chunk server cannot begin a segment of the default size.
+const FREE_BYTES_MIN: u64 = 32 << 20;
+/// Those of the default storage class.
+const COPIES: usize = 2;
+
+pub(super) fn judge_chunk_servers(topic: &mut Topic, survey: &Survey, report: &LeaderReport) {
+    let with = |liveness| report.chunk_servers.iter().filter(move |chunk| chunk.liveness() == liveness);
+    let alive = with(ChunkServerLiveness::Alive).count();
+    let with_space = with(ChunkServerLiveness::Alive).filter(|chunk| chunk.free >= FREE_BYTES_MIN).count();
+    if with_space + with(ChunkServerLiveness::Unspecified).count() >= COPIES {
+        return;
+    }
+    topic.error(if with_space < alive {
+        format!("writes fail, because two copies need two servers with space; {}", space_remedy(report))
+    } else {
+        format!(
+            "writes wait or fail, because two copies need two servers; start another, or add one with {}",
+            add_command(survey)
+        )
+    });
+}
+
+/// What helps against full chunk servers.
+pub(super) fn space_remedy(report: &LeaderReport) -> String {
+    let backup = report.backup.unwrap_or_default();
+    if backup.unconfirmed {
+        "add space: removing files frees none before `mooseng cluster confirm`".to_owned()
+    } else if backup.count > 0 {
+        format!(
+            "add space, or release backups: removed files keep their space for {}, {} now; see `mooseng backup ls`",
+            count(backup.count.into(), "backup"),
+            human_size(backup.held_bytes)
+        )
+    } else {
+        "add space, or remove files".to_owned()
+    }
+}
+
+/// A group refuses to grow unless most of its voters have space.
+pub(super) fn judge_metadata(topic: &mut Topic, survey: &Survey) {
+    let mut short = BTreeMap::<u64, BTreeSet<u64>>::new();
+    for group in survey.servers.iter().flat_map(|replies| &replies.status).flat_map(|status| &status.groups) {
+        if matches!(group.space_level(), DiskSpaceLevel::NearlyFull | DiskSpaceLevel::Full) {
+            let replicas = short.entry(group.group).or_default();
+            replicas.insert(group.replica);
+            let voters = group.voters.iter().filter(|voter| replicas.contains(voter)).count();
+            if voters > 0 && !majority_has_space(group.voters.len(), voters) {
+                return topic.error("writes fail, because too few voters have disk space; see the warnings");
+            }
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! Tests the verdict on missing and full disks, and after a restore.
+
+use super::*;
+
+fn fill(survey: &mut Survey) {
+    report(survey).chunk_servers[..2].iter_mut().for_each(|chunk| chunk.free = 4_096);
+}
+
+#[test]
+fn failing_writes_are_an_error_with_advice_that_frees_space() {
+    check(
+        Level::Error,
+        "writes fail, because two copies need two servers with space; add space, or remove",
+        fill,
+    );
+    for (unconfirmed, phrase) in
+        [(false, "`mooseng backup ls`"), (true, "none before `mooseng cluster confirm`")]
+    {
+        check(Level::Error, phrase, |survey| {
+            fill(survey);
+            let backup = report(survey).backup.get_or_insert_default();
+            backup.count = 1;
+            backup.unconfirmed = unconfirmed;
+        });
+    }
+    check(Level::Error, "writes fail, because too few voters", |survey| {
+        (1..3).for_each(|index| status(survey, index).groups[0].set_space_level(DiskSpaceLevel::NearlyFull));
+    });
+    check(Level::Error, "writes fail, because server 2 has used 96 %", |survey| {
+        let memory = status(survey, 1).memory.get_or_insert_default();
+        memory.used = 96;
+        memory.budget = 100;
+    });
+}
+
+#[test]
+fn a_missing_disk_is_named_with_its_path() {
+    check(Level::Warning, "check that disk b is mounted for /srv/b", |survey| {
+        survey.hosts.push(host_with_disk(101));
+        report(survey).chunk_servers[0].path = "/srv/b".into();
+        set_liveness(survey, ChunkServerLiveness::Silent);
+    });
+}
+
+#[test]
+fn a_lost_server_that_runs_is_not_to_be_retired() {
+    for (generation, phrase) in [(0, "but runs"), (9, "these metadata servers are outdated")] {
+        check(Level::Warning, phrase, |survey| {
+            set_liveness(survey, ChunkServerLiveness::Lost);
+            survey.chunks.insert(101, Ok(ChunkStatusReply { generation, ..Default::default() }));
+            assert!(!printed(survey).contains("retire"));
+        });
+    }
+}
+
+#[test]
+fn the_leader_of_a_replaced_group_is_not_believed() {
+    check(Level::Error, "has replaced the metadata at 10.0.0.1:9421, 10.0.0.2:9421;", |survey| {
+        set_liveness(survey, ChunkServerLiveness::Lost);
+        status(survey, 2).generation = 9;
+        survey.disregard_replaced();
+        assert!(!printed(survey).contains("retire"));
+    });
+}
+
+#[test]
+fn a_console_that_has_gone_with_the_first_hosts_is_a_warning() {
+    check(Level::Healthy, "console none runs", |survey| survey.lacks_console = true);
+    check(Level::Warning, "no console runs", |survey| {
+        survey.lacks_console = true;
+        (0..3).for_each(|index| status(survey, index).server += 2);
+        health(survey).members.iter_mut().for_each(|member| member.server += 2);
+    });
+}
