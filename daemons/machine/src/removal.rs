@@ -26,8 +26,8 @@ impl RealEnv {
                         && let Some(state) = state.upgrade()
                     {
                         return (state.halt)(&format!(
-                            "{}: was removed or moved while the server ran; if the data is lost, start the server \
-                             on an empty data directory",
+                            "{}: was removed or moved while the server ran; move it back, or mount \
+                             its disk, and start the server",
                             watched.path.display()
                         ));
                     }

@@ -36,7 +36,10 @@ fn refusal(arguments: &[&str]) -> (Option<i32>, String) {
     assert!(stdout.is_empty(), "{arguments:?} printed {:?}", String::from_utf8_lossy(&stdout));
     let stderr = String::from_utf8(stderr).expect("UTF-8");
     let last = stderr.lines().last().unwrap_or_default().to_owned();
-    let startup_lines = stderr.lines().filter(|line| line.contains(" starts at ")).count();
+    let startup_lines = stderr
+        .lines()
+        .filter(|line| line.contains(" starts at ") || line.contains(" restarted after a crash"))
+        .count();
     assert_eq!(stderr.lines().count(), 1 + startup_lines, "{arguments:?}: {stderr}");
     (status.code(), last)
 }
@@ -326,6 +329,33 @@ fn invalid_classes_and_relative_paths_are_rejected() {
     assert!(line.contains("the path must start with `/`"), "{line}");
 }
 
+#[test]
+fn a_server_creates_no_store_where_a_disk_may_be_missing() {
+    let point = TempDir::fresh();
+    for data in [point.as_str().to_owned(), format!("{}/below", point.as_str())] {
+        for (role, peers) in [("meta", "--join"), ("chunk", "--metadata")] {
+            let (code, line) = refusal(&[
+                role,
+                "--data",
+                &data,
+                "--server",
+                "2",
+                "--cluster",
+                "7",
+                "--listen",
+                "a:1",
+                peers,
+                "a:2",
+            ]);
+            assert!(
+                code == Some(1) && line.contains(&format!("{data} has no store; mount its disk")),
+                "{line}"
+            );
+        }
+    }
+    assert_eq!(std::fs::read_dir(point.path()).expect("readdir").count(), 0);
+}
+
 /// Covers the mistakes that are possible before and after a group is created.
 #[test]
 fn mismatched_metadata_directories_are_rejected() {
@@ -334,10 +364,8 @@ fn mismatched_metadata_directories_are_rejected() {
     let path = data.to_str().expect("UTF-8");
     let meta = ["meta", "--data", path, "--listen", "127.0.0.1:9", "--server"];
     let meta = |server: &'static str| [&meta[..], &[server]].concat();
-    assert_fails(&meta("1"), &format!("data directory {path}: does not exist; create it, or choose another"));
-    std::fs::create_dir(&data).expect("a directory");
     assert_fails(
-        &meta("1"),
+        &[&meta("1")[..], &["--create"]].concat(),
         "identity: not found; run `mooseng cluster init` or `mooseng node join` first. If this server has lost its \
          disk, name another one with --join",
     );
@@ -354,7 +382,7 @@ fn mismatched_metadata_directories_are_rejected() {
     let joins =
         ["meta", "--data", empty.to_str().expect("UTF-8"), "--server", "2", "--join", "127.0.0.1:9999"];
     assert_fails(
-        &[&joins[..], &["--listen", "0.0.0.0:9"]].concat(),
+        &[&joins[..], &["--create", "--listen", "0.0.0.0:9"]].concat(),
         "listen: cannot join a group with the wildcard address 0.0.0.0:9; listen at \
          an address of this computer, or set advertise",
     );
@@ -542,7 +570,7 @@ fn mismatched_chunk_directories_are_rejected() {
     let path = directory.as_str();
     let address = support::address().to_string();
     let chunk = |server, cluster| {
-        let own = ["chunk", "--data", path, "--listen", &address, "--metadata", "127.0.0.1:1"];
+        let own = ["chunk", "--create", "--data", path, "--listen", &address, "--metadata", "127.0.0.1:1"];
         [&own[..], &["--segment", "1MiB", "--server", server, "--cluster", cluster]].concat()
     };
     let mut first = mooseng(&chunk("101", "5")).stderr(Stdio::piped()).spawn().expect("the binary starts");

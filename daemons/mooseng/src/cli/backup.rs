@@ -1,5 +1,6 @@
 //! `mooseng backup`: writes the metadata to a file, describes or verifies such a file, or releases its data.
 
+mod held;
 mod target;
 
 use super::client::{self, ClientSettings, run_client};
@@ -24,16 +25,21 @@ use std::io::BufReader;
 use std::path::{Path, PathBuf};
 pub(super) use target::FileTarget;
 
+const RELEASED: &str = "released; a restore may now miss data that files no longer have";
 const RELEASE_WARNING: &str = "\
 Without a file, this releases ALL backups. The cluster will DELETE the data that
 only they hold, so no restore can bring back removed or overwritten files.";
 
 pub(super) fn command() -> Command {
     let flag = |name: &'static str, help| Arg::new(name).long(name).action(ArgAction::SetTrue).help(help);
-    let file =
-        Arg::new("file").value_name("FILE").value_parser(value_parser!(PathBuf)).help("The backup file");
+    let file = Arg::new("file")
+        .value_name("FILE")
+        .value_parser(value_parser!(PathBuf))
+        .help("The backup file; with --release also its number");
     let command = Command::new("backup")
         .about("Save the metadata to a file; the cluster keeps the data of its newest backups")
+        .subcommand(held::command())
+        .subcommand_negates_reqs(true)
         .arg(file.required_unless_present("release"))
         .arg(flag("no-hold", "Only save the metadata; the cluster does not keep their data"))
         .arg(flag("info", "Describe an existing backup"))
@@ -50,13 +56,16 @@ pub(super) fn command() -> Command {
             flag("release", "Stop keeping the data of this backup, or without FILE of all")
                 .conflicts_with("json"),
         )
-        .arg(flag("yes", "Do not ask before releasing all backups").requires("release"))
+        .arg(flag("yes", "Do not ask before releasing").requires("release"))
         .arg(flag("json", "Print JSON"))
         .group(ArgGroup::new("action").args(["no-hold", "info", "verify", "release"]));
     client::SECTION.flags(command)
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    if let Some(list) = matches.subcommand_matches("ls") {
+        return held::list(list);
+    }
     let path = match matches.get_one::<PathBuf>("file") {
         Some(path) if !matches.get_flag("release") => path,
         path => return release(matches, path),
@@ -72,7 +81,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         check_groups(&info, &states).map_err(|why| about(path, inconsistent(why)))?;
         print(check_master_key(matches.get_one("master-key"), &states[0])?, &info)?;
         return advise(
-            "data      not checked; `mooseng status` shows the ages of the backups that are still held",
+            "data      not checked; `mooseng backup ls` lists the backups that are still held",
             matches,
         );
     }
@@ -85,6 +94,9 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
 }
 
 fn release(matches: &ArgMatches, path: Option<&PathBuf>) -> Result<(), CliError> {
+    if let Some(number) = path.and_then(|path| path.to_str()?.parse().ok()) {
+        return held::release(matches, number);
+    }
     let info = path.map(|path| read_info(path)).transpose()?;
     let settings = ClientSettings::read(matches)?;
     if path.is_none() && !matches.get_flag("yes") {
@@ -93,7 +105,7 @@ fn release(matches: &ArgMatches, path: Option<&PathBuf>) -> Result<(), CliError>
     }
     run_client(settings, async |env, settings| {
         leader_client(&env, settings).release(info.as_ref()).await?;
-        print_line("released; a restore may now miss data that files no longer have")
+        print_line(RELEASED)
     })
 }
 
@@ -126,7 +138,7 @@ pub(super) fn read(path: &Path) -> Result<(ImageInfo, Vec<State>), BackupError> 
     file::read(open(path)?).map_err(|error| about(path, error))
 }
 
-fn read_info(path: &Path) -> Result<ImageInfo, BackupError> {
+pub(super) fn read_info(path: &Path) -> Result<ImageInfo, BackupError> {
     file::read_info(open(path)?).map_err(|error| about(path, error))
 }
 
@@ -170,7 +182,7 @@ pub(super) fn print_info(
     print_line(escaped(&format!("{}: {outcome}", path.display())))?;
     print_line(format_args!("cluster   {cluster}, format level {}", info.level))?;
     match info.survivor {
-        0 => print_line(format_args!("taken     {time}, at log index {}", info.index))?,
+        0 => print_line(format_args!("taken     {time}, as number {}", info.index))?,
         server => print_line(format_args!("replicas  of metadata server {server}, last changed {time}"))?,
     }
     print_line(format_args!(

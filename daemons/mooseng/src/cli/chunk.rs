@@ -4,13 +4,11 @@ mod compaction;
 mod health;
 
 use super::credential::{self, CREDENTIAL, HOST_CREDENTIAL};
+use super::data_directory;
 use super::failure::CliError;
 use super::members_file::{self, MEMBERS_FILE};
 use super::meta::HOST;
-use super::process::{
-    create_data_dir, exit_with_parent, host_name, listen, parent_argument, raise_open_files_limit,
-    run_until_signal,
-};
+use super::process::{exit_with_parent, host_name, listen, parent_argument, raise_open_files_limit};
 use super::reload::{self, LOG_FORMAT, LOG_LEVEL, Reloader};
 use super::restart::run_server;
 use super::settings;
@@ -38,7 +36,7 @@ pub(super) static SECTION: Section = Section {
             "cluster",
             "NUMBER",
             None,
-            "Cluster ID for an empty data directory; by default, that of the metadata servers",
+            "Cluster ID for a new store; by default, that of the metadata servers",
         ),
         key("rack", "NAME", Some("rack"), "Failure domain; servers that fail together share a name"),
         key("http", "HOST:PORT", None, "Serve /health, /ready and /metrics at this address"),
@@ -82,6 +80,7 @@ pub(super) static SECTION: Section = Section {
 pub(super) fn command() -> Command {
     SECTION
         .flags(Command::new("chunk").about("Run a chunk server").arg(parent_argument()))
+        .arg(data_directory::create_argument())
         .after_help(reload::HELP)
 }
 
@@ -91,8 +90,9 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let mut config = server_config(&settings)?;
     let compaction: u64 = settings.get("compaction")?;
     exit_with_parent(matches, Signal::KILL)?;
-    create_data_dir(&data)?;
+    data_directory::check(&data, matches)?;
     raise_open_files_limit();
+    config.process.data_path = data_directory::reported_path(&data);
     config.process.host = settings.find(HOST.name)?.unwrap_or_else(host_name);
     config.process.levels = super::upgrade::own_levels();
     run_server(config.process.restart.clone(), async {
@@ -121,7 +121,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             config.metadata.clone(),
         ));
         compaction::start(&env, &config, compaction as u32);
-        run_until_signal(serve(env.handle(), config)).await
+        data_directory::serve(&env, &data, serve(env.handle(), config)).await
     })
 }
 

@@ -7,13 +7,12 @@ mod regions;
 mod replaced;
 
 use super::credential::{self, CREDENTIAL, HOST_CREDENTIAL};
+use super::data_directory;
 use super::failure::CliError;
 use super::host::failure_at;
 use super::master_keys;
 use super::members_file::{self, MEMBERS_FILE};
-use super::process::{
-    exit_with_parent, host_name, listen, parent_argument, raise_open_files_limit, run_until_signal,
-};
+use super::process::{exit_with_parent, host_name, listen, parent_argument, raise_open_files_limit};
 use super::reload::{self, LOG_FORMAT, LOG_LEVEL, Reloader};
 use super::restart::run_server;
 use super::settings;
@@ -123,6 +122,7 @@ pub(super) const HOST: SettingKey =
 pub(super) fn command() -> Command {
     SECTION
         .flags(Command::new("meta").about("Run a metadata server").arg(parent_argument()))
+        .arg(data_directory::create_argument())
         .after_help(reload::HELP)
 }
 
@@ -143,7 +143,9 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         config.members = members;
     }
     exit_with_parent(matches, Signal::KILL)?;
+    data_directory::check(&data, matches)?;
     raise_open_files_limit();
+    config.process.data_path = data_directory::reported_path(&data);
     config.process.host = settings.find(HOST.name)?.unwrap_or_else(host_name);
     config.process.levels = super::upgrade::own_levels();
     run_server(config.process.restart.clone(), async {
@@ -183,7 +185,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             config.address,
             data.display()
         ));
-        run_until_signal(server::run(env.handle(), config)).await
+        data_directory::serve(&env, &data, server::run(env.handle(), config)).await
     })
 }
 

@@ -19,6 +19,7 @@ mod conflict;
 mod consent;
 mod console;
 mod credential;
+mod data_directory;
 mod du;
 mod events;
 mod failure;

@@ -64,6 +64,10 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         }
         create_data_dir(&data)?;
         let env = RealEnv::start(&data)?;
+        plan::check_space(&env, &data, &new, &config.journal).await?;
+        if node.as_ref().is_some_and(NodeSettings::uses_systemd) {
+            super::host::wait_for_mount("mooseng-meta", &data)?;
+        }
         // A restore cannot be repeated, so it follows the steps that may fail.
         missing.map(|missing| missing.issue(&env)).transpose()?;
         let restored = server::restore(&env, &voter, new.states.clone()).await;

@@ -292,11 +292,13 @@ fn a_cluster_of_three_grows_and_refuses_mistakes() {
     assert_eq!(fourth.join(&token, "a"), "joined as node4: chunk server 104");
     assert!(!fourth.file("master.key").exists() && !fourth.output(&["ns", "ls", "/"]).status.success());
     let disk = format!("{}/second", fourth.root.as_str());
-    let add = fourth.command(&["node", "add-disk", &disk, "--root", fourth.root.as_str()]);
+    let mut add = fourth.command(&["node", "add-disk", &disk, "--root", fourth.root.as_str()]);
+    assert!(failure(add.output().expect("the binary starts")).1.contains("not confirmed"));
+    add.arg("--yes");
     assert_eq!(fourth.complete(add), "disk second of node4 is chunk server 1001");
     // Without `--wait`, nothing starts this disk's server.
     let unused = format!("{}/unused", fourth.root.as_str());
-    fourth.run(&["node", "add-disk", &unused, "--root", fourth.root.as_str()]);
+    fourth.run(&["node", "add-disk", &unused, "--yes", "--root", fourth.root.as_str()]);
     fourth.expect(1, &["server 1002 of node4 has never registered", "`mooseng node retire 1002 --force`"]);
     assert!(failure(nodes[0].output(&["node", "retire", "1002"])).1.contains("use --force"));
     nodes[0].run(&["node", "retire", "1002", "--force", "--yes"]);

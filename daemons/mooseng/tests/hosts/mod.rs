@@ -81,7 +81,7 @@ impl Host {
 
     fn spawn(&mut self, role: &str, options: &[&str]) {
         let log = fs::File::options().create(true).append(true).open(self.directory.path().join("log"));
-        let server = self.command(role, options).stderr(log.expect("open")).spawn();
+        let server = self.command(role, options).arg("--create").stderr(log.expect("open")).spawn();
         self.server = Some(KillOnDrop(server.expect("the binary starts")));
     }
 

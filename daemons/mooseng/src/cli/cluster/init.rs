@@ -43,6 +43,10 @@ pub(super) fn run(options: &InitOptions) -> Result<(), CliError> {
             return Err(config.already_joined(&files));
         };
         options.host.check_unchanged(&files, &config)?;
+        // The servers start only after this, so a later attempt finds their stores unless a disk is missing.
+        if files.read(FOUNDING).is_some() {
+            host::stores::create_missing(&files, &config, false).await?;
+        }
         files.remove(FOUNDING)?;
         print_line(format_args!(
             "cluster {} created; this host runs {}",

@@ -1,7 +1,7 @@
 //! `mooseng cluster recover`: starts new groups from stopped metadata servers, after a group has lost most of its voters
 //! for good.
 
-use crate::cli::backup::{FileTarget, name_file, print_info};
+use crate::cli::backup::{FileTarget, name_file, print_info, read_info};
 use crate::cli::failure::CliError;
 use crate::cli::meta::{SECTION, journal_config};
 use crate::cli::output::{escaped, print_bytes};
@@ -53,11 +53,8 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             return print_info(path, "written", &info, matches.get_flag("json"));
         }
         let Survivor { identity, states, addresses, .. } = survivor;
-        // The new generation would win every slot, also against a file with later changes.
-        if matches.contains_id("file") && states.iter().any(|state| !state.may_delete_parts()) {
-            let why = "file: this server was restored or recovered already; save its replicas, and give the files \
-                       of one generation to `mooseng restore`";
-            return Err(CliError::Usage(why.into()));
+        if states.iter().any(|state| !state.may_delete_parts()) {
+            check_not_older(matches, info.generation)?;
         }
         let mut own = configured.iter().flatten().chain(addresses.get(&identity.server));
         let address = own.find(|address| !is_wildcard(address)).cloned();
@@ -77,6 +74,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         if matches.get_flag("dry-run") {
             return Ok(());
         }
+        plan::check_space(&env, &data, &new, &journal).await?;
         plan::advise(WARNING, matches)?;
         if !matches.get_flag("yes") {
             confirm()?;
@@ -84,6 +82,20 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         FirstVoter { identity, address }.replace_groups(&env, new.states).await.map_err(failed)?;
         plan::advise(plan::NEXT_STEPS, matches)
     })
+}
+
+/// Refuses files from before an unconfirmed generation. That would win every slot, also against their later changes.
+fn check_not_older(matches: &ArgMatches, generation: u64) -> Result<(), CliError> {
+    for path in matches.get_many::<PathBuf>("file").into_iter().flatten() {
+        if read_info(path)?.generation < generation {
+            return Err(CliError::Usage(format!(
+                "{}: this server was restored or recovered already, and the file is from before that; omit it, or \
+                 start over with `mooseng restore`",
+                path.display()
+            )));
+        }
+    }
+    Ok(())
 }
 
 pub(in crate::cli) fn confirm() -> Result<(), CliError> {

@@ -29,8 +29,6 @@ use toml::{Table, Value};
 
 const NODE: &str = "node.toml";
 const STARTING: &str = "starting";
-/// The first hosts run a console.
-const CONSOLES: u64 = 2;
 const DATA: &str = "/var/lib/mooseng";
 
 /// Only `mooseng node` reads it.
@@ -272,6 +270,11 @@ impl HostFiles {
         parse(&self.node_settings(), |table| table.get("console").map(drop)).is_ok()
     }
 
+    /// `None` without a metadata server.
+    pub(in crate::cli) fn meta_data(&self) -> Option<PathBuf> {
+        self.meta_setting("data").map(PathBuf::from)
+    }
+
     /// A text from the `[meta]` section of `node.toml`.
     pub(super) fn meta_setting(&self, name: &str) -> Option<String> {
         parse(&self.node_settings(), |table| text(table, "meta", name).map(str::to_owned)).ok()
@@ -403,7 +406,7 @@ impl HostFiles {
         let sections = [
             Some(section("node", &node)),
             config.has_metadata.then(|| section("meta", &meta)),
-            (config.has_metadata && config.number.0 <= CONSOLES).then(|| section("console", &console)),
+            config.has_metadata.then(|| section("console", &console)),
             Some(section("client", &[("servers", config.members_value()), saved.clone(), credential])),
             Some(section("mount", &[("meta", config.members_value()), saved, ("cluster", cluster)])),
         ];
@@ -412,7 +415,7 @@ impl HostFiles {
 }
 
 /// Writes a file that holds no secret.
-fn publish(path: &Path, text: &str) -> Result<(), CliError> {
+pub(super) fn publish(path: &Path, text: &str) -> Result<(), CliError> {
     write_secret(path, text.as_bytes())
         .and_then(|()| fs::set_permissions(path, Permissions::from_mode(0o644)))
         .map_err(failure_at(path))

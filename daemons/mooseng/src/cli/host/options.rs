@@ -106,7 +106,7 @@ impl HostOptions {
         }
         let address = self.address.as_deref().map(|address| address.trim_matches(['[', ']']));
         let meta_data = self.meta_data.as_ref().and_then(|data| std::path::absolute(data).ok());
-        let meta_data = meta_data.zip(files.meta_setting("data").map(PathBuf::from));
+        let meta_data = meta_data.zip(files.meta_data());
         let listen = files.meta_setting("listen").filter(|_| self.port != META_PORT);
         let saved = || config.disks.iter().map(|(disk, _)| disk);
         let mut has_other_disks = self.no_disk && !config.disks.is_empty();
@@ -247,9 +247,9 @@ pub(in crate::cli) fn check_port(host: &str, port: u16) -> Result<(), CliError> 
     })
 }
 
-/// A new file system is not quite empty.
+/// A new file system is not quite empty, and the creation of a store may have been interrupted.
 pub(in crate::cli) fn is_content(entry: &DirEntry) -> bool {
-    entry.file_name() != "lost+found"
+    entry.file_name() != "lost+found" && entry.file_name() != "identity.new"
 }
 
 pub(in crate::cli) fn check_empty(data: &Path) -> Result<(), CliError> {

@@ -1,12 +1,14 @@
 //! Starts a host's servers through systemd, and waits until they serve.
 
-use super::{HostConfig, HostFiles};
+use super::files::publish;
+use super::{HostConfig, HostFiles, failure_at};
 use crate::cli::client::ClientSettings;
 use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
 use crate::cli::node::hosts::leader_health;
 use crate::cli::output::print_line;
 use crate::cli::{credential, members_file};
+use mooseng_admin::verdict::CONSOLE_HOSTS;
 use mooseng_core::env::sleep;
 use mooseng_machine::RealEnv;
 use mooseng_net::proto::admin::HealthReply;
@@ -72,14 +74,14 @@ pub(in crate::cli) fn restart(files: &HostFiles, config: &HostConfig) -> Result<
     Ok(())
 }
 
-/// Like [`start`], for the chunk servers alone.
-pub(in crate::cli) async fn start_disks(
-    env: &RealEnv,
-    files: &HostFiles,
-    config: &HostConfig,
-    waits: bool,
-) -> Result<(), CliError> {
-    start_servers(env, files, config, &[], waits).await.map(drop)
+/// Makes a unit start only after the file systems of its data directory are mounted.
+pub(in crate::cli) fn wait_for_mount(unit: &str, data: &Path) -> Result<(), CliError> {
+    // systemd follows no links.
+    let real = data.canonicalize().map_err(failure_at(data))?;
+    let quoted = real.display().to_string().replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%");
+    let directory = Path::new("/etc/systemd/system").join(format!("{unit}.service.d"));
+    std::fs::create_dir_all(&directory).map_err(failure_at(&directory))?;
+    publish(&directory.join("mount.conf"), &format!("[Unit]\nRequiresMountsFor=\"{quoted}\"\n"))
 }
 
 /// Starts the servers, or prints their commands. Returns whether it has waited for them.
@@ -89,10 +91,13 @@ pub(in crate::cli) async fn start(
     config: &HostConfig,
     waits: bool,
 ) -> Result<bool, CliError> {
-    start_servers(env, files, config, &roles(files, config), waits).await
+    let mut roles = roles(files, config);
+    roles.retain(|role| *role != "console" || config.number.0 <= CONSOLE_HOSTS);
+    start_servers(env, files, config, &roles, waits).await
 }
 
-async fn start_servers(
+/// Like [`start`], for these roles and the disks of `config`.
+pub(in crate::cli) async fn start_servers(
     env: &RealEnv,
     files: &HostFiles,
     config: &HostConfig,
@@ -100,6 +105,12 @@ async fn start_servers(
     waits: bool,
 ) -> Result<bool, CliError> {
     if uses_systemd(files) {
+        for (disk, _) in config.disks.iter().filter(|(disk, _)| disk.data.exists()) {
+            wait_for_mount(&format!("mooseng-chunk@{}", disk.name), &disk.data)?;
+        }
+        if let Some(data) = files.meta_data().filter(|data| data.exists()) {
+            wait_for_mount("mooseng-meta", &data)?;
+        }
         systemctl(&["enable", "--now"], config, roles)?;
     } else {
         print_line("systemd does not run these servers; start each of them:")?;

@@ -1,27 +1,40 @@
 //! Keeps the replicas that a restore or recovery replaces. They may have the only copy of later changes.
 
-use mooseng_core::env::Clock;
-use mooseng_machine::{BootClock, stderr};
+use mooseng_machine::stderr;
+use mooseng_storage::VOID_MARKER;
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
+use std::time::UNIX_EPOCH;
 
 /// If the server is about to discard its replicas, links their files into a data directory of their own.
+///
+/// It is named after the time of the replacement, so a start that fails again and again makes only one.
 pub(super) fn keep_replicas(data: &Path) -> io::Result<()> {
-    if !data.join("next-journal").try_exists()? || !data.join("journal").try_exists()? {
+    let next = data.join("next-journal");
+    if !next.try_exists()? || !data.join("journal").try_exists()? || data.join(VOID_MARKER).try_exists()? {
         return Ok(());
     }
-    let kept = data.join(format!("replaced-{}", BootClock.wall().0 / 1_000_000));
-    fs::create_dir(&kept)?;
-    fs::hard_link(data.join("identity"), kept.join("identity"))?;
+    let time = next.metadata()?.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
+    let kept = data.join(format!("replaced-{}", time.as_millis()));
+    if kept.try_exists()? {
+        return Ok(());
+    }
+    let partial = data.join("replaced.partial");
+    if partial.try_exists()? {
+        fs::remove_dir_all(&partial)?;
+    }
+    fs::create_dir(&partial)?;
+    fs::hard_link(data.join("identity"), partial.join("identity"))?;
     for entry in fs::read_dir(data)? {
         let name = entry?.file_name();
         if (name == "journal" || name.as_encoded_bytes().starts_with(b"group-")) && data.join(&name).is_dir()
         {
-            link_files(&data.join(&name), &kept.join(&name))?;
+            link_files(&data.join(&name), &partial.join(&name))?;
         }
     }
-    File::open(&kept)?.sync_all()?;
+    File::open(&partial)?.sync_all()?;
+    fs::rename(&partial, &kept)?;
     File::open(data)?.sync_all()?;
     stderr::log(format_args!(
         "the old replicas stay in {}; delete that once the cluster is confirmed",

@@ -1,15 +1,18 @@
-//! `mooseng node add-disk`: gives this host another chunk server.
+//! `mooseng node add-disk`: gives this host another chunk server, or one of its servers an empty store.
 
 use super::hosts::leader_health;
 use crate::cli::client::run_without_credential;
 use crate::cli::failure::CliError;
-use crate::cli::host::{self, DiskPlan, HostFiles, check_empty, check_port, check_usable};
+use crate::cli::host::{
+    self, DiskPlan, HostConfig, HostFiles, check_empty, check_port, check_usable, stores,
+};
 use crate::cli::output::print_line;
 use clap::{Args, ValueHint, value_parser};
 use mooseng_core::env::Address;
 use mooseng_net::hosts::{LeaderError, LeaderRoute, add_disk};
 use mooseng_net::rpc::ChannelConfig;
-use std::path::PathBuf;
+use mooseng_storage::Role;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const PORT_FIRST: u16 = 9431;
@@ -28,6 +31,9 @@ pub(super) struct AddDiskOptions {
     /// Without systemd, wait until the server has been started and serves
     #[arg(long)]
     wait: bool,
+    /// Do not ask before using the root file system or a new directory, or before replacing a lost store
+    #[arg(long)]
+    yes: bool,
 }
 
 pub(super) fn run(options: &AddDiskOptions, timeout: Duration) -> Result<(), CliError> {
@@ -39,8 +45,16 @@ pub(super) fn run(options: &AddDiskOptions, timeout: Duration) -> Result<(), Cli
     }
     let (_lock, mut config) = (files.lock()?, files.load()?);
     let next = config.disks.iter().map(|(disk, _)| disk.port.saturating_add(1)).max().unwrap_or(PORT_FIRST);
-    let disk = DiskPlan::parse(&options.disk, options.port.unwrap_or(next))?;
+    let mut disk = DiskPlan::parse(&options.disk, options.port.unwrap_or(next))?;
     check_usable(&files, &disk.data)?;
+    if files.meta_data().as_ref() == Some(&disk.data) {
+        return add_metadata_disk(&files, config, &disk.data, options);
+    }
+    if !options.disk.contains('=')
+        && let Some((known, _)) = config.disks.iter().find(|(other, _)| other.data == disk.data)
+    {
+        disk.name.clone_from(&known.name);
+    }
     let same = config.disks.iter().find(|(other, _)| other.name == disk.name || other.data == disk.data);
     if let Some((other, _)) = same.filter(|(other, _)| (&other.name, &other.data) != (&disk.name, &disk.data))
     {
@@ -55,6 +69,9 @@ pub(super) fn run(options: &AddDiskOptions, timeout: Duration) -> Result<(), Cli
         if existing.is_none() {
             check_empty(&disk.data)?;
             check_port(&config.address, disk.port)?;
+            if !options.yes {
+                stores::confirm_place(&disk.data)?;
+            }
         }
         let health = leader_health(&mut host::leader(&env, &files, &config)?).await?;
         let members = health.members.iter().map(|member| Address::new(member.address.as_str())).collect();
@@ -72,9 +89,26 @@ pub(super) fn run(options: &AddDiskOptions, timeout: Duration) -> Result<(), Cli
                 chunk.0
             }
         };
+        let asks = existing.is_some() && !options.yes;
+        stores::replace_lost(&disk.data, &config, server, Role::Chunks, asks).await?;
         print_line(format_args!("disk {} of {} is chunk server {}", disk.name, config.name, server.0))?;
         config.disks = vec![(disk, server)];
-        host::start_disks(&env, &files, &config, options.wait).await
+        host::start_servers(&env, &files, &config, &[], options.wait).await.map(drop)
+    })
+}
+
+/// The server joins as a new replica, so it forgets no vote.
+fn add_metadata_disk(
+    files: &HostFiles,
+    mut config: HostConfig,
+    data: &Path,
+    options: &AddDiskOptions,
+) -> Result<(), CliError> {
+    config.disks.clear();
+    run_without_credential(async |env| {
+        stores::replace_lost(data, &config, config.number, Role::Metadata, !options.yes).await?;
+        print_line(format_args!("{} is the store of metadata server {}", data.display(), config.number.0))?;
+        host::start_servers(&env, files, &config, &["meta"], options.wait).await.map(drop)
     })
 }
 

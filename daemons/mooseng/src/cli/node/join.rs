@@ -30,6 +30,9 @@ pub(super) struct JoinOptions {
     /// The directories hold this host's own data; for a token from `node token --for`
     #[arg(long)]
     keep_data: bool,
+    /// Do not ask before a directory without data gets an empty store
+    #[arg(long, requires = "keep_data")]
+    yes: bool,
 }
 
 pub(super) fn run(options: &JoinOptions, timeout: Duration) -> Result<(), CliError> {
@@ -42,8 +45,12 @@ pub(super) fn run(options: &JoinOptions, timeout: Duration) -> Result<(), CliErr
             Some(plan) => enrol(&env, &files, &token, (&plan, options.keep_data), timeout).await?,
             None => return_to_cluster(&env, &files, &token, &options.host, timeout).await?,
         }
-        files.remove(JOINING)?;
         let config = files.load()?;
+        // The servers start only after this, so a later attempt finds their stores unless a disk is missing.
+        if files.unfinished().is_some() && files.read(JOINING).is_some() {
+            host::stores::create_missing(&files, &config, options.keep_data && !options.yes).await?;
+        }
+        files.remove(JOINING)?;
         print_line(format_args!("joined as {}: {}", config.name, config.servers(", ")))?;
         if host::start(&env, &files, &config, options.host.wait).await? {
             report_replacement(&env, &files, &config).await?;

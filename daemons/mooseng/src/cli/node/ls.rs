@@ -50,11 +50,14 @@ impl<'a> Row<'a> {
             false => "standby",
         });
         let alive = chunks.iter().map(|(_, chunk)| chunk.liveness() == ChunkServerLiveness::Alive);
-        let alive: Vec<bool> = alive.chain(member.map(|member| member.silent_ms == 0)).collect();
+        // After a restore or recovery, a server that has run before is no member until it returns.
+        let has_run = member.is_some() || !host.metadata_path.is_empty();
+        let is_heard = has_run.then(|| member.is_some_and(|member| member.silent_ms == 0));
+        let alive: Vec<bool> = alive.chain(is_heard).collect();
         let state = match host.stage() {
             HostStage::Removed => "removed",
             HostStage::Leaving => "leaving",
-            _ if alive.is_empty() || (host.metadata && member.is_none()) => "joining",
+            _ if alive.is_empty() || (host.metadata && !has_run && alive.contains(&true)) => "joining",
             _ if !alive.contains(&false) => "up",
             _ if alive.contains(&true) => "degraded",
             _ => "down",
@@ -85,6 +88,7 @@ impl<'a> Row<'a> {
             json!({
                 "server": chunk.server,
                 "disk": disk,
+                "path": chunk.path,
                 "address": chunk.address,
                 "liveness": liveness_name(chunk.liveness()),
                 "draining": chunk.draining,
@@ -96,6 +100,7 @@ impl<'a> Row<'a> {
             "rack": self.host.rack,
             "address": self.address,
             "metadata": self.role,
+            "metadata_path": Some(&self.host.metadata_path).filter(|path| !path.is_empty()),
             "chunk_servers": chunks.collect::<Value>(),
             "state": self.state,
             "successor": Some(self.host.successor).filter(|number| *number != 0),

@@ -24,7 +24,7 @@ use clap::{ArgMatches, Command, Subcommand};
 enum NodeCommand {
     /// Make this computer a host of a cluster, and start its servers
     Join(join::JoinOptions),
-    /// Give this host another chunk server, on another disk
+    /// Give this host another chunk server, on another disk; or give a server that has lost its disk a new one
     AddDisk(add_disk::AddDiskOptions),
     /// Print the command with which further hosts join
     Token(token::TokenOptions),

@@ -54,12 +54,16 @@ impl NodeSettings {
         Ok(Some(Self { files, config, own }))
     }
 
+    pub(super) fn uses_systemd(&self) -> bool {
+        uses_systemd(&self.files)
+    }
+
     /// Returns a line that says how to start the server.
     pub(super) fn write(self) -> Result<String, CliError> {
         self.files.install_restored(&self.config, &self.own)?;
         let path = self.files.node_settings();
-        let start = match uses_systemd(&self.files) {
-            true => "systemctl enable --now mooseng-meta".to_owned(),
+        let start = match self.uses_systemd() {
+            true => "systemctl enable --now mooseng-meta mooseng-console".to_owned(),
             false => format!("mooseng meta --config {}", path.display()),
         };
         Ok(format!(

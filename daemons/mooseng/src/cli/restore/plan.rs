@@ -2,19 +2,22 @@
 
 use crate::cli::backup;
 use crate::cli::failure::CliError;
-use crate::cli::output::{count, escaped, print_line, table};
+use crate::cli::output::{count, escaped, human_size, print_line, table};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use futures::future::join_all;
 use mooseng_core::identity::Principal;
 use mooseng_core::time::WallTime;
+use mooseng_machine::RealEnv;
 use mooseng_machine::calendar::utc;
 use mooseng_meta_server::Sources;
 use mooseng_meta_state::backup::regroup::{Regrouped, regroup};
 use mooseng_meta_state::hosts::{self, HostCommand};
+use mooseng_meta_state::image::image;
 use mooseng_meta_state::{State, check};
+use mooseng_storage::JournalConfig;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::net::TcpStream;
 
@@ -84,6 +87,28 @@ pub(in crate::cli) fn build(
         ));
     }
     Ok(plan)
+}
+
+/// Refuses a disk on which the new groups could not start, or would refuse all new files.
+pub(in crate::cli) async fn check_space(
+    env: &RealEnv,
+    data: &Path,
+    plan: &Regrouped,
+    journal: &JournalConfig,
+) -> Result<(), CliError> {
+    let images: u64 = plan.states.iter().flat_map(image).map(|chunk| chunk.len() as u64).sum();
+    // The journal has a current and a prepared segment. The reserve is a third, and a larger second snapshot.
+    let needed = 3 * journal.segment_bytes + images * 9 / 4 + (1 << 20);
+    let data = data.display();
+    let free = env.disk().space().await.map_err(|error| CliError::Other(format!("{data}: {error}")))?.free;
+    if free >= needed {
+        return Ok(());
+    }
+    Err(CliError::Other(format!(
+        "data: {data} has {} free, and the server needs {}; add space, or use another disk",
+        human_size(free),
+        human_size(needed)
+    )))
 }
 
 pub(in crate::cli) fn describe(plan: &Regrouped, matches: &ArgMatches) -> Result<(), CliError> {

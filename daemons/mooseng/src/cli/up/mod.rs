@@ -481,6 +481,8 @@ impl Cluster {
                 arguments.extend([flag.into(), value.into()]);
             }
         }
+        // All directories are below one, whose disk is there: it has the credentials.
+        arguments.push("--create".into());
         let log = self.data.join(format!("{role}-{}.log", server.0));
         let (name, program) = (format!("{role} server {}", server.0), program.to_owned());
         Ok(ProcessSpec { name, program, arguments, log, stop_first: false, optional: false })

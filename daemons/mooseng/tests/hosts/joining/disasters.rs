@@ -21,8 +21,11 @@ enum Step {
     Recover,
     PutAside,
     Restore,
+    Join,
     Start,
     Confirm,
+    SaveAgain,
+    RecoverAgain,
 }
 
 struct Runbook {
@@ -34,7 +37,7 @@ struct Runbook {
 impl Runbook {
     /// Each host's second process is its metadata server.
     fn start() -> Self {
-        assert_eq!(PAGE.matches("```sh\n").count(), Step::Confirm as usize + 1);
+        assert_eq!(PAGE.matches("```sh\n").count(), Step::RecoverAgain as usize + 1);
         let (mut nodes, _) = build(3);
         nodes[0].expect(0, &["3 of 3 voters"]);
         for node in &mut nodes {
@@ -89,6 +92,7 @@ impl Runbook {
     fn restore(&mut self) -> String {
         (0..2).for_each(|host| drop(self.follow(Step::PutAside, host)));
         let printed = self.follow(Step::Restore, 0);
+        self.follow(Step::Join, 1);
         self.follow(Step::Start, 1);
         self.nodes[0].expect(1, &["2 of 3 alive", "`mooseng cluster confirm`"]);
         printed
@@ -126,9 +130,18 @@ fn the_runbook_recovers_several_groups() {
     assert!(book.follow(Step::Recover, 0).contains("node2.replicas"));
     (1..3).for_each(|host| drop(book.follow(Step::Start, host)));
     book.nodes[0].expect(1, &["3 of 3 voters", "`mooseng cluster confirm`"]);
+    // A second loss, before the first recovery is confirmed.
+    write(&Laptop::mount(&book.nodes[1], "second"), 4);
+    book.nodes[2].servers.truncate(1);
+    (0..2).for_each(|host| drop(book.follow(Step::SaveAgain, host)));
+    book.follow(Step::RecoverAgain, 0);
+    book.nodes[0].expect(1, &["3 of 3 alive", "node3 has no replica"]);
+    assert_eq!(book.nodes[0].hosts()[2]["state"], "degraded");
+    (1..3).for_each(|host| drop(book.follow(Step::Start, host)));
+    book.nodes[0].expect(1, &["3 of 3 voters", "`mooseng cluster confirm`"]);
     book.follow(Step::Confirm, 0);
     book.nodes[2].expect(0, &["3 of 3 voters", "2 backups are"]);
-    assert_eq!(readable(&book.nodes[2]), [0, 1, 2, 3]);
+    assert_eq!(readable(&book.nodes[2]), [0, 1, 2, 3, 4]);
 }
 
 #[test]

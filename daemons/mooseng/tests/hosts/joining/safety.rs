@@ -57,7 +57,7 @@ fn health_and_maintenance_count_hosts_and_voters() {
     let (mut nodes, _) = build(3);
     for node in &mut nodes {
         let disk = format!("{}/second", node.root.as_str());
-        node.complete(node.command(&["node", "add-disk", &disk, "--root", node.root.as_str()]));
+        node.complete(node.command(&["node", "add-disk", &disk, "--yes", "--root", node.root.as_str()]));
     }
     let first = &nodes[0];
     first.expect(0, &["3 of 3 voters", "6 of 6 alive"]);

@@ -46,9 +46,11 @@ fn a_survivor_starts_a_new_group_that_the_old_majority_joins() {
     cluster.expect(2, &["no quorum", "`mooseng cluster recover`"]);
     assert!(failure(recover(&["--yes"])).1.contains("in use by another process"));
     cluster.hosts[2].stop();
+    let forgotten = &format!("{}/forgotten.replicas", cluster.state.as_str());
+    stdout(recover(&["--save", forgotten]));
     let printed = stdout(recover(&["--yes"]));
     assert!(printed.contains("LAST CHANGE") && printed.contains("are LOST"), "{printed}");
-    assert!(failure(recover(&["--yes", "forgotten.replicas"])).1.contains("recovered already"));
+    assert!(failure(recover(&["--yes", forgotten])).1.contains("recovered already"));
 
     cluster.start_host(2);
     cluster.expect(1, &["2 of 2 alive", "`mooseng cluster confirm`"]);
