@@ -41,7 +41,7 @@ pub use channels::Channels;
 pub use config::{Capacity, ChannelConfig, ServerConfig};
 pub use method::{Call, CallReply, Handler, Incoming, Method, decode_request};
 pub use payload::Payload;
-pub use revoked::{REMOVED, Revoked};
+pub use revoked::{REMOVED, REVOKED_EXPORTS_MAX, Revoked};
 pub use server::serve;
 pub use status::{CallError, Code, Status};
 

@@ -4,12 +4,10 @@
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
 use mooseng_net::proto::cluster::{ChunkHeartbeatReply, Revocations};
+use mooseng_net::rpc::REVOKED_EXPORTS_MAX;
 use mooseng_storage::SmallFile;
 use prost::Message;
 use std::collections::BTreeSet;
-
-/// Max revoked exports that are stored. They must fit into one heartbeat, beside the principals.
-const EXPORTS_MAX: usize = 4_096;
 
 pub(super) struct StoredRevocations {
     list: Option<Revocations>,
@@ -70,9 +68,9 @@ impl StoredRevocations {
         let exports = &mut self.list.get_or_insert_with(empty).exports;
         let known = BTreeSet::from_iter(exports.iter().map(|export| export.principal));
         let before = exports.len();
-        let reported = reply.revoked_exports.iter().take(EXPORTS_MAX);
+        let reported = reply.revoked_exports.iter().take(REVOKED_EXPORTS_MAX);
         exports.extend(reported.filter(|export| !known.contains(&export.principal)));
         self.is_dirty |= exports.len() > before;
-        exports.drain(..exports.len().saturating_sub(EXPORTS_MAX));
+        exports.drain(..exports.len().saturating_sub(REVOKED_EXPORTS_MAX));
     }
 }

@@ -125,6 +125,7 @@ struct MetaServer {
     /// Draws secrets and serial numbers.
     rng: Mutex<ChaCha8Rng>,
     rotation: Mutex<exports::Rotation>,
+    revoked_exports: backup::revocations::TaggedExports,
     upgrade: upgrade::UpgradeState,
     authority: hosts::AuthorityState,
     gateway_reports: volumes::GatewayReports,
@@ -192,6 +193,7 @@ async fn start_and_serve(env: Env, config: MetaServerConfig) -> Result<(), MetaS
         disk: Arc::default(),
         rng: Mutex::new(env.rng("secrets", 0)),
         rotation: Mutex::default(),
+        revoked_exports: Default::default(),
         upgrade: upgrade::UpgradeState::new(&env),
         gateway_reports: volumes::GatewayReports::default(),
         authority: hosts::AuthorityState::new(config.master_keys.clone(), config.certificates.report_window),

@@ -21,6 +21,7 @@ use mooseng_core::telemetry::Trace;
 use mooseng_meta_raft::handle::{Denied, GroupHandle, Input, Responder};
 use mooseng_meta_raft::inbox::Lane;
 use mooseng_meta_state::command::{CommandKind, Reply};
+use mooseng_meta_state::volumes::is_root;
 use mooseng_meta_state::{MoveId, State};
 use mooseng_net::proto::admin::{ListHoldingsReply, SessionStatus};
 use mooseng_net::proto::groups::HoldingsQuestion;
@@ -361,8 +362,8 @@ impl ReadRequest {
     /// Like [`Self::inode`], if the request may wait for that inode's volume. The attributes of a volume's root never do,
     /// because a listing of its parent shows them.
     pub fn inode_in_volume(&self) -> Option<InodeId> {
-        let inode = self.inode()?;
-        let is_listed = inode == inode.volume()?.root()
+        let inode = self.inode().filter(|inode| inode.volume().is_some())?;
+        let is_listed = is_root(inode)
             && matches!(
                 self,
                 Self::Query {

@@ -7,6 +7,9 @@ use std::sync::{Arc, PoisonError, RwLock};
 /// The refusal that a server sends when a revoked principal connects.
 pub const REMOVED: &str = "this host or credential was removed from the cluster";
 
+/// Max revoked exports that a chunk server gets and stores. They must fit into one heartbeat, beside the principals.
+pub const REVOKED_EXPORTS_MAX: usize = 4_096;
+
 /// Clones share the set. It only grows, so a report from a replica that lags behind revives no principal.
 #[derive(Clone, Debug, Default)]
 pub struct Revoked(Arc<RwLock<BTreeSet<Principal>>>);

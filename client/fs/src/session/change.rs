@@ -15,6 +15,7 @@ use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use mooseng_net::convert::{FailureDomain, put_group, write_caller};
 use mooseng_net::proto::metadata as wire;
+use mooseng_net::proto::namespace::outcome::Kind;
 use mooseng_net::slot_map::put_line;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +46,8 @@ pub struct NumberedChange {
     /// The volume whose root this mkdir attaches.
     pub(super) attached_volume: Option<VolumeId>,
     replacements: Vec<u32>,
-    /// That of its volume, from before its caller has checked its locks.
+    /// The session's lock epoch in the volume when the change got its number. The caller checks its locks after that,
+    /// so the leader refuses the change if a lock is lost after the check.
     lock_epoch: u64,
     /// Set for a late change. The cache does not keep its reply, because later changes are still queued.
     pub(crate) late: Option<LateTerms>,
@@ -335,7 +337,8 @@ impl NumberedChange {
 }
 
 fn is_refused(reply: &wire::MutateReply, refusal: Refusal) -> bool {
-    matches!(reply.outcome.clone().map(Outcome::try_from), Some(Ok(Err(found))) if found == refusal)
+    let refused = reply.outcome.as_ref().filter(|outcome| matches!(outcome.kind, Some(Kind::Refusal(_))));
+    matches!(refused.cloned().map(Outcome::try_from), Some(Ok(Err(found))) if found == refusal)
 }
 
 impl Drop for NumberedChange {

@@ -5,7 +5,7 @@
 
 use crate::MetaServer;
 use bytes::Bytes;
-use mooseng_core::capability::PrincipalId;
+use mooseng_core::capability::{Key, PrincipalId};
 use mooseng_core::event::Event;
 use mooseng_core::identity::Principal;
 use mooseng_meta_state::State;
@@ -13,10 +13,8 @@ use mooseng_meta_state::command::CommandKind;
 use mooseng_meta_state::exports::ExportCommand;
 use mooseng_meta_state::hosts::HostCommand;
 use mooseng_net::proto::cluster::{ExportRevocation, Revocations};
-use mooseng_net::rpc::Status;
-
-/// Max revoked exports in one reply. A chunk server stores as many.
-const EXPORTS_MAX: usize = 4_096;
+use mooseng_net::rpc::{REVOKED_EXPORTS_MAX, Status};
+use std::sync::{Mutex, PoisonError};
 
 fn keyed_hash(root: &State, principals: &[String]) -> Option<blake3::Hash> {
     let key = blake3::derive_key("mooseng revocations", &root.authority()?.sealed_key);
@@ -37,11 +35,24 @@ pub(super) fn undone(root: &State, list: &Revocations) -> Vec<Principal> {
     principals.filter(|principal| !root.is_revoked(principal)).collect()
 }
 
-/// The revoked exports that the state still has. Each has a tag of its own, because chunk servers collect them.
-pub(crate) fn of_exports(root: &State) -> Vec<ExportRevocation> {
-    let Some(keys) = root.keys() else { return Vec::new() };
-    let tagged = |id: PrincipalId| ExportRevocation { principal: id.0, tag: keys.tag_key.revocation_tag(id) };
-    root.revoked_principals().take(EXPORTS_MAX).map(tagged).collect()
+/// The last list of revoked exports, and the key of its tags. Every heartbeat needs it, and it rarely changes.
+#[derive(Default)]
+pub(crate) struct TaggedExports(Mutex<(Option<Key>, Vec<ExportRevocation>)>);
+
+impl TaggedExports {
+    /// The revoked exports that the state still has. Each has a tag of its own, because chunk servers collect them.
+    pub(crate) fn of(&self, root: &State) -> Vec<ExportRevocation> {
+        let Some(key) = root.keys().map(|keys| keys.tag_key) else { return Vec::new() };
+        let revoked = || root.revoked_principals().take(REVOKED_EXPORTS_MAX);
+        let (last_key, list) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if *last_key != Some(key) || revoked().ne(list.iter().map(|export| PrincipalId(export.principal))) {
+            *last_key = Some(key);
+            *list = revoked()
+                .map(|id| ExportRevocation { principal: id.0, tag: key.revocation_tag(id) })
+                .collect();
+        }
+        list.clone()
+    }
 }
 
 /// The exports of this state for which the list has a genuine revocation.

@@ -115,8 +115,10 @@ fn only_a_genuine_revocation_ends_a_restored_export() {
     apply(&mut root, &ExportCommand::RotateKeys { epoch: 1, key: Key([1; 32]) });
     apply(&mut root, &ExportCommand::Grant(export.clone()));
     let restored = root.clone();
+    let tagged = revocations::TaggedExports::default();
+    assert!(tagged.of(&root).is_empty());
     apply(&mut root, &ExportCommand::Revoke(export.principal.clone()));
-    let mut list = Revocations { exports: revocations::of_exports(&root), ..Revocations::default() };
+    let mut list = Revocations { exports: tagged.of(&root), ..Revocations::default() };
     assert_eq!(revocations::undone_exports(&restored, &list), [export.principal]);
     list.exports[0].tag ^= 1;
     assert_eq!(revocations::undone_exports(&restored, &list), []);

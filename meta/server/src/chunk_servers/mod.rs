@@ -179,7 +179,7 @@ impl MetaServer {
         Ok(ChunkHeartbeatReply {
             revoked_tag: if is_informed { Default::default() } else { revocations::tag(&state, &revoked) },
             revoked,
-            revoked_exports: revocations::of_exports(&state),
+            revoked_exports: self.revoked_exports.of(&state),
             keys,
             damage_round: self.with_registry(|registry| registry.damage_round(&state)),
             generation: state.generation(),

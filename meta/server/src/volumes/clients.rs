@@ -14,6 +14,7 @@ use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_service::request::{ChangeReply, ClientState, ReadReply};
 use mooseng_meta_service::volumes::{Shown, VolumeCall};
 use mooseng_meta_state::command::{CommandKind, Plan, Reply};
+use mooseng_meta_state::volumes::is_root;
 use mooseng_net::rpc::{Code, Status};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -115,10 +116,8 @@ impl MetaServer {
             _ => None,
         };
         let mut volumes = BTreeMap::<VolumeId, Vec<InodeId>>::new();
-        let is_listed_root = |inode: InodeId| {
-            inode.volume().is_some_and(|volume| volume.root() == inode)
-                && plant!("listing-waits-for-volume", true, false)
-        };
+        let is_listed_root =
+            |inode: InodeId| is_root(inode) && plant!("listing-waits-for-volume", true, false);
         let others = found.iter().chain(&granted.inodes).filter(|inode| !is_listed_root(**inode));
         for inode in asked.iter().chain(others) {
             if let Some(volume) = inode.volume()

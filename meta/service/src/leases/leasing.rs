@@ -582,7 +582,8 @@ impl FileStateMachine {
     }
 
     fn send_poll_reply(&mut self, session: SessionId, poll: PendingPoll, recalls: Recalls, now: Instant) {
-        let lock_epochs = self.group.state.lock_epochs(session);
+        let lock_epochs =
+            self.group.state.lock_epochs_in(self.volumes.with_lock_epochs.iter().copied(), session);
         let reply = ReadReply::Recalls(recalls, self.report_tenure(session, now), lock_epochs);
         let _ = poll.reply.send(Ok(with_attach_request(&self.opens, session, reply)));
     }

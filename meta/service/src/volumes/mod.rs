@@ -57,6 +57,8 @@ pub(crate) struct LedVolumes {
     changed: BTreeSet<VolumeId>,
     /// The volumes that pause after a `Continue`, by the end of the pause.
     paused: BTreeSet<(Instant, VolumeId)>,
+    /// The volumes in which a session has lost locks. Each poll searches them.
+    pub(crate) with_lock_epochs: BTreeSet<VolumeId>,
 }
 
 /// Held calls count toward no limit of the group. Otherwise they could keep out the merge that they wait for.
@@ -174,6 +176,11 @@ impl FileStateMachine {
     fn refresh_volume(&mut self, volume: VolumeId) {
         let state = &self.group.state;
         let now = self.group.now();
+        if state.has_lock_epochs(volume) {
+            self.volumes.with_lock_epochs.insert(volume);
+        } else {
+            self.volumes.with_lock_epochs.remove(&volume);
+        }
         let Some(member) = state.volume_member(volume) else {
             if let Some(led) = self.volumes.led.remove(&volume) {
                 led.refuse(&Denied::Overloaded);

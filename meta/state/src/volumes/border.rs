@@ -17,7 +17,7 @@ pub fn border_refusal(op: &Op) -> Option<Refusal> {
     (first.volume() != second.volume()).then_some(Refusal::CrossesVolumes)
 }
 
-pub(crate) fn is_root(inode: InodeId) -> bool {
+pub fn is_root(inode: InodeId) -> bool {
     inode.volume().is_some_and(|volume| volume.root() == inode)
 }
 

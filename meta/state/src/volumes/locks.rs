@@ -203,7 +203,21 @@ impl Volume<'_> {
 impl State {
     /// The volumes in which a session has ever lost locks, with its lock epochs there.
     pub fn lock_epochs(&self, session: SessionId) -> Vec<(VolumeId, u64)> {
-        let epochs = self.volumes().into_iter().map(|volume| (volume, self.view(volume).lock_epoch(session)));
+        self.lock_epochs_in(self.volumes(), session)
+    }
+
+    /// Has any open session lost locks in the volume?
+    pub fn has_lock_epochs(&self, volume: VolumeId) -> bool {
+        self.view(volume).has(Table::LockEpochs, &[])
+    }
+
+    /// Like [`Self::lock_epochs`], but searches only these volumes.
+    pub fn lock_epochs_in(
+        &self,
+        volumes: impl IntoIterator<Item = VolumeId>,
+        session: SessionId,
+    ) -> Vec<(VolumeId, u64)> {
+        let epochs = volumes.into_iter().map(|volume| (volume, self.view(volume).lock_epoch(session)));
         epochs.filter(|(_, epoch)| *epoch != 0).collect()
     }
 

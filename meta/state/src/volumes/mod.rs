@@ -42,8 +42,8 @@ mod unsent;
 mod upkeep;
 mod versions;
 
-pub use border::border_refusal;
-pub(crate) use border::{attach, is_held_file, is_root, is_unplaced};
+pub(crate) use border::{attach, is_held_file, is_unplaced};
+pub use border::{border_refusal, is_root};
 pub use change::changed_inodes;
 pub(crate) use command::apply;
 pub use command::{VolumeStep, named_inodes};
