@@ -42,7 +42,7 @@ use losses::Losses;
 use mooseng_core::class::StorageClass;
 use mooseng_core::env::Env;
 use mooseng_core::extent::{COMMIT_BYTES_MAX, INLINE_BYTES_MAX};
-use mooseng_core::id::InodeId;
+use mooseng_core::id::{InodeId, VolumeId};
 use mooseng_core::limit;
 use mooseng_core::namespace::{Attr, InodeFlags, without_set_id};
 use mooseng_core::time::WallTime;
@@ -368,6 +368,17 @@ impl OpenFileSet {
                 file.start_write_back();
             }
         }
+    }
+
+    /// Fences the queued changes of a volume's files. Data that wait for space stay queued after the last close.
+    pub(crate) fn fence_queued(&self, volume: VolumeId) {
+        for file in self.all().iter().filter(|file| file.inode.volume() == Some(volume)) {
+            file.with(|state| state.fence_queued());
+        }
+    }
+
+    pub(crate) fn is_next_change_fenced(&self, inode: InodeId) -> bool {
+        self.find(inode).is_some_and(|file| file.with(|state| state.is_next_change_fenced()))
     }
 
     /// Forgets the losses that a truncation of a closed file has removed.

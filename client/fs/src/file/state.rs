@@ -72,6 +72,8 @@ struct QueuedChange {
     continues: Option<u64>,
     /// The set will be dropped: it is refused, or that earlier set has failed or will be dropped.
     is_lost: bool,
+    /// The mount has lost a lock that may have guarded it.
+    is_fenced: bool,
     uploading: bool,
     /// Its writers got this error while an earlier set waited for space, so it must not be committed.
     refused: Option<FileError>,
@@ -427,6 +429,7 @@ impl FileState {
             delegation: if is_set { self.open_delegation.take() } else { None },
             is_write_through: std::mem::take(&mut self.open_is_write_through),
             is_lost,
+            is_fenced: false,
             continues: self.open_continues.take_if(|_| is_set),
             uploading: false,
             refused: None,
@@ -541,6 +544,14 @@ impl FileState {
             return self.losses.check_since(append.losses).err();
         }
         self.error_of(first.continues?).cloned()
+    }
+
+    pub(super) fn fence_queued(&mut self) {
+        self.changes.iter_mut().for_each(|change| change.is_fenced = true);
+    }
+
+    pub(super) fn is_next_change_fenced(&self) -> bool {
+        self.changes.front().is_some_and(|change| change.is_fenced)
     }
 
     pub(super) fn check_not_undone(&self) -> Result<(), FileError> {

@@ -204,13 +204,31 @@ impl MountSessions {
 
     /// Fences the volumes in which exclusive locks were lost. Every open and every change passes here first.
     fn fence_volumes(&self, session: &Session) {
-        // No other task may go on between the two steps.
-        let _fencing = self.takeover.lock().unwrap_or_else(PoisonError::into_inner);
-        for (volume, epoch) in session.take_ended_lock_epochs() {
-            if let Some(locked) = self.locks.lost_exclusive(volume, epoch) {
-                self.fence_writers(locked, plant!("lost-lock-fences-other-volumes", Some(volume), None));
-            }
+        if session.ended_lock_epochs().is_none() {
+            return;
         }
+        // One task fences, and the others wait here. A second fence could hit a file that was opened after the first.
+        let _fencing = self.takeover.lock().unwrap_or_else(PoisonError::into_inner);
+        while let Some((volume, epochs)) = session.ended_lock_epochs() {
+            if let Some(locked) = self.locks.lost_exclusive(volume, epochs.start) {
+                self.fence_writers(locked, plant!("lost-lock-fences-other-volumes", Some(volume), None));
+                if let Some(files) = self.files.get().and_then(WeakOpenFileSet::upgrade) {
+                    plant!("lost-lock-spares-closed-files", files.fence_queued(volume), ());
+                }
+            }
+            session.on_fenced(volume, epochs.end);
+        }
+    }
+
+    /// Does the operation commit data that were queued when their volume was fenced?
+    fn commits_fenced_data(&self, op: &Op) -> bool {
+        let Op::Commit { inode, .. } = op else { return false };
+        inode.volume().is_some()
+            && self
+                .files
+                .get()
+                .and_then(WeakOpenFileSet::upgrade)
+                .is_some_and(|files| files.is_next_change_fenced(*inode))
     }
 
     fn fence_writers(&self, locked: InodeId, volume: Option<VolumeId>) {
@@ -230,7 +248,7 @@ impl MountSessions {
         let is_older =
             matches!(op, Op::Commit { terms, .. } if before_takeover.contains(&terms.delegated_since));
         let is_fenced = self.holds().is_fenced(inode) || is_older;
-        if is_fenced || !names_version && self.locks.has_lost(inode) {
+        if is_fenced || self.commits_fenced_data(op) || !names_version && self.locks.has_lost(inode) {
             return Err(ClientError::Refused { what: "a file lock or a lock file was lost".to_owned() });
         }
         Ok(())

@@ -4,11 +4,12 @@ use super::{Session, SessionShared};
 use mooseng_core::id::VolumeId;
 use mooseng_net::proto::metadata::LockEpoch;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 #[derive(Default)]
 pub(super) struct LockEpochs {
     current: BTreeMap<VolumeId, u64>,
-    /// The first epoch of each volume that has ended since the mount last asked.
+    /// The first epoch of each volume that has ended, and whose files the mount has not fenced yet.
     ended: BTreeMap<VolumeId, u64>,
 }
 
@@ -37,7 +38,20 @@ impl Session {
         self.shared.lock_epoch(volume)
     }
 
-    pub(crate) fn take_ended_lock_epochs(&self) -> BTreeMap<VolumeId, u64> {
-        std::mem::take(&mut self.shared.lock().lock_epochs.ended)
+    /// A volume whose files the mount has yet to fence, and the epochs that have ended there.
+    pub(crate) fn ended_lock_epochs(&self) -> Option<(VolumeId, Range<u64>)> {
+        let LockEpochs { current, ended } = &self.shared.lock().lock_epochs;
+        let (volume, first) = ended.first_key_value()?;
+        Some((*volume, *first..*current.get(volume)?))
+    }
+
+    /// The mount has fenced the files for all epochs before this one.
+    pub(crate) fn on_fenced(&self, volume: VolumeId, epoch: u64) {
+        let LockEpochs { current, ended } = &mut self.shared.lock().lock_epochs;
+        if current.get(&volume) == Some(&epoch) {
+            ended.remove(&volume);
+        } else {
+            ended.insert(volume, epoch);
+        }
     }
 }

@@ -4,6 +4,7 @@
 //! Each fault lasts until the calls outside the volume have ended. So a call that waits for the volume hangs, and the
 //! oracle needs no limit on latency.
 
+use super::freeing::{FILE_BYTES, leave_free};
 use super::region::Region;
 use super::users::{READ_AND_WRITE, ROOT, WHOLE_FILE, mkdir};
 use super::voters::{POLL_INTERVAL, cut_off, reconnect};
@@ -16,7 +17,7 @@ use mooseng_core::namespace::Op;
 use mooseng_core::probe;
 use mooseng_sim_regions::model::pattern;
 use mooseng_sim_regions::name;
-use mooseng_volume::{Mode, Phase};
+use mooseng_volume::{Mode, Phase, VolumeCommand};
 use std::sync::Arc;
 
 const CONTAINED: &str = "contained";
@@ -149,6 +150,35 @@ impl Regions {
         bystander.call(run, CONTAINED, |own| own.work_outside(files))?;
         bystander.call(run, CONVERGES, |own| own.start_over(files))?;
         bystander.call(run, CONVERGES, Bystander::close)
+    }
+
+    /// A mount loses its lock while the data of a closed file wait for space. They must never be committed.
+    pub(super) fn drop_lock_on_full_disks(&self, run: &mut ClusterRun<'_>, volume: Volume) -> Judged {
+        let home = eventually(run, |_| self.latest_home(volume))?;
+        let holder = Bystander::start(run, home, volume)?;
+        let files = holder.call(run, CONVERGES, Bystander::open_files)?;
+        leave_free(run, std::slice::from_ref(home), 1 << 20);
+        run.run_for(50 * WAIT_STEP);
+        holder.call(run, CONVERGES, |own| async move {
+            let _ = own.mount.write(files.guarded, 0, &pattern(FILE_BYTES), WriteMode::default()).await;
+            let _ = own.mount.release(files.guarded).await;
+            Ok(())
+        })?;
+        let region = self.observer.status(home.site, volume.id)?.region;
+        home.propose(run, volume.id, VolumeCommand::DropLocks(region))?;
+        leave_free(run, std::slice::from_ref(home), 1 << 30);
+        let size = holder.call(run, CONVERGES, |own| async move {
+            own.mount.flush_all(std::future::pending()).await;
+            Ok(own.mount.lookup(ROOT, volume.id.root(), name(GUARDED_FILE)).await?.size)
+        })?;
+        if size > 0 {
+            return Err((
+                SAFE,
+                "a mount commits a closed file after it has lost the guarding lock".to_owned(),
+            ));
+        }
+        holder.call(run, CONVERGES, Bystander::close)?;
+        self.check_at_rest(run)
     }
 
     /// The other regions elect a home, and one of them takes the lock. The deposed home then returns.

@@ -22,7 +22,7 @@ const FULL_DISK_FREE_BYTES: u64 = (64 << 20) - (64 << 10);
 /// Gateways learn of full disks within this time, and users fill the memory.
 const CUT: Duration = Duration::from_secs(6);
 /// It is erasure-coded like the writes that wait, so its removal frees as many servers as those need.
-const FILE_BYTES: u64 = 140_000;
+pub(super) const FILE_BYTES: u64 = 140_000;
 const DATA_FILES: u32 = 16;
 const ATTRIBUTE_BYTES: u64 = 30_000;
 /// So many attributes exceed the budget.
@@ -117,7 +117,7 @@ impl Ballast<'_> {
     }
 }
 
-fn leave_free(run: &ClusterRun<'_>, regions: &[Arc<Region>], free_bytes: u64) {
+pub(super) fn leave_free(run: &ClusterRun<'_>, regions: &[Arc<Region>], free_bytes: u64) {
     for node in regions.iter().flat_map(|region| region.nodes(&[NodeRole::Chunk])) {
         run.inject(&Fault::DiskFull { node, free_bytes, for_ms: None });
     }
@@ -142,6 +142,9 @@ impl Regions {
         let volume = *rng.pick(&self.volumes);
         let writer = self.writer(volume, region);
         let other = self.next_after(writer);
+        if volume.mode != Mode::Convergent && rng.chance(200_000) {
+            return self.drop_lock_on_full_disks(run, volume);
+        }
         let ballast = Ballast { parent: volume.id.root(), maker: writer };
         (0..DATA_FILES).try_for_each(|number| ballast.add(run, number, Action::Write))?;
         self.wait_for_members(run)?;

@@ -13,13 +13,14 @@ use crate::site::Site;
 use mooseng_client::mount::{Mount, MountConfig};
 use mooseng_client::{ClientError, Session, SessionConfig};
 use mooseng_core::env::{Address, Env};
+use mooseng_core::id::VolumeId;
 use mooseng_core::identity::{Principal, Role};
 use mooseng_gateway::GatewayConfig;
 use mooseng_gateway::operator::Operator;
 use mooseng_sim_machine::{Fault, NodeId};
 use mooseng_sim_oracle::{Judge, RunSettings};
 use mooseng_sim_plan::{NodeRole, Plan};
-use mooseng_volume::Order;
+use mooseng_volume::{Order, VolumeCommand, VolumeReply, VolumeRequest};
 use std::sync::Arc;
 
 const GATEWAY_PORT: u16 = 9423;
@@ -161,6 +162,24 @@ impl Region {
     {
         let task = as_operator(run.sim.env(self.client), self.session.clone(), command);
         self.finish(run, CONVERGES, task)
+    }
+
+    /// Proposes a command as an operator, without a gateway. It must succeed.
+    pub(super) fn propose(
+        &self,
+        run: &mut ClusterRun<'_>,
+        volume: VolumeId,
+        command: VolumeCommand,
+    ) -> Judged {
+        let env = run.sim.env(self.client);
+        let config = self.session.clone();
+        let task = async move {
+            Session::open(&env, config).await?.call_volume(volume, &VolumeRequest::Command(command)).await
+        };
+        match self.finish(run, CONVERGES, task)? {
+            VolumeReply::Failed(error) => Err((CONVERGES, format!("in {}: {error}", self.site))),
+            _ => Ok(()),
+        }
     }
 
     pub(super) fn fail(&self, oracle: &'static str, what: &str) {
