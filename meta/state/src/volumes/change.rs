@@ -128,9 +128,9 @@ impl Volume<'_> {
                     self.set(Table::Openers, &[inode.raw()], &origin.request);
                 }
             }
-            // A program that still has a duplicate open must get an error, and not write to an orphan.
+            Effect::RemoveLink { file, .. } => self.remove(Table::Duplicates, &[file.raw()]),
             Effect::Discard { file } if member.mode == Mode::Convergent && self.view().is_removed(*file) => {
-                self.count_replacement(*file)
+                self.set(Table::Duplicates, &[file.raw()], &())
             }
             Effect::AddLink { file, .. } | Effect::Discard { file } => {
                 self.remove(Table::Openers, &[file.raw()]);

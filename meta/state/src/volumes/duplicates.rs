@@ -37,7 +37,8 @@ impl View<'_> {
             version: version(&self, file),
             holder,
             holder_version: version(&self, holder),
-            size,
+            // The node of a symbolic link has its target.
+            size: if record.kind == FileKind::Regular { size } else { 0 },
         };
         // Until then, a change may be under way that has overwritten the holder without knowing the file.
         let is_stable = conflict.stamp <= member.horizon && !needs_version(&self, duplicate.version);
@@ -52,7 +53,8 @@ impl View<'_> {
     }
 
     fn compared_node(self, file: InodeId) -> Option<Node> {
-        let mut node = self.node(file).filter(|node| node.kind == FileKind::Regular)?;
+        let mut node =
+            self.node(file).filter(|node| matches!(node.kind, FileKind::Regular | FileKind::Symlink))?;
         node.attributes.retain(|value| !matches!(value, Attribute::Mtime(_) | Attribute::Ctime(_)));
         Some(node)
     }

@@ -4,6 +4,7 @@
 use super::change::context;
 use super::forward::{encode_op, encode_outcome};
 use super::observe::Observation;
+use super::records::Table;
 use super::space::{Space, in_a_row};
 use super::{Availability, Volume, is_root, malformed, stop};
 use crate::apply::{ApplyContext, DataMode, execute};
@@ -166,6 +167,10 @@ impl Volume<'_> {
         if !is_lock(op)
             && let [Some(file), _] = op.inodes()
         {
+            // No user has removed a duplicate, so a write to it must not vanish silently.
+            if self.view().has(Table::Duplicates, &[file.raw()]) {
+                return Ok(Err(Refusal::Stale));
+            }
             if self.keep_original(file).is_err() {
                 return Ok(Err(Refusal::NoSpace));
             }

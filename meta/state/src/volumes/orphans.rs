@@ -124,6 +124,7 @@ impl Volume<'_> {
         mooseng_meta_merge::on_collected(self, file);
         self.remove(Table::Replacements, &[file.raw()]);
         self.remove(Table::LateCreates, &[file.raw()]);
+        self.remove(Table::Duplicates, &[file.raw()]);
         self.remove(Table::Originals, &[file.raw()]);
         self.steps.push_back(Step::Release(Space::Original(file)));
         self.run_steps()

@@ -78,6 +78,8 @@ pub(super) enum Table {
     LateCreates = 0x89,
     /// One record: the changes that the source of the resync has, too.
     SourceVector = 0x8a,
+    /// Orphan: it was removed as a duplicate, and not by a user.
+    Duplicates = 0x8b,
     /// File, session: the writes that the session's mapped pages lack.
     MissedWrites = 0x8f,
     /// A [`Number`].

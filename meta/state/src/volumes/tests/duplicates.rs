@@ -1,9 +1,9 @@
 //! The removal of a file that equals the one which has its name.
 
 use super::region::{Region, root};
-use super::{conflicts, pair, rename};
+use super::{conflicts, pair, rename, truncate};
 use crate::fixtures::name;
-use mooseng_core::namespace::{AttrChange, Op};
+use mooseng_core::namespace::{AttrChange, Op, Refusal, Target};
 use mooseng_volume::{Duplicate, Mode, VolumeCommand, VolumeQuery, VolumeReply};
 
 fn duplicates(region: &Region) -> Vec<Duplicate> {
@@ -39,7 +39,9 @@ fn one_file_stays_even_if_a_user_removes_it_meanwhile() {
         first.sync(&mut second);
         assert_eq!(conflicts(&second).len(), usize::from(is_removed), "an undone removal is listed");
         assert_eq!(second.read(second.find(root(), "n")), b"equal");
-        assert!(second.state.attr(duplicate.file).unwrap().replacements > opened.replacements);
+        assert_eq!(second.state.attr(duplicate.file).unwrap().replacements, opened.replacements);
+        assert_eq!(second.read(duplicate.file), b"equal");
+        assert_eq!(second.run(&truncate(duplicate.file, 1)), Err(Refusal::Stale));
         second.run(&unlink).unwrap();
         first.sync(&mut second);
         assert_eq!(first.state.entries_after(root(), 0).count(), 1);
@@ -103,5 +105,26 @@ fn a_file_stays_if_either_has_changed_since_the_comparison() {
         first.command(VolumeCommand::RemoveDuplicate(duplicate)).unwrap();
         first.sync(&mut second);
         assert_eq!(conflicts(&second)[0].conflict.inode, duplicate.file, "case {case}");
+    }
+}
+
+#[test]
+fn symbolic_links_are_a_conflict_only_if_their_targets_differ() {
+    for (other, left) in [("a", 0), ("b", 1)] {
+        let (mut first, mut second, _) = pair(Mode::Convergent, 1);
+        for (region, target) in [(&mut first, "a"), (&mut second, other)] {
+            let target = Target::new(target).unwrap();
+            region.run(&Op::Symlink { parent: root(), name: name("n"), target, uid: 0, gid: 0 }).unwrap();
+        }
+        first.sync(&mut second);
+        for region in [&mut first, &mut second] {
+            for duplicate in duplicates(region) {
+                assert_eq!(duplicate.size, 0, "a gateway has nothing to read");
+                region.command(VolumeCommand::RemoveDuplicate(duplicate)).unwrap();
+            }
+        }
+        first.sync(&mut second);
+        assert_eq!(conflicts(&second).len(), left);
+        second.find(root(), "n");
     }
 }
