@@ -156,6 +156,8 @@ pub enum FederationCommand {
         is_accepted: bool,
     },
     AddGateway(GatewayEntry),
+    /// Its next report adds it again.
+    ForgetGateway(String),
 }
 
 fields!(enum FederationCommand {
@@ -171,6 +173,7 @@ fields!(enum FederationCommand {
     10 => SetRate { region, bytes_per_second_max },
     11 => Accept { volume, is_accepted },
     12 => AddGateway(inner),
+    13 => ForgetGateway(inner),
 });
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -81,6 +81,7 @@ fn execute(
             federation.accepted.remove(volume);
         }
         FederationCommand::AddGateway(entry) => add_gateway(federation, entry)?,
+        FederationCommand::ForgetGateway(name) => drop(federation.gateways.remove(name)),
     }
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! The root group's leader serves the record of the federation, and keeps the reports of its gateways in memory.
 
+use super::silences::Silences;
 use crate::MetaServer;
 use mooseng_core::id::GroupId;
 use mooseng_core::identity::{Certificate, Principal, Role};
@@ -18,9 +19,12 @@ use std::time::Duration;
 /// A gateway reports four times within this time.
 const REPORT_LIFETIME: Duration = Duration::from_secs(1);
 
-/// The last report of each gateway, by its name.
 #[derive(Default)]
-pub(crate) struct GatewayReports(Mutex<BTreeMap<String, ReceivedReport>>);
+pub(crate) struct GatewayReports {
+    /// The last report of each gateway, by its name.
+    last: Mutex<BTreeMap<String, ReceivedReport>>,
+    silences: Mutex<Silences>,
+}
 
 struct ReceivedReport {
     report: GatewayReport,
@@ -29,7 +33,7 @@ struct ReceivedReport {
 
 impl GatewayReports {
     fn live(&self, now: Instant) -> MutexGuard<'_, BTreeMap<String, ReceivedReport>> {
-        let mut reports = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut reports = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         reports.retain(|_, received| now < received.at + REPORT_LIFETIME);
         reports
     }
@@ -37,14 +41,22 @@ impl GatewayReports {
 
 /// A gateway reports only itself, and makes no operator's decision. It relays tables and CAs, which only it can verify.
 fn may_request(caller: &Principal, request: &FederationRequest) -> bool {
-    use FederationCommand::{Accept, AddGateway, CreateToken, Distrust, Init, SetRate, TakeOver};
+    use FederationCommand::{
+        Accept, AddGateway, CreateToken, Distrust, ForgetGateway, Init, SetRate, TakeOver,
+    };
     match request {
         _ if caller.role() == Role::Operator => true,
         FederationRequest::Report(GatewayReport { gateway, .. })
         | FederationRequest::Command(AddGateway(gateway)) => gateway.name == caller.name(),
         FederationRequest::Command(command) => !matches!(
             command,
-            Init { .. } | CreateToken { .. } | Accept { .. } | Distrust(_) | SetRate { .. } | TakeOver
+            Init { .. }
+                | CreateToken { .. }
+                | Accept { .. }
+                | Distrust(_)
+                | ForgetGateway(_)
+                | SetRate { .. }
+                | TakeOver
         ),
         FederationRequest::Get | FederationRequest::CheckOperator(_) => true,
     }
@@ -118,13 +130,19 @@ impl MetaServer {
         })
     }
 
-    /// Returns the command that records a new gateway, or its new addresses.
+    /// Returns the command that records a new gateway, or its new addresses, or that forgets a former one.
     fn take_gateway_report(&self, state: &State, report: GatewayReport) -> Option<FederationCommand> {
         let at = self.env.clock().now();
         let entry = report.gateway.clone();
         self.gateway_reports.live(at).insert(entry.name.clone(), ReceivedReport { report, at });
         let recorded = state.federation().and_then(|federation| federation.gateways.get(&entry.name));
-        (recorded != Some(&entry)).then_some(FederationCommand::AddGateway(entry))
+        if recorded != Some(&entry) {
+            return Some(FederationCommand::AddGateway(entry));
+        }
+        let mut silences = self.gateway_reports.silences.lock().unwrap_or_else(PoisonError::into_inner);
+        silences
+            .on_report(at, &entry.name, state.federation()?.gateways.keys())
+            .map(FederationCommand::ForgetGateway)
     }
 
     pub(super) async fn describe_region(&self, caller: Role) -> Result<RegionReport, Status> {

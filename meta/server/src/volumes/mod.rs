@@ -3,6 +3,7 @@
 mod clients;
 mod federation;
 mod images;
+mod silences;
 
 pub(crate) use clients::given_plan;
 pub(crate) use federation::GatewayReports;
