@@ -12,6 +12,7 @@ use mooseng_client::file::compactor::WorkerSession;
 use mooseng_core::env::{Address, Env};
 use mooseng_core::event::Event;
 use mooseng_core::id::{RegionId, VolumeId};
+use mooseng_core::plant;
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use mooseng_volume::{
@@ -124,7 +125,7 @@ impl Gateway {
     pub(crate) async fn adopt(&self, table: FederationTable) -> Result<Arc<View>, Failure> {
         let view = self.fresh_view().await?;
         let ambiguous = Vec::from_iter(view.table()?.ambiguous_regions(&table));
-        for region in ambiguous {
+        for region in plant!("table-displaces-member", ambiguous, Vec::new()) {
             for key in &view.federation.accepted {
                 if member_in(&self.volume(*key)?.status().await?, region).is_some() {
                     return Err(Failure::refused(format!(

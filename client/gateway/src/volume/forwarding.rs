@@ -186,3 +186,34 @@ async fn class_of(volume: &Volume, forwarded: &Forwarded) -> Result<StorageClass
     let classes = volume.classes(inodes.clone()).await?;
     Ok(inodes.iter().rev().find_map(|inode| classes.get(inode).copied()).unwrap_or_default())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mooseng_core::id::{InodeId, RegionId, SessionId};
+    use mooseng_core::namespace::Caller;
+    use mooseng_volume::{Position, RequestId};
+
+    fn write_back(pages: Pages) -> Forwarded {
+        let call = ForwardedCall::Op {
+            op: Default::default(),
+            caller: Caller::ROOT,
+            payload_bytes: 1,
+            known: Position::default(),
+            pages,
+        };
+        let request = RequestId { region: RegionId::default(), session: SessionId(1), sequence: 1 };
+        Forwarded { request, low_water: 1, round: 0, call }
+    }
+
+    #[test]
+    fn mapped_pages_fail_after_sixteen_bases_but_not_after_repetitions() {
+        let on_base = |number| write_back(Pages::Current(InodeId::from_raw(number).unwrap()));
+        let mut bases = BTreeSet::new();
+        for number in [1; 100].into_iter().chain(2..=16) {
+            assert_eq!(next_attempt(&on_base(number), &mut bases), on_base(number));
+        }
+        assert_eq!(next_attempt(&on_base(17), &mut bases), write_back(Pages::Outdated));
+        assert_eq!(next_attempt(&write_back(Pages::None), &mut bases), write_back(Pages::None));
+    }
+}

@@ -22,6 +22,7 @@ mod observer;
 mod operator;
 mod region;
 mod resyncs;
+mod tables;
 mod users;
 mod voters;
 

@@ -90,6 +90,7 @@ impl Regions {
         ] {
             self.check_refused(run, Role::Gateway, private, call)?;
         }
+        self.reuse_number(run, private)?;
         target.operate(run, |operator| async move { operator.remove_region("r2").await })?;
         run.run_for(CALL_MAX);
         self.check_refused(run, Role::Gateway, shared, PeerCall::Status)
