@@ -41,6 +41,12 @@ impl Relief {
     }
 }
 
+/// Whether the source has all changes of the image that the member has loaded, and fewer bytes.
+pub(crate) fn has_shrunk(own: &MemberStatus, source: &MemberStatus) -> bool {
+    source.progress.vector.covers(&own.progress.vector)
+        && own.size.zip(source.size).is_some_and(|(size, next)| next.bytes < size.bytes)
+}
+
 /// Whether a refusal of all members means that none has the deferred bytes: each has the same versions, or never will.
 pub(crate) fn is_refusal_final(own: &MemberStatus, heard: &Observations) -> bool {
     other_regions(own).iter().all(|region| {

@@ -134,6 +134,7 @@ async fn drive(volume: &Volume) {
             campaign::run(volume).boxed(),
             resync::run(volume).boxed(),
             filling::run(volume).boxed(),
+            relief::watch_resync(volume).boxed(),
         ];
         race(views.until(|| !volume.is_driver()), async {
             join_all(tasks).await;

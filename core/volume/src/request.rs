@@ -210,6 +210,8 @@ pub enum VolumeCommand {
     RemoveDuplicate(Duplicate),
     /// Gives up an unfinished resync. A member that takes no part is then `Restored`, with its last whole copy.
     Revert,
+    /// The disks are full. The running resync frees the data of removed files, and ends before it has its history.
+    Prune,
 }
 
 fields!(enum VolumeCommand {
@@ -227,6 +229,7 @@ fields!(enum VolumeCommand {
     12 => MarkLost { source, range },
     13 => RemoveDuplicate(inner),
     14 => Revert,
+    15 => Prune,
 });
 
 /// A question that the state alone answers.

@@ -3,13 +3,16 @@
 use super::Volume;
 use crate::failure::Failure;
 use crate::members::{other_regions, takes_part};
-use crate::shortage::Relief;
+use crate::shortage::{Relief, has_shrunk};
 use mooseng_core::env::sleep;
-use mooseng_volume::{Vector, VolumeRequest};
+use mooseng_core::plant;
+use mooseng_volume::{Phase, Vector, VolumeCommand, VolumeRequest, Work};
 use std::time::Duration;
 
 /// A member is behind if it lacks changes that a peer has had for this long.
 const BEHIND_AFTER: Duration = Duration::from_secs(1);
+/// A resync waits this long for disk space before each attempt to free some.
+const FULL_AFTER: Duration = Duration::from_secs(4);
 
 pub(super) async fn run(volume: &Volume) {
     let mut offered = Vector::default();
@@ -41,4 +44,33 @@ async fn relieve(volume: &Volume) -> Result<Vector, Failure> {
         volume.call(VolumeRequest::Overdraw { shrinks: relief.shrinks }).await?;
     }
     Ok(relief.deferrable)
+}
+
+/// Lets removals help a resync whose data do not fit.
+pub(super) async fn watch_resync(volume: &Volume) {
+    let is_filling = |work: &Work| work.status.progress.phase == Phase::Filling;
+    loop {
+        let before = volume.work_where(is_filling).await;
+        sleep(volume.env(), FULL_AFTER).await;
+        let work = volume.any_work().await;
+        let is_stuck = is_filling(&work)
+            && work.missing == before.missing
+            && work.missing.iter().any(|missing| volume.gateway.store.is_full(missing.class));
+        if plant!("resync-waits-for-disks", is_stuck, false)
+            && let Err(failure) = relieve_resync(volume).await
+        {
+            volume.pause_after("free space for its resync", &failure).await;
+        }
+    }
+}
+
+/// Without a source, the old copy stays as it is.
+async fn relieve_resync(volume: &Volume) -> Result<(), Failure> {
+    let own = volume.status().await?;
+    let source = volume.find_source(&own, None).await?;
+    if own.progress.phase == Phase::Filling && has_shrunk(&own, &source) {
+        volume.log("gives up its image, because the disks are full and the next one is smaller");
+        return volume.begin_resync(&own.progress).await.map(drop);
+    }
+    volume.command(VolumeCommand::Prune).await.map(drop)
 }

@@ -265,6 +265,7 @@ impl Volume<'_> {
         if purpose != Purpose::Drop {
             self.set_number(Number::HeldBytes, 0);
             self.set_number(Number::RemovedBytes, 0);
+            self.set_number(Number::IsPruned, 0);
             self.set_number(Number::IsTreePartial, 1);
         } else if self.view().inode(root).is_ok_and(|record| is_unplaced(root, record))
             && !self.state.is_locked(root)

@@ -232,6 +232,7 @@ impl Volume<'_> {
                 }
             }
             VolumeCommand::Revert => self.revert(member)?,
+            VolumeCommand::Prune => self.begin_pruning(member),
             VolumeCommand::Fill { source, stored } => self.fill(*source, &slices.extents(stored))?,
             VolumeCommand::MarkLost { source, range } => self.mark_lost(member, *source, *range)?,
             VolumeCommand::Evict(files) => self.evict(member, files),

@@ -30,6 +30,7 @@ mod observe;
 mod old_copy;
 mod orphans;
 mod pages;
+mod pruning;
 mod query;
 mod queue;
 mod records;

@@ -4,6 +4,7 @@
 
 use super::clear::{ClearStep, Purpose};
 use super::old_copy::OldCopyStep;
+use super::pruning::PruneStep;
 use super::records::Table;
 use super::space::{ALL_BYTES, Space};
 use super::unsent::Listing;
@@ -66,6 +67,7 @@ pub(super) enum Step {
     /// Continues an unfinished merge.
     Merge,
     OldCopy(OldCopyStep),
+    Prune(PruneStep),
 }
 
 fields!(enum Step {
@@ -82,6 +84,7 @@ fields!(enum Step {
     11 => ListUnsent(listing),
     12 => Merge,
     13 => OldCopy(step),
+    14 => Prune(step),
 });
 
 impl Step {
@@ -189,6 +192,7 @@ impl Volume<'_> {
             Step::Evict { file, offset } => return self.evict_from(file, offset),
             Step::Merge => self.resume_merge()?,
             Step::OldCopy(step) => return self.run_old_copy_step(step),
+            Step::Prune(step) => return self.prune(step),
             Step::ListUnsent(listing) => return self.list_unsent(listing).map(Vec::from_iter),
             Step::Clear { purpose, step } => return self.clear(purpose, step),
         }

@@ -80,6 +80,8 @@ pub(super) enum Table {
     SourceVector = 0x8a,
     /// Orphan: it was removed as a duplicate, and not by a user.
     Duplicates = 0x8b,
+    /// File of the old copy, while that is pruned: another file has taken one of its names.
+    Superseded = 0x8c,
     /// File, session: the writes that the session's mapped pages lack.
     MissedWrites = 0x8f,
     /// A [`Number`].
@@ -133,6 +135,8 @@ pub(super) enum Number {
     DeposedAt = 20,
     /// 1 if the next merge needs the recall of all leases. Finding that out can take longer than a gateway waits.
     RecallsAll = 21,
+    /// 1 if the running resync is pruned.
+    IsPruned = 22,
 }
 
 fn key_of(table: Table, numbers: &[u64]) -> Vec<u8> {

@@ -118,11 +118,20 @@ impl Volume<'_> {
     }
 
     pub(super) fn put_remote(&mut self, space: Space, range: Range<u64>) -> Result<(), VolumeError> {
+        self.for_remote_extents(range, |volume, extent| volume.put(space, extent))
+    }
+
+    /// Calls `apply` with remote extents that cover a range.
+    pub(super) fn for_remote_extents(
+        &mut self,
+        range: Range<u64>,
+        apply: impl Fn(&mut Self, FileExtent) -> Result<(), VolumeError>,
+    ) -> Result<(), VolumeError> {
         let slice = self.reference_remote_slice()?;
         let end = range.end;
         let result = range.step_by(SLICE_BYTES_MAX as usize).try_for_each(|offset| {
             let length = (end - offset).min(SLICE_BYTES_MAX.into()) as u32;
-            self.put(space, FileExtent { offset, length, slice, slice_offset: 0 })
+            apply(self, FileExtent { offset, length, slice, slice_offset: 0 })
         });
         self.state.release(slice);
         result
@@ -130,13 +139,13 @@ impl Volume<'_> {
 
     /// Notes a remote byte that a full member must fetch. Regional copies are fetched only if they return to a file.
     pub(super) fn list_unfilled(&mut self, space: Space, offset: u64) {
-        let listed = self.view().get::<(Space, u64)>(Table::Unfilled, &space.key());
+        let listed = self.view().get::<(Space, u64)>(Table::Unfilled, &self.view().unfilled_key(space));
         let is_fetched = match space {
             Space::File(file) => !self.view().has(Table::Saved, &[file.raw()]),
             _ => matches!(space, Space::Written(_) | Space::Replaced(_)),
         };
         if is_fetched && listed.is_none_or(|(_, first)| offset < first) {
-            self.set(Table::Unfilled, &space.key(), &(space, offset));
+            self.set(Table::Unfilled, &self.view().unfilled_key(space), &(space, offset));
         }
     }
 
@@ -153,8 +162,10 @@ impl Volume<'_> {
             Some(extent) if Some(extent.slice) != remote => {
                 return Some(Step::Survey { space, offset: extent.offset });
             }
-            Some(extent) => self.set(Table::Unfilled, &space.key(), &(space, extent.offset)),
-            None => self.remove(Table::Unfilled, &space.key()),
+            Some(extent) => {
+                self.set(Table::Unfilled, &self.view().unfilled_key(space), &(space, extent.offset))
+            }
+            None => self.remove(Table::Unfilled, &self.view().unfilled_key(space)),
         }
         None
     }
@@ -169,7 +180,9 @@ impl Volume<'_> {
                     self.fill_orphan(file, extent);
                 }
             }
-            if let Some((_, offset)) = self.view().get::<(Space, u64)>(Table::Unfilled, &space.key()) {
+            if let Some((_, offset)) =
+                self.view().get::<(Space, u64)>(Table::Unfilled, &self.view().unfilled_key(space))
+            {
                 self.steps.push_back(Step::Survey { space, offset });
             }
         }
@@ -282,7 +295,7 @@ impl State {
         if !self.is_unfilled(volume) || view.has_steps() || !self.volume_member(volume).is_some_and(fetches) {
             return Vec::new();
         }
-        let spaces = view.scan::<(Space, u64)>(Table::Unfilled, &[], 0);
+        let spaces = view.scan::<(Space, u64)>(Table::Unfilled, view.needed_spaces(), 0);
         spaces
             .take(limit)
             .flat_map(|(_, (space, offset))| view.missing(space, offset, &BTreeSet::new(), limit))

@@ -16,6 +16,8 @@ use mooseng_volume::{Version, VolumeError};
 use std::ops::Range;
 
 pub(super) const ALL_BYTES: Range<u64> = 0..u64::MAX;
+/// The first number in the key of a file's space.
+pub(super) const FILE_KIND: u64 = 1;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Space {
@@ -44,7 +46,7 @@ fields!(enum Space {
 impl Space {
     pub(super) fn key(self) -> [u64; 2] {
         match self {
-            Self::File(id) => [1, id.raw()],
+            Self::File(id) => [FILE_KIND, id.raw()],
             Self::Written(id) => [2, id.raw()],
             Self::Replaced(id) => [3, id.raw()],
             Self::Original(id) => [4, id.raw()],

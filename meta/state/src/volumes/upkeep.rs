@@ -30,7 +30,7 @@ impl View<'_> {
                 !self.state.is_locked(id)
                     && self.inode(id).is_ok_and(|root| !root.is_dropped() || is_unplaced(id, root))
             }
-            Phase::Filling => !self.has(Table::Unfilled, &[]),
+            Phase::Filling => !self.has(Table::Unfilled, self.needed_spaces()),
             Phase::Active | Phase::Leaving => {
                 member.can_trim(&self, self.limited_held_bytes(member))
                     || self.excess_since(member) != self.number(Number::ExcessSince)
@@ -100,6 +100,7 @@ impl Volume<'_> {
                 member.phase = Phase::Active;
                 self.steps.push_back(OldCopyStep::Delete.into());
                 self.set_number(Number::IsDataPartial, 0);
+                self.set_number(Number::IsPruned, 0);
             }
             _ => {
                 self.log_session_end(member)?;

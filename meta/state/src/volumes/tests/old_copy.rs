@@ -1,9 +1,11 @@
 //! Resyncs that lose their source.
 
-use super::pair;
 use super::recovery::{saved, take_over};
-use super::region::{Region, mkdir, root};
+use super::region::{Region, mkdir, root, volume};
+use super::{pair, rename};
+use crate::command::CommandKind;
 use crate::fixtures::name;
+use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Op, XattrMode, XattrName};
 use mooseng_volume::{MemberCommand, Mode, Phase, VolumeCommand, VolumeError, VolumeQuery};
 
@@ -97,4 +99,56 @@ fn a_first_join_has_no_copy_to_return_to() {
     new.load_from(&mut source);
     assert!(new.command(VolumeCommand::Revert).is_err());
     assert_eq!(new.member().phase, Phase::Filling);
+}
+
+/// The source has overwritten, replaced and removed one file each. Returns it, the member and these files.
+fn pruned(mode: Mode) -> (Region, Region, [InodeId; 3]) {
+    let (mut source, mut member, written) = pair(mode, 1);
+    let replaced = source.create(root(), "replaced", b"replaced");
+    let removed = source.create(root(), "removed", b"removed");
+    source.sync(&mut member);
+    let slice = member.state.extents_in(removed, 0, 1).next().unwrap().slice;
+    source.write(written, 0, b"O");
+    source.create(root(), "new", b"new");
+    source.run(&rename(root(), "new", root(), "replaced")).unwrap();
+    source.run(&Op::Unlink { parent: root(), name: name("removed") }).unwrap();
+    if mode == Mode::Convergent {
+        member.create(root(), "unsent", b"unsent");
+    }
+    member.load_from(&mut source);
+    assert!(member.state.live.contains(&slice));
+    for _ in 0..2 {
+        member.command(VolumeCommand::Prune).unwrap();
+    }
+    assert!(!member.state.live.contains(&slice), "{mode:?}");
+    assert_eq!(member.member().phase, Phase::Filling);
+    assert!(mode != Mode::Convergent || saved(&member)["unsent"] == "unsent");
+    (source, member, [written, replaced, removed])
+}
+
+#[test]
+fn a_pruned_old_copy_lacks_only_removed_files() {
+    for mode in MODES {
+        let (_, mut member, [written, replaced, removed]) = pruned(mode);
+        member.command(VolumeCommand::Revert).unwrap();
+        take_over(&mut member);
+        assert_eq!(member.read(written), b"original");
+        assert_eq!(member.read(replaced), b"replaced");
+        assert_eq!(member.state.first_remote_byte(removed), Some(0));
+    }
+}
+
+#[test]
+fn a_pruned_resync_fetches_only_files_with_a_name() {
+    for mode in MODES {
+        let (mut source, mut member, [written, replaced, removed]) = pruned(mode);
+        assert_eq!(member.state.missing_for_resync(volume(), 100).len(), 2);
+        member.fill_from(&source);
+        assert_eq!(member.read(written), b"Original");
+        assert_eq!(member.read(member.find(root(), "replaced")), b"new");
+        source.sync(&mut member);
+        member.apply(CommandKind::Collect { orphans: vec![replaced, removed] });
+        member.finish_work();
+        assert!(!member.state.is_unfilled(volume()), "{mode:?}");
+    }
 }
