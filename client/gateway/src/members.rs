@@ -143,6 +143,8 @@ pub(crate) mod tests {
                 promised: epoch,
                 safe: 0,
                 lacks_data: false,
+                free_bytes: None,
+                is_metadata_full: false,
                 acknowledged: BTreeMap::new(),
             },
             mode,

@@ -4,16 +4,26 @@
 //! concurrent ones. If those need space, it would wait for ever. So it goes on, but only if that brings the space back.
 
 use crate::members::{Observations, other_regions, takes_part};
-use mooseng_volume::{ChangeId, MemberId, MemberStatus, Mode, Vector};
+use mooseng_volume::{ChangeId, MemberId, MemberStatus, Mode, Overdraft, Vector};
+
+/// A small write can make a chunk server allocate a segment, and other writers use the disks, too.
+const MARGIN_BYTES: u64 = 64 << 20;
+/// No volume writes this much while a report of the free space travels.
+const PLENTY_BYTES: u64 = 16 << 30;
+
+/// The free bytes that a voter reports. Only three bits of them count, so the report rarely changes.
+pub(crate) fn reported_free_bytes(bytes: u64) -> Option<u64> {
+    let bytes = bytes.saturating_sub(MARGIN_BYTES);
+    let dropped_bits = bytes.max(4).ilog2() - 2;
+    (bytes < PLENTY_BYTES).then_some((bytes >> dropped_bits) << dropped_bits)
+}
 
 /// What a member may do to catch up with its peers.
 #[derive(Default, PartialEq, Eq, Debug)]
 pub(crate) struct Relief {
     /// With full disks, it merges these changes before their payloads.
     pub(crate) deferrable: Vector,
-    /// The new names need about as much memory as its history frees, or less.
-    pub(crate) overdraws: bool,
-    pub(crate) shrinks: bool,
+    pub(crate) overdraft: Option<Overdraft>,
 }
 
 impl Relief {
@@ -23,8 +33,20 @@ impl Relief {
         if own.progress.vector.covers(&peer.progress.vector) {
             return;
         }
-        self.overdraws |= next.names <= size.names.saturating_add(own.backlog_changes);
-        self.shrinks |= next.names < size.names;
+        let overdraft =
+            if own.mode == Mode::Strong && peer.is_home && peer.progress.safe <= own.progress.position.number
+            {
+                Some(Overdraft::MakesSafe)
+            } else if next.names < size.names {
+                Some(Overdraft::FreesNames)
+            } else if next.names > size.names.saturating_add(own.backlog_changes) {
+                None
+            } else if next.bytes < size.bytes || next.removed_bytes > 0 {
+                Some(Overdraft::FreesData)
+            } else {
+                Some(Overdraft::FreesHistory)
+            };
+        self.overdraft = self.overdraft.max(overdraft);
         // An old but whole copy is worth more than one with gaps that it cannot fill.
         let written = lag.bytes.saturating_sub(peer.backlog_bytes);
         let missing = written.saturating_sub(next.removed_bytes).min(next.bytes);

@@ -135,6 +135,7 @@ async fn drive(volume: &Volume) {
             resync::run(volume).boxed(),
             filling::run(volume).boxed(),
             relief::watch_resync(volume).boxed(),
+            relief::report_space(volume).boxed(),
         ];
         race(views.until(|| !volume.is_driver()), async {
             join_all(tasks).await;

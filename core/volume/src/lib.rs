@@ -23,8 +23,8 @@ pub use member::{
 };
 pub use peer::{Heartbeat, Joiner, Order, OrderReply, PeerCall, PeerReply, PeerRequest};
 pub use request::{
-    Duplicate, Forwarded, ForwardedCall, InodeDigest, ListedConflict, MemberCommand, Missing, Pages, Payload,
-    Source, Stored, VolumeCommand, VolumeQuery, VolumeReply, VolumeRequest, Work,
+    Duplicate, Forwarded, ForwardedCall, InodeDigest, ListedConflict, MemberCommand, Missing, Overdraft,
+    Pages, Payload, Source, Stored, VolumeCommand, VolumeQuery, VolumeReply, VolumeRequest, Work,
 };
 pub use tree::{Conflict, ConflictKind, Keep, Records, RecordsMut, TreeEdit, VolumeStore};
 pub use vector::{ChangeId, Epoch, MemberId, Position, Vector};

@@ -134,9 +134,16 @@ pub struct Progress {
     pub acknowledged: BTreeMap<MemberId, Vector>,
     /// It has yet to fetch bytes of merged changes, so the others must keep their history.
     pub lacks_data: bool,
+    /// In `strong`, a low estimate of the data that it can still store. `None` if that is plenty, or unknown.
+    pub free_bytes: Option<u64>,
+    /// In `strong`, its group lacks memory or disk space for more metadata.
+    pub is_metadata_full: bool,
 }
 
-fields!(struct Progress { volume, member, phase, vector, hashes, position, promised, safe, acknowledged, lacks_data });
+fields!(struct Progress {
+    volume, member, phase, vector, hashes, position, promised, safe, acknowledged, lacks_data, free_bytes,
+    is_metadata_full
+});
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MemberStatus {

@@ -285,10 +285,10 @@ pub enum VolumeRequest {
         image: u64,
         number: u64,
     },
-    /// Asks that the next merges may exceed the metadata budget. `shrinks`: fewer names will be left.
-    Overdraw {
-        shrinks: bool,
-    },
+    /// Asks that the next merges may exceed the limits on metadata.
+    Overdraw(Overdraft),
+    /// Sets [`Progress::free_bytes`].
+    FreeBytes(Option<u64>),
 }
 
 fields!(enum VolumeRequest {
@@ -297,7 +297,28 @@ fields!(enum VolumeRequest {
     3 => Watch { token, wait_ms },
     4 => Heard(inner),
     5 => Image { image, number },
-    6 => Overdraw { shrinks },
+    6 => Overdraw(inner),
+    7 => FreeBytes(inner),
+});
+
+/// What a member gains by catching up. A later variant is a stronger reason.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Overdraft {
+    /// The new names need about as much memory as its history frees, or less.
+    FreesHistory,
+    /// Files were also removed or truncated.
+    FreesData,
+    /// Fewer names will be left.
+    FreesNames,
+    /// All further changes of a `strong` volume wait for it, also removals.
+    MakesSafe,
+}
+
+fields!(enum Overdraft {
+    1 => FreesHistory,
+    2 => FreesData,
+    3 => FreesNames,
+    4 => MakesSafe,
 });
 
 /// What a gateway has to do for a volume.

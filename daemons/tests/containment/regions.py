@@ -56,17 +56,18 @@ def mount_tmpfs(path, size):
 
 
 class Regions:
-    def __init__(self, *options, small_disks=None):
-        """`small_disks` names a region whose chunk servers have 200 MiB each."""
+    def __init__(self, *options, small_disks=None, disk_mib=200):
+        """`small_disks` names a region whose chunk servers have `disk_mib` each."""
         self.folder = Path(tempfile.mkdtemp(prefix="regions.", dir=os.environ.get("TMPDIR", "/var/tmp")))
         self.port = 22300 + 10 * random.randrange(10) + 100 * random.randrange(4)
         self.options = options
         self.small_disks = small_disks
+        self.disk_mib = disk_mib
 
     def __enter__(self):
         mount_tmpfs(self.folder, "4g")
         for server in (101, 102) if self.small_disks else ():
-            mount_tmpfs(self.folder / self.small_disks / f"chunk-{server}", "200m")
+            mount_tmpfs(self.folder / self.small_disks / f"chunk-{server}", f"{self.disk_mib}m")
         log = self.folder / "up.log"
         size = "--regions 3 --servers 1 --chunks 2 --groups 1 --console none".split()
         ports = f"--port {self.port} --chunk-port {self.port + 2} --gateway-port {self.port + 5}".split()
@@ -161,6 +162,51 @@ def full_region_frees_space():
         writes = wait_for(lambda: not refusal(write, regions.path("r1", "local"), os.urandom(MIB)), 10)
         seen = f"{before} MiB before `rm`, {regions.stored_mib('r1')} after; r1 merges: {merges}; it writes again: {writes}"
         return is_freed and merges and writes, seen
+
+
+def full_voter_blocks_no_removal():
+    """A strong volume refuses what its majority cannot store, and removals then make it writable again."""
+    with Regions(small_disks="r2", disk_mib=240) as regions:
+        regions.run("volume create /pair --mode strong --regions r1,r2")
+        wait_for(lambda: regions.run("volume join /pair", "r2", check=False).returncode == 0, 30)
+        regions.sync("/pair")
+        pair = regions.path("r1", "pair")
+        time.sleep(5)
+
+        def add(name):
+            return ends(30, "dd", "if=/dev/urandom", f"of={pair / name}", "bs=1M", "count=8", "conv=fsync")
+
+        count = 0
+        while count < 40 and add(f"fill{count}"):
+            count += 1
+        removes = ends(30, "find", pair, "-type", "f", "-delete")
+        writes = removes and wait_for(lambda: add("again"), 60)
+        return 0 < count < 40 and writes, f"{count} files fit; `rm` ends: {removes}; writes resume: {writes}"
+
+
+def full_resync_frees_space():
+    """A resync that does not fit ends once files are removed in the home."""
+    with Regions(small_disks="r2") as regions:
+        mirror = regions.path("r1", "mirror")
+        regions.run("volume set /mirror --held 8MiB")
+        for name, size in ("old", 50), ("overwritten", 10):
+            write(mirror / name, os.urandom(size * MIB))
+        regions.sync("/mirror")
+        regions.run("wan cut r2")
+        time.sleep(5)
+        data = os.urandom(40 * MIB)
+        write(mirror / "overwritten", data)
+        write(mirror / "surplus", data * 2)
+        time.sleep(4)
+        regions.run("wan heal")
+        if not wait_for(lambda: regions.volume("/mirror", "r2")["state"] == "resyncing", 60):
+            raise RuntimeError("r2 does not resync")
+        time.sleep(15)
+        for name in "old", "surplus":
+            (mirror / name).unlink()
+        has_ended = wait_for(lambda: regions.sync("/mirror", 5), 120)
+        is_whole = has_ended and regions.path("r2", "mirror/overwritten").read_bytes() == data
+        return is_whole, f"the resync ends: {has_ended}; r2 stores {regions.stored_mib('r2')} MiB"
 
 
 def full_memory_heals():
@@ -401,7 +447,8 @@ def union_pause():
 
 CASES = [home_lost_in_resync, full_region_frees_space, full_memory_heals, blip_spares_local_files, parent_of_waiting_volume,
          private_conflict_copy, removed_files_count_as_held, huge_change, one_link_down, open_file_in_cache,
-         truncation_without_cut, union_pause, equal_files, removal_by_a_stranger]
+         truncation_without_cut, union_pause, equal_files, removal_by_a_stranger, full_voter_blocks_no_removal,
+         full_resync_frees_space]
 
 if __name__ == "__main__":
     by_name = {case.__name__: case for case in CASES}

@@ -234,7 +234,7 @@ impl Member {
         };
     }
 
-    /// The leader fills in `safe` and `lacks_data`.
+    /// The leader fills in `safe`, `lacks_data` and what concerns free space.
     pub fn progress(&self) -> Progress {
         let acknowledged = self.acknowledgements().map(|(id, vector)| (id, vector.clone()));
         Progress {
@@ -247,6 +247,8 @@ impl Member {
             promised: self.promised,
             safe: 0,
             lacks_data: false,
+            free_bytes: None,
+            is_metadata_full: false,
             acknowledged: if takes_part(&self.phase) { acknowledged.collect() } else { BTreeMap::new() },
         }
     }

@@ -31,6 +31,12 @@ pub(crate) enum Admission {
     Hold(VolumeId),
 }
 
+/// The volume for whose merges the operation grants slices.
+fn merging_volume(op: &Op) -> Option<VolumeId> {
+    let Op::GrantSlices { inode, .. } = op else { return None };
+    inode.volume().filter(|volume| *inode == volume.held_file())
+}
+
 impl FileStateMachine {
     /// Decides about a change, and narrows `kind` to what the client and this group may do.
     ///
@@ -86,14 +92,18 @@ impl FileStateMachine {
         if let CommandKind::Volume(step) = kind
             && self.group.leads()
         {
-            return self.step_refusal(step).map(|denied| Admission::Reply(Err(denied)));
+            let refusal = self.step_refusal(step).or_else(|| self.voter_refusal(step.volume, kind));
+            return refusal.map(|denied| Admission::Reply(Err(denied)));
         }
         let volume = self.changed_volume(kind)?;
         if self.waits_for_volume(volume, kind) {
             return Some(Admission::Hold(volume));
         }
+        if !self.is_forwarded(kind) {
+            return self.voter_refusal(volume, kind).map(|denied| Admission::Reply(Err(denied)));
+        }
         // The home has executed it, so no limit on space may refuse it.
-        let claimant = self.is_forwarded(kind).then(|| self.claimant(kind))?;
+        let claimant = self.claimant(kind);
         Some(if self.is_full() { Admission::Overloaded(claimant) } else { Admission::Accept(claimant) })
     }
 
@@ -160,10 +170,9 @@ impl FileStateMachine {
 
     fn exceeds_memory_budget(&self, kind: &CommandKind) -> bool {
         match kind {
-            CommandKind::Mutate { op: Op::GrantSlices { inode, .. }, .. } => {
-                let is_for_merge =
-                    |volume: VolumeId| *inode == volume.held_file() && self.may_overdraw(volume);
-                self.memory_level() == MemoryLevel::Full && !inode.volume().is_some_and(is_for_merge)
+            CommandKind::Mutate { op: op @ Op::GrantSlices { .. }, .. } => {
+                self.memory_level() == MemoryLevel::Full
+                    && !merging_volume(op).is_some_and(|volume| self.may_overdraw(volume))
             }
             CommandKind::Mutate { op, .. } => op.grows() && self.memory_level() >= MemoryLevel::NearlyFull,
             _ => false,
@@ -172,8 +181,12 @@ impl FileStateMachine {
 
     /// The level of the fullest server with a replica of this group.
     pub(crate) fn memory_level(&self) -> MemoryLevel {
+        self.memory_level_after_freeing(0)
+    }
+
+    pub(crate) fn memory_level_after_freeing(&self, bytes: u64) -> MemoryLevel {
         let servers = self.group.replica().members().iter().map(|(_, member)| member.server);
-        self.known_groups.memory().level_with(servers, self.group.now())
+        self.known_groups.memory().level_after_freeing(bytes, servers, self.group.now())
     }
 
     /// The refusal of a change that would use the disk space that the group reserves.
@@ -182,6 +195,7 @@ impl FileStateMachine {
         let is_refused =
             op.grows() && plant!("growth-taken-on-a-full-disk", self.group.is_short_of_space(), false);
         let waits = op.grows() && self.group.expects_leader_with_space();
-        is_refused.then_some(if waits { Denied::Overloaded } else { NO_SPACE })
+        (is_refused && !merging_volume(op).is_some_and(|volume| self.may_use_disk_reserve(volume)))
+            .then_some(if waits { Denied::Overloaded } else { NO_SPACE })
     }
 }

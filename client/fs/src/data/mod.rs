@@ -136,6 +136,11 @@ impl SliceStore {
         full
     }
 
+    /// A low estimate of the bytes that still fit, if each slice needs this many servers, or else all.
+    pub fn free_bytes(&self, servers: usize) -> u64 {
+        self.servers.with_table(|table, _| table.free_bytes(servers))
+    }
+
     /// Writes a slice. Its id must be unused, even by a failed attempt. The returned parts are durable.
     pub async fn write_slice(
         &self,

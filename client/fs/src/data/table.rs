@@ -95,6 +95,20 @@ impl ServerTable {
         with_space < parts.min(self.servers.len())
     }
 
+    /// The bytes that each of the `count` emptiest servers can still take.
+    pub(super) fn free_bytes(&self, count: usize) -> u64 {
+        let mut sharing = BTreeMap::<u64, u64>::new();
+        for info in self.servers.values().filter(|info| info.disk != 0) {
+            *sharing.entry(info.disk).or_default() += 1;
+        }
+        let mut free = Vec::from_iter(self.servers.values().map(|info| match info.total {
+            0 => u64::MAX,
+            _ => info.free.saturating_sub(FREE_BYTES_MIN) / sharing.get(&info.disk).unwrap_or(&1),
+        }));
+        free.sort_unstable();
+        free.get(free.len().saturating_sub(count)).copied().unwrap_or(u64::MAX)
+    }
+
     /// The number of full servers.
     pub(super) fn full(&self) -> usize {
         self.servers.values().filter(|info| !info.has_space()).count()

@@ -1,18 +1,19 @@
-//! Compares a member that has fallen behind with its peers, in case that it lacks space.
+//! Helps a member that lacks space: compares it with its peers, and warns the home of a `strong` volume.
 
 use super::Volume;
 use crate::failure::Failure;
 use crate::members::{other_regions, takes_part};
-use crate::shortage::{Relief, has_shrunk};
+use crate::shortage::{Relief, has_shrunk, reported_free_bytes};
 use mooseng_core::env::sleep;
 use mooseng_core::plant;
-use mooseng_volume::{Phase, Vector, VolumeCommand, VolumeRequest, Work};
+use mooseng_volume::{Mode, Phase, Vector, VolumeCommand, VolumeRequest, Work};
 use std::time::Duration;
 
 /// A member is behind if it lacks changes that a peer has had for this long.
 const BEHIND_AFTER: Duration = Duration::from_secs(1);
 /// A resync waits this long for disk space before each attempt to free some.
 const FULL_AFTER: Duration = Duration::from_secs(4);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(volume: &Volume) {
     let mut offered = Vector::default();
@@ -40,8 +41,8 @@ async fn relieve(volume: &Volume) -> Result<Vector, Failure> {
         }
         relief.add_peer(&own, &peer);
     }
-    if relief.overdraws {
-        volume.call(VolumeRequest::Overdraw { shrinks: relief.shrinks }).await?;
+    if let Some(reason) = relief.overdraft {
+        volume.call(VolumeRequest::Overdraw(reason)).await?;
     }
     Ok(relief.deferrable)
 }
@@ -73,4 +74,30 @@ async fn relieve_resync(volume: &Volume) -> Result<(), Failure> {
         return volume.begin_resync(&own.progress).await.map(drop);
     }
     volume.command(VolumeCommand::Prune).await.map(drop)
+}
+
+/// Keeps the free bytes in the progress of a `strong` volume's member current.
+pub(super) async fn report_space(volume: &Volume) {
+    loop {
+        let work = volume.work_where(|work| work.status.mode == Mode::Strong).await;
+        if let Err(failure) = update_free_bytes(volume, work.status.progress.free_bytes).await {
+            volume.pause_after("report its free space", &failure).await;
+        }
+        sleep(volume.env(), REPORT_INTERVAL).await;
+    }
+}
+
+async fn update_free_bytes(volume: &Volume, known: Option<u64>) -> Result<(), Failure> {
+    let store = &volume.gateway.store;
+    // The class matters only if a server is short of space.
+    let mut bytes = reported_free_bytes(store.free_bytes(usize::MAX));
+    if bytes.is_some() {
+        let class =
+            volume.classes(vec![volume.key.id.root()]).await?.into_values().next().unwrap_or_default();
+        bytes = reported_free_bytes(store.free_bytes(class.parts_to_commit().into()));
+    }
+    if bytes != known {
+        volume.call(VolumeRequest::FreeBytes(bytes)).await?;
+    }
+    Ok(())
 }

@@ -57,6 +57,11 @@ impl<M: StateMachine> RaftGroup<M> {
         self.space.is_full() || self.space.is_majority_short
     }
 
+    /// Does the local disk still take a segment, and a snapshot like the last one?
+    pub fn has_reserve_left(&self) -> bool {
+        self.space.disk.free() >= self.space.segment_bytes.max(self.snapshots.newest_bytes())
+    }
+
     pub(super) fn update_space(&mut self) {
         let before = self.space.is_full();
         let reserve = DiskReserve {

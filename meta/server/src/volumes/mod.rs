@@ -139,8 +139,12 @@ impl CalledVolume<'_> {
                 }
             }
             VolumeRequest::Heard(progress) => self.progress(Some(progress)).await,
-            VolumeRequest::Overdraw { shrinks } => {
-                self.handle.call_volume(self.volume, |reply| VolumeCall::Overdraw { shrinks, reply }).await?;
+            VolumeRequest::FreeBytes(bytes) => {
+                self.handle.call_volume(self.volume, |reply| VolumeCall::FreeBytes { bytes, reply }).await?;
+                self.progress(None).await
+            }
+            VolumeRequest::Overdraw(reason) => {
+                self.handle.call_volume(self.volume, |reply| VolumeCall::Overdraw { reason, reply }).await?;
                 self.progress(None).await
             }
             VolumeRequest::Image { image, number } => self.read_image(image, number).await,

@@ -8,7 +8,7 @@ use crate::request::{ChangeReply, ClientState, ReadReply};
 use crate::sessions::opens::OpenUpdate;
 use crate::slots::handover::Handover;
 use crate::transaction::needs_leader;
-use crate::volumes::{new_extents_max, new_inline_memory};
+use crate::volumes::{new_extents_max, new_inline_memory, payload_bytes};
 use mooseng_core::event::Event;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::lease::Poll;
@@ -53,6 +53,8 @@ pub struct ChangeInfo {
     pub(crate) extents: u64,
     /// Bytes that the change takes from the inline budget.
     pub(crate) inline: u64,
+    /// Bytes that other regions must store for the change.
+    pub(crate) payload: u64,
     /// Bytes of metadata that a batch lets its session add.
     pub(crate) metadata: u64,
     /// The session and sequence number of a client's change.
@@ -76,7 +78,8 @@ impl ChangeInfo {
     /// Describes a change that the lease table does not track yet.
     pub(crate) fn new(kind: &CommandKind, open: Option<OpenUpdate>, slot_moves: u64) -> Self {
         let is_between_groups = matches!(kind, CommandKind::Groups(_));
-        let untracked = Self { open, slot_moves, is_between_groups, ..Self::default() };
+        let untracked =
+            Self { open, slot_moves, is_between_groups, payload: payload_bytes(kind), ..Self::default() };
         if let CommandKind::Volume(step) = kind {
             return Self {
                 extents: new_extents_max(&step.command),

@@ -11,7 +11,7 @@ use mooseng_core::id::{InodeId, SessionId, VolumeId};
 use mooseng_meta_raft::handle::{Denied, Responder};
 use mooseng_net::convert::volume_of_sequence;
 use mooseng_net::rpc::Code;
-use mooseng_volume::{Mode, Phase, Progress, VolumeError, VolumeQuery, VolumeReply, Work};
+use mooseng_volume::{Mode, Overdraft, Phase, Progress, VolumeError, VolumeQuery, VolumeReply, Work};
 use std::sync::Arc;
 
 /// Max forwarded calls, and max ranges of a resync, in one `Work`.
@@ -43,9 +43,14 @@ pub enum VolumeCall {
         shown: Shown,
         reply: Responder<()>,
     },
-    /// Asks that the next merges may exceed the metadata budget.
+    /// Asks that the next merges may exceed the limits on metadata.
     Overdraw {
-        shrinks: bool,
+        reason: Overdraft,
+        reply: Responder<()>,
+    },
+    /// Sets [`Progress::free_bytes`].
+    FreeBytes {
+        bytes: Option<u64>,
         reply: Responder<()>,
     },
     /// Has these ranges fetched from other regions.
@@ -71,9 +76,10 @@ impl VolumeCall {
             Self::Query { reply, .. } | Self::Watch { reply, .. } | Self::Progress { reply, .. } => {
                 drop(reply.send(Err(denied)))
             }
-            Self::AwaitSafety { reply, .. } | Self::Overdraw { reply, .. } | Self::Repair { reply, .. } => {
-                drop(reply.send(Err(denied)))
-            }
+            Self::AwaitSafety { reply, .. }
+            | Self::Overdraw { reply, .. }
+            | Self::FreeBytes { reply, .. }
+            | Self::Repair { reply, .. } => drop(reply.send(Err(denied))),
         }
     }
 }
@@ -115,8 +121,15 @@ impl FileStateMachine {
             VolumeCall::Progress { heard, reply } => {
                 drop(reply.send(Ok(self.exchange_progress(volume, heard))))
             }
-            VolumeCall::Overdraw { shrinks, reply } => {
-                self.consider_overdraft(volume, shrinks);
+            VolumeCall::FreeBytes { bytes, reply } => {
+                if let Some(led) = self.volumes.led.get_mut(&volume) {
+                    led.free_bytes = bytes;
+                    self.volumes.changed.insert(volume);
+                }
+                let _ = reply.send(Ok(()));
+            }
+            VolumeCall::Overdraw { reason, reply } => {
+                self.consider_overdraft(volume, reason);
                 let _ = reply.send(Ok(()));
             }
             VolumeCall::Repair { ranges, reply } => {
@@ -138,6 +151,8 @@ impl FileStateMachine {
         let volume = progress.volume.id;
         progress.safe = self.safety(volume).map_or(0, Safety::safe);
         progress.lacks_data = self.group.state.is_unfilled(volume) || self.needs_removed_data(volume);
+        progress.free_bytes = self.volumes.led.get(&volume).and_then(|led| led.free_bytes);
+        progress.is_metadata_full = self.safety(volume).is_some() && self.is_metadata_full();
     }
 
     fn answer_volume_query(&self, volume: VolumeId, query: &VolumeQuery) -> VolumeReply {

@@ -17,7 +17,7 @@ use mooseng_meta_state::volumes::{
 use mooseng_meta_state::{INLINE_RECORD_BYTES, SlotSet};
 use mooseng_net::memory::MemoryLevel;
 use mooseng_net::rpc::Code;
-use mooseng_volume::{BATCH_BYTES_MAX, ForwardedCall, Stored, VolumeCommand};
+use mooseng_volume::{Attribute, BATCH_BYTES_MAX, Effect, ForwardedCall, Stored, VolumeCommand};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A log entry must take a batch or a piece of an image from any other region, with the recalled inodes.
@@ -36,13 +36,21 @@ fn new_data(command: &VolumeCommand) -> Vec<&Stored> {
 }
 
 /// A forwarded removal passes a full home, as a local one does.
-fn adds_records(command: &VolumeCommand) -> bool {
-    match command {
-        VolumeCommand::Execute { forwarded, .. } => {
-            matches!(&forwarded.call, ForwardedCall::Op { op, .. } if decode_op(op).is_ok_and(|op| op.grows()))
-        }
-        _ => matches!(command, VolumeCommand::Merge { .. } | VolumeCommand::Load { .. }),
-    }
+pub(super) fn forwards_growth(command: &VolumeCommand) -> bool {
+    let VolumeCommand::Execute { forwarded, .. } = command else { return false };
+    matches!(&forwarded.call, ForwardedCall::Op { op, .. } if decode_op(op).is_ok_and(|op| op.grows()))
+}
+
+/// Does the command merge only changes that a full metadata disk would also take from a local client?
+fn merges_no_growth(command: &VolumeCommand) -> bool {
+    let VolumeCommand::Merge { batch, .. } = command else { return false };
+    batch.changes.iter().flat_map(|change| &change.effects).all(|effect| match effect {
+        Effect::Create { .. }
+        | Effect::AddLink { .. }
+        | Effect::Set { value: Attribute::Xattr { value: Some(_), .. }, .. } => false,
+        Effect::Write { write, .. } => write.ranges.is_empty(),
+        _ => true,
+    })
 }
 
 fn inline_slices(command: &VolumeCommand) -> impl Iterator<Item = &SliceInfo> {
@@ -84,13 +92,7 @@ impl FileStateMachine {
         if waits || !self.group.is_ready_leader() {
             return Some(Denied::Overloaded);
         }
-        let extents = new_extents_max(command);
-        let grows = extents > 0 || adds_records(command);
-        let lacks_memory = self.memory_level() == MemoryLevel::Full
-            && (matches!(command, VolumeCommand::Execute { .. }) || !self.may_overdraw(step.volume));
-        if (grows && (self.group.is_short_of_space() || lacks_memory))
-            || (extents > 0 && used(state) + self.extents_in_flight() + extents > self.extents_limit())
-        {
+        if self.lacks_space_for(step.volume, command) {
             return Some(NO_SPACE);
         }
         let inline = new_inline_memory(command);
@@ -101,7 +103,24 @@ impl FileStateMachine {
         let is_durable =
             inline_slices(command).all(|info| copies > usize::from(info.class.losses_at_commit()));
         let fits = self.inline_taken() + self.inline_in_flight() + inline <= self.config.inline_bytes_max;
-        (!is_durable || !fits).then_some(STORE_FIRST)
+        (!is_durable || !fits || self.group.is_short_of_space()).then_some(STORE_FIRST)
+    }
+
+    fn lacks_space_for(&self, volume: VolumeId, command: &VolumeCommand) -> bool {
+        let extents = new_extents_max(command);
+        let lacks_maps = extents > 0
+            && used(&self.group.state) + self.extents_in_flight() + extents > self.extents_limit();
+        let lacks_memory = self.memory_level() == MemoryLevel::Full;
+        let lacks_disk = self.group.is_short_of_space();
+        if let VolumeCommand::Execute { .. } = command {
+            return (lacks_maps || lacks_memory || lacks_disk) && (extents > 0 || forwards_growth(command));
+        }
+        if extents == 0 && !matches!(command, VolumeCommand::Merge { .. } | VolumeCommand::Load { .. }) {
+            return false;
+        }
+        (lacks_memory && !self.may_overdraw(volume))
+            || (lacks_maps && !self.may_exceed_maps(volume))
+            || (lacks_disk && !merges_no_growth(command) && !self.may_use_disk_reserve(volume))
     }
 
     /// Starts the recalls that a command needs, and lists them in it. Returns whether they have ended.

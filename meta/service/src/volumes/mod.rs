@@ -11,11 +11,13 @@ mod orphans;
 mod overdraft;
 mod reads;
 mod safety;
+mod voter_space;
 
 pub use cache::LostRange;
 pub use calls::{Shown, VolumeCall};
 
 pub(crate) use commands::{new_extents_max, new_inline_memory};
+pub(crate) use voter_space::payload_bytes;
 
 use crate::FileStateMachine;
 use crate::request::{PendingChange, PendingRead};
@@ -34,6 +36,7 @@ use orphans::OrphanSweep;
 use safety::Safety;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
+use voter_space::VoterSpace;
 
 /// How long a call is held. Its client gives up an attempt after 300 ms.
 const HOLD_MAX: Duration = Duration::from_millis(150);
@@ -81,7 +84,13 @@ struct LedVolume {
     unclaimed: Option<Held<RequestId>>,
     demands: Demands,
     orphans: OrphanSweep,
+    /// Until then, merges may exceed the metadata budget.
     overdraws_until: Instant,
+    /// Until then, they may exceed the limit on file maps, and use the reserve of the disks.
+    frees_until: Instant,
+    /// What this member reports as free.
+    free_bytes: Option<u64>,
+    voter_space: VoterSpace,
     /// Only for a cache.
     eviction: Option<Eviction>,
     makes_changes: bool,
@@ -189,13 +198,14 @@ impl FileStateMachine {
         };
         self.volumes.changed.insert(volume);
         let led = self.volumes.led.entry(volume).or_default();
-        led.is_resyncing_strong = member.mode == Mode::Strong
-            && matches!(member.phase, Phase::Joining | Phase::Loading { .. } | Phase::Filling);
+        led.is_resyncing_strong = member.mode == Mode::Strong && member.phase.is_resync();
         led.is_outrun = member.is_outrun(state.time());
         let has_history = matches!(member.phase, Phase::Active | Phase::Leaving | Phase::Stopped { .. });
         if member.mode == Mode::Strong && has_history {
             let safety = led.safety.get_or_insert_with(|| Safety::new(member.position.number, now));
-            let mut peers = state.volume_status(volume).map(|status| status.members).unwrap_or_default();
+            let (mut peers, lags) =
+                state.volume_status(volume).map(|status| (status.members, status.lags)).unwrap_or_default();
+            led.voter_space.set_lags(&lags, now);
             peers.remove(&member.id);
             safety.set_peers(peers);
         } else if led.safety.take().is_some() {
@@ -219,7 +229,10 @@ impl FileStateMachine {
         }
         for (volume, change) in self.group.state.last_changes() {
             self.volumes.changed.insert(*volume);
-            if let Some(safety) = self.volumes.led.get_mut(volume).and_then(|led| led.safety.as_mut()) {
+            if let Some(LedVolume { safety: Some(safety), voter_space, .. }) =
+                self.volumes.led.get_mut(volume)
+            {
+                change.writes().for_each(|write| voter_space.add(write.payload_bytes()));
                 safety.add(index, change.id.number, changed_inodes(change));
             }
         }

@@ -81,19 +81,29 @@ impl Safety {
     }
 
     /// For each other full member, whether it was heard lately.
-    fn contacts(&self, now: Instant) -> impl Iterator<Item = bool> {
+    fn contacts(&self, now: Instant) -> impl Iterator<Item = (&MemberId, bool)> {
         let voters = self.peers.iter().filter(|(_, peer)| !peer.is_cache);
-        voters.map(move |(member, _)| now < *self.heard_at.get(member).unwrap_or(&self.began) + SILENT_AFTER)
+        voters.map(move |(member, _)| {
+            (member, now < *self.heard_at.get(member).unwrap_or(&self.began) + SILENT_AFTER)
+        })
     }
 
     /// Counts this member, too.
     pub(super) fn hears_majority(&self, now: Instant) -> bool {
-        let heard = self.contacts(now).filter(|is_heard| *is_heard).count();
+        self.hears_majority_with(now, |_| true)
+    }
+
+    /// Leaves out the voters whose last report fails the test.
+    pub(super) fn hears_majority_with(&self, now: Instant, test: impl Fn(&Progress) -> bool) -> bool {
+        let heard = self
+            .contacts(now)
+            .filter(|(member, is_heard)| *is_heard && self.heard.get(member).is_none_or(&test))
+            .count();
         2 * heard >= self.contacts(now).count()
     }
 
     pub(super) fn hears_any(&self, now: Instant) -> bool {
-        self.contacts(now).any(|is_heard| is_heard)
+        self.contacts(now).any(|(_, is_heard)| is_heard)
     }
 
     /// Records a change that the log entry at `index` has made or merged.

@@ -1,6 +1,7 @@
 //! Draws the topology and the faults of `regions` and `large-regions`. The workload draws its steps from the seed.
 
 use crate::{Disaster, NodeName, NodeRole, Plan, PlannedFault, Topology, Volumes, When};
+use mooseng_core::extent::EXTENT_BYTES;
 use mooseng_core::random::{self, Rng};
 use mooseng_sim_machine::Fault;
 use std::time::Duration;
@@ -92,6 +93,9 @@ impl Plan {
         self.knobs.snapshot_entries = *rng.pick(&[100, self.knobs.snapshot_entries]);
         self.knobs.group_idle_ms = *rng.pick(&[0, 2_000]);
         self.knobs.write_behind = random::stream(self.seed, "plan: write-behind", 0, 0).chance(400_000);
+        if self.workloads.disaster == Disaster::FullMemory && self.seed.is_multiple_of(3) {
+            self.knobs.extent_bytes_max = 2_048 * EXTENT_BYTES;
+        }
         let data = &mut self.knobs.data;
         data.inline_bytes_max = *rng.pick(&[0, 4_000]);
         data.inline_age_ms = 500;

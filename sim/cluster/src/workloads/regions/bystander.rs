@@ -157,12 +157,14 @@ impl Regions {
         let home = eventually(run, |_| self.latest_home(volume))?;
         let holder = Bystander::start(run, home, volume)?;
         let files = holder.call(run, CONVERGES, Bystander::open_files)?;
-        leave_free(run, std::slice::from_ref(home), 1 << 20);
-        run.run_for(50 * WAIT_STEP);
-        holder.call(run, CONVERGES, |own| async move {
+        run.run_for(10 * WAIT_STEP);
+        // The mount does not know this yet, so it accepts the write.
+        leave_free(run, std::slice::from_ref(home), 0);
+        let is_waiting = holder.call(run, CONVERGES, |own| async move {
             let _ = own.mount.write(files.guarded, 0, &pattern(FILE_BYTES), WriteMode::default()).await;
+            let synced = own.mount.fsync(files.guarded).await;
             let _ = own.mount.release(files.guarded).await;
-            Ok(())
+            Ok(synced.is_err())
         })?;
         let region = self.observer.status(home.site, volume.id)?.region;
         home.propose(run, volume.id, VolumeCommand::DropLocks(region))?;
@@ -171,7 +173,7 @@ impl Regions {
             own.mount.flush_all(std::future::pending()).await;
             Ok(own.mount.lookup(ROOT, volume.id.root(), name(GUARDED_FILE)).await?.size)
         })?;
-        if size > 0 {
+        if is_waiting && size > 0 {
             return Err((
                 SAFE,
                 "a mount commits a closed file after it has lost the guarding lock".to_owned(),

@@ -55,7 +55,12 @@ impl Regions {
         home.order(run, Order::Configure { volume: volume.id, settings })
     }
 
-    fn wait_for_resync(&self, run: &mut ClusterRun<'_>, region: &Region, volume: Volume) -> Judged {
+    pub(super) fn wait_for_resync(
+        &self,
+        run: &mut ClusterRun<'_>,
+        region: &Region,
+        volume: Volume,
+    ) -> Judged {
         let latest = run.sim.now() + WAIT_MAX;
         while !self.observer.status(region.site, volume.id)?.progress.phase.is_resync() {
             if run.sim.now() >= latest || run.has_failed() {

@@ -18,6 +18,8 @@ fn member(id: VolumeId) -> MemberStatus {
         promised: Default::default(),
         safe: 0,
         lacks_data: false,
+        free_bytes: None,
+        is_metadata_full: false,
         acknowledged: Default::default(),
     };
     MemberStatus {
