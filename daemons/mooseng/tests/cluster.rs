@@ -98,7 +98,7 @@ impl Cluster {
         (0..SERVERS).map(|index| Address::new(format!("127.0.0.1:{}", self.port + index))).collect()
     }
 
-    /// The metadata servers, as `--meta` and `--servers` take them.
+    /// The metadata servers, as `--metadata` takes them.
     fn addresses(&self) -> String {
         self.servers().iter().map(Address::to_string).collect::<Vec<_>>().join(",")
     }
@@ -116,7 +116,7 @@ impl Cluster {
     fn run(&self, arguments: &[&str]) -> Output {
         // `status` waits out its timeout for each paused server. Other commands need only the leader.
         let timeout = if arguments[0] == "status" { "10s" } else { "5m" };
-        binary::run(&[arguments, &["--servers", &self.addresses(), "--timeout", timeout]].concat())
+        binary::run(&[arguments, &["--metadata", &self.addresses(), "--timeout", timeout]].concat())
     }
 
     /// Runs a CLI command that must succeed, and returns its stdout.
@@ -425,7 +425,7 @@ fn closed_stdout_exits_silently(cluster: &Cluster) {
         let (reader, writer) = std::io::pipe().expect("a pipe");
         drop(reader);
         let output =
-            mooseng(arguments).args(["--servers", &server, "--timeout", "5m"]).stdout(writer).output();
+            mooseng(arguments).args(["--metadata", &server, "--timeout", "5m"]).stdout(writer).output();
         let code = if arguments[0] == "status" { 3 } else { 1 };
         assert_eq!(failure(output.expect("the binary starts")), (Some(code), String::new()), "{arguments:?}");
     }

@@ -102,7 +102,7 @@ fn missing_or_invalid_settings_are_rejected() {
         ("status --timeout 0s", r#"timeout: "0s" (command line) is too small; use 1ms or more"#),
         (
             "mount --metadata 127.0.0.1:0 /",
-            r#"meta: "127.0.0.1:0" (command line) contains an item that has port 0; use HOST:PORT, like 10.0.0.1:9421"#,
+            r#"metadata: "127.0.0.1:0" (command line) contains an item that has port 0; use HOST:PORT, like 10.0.0.1:9421"#,
         ),
     ]);
 }
@@ -206,7 +206,7 @@ fn unknown_config_keys_are_rejected() {
     std::fs::write(&file, "[up]\nport = 1\n\n[client]\ntimout = \"1s\"\n").expect("the file is written");
     let path = file.to_str().expect("UTF-8");
     let expected = format!(
-        "mooseng: {path}: [client] has no key `timout`; use one of: servers, timeout, region, credential, members-file"
+        "mooseng: {path}: [client] has no key `timout`; use one of: metadata, timeout, region, credential, members-file"
     );
     assert_refused(&["status", "--config", path], 3, &expected);
     assert_refused(&["up", "--config", path], 2, &expected);
@@ -493,7 +493,7 @@ fn a_newer_snapshot_is_rejected_and_left_intact() {
     let address = support::address().to_string();
     group::create(directory.path(), &address, 1);
     let run =
-        |arguments: &[&str]| stdout(run(&[arguments, &["--servers", &address, "--timeout", "5m"]].concat()));
+        |arguments: &[&str]| stdout(run(&[arguments, &["--metadata", &address, "--timeout", "5m"]].concat()));
     let server = start_single(path, &address);
     let mut count = 0;
     wait_until("a snapshot is taken", || {
@@ -556,7 +556,7 @@ fn no_exit_handler_runs() {
 
 #[test]
 fn unreachable_servers_are_reported() {
-    let options = ["--servers", "127.0.0.1:1", "--timeout", "300ms"];
+    let options = ["--metadata", "127.0.0.1:1", "--timeout", "300ms"];
     let (code, line) = refusal(&[&["ns", "ls", "/"][..], &options].concat());
     assert_eq!(code, Some(1));
     let expected = "mooseng: the metadata service could not be reached in time, and nothing was done";

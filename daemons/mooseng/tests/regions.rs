@@ -42,7 +42,7 @@ impl Drop for Up {
 }
 
 fn run(line: &str) -> Output {
-    binary::run(&Vec::from_iter(line.split(' ').chain(["--servers", SERVER])))
+    binary::run(&Vec::from_iter(line.split(' ').chain(["--metadata", SERVER])))
 }
 
 /// A principal of a region. It trusts the gateways of r1, so that only r1 can refuse the connection.

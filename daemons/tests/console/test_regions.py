@@ -11,7 +11,7 @@ def test_a_cut_is_shown_and_its_conflict_resolved(visit, pytestconfig, tmp_path)
     if not pytestconfig.option.long:
         pytest.skip("starts three more clusters")
     binary = pytestconfig.option.binary
-    variables = {"PATH": os.environ["PATH"], "MOOSENG_CLIENT_SERVERS": "127.0.0.1:7421", "MOOSENG_CLIENT_TIMEOUT": "2m"}
+    variables = {"PATH": os.environ["PATH"], "MOOSENG_CLIENT_METADATA": "127.0.0.1:7421", "MOOSENG_CLIENT_TIMEOUT": "2m"}
     command = lambda line: run(binary, *line.split(), env=variables)
     flags = "--regions 3 --servers 1 --chunks 2 --port 7421 --chunk-port 7431 --gateway-port 7426".split()
     up = subprocess.Popen([binary, "up", "--data", tmp_path, *flags], stdout=subprocess.PIPE, text=True, env=variables)

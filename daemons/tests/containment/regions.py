@@ -89,7 +89,7 @@ class Regions:
         return self.folder / region / "mount" / name
 
     def run(self, line, region="r1", check=True):
-        options = ["--servers", f"127.0.0.1:{self.port}", "--region", region]
+        options = ["--metadata", f"127.0.0.1:{self.port}", "--region", region]
         environment = os.environ | {"MOOSENG_CLIENT_TIMEOUT": "60s"}
         done = subprocess.run([BINARY, *line.split(), *options], capture_output=True, text=True, env=environment)
         if check and done.returncode:

@@ -39,7 +39,7 @@ class Federation(contextlib.ExitStack):
         self.data, self.up = self.top / "t", None
         (self.top / "mooseng").symlink_to(BINARY)
         os.environ["PATH"] = f"{self.top}:{os.environ['PATH']}"
-        os.environ["MOOSENG_CLIENT_SERVERS"] = "127.0.0.1:9421,127.0.0.1:9422,127.0.0.1:9423"
+        os.environ["MOOSENG_CLIENT_METADATA"] = "127.0.0.1:9421,127.0.0.1:9422,127.0.0.1:9423"
         os.environ["MOOSENG_CLIENT_TIMEOUT"] = "60s"
         os.chdir(self.top)
 

@@ -188,7 +188,7 @@ impl Cluster {
     }
 
     fn client(&self, arguments: &str) -> Command {
-        self.command(&self.namespace, &format!("{arguments} --servers {}", self.addresses()))
+        self.command(&self.namespace, &format!("{arguments} --metadata {}", self.addresses()))
     }
 
     /// Runs an operator's command.

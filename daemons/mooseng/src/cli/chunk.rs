@@ -12,7 +12,7 @@ use super::process::{exit_with_parent, host_name, listen, parent_argument, raise
 use super::reload::{self, LOG_FORMAT, LOG_LEVEL, Reloader};
 use super::restart::run_server;
 use super::settings;
-use crate::settings::{ByteSize, Percent, RoleSettings, Section, key};
+use crate::settings::{ByteSize, Percent, RoleSettings, Section, SettingKey, key};
 use clap::{ArgMatches, Command};
 use mooseng_api::{http, report};
 use mooseng_chunk::{ChunkServerConfig, run as serve};
@@ -31,7 +31,7 @@ pub(super) static SECTION: Section = Section {
         key("data", "DIRECTORY", None, "Data directory; must not be shared with another server"),
         key("server", "NUMBER", None, "Server ID, unique within the cluster"),
         key("listen", "HOST:PORT", None, "Address to listen on and to advertise to the cluster"),
-        key("metadata", "HOST:PORT,…", None, "Addresses of the metadata servers to register with"),
+        SettingKey { default: None, ..credential::METADATA },
         key(
             "cluster",
             "NUMBER",

@@ -1,6 +1,6 @@
 //! Shared code for the subcommands that act as clients of a cluster.
 
-use super::credential::{self, CREDENTIAL};
+use super::credential::{self, CREDENTIAL, METADATA};
 use super::failure::CliError;
 use super::members_file::MEMBERS_FILE;
 use super::{SECTIONS, host, renewal, settings, up};
@@ -15,13 +15,7 @@ use std::time::Duration;
 pub(super) static SECTION: Section = Section {
     name: "client",
     keys: &[
-        key(
-            "servers",
-            "HOST:PORT,…",
-            Some("127.0.0.1:9421,127.0.0.1:9422,127.0.0.1:9423"),
-            "Addresses of the metadata servers",
-        )
-        .with_alias("metadata"),
+        METADATA.with_hidden_flag("servers"),
         key("timeout", "TIME", Some("10s"), "How long to wait for a reply"),
         key("region", "NAME", None, "A region of `mooseng up --regions`; by default r1"),
         CREDENTIAL,
@@ -40,25 +34,22 @@ pub(super) struct ClientSettings {
 
 impl ClientSettings {
     pub(super) fn read(matches: &ArgMatches) -> Result<Self, CliError> {
-        let settings = with_default_file(settings(&SECTION, matches)?, "servers")?;
-        let servers = credential::servers(&settings, "servers", &ROLES)?;
+        let settings = with_default_file(settings(&SECTION, matches)?)?;
+        let servers = credential::servers(&settings, &ROLES)?;
         let timeout = settings.at_least("timeout", Duration::from_millis(1))?;
         if let Some(region) = settings.find::<String>("region")? {
             let servers = up::find_region(&servers, &region)?;
             return Ok(Self { servers, timeout, credential: credential::configured(&settings)? });
         }
-        Ok(Self { servers, timeout, credential: credential::selected(&settings, "servers", &ROLES)? })
+        Ok(Self { servers, timeout, credential: credential::selected(&settings, &ROLES)? })
     }
 }
 
-/// Adds this computer's settings file, if it has one. Servers that are named explicitly in `key` may be those of
+/// Adds this computer's settings file, if it has one. Servers that are named explicitly may be those of
 /// another cluster, so they exclude it.
-pub(super) fn with_default_file(
-    settings: RoleSettings,
-    key: &'static str,
-) -> Result<RoleSettings, SettingsError> {
+pub(super) fn with_default_file(settings: RoleSettings) -> Result<RoleSettings, SettingsError> {
     let file = host::default_settings();
-    if settings.file().is_some() || settings.is_explicit(key) || !file.exists() {
+    if settings.file().is_some() || settings.is_explicit(METADATA.name) || !file.exists() {
         return Ok(settings);
     }
     settings.with_file(Some(&file), &SECTIONS)

@@ -6,7 +6,7 @@ mod certificate;
 pub(super) use asking::{Consoles, links, parse_time, seconds_ago};
 
 use super::client::{self, ClientSettings, run_client, with_default_file};
-use super::credential::{self, CREDENTIAL};
+use super::credential::{self, CREDENTIAL, METADATA};
 use super::failure::CliError;
 use super::members_file::MEMBERS_FILE;
 use super::output::print_line;
@@ -48,8 +48,7 @@ pub(super) static SECTION: Section = Section {
         PORT,
         REPORT_PORT,
         key("name", "HOST", None, "The name under which browsers reach it; by default the address"),
-        key("servers", "HOST:PORT,…", Some("127.0.0.1:9421"), "Addresses of the metadata servers")
-            .with_alias("metadata"),
+        METADATA,
         CREDENTIAL,
         MEMBERS_FILE,
         key(
@@ -103,7 +102,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             links(&env, &settings).await?.iter().try_for_each(print_line)
         });
     }
-    let settings = with_default_file(settings(&SECTION, matches)?, "servers")?;
+    let settings = with_default_file(settings(&SECTION, matches)?)?;
     if settings.text("data").is_none() {
         let line =
             "data: not set; pass --data to run a console, or sign in to one with `mooseng console login`";
@@ -147,9 +146,8 @@ async fn open_store(path: &Path) -> Result<Store, CliError> {
 async fn serve(settings: &RoleSettings) -> Result<(), CliError> {
     let reloader = Reloader::new(settings, |_| Ok(()))?;
     let collector = settings.find("otlp")?;
-    let servers = credential::servers(settings, "servers", &ROLES)?;
-    let operator =
-        credential::of_client(credential::selected(settings, "servers", &ROLES)?, &servers, &ROLES)?;
+    let servers = credential::servers(settings, &ROLES)?;
+    let operator = credential::of_client(credential::selected(settings, &ROLES)?, &servers, &ROLES)?;
     let host: String = settings.get("address")?;
     let name = settings.find("name")?.unwrap_or(host.clone());
     let data: PathBuf = settings.get("data")?;

@@ -20,6 +20,14 @@ use mooseng_net::rpc::route::MemberList;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+pub(super) const METADATA: SettingKey = key(
+    "metadata",
+    "HOST:PORT,…",
+    Some("127.0.0.1:9421,127.0.0.1:9422,127.0.0.1:9423"),
+    "Addresses of the metadata servers",
+)
+.with_alias("meta");
+
 pub(super) const CREDENTIAL: SettingKey = key(
     "credential",
     "FILE",
@@ -67,14 +75,10 @@ fn default_paths(roles: &[Role]) -> impl Iterator<Item = PathBuf> + Clone {
 }
 
 /// The file that selects a client's cluster: the configured one, or else the directory's, unless a flag or variable
-/// sets the servers in `key`. A `mooseng up` at the same addresses may be another cluster, and must not replace it.
-pub(super) fn selected(
-    settings: &RoleSettings,
-    key: &'static str,
-    roles: &[Role],
-) -> Result<Option<PathBuf>, SettingsError> {
+/// sets the servers. A `mooseng up` at the same addresses may be another cluster, and must not replace it.
+pub(super) fn selected(settings: &RoleSettings, roles: &[Role]) -> Result<Option<PathBuf>, SettingsError> {
     let configured = configured(settings)?;
-    if configured.is_some() || settings.is_explicit(key) {
+    if configured.is_some() || settings.is_explicit(METADATA.name) {
         return Ok(configured);
     }
     // A named directory without a credential gives an error.
@@ -101,18 +105,14 @@ pub(super) fn of_client(
 
 /// The metadata servers of a client: those of a flag or variable, of the members file, of the settings file, of its
 /// credential, or else the default.
-pub(super) fn servers(
-    settings: &RoleSettings,
-    key: &'static str,
-    roles: &[Role],
-) -> Result<Vec<Address>, CliError> {
-    let configured: Vec<Address> = settings.get(key)?;
+pub(super) fn servers(settings: &RoleSettings, roles: &[Role]) -> Result<Vec<Address>, CliError> {
+    let configured: Vec<Address> = settings.get(METADATA.name)?;
     let saved = members_file::configured(settings)?.and_then(|path| members_file::load(&path));
     let found = match saved {
-        _ if settings.is_explicit(key) => Vec::new(),
+        _ if settings.is_explicit(METADATA.name) => Vec::new(),
         Some((_, members)) => members.get(),
-        None if settings.is_default(key) => {
-            let path = of_client(selected(settings, key, roles)?, &configured, roles);
+        None if settings.is_default(METADATA.name) => {
+            let path = of_client(selected(settings, roles)?, &configured, roles);
             path.map(|path| credentials::servers(&path)).unwrap_or_default()
         }
         None => Vec::new(),

@@ -1,6 +1,6 @@
 //! `mooseng gateway`: the only process of a cluster that talks to other regions.
 
-use super::credential::{self, CREDENTIAL};
+use super::credential::{self, CREDENTIAL, METADATA};
 use super::failure::CliError;
 use super::members_file::{self, MEMBERS_FILE};
 use super::process::{exit_with_parent, parent_argument, raise_open_files_limit, run_main, run_until_signal};
@@ -23,12 +23,7 @@ pub(super) static SECTION: Section = Section {
         key("listen", "HOST:PORT", None, "Address to listen on, for this cluster and for other regions"),
         key("advertise", "HOST:PORT", None, "Address that other regions connect to; by default the same"),
         key("via", "ADDRESS=PROXY,…", None, "Reach these gateways of other regions through TCP proxies"),
-        key(
-            "metadata",
-            "HOST:PORT,…",
-            Some("127.0.0.1:9421"),
-            "Addresses of the metadata servers, unless the credential names them",
-        ),
+        METADATA,
         key("rack", "NAME", None, "Prefer the chunk servers of this rack"),
         CREDENTIAL,
         MEMBERS_FILE,
@@ -95,8 +90,7 @@ fn gateway_config(settings: &RoleSettings) -> Result<GatewayConfig, CliError> {
             "advertise: no region can reach {public}; pass --advertise HOST:PORT"
         )));
     }
-    let mut config =
-        GatewayConfig::new("", listen, credential::servers(settings, "metadata", &[Role::Gateway])?);
+    let mut config = GatewayConfig::new("", listen, credential::servers(settings, &[Role::Gateway])?);
     if is_wildcard(&config.listen) {
         config.entry.local = public.clone();
     }

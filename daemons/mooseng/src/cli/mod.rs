@@ -240,6 +240,17 @@ mod tests {
     }
 
     #[test]
+    fn one_flag_names_the_metadata_servers_everywhere() {
+        for line in ["chunk", "gateway", "console", "mount point", "status", "ns ls /"] {
+            for flag in ["--metadata", "--meta"] {
+                let line = format!("mooseng {line} {flag} a:1");
+                let matches = command().try_get_matches_from(line.split(' ')).expect(&line);
+                assert_eq!(matches.subcommand().unwrap().1.get_one::<String>("metadata").unwrap(), "a:1");
+            }
+        }
+    }
+
+    #[test]
     fn command_definitions_are_valid() {
         command().debug_assert();
     }

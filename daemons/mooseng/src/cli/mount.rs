@@ -13,7 +13,7 @@ mod token;
 pub(crate) mod umount;
 pub(super) mod write_behind;
 
-use super::credential::{self, CREDENTIAL};
+use super::credential::{self, CREDENTIAL, METADATA};
 use super::failure::CliError;
 use super::output::announce;
 use super::process::{
@@ -56,13 +56,7 @@ const ROLES: [Role; 2] = [Role::Mount, Role::Operator];
 pub(super) static SECTION: Section = Section {
     name: "mount",
     keys: &[
-        key(
-            "meta",
-            "HOST:PORT,…",
-            Some("127.0.0.1:9421,127.0.0.1:9422,127.0.0.1:9423"),
-            "Addresses of the metadata servers",
-        )
-        .with_alias("metadata"),
+        METADATA,
         key("cluster", "NUMBER", None, "Expected cluster ID; by default, that of the metadata servers"),
         key(
             "timeo",
@@ -243,7 +237,7 @@ async fn connect(
     let MountRequest { members_file: path, directory, timeout: limit, .. } = request;
     let mut config = request.config.clone();
     let SessionConfig { servers, members, .. } = &mut config.session;
-    let selected = credential::selected(&request.settings, "meta", &ROLES)?;
+    let selected = credential::selected(&request.settings, &ROLES)?;
     let file = credential::of_client(selected, servers, &ROLES)?;
     let adopted = credential::adopt(env, &file)?;
     let saved = members_file::load(path).map(|(_, saved)| saved.get()).unwrap_or_default();

@@ -24,6 +24,8 @@ pub struct SettingKey {
     /// The name in the file and in the flag, in kebab-case.
     pub name: &'static str,
     pub alias: Option<&'static str>,
+    /// A further flag that help texts do not show.
+    pub hidden_flag: Option<&'static str>,
     /// The placeholder for the value in help texts.
     pub value_name: &'static str,
     pub default: Option<&'static str>,
@@ -40,12 +42,16 @@ pub const fn key(
     default: Option<&'static str>,
     help: &'static str,
 ) -> SettingKey {
-    SettingKey { name, alias: None, value_name, default, help }
+    SettingKey { name, alias: None, hidden_flag: None, value_name, default, help }
 }
 
 impl SettingKey {
     pub const fn with_alias(self, alias: &'static str) -> Self {
         Self { alias: Some(alias), ..self }
+    }
+
+    pub const fn with_hidden_flag(self, flag: &'static str) -> Self {
+        Self { hidden_flag: Some(flag), ..self }
     }
 
     pub fn names(&self) -> impl Iterator<Item = &'static str> {
@@ -118,7 +124,7 @@ impl Section {
                 "DIRECTORY" => flag.value_hint(ValueHint::DirPath),
                 _ => flag.value_hint(ValueHint::Other),
             };
-            command.arg(flag.visible_aliases(key.alias.as_slice().to_vec()))
+            command.arg(flag.visible_aliases(key.alias).aliases(key.hidden_flag))
         })
     }
 

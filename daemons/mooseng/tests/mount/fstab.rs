@@ -172,7 +172,7 @@ fn failures_have_one_line_and_an_exit_code(host: &MountNamespace, cluster: &Clus
         ("-o fast=1 mooseng:/ other", 1, "option fast=1: unknown; remove it, or see mount.mooseng(8)"),
         ("-f -o timeo=600 mooseng:/ other", 1, "timeo: \"600\" (command line) has no unit; use "),
         ("-o config=/none mooseng:/ other", 1, "/none: No such file or directory"),
-        ("-o meta=a:1 b:/ other", 1, "meta: the source names the metadata servers, too"),
+        ("-o meta=a:1 b:/ other", 1, "metadata: the source names the metadata servers, too"),
         ("-N $$ mooseng:/ other", 1, "-N: not supported"),
         ("node1 other", 1, "source: `node1` has no `:/`; use mooseng:/PATH or HOST[:PORT],…:/PATH"),
         ("mooseng:/ /mnt/none", 32, "mount point /mnt/none: does not exist"),

@@ -119,7 +119,7 @@ def umount_without_the_helper():
 @contextlib.contextmanager
 def data_over_quota():
     """Buffers a write that a quota will refuse. Its file must report that, whichever call has done so before."""
-    shell(f"mooseng quota set /{case.__name__} --bytes 1K --servers {SERVERS} --timeout 5m")
+    shell(f"mooseng quota set /{case.__name__} --bytes 1K --metadata {SERVERS} --timeout 5m")
     file = os.open(f"/mnt/here/{case.__name__}/file", os.O_CREAT | os.O_WRONLY)
     # Without a delegation, the write itself fails.
     wait_until("the mount buffers a write", lambda: not exceeds_quota(os.pwrite, file, b"far", 1 << 20))

@@ -238,7 +238,7 @@ impl HostFiles {
 
     pub(in crate::cli) fn load(&self) -> Result<HostConfig, CliError> {
         let mut config = parse(&self.node_settings(), |table| {
-            let members = table.get("client")?.get("servers")?.as_array().filter(|all| !all.is_empty())?;
+            let members = table.get("client")?.get("metadata")?.as_array().filter(|all| !all.is_empty())?;
             Some(HostConfig {
                 cluster: ClusterId(text(table, "node", "cluster")?.parse().ok()?),
                 number: number(table, "node", "number")?,
@@ -399,7 +399,7 @@ impl HostFiles {
         let console = [
             ("address", config.address.as_str().into()),
             ("data", path_value(&self.data.join("console"))),
-            ("servers", config.members_value()),
+            ("metadata", config.members_value()),
             saved.clone(),
             credential.clone(),
         ];
@@ -407,8 +407,8 @@ impl HostFiles {
             Some(section("node", &node)),
             config.has_metadata.then(|| section("meta", &meta)),
             config.has_metadata.then(|| section("console", &console)),
-            Some(section("client", &[("servers", config.members_value()), saved.clone(), credential])),
-            Some(section("mount", &[("meta", config.members_value()), saved, ("cluster", cluster)])),
+            Some(section("client", &[("metadata", config.members_value()), saved.clone(), credential])),
+            Some(section("mount", &[("metadata", config.members_value()), saved, ("cluster", cluster)])),
         ];
         sections.into_iter().flatten().collect::<Vec<_>>().join("\n")
     }

@@ -58,7 +58,7 @@ impl Fallback {
         }
         let mut settings = first.settings.clone();
         settings.set_from_command_line(CREDENTIAL.name, path.display().to_string());
-        settings.set_from_command_line("meta", servers.join(","));
+        settings.set_from_command_line("metadata", servers.join(","));
         let mut request = MountRequest {
             cluster: None,
             directory: first.directory.clone(),

@@ -42,18 +42,18 @@ impl MountRequest {
         let source: Option<&MountSource> = matches.get_one("source");
         let default_file = host::default_settings();
         match source.map(|source| &source.servers) {
-            Some(Some(_)) if matches.contains_id("meta") => {
-                let line = "meta: the source names the metadata servers, too; keep one of the two";
+            Some(Some(_)) if matches.contains_id("metadata") => {
+                let line = "metadata: the source names the metadata servers, too; keep one of the two";
                 return Err(CliError::Usage(line.to_owned()));
             }
-            Some(Some(servers)) => settings.set_from_command_line("meta", servers.clone()),
+            Some(Some(servers)) => settings.set_from_command_line("metadata", servers.clone()),
             // A file that cannot be reached gives an error instead of the default servers.
             Some(None) if !matches.contains_id("config") && default_file.try_exists().unwrap_or(true) => {
                 settings = settings.with_file(Some(&default_file), &SECTIONS)?;
             }
             // An explicit credential may be of another cluster, and names its own servers.
             None if settings.is_explicit(credential::CREDENTIAL.name) => {}
-            _ => settings = client::with_default_file(settings, "meta")?,
+            _ => settings = client::with_default_file(settings)?,
         }
         Self::check(settings, source)
     }
@@ -64,7 +64,7 @@ impl MountRequest {
         let mut config = MountConfig::new(SessionConfig {
             operation_timeout,
             connects_ahead: true,
-            ..SessionConfig::new(credential::servers(&settings, "meta", &ROLES)?)
+            ..SessionConfig::new(credential::servers(&settings, &ROLES)?)
         });
         config.session.cache = Some(CacheConfig { bytes_max: settings.memory_budget("cache-budget")? });
         let options: KernelOptions = settings.find("options")?.unwrap_or_default();

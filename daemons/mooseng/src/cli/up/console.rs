@@ -55,7 +55,7 @@ impl Cluster {
     pub(super) fn console_spec(&self, program: &Path) -> Option<ProcessSpec> {
         let parent = std::process::id().to_string();
         let mut arguments =
-            Vec::from(["console", "--servers", &self.addresses(), "--parent", &parent].map(OsString::from));
+            Vec::from(["console", "--metadata", &self.addresses(), "--parent", &parent].map(OsString::from));
         arguments.extend(self.console.as_ref()?.iter().map(OsString::from));
         arguments.extend(["--data".into(), self.data.join("console").into()]);
         arguments

@@ -490,7 +490,7 @@ impl Cluster {
 
     fn mount_spec(&self, place: &MountPoint, program: &Path) -> ProcessSpec {
         let (servers, parent) = (self.addresses(), std::process::id().to_string());
-        let mut options = vec!["mount", "--meta", &servers, "--parent", &parent];
+        let mut options = vec!["mount", "--metadata", &servers, "--parent", &parent];
         let id = self.id_text();
         if !id.is_empty() {
             options.extend(["--cluster", &id]);

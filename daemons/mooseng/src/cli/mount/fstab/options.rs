@@ -73,7 +73,7 @@ impl FstabOptions {
                 };
             // The commas in a list of addresses also separate options.
             let continues =
-                |next: &&str| name == "meta" && !next.contains('=') && Address::from_text(next).is_ok();
+                |next: &&str| name == "metadata" && !next.contains('=') && Address::from_text(next).is_ok();
             while let Some(address) = options.next_if(continues) {
                 value.extend([",", address]);
             }
@@ -114,7 +114,7 @@ mod tests {
                 "--soft=true --timeo=5s --options=noexec,strictatime,ro",
             ),
             ("soft,hard,timeo=1s,timeo=2s", "--soft=false --timeo=2s"),
-            ("metadata=a:1,b:2,[::1]:3,http=c:4,config=/f", "--config=/f --http=c:4 --meta=a:1,b:2,[::1]:3"),
+            ("meta=a:1,b:2,[::1]:3,http=c:4,config=/f", "--config=/f --http=c:4 --metadata=a:1,b:2,[::1]:3"),
             ("write-behind=off", "--write-behind=off"),
             ("nodiratime,noatime", "--options=noatime"),
         ] {

@@ -39,7 +39,7 @@ fn socket_address(server: &Address) -> io::Result<SocketAddr> {
 pub(in crate::cli) fn ask_wan(servers: &[Address], command: &WanCommand) -> Result<WanState, CliError> {
     let Some(mut stream) = servers.iter().find_map(|server| connect_to_own(&socket_address(server).ok()?))
     else {
-        let line = "no `mooseng up --regions` serves these addresses; start it, or pass --servers";
+        let line = "no `mooseng up --regions` serves these addresses; start it, or pass --metadata";
         return Err(CliError::Other(line.to_owned()));
     };
     let mut exchange = || -> io::Result<Result<WanState, String>> {
