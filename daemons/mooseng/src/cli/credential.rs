@@ -104,17 +104,17 @@ pub(super) fn of_client(
 }
 
 /// The metadata servers of a client: those of a flag or variable, of the members file, of the settings file, of its
-/// credential, or else the default.
+/// credential, of a running `mooseng up`, or else the default.
 pub(super) fn servers(settings: &RoleSettings, roles: &[Role]) -> Result<Vec<Address>, CliError> {
     let configured: Vec<Address> = settings.get(METADATA.name)?;
     let saved = members_file::configured(settings)?.and_then(|path| members_file::load(&path));
     let found = match saved {
         _ if settings.is_explicit(METADATA.name) => Vec::new(),
         Some((_, members)) => members.get(),
-        None if settings.is_default(METADATA.name) => {
-            let path = of_client(selected(settings, roles)?, &configured, roles);
-            path.map(|path| credentials::servers(&path)).unwrap_or_default()
-        }
+        None if settings.is_default(METADATA.name) => match selected(settings, roles)? {
+            Some(path) => credentials::servers(&path),
+            None => up::find_servers(&configured)?,
+        },
         None => Vec::new(),
     };
     Ok(if found.is_empty() { configured } else { found })

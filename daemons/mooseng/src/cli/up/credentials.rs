@@ -93,23 +93,24 @@ pub(super) fn publish<'a>(data: &Path, servers: impl Iterator<Item = &'a Address
         std::path::absolute(path(data, &operator())).map_err(|error| CredentialError::new(data, error))?;
     for server in servers {
         match socket_address(server).and_then(|address| UnixListener::bind_addr(&address)) {
-            Ok(listener) => {
-                let answer = path.clone().into_os_string().into_vec();
-                std::thread::spawn(move || {
-                    for stream in listener.incoming() {
-                        // The answer fits into the socket's buffer, so no client can block this thread.
-                        if stream.and_then(|mut stream| stream.write_all(&answer)).is_err() {
-                            std::thread::sleep(Duration::from_millis(1));
-                        }
-                    }
-                });
-            }
+            Ok(listener) => answer_all(listener, path.clone().into_os_string().into_vec()),
             Err(error) => {
                 stderr::log(format_args!("{server}: {error}; commands need --credential {}", path.display()))
             }
         }
     }
     Ok(())
+}
+
+/// Sends `answer` to each client. It must fit into the socket's buffer, so that no client can block the thread.
+pub(super) fn answer_all(listener: UnixListener, answer: Vec<u8>) {
+    std::thread::spawn(move || {
+        for stream in listener.incoming() {
+            if stream.and_then(|mut stream| stream.write_all(&answer)).is_err() {
+                std::thread::sleep(Duration::from_millis(1));
+            }
+        }
+    });
 }
 
 /// The operator's credential of the `mooseng up` that serves one of these addresses.
@@ -123,7 +124,7 @@ pub(in crate::cli) fn find_credential(servers: &[Address]) -> Option<PathBuf> {
 }
 
 /// Any user can listen on an abstract socket, so only those of this user, of root, and of the user behind `sudo` count.
-pub(super) fn connect_to_own(address: &SocketAddr) -> Option<UnixStream> {
+pub(in crate::cli) fn connect_to_own(address: &SocketAddr) -> Option<UnixStream> {
     let invoker = std::env::var("SUDO_UID").ok().and_then(|uid| uid.parse().ok());
     let stream = connect_at_once(address).ok()?;
     let owner = socket_peercred(&stream).ok()?.uid;

@@ -4,6 +4,7 @@
 //! before the first one starts, and the file `formed` records that. After that, a server without data has
 //! lost it: it joins as a new replica and never reuses its old replica ID.
 
+mod beacon;
 mod chunk_servers;
 mod claim;
 mod console;
@@ -16,7 +17,8 @@ mod regions;
 mod supervisor;
 mod user;
 
-pub(super) use credentials::find_credential;
+pub(super) use beacon::find_servers;
+pub(super) use credentials::{connect_to_own, find_credential};
 pub(super) use regions::{ask_wan, find_region};
 
 use super::failure::CliError;
@@ -112,6 +114,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     cluster.id = runtime()?.block_on(cluster.format_once())?;
     cluster.warn_omitted();
     cluster.provide_credentials(Vec::new())?;
+    beacon::start(&cluster.addresses());
     run_main(async {
         let supervisor = Supervisor::new(cluster.process_specs()?, SupervisorConfig::default());
         let stop = stop_signal()?;

@@ -88,6 +88,7 @@ pub(super) fn run(settings: &RoleSettings, count: u64) -> Result<(), CliError> {
         cluster.warn_omitted();
         cluster.provide_credentials(gateways.iter().map(|gateway| gateway.principal.clone()).collect())?;
     }
+    super::beacon::start(&regions[0].cluster.addresses());
     raise_open_files_limit();
     run_main(supervise(&data, &regions))
 }
