@@ -2,8 +2,10 @@
 
 use crate::mount_point::{BLOCK_TYPE, TYPE};
 use rustix::fs::{AtFlags, CWD, Statx, StatxFlags, statx};
+use std::ffi::OsString;
 use std::fs;
-use std::path::Path;
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
 
 pub(super) const PATH: &str = "/proc/self/mountinfo";
 
@@ -13,6 +15,8 @@ pub(super) struct MountTable(String);
 pub(super) struct MountEntry<'a> {
     /// `MAJOR:MINOR`. Bind mounts of one file system share it.
     pub(super) device: &'a str,
+    /// The directory of the file system that a bind mount shows.
+    root: &'a str,
     point: &'a str,
     options: &'a str,
     pub(super) kind: &'a str,
@@ -35,14 +39,37 @@ impl MountTable {
         let wanted = path.to_string_lossy();
         self.entries().rfind(|entry| unescape(entry.point) == wanted.as_bytes())
     }
+
+    fn locate(&self, path: &Path) -> Option<MountedPath> {
+        let (point, entry) = path.ancestors().find_map(|point| Some((point, self.topmost(point)?)))?;
+        let root = PathBuf::from(OsString::from_vec(unescape(entry.root)));
+        let inner = root.join(path.strip_prefix(point).ok()?);
+        let found = MountedPath { device: entry.device.to_owned(), point: point.to_owned(), inner };
+        [TYPE, BLOCK_TYPE].contains(&entry.kind).then_some(found)
+    }
+}
+
+/// Where a path of this computer lies in a MooseNG mount.
+#[derive(PartialEq, Eq, Debug)]
+pub struct MountedPath {
+    /// `MAJOR:MINOR`.
+    pub device: String,
+    pub point: PathBuf,
+    /// From the directory that the mount's process serves.
+    pub inner: PathBuf,
+}
+
+/// Finds the MooseNG mount of an absolute path, which need not exist. Follows no symbolic link.
+pub fn locate(path: &Path) -> Option<MountedPath> {
+    MountTable::read().locate(path)
 }
 
 impl<'a> MountEntry<'a> {
     fn parse(line: &'a str) -> Option<Self> {
         let (own, shared) = line.split_once(" - ")?;
         let (mut own, mut shared) = (own.split(' '), shared.split(' '));
-        let (device, point, options) = (own.nth(2)?, own.nth(1)?, own.next()?);
-        Some(Self { device, point, options, kind: shared.next()?, shared_options: shared.nth(1)? })
+        let (device, root, point, options) = (own.nth(2)?, own.next()?, own.next()?, own.next()?);
+        Some(Self { device, root, point, options, kind: shared.next()?, shared_options: shared.nth(1)? })
     }
 
     pub(super) fn has_option(&self, name: &str) -> bool {
@@ -94,6 +121,19 @@ mod tests {
         40 22 0:35 / /mnt/a\\040b rw,nosuid,nodev - tmpfs tmpfs rw\n\
         41 40 0:36 / /mnt/a\\040b rw,nosuid shared:9 - fuse.mooseng mooseng ro,user_id=0\n\
         invalid\n\n1 2 3 4 /x";
+
+    #[test]
+    fn a_path_belongs_to_its_innermost_mount() {
+        let table = MountTable(format!(
+            "{MOUNTS}\n42 22 0:36 /home /srv rw - fuse.mooseng mooseng rw\n43 42 0:37 / /srv/tmp rw - tmpfs tmpfs rw"
+        ));
+        let inner = |path: &str| table.locate(Path::new(path)).map(|found| found.inner);
+        assert_eq!(inner("/mnt/a b/c"), Some("/c".into()));
+        assert_eq!(inner("/srv"), Some("/home".into()));
+        for outside in ["/", "/mnt/a bc", "/srv/tmp/file"] {
+            assert_eq!(inner(outside), None, "{outside}");
+        }
+    }
 
     #[test]
     fn the_topmost_mount_is_found_by_its_path() {

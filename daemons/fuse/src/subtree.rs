@@ -112,7 +112,7 @@ impl Subtree {
     }
 
     /// The mounted directory.
-    pub(super) fn directory(&self) -> InodeId {
+    pub fn directory(&self) -> InodeId {
         self.numbers.root
     }
 

@@ -3,13 +3,16 @@
 use super::credential::{self, CREDENTIAL, METADATA};
 use super::failure::CliError;
 use super::members_file::MEMBERS_FILE;
+use super::ns::mounted::{self, NamedMount};
+use super::ns::with_namespace;
 use super::{SECTIONS, host, renewal, settings, up};
+use crate::credentials;
 use crate::settings::{RoleSettings, Section, SettingsError, key};
 use clap::{ArgMatches, Command, FromArgMatches, Subcommand};
 use mooseng_core::env::Address;
 use mooseng_core::identity::Role;
 use mooseng_machine::RealEnv;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub(super) static SECTION: Section = Section {
@@ -24,6 +27,7 @@ pub(super) static SECTION: Section = Section {
 };
 
 const ROLES: [Role; 2] = [Role::Operator, Role::Reader];
+const TIMEOUT_MIN: Duration = Duration::from_millis(1);
 
 #[derive(Clone)]
 pub(super) struct ClientSettings {
@@ -33,16 +37,67 @@ pub(super) struct ClientSettings {
 }
 
 impl ClientSettings {
+    /// If an argument is a path below a mount point, this asks the cluster whether that path is unambiguous.
     pub(super) fn read(matches: &ArgMatches) -> Result<Self, CliError> {
         let settings = with_default_file(settings(&SECTION, matches)?)?;
-        let servers = credential::servers(&settings, &ROLES)?;
-        let timeout = settings.at_least("timeout", Duration::from_millis(1))?;
+        let paths = mounted::paths(matches);
+        let mounts = Vec::from_iter(paths.iter().filter_map(|path| path.mount()));
+        let Some(first) = mounts.first() else { return Self::configured(&settings) };
+        let is_chosen = matches.contains_id("config")
+            || settings.is_explicit(METADATA.name)
+            || settings.is_explicit("region");
+        let chosen = if is_chosen { Self::configured(&settings)? } else { Self::of_mount(&settings, first)? };
+        let credential = credential::of_client(chosen.credential.clone(), &chosen.servers, &ROLES)?;
+        for mount in mounts {
+            if !is_of_same_cluster(&credential, mount)? {
+                return Err(CliError::Usage(format!(
+                    "{}: is a mount of another cluster; write mooseng:/PATH for a path of the chosen one",
+                    mount.point.display()
+                )));
+            }
+        }
+        with_namespace(chosen.clone(), async |namespace| {
+            for path in paths {
+                mounted::check(namespace, path).await?;
+            }
+            Ok(())
+        })?;
+        Ok(chosen)
+    }
+
+    /// Prefers this user's credential to that of the mount, which may have fewer rights.
+    fn of_mount(settings: &RoleSettings, mount: &NamedMount) -> Result<Self, CliError> {
+        let servers = Vec::from_iter(mount.origin.servers.iter().map(|server| Address::new(server.as_str())));
+        let credential = match credential::of_client(credential::configured(settings)?, &servers, &ROLES) {
+            Ok(own)
+                if settings.is_explicit(CREDENTIAL.name)
+                    || is_of_same_cluster(&own, mount).unwrap_or(false) =>
+            {
+                own
+            }
+            _ => mount.origin.credential.clone().into(),
+        };
+        Ok(Self {
+            servers,
+            timeout: settings.at_least("timeout", TIMEOUT_MIN)?,
+            credential: Some(credential),
+        })
+    }
+
+    fn configured(settings: &RoleSettings) -> Result<Self, CliError> {
+        let servers = credential::servers(settings, &ROLES)?;
+        let timeout = settings.at_least("timeout", TIMEOUT_MIN)?;
         if let Some(region) = settings.find::<String>("region")? {
             let servers = up::find_region(&servers, &region)?;
-            return Ok(Self { servers, timeout, credential: credential::configured(&settings)? });
+            return Ok(Self { servers, timeout, credential: credential::configured(settings)? });
         }
-        Ok(Self { servers, timeout, credential: credential::selected(&settings, &ROLES)? })
+        Ok(Self { servers, timeout, credential: credential::selected(settings, &ROLES)? })
     }
+}
+
+fn is_of_same_cluster(credential: &Path, mount: &NamedMount) -> Result<bool, CliError> {
+    let trusted = credentials::load(Path::new(&mount.origin.credential))?.authorities;
+    Ok(credentials::load(credential)?.authorities.iter().any(|authority| trusted.contains(authority)))
 }
 
 /// Adds this computer's settings file, if it has one. Servers that are named explicitly may be those of

@@ -4,6 +4,7 @@ use super::client::parse_subcommand;
 use super::failure::CliError;
 use super::federation::{Printout, RegionSession, failed, with_json, with_region};
 use super::ns::Namespace;
+use super::ns::path::{NsPath, PathOr};
 use super::output::table;
 use super::session::client_info;
 use clap::{ArgMatches, Command, Subcommand};
@@ -14,17 +15,15 @@ use mooseng_machine::calendar::utc;
 use mooseng_volume::ListedConflict;
 use serde_json::json;
 use std::collections::BTreeMap;
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStrExt;
 
 #[derive(Subcommand)]
 enum ConflictCommand {
     /// List the conflicts of all volumes, or of one
-    Ls { volume: Option<String> },
+    Ls { volume: Option<PathOr<u16>> },
     /// Decide a conflict, for all regions
     Resolve {
         /// From the column PATH of `conflict ls`
-        path: OsString,
+        path: NsPath,
         /// `this` replaces OTHER by PATH, `other` deletes PATH, and `both` only clears the record
         #[arg(long, value_name = "this|other|both")]
         keep: Keep,
@@ -43,15 +42,13 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     with_region(settings, async |own| {
         let printout = match subcommand {
             ConflictCommand::Ls { volume } => list(own, volume).await?,
-            ConflictCommand::Resolve { path, keep, inode } => {
-                resolve(own, path.as_bytes(), keep, inode).await?
-            }
+            ConflictCommand::Resolve { path, keep, inode } => resolve(own, &path, keep, inode).await?,
         };
         printout.print(matches.get_flag("json"))
     })
 }
 
-async fn list(own: &RegionSession<'_>, volume: Option<String>) -> Result<Printout, CliError> {
+async fn list(own: &RegionSession<'_>, volume: Option<PathOr<u16>>) -> Result<Printout, CliError> {
     let volumes = match volume {
         Some(name) => BTreeMap::from([own.find_volume(&name).await?]),
         None => own.table().await?.volumes,
@@ -76,17 +73,20 @@ async fn list(own: &RegionSession<'_>, volume: Option<String>) -> Result<Printou
 
 async fn resolve(
     own: &RegionSession<'_>,
-    path: &[u8],
+    path: &NsPath,
     keep: Keep,
     inode: Option<u64>,
 ) -> Result<Printout, CliError> {
-    let shown = String::from_utf8_lossy(path);
+    let shown = path.to_string();
     let unknown = || failed(format!("{shown}: has no conflict; use a PATH of `mooseng conflict ls`"));
     let mut volumes = own.table().await?.volumes.into_iter();
-    let (volume, entry) =
-        volumes.find(|(_, entry)| path.starts_with(&full_path(&entry.path, b""))).ok_or_else(unknown)?;
+    let (volume, entry) = volumes
+        .find(|(_, entry)| path.to_bytes().starts_with(&full_path(&entry.path, b"")))
+        .ok_or_else(unknown)?;
     let mut found = conflicts::list(&own.namespace.session, volume, usize::MAX).await?;
-    found.retain(|listed| full_path(&entry.path, &listed.path) == path);
+    found.retain(|listed| {
+        NsPath::from_bytes(&full_path(&entry.path, &listed.path)).is_ok_and(|own| own.names() == path.names())
+    });
     found.retain(|listed| inode.is_none_or(|inode| inode == listed.conflict.inode.raw()));
     if found.len() > 1 {
         let remedy = "choose one with --inode, from `mooseng conflict ls --json`";

@@ -16,7 +16,7 @@ pub(super) fn command() -> Command {
         .after_help(
             "Bytes are the lengths of files, with holes and without redundancy. Each hard link counts.",
         )
-        .arg(path.help("A directory, from the root of the file system"))
+        .arg(path.help("A directory, below a mount point or from the root of the file system"))
         .arg(Arg::new("json").long("json").action(ArgAction::SetTrue).help("Print JSON"));
     client::SECTION.flags(command)
 }

@@ -3,7 +3,7 @@
 use super::client::{ClientSettings, with_subcommands};
 use super::failure::CliError;
 use super::leader::Leader;
-use super::ns::path::NsPath;
+use super::ns::path::PathOr;
 use super::ns::{Namespace, with_namespace};
 use super::output::{escaped, print_line};
 use crate::settings::{ByteSize, FromText};
@@ -127,12 +127,16 @@ impl<'a> RegionSession<'a> {
     }
 
     /// Finds a volume by its path or its number.
-    pub(super) async fn find_volume(&self, name: &str) -> Result<(VolumeId, VolumeEntry), CliError> {
-        let path = name.parse::<NsPath>().map(|path| path.to_string()).ok();
-        let number = name.parse::<u16>().ok();
+    pub(super) async fn find_volume(
+        &self,
+        wanted: &PathOr<u16>,
+    ) -> Result<(VolumeId, VolumeEntry), CliError> {
+        let name = match wanted {
+            PathOr::Path(path) => path.to_string(),
+            PathOr::Number(number) => number.to_string(),
+        };
         let mut volumes = self.table().await?.volumes.into_iter();
-        let found =
-            volumes.find(|(id, entry)| Some(&entry.path) == path.as_ref() || Some(id.get()) == number);
+        let found = volumes.find(|(id, entry)| entry.path == name || id.get().to_string() == name);
         found.ok_or_else(|| failed(format!("there is no volume {name}; see `mooseng volume ls`")))
     }
 

@@ -227,7 +227,7 @@ mod tests {
             ),
             (
                 &["mooseng", "ns", "ls", "a"],
-                "invalid value 'a' for '<PATH>': the path must start with `/`; see --help",
+                "invalid value 'a' for '<PATH>': the path must start with `/`, or lie below a mount point of MooseNG; see --help",
             ),
         ] {
             let error = command().try_get_matches_from(arguments).unwrap_err();

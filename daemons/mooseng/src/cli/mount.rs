@@ -19,6 +19,7 @@ use super::output::announce;
 use super::process::{
     exit_with_parent, host_name, listen, parent_argument, raise_open_files_limit, run_main, stop_signal,
 };
+use super::profile::socket::MountOrigin;
 use super::redeem::Redemption;
 use super::reload::{self, LOG_FORMAT, LOG_LEVEL, Reloader};
 use super::{cluster, members_file, profile, renewal};
@@ -36,6 +37,7 @@ use mooseng_core::identity::Role;
 use mooseng_fuse::{MountPoint, Mounted, Subtree};
 use mooseng_machine::{LogLevel, RealEnv, stderr};
 use mooseng_net::rpc::Revoked;
+use mooseng_net::rpc::route::MemberList;
 use request::MountRequest;
 use rustix::process::Signal;
 use source::MountSource;
@@ -180,7 +182,7 @@ fn serve(matches: &ArgMatches, redemption: Option<Redemption>) -> Result<(), Cli
             tokio::spawn(http::serve(listener, env.clone(), role.clone(), Revoked::default()));
         }
         let stop = stop_signal()?.boxed().shared();
-        let (mut mount, subtree) =
+        let Connected { mut mount, subtree, origin, members } =
             match select(pin!(connect(&env, &request, role.clone())), stop.clone()).await {
                 Either::Left((connected, _)) => connected?,
                 Either::Right(((), _)) => return Ok(()),
@@ -192,7 +194,7 @@ fn serve(matches: &ArgMatches, redemption: Option<Redemption>) -> Result<(), Cli
         let served = async {
             fallback = Fallback::prepare(&env, &request, &subtree)?;
             let mounted = started.insert(Mounted::start(&env, subtree, &place, &request.fuse)?);
-            profile::socket::start(&env, place.path()).await;
+            profile::socket::start(&env, place.path(), origin, members).await;
             let announced = announce_mount(&env, &request, &place, log_file.as_ref(), detached);
             if announced.is_ok() {
                 log_sync_behaviour(&env, mounted, &place);
@@ -228,12 +230,15 @@ async fn flush_deadline(mount: &Mount, stop: impl Future<Output = ()>) {
     sleep(FLUSH_MAX).await;
 }
 
+struct Connected {
+    mount: Arc<Mount>,
+    subtree: Subtree,
+    origin: MountOrigin,
+    members: MemberList,
+}
+
 /// Opens a session and finds the directory to mount. Gives up after `timeo`, on a hard mount too.
-async fn connect(
-    env: &RealEnv,
-    request: &MountRequest,
-    role: Arc<MountRole>,
-) -> Result<(Arc<Mount>, Subtree), CliError> {
+async fn connect(env: &RealEnv, request: &MountRequest, role: Arc<MountRole>) -> Result<Connected, CliError> {
     let MountRequest { members_file: path, directory, timeout: limit, .. } = request;
     let mut config = request.config.clone();
     let SessionConfig { servers, members, .. } = &mut config.session;
@@ -249,6 +254,8 @@ async fn connect(
     renewal::keep(env, &file, servers, members)?;
     tokio::spawn(members_file::keep(path.clone(), cluster, members.clone(), servers.clone()));
     report::start(env, role, host_name(), servers, members);
+    let servers = servers.iter().map(ToString::to_string).collect();
+    let members = members.clone();
     config.session.channel.cluster = cluster;
     config.store.channel.cluster = cluster;
     config.file.disk_cache = disk_cache::open(env, request, found.0).await?;
@@ -264,7 +271,15 @@ async fn connect(
         Err(outside) => Err(outside),
     };
     match subtree {
-        Ok(subtree) => Ok((mount, subtree)),
+        Ok(subtree) => {
+            let directory = match (mount.export(), directory.names()) {
+                (Some(export), []) => export.path.to_vec(),
+                _ => directory.to_bytes(),
+            };
+            let credential = request::absolute(file).into();
+            let origin = MountOrigin { servers, credential, directory, inode: subtree.directory().raw() };
+            Ok(Connected { mount, subtree, origin, members })
+        }
         Err(error) => {
             finish(env, &mount, sleep(FLUSH_MAX)).await?;
             Err(CliError::Other(format!("{directory}: {error}")))

@@ -4,7 +4,7 @@ pub(crate) mod moving;
 
 use super::client::{parse_subcommand, run_client, with_subcommands};
 use super::failure::CliError;
-use super::ns::path::NsPath;
+use super::ns::path::{NsPath, PathOr};
 use super::ns::{Namespace, with_namespace};
 use super::output::{human_size, print_line, table};
 use clap::{ArgMatches, Command, Subcommand};
@@ -22,7 +22,7 @@ const RANGES_MAX: usize = 8;
 enum SlotCommand {
     /// List the slots of each group, or show the group of each SLOT or PATH
     Ls {
-        /// Numbers, ranges such as 16-31, or paths from the root of the file system
+        /// Numbers, ranges such as 16-31, or paths
         #[arg(value_name = "SLOT|PATH", value_parser = parse_slots)]
         slots: Vec<SlotArgument>,
         /// Print JSON
@@ -31,7 +31,7 @@ enum SlotCommand {
     },
     /// Move slots to another group while clients work
     Move {
-        /// Numbers, ranges such as 16-31, or paths from the root of the file system
+        /// Numbers, ranges such as 16-31, or paths
         #[arg(value_name = "SLOT|PATH", required = true, value_parser = parse_slots)]
         slots: Vec<SlotArgument>,
         /// The number of the group
@@ -51,15 +51,11 @@ enum SlotCommand {
     },
 }
 
-#[derive(Clone)]
-enum SlotArgument {
-    Numbers(Vec<Slot>),
-    Path(NsPath),
-}
+type SlotArgument = PathOr<Vec<Slot>>;
 
 fn parse_slots(text: &str) -> Result<SlotArgument, String> {
-    if text.starts_with('/') {
-        return text.parse::<NsPath>().map(SlotArgument::Path).map_err(|error| error.to_string());
+    if text.contains('/') || !text.starts_with(|first: char| first.is_ascii_digit()) {
+        return NsPath::from_argument(text.as_ref()).map(SlotArgument::Path);
     }
     let mut slots = Vec::new();
     for range in text.split(',') {
@@ -69,14 +65,11 @@ fn parse_slots(text: &str) -> Result<SlotArgument, String> {
                 slots.extend((first..=last).filter_map(Slot::new))
             }
             _ => {
-                return Err(format!(
-                    "use numbers from 0 to {}, a range such as 16-31, or a path that starts with /",
-                    SLOTS - 1
-                ));
+                return Err(format!("use numbers from 0 to {}, a range such as 16-31, or a path", SLOTS - 1));
             }
         }
     }
-    Ok(SlotArgument::Numbers(slots))
+    Ok(SlotArgument::Number(slots))
 }
 
 pub(super) fn command() -> Command {
@@ -115,7 +108,7 @@ async fn resolve(
     let mut slots = Vec::new();
     for argument in arguments {
         match argument {
-            SlotArgument::Numbers(numbers) => slots.extend(numbers.into_iter().map(|slot| (slot, None))),
+            SlotArgument::Number(numbers) => slots.extend(numbers.into_iter().map(|slot| (slot, None))),
             SlotArgument::Path(path) => {
                 slots.push((namespace.find(&path).await?.inode.slot(), Some(path.to_string())))
             }

@@ -80,7 +80,7 @@ impl Fallback {
     ) {
         let (other, subtree) = loop {
             match connect(&self.env, &self.request, Arc::new(MountRole::new(place.clone()))).await {
-                Ok(connected) => break connected,
+                Ok(connected) => break (connected.mount, connected.subtree),
                 Err(error) => self.env.log(LogLevel::Error, format_args!("fallback: {error}")),
             }
             sleep(CONNECT_PAUSE).await;

@@ -104,7 +104,7 @@ impl MountRequest {
 }
 
 /// A background mount leaves its working directory.
-fn absolute(path: PathBuf) -> PathBuf {
+pub(super) fn absolute(path: PathBuf) -> PathBuf {
     std::path::absolute(&path).unwrap_or(path)
 }
 

@@ -1,5 +1,6 @@
 //! `mooseng ns`: namespace operations without a mount.
 
+pub(super) mod mounted;
 pub(crate) mod path;
 mod show;
 

@@ -1,33 +1,55 @@
 //! Parses paths and permission bits from the command line.
 
+use super::mounted::{self, NamedMount};
 use clap::builder::{OsStringValueParser, TypedValueParser, ValueParser, ValueParserFactory};
 use mooseng_core::export::Export;
 use mooseng_core::namespace::{Name, Refusal};
 use std::fmt;
 use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 use std::str::FromStr;
+use std::sync::Arc;
 
-/// The components of an absolute path; empty for the root.
+/// Marks an argument as a path of the cluster, whatever is mounted on this computer.
+pub(super) const CLUSTER_PREFIX: &str = "mooseng:";
+
+/// A path from the root of the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(in crate::cli) struct NsPath(Vec<Name>);
+pub(in crate::cli) struct NsPath {
+    names: Vec<Name>,
+    mount: Option<Arc<NamedMount>>,
+}
 
 impl NsPath {
     pub(in crate::cli) fn names(&self) -> &[Name] {
-        &self.0
+        &self.names
     }
 
     /// The parent directory and the last component; `None` for the root.
     pub(in crate::cli) fn split_last(&self) -> Option<(NsPath, Name)> {
-        let (last, parent) = self.0.split_last()?;
-        Some((NsPath(parent.to_vec()), last.clone()))
+        let (last, parent) = self.names.split_last()?;
+        Some((Self::new(parent.to_vec()), last.clone()))
     }
 
     pub(in crate::cli) fn new(names: Vec<Name>) -> Self {
-        Self(names)
+        Self { names, mount: None }
+    }
+
+    pub(super) fn through(self, mount: NamedMount) -> Self {
+        Self { mount: Some(Arc::new(mount)), ..self }
+    }
+
+    pub(in crate::cli) fn mount(&self) -> Option<&NamedMount> {
+        self.mount.as_deref()
+    }
+
+    /// With a slash before and after each name.
+    pub(in crate::cli) fn to_bytes(&self) -> Vec<u8> {
+        self.names.iter().fold(b"/".to_vec(), |path, name| [&path, name.as_bytes(), b"/"].concat())
     }
 
     pub(in crate::cli) fn join(&self, name: Name) -> Self {
-        Self([self.names(), &[name]].concat())
+        Self::new([self.names(), &[name]].concat())
     }
 
     /// The names from the export's directory to this path; `/` stands for the whole export.
@@ -44,7 +66,7 @@ impl NsPath {
 
     /// All prefixes, from the root's child to the path itself.
     pub(in crate::cli) fn prefixes(&self) -> impl Iterator<Item = NsPath> {
-        (1..=self.0.len()).map(|length| NsPath(self.0[..length].to_vec()))
+        (1..=self.names.len()).map(|length| Self::new(self.names[..length].to_vec()))
     }
 }
 
@@ -53,7 +75,7 @@ impl ValueParserFactory for NsPath {
     type Parser = ValueParser;
 
     fn value_parser() -> ValueParser {
-        OsStringValueParser::new().try_map(|text| Self::from_bytes(text.as_bytes())).into()
+        OsStringValueParser::new().try_map(|text| Self::from_argument(Path::new(&text))).into()
     }
 }
 
@@ -65,14 +87,51 @@ impl FromStr for NsPath {
     }
 }
 
+/// An argument that is a path or numbers.
+#[derive(Clone)]
+pub(in crate::cli) enum PathOr<T> {
+    Path(NsPath),
+    Number(T),
+}
+
+impl<T> PathOr<T> {
+    pub(in crate::cli) fn path(&self) -> Option<&NsPath> {
+        match self {
+            Self::Path(path) => Some(path),
+            Self::Number(_) => None,
+        }
+    }
+}
+
+impl FromStr for PathOr<u16> {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        text.parse().map(Self::Number).or_else(|_| NsPath::from_argument(Path::new(text)).map(Self::Path))
+    }
+}
+
 impl NsPath {
-    fn from_bytes(text: &[u8]) -> Result<Self, String> {
+    /// Takes a path below a mount point of this computer, or else one of the cluster.
+    pub(in crate::cli) fn from_argument(argument: &Path) -> Result<Self, String> {
+        let text = argument.as_os_str().as_bytes();
+        if let Some(path) = text.strip_prefix(CLUSTER_PREFIX.as_bytes()) {
+            return Self::from_bytes(path);
+        }
+        match mounted::translate(argument)? {
+            Some(path) => Ok(path),
+            None if argument.is_absolute() => Self::from_bytes(text),
+            None => Err("the path must start with `/`, or lie below a mount point of MooseNG".to_owned()),
+        }
+    }
+
+    pub(in crate::cli) fn from_bytes(text: &[u8]) -> Result<Self, String> {
         let Some(rest) = text.strip_prefix(b"/") else {
             return Err("the path must start with `/`".to_owned());
         };
         let parts = rest.split(|byte| *byte == b'/').filter(|part| !part.is_empty());
         let names = parts.map(|part| Name::new(part.to_owned()));
-        names.collect::<Result<_, _>>().map(NsPath).map_err(|refusal| match refusal {
+        names.collect::<Result<_, _>>().map(Self::new).map_err(|refusal| match refusal {
             Refusal::NameTooLong => refusal.to_string(),
             _ => "the path must not contain `.` or `..`".to_owned(),
         })
@@ -81,10 +140,10 @@ impl NsPath {
 
 impl fmt::Display for NsPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.0.is_empty() {
+        if self.names.is_empty() {
             return f.write_str("/");
         }
-        for name in &self.0 {
+        for name in &self.names {
             write!(f, "/{}", String::from_utf8_lossy(name.as_bytes()))?;
         }
         Ok(())

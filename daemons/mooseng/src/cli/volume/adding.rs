@@ -21,8 +21,7 @@ const HELD_BYTES_MIN: u64 = 1 << 30;
 #[derive(Args)]
 pub(in crate::cli) struct CreateOptions {
     /// A new directory; it has this path in every region
-    #[arg(value_parser = parse_path)]
-    pub(in crate::cli) path: String,
+    pub(in crate::cli) path: NsPath,
     /// Where writes run; it cannot be changed later
     #[arg(long, value_name = "convergent|home|strong", default_value = "convergent", value_parser = parse_mode)]
     pub(in crate::cli) mode: Mode,
@@ -36,18 +35,13 @@ pub(in crate::cli) struct CreateOptions {
 
 #[derive(Args)]
 pub(in crate::cli) struct JoinOptions {
-    #[arg(value_parser = parse_path)]
-    pub(in crate::cli) path: String,
+    pub(in crate::cli) path: NsPath,
     /// Fetch data only when they are read, and keep this much of them
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
     pub(in crate::cli) cache_size: Option<u64>,
     /// The metadata group in this region [default: the least loaded one]
     #[arg(long)]
     pub(in crate::cli) group: Option<u64>,
-}
-
-fn parse_path(text: &str) -> Result<String, String> {
-    text.parse::<NsPath>().map(|path| path.to_string())
 }
 
 fn parse_mode(text: &str) -> Result<Mode, &'static str> {
@@ -60,6 +54,7 @@ pub(in crate::cli) async fn create(
     options: &CreateOptions,
 ) -> Result<Printout, CliError> {
     let CreateOptions { path, mode, regions, group } = options;
+    let path = &path.to_string();
     let group = choose_group(own, *group).await?;
     let limits = default_limits(own, None).await?;
     let operator = own.operator.clone().with_memory_budget(memory_budget(own).await?);
@@ -74,6 +69,7 @@ pub(in crate::cli) async fn join(
     options: &JoinOptions,
 ) -> Result<Printout, CliError> {
     let JoinOptions { path, cache_size, group } = options;
+    let path = &path.to_string();
     let group = choose_group(own, *group).await?;
     let limits = default_limits(own, *cache_size).await?;
     // The slot moves while it is empty, so group 1 needs no memory for the volume.

@@ -3,6 +3,7 @@
 use crate::cli::failure::CliError;
 use crate::cli::federation::{Printout, RegionSession, failed, parse_size};
 use crate::cli::node::hosts::parse_lifetime;
+use crate::cli::ns::path::PathOr;
 use crate::cli::output::{human_size, or_dash, table};
 use clap::Args;
 use mooseng_admin::conflicts::{ConflictError, call};
@@ -15,7 +16,7 @@ use serde_json::json;
 #[derive(Args)]
 pub(super) struct SetOptions {
     /// The path or number of the volume
-    volume: String,
+    volume: PathOr<u16>,
     /// Let these regions join, too
     #[arg(long, value_name = "NAME,…", value_delimiter = ',')]
     invite: Vec<String>,

@@ -5,6 +5,7 @@ use crate::cli::consent::Consent;
 use crate::cli::failure::CliError;
 use crate::cli::federation::{Printout, RegionSession, failed};
 use crate::cli::node::hosts::parse_lifetime;
+use crate::cli::ns::path::PathOr;
 use crate::cli::output::{count, table};
 use clap::{Args, Subcommand};
 use mooseng_admin::conflicts;
@@ -19,7 +20,7 @@ const UNSENT_NOTE: &str = "files that another region has not sent stay only ther
 #[derive(Args)]
 pub(super) struct Subject {
     /// The path or number of the volume
-    volume: String,
+    volume: PathOr<u16>,
     /// Fail after this time, and say what is missing
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_lifetime)]
     wait: Duration,
@@ -71,7 +72,7 @@ pub(super) enum VolumeOrder {
     /// Delete this region's copy of the volume, with all its files
     Rm {
         /// The path or number of the volume
-        volume: String,
+        volume: PathOr<u16>,
         #[command(flatten)]
         consent: Consent,
     },
@@ -144,8 +145,9 @@ pub(super) async fn run(
 impl VolumeOrder {
     /// Returns the volume with its path. `rm` also takes the number of one that has left the table.
     async fn find(&self, own: &RegionSession<'_>) -> Result<(VolumeId, String), CliError> {
-        let number = self.volume().parse().ok().and_then(VolumeId::new);
-        if let (Self::Rm { .. }, Some(volume)) = (self, number) {
+        if let Self::Rm { volume: PathOr::Number(number), .. } = self
+            && let Some(volume) = VolumeId::new(*number)
+        {
             let accepted = own.operator.federation().await.map_err(failed)?.accepted;
             if accepted.iter().any(|key| key.id == volume) {
                 return Ok((volume, format!("volume {}", volume.get())));
@@ -183,7 +185,7 @@ impl VolumeOrder {
         }
     }
 
-    fn volume(&self) -> &str {
+    fn volume(&self) -> &PathOr<u16> {
         match self {
             Self::Sync(subject)
             | Self::Verify { subject, .. }

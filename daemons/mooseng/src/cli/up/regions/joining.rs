@@ -6,6 +6,7 @@ use crate::cli::credential;
 use crate::cli::failure::CliError;
 use crate::cli::federation::{RegionSession, failed};
 use crate::cli::ns::Namespace;
+use crate::cli::ns::path::{NsPath, PathOr};
 use crate::cli::output::announce;
 use crate::cli::up::formed::failure_at;
 use crate::cli::up::{MOUNT_POLL_INTERVAL, chunk_servers, console, credentials, user};
@@ -99,21 +100,26 @@ async fn federate(regions: &[Region], sessions: &[Namespace]) -> Result<(), CliE
         }
     }
     for (path, mode) in VOLUMES {
-        let options = CreateOptions { path: path.to_owned(), mode, regions: Vec::new(), group: None };
+        let options = CreateOptions {
+            path: path.parse().map_err(CliError::Other)?,
+            mode,
+            regions: Vec::new(),
+            group: None,
+        };
         adding::create(first, &options).await?;
     }
     for (path, _) in VOLUMES {
-        let (volume, _) = first.find_volume(path).await?;
+        let path: NsPath = path.parse().map_err(CliError::Other)?;
+        let (volume, _) = first.find_volume(&PathOr::Path(path.clone())).await?;
         let change = AttrChange {
             uid: Some(geteuid().as_raw()),
             gid: Some(getegid().as_raw()),
             ..AttrChange::default()
         };
         let reply = first.namespace.session.mutate(&Op::SetAttr { inode: volume.root(), change }).await?;
-        reply.outcome.map_err(|refusal| CliError::Refused { path: path.to_owned(), refusal })?;
+        reply.outcome.map_err(|refusal| CliError::Refused { path: path.to_string(), refusal })?;
         for joiner in &all[1..] {
-            adding::join(joiner, &JoinOptions { path: path.to_owned(), cache_size: None, group: None })
-                .await?;
+            adding::join(joiner, &JoinOptions { path: path.clone(), cache_size: None, group: None }).await?;
         }
         try_join_all(all.iter().map(|member| member.order(Order::Sync(volume)))).await?;
     }
