@@ -2,6 +2,7 @@
 
 mod holders;
 mod ls;
+mod summary;
 mod which;
 
 use super::client::{parse_subcommand, with_subcommands};
@@ -23,9 +24,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Subcommand)]
 enum FileCommand {
-    /// Show a file's chunks, slices and parts, and which parts are available
+    /// Show which servers store a file, and how many of them may fail
     Info {
         path: NsPath,
+        /// Also list every extent, slice and part
+        #[arg(short, long)]
+        verbose: bool,
         #[arg(long)]
         json: bool,
     },
@@ -42,8 +46,8 @@ pub(super) fn command() -> Command {
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
-    let (settings, path, json) = match parse_subcommand(matches)? {
-        (settings, FileCommand::Info { path, json }) => (settings, path, json),
+    let (settings, path, verbose, json) = match parse_subcommand(matches)? {
+        (settings, FileCommand::Info { path, verbose, json }) => (settings, path, verbose, json),
         (settings, FileCommand::Ls(options)) => return ls::run(settings, &options),
         (settings, FileCommand::Holders(options)) => return holders::run(settings, &options),
         (settings, FileCommand::Which(options)) => return which::run(settings, &options),
@@ -56,7 +60,8 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         if json {
             print_line(format_args!("{:#}", info.json()))
         } else {
-            info.lines().iter().try_for_each(print_line)
+            let details = if verbose { info.details() } else { Vec::new() };
+            [info.summary(namespace), details].concat().iter().try_for_each(print_line)
         }
     })
 }
@@ -138,11 +143,8 @@ impl FileInfo {
             .count()
     }
 
-    fn lines(&self) -> Vec<String> {
-        let Attr { size, class, .. } = &self.attr;
-        let (path, slices) = (&self.path, count(self.slices.len() as u64, "slice"));
-        let chunks = count(size.div_ceil(CHUNK_BYTES), "chunk");
-        let mut lines = vec![format!("{path}: {size} bytes in {chunks} and {slices}; storage class {class}")];
+    fn details(&self) -> Vec<String> {
+        let mut lines = Vec::new();
         for FileExtent { offset, length, slice, slice_offset } in &self.extents {
             let (chunk, end) = (offset / CHUNK_BYTES, offset + u64::from(*length));
             lines.push(format!(
@@ -161,9 +163,6 @@ impl FileInfo {
                 count(alive as u64, "part")
             ));
             lines.extend((0..).zip(parts).map(|(index, server)| self.part_line(*number, index, *server)));
-        }
-        if self.damaged.is_none() {
-            lines.push("only an operator's credential shows whether parts are damaged".to_owned());
         }
         lines
     }

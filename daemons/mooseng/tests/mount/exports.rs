@@ -381,7 +381,7 @@ fn commands_take_the_credential_of_an_export() {
         mounted.cluster.run(&Vec::from_iter(line.split(' ').chain(["--credential", &credential])))
     };
     wait_until("`du` counts the file", || stdout(run("du /home/anna --json")).contains("200000"));
-    assert!(stdout(run("file info /home/anna/file")).contains("2 parts alive"));
+    assert!(stdout(run("file info -v /home/anna/file")).contains("2 parts alive"));
     stdout(run("ns mkdir -p /home/anna/a/b"));
     assert!(mounted.path("home/anna/a/b").is_dir());
     for outside in ["du /home", "ns mkdir /other"] {

@@ -568,7 +568,7 @@ fn write_coded(mounted: &Mounted, bytes: &[u8]) {
     assert_eq!(slice()["class"], "ec=3+2");
     // If a server was too slow to store its part, wait for the repair.
     wait_for("all parts are alive", slice, |slice| slice["parts_alive"] == 5);
-    let text = || mounted.cluster.run_ok(&["file", "info", "/coded/file"]);
+    let text = || mounted.cluster.run_ok(&["file", "info", "-v", "/coded/file"]);
     wait_for("`file info` shows them", text, |text| text.contains("ec=3+2; 5 parts alive, 3 needed"));
 }
 

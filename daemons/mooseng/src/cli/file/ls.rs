@@ -25,17 +25,19 @@ pub(super) struct LsOptions {
 }
 
 pub(super) fn run(settings: ClientSettings, options: &LsOptions) -> Result<(), CliError> {
-    let filter = match options {
-        LsOptions { unreadable: true, .. } => FileFilter::Unreadable,
-        LsOptions { incomplete: true, .. } => FileFilter::Incomplete,
-        _ => FileFilter::AtRisk,
+    let (filter, state) = match options {
+        LsOptions { unreadable: true, .. } => (FileFilter::Unreadable, "unreadable"),
+        LsOptions { incomplete: true, .. } => (FileFilter::Incomplete, "incomplete"),
+        _ => (FileFilter::AtRisk, "at risk"),
     };
     run_client(settings, async |env, settings| {
         let (mut leader, mut skipped) = (Leader::new(&env, settings), 0_u64);
         let mut request = FindFilesRequest { filter: filter as i32, ..Default::default() };
+        let mut is_empty = true;
         loop {
             let reply =
                 leader.call(async |admin, deadline| admin.find_files(&request, deadline).await).await?;
+            is_empty &= reply.paths.is_empty();
             for path in reply.paths {
                 match options.null {
                     true => print_bytes(&[&path[..], b"\0"].concat())?,
@@ -51,6 +53,9 @@ pub(super) fn run(settings: ClientSettings, options: &LsOptions) -> Result<(), C
             let why =
                 format!("the list is incomplete; directories whose paths are too long to search: {skipped}");
             return Err(CliError::Other(why));
+        }
+        if is_empty {
+            mooseng_machine::stderr::log(format_args!("no file is {state}"));
         }
         Ok(())
     })

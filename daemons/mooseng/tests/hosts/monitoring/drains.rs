@@ -114,7 +114,8 @@ fn a_disk_that_refuses_writes_and_its_lost_parts_are_reported() {
     fs::remove_dir_all(cluster.hosts[broken].data().join("store")).expect("remove");
     cluster.start_host(broken);
     let info = || {
-        let mut command = mooseng(&["file", "info", "--metadata", &cluster.metadata, "--timeout", "2m"]);
+        let mut command =
+            mooseng(&["file", "info", "-v", "--metadata", &cluster.metadata, "--timeout", "2m"]);
         stdout(command.arg(name).output().expect("the binary starts"))
     };
     let text =
