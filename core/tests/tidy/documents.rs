@@ -69,3 +69,9 @@ fn only_relative_links_in_prose_count() {
     let text = "[a](a.md#top) [b](#top) [c](https://example.org)\n```\ncalls[0](d)\n```\n![e](../e.svg)";
     assert_eq!(linked_paths(text), ["a.md", "../e.svg"]);
 }
+
+#[test]
+fn the_first_page_is_short() {
+    let words = fs::read_to_string(crate::root().join("README.md")).unwrap().split_whitespace().count();
+    assert!(words < 1_000, "README.md has {words} words. Move details to docs/.");
+}
