@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # The steps and settings that .ci/run and .ci/long share.
 
 # A test fails if it has to leave out a case. The randomized file test runs for a minute.

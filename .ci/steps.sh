@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # Runs the steps of .ci/run and .ci/long. A step is a function with a time budget. It runs in a cached copy of the
 # checkout, and has its own processes, mounts and temporary directories.
 
@@ -130,7 +131,7 @@ refuse() {
 lock_cache() {
     local name
     for name; do
-        [ -n "${minutes_max[$name]:-}" ] || refuse "the steps are:" $(printf '%s\n' "${!minutes_max[@]}" | sort)
+        [ -n "${minutes_max[$name]:-}" ] || refuse "the steps are: $(printf '%s\n' "${!minutes_max[@]}" | sort | xargs)"
     done
     [ "$(id -u)" = 0 ] && [ -e /dev/fuse ] || refuse 'the tests mount file systems: run it as root, with /dev/fuse'
     case $CACHE/ in

@@ -1,3 +1,4 @@
+# shellcheck shell=bash
 # cases.sh: sourced by the test scripts. Each sets `failures`, and ends with `exit $failures`.
 set -uo pipefail
 failures=0

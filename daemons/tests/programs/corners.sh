@@ -14,7 +14,7 @@ fails() { ! "$@"; }
 is() { [ "$1" = "$2" ] || { echo "line ${BASH_LINENO[0]}: '$1' instead of '$2'" && false; }; }
 
 sparse_tar_of_an_open_file() {
-    (printf %4096s; exec sleep 3) >file &
+    (printf %4096s ''; exec sleep 3) >file &
     until [ -s file ]; do sleep 0.01; done
     tar cSf - file | tar xOf - | cmp - file
 }

@@ -24,7 +24,7 @@ start() {
 # Kills the server while it writes. Every acknowledged change must survive.
 run_and_kill() {
     start "$1"
-    local before acknowledged after
+    local before
     before=$(cli get counter)
     [ "${before:-0}" -ge "$(cat "$local/acknowledged" 2>/dev/null || echo 0)" ]
     redis-benchmark -s "$local/socket" -q -t set,lpush -r 10000 -d 300 -n 1000000 -P 8 >/dev/null 2>&1 &
@@ -50,5 +50,5 @@ for round in 1 2; do
     check "redis: killed at the other mount, $round" run_and_kill "$second"
 done
 check 'redis: acknowledged writes survive' last "$first"
-rm -rf "$first/$name" "$local"
+rm -rf "${first:?}/$name" "$local"
 exit $failures

@@ -30,7 +30,7 @@ in_place() {
 }
 append() {
     for number in {1..5}; do
-        for round in {1..4}; do
+        for _ in {1..4}; do
             head -c 100003 /dev/urandom >>"$local/tree/data-$number"
             rsync -aHX --append-verify "$local/tree/" "$dir/"
         done

@@ -3,7 +3,7 @@
 # Needs: git:git python3:python3 zip:zip
 . "$(dirname "$0")/cases.sh"
 name=users.$$
-mounts=("${1:?usage: two_users.sh A B}" "${2:?usage: two_users.sh A B}")
+: "${2:?usage: two_users.sh A B}"
 a=$1/$name b=$2/$name
 mkdir "$a"
 export HOME=$a GIT_CONFIG_NOSYSTEM=1 GIT_AUTHOR_NAME=x GIT_AUTHOR_EMAIL=x GIT_COMMITTER_NAME=x GIT_COMMITTER_EMAIL=x
@@ -53,6 +53,7 @@ deliver_and_read() {
     local done='' message
     while :; do
         kill -0 $writer 2>/dev/null || done=yes
+        # shellcheck disable=SC2045 # The names have no spaces.
         for message in $(ls "$1/mail/new"); do
             mv "$1/mail/new/$message" "$1/mail/cur/$message:2,S" 2>/dev/null || continue
             grep -h Subject "$1/mail/cur/$message:2,S" >>"$1/read-$2"
@@ -64,6 +65,7 @@ deliver_and_read() {
 mail() {
     mkdir -p "$a"/mail/{new,cur,tmp}
     at_both deliver_and_read
+    # shellcheck disable=SC2010
     test "$(ls "$a/mail/cur" "$b/mail/new" | grep -c :)" -ge 200
     test "$(cat "$b"/read-* | sort | uniq | wc -l)" = 200
     test "$(cat "$a"/read-* | wc -l)" = 200

@@ -2,7 +2,11 @@
 
 usage, as root: acls.py SEED STEPS LOCAL MOUNT...
 """
-import errno, os, random, stat, struct, sys
+import errno
+import os
+import random
+import struct
+import sys
 
 ACCESS, DEFAULT = "system.posix_acl_access", "system.posix_acl_default"
 IDS = [1000, 1001, 1002]
