@@ -125,7 +125,7 @@ impl<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize> Tree<K, V, L
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         visits::add(1);
         let Some(root) = &mut self.root else {
-            self.root = Some(TreeNode::Leaf(Slots::new([(key, value)], 1)));
+            self.root = Some(TreeNode::Leaf(Slots::new((key, value), 1)));
             self.length = 1;
             return None;
         };
@@ -134,8 +134,9 @@ impl<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize> Tree<K, V, L
             Inserted::Added => {}
             Inserted::Split(bound, right) => {
                 // The first child's bound is never read, so any key will do.
-                let children = [(bound.clone(), root.clone()), (bound, right)];
-                *root = TreeNode::Branch(Slots::new(children, 2));
+                let mut children = Slots::new((bound.clone(), root.clone()), 2);
+                children.insert::<FAN>(1, (bound, right));
+                *root = TreeNode::Branch(children);
             }
         }
         self.length += 1;

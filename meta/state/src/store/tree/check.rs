@@ -46,11 +46,12 @@ fn check_node<K: Ord, V, const LEAF: usize, const FAN: usize>(
     let within = |key: &K| low.is_none_or(|low| low <= key) && high.is_none_or(|high| key < high);
     match node {
         TreeNode::Leaf(pairs) => {
-            *seen += pairs.iter().count();
-            let ascending = pairs.iter().is_sorted_by(|left, right| left.0 < right.0);
-            let size_ok = (1..=LEAF).contains(&pairs.len());
-            let tight = pairs.capacity() <= LEAF;
-            if !(ascending && size_ok && tight && pairs.iter().all(|(key, _)| within(key))) {
+            *seen += pairs.len();
+            let mut is_valid = pairs.len() > 0 && pairs.capacity() <= LEAF;
+            for at in 0..pairs.len() {
+                is_valid &= within(&pairs[at].0) && (at == 0 || pairs[at - 1].0 < pairs[at].0);
+            }
+            if !is_valid {
                 return Err(format!("a leaf of {} pairs out of order or bounds", pairs.len()));
             }
             Ok(0)
@@ -60,7 +61,8 @@ fn check_node<K: Ord, V, const LEAF: usize, const FAN: usize>(
                 return Err(format!("a branch of {} children", children.len()));
             }
             let mut height = None;
-            for (index, (bound, child)) in children.iter().enumerate() {
+            for index in 0..children.len() {
+                let (bound, child) = &children[index];
                 if index > 0 && !within(bound) {
                     return Err("a bound outside its parent's bounds".into());
                 }
@@ -81,7 +83,7 @@ fn footprint<K, V>(node: &TreeNode<K, V>) -> usize {
     match node {
         TreeNode::Leaf(pairs) => pairs.footprint(),
         TreeNode::Branch(children) => {
-            children.footprint() + children.iter().map(|(_, child)| footprint(child)).sum::<usize>()
+            children.footprint() + (0..children.len()).map(|at| footprint(&children[at].1)).sum::<usize>()
         }
     }
 }

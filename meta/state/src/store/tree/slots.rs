@@ -6,6 +6,8 @@
 //!
 //! The parent holds the address and the size, so the processor can fetch the whole node at once. An `Arc<Vec<T>>` would
 //! make it wait for memory twice on each level. `Option` costs nothing if the item contains an enum or a pointer.
+//!
+//! The compiler copies this code for over 200 types, and each iterator adapter with it. So it prefers plain loops.
 
 use std::sync::Arc;
 
@@ -13,15 +15,17 @@ use std::sync::Arc;
 pub(super) struct Slots<T>(Arc<[Option<T>]>);
 
 impl<T> Slots<T> {
-    /// Takes the first `capacity` of the items.
-    pub(super) fn new(items: impl IntoIterator<Item = T>, capacity: usize) -> Self {
-        let mut items = items.into_iter().fuse();
+    fn empty(capacity: usize) -> Self {
         // A range has a known length, so this allocates once.
-        Self((0..capacity).map(|_| items.next()).collect())
+        Self((0..capacity).map(|_| None).collect())
     }
 
     pub(super) fn len(&self) -> usize {
-        self.0.iter().rposition(Option::is_some).map_or(0, |last| last + 1)
+        let mut length = self.0.len();
+        while length > 0 && self.0[length - 1].is_none() {
+            length -= 1;
+        }
+        length
     }
 
     pub(super) fn capacity(&self) -> usize {
@@ -34,10 +38,6 @@ impl<T> Slots<T> {
 
     pub(super) fn slots(&self) -> &[Option<T>] {
         &self.0
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = &T> {
-        self.0.iter().flatten()
     }
 
     /// Bytes of the allocation. An `Arc` keeps two counts beside its value.
@@ -56,6 +56,12 @@ impl<T> std::ops::Index<usize> for Slots<T> {
 
 /// Every change first copies the node if a clone shares it.
 impl<T: Clone> Slots<T> {
+    pub(super) fn new(first: T, capacity: usize) -> Self {
+        let mut new = Self::empty(capacity);
+        Arc::make_mut(&mut new.0)[0] = Some(first);
+        new
+    }
+
     pub(super) fn item_mut(&mut self, at: usize) -> &mut T {
         Arc::make_mut(&mut self.0)[at].as_mut().expect("the index is below the length")
     }
@@ -77,7 +83,7 @@ impl<T: Clone> Slots<T> {
         }
         if at == MAX {
             // Ascending keys end up here: the full node stays full.
-            return Some(Self::new([item], 2 * step(MAX)));
+            return Some(Self::new(item, 2 * step(MAX)));
         }
         // Splitting at the new item lets a run of ascending keys between other keys continue at the end of a
         // node. The clamp keeps both parts large enough to be worth their overhead.
@@ -106,20 +112,19 @@ impl<T: Clone> Slots<T> {
     }
 
     pub(super) fn append(&mut self, mut right: Self) {
-        let length = self.len() + right.len();
-        *self = Self::new(self.drain().chain(right.drain()), length);
+        let length = self.len();
+        let added = right.len();
+        *self = self.split_off(0, length + added);
+        Arc::make_mut(&mut self.0)[length..].swap_with_slice(&mut Arc::make_mut(&mut right.0)[..added]);
     }
 
     /// Moves the items from `start` on into a new node.
     fn split_off(&mut self, start: usize, capacity: usize) -> Self {
-        let (length, mut new) = (self.len(), Arc::from_iter((0..capacity).map(|_| None)));
-        Arc::make_mut(&mut new)[..length - start]
+        let length = self.len();
+        let mut new = Self::empty(capacity);
+        Arc::make_mut(&mut new.0)[..length - start]
             .swap_with_slice(&mut Arc::make_mut(&mut self.0)[start..length]);
-        Self(new)
-    }
-
-    fn drain(&mut self) -> impl Iterator<Item = T> {
-        Arc::make_mut(&mut self.0).iter_mut().map_while(Option::take)
+        new
     }
 }
 
@@ -133,7 +138,12 @@ fn step(max: usize) -> usize {
 /// binary search waits for the one before.
 #[inline(always)]
 pub(super) fn count_before<T>(slots: &[Option<T>], is_before: impl Fn(&T) -> bool) -> usize {
-    let is_before = |slot: &Option<T>| slot.as_ref().is_some_and(&is_before);
-    let start = 8 * slots.as_chunks::<8>().0.iter().take_while(|run| is_before(&run[7])).count();
-    start + slots[start..].iter().take_while(|slot| is_before(slot)).count()
+    let mut count = 0;
+    while matches!(slots.get(count + 7), Some(Some(item)) if is_before(item)) {
+        count += 8;
+    }
+    while matches!(slots.get(count), Some(Some(item)) if is_before(item)) {
+        count += 1;
+    }
+    count
 }

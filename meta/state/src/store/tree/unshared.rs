@@ -12,7 +12,9 @@ impl<K: Ord + Clone, V: Clone, const LEAF: usize, const FAN: usize> Tree<K, V, L
             loop {
                 match unvisited.pop()? {
                     node if other.has_node(&node) => {}
-                    TreeNode::Leaf(pairs) => return Some(Vec::from_iter(pairs.iter().cloned())),
+                    TreeNode::Leaf(pairs) => {
+                        return Some(Vec::from_iter(pairs.slots().iter().flatten().cloned()));
+                    }
                     TreeNode::Branch(children) => {
                         unvisited
                             .extend(children.slots().iter().rev().flatten().map(|(_, child)| child.clone()));
