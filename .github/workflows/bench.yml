@@ -33,15 +33,15 @@ jobs:
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           benches/install
-          cargo build --locked --release --package mooseng
-          cp target/release/mooseng target/head
+          cargo build --locked --profile dist --package mooseng
+          cp target/dist/mooseng target/head
       - name: Compare with the base
         if: github.event_name == 'pull_request'
         run: |
           git checkout --quiet HEAD^
-          cargo build --locked --release --package mooseng
+          cargo build --locked --profile dist --package mooseng
           git checkout --quiet "$GITHUB_SHA"
-          target/head bench run mount,metadata base=target/release/mooseng head=mooseng --machine github
+          target/head bench run mount,metadata base=target/dist/mooseng head=mooseng --machine github
       - name: Compare with MooseFS
         if: github.event_name != 'pull_request'
         run: target/head bench run mount,cluster moosefs mooseng --machine github
