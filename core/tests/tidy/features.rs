@@ -41,3 +41,11 @@ fn the_simulator_builds_nothing_of_the_console_or_the_suite() {
     assert!(built_by("mooseng").iter().any(|line| line.starts_with("sqlx ")));
     assert_eq!(built_by("mooseng-scenarios"), BTreeSet::new());
 }
+
+#[test]
+fn a_bare_test_needs_the_simulator_and_a_bare_build_does_not() {
+    let has_simulator =
+        |edges| features(&[edges]).iter().any(|line| line.starts_with("mooseng-sim-cluster "));
+    assert!(has_simulator("--edges=normal,dev"));
+    assert!(!has_simulator("--edges=no-dev"));
+}

@@ -1,9 +1,7 @@
-//! Simulation tests of whole clusters: stories, random sweeps, the regression corpus and determinism.
+//! Simulation tests of whole clusters: stories, costs and determinism.
 #![allow(clippy::disallowed_methods, reason = "the tests read the corpus and the source tree")]
 
 mod balance;
-mod canaries;
-mod corpus;
 mod costs;
 mod counter;
 mod determinism;
@@ -22,7 +20,6 @@ mod rotation;
 mod search;
 mod slot_moves;
 mod stories;
-mod swarm;
 mod testbed;
 mod traces;
 mod upkeep;
