@@ -20,7 +20,7 @@ class OwnCluster(Cluster):
             "PATH": os.environ["PATH"],
             "MOOSENG_BENCH_DATABASE": str(directory / "bench.sqlite"),
             "MOOSENG_CLIENT_CREDENTIAL": str(self.data / "credentials/operator.pem"),
-            "MOOSENG_CLIENT_SERVERS": "127.0.0.1:6421",
+            "MOOSENG_CLIENT_METADATA": "127.0.0.1:6421",
             "MOOSENG_CLIENT_TIMEOUT": "2m",
         }
         flags = "--servers 5 --groups 2 --chunks 3 --port 6421 --chunk-port 6431 --lost-after 1h".split()

@@ -18,7 +18,7 @@ use std::time::Duration;
 pub(super) static SECTION: Section = Section {
     name: "client",
     keys: &[
-        METADATA.with_hidden_flag("servers"),
+        METADATA.with_hidden_alias("servers"),
         key("timeout", "TIME", Some("10s"), "How long to wait for a reply"),
         key("region", "NAME", None, "A region of `mooseng up --regions`; by default r1"),
         CREDENTIAL,

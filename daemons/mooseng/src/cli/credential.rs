@@ -111,10 +111,12 @@ pub(super) fn servers(settings: &RoleSettings, roles: &[Role]) -> Result<Vec<Add
     let found = match saved {
         _ if settings.is_explicit(METADATA.name) => Vec::new(),
         Some((_, members)) => members.get(),
-        None if settings.is_default(METADATA.name) => match selected(settings, roles)? {
-            Some(path) => credentials::servers(&path),
-            None => up::find_servers(&configured)?,
-        },
+        None if settings.is_default(METADATA.name) => {
+            match selected(settings, roles)?.map(|path| credentials::servers(&path)) {
+                Some(named) if !named.is_empty() || !settings.is_explicit(CREDENTIAL.name) => named,
+                _ => up::find_servers(&configured)?,
+            }
+        }
         None => Vec::new(),
     };
     Ok(if found.is_empty() { configured } else { found })

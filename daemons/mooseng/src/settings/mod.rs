@@ -24,8 +24,8 @@ pub struct SettingKey {
     /// The name in the file and in the flag, in kebab-case.
     pub name: &'static str,
     pub alias: Option<&'static str>,
-    /// A further flag that help texts do not show.
-    pub hidden_flag: Option<&'static str>,
+    /// A further name that help texts do not show.
+    pub hidden_alias: Option<&'static str>,
     /// The placeholder for the value in help texts.
     pub value_name: &'static str,
     pub default: Option<&'static str>,
@@ -42,7 +42,7 @@ pub const fn key(
     default: Option<&'static str>,
     help: &'static str,
 ) -> SettingKey {
-    SettingKey { name, alias: None, hidden_flag: None, value_name, default, help }
+    SettingKey { name, alias: None, hidden_alias: None, value_name, default, help }
 }
 
 impl SettingKey {
@@ -50,12 +50,12 @@ impl SettingKey {
         Self { alias: Some(alias), ..self }
     }
 
-    pub const fn with_hidden_flag(self, flag: &'static str) -> Self {
-        Self { hidden_flag: Some(flag), ..self }
+    pub const fn with_hidden_alias(self, alias: &'static str) -> Self {
+        Self { hidden_alias: Some(alias), ..self }
     }
 
     pub fn names(&self) -> impl Iterator<Item = &'static str> {
-        [Some(self.name), self.alias].into_iter().flatten()
+        [Some(self.name), self.alias, self.hidden_alias].into_iter().flatten()
     }
 }
 
@@ -124,7 +124,7 @@ impl Section {
                 "DIRECTORY" => flag.value_hint(ValueHint::DirPath),
                 _ => flag.value_hint(ValueHint::Other),
             };
-            command.arg(flag.visible_aliases(key.alias).aliases(key.hidden_flag))
+            command.arg(flag.visible_aliases(key.alias).aliases(key.hidden_alias))
         })
     }
 
