@@ -51,7 +51,7 @@ impl ClientSettings {
         for mount in mounts {
             if !is_of_same_cluster(&credential, mount)? {
                 return Err(CliError::Usage(format!(
-                    "{}: is a mount of another cluster; write mooseng:/PATH for a path of the chosen one",
+                    "{}: is a mount of another cluster; write mooseng:/PATH for the configured one, or only relative paths for that mount",
                     mount.point.display()
                 )));
             }
@@ -68,13 +68,10 @@ impl ClientSettings {
     /// Prefers this user's credential to that of the mount, which may have fewer rights.
     fn of_mount(settings: &RoleSettings, mount: &NamedMount) -> Result<Self, CliError> {
         let servers = Vec::from_iter(mount.origin.servers.iter().map(|server| Address::new(server.as_str())));
-        let credential = match credential::of_client(credential::configured(settings)?, &servers, &ROLES) {
-            Ok(own)
-                if settings.is_explicit(CREDENTIAL.name)
-                    || is_of_same_cluster(&own, mount).unwrap_or(false) =>
-            {
-                own
-            }
+        // An absolute path may be meant for this computer's own cluster, so it never selects another.
+        let is_binding = settings.is_explicit(CREDENTIAL.name) || mount.other_meaning.is_some();
+        let credential = match credential::selected(settings, &ROLES)? {
+            Some(own) if is_binding || is_of_same_cluster(&own, mount).unwrap_or(false) => own,
             _ => mount.origin.credential.clone().into(),
         };
         Ok(Self {
@@ -96,8 +93,8 @@ impl ClientSettings {
 }
 
 fn is_of_same_cluster(credential: &Path, mount: &NamedMount) -> Result<bool, CliError> {
-    let trusted = credentials::load(Path::new(&mount.origin.credential))?.authorities;
-    Ok(credentials::load(credential)?.authorities.iter().any(|authority| trusted.contains(authority)))
+    let trusted = credentials::load(credential)?.authorities;
+    Ok(trusted.iter().any(|authority| mount.origin.authorities.contains(&authority.0.to_vec())))
 }
 
 /// Adds this computer's settings file, if it has one. Servers that are named explicitly may be those of

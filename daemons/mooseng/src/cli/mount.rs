@@ -6,6 +6,7 @@ mod fallback;
 pub(crate) mod fstab;
 mod health;
 mod log_file;
+pub(super) mod origin;
 mod request;
 mod silence;
 mod source;
@@ -19,7 +20,6 @@ use super::output::announce;
 use super::process::{
     exit_with_parent, host_name, listen, parent_argument, raise_open_files_limit, run_main, stop_signal,
 };
-use super::profile::socket::MountOrigin;
 use super::redeem::Redemption;
 use super::reload::{self, LOG_FORMAT, LOG_LEVEL, Reloader};
 use super::{cluster, members_file, profile, renewal};
@@ -37,7 +37,7 @@ use mooseng_core::identity::Role;
 use mooseng_fuse::{MountPoint, Mounted, Subtree};
 use mooseng_machine::{LogLevel, RealEnv, stderr};
 use mooseng_net::rpc::Revoked;
-use mooseng_net::rpc::route::MemberList;
+use origin::{MountOrigin, OriginSource};
 use request::MountRequest;
 use rustix::process::Signal;
 use source::MountSource;
@@ -182,7 +182,7 @@ fn serve(matches: &ArgMatches, redemption: Option<Redemption>) -> Result<(), Cli
             tokio::spawn(http::serve(listener, env.clone(), role.clone(), Revoked::default()));
         }
         let stop = stop_signal()?.boxed().shared();
-        let Connected { mut mount, subtree, origin, members } =
+        let Connected { mut mount, subtree, origin } =
             match select(pin!(connect(&env, &request, role.clone())), stop.clone()).await {
                 Either::Left((connected, _)) => connected?,
                 Either::Right(((), _)) => return Ok(()),
@@ -194,12 +194,14 @@ fn serve(matches: &ArgMatches, redemption: Option<Redemption>) -> Result<(), Cli
         let served = async {
             fallback = Fallback::prepare(&env, &request, &subtree)?;
             let mounted = started.insert(Mounted::start(&env, subtree, &place, &request.fuse)?);
-            profile::socket::start(&env, place.path(), origin, members).await;
+            profile::socket::start(&env, place.path()).await;
+            let origin = origin::start(place.path(), origin);
             let announced = announce_mount(&env, &request, &place, log_file.as_ref(), detached);
             if announced.is_ok() {
                 log_sync_behaviour(&env, mounted, &place);
                 redemption.into_iter().for_each(Redemption::finish);
-                let watch = fallback.as_mut().map(|other| other.watch(mounted, &place, &role, &mut mount));
+                let watch =
+                    fallback.as_mut().map(|other| other.watch(mounted, &place, &role, &origin, &mut mount));
                 until_ended(mounted, stop.clone(), watch).await;
             }
             mounted.end().await;
@@ -233,8 +235,7 @@ async fn flush_deadline(mount: &Mount, stop: impl Future<Output = ()>) {
 struct Connected {
     mount: Arc<Mount>,
     subtree: Subtree,
-    origin: MountOrigin,
-    members: MemberList,
+    origin: OriginSource,
 }
 
 /// Opens a session and finds the directory to mount. Gives up after `timeo`, on a hard mount too.
@@ -247,6 +248,7 @@ async fn connect(env: &RealEnv, request: &MountRequest, role: Arc<MountRole>) ->
     let adopted = credential::adopt(env, &file)?;
     let saved = members_file::load(path).map(|(_, saved)| saved.get()).unwrap_or_default();
     credential::check_accepted(env, &[servers.clone(), saved].concat()).await?;
+    let authorities = adopted.authorities.iter().map(|authority| authority.0.to_vec()).collect();
     credential::follow(env, &file, adopted);
     let found = cluster::rediscover(env, servers, path, request.cluster, *limit).await?;
     let cluster = Some(found.0);
@@ -277,8 +279,9 @@ async fn connect(env: &RealEnv, request: &MountRequest, role: Arc<MountRole>) ->
                 _ => directory.to_bytes(),
             };
             let credential = request::absolute(file).into();
-            let origin = MountOrigin { servers, credential, directory, inode: subtree.directory().raw() };
-            Ok(Connected { mount, subtree, origin, members })
+            let at_start =
+                MountOrigin { servers, credential, authorities, directory, inode: subtree.directory().raw() };
+            Ok(Connected { mount, subtree, origin: OriginSource { at_start, members } })
         }
         Err(error) => {
             finish(env, &mount, sleep(FLUSH_MAX)).await?;

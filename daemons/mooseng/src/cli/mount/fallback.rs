@@ -5,6 +5,7 @@
 use super::super::credential::CREDENTIAL;
 use super::super::failure::CliError;
 use super::health::MountRole;
+use super::origin::OriginSource;
 use super::request::MountRequest;
 use super::silence::SILENCE_MIN;
 use super::{CLOSE_MAX, connect};
@@ -15,6 +16,7 @@ use mooseng_fuse::{MountPoint, Mounted, Subtree};
 use mooseng_machine::{LogLevel, RealEnv};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -76,11 +78,12 @@ impl Fallback {
         mounted: &Mounted,
         place: &MountPoint,
         role: &MountRole,
+        origin: &watch::Sender<OriginSource>,
         current: &mut Arc<Mount>,
     ) {
-        let (other, subtree) = loop {
+        let super::Connected { mount: other, subtree, origin: other_origin } = loop {
             match connect(&self.env, &self.request, Arc::new(MountRole::new(place.clone()))).await {
-                Ok(connected) => break (connected.mount, connected.subtree),
+                Ok(connected) => break connected,
                 Err(error) => self.env.log(LogLevel::Error, format_args!("fallback: {error}")),
             }
             sleep(CONNECT_PAUSE).await;
@@ -102,6 +105,7 @@ impl Fallback {
         );
         self.standby = None;
         role.set_mount(other.clone());
+        origin.send_replace(other_origin);
         let first = std::mem::replace(current, other);
         tokio::spawn(async move { first.abandon().await });
         tokio::spawn(super::silence::log_changes(

@@ -5,7 +5,7 @@
 use super::Namespace;
 use super::path::{CLUSTER_PREFIX, NsPath, PathOr};
 use crate::cli::failure::CliError;
-use crate::cli::profile::socket::{MountOrigin, ask_origin};
+use crate::cli::mount::origin::{self, MountOrigin};
 use clap::ArgMatches;
 use mooseng_core::id::Slot;
 use std::os::unix::ffi::OsStrExt;
@@ -16,8 +16,8 @@ use std::path::{Component, Path, PathBuf};
 pub(in crate::cli) struct NamedMount {
     pub(in crate::cli) origin: MountOrigin,
     pub(in crate::cli) point: PathBuf,
-    /// The argument as a path of the cluster, if that is another path.
-    other_meaning: Option<NsPath>,
+    /// An absolute argument, read as a path of a cluster.
+    pub(in crate::cli) other_meaning: Option<NsPath>,
 }
 
 /// The cluster's path for an argument, or `None` if it is in no mount.
@@ -25,13 +25,12 @@ pub(super) fn translate(argument: &Path) -> Result<Option<NsPath>, String> {
     let Some(found) = absolute(argument).and_then(|path| mooseng_fuse::locate(&path)) else {
         return Ok(None);
     };
-    let origin = ask_origin(&found.device).ok_or_else(|| {
+    let origin = origin::ask(&found.device).ok_or_else(|| {
         let point = found.point.display();
-        format!("the mount at {point} does not answer this user; write {CLUSTER_PREFIX}/PATH for a path of the cluster")
+        format!("the mount at {point} does not answer; write {CLUSTER_PREFIX}/PATH for a path of the cluster")
     })?;
     let path = NsPath::from_bytes(&[&origin.directory, found.inner.as_os_str().as_bytes()].concat())?;
-    let other_meaning =
-        NsPath::from_bytes(argument.as_os_str().as_bytes()).ok().filter(|other| *other != path);
+    let other_meaning = NsPath::from_bytes(argument.as_os_str().as_bytes()).ok();
     Ok(Some(path.through(NamedMount { origin, point: found.point, other_meaning })))
 }
 
@@ -80,6 +79,7 @@ pub(in crate::cli) async fn check(namespace: &Namespace, path: &NsPath) -> Resul
             "the mounted directory has moved, or this credential cannot reach it; write {CLUSTER_PREFIX}/PATH"
         )
     } else if let Some(other) = other_meaning
+        && other.names() != path.names()
         && find(point.as_os_str().as_bytes()).await?.is_some()
     {
         format!(

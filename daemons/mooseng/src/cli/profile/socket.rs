@@ -1,21 +1,14 @@
-//! A mount's local socket. For each byte that it receives, it sends the length of a report, and that report. For the
-//! byte [`ORIGIN`], it sends a [`MountOrigin`] as JSON, and closes.
+//! A mount's local socket. For each byte that it receives, it sends the length of a report, and that report.
 //!
 //! The socket is abstract, so it needs no directory and ends with its process. Only root and the mount's user get a
 //! report.
 
-use crate::cli::up::connect_to_own;
 use mooseng_core::env::{Env, FRAME_HEAD_BYTES_MAX};
 use mooseng_net::proto::telemetry::TelemetryReport;
-use mooseng_net::rpc::route::MemberList;
 use mooseng_net::rpc::{Payload, decode_request};
 use mooseng_net::telemetry::ReportBuilder;
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
-use serde::{Deserialize, Serialize};
-use std::ffi::OsString;
-use std::io::{self, Write};
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::SocketAddr;
+use std::io;
 use std::path::Path;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -26,49 +19,33 @@ use tokio::time::{sleep, timeout};
 const CLIENTS_MAX: usize = 16;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const REPLY_MAX: Duration = Duration::from_secs(10);
-const PREFIX: &str = "mooseng-mount-";
-const ORIGIN: u8 = 1;
-
-/// The cluster and the directory that a mount shows.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(in crate::cli) struct MountOrigin {
-    pub(in crate::cli) servers: Vec<String>,
-    /// An absolute path.
-    pub(in crate::cli) credential: OsString,
-    /// The path that `inode` had when it was mounted or exported.
-    pub(in crate::cli) directory: Vec<u8>,
-    pub(in crate::cli) inode: u64,
-}
-
-/// Asks the mount with the device number `MAJOR:MINOR`.
-pub(in crate::cli) fn ask_origin(device: &str) -> Option<MountOrigin> {
-    let mut stream = connect_to_own(&SocketAddr::from_abstract_name(format!("{PREFIX}{device}")).ok()?)?;
-    stream.write_all(&[ORIGIN]).ok()?;
-    serde_json::from_reader(io::BufReader::new(stream)).ok()
-}
 
 /// Names the socket after the mount's device number. The kernel knows that even if the mount hangs.
 fn socket_name(point: &Path) -> io::Result<String> {
     let stat = statx(CWD, point, AtFlags::STATX_DONT_SYNC, StatxFlags::empty())?;
-    Ok(format!("\0{PREFIX}{}:{}", stat.stx_dev_major, stat.stx_dev_minor))
+    Ok(format!("\0mooseng-profile-{}-{}", stat.stx_dev_major, stat.stx_dev_minor))
 }
 
 /// Serves for as long as the process runs. Call it once the file system is mounted.
-pub(in crate::cli) async fn start(env: &Env, point: &Path, origin: MountOrigin, members: MemberList) {
+pub(in crate::cli) async fn start(env: &Env, point: &Path) {
     let point = point.to_owned();
     if let Ok(Ok(Ok(name))) = timeout(REPLY_MAX, spawn_blocking(move || socket_name(&point))).await {
-        tokio::spawn(serve(env.clone(), name, origin, members));
+        tokio::spawn(serve(env.clone(), name));
     }
 }
 
-async fn serve(env: Env, name: String, origin: MountOrigin, members: MemberList) {
-    let listener = loop {
-        match UnixListener::bind(&name) {
+pub(in crate::cli) async fn listen(name: &str) -> UnixListener {
+    loop {
+        match UnixListener::bind(name) {
             Ok(listener) => break listener,
             // An earlier mount with this device number may still be storing its data.
             Err(_) => sleep(RETRY_PAUSE).await,
         }
-    };
+    }
+}
+
+async fn serve(env: Env, name: String) {
+    let listener = listen(&name).await;
     let mut clients = JoinSet::new();
     loop {
         let Ok((stream, _)) = listener.accept().await else {
@@ -78,23 +55,18 @@ async fn serve(env: Env, name: String, origin: MountOrigin, members: MemberList)
         while clients.try_join_next().is_some() {}
         let users = [0, rustix::process::geteuid().as_raw()];
         if clients.len() < CLIENTS_MAX && stream.peer_cred().is_ok_and(|peer| users.contains(&peer.uid())) {
-            let mut origin = origin.clone();
-            let current = Vec::from_iter(members.get().iter().map(ToString::to_string));
-            if !current.is_empty() {
-                origin.servers = current;
-            }
-            clients.spawn(answer(ReportBuilder::new(&env), origin, stream));
+            clients.spawn(send_reports(ReportBuilder::new(&env), stream));
         }
     }
 }
 
-async fn answer(mut builder: ReportBuilder, origin: MountOrigin, mut stream: UnixStream) -> io::Result<()> {
-    while stream.read_u8().await? != ORIGIN {
+async fn send_reports(mut builder: ReportBuilder, mut stream: UnixStream) -> io::Result<()> {
+    loop {
+        stream.read_u8().await?;
         let report = Payload::of(&builder.build(Vec::new()));
         stream.write_u32(report.message().len() as u32).await?;
         stream.write_all(report.message()).await?;
     }
-    stream.write_all(&serde_json::to_vec(&origin)?).await
 }
 
 /// Its errors complete a line about the mount point.
