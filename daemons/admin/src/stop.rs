@@ -80,6 +80,11 @@ impl Stop {
         if !groups.is_empty() {
             obstacles.push(format!("{} would have no quorum", numbered("metadata group", &groups)));
         }
+        if survey.lacks_hosts && !self.metadata_servers.is_empty() {
+            obstacles.push(
+                "the leader has not listed the hosts, of which others may be in maintenance".to_owned(),
+            );
+        }
         if report.changing_voters && !self.metadata_servers.is_empty() {
             obstacles.push("the voters are changing".to_owned());
         }

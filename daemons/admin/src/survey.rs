@@ -46,6 +46,8 @@ pub struct Survey {
     pub hosts: Vec<HostStatus>,
     /// Those of `mooseng up`.
     pub local_hosts: Vec<HostStatus>,
+    /// The leader has not listed them.
+    pub lacks_hosts: bool,
     /// Present if repair cannot complete some slices. A client may have committed them so.
     pub incomplete: Option<IncompleteFile>,
     /// Empty without a leader.
@@ -160,9 +162,12 @@ impl Surveyor {
         let chunks = survey.report().into_iter().flat_map(|report| &report.chunk_servers);
         let replies = join_all(Vec::from_iter(chunks.map(|chunk| self.ask_chunk_server(chunk)))).await;
         survey.chunks = replies.into_iter().flatten().collect();
-        let hosts = survey.fetch_hosts(self, deadline()).await.into_iter();
-        (survey.local_hosts, survey.hosts) =
-            hosts.partition(|host| crate::local::is_own_host(&host.name, &host.address));
+        let hosts = survey.fetch_hosts(self, deadline()).await;
+        survey.lacks_hosts = hosts.is_none();
+        (survey.local_hosts, survey.hosts) = hosts
+            .into_iter()
+            .flatten()
+            .partition(|host| crate::local::is_own_host(&host.name, &host.address));
         if let Some(leader) = self.leader_channel(&survey) {
             survey.lacks_console = !survey.hosts.is_empty()
                 && list_consoles(leader.clone(), deadline()).await.is_ok_and(|all| all.is_empty());
@@ -240,17 +245,17 @@ impl Survey {
         Some(IncompleteFile::Unknown)
     }
 
-    async fn fetch_hosts(&self, surveyor: &Surveyor, deadline: Instant) -> Vec<HostStatus> {
-        let Some(client) = surveyor.leader_channel(self).map(HostsClient::new) else { return Vec::new() };
+    async fn fetch_hosts(&self, surveyor: &Surveyor, deadline: Instant) -> Option<Vec<HostStatus>> {
+        let client = HostsClient::new(surveyor.leader_channel(self)?);
         let mut hosts = Vec::<HostStatus>::new();
         loop {
             let request = ListHostsRequest { after: hosts.last().map_or(0, |last| last.number) };
-            match client.list_hosts(&request, deadline).await {
-                Ok(page) if !page.hosts.is_empty() => hosts.extend(page.hosts),
-                _ => break,
+            let page = client.list_hosts(&request, deadline).await.ok()?;
+            if page.hosts.is_empty() {
+                return Some(hosts);
             }
+            hosts.extend(page.hosts);
         }
-        hosts
     }
 
     /// Whether hosts run the servers, as opposed to `mooseng up`. Without a leader, only the addresses show that.

@@ -73,20 +73,36 @@ async fn start_maintenance(
     Json(body): Json<Maintenance>,
 ) -> Result<Json<Done>> {
     let duration_ms = u64::from(body.minutes) * 60_000;
-    if !body.force && duration_ms > 0 {
-        // The last survey may lack the maintenance that was ordered just before.
-        let survey = Surveyor::light(&user.console.env, CALL_MAX).survey(&user.console.servers()).await;
-        let stop = Stop { chunk_servers: vec![server], ..Stop::default() };
-        let reply = call!(user.leader(), DrainClient::check_stop, stop.request(&survey))?;
-        let why = stop.obstacles(&survey, &reply).join("; ");
-        if !why.is_empty() {
-            return Err(ConsoleError::Invalid(format!(
-                "server: {server} must not stop: {why}; wait, or force it"
-            )));
-        }
-    }
+    let is_checked = !body.force && duration_ms > 0;
+    let before_ms = if is_checked { check_stop(&user, server).await? } else { 0 };
     call!(user.leader(), DrainClient::set_maintenance, SetMaintenanceRequest { server, duration_ms })?;
+    // Of two requests at the same time, at least one now sees the other's order.
+    if is_checked && let Err(refusal) = check_stop(&user, server).await {
+        call!(
+            user.leader(),
+            DrainClient::set_maintenance,
+            SetMaintenanceRequest { server, duration_ms: before_ms }
+        )?;
+        return Err(refusal);
+    }
     Ok(done(&user, format!("put chunk server {server} in maintenance for {}", long_duration(duration_ms))))
+}
+
+/// Fails unless the server may stop. Returns the milliseconds that are left of its maintenance.
+async fn check_stop(user: &User, server: u64) -> Result<u64> {
+    // The last survey may lack the maintenance that was ordered just before.
+    let survey = Surveyor::light(&user.console.env, CALL_MAX).survey(&user.console.servers()).await;
+    let stop = Stop { chunk_servers: vec![server], ..Stop::default() };
+    let reply = call!(user.leader(), DrainClient::check_stop, stop.request(&survey))?;
+    let why = stop.obstacles(&survey, &reply).join("; ");
+    if !why.is_empty() {
+        return Err(ConsoleError::Invalid(format!(
+            "server: {server} must not stop: {why}; wait, or force it"
+        )));
+    }
+    let own =
+        survey.report().and_then(|report| report.chunk_servers.iter().find(|chunk| chunk.server == server));
+    Ok(own.and_then(|chunk| chunk.maintenance_ms_left).unwrap_or(0))
 }
 
 /// Ends a maintenance.

@@ -67,7 +67,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             NodeCommand::Drain(options) => drain::run(leader, &options).await,
             NodeCommand::Maintenance(options) => maintenance::run(leader, survey, &options).await,
             NodeCommand::OkToStop(options) => ok_to_stop::run(leader, survey, &options).await,
-            NodeCommand::Retire(options) => retire::run(leader, &options).await,
+            NodeCommand::Retire(options) => retire::run(leader, survey, &options).await,
         }
     })
 }

@@ -6,9 +6,11 @@ use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
 use crate::cli::output::{human_size, liveness_name, print_line};
 use clap::{Args, value_parser};
+use mooseng_admin::stop::Stop;
+use mooseng_admin::survey::Survey;
 use mooseng_net::proto::admin::LeaderReport;
 use mooseng_net::proto::cluster::ChunkServerLiveness;
-use mooseng_net::proto::drain::{CheckStopRequest, RetireChunkServerRequest};
+use mooseng_net::proto::drain::RetireChunkServerRequest;
 
 /// How often the command waits for a drain. A slow writer can commit a part after the server was empty.
 const WAITS_MAX: u32 = 5;
@@ -25,10 +27,14 @@ pub(super) struct RetireOptions {
     consent: Consent,
 }
 
-pub(super) async fn run(leader: &mut Leader, options: &RetireOptions) -> Result<(), CliError> {
+pub(super) async fn run(
+    leader: &mut Leader,
+    survey: impl AsyncFn() -> Result<Survey, CliError>,
+    options: &RetireOptions,
+) -> Result<(), CliError> {
     let server = options.number;
     if options.force && !options.consent.is_given() {
-        options.consent.ask(&effect_of_force(leader, server).await?).await?;
+        options.consent.ask(&effect_of_force(leader, &survey().await?, server).await?).await?;
     }
     let request = RetireChunkServerRequest { server, force: options.force };
     let mut waits = 0;
@@ -53,14 +59,14 @@ fn is_draining(report: &LeaderReport, server: u64) -> bool {
         && !report.backup.as_ref().is_some_and(|backup| backup.unconfirmed)
 }
 
-async fn effect_of_force(leader: &mut Leader, server: u64) -> Result<String, CliError> {
+async fn effect_of_force(leader: &mut Leader, survey: &Survey, server: u64) -> Result<String, CliError> {
     let report = report(leader).await?;
     let Some(chunk) = report.chunk_servers.iter().find(|chunk| chunk.server == server) else {
         return Ok(format!(
             "Chunk server {server} is not registered. This removes it FOR GOOD, with any data on its disk."
         ));
     };
-    let request = CheckStopRequest { servers: vec![server], absent: Vec::new() };
+    let request = Stop { chunk_servers: vec![server], ..Stop::default() }.request(survey);
     let check = call(leader, async |client, deadline| client.check_stop(&request, deadline).await).await;
     let loss = match (check, report.slices) {
         (Ok(reply), _) if !reply.classes.is_empty() => {
