@@ -1,6 +1,6 @@
 //! Who has a file open, locked or delegated, and who waits.
 
-use crate::paths::{Paths, paths_of};
+use crate::paths::{Links, Paths, paths_of};
 use crate::words::{or_dash, silent_groups, table};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_net::hosts::{LeaderError, LeaderRoute};
@@ -29,7 +29,7 @@ impl Holders {
             warnings.push("a session has not reported its open files to a new leader yet".to_owned());
         }
         let inodes = reply.holdings.iter().map(|holding| holding.inode).collect();
-        let paths = paths_of(leader, &inodes).await.unwrap_or_else(|error| {
+        let paths = paths_of(leader, &inodes, Links::Any).await.unwrap_or_else(|error| {
             warnings.push(format!("the paths are unknown: {error}"));
             Paths::new()
         });

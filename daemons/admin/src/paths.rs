@@ -1,6 +1,6 @@
 //! Finds the files of a slice, and the paths of inodes. It needs no session, so it recalls nothing from any mount.
 
-use mooseng_core::id::{InodeId, SliceId};
+use mooseng_core::id::{IdKind, InodeId, SliceId};
 use mooseng_net::hosts::{LeaderError, LeaderRoute};
 use mooseng_net::proto::admin::find_references_request::Step;
 use mooseng_net::proto::admin::{
@@ -17,8 +17,19 @@ pub type Paths = BTreeMap<u64, Vec<Vec<u8>>>;
 /// The directories and names of each inode that exists.
 type Names = BTreeMap<u64, Vec<(u64, Vec<u8>)>>;
 
-/// Takes all steps of one search, and joins their replies.
-async fn search(leader: &mut LeaderRoute, first: Step) -> Result<FindReferencesReply, LeaderError> {
+/// Whether a search of a directory goes on for further hard links.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Links {
+    Any,
+    All,
+}
+
+/// Takes the steps of one search, and joins their replies.
+async fn search(
+    leader: &mut LeaderRoute,
+    first: Step,
+    links: Links,
+) -> Result<FindReferencesReply, LeaderError> {
     let mut all = FindReferencesReply::default();
     let mut next = Some(FindReferencesRequest { step: Some(first) });
     while let Some(request) = &next {
@@ -33,6 +44,16 @@ async fn search(leader: &mut LeaderRoute, first: Step) -> Result<FindReferencesR
             break;
         }
         next = reply.next;
+        if let Some(FindReferencesRequest { step: Some(Step::Names(rest)) }) = &mut next {
+            let is_directory =
+                |inode| InodeId::from_raw(inode).is_some_and(|id| id.kind() == IdKind::Directory);
+            let named = all.names.iter().map(|found| found.inode);
+            let done = BTreeSet::from_iter(named.filter(|inode| links == Links::Any || is_directory(*inode)));
+            rest.inodes.retain(|inode| !done.contains(inode));
+            if rest.inodes.is_empty() {
+                break;
+            }
+        }
     }
     Ok(all)
 }
@@ -43,7 +64,8 @@ pub async fn files_of(
     slice: SliceId,
 ) -> Result<Result<BTreeSet<u64>, String>, LeaderError> {
     let found =
-        search(leader, Step::Files(SliceSearch { slice: slice.raw(), ..SliceSearch::default() })).await?;
+        search(leader, Step::Files(SliceSearch { slice: slice.raw(), ..SliceSearch::default() }), Links::All)
+            .await?;
     Ok(if !found.unused.is_empty() {
         Err(found.unused)
     } else if found.files.is_empty() {
@@ -55,7 +77,11 @@ pub async fn files_of(
 }
 
 /// Leaves out the numbers that no inode can have.
-pub async fn paths_of(leader: &mut LeaderRoute, inodes: &BTreeSet<u64>) -> Result<Paths, LeaderError> {
+pub async fn paths_of(
+    leader: &mut LeaderRoute,
+    inodes: &BTreeSet<u64>,
+    links: Links,
+) -> Result<Paths, LeaderError> {
     let mut names = Names::new();
     let mut waiting = inodes.clone();
     waiting.retain(|inode| InodeId::from_raw(*inode).is_some());
@@ -64,7 +90,7 @@ pub async fn paths_of(leader: &mut LeaderRoute, inodes: &BTreeSet<u64>) -> Resul
     while !waiting.is_empty() {
         let list = InodeList { inodes: waiting.iter().copied().take(INODES_MAX).collect() };
         waiting.pop_first();
-        for found in search(leader, Step::Parents(list)).await?.parents {
+        for found in search(leader, Step::Parents(list), links).await?.parents {
             waiting.remove(&found.inode);
             if found.exists {
                 names.entry(found.inode).or_default();
@@ -80,7 +106,7 @@ pub async fn paths_of(leader: &mut LeaderRoute, inodes: &BTreeSet<u64>) -> Resul
     for (directory, inodes) in children {
         for batch in Vec::from_iter(inodes).chunks(INODES_MAX) {
             let step = Step::Names(NameSearch { directory, cookie: 0, inodes: batch.to_vec() });
-            for found in search(leader, step).await?.names {
+            for found in search(leader, step, links).await?.names {
                 names.entry(found.inode).or_default().push((directory, found.name.to_vec()));
             }
         }

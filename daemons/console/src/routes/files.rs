@@ -9,7 +9,7 @@ use crate::tree::{Tree, path_text, unexpected};
 use axum::Json;
 use axum::extract::Query;
 use futures::{StreamExt, stream};
-use mooseng_admin::paths::paths_of;
+use mooseng_admin::paths::{Links, paths_of};
 use mooseng_admin::tolerance::check_class;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{self, Answer, Attr, FileKind, Limit, Op, QuotaLimits};
@@ -256,7 +256,7 @@ struct Inodes {
 #[utoipa::path(get, path = "/files/paths", params(Inodes), responses((status = 200, body = BTreeMap<String, String>)))]
 async fn paths(user: User, Query(wanted): Query<Inodes>) -> Result<Json<BTreeMap<String, String>>> {
     let inodes = wanted.inodes.split(',').take(INODES_MAX).filter_map(|text| text.parse().ok()).collect();
-    let paths = paths_of(&mut user.leader(), &inodes).await?.into_iter();
+    let paths = paths_of(&mut user.leader(), &inodes, Links::Any).await?.into_iter();
     Ok(Json(
         paths.filter_map(|(inode, paths)| Some((inode.to_string(), path_text(paths.first()?)))).collect(),
     ))

@@ -6,7 +6,7 @@ use super::failure::CliError;
 use super::leader::Leader;
 use super::output::{long_duration, or_dash, path_text, print_line, table};
 use clap::{ArgMatches, Command, Subcommand, value_parser};
-use mooseng_admin::paths::paths_of;
+use mooseng_admin::paths::{Links, paths_of};
 use mooseng_console::{Question, Trace, TraceFilter};
 use mooseng_core::env::Net;
 use mooseng_core::identity::Role;
@@ -47,7 +47,10 @@ async fn paths(env: &RealEnv, settings: ClientSettings, traces: &[Trace]) -> BTr
     if inodes.is_empty() || env.net().identity().is_none_or(|own| own.principal.role() != Role::Operator) {
         return BTreeMap::new();
     }
-    let paths = paths_of(Leader::new(env, settings).route(), &inodes).await.unwrap_or_default().into_iter();
+    let paths = paths_of(Leader::new(env, settings).route(), &inodes, Links::Any)
+        .await
+        .unwrap_or_default()
+        .into_iter();
     paths.filter_map(|(inode, paths)| Some((inode.to_string(), path_text(paths.first()?)))).collect()
 }
 

@@ -6,7 +6,7 @@ use crate::cli::leader::Leader;
 use crate::cli::output::{escaped, path_text, print_line};
 use clap::Args;
 use mooseng_admin::holders::{Holders, Subject};
-use mooseng_admin::paths::{Paths, files_of, paths_of};
+use mooseng_admin::paths::{Links, Paths, files_of, paths_of};
 use mooseng_core::id::{IdKind, InodeId, SliceId, Slot};
 use mooseng_net::hosts::LeaderRoute;
 use serde_json::{Value, json};
@@ -83,7 +83,7 @@ impl Id {
                 Err(why) => reasons.push(format!("no file uses slice {slice}: {why}")),
             }
         }
-        let paths = paths_of(leader, &inodes).await?;
+        let paths = paths_of(leader, &inodes, Links::All).await?;
         if paths.is_empty() {
             reasons.extend(inodes.first().map(|inode| format!("inode {inode} does not exist")));
             return Err(CliError::Other(escaped(&reasons.join("; "))));
