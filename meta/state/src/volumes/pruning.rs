@@ -1,7 +1,8 @@
 //! Lets removals free disk space during a resync that does not fit.
 //!
 //! The member deletes its data of the files that users have removed. The old copy keeps every other file, and also one
-//! whose name another file has taken. The resync then ends once all files with a name are whole. The history follows like
+//! whose name, or the name of a directory above it, is in use again.
+//! The resync then ends once all files with a name are whole. The history follows like
 //! deferred payloads, or is deleted first: the source keeps it until this member takes part again.
 
 use super::clear::Previous;
@@ -115,7 +116,8 @@ impl Volume<'_> {
             if let Item::Edits(edits) = &item
                 && let Some(TreeEdit::Link { inode, place }) = edits.last()
                 && self.view().is_gone(*inode)
-                && self.view().lookup(place).is_some()
+                && (self.view().lookup(place).is_some()
+                    || self.view().has(Table::Superseded, &[place.directory.raw()]))
             {
                 self.set(Table::Superseded, &[inode.raw()], &());
             }
