@@ -101,7 +101,11 @@ impl ServerTable {
         for info in self.servers.values().filter(|info| info.disk != 0) {
             *sharing.entry(info.disk).or_default() += 1;
         }
-        let mut free = Vec::from_iter(self.servers.values().map(|info| match info.total {
+        // With too few live servers, writes wait for those, and not for space.
+        let is_usable = |info: &&ListedServer| info.alive && info.total > 0;
+        let are_enough = self.servers.values().filter(is_usable).count() >= count;
+        let counted = self.servers.values().filter(|info| !are_enough || is_usable(info));
+        let mut free = Vec::from_iter(counted.map(|info| match info.total {
             0 => u64::MAX,
             _ => info.free.saturating_sub(FREE_BYTES_MIN) / sharing.get(&info.disk).unwrap_or(&1),
         }));
