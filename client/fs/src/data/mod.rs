@@ -17,7 +17,7 @@ mod upload;
 
 pub use authorizer::Authorizer;
 pub use error::DataError;
-pub use table::ListedServer;
+pub use table::{FREE_BYTES_MIN, ListedServer};
 
 use crate::error::ClientError;
 use bytes::Bytes;

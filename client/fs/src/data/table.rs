@@ -32,7 +32,7 @@ impl ListedServer {
 }
 
 /// A server with less free space gets no new parts.
-const FREE_BYTES_MIN: u64 = 64 << 20;
+pub const FREE_BYTES_MIN: u64 = 64 << 20;
 /// How long a failed server is tried last. Doubles with each consecutive failure.
 const SUSPECT_MIN: Duration = Duration::from_millis(500);
 const SUSPECT_MAX: Duration = Duration::from_secs(16);

@@ -4,13 +4,13 @@ use super::Topic;
 use super::storage::add_command;
 use crate::survey::Survey;
 use crate::words::{count, human_size};
+use mooseng_client::data::FREE_BYTES_MIN;
+use mooseng_core::class::StorageClass;
 use mooseng_meta_raft::disk_space::majority_has_space;
 use mooseng_net::proto::admin::LeaderReport;
 use mooseng_net::proto::cluster::{ChunkServerLiveness, DiskSpaceLevel};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// With less, a chunk server cannot begin a segment of the default size.
-const FREE_BYTES_MIN: u64 = 32 << 20;
 /// Those of the default storage class.
 const COPIES: usize = 2;
 
@@ -18,7 +18,10 @@ pub(super) fn judge_chunk_servers(topic: &mut Topic, survey: &Survey, report: &L
     let with = |liveness| report.chunk_servers.iter().filter(move |chunk| chunk.liveness() == liveness);
     let alive = with(ChunkServerLiveness::Alive).count();
     let with_space = with(ChunkServerLiveness::Alive).filter(|chunk| chunk.free >= FREE_BYTES_MIN).count();
-    if with_space + with(ChunkServerLiveness::Unspecified).count() >= COPIES {
+    let used = report.slice_kinds.iter().filter_map(|count| StorageClass::from_raw(count.kind?.class));
+    let has_single_copies = used.map(|class| class.parts_to_commit()).max() == Some(1);
+    let needed = if has_single_copies { 1 } else { COPIES };
+    if with_space + with(ChunkServerLiveness::Unspecified).count() >= needed {
         return;
     }
     topic.error(if with_space < alive {

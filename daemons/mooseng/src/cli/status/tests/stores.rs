@@ -3,7 +3,7 @@
 use super::*;
 
 fn fill(survey: &mut Survey) {
-    report(survey).chunk_servers[..2].iter_mut().for_each(|chunk| chunk.free = 4_096);
+    report(survey).chunk_servers[..2].iter_mut().for_each(|chunk| chunk.free = 60 << 20);
 }
 
 #[test]
