@@ -41,7 +41,7 @@ pub const VERSION: u32 = 1;
 
 /// The protocol version that all nodes use unless a fault changes it. Each build also supports the previous
 /// version.
-pub const WIRE_VERSION: u32 = 5;
+pub const WIRE_VERSION: u32 = mooseng_net::rpc::hello::VERSION_NEWEST;
 
 /// All inputs of a simulated run.
 #[derive(Clone, PartialEq, Debug)]
