@@ -18,6 +18,8 @@ use std::time::Duration;
 
 /// Holds the nonce until the result is stored.
 const JOINING: &str = "joining";
+/// Marks an unfinished join that expects stores. A later attempt may lack `--keep-data`.
+const KEEPS_DATA: &str = "keeps-data";
 /// How often the command waits briefly for a new metadata server to catch up.
 const CATCH_UP_ROUNDS: usize = 6;
 
@@ -48,9 +50,11 @@ pub(super) fn run(options: &JoinOptions, timeout: Duration) -> Result<(), CliErr
         let config = files.load()?;
         // The servers start only after this, so a later attempt finds their stores unless a disk is missing.
         if files.unfinished().is_some() && files.read(JOINING).is_some() {
-            host::stores::create_missing(&files, &config, options.keep_data && !options.yes).await?;
+            host::stores::create_missing(&files, &config, files.read(KEEPS_DATA).is_some() && !options.yes)
+                .await?;
         }
         files.remove(JOINING)?;
+        files.remove(KEEPS_DATA)?;
         print_line(format_args!("joined as {}: {}", config.name, config.servers(", ")))?;
         if host::start(&env, &files, &config, options.host.wait).await? {
             report_replacement(&env, &files, &config).await?;
@@ -94,6 +98,9 @@ async fn enrol(
     let mut chunks = Vec::new();
     for disk in &plan.disks {
         chunks.push(hosts::add_disk(&mut leader, &disk.name).await?);
+    }
+    if keeps_data {
+        files.write(KEEPS_DATA, "yes")?;
     }
     files.install(plan, &enrolment, &chunks, "")
 }
