@@ -152,3 +152,21 @@ fn a_pruned_resync_fetches_only_files_with_a_name() {
         assert!(!member.state.is_unfilled(volume()), "{mode:?}");
     }
 }
+
+#[test]
+fn a_pruned_old_copy_keeps_the_files_of_a_replaced_directory() {
+    let (mut source, mut member, _) = pair(Mode::Home, 1);
+    source.run(&mkdir(root(), "d")).unwrap();
+    let directory = source.find(root(), "d");
+    let old = source.create(directory, "file", b"old");
+    source.sync(&mut member);
+    source.run(&Op::Unlink { parent: directory, name: name("file") }).unwrap();
+    source.run(&Op::Rmdir { parent: root(), name: name("d") }).unwrap();
+    source.run(&mkdir(root(), "d")).unwrap();
+    source.create(source.find(root(), "d"), "file", b"new");
+    member.load_from(&mut source);
+    member.command(VolumeCommand::Prune).unwrap();
+    member.command(VolumeCommand::Revert).unwrap();
+    take_over(&mut member);
+    assert_eq!(member.read(old), b"old");
+}
