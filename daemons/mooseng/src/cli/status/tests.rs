@@ -173,6 +173,7 @@ fn check(level: Level, phrase: &str, fault: impl FnOnce(&mut Survey)) {
             assert!(["mooseng-meta", "mooseng-chunk@b"].contains(&unit), "{command:?}");
             continue;
         }
+        let command = command.replace(" PATH", " /a");
         assert!(crate::cli::command().try_get_matches_from(command.split(' ')).is_ok(), "{command:?}");
     }
 }
