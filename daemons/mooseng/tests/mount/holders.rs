@@ -100,7 +100,7 @@ fn a_mount_that_hangs_is_named(mounted: &Mounted) {
         let point = other.point.as_str();
         let process = [rustix::process::Pid::from_child(&other.process)];
         wait_until("the holder and its waiter are listed", || {
-            let name = mounted.shell("mktemp -u XXXXXXXX").trim().to_owned();
+            let name = mounted.shell("mktemp -u | tail -c 9").trim().to_owned();
             let file = format!("/{name}/log");
             let script = "mkdir $M; exec 3> $M/log; while true; do touch $M/$(date +%N); sleep 0.1; done";
             let _writer = start(&other.point.path().join(&name), script);
