@@ -192,7 +192,8 @@ fn check_inode(state: &State, id: InodeId, record: &Inode, count: &LinkCounts) -
     } else if (names != 1 || count.parent != Some(record.parent())) && !may_be_part_of(1) {
         let (parent, in_directory) = (record.parent(), count.parent);
         return Err(format!(
-            "{id}: a directory with {names} names, in {in_directory:?}, has parent {parent:?}"
+            "{id}: a directory with {names} names, in {}, has parent {parent}",
+            in_directory.map_or("no directory".to_owned(), |directory| directory.to_string())
         ));
     }
     if links != 2 + count.subdirectories {
