@@ -329,10 +329,15 @@ fn a_change_gets_its_allowance_although_each_commit_outlasts_an_attempt() {
     assert_eq!(tree.change(resize(inode, 100)).err(), None);
 }
 
-/// The lower directories get nothing spare, so each claim climbs to the quota.
+/// The lower directories get nothing spare, so each claim climbs to the quota. In some seeds, two of them share a slot.
 #[test]
 fn a_claim_passes_twenty_groups_within_one_attempt() {
-    let mut tree = Tree::with_inodes(100);
+    (0..24).for_each(nest_twenty_directories);
+}
+
+fn nest_twenty_directories(seed: u64) {
+    let limits = QuotaLimits { inodes: Limit { soft: None, hard: Some(100) }, ..QuotaLimits::default() };
+    let mut tree = Tree::of_seed(seed, limits);
     let mut parent = tree.path[3];
     for depth in 0..20 {
         let began = tree.testbed.sim.now();
@@ -340,6 +345,6 @@ fn a_claim_passes_twenty_groups_within_one_attempt() {
             .change(Op::Mkdir { parent, name: name("d"), mode: 0o755, umasked: 0, uid: 0, gid: 0 })
             .expect("mkdir");
         let took = tree.testbed.sim.now().since(began);
-        assert!(took < Duration::from_millis(100), "{took:?} at depth {depth}");
+        assert!(took < Duration::from_millis(100), "{took:?} at depth {depth} of seed {seed}");
     }
 }

@@ -133,6 +133,7 @@ impl MetaServer {
         self: &Arc<Self>,
         group: GroupId,
         delivery: &Delivery,
+        may_wait: bool,
     ) -> Result<Option<Restrictions>, Status> {
         let mut wait = Wait { extension: GRANT_EXTENSION, ..Wait::default() };
         loop {
@@ -145,7 +146,7 @@ impl MetaServer {
             shortages.iter().for_each(|shortage| drop(self.relieve(group, shortage)));
             let Some(first) = shortages.first() else { return Ok(Some(restrictions)) };
             // A ceiling and an allowance take two claims. Further retries are the sender's, or they would multiply.
-            if wait.pause > PAUSE_MIN || !self.await_relief(group, first, &mut wait).await? {
+            if !may_wait || wait.pause > PAUSE_MIN || !self.await_relief(group, first, &mut wait).await? {
                 return Ok(Some(restrictions));
             }
         }
@@ -254,21 +255,26 @@ impl MetaServer {
 
     async fn claim(self: &Arc<Self>, group: GroupId, mut claims: Vec<Claim>) -> Result<(), Status> {
         // Earlier batches for the same slots must end first.
-        self.deliver_for(group, &claims).await?;
+        self.deliver_for(group, &claims, &claims).await?;
         let state = self.led_state(group).await?;
         claims.retain(|claim| state.may_claim(claim));
         drop(state);
         for page in claims.chunks(self.page_max()) {
             self.log_border(group, BorderCommand::Claim(page.to_vec())).await?;
-            self.deliver_for(group, page).await?;
+            self.deliver_for(group, page, &[]).await?;
         }
         Ok(())
     }
 
-    async fn deliver_for(self: &Arc<Self>, group: GroupId, claims: &[Claim]) -> Result<(), Status> {
+    async fn deliver_for(
+        self: &Arc<Self>,
+        group: GroupId,
+        claims: &[Claim],
+        queued: &[Claim],
+    ) -> Result<(), Status> {
         let slots = BTreeSet::from_iter(claims.iter().map(|claim| claim.directory().slot()));
         let deliveries = self.led_state(group).await?.deliveries(slots, self.page_max());
-        self.deliver_batches(group, deliveries).await;
+        self.deliver_batches(group, deliveries, queued).await;
         Ok(())
     }
 }

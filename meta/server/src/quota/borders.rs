@@ -6,7 +6,7 @@ use crate::groups::CALL_TIMEOUT;
 use futures::future::{join, join_all};
 use mooseng_core::env::{sleep, timeout};
 use mooseng_core::id::{GroupId, InodeId};
-use mooseng_meta_state::quota::{BorderCommand, Delivery, Receipts};
+use mooseng_meta_state::quota::{BorderCommand, Claim, Delivery, Receipts};
 use mooseng_meta_state::{Field, State, fields};
 use mooseng_net::proto::groups::{BorderPage, GroupsClient};
 use mooseng_net::rpc::{Code, Status};
@@ -27,12 +27,16 @@ pub(super) enum BorderMessage {
     Announce,
     /// A rename waits for the allowances below this directory, so its group is to grant no new ones.
     Vacate(InodeId),
+    /// Another claim needs the slot of a batch, so the receiver grants only what it has now. If that claim is for an
+    /// ancestor, the receiver would otherwise wait for it in turn.
+    DeliverAtOnce(Delivery),
 }
 
 fields!(enum BorderMessage {
     1 => Deliver(delivery),
     2 => Announce,
     3 => Vacate(directory),
+    4 => DeliverAtOnce(delivery),
 });
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
@@ -127,22 +131,28 @@ impl MetaServer {
                 command = Some(BorderCommand::Continue { count_max: self.page_max() as u32 });
             }
             drop(state);
-            silent.extend(self.deliver_batches(group, deliveries).await);
+            silent.extend(self.deliver_batches(group, deliveries, &[]).await);
         }
         Ok(())
     }
 
     /// Sends batches, and logs their receipts. Returns the receivers for which that has failed.
+    /// The `queued` claims wait for the end of these batches.
     pub(super) async fn deliver_batches(
         self: &Arc<Self>,
         group: GroupId,
         deliveries: Vec<(GroupId, Delivery)>,
+        queued: &[Claim],
     ) -> Vec<GroupId> {
         let mut calls = Vec::new();
         for (receiver, delivery) in deliveries {
+            let message = if !queued.is_empty() && delivery.has_claims_besides(queued) {
+                BorderMessage::DeliverAtOnce(delivery)
+            } else {
+                BorderMessage::Deliver(delivery)
+            };
             calls.push(async move {
-                let receipts =
-                    self.call_leader(receiver, BorderMessage::Deliver(delivery)).await.unwrap_or_default();
+                let receipts = self.call_leader(receiver, message).await.unwrap_or_default();
                 let has_failed = receipts.is_empty()
                     || self.log_border(group, BorderCommand::Confirm(receipts)).await.is_err();
                 has_failed.then_some(receiver)
@@ -182,9 +192,11 @@ impl MetaServer {
     pub(crate) async fn answer_borders(self: &Arc<Self>, request: &BorderPage) -> Result<BorderPage, Status> {
         let group = GroupId(request.receiver);
         let mut receipts = Receipts::default();
-        match BorderMessage::from_bytes(&request.body) {
-            Ok(BorderMessage::Deliver(delivery)) => {
-                if let Some(restrictions) = self.prepare_grants(group, &delivery).await? {
+        let message = BorderMessage::from_bytes(&request.body);
+        let may_wait = matches!(message, Ok(BorderMessage::Deliver(_)));
+        match message {
+            Ok(BorderMessage::Deliver(delivery) | BorderMessage::DeliverAtOnce(delivery)) => {
+                if let Some(restrictions) = self.prepare_grants(group, &delivery, may_wait).await? {
                     self.log_border(
                         group,
                         BorderCommand::Deliver { delivery: delivery.clone(), restrictions },

@@ -19,7 +19,7 @@ use crate::{Amount, Field, State, fields};
 use mooseng_core::id::{GroupId, InodeId, SLOTS, Slot};
 use mooseng_core::time::WallTime;
 use mooseng_core::{limit, plant, probe};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Max directories in a batch. It bounds the size of a receipt.
 const BATCH_DIRECTORIES_MAX: usize = 32;
@@ -103,6 +103,17 @@ fn receipt_key(slot: Slot, sender: GroupId) -> (InodeId, GroupId) {
 impl From<BorderCommand> for CommandKind {
     fn from(command: BorderCommand) -> Self {
         Self::Groups(GroupCommand::Borders(command))
+    }
+}
+
+impl Delivery {
+    /// Does it claim for a directory that none of these claims names?
+    pub fn has_claims_besides(&self, claims: &[Claim]) -> bool {
+        let directories = BTreeSet::from_iter(claims.iter().map(Claim::directory));
+        self.batches
+            .values()
+            .flat_map(|batch| &batch.claims)
+            .any(|own| !directories.contains(&own.directory()))
     }
 }
 
