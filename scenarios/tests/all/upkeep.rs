@@ -223,6 +223,8 @@ impl Cluster {
 fn idle_work_and_the_repair_of_one_disk_do_not_grow_with_the_cluster() {
     let [small, large] = [LARGE_FILES / 8, LARGE_FILES].map(|files| {
         let mut cluster = Cluster::new(files);
+        // The first report of a term reads the placement of all slices. Later ones read only the changes.
+        assert!(cluster.report().tolerance.is_some());
         let idle = cluster.measure(|cluster| cluster.watch(10)).unwrap();
         cluster.testbed.fault(&Fault::Crash { node: "chunk-103".into(), restart_ms: None });
         let repair = cluster.measure(|cluster| cluster.watch(LOST_AFTER_SECONDS + 2)).unwrap();
