@@ -67,12 +67,18 @@ impl From<CallError> for Failure {
 
 impl From<FileError> for Failure {
     fn from(error: FileError) -> Self {
-        Self::unavailable(error)
+        match error {
+            FileError::NoSpace { .. } => VolumeError::NoSpace.into(),
+            other => Self::unavailable(other),
+        }
     }
 }
 
 impl From<DataError> for Failure {
     fn from(error: DataError) -> Self {
-        Self::unavailable(error)
+        match error {
+            DataError::NoSpace { .. } => VolumeError::NoSpace.into(),
+            other => Self::unavailable(other),
+        }
     }
 }

@@ -240,6 +240,8 @@ pub enum VolumeError {
     RolledBack,
     #[error("this region is not invited to the volume, or was removed from it")]
     Uninvited,
+    #[error("the region has no space; remove files, or see `mooseng status` there")]
+    NoSpace,
 }
 
 fields!(enum VolumeError {
@@ -254,4 +256,5 @@ fields!(enum VolumeError {
     9 => Lost(inner),
     10 => RolledBack,
     11 => Uninvited,
+    12 => NoSpace,
 });

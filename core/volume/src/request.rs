@@ -176,7 +176,8 @@ pub enum VolumeCommand {
     Execute {
         epoch: Epoch,
         forwarded: Box<Forwarded>,
-        stored: Stored,
+        /// `None` if the home has no space for the request. It then records that refusal as the reply.
+        stored: Option<Stored>,
     },
     DropLocks(RegionId),
     /// Renames or removes the inode if the conflict is still listed like this, and clears the record.

@@ -184,6 +184,34 @@ def full_voter_blocks_no_removal():
         return 0 < count < 40 and writes, f"{count} files fit; `rm` ends: {removes}; writes resume: {writes}"
 
 
+def full_home_refuses():
+    """Another region gets ENOSPC from a home without disk space or memory, and can remove files."""
+    def error_of(*command):
+        # A call that hangs would keep a pipe open.
+        with tempfile.TemporaryFile("w+") as errors:
+            program = subprocess.Popen(command, stderr=errors)
+            if not wait_for(lambda: program.poll() is not None, 30):
+                return "a hang"
+            errors.seek(0)
+            return errors.read().strip().split(": ")[-1]
+
+    with Regions("--metadata-budget", "16MiB", small_disks="r1") as regions:
+        mirror = regions.path("r2", "mirror")
+        count = 0
+        while not refusal(write, regions.path("r1", f"data{count}"), os.urandom(8 * MIB)):
+            count += 1
+            time.sleep(0.3)
+        time.sleep(5)
+        disks = error_of("dd", "if=/dev/urandom", f"of={mirror}/data", "bs=1M", "count=8", "conv=fsync", "status=none")
+        fill = "for n in range({1}): os.mknod(p := '{0}/x%d' % n); os.setxattr(p, 'user.a', bytes(60000)); time.sleep(0.03)"
+        script = "import os, time\ntry:\n " + fill + "\nexcept OSError as error: exit(error.strerror)"
+        error_of("python3", "-c", script.format(regions.path("r1"), 200))
+        memory = error_of("python3", "-c", script.format(mirror, 150))
+        removal = error_of("find", mirror, "-type", "f", "-delete")
+        passed = disks == memory == os.strerror(errno.ENOSPC) and not removal
+        return passed, f"full disks: {disks}; full memory: {memory}; `rm`: {removal or 'works'}"
+
+
 def full_resync_frees_space():
     """A resync that does not fit ends once files are removed in the home."""
     with Regions(small_disks="r2") as regions:
@@ -448,7 +476,7 @@ def union_pause():
 CASES = [home_lost_in_resync, full_region_frees_space, full_memory_heals, blip_spares_local_files, parent_of_waiting_volume,
          private_conflict_copy, removed_files_count_as_held, huge_change, one_link_down, open_file_in_cache,
          truncation_without_cut, union_pause, equal_files, removal_by_a_stranger, full_voter_blocks_no_removal,
-         full_resync_frees_space]
+         full_resync_frees_space, full_home_refuses]
 
 if __name__ == "__main__":
     by_name = {case.__name__: case for case in CASES}

@@ -15,9 +15,11 @@ use mooseng_core::class::StorageClass;
 use mooseng_core::env::sleep;
 use mooseng_core::extent::{COMMIT_BYTES_MAX, COMMIT_SLICES_MAX};
 use mooseng_core::namespace::Op;
+use mooseng_core::plant;
 use mooseng_net::proto::namespace as wire;
 use mooseng_volume::{
-    Epoch, Forwarded, ForwardedCall, Pages, PeerCall, Progress, Source, Stored, Version, VolumeCommand, Work,
+    Epoch, Forwarded, ForwardedCall, Pages, PeerCall, Progress, Source, Stored, Version, VolumeCommand,
+    VolumeError, Work,
 };
 use prost::Message;
 use std::collections::BTreeSet;
@@ -126,8 +128,23 @@ async fn send(volume: &Volume, epoch: Epoch, forwarded: &Forwarded) -> Result<()
     route.call(Lane::Urgent, call).await.map(drop)
 }
 
-/// Runs in the home.
+/// Runs in the home. A request must not wait for space: its caller's kernel holds locks that a removal needs.
 pub(crate) async fn execute(
+    volume: &Volume,
+    epoch: Epoch,
+    forwarded: &Forwarded,
+    payload: Option<Bytes>,
+) -> Result<Progress, Failure> {
+    match store_and_execute(volume, epoch, forwarded, payload).await {
+        Err(Failure::Volume(VolumeError::NoSpace)) if plant!("forward-waits-for-space", true, false) => {
+            let forwarded = Box::new(forwarded.clone());
+            volume.command(VolumeCommand::Execute { epoch, forwarded, stored: None }).await
+        }
+        result => result,
+    }
+}
+
+async fn store_and_execute(
     volume: &Volume,
     epoch: Epoch,
     forwarded: &Forwarded,
@@ -142,12 +159,16 @@ pub(crate) async fn execute(
     let mut is_inline = (1..=volume.inline_bytes_max()).contains(&length);
     let mut busy = BusyWait::default();
     loop {
+        if length > 0 && !is_inline && volume.gateway.store.is_full(class) {
+            return Err(VolumeError::NoSpace.into());
+        }
         let upload = Upload::begin(volume).await?;
         let stored = match &payload {
             Some(bytes) => upload.store(class, 0, bytes.clone(), is_inline).await?,
             None => fetch(volume, &upload, class, forwarded).await?,
         };
-        let command = VolumeCommand::Execute { epoch, forwarded: Box::new(forwarded.clone()), stored };
+        let command =
+            VolumeCommand::Execute { epoch, forwarded: Box::new(forwarded.clone()), stored: Some(stored) };
         match upload.commit(command).await {
             Err(failure) if is_inline => busy.after(volume.env(), failure).await?,
             result => return result,

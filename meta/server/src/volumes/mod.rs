@@ -187,6 +187,12 @@ impl CalledVolume<'_> {
         for _ in 0..PROPOSALS_MAX {
             let client = ClientState { requester: self.requester.clone(), ..ClientState::default() };
             let reply = match handle.change(CommandKind::Volume(Box::new(step.clone())), client, None).await {
+                // A program waits for this reply.
+                Err(Denied::Refused(Code::NoSpace, _))
+                    if matches!(step.command, VolumeCommand::Execute { .. }) =>
+                {
+                    return Ok(VolumeReply::Failed(VolumeError::NoSpace));
+                }
                 // The entry is too large, has too much inline data, finds no space, or would remove an open file.
                 Err(Denied::Refused(Code::Invalid | Code::StoreFirst | Code::NoSpace, _)) => return Ok(BUSY),
                 done => done?.reply,

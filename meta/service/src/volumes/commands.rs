@@ -30,14 +30,16 @@ fn new_data(command: &VolumeCommand) -> Vec<&Stored> {
     match command {
         VolumeCommand::Hold(payload) => vec![&payload.stored],
         VolumeCommand::Merge { payloads, .. } => payloads.iter().map(|payload| &payload.stored).collect(),
-        VolumeCommand::Execute { stored, .. } | VolumeCommand::Fill { stored, .. } => vec![stored],
+        VolumeCommand::Execute { stored: Some(stored), .. } | VolumeCommand::Fill { stored, .. } => {
+            vec![stored]
+        }
         _ => Vec::new(),
     }
 }
 
 /// A forwarded removal passes a full home, as a local one does.
 pub(super) fn forwards_growth(command: &VolumeCommand) -> bool {
-    let VolumeCommand::Execute { forwarded, .. } = command else { return false };
+    let VolumeCommand::Execute { forwarded, stored: Some(_), .. } = command else { return false };
     matches!(&forwarded.call, ForwardedCall::Op { op, .. } if decode_op(op).is_ok_and(|op| op.grows()))
 }
 
@@ -93,7 +95,8 @@ impl FileStateMachine {
             return Some(Denied::Overloaded);
         }
         if self.lacks_space_for(step.volume, command) {
-            return Some(NO_SPACE);
+            let waits = forwards_growth(command) && self.group.expects_leader_with_space();
+            return Some(if waits { Denied::Overloaded } else { NO_SPACE });
         }
         let inline = new_inline_memory(command);
         if inline == 0 {

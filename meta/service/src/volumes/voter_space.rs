@@ -74,7 +74,7 @@ pub(crate) fn payload_bytes(kind: &CommandKind) -> u64 {
             total_bytes(extents)
         }
         CommandKind::Volume(step) => match &step.command {
-            VolumeCommand::Execute { stored, .. } => total_bytes(&stored.extents),
+            VolumeCommand::Execute { stored: Some(stored), .. } => total_bytes(&stored.extents),
             _ => 0,
         },
         _ => 0,

@@ -17,7 +17,7 @@ use mooseng_net::proto::log as proto;
 use prost::Message;
 
 /// Each level has one format. The numbers up to this one belong to development builds, and are refused.
-const FORMAT_OFFSET: u32 = 12;
+const FORMAT_OFFSET: u32 = 13;
 
 fn format_of(level: Level) -> u32 {
     FORMAT_OFFSET + u32::from(level.get())

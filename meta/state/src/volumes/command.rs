@@ -165,7 +165,9 @@ impl Volume<'_> {
         let stored = match &step.command {
             VolumeCommand::Hold(payload) => vec![&payload.stored],
             VolumeCommand::Merge { payloads, .. } => payloads.iter().map(|payload| &payload.stored).collect(),
-            VolumeCommand::Execute { stored, .. } | VolumeCommand::Fill { stored, .. } => vec![stored],
+            VolumeCommand::Execute { stored: Some(stored), .. } | VolumeCommand::Fill { stored, .. } => {
+                vec![stored]
+            }
             _ => Vec::new(),
         };
         let mut lengths = BTreeMap::new();
@@ -209,9 +211,9 @@ impl Volume<'_> {
                 self.merge(member, batch, payloads, slices, altered)?
             }
             VolumeCommand::Execute { epoch, forwarded, stored } => {
-                let payload = slices.extents(stored);
+                let payload = stored.as_ref().map(|stored| slices.extents(stored));
                 *altered = self.atomically(member, |volume, member| {
-                    volume.execute_forwarded(member, *epoch, forwarded, &payload)
+                    volume.execute_forwarded(member, *epoch, forwarded, payload.as_deref())
                 })?;
             }
             VolumeCommand::DropLocks(region) => self.order_lock_drop(member, *region)?,

@@ -315,7 +315,7 @@ impl Volume<'_> {
         member: &mut Member,
         epoch: Epoch,
         forwarded: &Forwarded,
-        payload: &[FileExtent],
+        payload: Option<&[FileExtent]>,
     ) -> Result<BTreeSet<InodeId>, VolumeError> {
         let RequestId { region, session, .. } = forwarded.request;
         self.admit_sender(member, epoch, forwarded)?;
@@ -346,6 +346,9 @@ impl Volume<'_> {
                 let refusal = refused.err().unwrap_or(Refusal::Conflict);
                 return self.make_change(member, Vec::new(), Some(origin_of(forwarded, &Err(refusal))));
             }
+        };
+        let Some(payload) = payload else {
+            return self.make_change(member, Vec::new(), Some(origin_of(forwarded, &Err(Refusal::NoSpace))));
         };
         let length = payload_bytes(&op);
         let payload = Vec::from_iter(payload.iter().filter_map(|extent| extent.clipped(0, length)));

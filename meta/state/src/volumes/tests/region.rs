@@ -315,7 +315,7 @@ impl Region {
             let length =
                 if let ForwardedCall::Op { payload_bytes, .. } = call.call { payload_bytes } else { 0 };
             let bytes = self.read_source(Source::Forwarded(call.request), ByteRange { offset: 0, length });
-            let stored = home.store(GATEWAY, 0, &bytes);
+            let stored = Some(home.store(GATEWAY, 0, &bytes));
             let epoch = home.member().promised;
             home.command(VolumeCommand::Execute { epoch, forwarded: Box::new(call.clone()), stored })
                 .unwrap();

@@ -36,6 +36,25 @@ fn the_window_of_the_group_moves_past_a_forwarded_request() {
 }
 
 #[test]
+fn the_first_of_a_refusal_for_space_and_an_execution_is_the_reply() {
+    for has_space_at_first in [false, true] {
+        let (mut home, mut other, _) = pair(Mode::Home, 1);
+        let op = mkdir(root(), "d");
+        other.request(MOUNT, first_sequence(), &op, Plan::default());
+        let epoch = home.member().promised;
+        for has_space in [has_space_at_first, !has_space_at_first] {
+            let forwarded = Box::new(other.state.forwarded(volume(), 1).remove(0));
+            let stored = has_space.then(Stored::default);
+            home.command(VolumeCommand::Execute { epoch, forwarded, stored }).unwrap();
+        }
+        other.pull(&home);
+        let refusal = other.run_as(MOUNT, first_sequence(), &op).err();
+        assert_eq!(refusal, (!has_space_at_first).then_some(Refusal::NoSpace));
+        assert_eq!(home.run(&op).is_err(), has_space_at_first);
+    }
+}
+
+#[test]
 fn a_resync_keeps_a_cached_reply_only_with_its_change() {
     for is_sent in [false, true] {
         let (mut home, mut other, _) = pair(Mode::Strong, 1);
@@ -116,7 +135,8 @@ fn ended_sessions_are_forgotten_and_requests_from_their_time_must_be_sent_again(
         let kept = volume.view().scan::<u64>(Table::Ended, &[region.get().into()], 0).count();
         assert_eq!(kept as u64, ENDS_PER_ROUND);
     }
-    let late = VolumeCommand::Execute { epoch: home.member().promised, forwarded, stored: Stored::default() };
+    let late =
+        VolumeCommand::Execute { epoch: home.member().promised, forwarded, stored: Some(Stored::default()) };
     assert_eq!(home.command(late), Err(VolumeError::Busy));
     other.deliver(&mut home);
     other.pull(&home);

@@ -182,6 +182,13 @@ impl Regions {
         }
         (0..DATA_FILES).try_for_each(|number| ballast.add(run, number, Action::Write))?;
         self.wait_for_members(run)?;
+        if volume.mode != Mode::Convergent && variant == 4 && run.plan.seed.is_multiple_of(3) {
+            // Only the home is full. A forwarded write must end, or its region could not remove files.
+            leave_free(run, std::slice::from_ref(writer), FULL_DISK_FREE_BYTES);
+            run.run_for(CUT);
+            ballast.apply(run, other, DATA_FILES, Action::Write)?;
+            return self.free_disks(run, ballast, other);
+        }
         if volume.mode == Mode::Home && variant < 4 {
             leave_free(run, std::slice::from_ref(other), FULL_DISK_FREE_BYTES);
             self.force_resync(run, volume, writer, other)?;
