@@ -5,7 +5,7 @@ use super::chunk_servers::wire_liveness;
 use super::groups::cover_all_slots;
 use super::maintenance::MaintenanceProgress;
 use crate::MetaServer;
-use mooseng_core::id::{GroupId, ServerId};
+use mooseng_core::id::{GroupId, InodeId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::SliceInfo;
 use mooseng_core::time::Instant;
@@ -71,6 +71,7 @@ impl MetaServer {
                 .map(|(index, time)| HeldBackup { index, time: time.0 })
                 .collect(),
             rebalance: rebalance_report(&state, &registry, &progress, now),
+            root_class: state.attr(InodeId::ROOT).map(|root| root.class.to_raw()),
             ..LeaderReport::default()
         };
         if let Some(view) = HealthView::new(&state, registry, now) {

@@ -19,19 +19,35 @@ pub(super) fn judge_chunk_servers(topic: &mut Topic, survey: &Survey, report: &L
     let alive = with(ChunkServerLiveness::Alive).count();
     let with_space = with(ChunkServerLiveness::Alive).filter(|chunk| chunk.free >= FREE_BYTES_MIN).count();
     let used = report.slice_kinds.iter().filter_map(|count| StorageClass::from_raw(count.kind?.class));
-    let has_single_copies = used.map(|class| class.parts_to_commit()).max() == Some(1);
+    let mut classes = BTreeSet::from_iter(used);
+    let writable = with_space + with(ChunkServerLiveness::Unspecified).count();
+    let describe = |writes: &str, need: &str| {
+        if with_space < alive {
+            format!("{writes} fail, because {need} with space; {}", space_remedy(report))
+        } else {
+            format!(
+                "{writes} wait or fail, because {need}; start another, or add one with {}",
+                add_command(survey)
+            )
+        }
+    };
+    let has_single_copies = classes.iter().map(|class| class.parts_to_commit()).max() == Some(1);
     let needed = if has_single_copies { 1 } else { COPIES };
-    if with_space + with(ChunkServerLiveness::Unspecified).count() >= needed {
-        return;
+    if writable < needed {
+        return topic.error(describe("writes", "two copies need two servers"));
     }
-    topic.error(if with_space < alive {
-        format!("writes fail, because two copies need two servers with space; {}", space_remedy(report))
-    } else {
-        format!(
-            "writes wait or fail, because two copies need two servers; start another, or add one with {}",
-            add_command(survey)
-        )
-    });
+    let of_root = report.root_class.and_then(StorageClass::from_raw);
+    classes.extend(of_root);
+    for class in classes.into_iter().filter(|class| usize::from(class.parts_to_commit()) > writable) {
+        let need = format!("they need {} servers", class.parts_to_commit());
+        let reason = describe(&format!("writes in {class}"), &need) + "; a class with fewer parts also helps";
+        // New files inherit the root's class. Another class may be that of old files only.
+        if Some(class) == of_root {
+            topic.error(reason);
+        } else {
+            topic.warn(reason);
+        }
+    }
 }
 
 /// What helps against full chunk servers.

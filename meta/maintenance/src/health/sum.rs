@@ -46,6 +46,7 @@ pub fn sum(
 fn add_report(total: &mut LeaderReport, share: &LeaderReport) {
     add!(total, share: garbage, repaired, bytes, bytes_dead);
     total.counting |= share.counting;
+    total.root_class = total.root_class.or(share.root_class);
     if let (Some(total), Some(share)) = (&mut total.backup, share.backup) {
         add!(total, share: held_slices, held_bytes, held_unreadable);
     }

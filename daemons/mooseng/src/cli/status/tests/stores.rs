@@ -1,6 +1,8 @@
 //! Tests the verdict on missing and full disks, and after a restore.
 
 use super::*;
+use mooseng_core::class::StorageClass;
+use mooseng_net::proto::admin::SliceKindCount;
 
 fn fill(survey: &mut Survey) {
     report(survey).chunk_servers[..2].iter_mut().for_each(|chunk| chunk.free = 60 << 20);
@@ -30,6 +32,23 @@ fn failing_writes_are_an_error_with_advice_that_frees_space() {
         let memory = status(survey, 1).memory.get_or_insert_default();
         memory.used = 96;
         memory.budget = 100;
+    });
+}
+
+#[test]
+fn a_class_that_needs_more_servers_is_named() {
+    let raw = |class: &str| class.parse::<StorageClass>().unwrap().to_raw();
+    let too_wide = "writes in ec=4+2 wait or fail, because they need 5 servers";
+    check(Level::Error, too_wide, |survey| report(survey).root_class = Some(raw("ec=4+2")));
+    check(Level::Warning, too_wide, |survey| {
+        let mut count = SliceKindCount::default();
+        count.kind.get_or_insert_default().class = raw("ec=4+2");
+        report(survey).slice_kinds.push(count);
+    });
+    check(Level::Healthy, "3 of 3 alive", |survey| report(survey).root_class = Some(raw("ec=2+1")));
+    check(Level::Error, "writes in ec=2+1 fail, because they need 3 servers with space", |survey| {
+        report(survey).root_class = Some(raw("ec=2+1"));
+        report(survey).chunk_servers[0].free = 0;
     });
 }
 
