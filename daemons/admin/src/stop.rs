@@ -51,6 +51,7 @@ impl Stop {
         CheckStopRequest {
             servers: self.chunk_servers.clone(),
             absent: absent.map(|chunk| chunk.server).collect(),
+            of_backups: false,
         }
     }
 

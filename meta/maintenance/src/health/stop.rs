@@ -18,6 +18,7 @@ pub struct StopCheck {
     down: BTreeSet<ServerId>,
     /// All complete slices survive, so only the suspects need a visit.
     is_covered: bool,
+    of_backups: bool,
     from: Option<SliceId>,
 }
 
@@ -34,7 +35,10 @@ impl StopCheck {
         let least = complete.and_then(|complete| complete.least);
         let is_covered = least.is_some_and(|least| view.domains.covers(least.into(), &down));
         let is_covered = plant!("stop-check-skips-complete-slices", is_covered, true);
-        Self { state, view, stopping, down, is_covered, from: None }
+        let of_backups = request.of_backups;
+        // The tolerance is that of files.
+        let is_covered = is_covered && !of_backups;
+        Self { state, view, stopping, down, is_covered, of_backups, from: None }
     }
 
     /// Visits up to `slices_max` slices. At the first that would become unreadable, or at the end, returns their classes.
@@ -56,6 +60,6 @@ impl StopCheck {
         usable().filter(|server| !self.down.contains(server)).count() < needed
             && usable().count() >= needed
             && usable().any(|server| self.stopping.contains(&server))
-            && !self.state.is_held(info.slice)
+            && self.state.is_held(info.slice) == self.of_backups
     }
 }

@@ -96,7 +96,7 @@ async fn ask(env: Env, leader: u32, stops: Vec<Vec<u64>>) -> Option<Survival> {
     let mut may_stop = Vec::new();
     for servers in stops {
         let reply =
-            client.check_stop(&CheckStopRequest { servers, absent: Vec::new() }, deadline).await.ok()?;
+            client.check_stop(&CheckStopRequest { servers, ..Default::default() }, deadline).await.ok()?;
         may_stop.push(reply.classes.is_empty());
     }
     Some(Survival { failures, may_stop })

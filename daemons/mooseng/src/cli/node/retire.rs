@@ -10,7 +10,7 @@ use mooseng_admin::stop::Stop;
 use mooseng_admin::survey::Survey;
 use mooseng_net::proto::admin::LeaderReport;
 use mooseng_net::proto::cluster::ChunkServerLiveness;
-use mooseng_net::proto::drain::RetireChunkServerRequest;
+use mooseng_net::proto::drain::{CheckStopRequest, RetireChunkServerRequest};
 
 /// How often the command waits for a drain. A slow writer can commit a part after the server was empty.
 const WAITS_MAX: u32 = 5;
@@ -77,10 +77,29 @@ async fn effect_of_force(leader: &mut Leader, survey: &Survey, server: u64) -> R
         }
         _ => "Data that no other server has will be LOST, even if its disk returns.",
     };
+    let of_backups = effect_on_backups(leader, &report, request).await;
     Ok(format!(
-        "This removes chunk server {server} at {} FOR GOOD. It is {}, and holds {}. {loss}",
+        "This removes chunk server {server} at {} FOR GOOD. It is {}, and holds {}. {loss}{of_backups}",
         chunk.address,
         liveness_name(chunk.liveness()),
         human_size(chunk.part_bytes)
     ))
+}
+
+/// A further sentence, if the data that only backups hold may need the server.
+async fn effect_on_backups(
+    leader: &mut Leader,
+    report: &LeaderReport,
+    stop: CheckStopRequest,
+) -> &'static str {
+    let backup = report.backup.unwrap_or_default();
+    if backup.held_slices == 0 {
+        return "";
+    }
+    let request = CheckStopRequest { of_backups: true, ..stop };
+    match call(leader, async |client, deadline| client.check_stop(&request, deadline).await).await {
+        Ok(reply) if !reply.classes.is_empty() => " Backups need it: some of their data will be LOST.",
+        Ok(_) if report.slices.is_some() && backup.held_unreadable == 0 => "",
+        _ => " Backups may need it: some of their data may be LOST.",
+    }
 }

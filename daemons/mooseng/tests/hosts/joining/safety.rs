@@ -123,4 +123,16 @@ fn irreversible_commands_ask_and_a_retirement_waits_for_late_parts() {
     first.run(&words("class set -r /late copies=2"));
     first.run(&words("node retire 102"));
     first.expect(0, &["2 of 2 alive"]);
+    a_forced_retirement_names_the_loss_of_backups(first, &laptop);
+}
+
+fn a_forced_retirement_names_the_loss_of_backups(first: &Node, laptop: &Laptop) {
+    write(laptop, "single", 0);
+    first.run(&words("class set /single copies=1 --force"));
+    write(laptop, "single", 200_000);
+    first.run(&["backup", &format!("{}/backup", first.root.as_str())]);
+    fs::remove_file(laptop.point.path().join("single")).expect("rm");
+    let ask = |server| first.answer(&format!("node retire {server} --force"), "no").stdout;
+    let questions = || String::from_utf8_lossy(&[ask(101), ask(103)].concat()).into_owned();
+    wait_for("one server has the only copy", questions, |text| text.matches("Backups need it").count() == 1);
 }

@@ -100,7 +100,7 @@ fn silent_servers_lower_the_tolerance() {
 /// Whether the servers may stop, and in how many steps of one slice the check finds that.
 fn may_stop(cluster: &Cluster, servers: &[u64], absent: &[u64]) -> (bool, usize) {
     let complete = ToleranceTracker::default().advance(&cluster.state, &view(cluster), 99);
-    let request = CheckStopRequest { servers: servers.to_vec(), absent: absent.to_vec() };
+    let request = CheckStopRequest { servers: servers.to_vec(), absent: absent.to_vec(), of_backups: false };
     let mut check = StopCheck::new(cluster.state.clone(), view(cluster), &request, complete);
     (1..99).find_map(|steps| Some((check.advance(1)?.is_empty(), steps))).unwrap()
 }
