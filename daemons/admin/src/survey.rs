@@ -26,7 +26,7 @@ use std::time::Duration;
 const ROUNDS: usize = 3;
 /// The search for a file begins no further call after this time.
 const SEARCH_MAX: Duration = Duration::from_secs(1);
-/// A lost chunk server is mostly dead, and must not hold up each survey.
+/// A silent or lost chunk server is mostly dead, and must not hold up each survey.
 const LOST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The replies from one metadata server's address.
@@ -40,7 +40,7 @@ pub struct MetaReplies {
 pub struct Survey {
     /// The configured addresses come first.
     pub servers: Vec<MetaReplies>,
-    /// The replies of the chunk servers that the leader counts as alive, and of lost ones that answer, by server ID.
+    /// The replies of the chunk servers that the leader counts as alive, and of others that answer, by server ID.
     pub chunks: BTreeMap<u64, Result<ChunkStatusReply, CallError>>,
     /// Empty without a leader. The hosts of `mooseng up` are left out, because they are all one computer.
     pub hosts: Vec<HostStatus>,
@@ -140,8 +140,10 @@ impl Surveyor {
         };
         match chunk.liveness() {
             ChunkServerLiveness::Alive => Some((chunk.server, ask(self.timeout).await)),
-            ChunkServerLiveness::Lost => Some((chunk.server, Ok(ask(LOST_TIMEOUT).await.ok()?))),
-            ChunkServerLiveness::Silent | ChunkServerLiveness::Unspecified => None,
+            ChunkServerLiveness::Silent | ChunkServerLiveness::Lost => {
+                Some((chunk.server, Ok(ask(LOST_TIMEOUT).await.ok()?)))
+            }
+            ChunkServerLiveness::Unspecified => None,
         }
     }
 

@@ -44,7 +44,15 @@ pub(super) fn judge_servers(topic: &mut Topic, survey: &Survey, report: &LeaderR
         topic.facts.push(format!("servers {} share a disk", numbers.join(", ")));
     }
     for chunk in all {
-        if let Some(problem) = problem(survey, report, chunk) {
+        if let Some(Ok(reply)) = survey.chunks.get(&chunk.server)
+            && reply.generation > survey.generation()
+        {
+            topic.error(format!(
+                "server {} follows a restored or recovered cluster, so these metadata servers are outdated, and all \
+                 that they accept will be LOST; stop writing, copy new files elsewhere, and start the restored server",
+                chunk.server
+            ));
+        } else if let Some(problem) = problem(survey, report, chunk) {
             let place = survey
                 .host_of(chunk.server)
                 .map_or(format!("at {}", chunk.address), |host| format!("of {}", host.name));
@@ -132,10 +140,6 @@ fn problem(survey: &Survey, report: &LeaderReport, chunk: &ChunkServerHealth) ->
         (ChunkServerLiveness::Silent, _) => {
             format!("has been silent for {silence}; {check}start it with {start}, or read its log if it runs")
         }
-        (ChunkServerLiveness::Lost, Some(Ok(reply))) if reply.generation > survey.generation() => {
-            "runs, and follows a restored or recovered cluster, so these metadata servers are outdated; stop them, and \
-             start the restored one".to_owned()
-        }
         (ChunkServerLiveness::Lost, Some(Ok(_))) => format!(
             "is lost after {silence} of silence, but runs; read its log, and check that its settings name the current \
              metadata servers"
@@ -145,7 +149,9 @@ fn problem(survey: &Survey, report: &LeaderReport, chunk: &ChunkServerHealth) ->
         }
         (ChunkServerLiveness::Lost, _) => {
             let retire = format!("`mooseng node retire {}`", chunk.server);
-            format!("is lost after {silence} of silence; {check}start it with {start}, or remove it with {retire}")
+            format!(
+                "is lost after {silence} of silence; {check}start it with {start}, or remove it with {retire}"
+            )
         }
         (ChunkServerLiveness::Alive, Some(Err(error))) => {
             format!("does not answer ({error}); {check}start it with {start}, or check the network")

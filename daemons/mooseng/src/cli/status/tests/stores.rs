@@ -63,11 +63,21 @@ fn a_missing_disk_is_named_with_its_path() {
 
 #[test]
 fn a_lost_server_that_runs_is_not_to_be_retired() {
-    for (generation, phrase) in [(0, "but runs"), (9, "these metadata servers are outdated")] {
-        check(Level::Warning, phrase, |survey| {
-            set_liveness(survey, ChunkServerLiveness::Lost);
-            survey.chunks.insert(101, Ok(ChunkStatusReply { generation, ..Default::default() }));
-            assert!(!printed(survey).contains("retire"));
+    check(Level::Warning, "but runs", |survey| {
+        set_liveness(survey, ChunkServerLiveness::Lost);
+        survey.chunks.insert(101, Ok(ChunkStatusReply::default()));
+        assert!(!printed(survey).contains("retire"));
+    });
+}
+
+#[test]
+fn one_chunk_server_of_a_later_generation_is_an_error() {
+    for liveness in [ChunkServerLiveness::Silent, ChunkServerLiveness::Lost] {
+        check(Level::Error, "these metadata servers are outdated", |survey| {
+            set_liveness(survey, liveness);
+            survey.chunks.insert(101, Ok(ChunkStatusReply { generation: 9, ..Default::default() }));
+            let text = printed(survey);
+            assert!(!text.contains("retire") && !text.contains("`mooseng chunk`"), "{text}");
         });
     }
 }
