@@ -3,13 +3,12 @@
 //! `create_dir` opens the directory that is at the path then. All other calls go through that descriptor, so that the
 //! owner of a directory above it cannot put another in its place.
 
-use super::{DIRECTORY_MODE, IO_THREADS_MAX, RealDisk, Root, SyncFailures, lock_within};
+use super::{DIRECTORY_MODE, IO_THREADS_MAX, RealDisk, Root, SyncFailures, descriptor_path, lock_within};
 use crate::pool::ThreadPool;
 use mooseng_core::env::{self, Disk, DiskError, DiskSpace, OpenMode, async_trait};
 use rustix::fs::{Mode, OFlags};
 use std::fs::{DirBuilder, File};
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -65,7 +64,7 @@ impl CacheLocation {
                 Err(rustix::io::Errno::WOULDBLOCK) => continue,
                 locked => locked?,
             }
-            let path = PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()));
+            let path = descriptor_path(&directory);
             return Ok(Arc::new(Root {
                 path,
                 directory,

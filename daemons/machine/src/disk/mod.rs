@@ -18,6 +18,7 @@ use rustix::fs::{FlockOperation, Mode, OFlags, fdatasync, flock, fstatvfs, fsync
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -100,8 +101,10 @@ impl RealDisk {
         sync_ancestors(path).map_err(|error| {
             refuse(format!("cannot sync the directories above it: {error}"), "check the disk")
         })?;
+        // After a lazy unmount, `path` leads to the file system below the disk.
+        let pinned = descriptor_path(&directory);
         let root = Root {
-            path: path.to_owned(),
+            path: if pinned.is_dir() { pinned } else { path.to_owned() },
             directory,
             failures: SyncFailures::default(),
             protected: Mutex::default(),
@@ -167,6 +170,7 @@ impl Root {
             && found.mode() & 0o077 != 0
             && let Err(error) = fs::set_permissions(&path, Permissions::from_mode(found.mode() & !0o077))
         {
+            let path = path.canonicalize().unwrap_or(path);
             let path = path.display();
             crate::stderr::log(format_args!(
                 "warning: {path}: is open to other users ({error}); change its mode"
@@ -213,6 +217,11 @@ impl Root {
             .guard(inode, || fsync(&directory))
             .map_err(|what| DiskError::Io { path: path.to_owned(), what })
     }
+}
+
+/// Leads to an open directory wherever that is, if /proc is mounted.
+fn descriptor_path(directory: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", directory.as_raw_fd()).into()
 }
 
 fn open_directory(path: &Path) -> io::Result<File> {
@@ -316,6 +325,20 @@ mod tests {
     fn parses_boot_ids() {
         assert_eq!(fold_uuid("00000000-0000-0005-0000-000000000003\n"), Some(6));
         assert_eq!((fold_uuid("\n"), fold_uuid("a kernel")), (None, None));
+    }
+
+    #[test]
+    fn nothing_is_written_to_another_directory_at_the_same_path() {
+        let directory = TempDir::fresh();
+        let [data, moved] = ["data", "moved"].map(|name| directory.path().join(name));
+        fs::create_dir(&data).unwrap();
+        runtime().block_on(async {
+            let disk = RealDisk::open(&data).unwrap();
+            fs::rename(&data, &moved).unwrap();
+            fs::create_dir(&data).unwrap();
+            disk.open("file", OpenMode::New).await.unwrap();
+        });
+        assert!(moved.join("file").exists() && !data.join("file").exists());
     }
 
     #[test]
