@@ -56,7 +56,7 @@ mod xattrs;
 
 pub use cache_control::{cache_stats, cache_step};
 pub use mount_point::MountPoint;
-pub use mount_table::{MountedPath, is_in_mount, locate};
+pub use mount_table::{MountedPath, is_covered, is_in_mount, locate};
 pub use options::KernelOptions;
 pub use subtree::Subtree;
 pub use sync::sync_mount;

@@ -12,7 +12,10 @@ pub(super) const PATH: &str = "/proc/self/mountinfo";
 pub(super) struct MountTable(String);
 
 /// One line of the table.
+#[derive(Clone, Copy)]
 pub(super) struct MountEntry<'a> {
+    id: u64,
+    parent: u64,
     /// `MAJOR:MINOR`. Bind mounts of one file system share it.
     pub(super) device: &'a str,
     /// The directory of the file system that a bind mount shows.
@@ -34,17 +37,39 @@ impl MountTable {
         self.0.lines().filter_map(MountEntry::parse)
     }
 
-    /// The mount that programs see at `path`.
+    /// The last mount at `path`.
     pub(super) fn topmost(&self, path: &Path) -> Option<MountEntry<'_>> {
         let wanted = path.to_string_lossy();
         self.entries().rfind(|entry| unescape(entry.point) == wanted.as_bytes())
     }
 
+    /// The mount in which a lookup of `path` ends, and its mount point. A mount hides all earlier ones below its point.
+    fn visible<'a>(&self, path: &'a Path) -> Option<(&'a Path, MountEntry<'_>)> {
+        let all = Vec::from_iter(self.entries());
+        let parent_of = |entry: &MountEntry<'_>| {
+            all.iter().map(|other| other.id).find(|id| *id == entry.parent && *id != entry.id)
+        };
+        let mut found: Option<(&Path, MountEntry<'_>)> = None;
+        for point in Vec::from_iter(path.ancestors()).into_iter().rev() {
+            let wanted = point.to_string_lossy();
+            let here = Vec::from_iter(all.iter().filter(|entry| unescape(entry.point) == wanted.as_bytes()));
+            // A lookup does not enter a mount on top of the process's root.
+            let layers = if point.parent().is_some() { here.len() } else { 1 };
+            for _ in 0..layers {
+                let below = found.map(|(_, entry)| entry.id);
+                if let Some(entry) = here.iter().rfind(|entry| parent_of(entry) == below) {
+                    found = Some((point, **entry));
+                }
+            }
+        }
+        found
+    }
+
     fn locate(&self, path: &Path) -> Option<MountedPath> {
-        let (point, entry) = path.ancestors().find_map(|point| Some((point, self.topmost(point)?)))?;
+        let (point, entry) = self.visible(path)?;
         let root = PathBuf::from(OsString::from_vec(unescape(entry.root)));
         let inner = root.join(path.strip_prefix(point).ok()?);
-        let found = MountedPath { device: entry.device.to_owned(), point: point.to_owned(), inner };
+        let found = MountedPath { device: entry.device.to_owned(), point: point.to_owned(), root, inner };
         [TYPE, BLOCK_TYPE].contains(&entry.kind).then_some(found)
     }
 }
@@ -55,8 +80,29 @@ pub struct MountedPath {
     /// `MAJOR:MINOR`.
     pub device: String,
     pub point: PathBuf,
+    /// What `point` shows, in the terms of `inner`. Only a bind mount has another than `/`.
+    pub root: PathBuf,
     /// From the directory that the mount's process serves.
     pub inner: PathBuf,
+}
+
+impl MountedPath {
+    /// The inode that the kernel has at `path`, if that is in this file system. `served` is the mount's directory.
+    pub fn inode_at(&self, path: &Path, served: u64) -> Option<u64> {
+        // As in `InodeNumbers`.
+        Some(match cached_inode(path, &self.device)?.stx_ino {
+            1 => served,
+            number if number == served => 1,
+            number => number,
+        })
+    }
+}
+
+/// Whether a later mount covers an open directory, so that its `path` leads elsewhere. `link` is its link in /proc.
+pub fn is_covered(link: &Path, path: &Path) -> bool {
+    let Ok(found) = statx(CWD, link, AtFlags::STATX_DONT_SYNC, StatxFlags::MNT_ID) else { return false };
+    found.stx_mask & StatxFlags::MNT_ID.bits() != 0
+        && MountTable::read().visible(path).is_some_and(|(_, entry)| entry.id != found.stx_mnt_id)
 }
 
 /// Finds the MooseNG mount of an absolute path, which need not exist. Follows no symbolic link.
@@ -68,8 +114,19 @@ impl<'a> MountEntry<'a> {
     fn parse(line: &'a str) -> Option<Self> {
         let (own, shared) = line.split_once(" - ")?;
         let (mut own, mut shared) = (own.split(' '), shared.split(' '));
-        let (device, root, point, options) = (own.nth(2)?, own.next()?, own.next()?, own.next()?);
-        Some(Self { device, root, point, options, kind: shared.next()?, shared_options: shared.nth(1)? })
+        let id = own.next()?.parse().ok()?;
+        let parent = own.next()?.parse().ok()?;
+        let (device, root, point, options) = (own.next()?, own.next()?, own.next()?, own.next()?);
+        Some(Self {
+            id,
+            parent,
+            device,
+            root,
+            point,
+            options,
+            kind: shared.next()?,
+            shared_options: shared.nth(1)?,
+        })
     }
 
     pub(super) fn has_option(&self, name: &str) -> bool {
@@ -132,6 +189,14 @@ mod tests {
         assert_eq!(inner("/srv"), Some("/home".into()));
         for outside in ["/", "/mnt/a bc", "/srv/tmp/file"] {
             assert_eq!(inner(outside), None, "{outside}");
+        }
+    }
+
+    #[test]
+    fn a_later_mount_on_a_parent_hides_a_mount() {
+        for (kind, expected) in [("tmpfs", None), ("fuse.mooseng", Some("/test/a b/c".into()))] {
+            let table = MountTable(format!("{MOUNTS}\n42 22 0:37 /test /mnt rw - {kind} source rw"));
+            assert_eq!(table.locate(Path::new("/mnt/a b/c")).map(|found| found.inner), expected);
         }
     }
 

@@ -58,7 +58,7 @@ impl ClientSettings {
         }
         with_namespace(chosen.clone(), async |namespace| {
             for path in paths {
-                mounted::check(namespace, path).await?;
+                mounted::check(path, async |path| mounted::find(namespace, path).await).await?;
             }
             Ok(())
         })?;
