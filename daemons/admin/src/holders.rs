@@ -5,8 +5,9 @@ use crate::words::{or_dash, silent_groups, table};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_net::hosts::{LeaderError, LeaderRoute};
 pub use mooseng_net::proto::admin::list_holdings_request::Subject;
-use mooseng_net::proto::admin::{AdminClient, Holding, HoldingKind, ListHoldingsRequest};
+use mooseng_net::proto::admin::{AdminClient, Holding, HoldingKind, ListHoldingsReply, ListHoldingsRequest};
 use mooseng_net::proto::namespace::{FileLock, LockKind};
+use mooseng_net::rpc::Code;
 use serde_json::{Value, json};
 
 pub struct Holders {
@@ -16,11 +17,24 @@ pub struct Holders {
     warnings: Vec<String>,
 }
 
+async fn list(leader: &mut LeaderRoute, subject: Subject) -> Result<ListHoldingsReply, LeaderError> {
+    let request = &ListHoldingsRequest { subject: Some(subject) };
+    leader
+        .call(|channel, end| async move { AdminClient::new(channel).list_holdings(request, end).await })
+        .await
+}
+
+/// The inode at a path. Unlike a lookup in a session, this recalls nothing.
+pub async fn find_inode(leader: &mut LeaderRoute, path: Vec<u8>) -> Result<Option<u64>, LeaderError> {
+    match list(leader, Subject::Path(path.into())).await {
+        Err(LeaderError::Refused(status)) if status.code == Code::Invalid => Ok(None),
+        reply => Ok(Some(reply?.inode)),
+    }
+}
+
 impl Holders {
     pub async fn fetch(leader: &mut LeaderRoute, subject: Subject) -> Result<Self, LeaderError> {
-        let request = &ListHoldingsRequest { subject: Some(subject) };
-        let call = |channel, end| async move { AdminClient::new(channel).list_holdings(request, end).await };
-        let reply = leader.call(call).await?;
+        let reply = list(leader, subject).await?;
         let mut warnings = Vec::from_iter(silent_groups(&reply.silent_groups));
         if reply.truncated {
             warnings.push("the list is too long, so this is only a part of it".to_owned());

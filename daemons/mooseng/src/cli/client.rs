@@ -39,6 +39,21 @@ pub(super) struct ClientSettings {
 impl ClientSettings {
     /// If an argument is a path below a mount point, this asks the cluster whether that path is unambiguous.
     pub(super) fn read(matches: &ArgMatches) -> Result<Self, CliError> {
+        let chosen = Self::read_unchecked(matches)?;
+        let paths = mounted::paths(matches);
+        if paths.iter().any(|path| path.mount().is_some()) {
+            with_namespace(chosen.clone(), async |namespace| {
+                for path in paths {
+                    mounted::check(path, async |path| mounted::find(namespace, path).await).await?;
+                }
+                Ok(())
+            })?;
+        }
+        Ok(chosen)
+    }
+
+    /// Opens no session. The caller must pass its paths to [`mounted::check`].
+    pub(super) fn read_unchecked(matches: &ArgMatches) -> Result<Self, CliError> {
         let settings = with_default_file(settings(&SECTION, matches)?)?;
         let paths = mounted::paths(matches);
         let mounts = Vec::from_iter(paths.iter().filter_map(|path| path.mount()));
@@ -56,12 +71,6 @@ impl ClientSettings {
                 )));
             }
         }
-        with_namespace(chosen.clone(), async |namespace| {
-            for path in paths {
-                mounted::check(path, async |path| mounted::find(namespace, path).await).await?;
-            }
-            Ok(())
-        })?;
         Ok(chosen)
     }
 

@@ -5,13 +5,13 @@ mod ls;
 mod summary;
 mod which;
 
-use super::client::{parse_subcommand, with_subcommands};
+use super::client::{ClientSettings, with_subcommands};
 use super::failure::CliError;
 use super::leader::Leader;
 use super::ns::path::NsPath;
 use super::ns::{Namespace, unexpected_reply, with_namespace};
 use super::output::{count, escaped, liveness_name, print_line};
-use clap::{ArgMatches, Command, Subcommand};
+use clap::{ArgMatches, Command, FromArgMatches, Subcommand};
 use mooseng_core::class::CHUNK_BYTES;
 use mooseng_core::extent::{FileExtent, SliceInfo};
 use mooseng_core::id::{ServerId, SliceId};
@@ -46,13 +46,18 @@ pub(super) fn command() -> Command {
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
-    let (settings, path, verbose, json) = match parse_subcommand(matches)? {
-        (settings, FileCommand::Info { path, verbose, json }) => (settings, path, verbose, json),
-        (settings, FileCommand::Ls(options)) => return ls::run(settings, &options),
-        (settings, FileCommand::Holders(options)) => return holders::run(settings, &options),
-        (settings, FileCommand::Which(options)) => return which::run(settings, &options),
+    let settings = || ClientSettings::read(matches);
+    let command =
+        FileCommand::from_arg_matches(matches).map_err(|error| CliError::Other(error.to_string()))?;
+    let (path, verbose, json) = match command {
+        FileCommand::Info { path, verbose, json } => (path, verbose, json),
+        FileCommand::Ls(options) => return ls::run(settings()?, &options),
+        FileCommand::Holders(options) => {
+            return holders::run(ClientSettings::read_unchecked(matches)?, &options);
+        }
+        FileCommand::Which(options) => return which::run(settings()?, &options),
     };
-    with_namespace(settings, async |namespace| {
+    with_namespace(settings()?, async |namespace| {
         let mut info = FileInfo::fetch(namespace, &path).await?;
         if namespace.session.export().is_none() {
             info.fetch_damage(&mut namespace.leader()).await?;

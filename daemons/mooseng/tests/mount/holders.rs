@@ -47,6 +47,7 @@ fn holders_and_paths_are_found_in_all_groups() {
         locks_and_their_waiters_are_listed(&mounted, path);
     }
     a_mount_that_hangs_is_named(&mounted);
+    a_path_below_a_mount_recalls_nothing(&mounted);
     ids_lead_to_paths(&mounted);
     mounted.stop();
 }
@@ -129,6 +130,23 @@ fn a_mount_that_hangs_is_named(mounted: &Mounted) {
             is_listed
         });
     }
+}
+
+fn a_path_below_a_mount_recalls_nothing(mounted: &Mounted) {
+    let other = ExtraMount::start_stoppable(&mounted.cluster, &["--write-behind=on"]);
+    let process = [rustix::process::Pid::from_child(&other.process)];
+    let _writer = start(other.point.path(), "while true; do touch $M/$(date +%N); sleep 0.02; done");
+    let is_delegated = |path: &str| {
+        let list = mounted.cluster.json(&["file", "holders", path]);
+        has(&list, other.point.as_str(), "delegated for write-behind", "/")
+    };
+    wait_until("the holder that hangs is listed", || {
+        wait_until("the root is delegated", || is_delegated("/"));
+        pause(&process);
+        let is_listed = is_delegated(mounted.point.as_str());
+        resume(&process);
+        is_listed
+    });
 }
 
 fn ids_lead_to_paths(mounted: &Mounted) {

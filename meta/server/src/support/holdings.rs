@@ -51,6 +51,7 @@ impl MetaServer {
             }
         }
         apply_reports(&mut reply, &question, &clients);
+        reply.inode = question.inode;
         Ok(reply)
     }
 

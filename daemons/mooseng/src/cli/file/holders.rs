@@ -3,10 +3,11 @@
 use crate::cli::client::{ClientSettings, run_client};
 use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
+use crate::cli::ns::mounted;
 use crate::cli::ns::path::NsPath;
 use crate::cli::output::{path_text, print_line};
 use clap::Args;
-use mooseng_admin::holders::{Holders, Subject};
+use mooseng_admin::holders::{Holders, Subject, find_inode};
 
 #[derive(Args)]
 pub(super) struct HoldersOptions {
@@ -17,10 +18,12 @@ pub(super) struct HoldersOptions {
 }
 
 pub(super) fn run(settings: ClientSettings, options: &HoldersOptions) -> Result<(), CliError> {
-    let path = options.path.names().iter().flat_map(|name| b"/".iter().chain(name.as_bytes()));
-    let subject = Subject::Path(path.copied().collect());
     run_client(settings, async |env, settings| {
-        let holders = Holders::fetch(Leader::new(&env, settings).route(), subject).await?;
+        let mut leader = Leader::new(&env, settings);
+        // A session would recall the holder that the user looks for.
+        mounted::check(&options.path, async |path| Ok(find_inode(leader.route(), path.to_bytes()).await?))
+            .await?;
+        let holders = Holders::fetch(leader.route(), Subject::Path(options.path.to_bytes().into())).await?;
         if options.json {
             return print_line(format_args!("{:#}", holders.to_json(path_text)));
         }
