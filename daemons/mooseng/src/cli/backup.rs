@@ -4,7 +4,7 @@ mod held;
 mod target;
 
 use super::client::{self, ClientSettings, run_client};
-use super::cluster::recover::confirm;
+use super::consent::confirm;
 use super::failure::CliError;
 use super::master_keys;
 use super::output::{count, escaped, human_size, print_line};

@@ -1,8 +1,7 @@
 //! Shows what a command is about to do, and asks before it does what cannot be undone.
 
-use super::cluster::recover::confirm;
 use super::failure::CliError;
-use super::output::{escaped, print_line};
+use super::output::{escaped, print_bytes, print_line};
 use clap::Args;
 use std::io::{IsTerminal, stdin, stdout};
 
@@ -36,5 +35,15 @@ impl Consent {
     /// Asks only on a terminal. For the commands with which scripts fence a client or fail over.
     pub(super) async fn ask_on_terminal(self, effect: &str) -> Result<(), CliError> {
         if self.is_interactive() { self.ask(effect).await } else { Ok(()) }
+    }
+}
+
+/// Fails unless the user types `yes`.
+pub(super) fn confirm() -> Result<(), CliError> {
+    print_bytes(b"Type `yes` to continue: ")?;
+    let mut answer = String::new();
+    match stdin().read_line(&mut answer) {
+        Ok(_) if answer.trim() == "yes" => Ok(()),
+        _ => Err(CliError::Other("not confirmed, so nothing was changed; scripts can pass --yes".into())),
     }
 }

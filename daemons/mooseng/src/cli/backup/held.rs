@@ -2,7 +2,7 @@
 
 use super::{RELEASED, leader_client};
 use crate::cli::client::{ClientSettings, run_client};
-use crate::cli::cluster::recover::confirm;
+use crate::cli::consent::confirm;
 use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
 use crate::cli::node::report;

@@ -2,6 +2,7 @@
 
 use crate::cli::backup::leader_client;
 use crate::cli::client::{self, ClientSettings, run_client};
+use crate::cli::consent;
 use crate::cli::failure::CliError;
 use crate::cli::output::print_line;
 use crate::cli::restore::plan::flag;
@@ -25,7 +26,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let settings = ClientSettings::read(matches)?;
     if !matches.get_flag("yes") {
         print_line(WARNING)?;
-        super::recover::confirm()?;
+        consent::confirm()?;
     }
     run_client(settings, async |env, settings| {
         backup::confirm(&mut leader_client(&env, settings), matches.get_flag("force")).await?;

@@ -2,9 +2,10 @@
 //! for good.
 
 use crate::cli::backup::{FileTarget, name_file, print_info, read_info};
+use crate::cli::consent::confirm;
 use crate::cli::failure::CliError;
 use crate::cli::meta::{SECTION, journal_config};
-use crate::cli::output::{escaped, print_bytes};
+use crate::cli::output::escaped;
 use crate::cli::process::run_main;
 use crate::cli::restore::plan;
 use crate::cli::settings;
@@ -96,13 +97,4 @@ fn check_not_older(matches: &ArgMatches, generation: u64) -> Result<(), CliError
         }
     }
     Ok(())
-}
-
-pub(in crate::cli) fn confirm() -> Result<(), CliError> {
-    print_bytes(b"Type `yes` to continue: ")?;
-    let mut answer = String::new();
-    match std::io::stdin().read_line(&mut answer) {
-        Ok(_) if answer.trim() == "yes" => Ok(()),
-        _ => Err(CliError::Other("not confirmed, so nothing was changed; scripts can pass --yes".into())),
-    }
 }

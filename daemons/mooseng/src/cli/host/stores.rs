@@ -1,7 +1,7 @@
 //! Creates the stores of a host's servers. The servers themselves never do.
 
 use super::{HostConfig, HostFiles, check_empty};
-use crate::cli::cluster::recover::confirm;
+use crate::cli::consent::confirm;
 use crate::cli::data_directory::has_store;
 use crate::cli::failure::CliError;
 use crate::cli::output::print_line;
