@@ -12,6 +12,7 @@ use super::failure::CliError;
 use super::host::failure_at;
 use super::master_keys;
 use super::members_file::{self, MEMBERS_FILE};
+use super::new_store;
 use super::process::{exit_with_parent, host_name, listen, parent_argument, raise_open_files_limit};
 use super::reload::{self, LOG_FORMAT, LOG_LEVEL, Reloader};
 use super::restart::run_server;
@@ -151,6 +152,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     run_server(config.process.restart.clone(), async {
         let reloader = Reloader::new(&settings, |settings| server_config(settings).map(drop))?;
         let env = RealEnv::start(&data)?;
+        new_store::finish(&data)?;
         replaced::keep_replicas(&data).map_err(failure_at(&data))?;
         env.halt_on_removal(&data, &["identity", "journal"]);
         reloader.start(&env);

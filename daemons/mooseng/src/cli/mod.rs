@@ -35,6 +35,7 @@ mod master_keys;
 mod members_file;
 mod meta;
 mod mount;
+mod new_store;
 mod node;
 mod ns;
 mod output;

@@ -341,6 +341,13 @@ fn an_interrupted_init_starts_over_and_deletes_nothing_else() {
     let disk = format!("{}/disk", obstacle.display());
     assert!(node.refusal(&["cluster", "init", "--disk", &disk]).contains("is not a directory"));
     assert!(meta.join("identity").exists() && !node.file("node.toml").exists());
+    // Another disk is mounted at that path for a while.
+    let covered = meta.with_file_name("covered");
+    fs::rename(&meta, &covered).expect("mv");
+    fs::create_dir_all(meta.join("journal")).expect("mkdir");
+    assert!(node.refusal(&["cluster", "init"]).contains("meta: is not empty"));
+    fs::remove_dir(meta.join("journal")).expect("the directory is still there");
+    fs::rename(&covered, &meta).expect("mv");
     let printed = stdout(node.setup(&["cluster", "init", "--no-disk"]).output().expect("the binary starts"));
     assert!(printed.contains("this host runs metadata server 1\n"), "{printed}");
     fs::remove_file(node.file("node.toml")).expect("rm");

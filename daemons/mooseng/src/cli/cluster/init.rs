@@ -3,9 +3,9 @@
 
 use crate::cli::client::run_without_credential;
 use crate::cli::failure::CliError;
-use crate::cli::host::{self, HostFiles, HostOptions, HostPlan, TOKEN_LIFETIME, failure_at};
+use crate::cli::host::{self, HostFiles, HostOptions, HostPlan, TOKEN_LIFETIME};
+use crate::cli::new_store;
 use crate::cli::output::print_line;
-use crate::cli::process::create_data_dir;
 use clap::{Args, value_parser};
 use mooseng_core::identity::Principal;
 use mooseng_machine::RealEnv;
@@ -14,9 +14,8 @@ use mooseng_meta_state::StateConfig;
 use mooseng_meta_state::hosts::NewHost;
 use mooseng_net::hosts::Enrolment;
 use mooseng_storage::JournalConfig;
-use std::fs;
 
-/// Names the directory that an unfinished attempt has written to. No server has used it, so it may be deleted.
+/// Marks an unfinished attempt. No server has used its keys, so they may be replaced.
 const FOUNDING: &str = "founding";
 
 #[derive(Args)]
@@ -47,6 +46,7 @@ pub(super) fn run(options: &InitOptions) -> Result<(), CliError> {
         if files.read(FOUNDING).is_some() {
             host::stores::create_missing(&files, &config, false).await?;
         }
+        files.meta_data().iter().try_for_each(|data| new_store::finish(data))?;
         files.remove(FOUNDING)?;
         print_line(format_args!(
             "cluster {} created; this host runs {}",
@@ -65,22 +65,15 @@ pub(super) fn run(options: &InitOptions) -> Result<(), CliError> {
 }
 
 async fn found(env: &RealEnv, files: &HostFiles, plan: &HostPlan, uses: u32) -> Result<(), CliError> {
-    let (data, name) = (&plan.meta_data, plan.meta_data.display().to_string());
-    let earlier = files.read(FOUNDING);
-    if earlier.is_none() {
+    let data = &plan.meta_data;
+    if files.read(FOUNDING).is_some() {
+        new_store::discard(data)?;
+    } else {
         files.check_unused()?;
     }
-    if earlier.as_ref() == Some(&name) && data.exists() {
-        // The directory itself may be a mount point.
-        for entry in fs::read_dir(data).map_err(failure_at(data))?.flatten().filter(host::is_content) {
-            let path = entry.path();
-            let removed = if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
-            removed.map_err(failure_at(&path))?;
-        }
-    }
     plan.check_free(false)?;
-    files.write(FOUNDING, &name)?;
-    create_data_dir(data)?;
+    files.write(FOUNDING, "")?;
+    new_store::begin(data)?;
     let mut founding = Founding::new(env, StateConfig::default(), CertificateConfig::default())?;
     let description =
         NewHost::try_from(plan.description(0)).map_err(|error| CliError::Usage(error.to_string()))?;

@@ -7,9 +7,7 @@ mod services;
 pub(super) mod stores;
 
 pub(super) use files::{HostConfig, HostFiles, SECTION, default_settings, failure_at, sync_ancestors};
-pub(super) use options::{
-    DiskPlan, HostOptions, HostPlan, check_empty, check_port, check_usable, is_content,
-};
+pub(super) use options::{DiskPlan, HostOptions, HostPlan, check_empty, check_port, check_usable};
 pub(super) use services::{leader, restart, start, start_servers, uses_systemd, wait_for_mount};
 
 use super::failure::CliError;

@@ -248,7 +248,7 @@ pub(in crate::cli) fn check_port(host: &str, port: u16) -> Result<(), CliError> 
 }
 
 /// A new file system is not quite empty, and the creation of a store may have been interrupted.
-pub(in crate::cli) fn is_content(entry: &DirEntry) -> bool {
+fn is_content(entry: &DirEntry) -> bool {
     entry.file_name() != "lost+found" && entry.file_name() != "identity.new"
 }
 

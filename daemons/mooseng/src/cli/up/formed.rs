@@ -1,9 +1,11 @@
 //! The file that says whether a cluster is completely formatted. It lists the metadata addresses.
 //!
 //! Its name is `forming` until all servers are formatted, then `formed`. Only `forming` permits deleting
-//! server directories: they never served a request. A missing or unreadable `formed` proves nothing.
+//! unfinished stores: they never served a request. A missing or unreadable `formed` proves nothing.
 
 use super::super::failure::CliError;
+use crate::cli::host::check_empty;
+use crate::cli::new_store;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -23,9 +25,8 @@ pub(super) fn read(data: &Path) -> Result<Option<String>, CliError> {
 /// Records that formatting begins, and deletes the leftovers of an interrupted attempt.
 pub(super) fn begin(data: &Path, servers: &[PathBuf], addresses: &str) -> Result<(), CliError> {
     let forming = data.join(FORMING);
-    let is_empty = |path: &Path| fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none());
-    for server in servers.iter().filter(|server| server.exists() && !is_empty(server)) {
-        if !forming.exists() {
+    for server in servers {
+        if !forming.exists() && check_empty(server).is_err() {
             return Err(CliError::Other(format!(
                 "data: {} is not empty, but {} is missing; write the cluster's addresses into that file \
                  (such as {addresses}), or choose another --data",
@@ -33,11 +34,11 @@ pub(super) fn begin(data: &Path, servers: &[PathBuf], addresses: &str) -> Result
                 data.join(FORMED).display()
             )));
         }
-        fs::remove_dir_all(server).map_err(failure_at(server))?;
     }
     fs::write(&forming, addresses).map_err(failure_at(&forming))?;
     sync(&forming)?;
-    sync(data)
+    sync(data)?;
+    servers.iter().try_for_each(|server| new_store::begin(server))
 }
 
 /// Records durably that all servers are formatted. No server may start before that.
@@ -59,6 +60,18 @@ pub(super) fn failure_at(path: &Path) -> impl FnOnce(io::Error) -> CliError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_disk_that_was_mounted_after_an_interrupted_format_is_kept() {
+        let directory = crate::testing::TempDir::fresh();
+        let data = directory.path();
+        let servers = [data.join("meta-1")];
+        let journal = data.join("meta-1/journal");
+        assert!(begin(data, &servers, "a:1").is_ok());
+        fs::rename(&servers[0], data.join("covered")).unwrap();
+        fs::create_dir_all(&journal).unwrap();
+        assert!(begin(data, &servers, "a:1").is_err() && journal.exists());
+    }
 
     #[test]
     fn only_an_interrupted_format_is_deleted() {

@@ -2,7 +2,6 @@
 
 use super::{Cluster, RACKS, SEGMENT_BYTES, credentials};
 use crate::cli::failure::CliError;
-use crate::cli::process::create_data_dir;
 use mooseng_admin::local::{ADDRESS, NAME_PREFIX};
 use mooseng_core::id::ClusterId;
 use mooseng_machine::RealEnv;
@@ -36,7 +35,6 @@ impl Cluster {
         credentials::save_keys(&self.data, &founding.authority, &founding.master_key)?;
         for peer in &self.voters {
             let directory = self.directory(peer.server);
-            create_data_dir(&directory)?;
             let journal = JournalConfig { segment_bytes: SEGMENT_BYTES, ..JournalConfig::default() };
             let written = founding.write(RealEnv::start(&directory)?.handle(), peer.server, journal).await;
             written.map_err(|error| CliError::Other(format!("{}: {error}", directory.display())))?;
