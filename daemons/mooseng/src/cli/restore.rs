@@ -4,9 +4,10 @@ mod credentials;
 mod node;
 pub(super) mod plan;
 
+use super::data_directory::has_store;
 use super::failure::CliError;
 use super::process::{create_data_dir, run_main};
-use super::{credential, meta, settings};
+use super::{credential, meta, new_store, settings};
 use clap::{ArgMatches, Command};
 use mooseng_core::env::Clock;
 use mooseng_machine::{BootClock, RealEnv};
@@ -65,13 +66,19 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         create_data_dir(&data)?;
         let env = RealEnv::start(&data)?;
         plan::check_space(&env, &data, &new, &config.journal).await?;
+        if has_store(&data)? {
+            let why = "has metadata already; move them away, or use another host";
+            return Err(CliError::Other(format!("data: {} {why}", data.display())));
+        }
+        new_store::begin(&data)?;
         if node.as_ref().is_some_and(NodeSettings::uses_systemd) {
             super::host::wait_for_mount("mooseng-meta", &data)?;
         }
         // A restore cannot be repeated, so it follows the steps that may fail.
         missing.map(|missing| missing.issue(&env)).transpose()?;
         let restored = server::restore(&env, &voter, new.states.clone()).await;
-        restored.map_err(|error| CliError::Other(format!("{}: {error}", data.display())))
+        restored.map_err(|error| CliError::Other(format!("{}: {error}", data.display())))?;
+        new_store::finish(&data)
     })?;
     // Earlier, a refused restore would leave its settings for the next attempt.
     let start = node.map(NodeSettings::write).transpose()?;

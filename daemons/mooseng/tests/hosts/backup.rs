@@ -111,6 +111,10 @@ fn back_up_and_restore(before: &[&str], after: &[&str]) {
         |host: &Host| host.command("restore", &[file, "--groups", "2"]).output().expect("the binary starts");
     assert_fails(&restore(&host), "may still run");
     site.hosts[METADATA].iter_mut().for_each(Host::stop);
+    let foreign = host.data().join("journal");
+    fs::create_dir_all(&foreign).expect("mkdir");
+    assert_fails(&restore(&host), "is not empty");
+    fs::remove_dir(foreign).expect("the directory is still there");
     stdout(restore(&host));
     assert_fails(&restore(&host), "has metadata already");
     for (index, host) in METADATA.zip([host, Host::new(8), Host::new(9)]) {

@@ -285,6 +285,10 @@ fn a_cluster_of_three_grows_and_refuses_mistakes() {
     assert!(nodes[2].refusal(&["node", "join", &token]).contains("is not for this host"));
     assert!(nodes[2].refusal(&["node", "join", &spent]).contains("has joined already, as node3"));
     assert!(nodes[2].refusal(&["node", "join", &token, "--rack", "z"]).contains("node.toml"));
+    let home = TempDir::fresh();
+    fs::write(home.path().join("thesis"), "").expect("write");
+    let keep = ["node", "join", &token, "--keep-data", "--yes", "--meta-data", home.as_str()];
+    assert!(fourth.refusal(&keep).contains("is not empty"));
     // This attempt uses the token, and then cannot create its directory.
     fs::write(fourth.root.path().join("var"), "").expect("write");
     assert!(fourth.refusal(&["node", "join", &token]).contains("is not a directory"));

@@ -21,6 +21,7 @@ use mooseng_core::env::Address;
 use mooseng_core::id::{ClusterId, ServerId};
 use mooseng_core::identity::{Credential, Principal};
 use mooseng_net::hosts::Enrolment;
+use mooseng_storage::Identity;
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
@@ -115,6 +116,10 @@ fn parse<T>(path: &Path, read: impl FnOnce(&Table) -> Option<T>) -> Result<T, Cl
 }
 
 impl HostConfig {
+    pub(in crate::cli) fn identity(&self, server: ServerId) -> Identity {
+        Identity { cluster: self.cluster, server }
+    }
+
     /// Lists the servers. `last` precedes the chunk servers.
     pub(in crate::cli) fn servers(&self, last: &str) -> String {
         let numbers: Vec<_> = self.disks.iter().map(|(_, server)| server.0.to_string()).collect();

@@ -4,6 +4,7 @@
 
 use super::files::{HostConfig, HostFiles, failure_at};
 use super::services::uses_systemd;
+use crate::cli::data_directory::has_store;
 use crate::cli::failure::CliError;
 use clap::{Args, ValueHint, value_parser};
 use mooseng_core::env::Address;
@@ -210,7 +211,7 @@ impl HostPlan {
         let servers =
             self.disks.iter().map(|disk| (&disk.data, disk.port)).chain([(&self.meta_data, self.port)]);
         for (data, port) in servers {
-            if !keeps_data {
+            if !keeps_data || !has_store(data)? {
                 check_empty(data)?;
             }
             check_port(&self.address, port)?;

@@ -12,14 +12,6 @@ use mooseng_storage::{Identity, Role};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// Writes the identity. The server adds the rest at its first start.
-async fn create(data: &Path, config: &HostConfig, server: ServerId, role: Role) -> Result<(), CliError> {
-    create_data_dir(data)?;
-    let env = RealEnv::start(data)?;
-    let formatted = Identity { cluster: config.cluster, server }.format(&env, "", role).await;
-    formatted.map_err(|error| CliError::Other(format!("{}: {error}", data.display())))
-}
-
 /// Creates the stores that a joining host lacks. `asks` if they should exist.
 pub(in crate::cli) async fn create_missing(
     files: &HostFiles,
@@ -30,21 +22,15 @@ pub(in crate::cli) async fn create_missing(
     for (data, server, role) in
         chunks.chain(files.meta_data().map(|data| (data, config.number, Role::Metadata)))
     {
-        if !has_store(&data)? {
-            if asks {
-                confirm_loss(&data, server)?;
-            }
-            create(&data, config, server, role).await?;
-        }
+        create_if_missing(&data, config.identity(server), role, asks).await?;
     }
     Ok(())
 }
 
-/// Gives a server of this host an empty store, if it has lost its own.
-pub(in crate::cli) async fn replace_lost(
+/// Gives a server an empty store, unless it has one. That is only the identity: the server adds the rest at its start.
+pub(in crate::cli) async fn create_if_missing(
     data: &Path,
-    config: &HostConfig,
-    server: ServerId,
+    identity: Identity,
     role: Role,
     asks: bool,
 ) -> Result<(), CliError> {
@@ -53,9 +39,12 @@ pub(in crate::cli) async fn replace_lost(
     }
     check_empty(data)?;
     if asks {
-        confirm_loss(data, server)?;
+        confirm_loss(data, identity.server)?;
     }
-    create(data, config, server, role).await
+    create_data_dir(data)?;
+    let env = RealEnv::start(data)?;
+    let formatted = identity.format(&env, "", role).await;
+    formatted.map_err(|error| CliError::Other(format!("{}: {error}", data.display())))
 }
 
 fn confirm_loss(data: &Path, server: ServerId) -> Result<(), CliError> {

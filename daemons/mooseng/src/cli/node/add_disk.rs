@@ -90,7 +90,7 @@ pub(super) fn run(options: &AddDiskOptions, timeout: Duration) -> Result<(), Cli
             }
         };
         let asks = existing.is_some() && !options.yes;
-        stores::replace_lost(&disk.data, &config, server, Role::Chunks, asks).await?;
+        stores::create_if_missing(&disk.data, config.identity(server), Role::Chunks, asks).await?;
         print_line(format_args!("disk {} of {} is chunk server {}", disk.name, config.name, server.0))?;
         config.disks = vec![(disk, server)];
         host::start_servers(&env, &files, &config, &[], options.wait).await.map(drop)
@@ -106,7 +106,7 @@ fn add_metadata_disk(
 ) -> Result<(), CliError> {
     config.disks.clear();
     run_without_credential(async |env| {
-        stores::replace_lost(data, &config, config.number, Role::Metadata, !options.yes).await?;
+        stores::create_if_missing(data, config.identity(config.number), Role::Metadata, !options.yes).await?;
         print_line(format_args!("{} is the store of metadata server {}", data.display(), config.number.0))?;
         host::start_servers(&env, files, &config, &["meta"], options.wait).await.map(drop)
     })
