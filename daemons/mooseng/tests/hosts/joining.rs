@@ -285,10 +285,7 @@ fn a_cluster_of_three_grows_and_refuses_mistakes() {
     assert!(nodes[2].refusal(&["node", "join", &token]).contains("is not for this host"));
     assert!(nodes[2].refusal(&["node", "join", &spent]).contains("has joined already, as node3"));
     assert!(nodes[2].refusal(&["node", "join", &token, "--rack", "z"]).contains("node.toml"));
-    let home = TempDir::fresh();
-    fs::write(home.path().join("thesis"), "").expect("write");
-    let keep = ["node", "join", &token, "--keep-data", "--yes", "--meta-data", home.as_str()];
-    assert!(fourth.refusal(&keep).contains("is not empty"));
+    wrong_directories_are_refused(&fourth, &token);
     // This attempt uses the token, and then cannot create its directory.
     fs::write(fourth.root.path().join("var"), "").expect("write");
     assert!(fourth.refusal(&["node", "join", &token]).contains("is not a directory"));
@@ -334,6 +331,15 @@ fn a_cluster_of_three_grows_and_refuses_mistakes() {
     nodes[1].expect(0, &["3 of 3 voters", "5 of 5 alive"]);
 }
 
+fn wrong_directories_are_refused(node: &Node, token: &str) {
+    let home = TempDir::fresh();
+    fs::write(home.path().join("thesis"), "").expect("write");
+    let keep = ["node", "join", token, "--keep-data", "--yes", "--meta-data", home.as_str()];
+    assert!(node.refusal(&keep).contains("is not empty"));
+    let typo = format!("{}/typo", home.as_str());
+    assert!(node.refusal(&["node", "join", token, "--disk", &typo]).contains("not confirmed"));
+}
+
 #[test]
 fn an_interrupted_init_starts_over_and_deletes_nothing_else() {
     let node = Node::new(1);
@@ -343,7 +349,7 @@ fn an_interrupted_init_starts_over_and_deletes_nothing_else() {
     fs::remove_dir(meta.join("journal")).expect("the directory is still there");
     fs::write(&obstacle, "").expect("write");
     let disk = format!("{}/disk", obstacle.display());
-    assert!(node.refusal(&["cluster", "init", "--disk", &disk]).contains("is not a directory"));
+    assert!(node.refusal(&["cluster", "init", "--disk", &disk, "--yes"]).contains("is not a directory"));
     assert!(meta.join("identity").exists() && !node.file("node.toml").exists());
     // Another disk is mounted at that path for a while.
     let covered = meta.with_file_name("covered");

@@ -4,6 +4,7 @@
 
 use super::files::{HostConfig, HostFiles, failure_at};
 use super::services::uses_systemd;
+use super::stores;
 use crate::cli::data_directory::has_store;
 use crate::cli::failure::CliError;
 use clap::{Args, ValueHint, value_parser};
@@ -56,6 +57,9 @@ pub(in crate::cli) struct HostOptions {
     /// Without systemd, wait until the servers have been started and serve
     #[arg(long)]
     pub(in crate::cli) wait: bool,
+    /// Do not ask before using the root file system or a new directory, or before replacing a lost store
+    #[arg(long)]
+    pub(in crate::cli) yes: bool,
 }
 
 /// A host as it is going to be.
@@ -66,6 +70,8 @@ pub(in crate::cli) struct HostPlan {
     port: u16,
     pub(in crate::cli) meta_data: PathBuf,
     pub(in crate::cli) disks: Vec<DiskPlan>,
+    /// The directories that flags have named without `--yes`.
+    unconfirmed: Vec<PathBuf>,
 }
 
 pub(in crate::cli) struct DiskPlan {
@@ -169,14 +175,19 @@ impl HostOptions {
         let disks =
             texts.iter().zip(self.chunk_port..=u16::MAX).map(|(text, port)| DiskPlan::parse(text, port));
         let meta_data = self.meta_data.clone().unwrap_or_else(|| files.data.join("meta"));
-        let plan = HostPlan {
+        let mut plan = HostPlan {
             rack: self.rack.clone().unwrap_or_else(|| name.clone()),
             name,
             address,
             port: self.port,
             meta_data: std::path::absolute(&meta_data).map_err(failure_at(&meta_data))?,
             disks: disks.collect::<Result<_, _>>()?,
+            unconfirmed: Vec::new(),
         };
+        if !self.yes {
+            plan.unconfirmed.extend(plan.disks.iter().take(self.disk.len()).map(|disk| disk.data.clone()));
+            plan.unconfirmed.extend(self.meta_data.is_some().then(|| plan.meta_data.clone()));
+        }
         check_name(&plan.name).map_err(|error| CliError::Usage(format!("{error}; set it with --name")))?;
         NewHost::try_from(plan.description(0)).map_err(|error| CliError::Usage(error.to_string()))?;
         let names: BTreeSet<_> = plan.disks.iter().map(|disk| &disk.name).collect();
@@ -206,7 +217,7 @@ impl HostPlan {
         with_port(&self.address, self.port)
     }
 
-    /// Checks that the servers will be able to start, before a token is used.
+    /// Checks that the servers will be able to start, before a token is used. Asks if a disk seems to be missing.
     pub(in crate::cli) fn check_free(&self, keeps_data: bool) -> Result<(), CliError> {
         let servers =
             self.disks.iter().map(|disk| (&disk.data, disk.port)).chain([(&self.meta_data, self.port)]);
@@ -215,6 +226,10 @@ impl HostPlan {
                 check_empty(data)?;
             }
             check_port(&self.address, port)?;
+        }
+        // A host that keeps its data gets another question for each missing store.
+        if !keeps_data {
+            self.unconfirmed.iter().try_for_each(|data| stores::confirm_place(data))?;
         }
         Ok(())
     }

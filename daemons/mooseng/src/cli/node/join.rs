@@ -32,9 +32,6 @@ pub(super) struct JoinOptions {
     /// The directories hold this host's own data; for a token from `node token --for`
     #[arg(long)]
     keep_data: bool,
-    /// Do not ask before a directory without data gets an empty store
-    #[arg(long, requires = "keep_data")]
-    yes: bool,
 }
 
 pub(super) fn run(options: &JoinOptions, timeout: Duration) -> Result<(), CliError> {
@@ -50,8 +47,8 @@ pub(super) fn run(options: &JoinOptions, timeout: Duration) -> Result<(), CliErr
         let config = files.load()?;
         // The servers start only after this, so a later attempt finds their stores unless a disk is missing.
         if files.unfinished().is_some() && files.read(JOINING).is_some() {
-            host::stores::create_missing(&files, &config, files.read(KEEPS_DATA).is_some() && !options.yes)
-                .await?;
+            let asks = files.read(KEEPS_DATA).is_some() && !options.host.yes;
+            host::stores::create_missing(&files, &config, asks).await?;
         }
         files.remove(JOINING)?;
         files.remove(KEEPS_DATA)?;
