@@ -198,6 +198,11 @@ impl HostOptions {
                 "disk: each server needs its own name, directory and port".to_owned(),
             ));
         }
+        let is_nested = |data: &Path| paths.iter().any(|other| *other != data && data.starts_with(other));
+        if let Some(inner) = paths.iter().find(|data| is_nested(data)) {
+            let why = "is inside the directory of another server; give them directories side by side";
+            return Err(CliError::Usage(format!("{}: {why}", inner.display())));
+        }
         paths.into_iter().try_for_each(|data| check_usable(files, data))?;
         Ok(plan)
     }
@@ -224,6 +229,7 @@ impl HostPlan {
         for (data, port) in servers {
             if !keeps_data || !has_store(data)? {
                 check_empty(data)?;
+                stores::check_outside_stores(data)?;
             }
             check_port(&self.address, port)?;
         }
@@ -239,14 +245,18 @@ fn is_loopback(host: &str) -> bool {
     host == "localhost" || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
+/// Resolves the links in the path of a directory that may not exist yet.
+pub(super) fn real_path(data: &Path) -> PathBuf {
+    let resolve = |base: &Path| Some(base.canonicalize().ok()?.join(data.strip_prefix(base).ok()?));
+    data.ancestors().find_map(resolve).unwrap_or_else(|| data.to_owned())
+}
+
 /// Refuses a data directory that the systemd units cannot use, if they will run the servers.
 pub(in crate::cli) fn check_usable(files: &HostFiles, data: &Path) -> Result<(), CliError> {
     if !uses_systemd(files) {
         return Ok(());
     }
-    // The directory may not exist yet, and a link may lead to it.
-    let resolve = |base: &Path| Some(base.canonicalize().ok()?.join(data.strip_prefix(base).ok()?));
-    let real = data.ancestors().find_map(resolve).unwrap_or_else(|| data.to_owned());
+    let real = real_path(data);
     match PROTECTED.into_iter().find(|top| real.starts_with(top)) {
         Some(top) => Err(CliError::Usage(format!(
             "{}: the systemd units cannot use a directory in {top}; choose another, such as one in /srv",

@@ -1,5 +1,6 @@
 //! Creates the stores of a host's servers. The servers themselves never do.
 
+use super::options::real_path;
 use super::{HostConfig, HostFiles, check_empty};
 use crate::cli::consent::confirm;
 use crate::cli::data_directory::has_store;
@@ -9,8 +10,13 @@ use crate::cli::process::create_data_dir;
 use mooseng_core::id::ServerId;
 use mooseng_machine::RealEnv;
 use mooseng_storage::{Identity, Role};
+use std::fs::File;
+use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+
+/// The first bytes of a store's `identity`.
+const IDENTITY_MAGIC: [u8; 8] = *b"MOOSEIDN";
 
 /// Creates the stores that a joining host lacks. `asks` if they should exist.
 pub(in crate::cli) async fn create_missing(
@@ -65,6 +71,25 @@ pub(in crate::cli) fn confirm_place(data: &Path) -> Result<(), CliError> {
         data.display()
     ))?;
     confirm()
+}
+
+/// Refuses a directory in another server's store. Emptying or replacing that store would destroy both.
+pub(in crate::cli) fn check_outside_stores(data: &Path) -> Result<(), CliError> {
+    let is_store = |above: &&Path| {
+        let identity = above.join("identity");
+        let mut magic = [0; 8];
+        identity.is_file()
+            && File::open(identity).and_then(|mut file| file.read_exact(&mut magic)).is_ok()
+            && magic == IDENTITY_MAGIC
+    };
+    match real_path(data).ancestors().skip(1).find(is_store) {
+        Some(store) => Err(CliError::Other(format!(
+            "{}: is inside the store at {}; choose a directory outside it",
+            data.display(),
+            store.display()
+        ))),
+        None => Ok(()),
+    }
 }
 
 fn sign_of_missing_disk(data: &Path) -> Option<&'static str> {

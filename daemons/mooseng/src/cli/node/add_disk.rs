@@ -68,6 +68,7 @@ pub(super) fn run(options: &AddDiskOptions, timeout: Duration) -> Result<(), Cli
     run_without_credential(async |env| {
         if existing.is_none() {
             check_empty(&disk.data)?;
+            stores::check_outside_stores(&disk.data)?;
             check_port(&config.address, disk.port)?;
             if !options.yes {
                 stores::confirm_place(&disk.data)?;

@@ -61,6 +61,8 @@ fn health_and_maintenance_count_hosts_and_voters() {
     }
     let first = &nodes[0];
     first.expect(0, &["3 of 3 voters", "6 of 6 alive"]);
+    let root = first.root.as_str();
+    first.refuses(&format!("node add-disk {root}/second/inner --yes --root {root}"), "is inside the store");
     let laptop = Laptop::mount(first, "laptop");
     first.refuses("class set / ec=5+1", "one host would make ec=5+1 unreadable; use a class such as ec=4+2");
     write(&laptop, "wide", 0);
