@@ -16,13 +16,17 @@ def kill(regions, region):
 
 
 def wipe(regions, pattern):
+    """Leaves empty stores, as `node add-disk` creates them."""
     for directory in regions.data.glob(pattern):
+        identity = (directory / "identity").read_bytes()
         shutil.rmtree(directory)
         directory.mkdir(0o700)
+        (directory / "identity").write_bytes(identity)
 
 
 def restore_r3(regions):
     wipe(regions, "r3/meta-?")
+    (regions.data / "r3/meta-1/identity").unlink()
     command = "mooseng restore r3.backup --data t/r3/meta-1 --server 1 --listen 127.0.0.1:9621 --journal-segment 16MiB"
     run(*command.split(), env=os.environ | {"MOOSENG_CREDENTIALS": str(regions.data / "r3/credentials")})
     regions.revive("r3")

@@ -1,8 +1,8 @@
 //! `mooseng up`: a whole cluster on this computer, in one command.
 //!
 //! Each server is a separate process, so it can be killed on its own. All metadata servers are formatted
-//! before the first one starts, and the file `formed` records that. After that, a server without data has
-//! lost it: it joins as a new replica and never reuses its old replica ID.
+//! before the first one starts, and the file `formed` records that. After that, a server without a directory has
+//! lost its data: it joins as a new replica and never reuses its old replica ID.
 
 mod beacon;
 mod chunk_servers;
@@ -14,6 +14,7 @@ mod founding;
 mod groups;
 mod logs;
 mod regions;
+mod stores;
 mod supervisor;
 mod user;
 
@@ -27,7 +28,7 @@ use super::meta::{
 };
 use super::mount::write_behind::{self, WRITE_BEHIND};
 use super::output::announce;
-use super::process::{create_data_dir, run_main, runtime, stop_signal};
+use super::process::{run_main, runtime, stop_signal};
 use super::{credential, settings};
 use crate::settings::{RoleSettings, Section, SettingsError, key};
 use claim::Port;
@@ -333,12 +334,14 @@ impl Cluster {
         self.data.join(format!("meta-{}", server.0))
     }
 
-    /// Formats the metadata servers unless already done, and returns the cluster ID.
+    /// Formats the servers unless already done, and returns the cluster ID.
     async fn format_once(&self) -> Result<Option<ClusterId>, CliError> {
         if let Some(addresses) = formed::read(&self.data)? {
             self.check_addresses(addresses.trim())?;
             groups::recorded(&self.data, self.groups)?;
-            return self.read_id().await;
+            let cluster = self.read_id().await?;
+            self.provide_stores(cluster).await?;
+            return Ok(cluster);
         }
         let directories: Vec<_> = self.voters.iter().map(|peer| self.directory(peer.server)).collect();
         formed::begin(&self.data, &directories, &self.addresses())?;
@@ -346,6 +349,7 @@ impl Cluster {
         groups::record(&self.data, count)?;
         let cluster = self.found(count).await?;
         formed::finish(&self.data)?;
+        self.provide_stores(Some(cluster)).await?;
         Ok(Some(cluster))
     }
 
@@ -464,7 +468,6 @@ impl Cluster {
     ) -> Result<ProcessSpec, CliError> {
         let Peer { server, address } = peer;
         let directory = self.data.join(format!("{role}-{}", server.0));
-        create_data_dir(&directory)?;
         let mut arguments: Vec<OsString> = vec![role.into(), "--data".into(), directory.into()];
         let principal = if role == "meta" { Principal::meta(*server) } else { Principal::chunk(*server) };
         arguments.extend(["--credential".into(), credentials::path(&self.data, &principal).into()]);
@@ -484,8 +487,6 @@ impl Cluster {
                 arguments.extend([flag.into(), value.into()]);
             }
         }
-        // All directories are below one, whose disk is there: it has the credentials.
-        arguments.push("--create".into());
         let log = self.data.join(format!("{role}-{}.log", server.0));
         let (name, program) = (format!("{role} server {}", server.0), program.to_owned());
         Ok(ProcessSpec { name, program, arguments, log, stop_first: false, optional: false })
