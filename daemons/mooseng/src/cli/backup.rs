@@ -6,7 +6,9 @@ mod target;
 use super::client::{self, ClientSettings, run_client};
 use super::consent::confirm;
 use super::failure::CliError;
+use super::leader::Leader;
 use super::master_keys;
+use super::node::report;
 use super::output::{count, escaped, human_size, print_line};
 use super::restore::plan::advise;
 use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command, value_parser};
@@ -35,7 +37,7 @@ pub(super) fn command() -> Command {
     let file = Arg::new("file")
         .value_name("FILE")
         .value_parser(value_parser!(PathBuf))
-        .help("The backup file; with --release also its number");
+        .help("The backup file, with a `/` or `.` in its path; with --release also its number");
     let command = Command::new("backup")
         .about("Save the metadata to a file; the cluster keeps the data of its newest backups")
         .subcommand(held::command())
@@ -85,12 +87,35 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             matches,
         );
     }
+    check_is_file_name(path)?;
     let (settings, mut target) = (ClientSettings::read(matches)?, FileTarget::create(path)?);
     run_client(settings, async |env, settings| {
         let hold = !matches.get_flag("no-hold");
+        let mut leader = Leader::new(&env, settings.clone());
+        let before = report(&mut leader).await?.held_backups;
         let taken = backup::take(&mut leader_client(&env, settings), &mut target, hold).await;
-        print("written", &taken.map_err(|error| name_file(path, error))?)
+        print("written", &taken.map_err(|error| name_file(path, error))?)?;
+        // The backup has succeeded, even if the leader is gone now.
+        let Ok(after) = report(&mut leader).await else { return Ok(()) };
+        before.iter().filter(|old| !after.held_backups.contains(old)).try_for_each(|old| {
+            let time = utc(WallTime(old.time));
+            advise(
+                &format!("released  number {} of {time}; see the setting backups.held", old.index),
+                matches,
+            )
+        })
     })
+}
+
+/// Refuses a bare word, which may be meant as a subcommand. A backup by mistake would release the oldest one.
+fn check_is_file_name(path: &Path) -> Result<(), CliError> {
+    let name = escaped(&path.to_string_lossy());
+    if name.contains(['/', '.']) {
+        return Ok(());
+    }
+    Err(CliError::Usage(format!(
+        "file: `{name}` is no subcommand; see --help, or write ./{name} to take a backup into that file"
+    )))
 }
 
 fn release(matches: &ArgMatches, path: Option<&PathBuf>) -> Result<(), CliError> {

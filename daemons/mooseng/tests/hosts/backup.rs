@@ -147,6 +147,15 @@ fn back_up_and_restore(before: &[&str], after: &[&str]) {
 }
 
 #[test]
+fn a_mistyped_subcommand_takes_no_backup() {
+    for word in ["release", "lst"] {
+        let output = run(&["backup", word, "--metadata", "127.0.0.1:1"]);
+        assert_eq!(output.status.code(), Some(2));
+        assert!(String::from_utf8_lossy(&output.stderr).contains(&format!("write ./{word}")), "{output:?}");
+    }
+}
+
+#[test]
 fn a_backup_replaces_no_other_file() {
     let directory = TempDir::fresh();
     for (existing, target) in [("key", "key"), ("other.partial", "other")] {
@@ -198,7 +207,8 @@ fn a_bare_host_needs_only_the_backup_and_the_master_key() {
     call(&old_keys, &old, &["ns", "mkdir", "/kept"]);
     assert_eq!(fs::metadata(&key_file).expect("stat").permissions().mode() & 0o006, 0);
     call(&old_keys, &old, &["access", "grant", "laptop", "/kept"]);
-    call(&old_keys, &old, &["backup", file]);
+    let releases = [(); 4].map(|()| call(&old_keys, &old, &["backup", file]).contains("\nreleased "));
+    assert_eq!(releases, [false, false, false, true]);
     let replace = |keys, host: &Host, flag| {
         with(keys, mooseng(&["backup", file, flag, "--metadata", &host.address])).output().expect("it starts")
     };

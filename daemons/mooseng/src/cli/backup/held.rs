@@ -15,7 +15,10 @@ use serde_json::{Value, json};
 use std::num::NonZeroU64;
 
 pub(super) fn command() -> Command {
-    Command::new("ls").about("List the backups whose data the cluster holds").arg(flag("json", "Print JSON"))
+    Command::new("ls")
+        .alias("list")
+        .about("List the backups whose data the cluster holds")
+        .arg(flag("json", "Print JSON"))
 }
 
 pub(super) fn list(matches: &ArgMatches) -> Result<(), CliError> {
