@@ -16,6 +16,7 @@ use super::new_store;
 use super::process::{exit_with_parent, host_name, listen, parent_argument, raise_open_files_limit};
 use super::reload::{self, LOG_FORMAT, LOG_LEVEL, Reloader};
 use super::restart::run_server;
+use super::restore::old_cluster;
 use super::settings;
 use crate::settings::{ByteSize, RoleSettings, SWITCH, Section, SettingKey, SettingsError, key};
 use clap::{ArgMatches, Command};
@@ -159,6 +160,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         config.groups = server::stored_groups(&env).await?;
         let servers = (&[config.address.clone()][..], &config.members);
         credential::adopt_for_server(&env, &settings, &Principal::meta(config.server), servers)?;
+        old_cluster::check_start(&env, &data, config.join.as_deref().unwrap_or_default()).await?;
         if let Some(path) = saved {
             tokio::spawn(members_file::keep(path, config.cluster, config.members.clone(), configured));
         }

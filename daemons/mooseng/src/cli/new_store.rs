@@ -6,6 +6,7 @@
 use super::failure::CliError;
 use super::host::{check_empty, failure_at};
 use super::process::create_data_dir;
+use super::restore::old_cluster;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -13,7 +14,7 @@ use std::path::Path;
 
 const MARKER: &str = "unfinished-store";
 /// What a command writes, apart from the directories of the groups.
-const NAMES: [&str; 4] = ["identity", "journal", "next-journal", "next-journal.new"];
+const NAMES: [&str; 5] = ["identity", "journal", "next-journal", "next-journal.new", old_cluster::FILE];
 
 /// Creates and marks the directory. Fails if it has anything but an unfinished store.
 pub(super) fn begin(data: &Path) -> Result<(), CliError> {

@@ -2,6 +2,7 @@
 
 mod credentials;
 mod node;
+pub(super) mod old_cluster;
 pub(super) mod plan;
 
 use super::data_directory::has_store;
@@ -14,6 +15,7 @@ use mooseng_machine::{BootClock, RealEnv};
 use mooseng_meta_server::{self as server, FirstVoter, Sources, is_wildcard};
 use mooseng_storage::Identity;
 use node::NodeSettings;
+use old_cluster::OldCluster;
 use std::path::PathBuf;
 
 const ADMIT_AGAIN: &str = "\
@@ -76,6 +78,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         }
         // A restore cannot be repeated, so it follows the steps that may fail.
         missing.map(|missing| missing.issue(&env)).transpose()?;
+        OldCluster::new(cluster, root.generation(), members).save(&data)?;
         let restored = server::restore(&env, &voter, new.states.clone()).await;
         restored.map_err(|error| CliError::Other(format!("{}: {error}", data.display())))?;
         new_store::finish(&data)

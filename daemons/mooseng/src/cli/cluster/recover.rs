@@ -7,6 +7,7 @@ use crate::cli::failure::CliError;
 use crate::cli::meta::{SECTION, journal_config};
 use crate::cli::output::escaped;
 use crate::cli::process::run_main;
+use crate::cli::restore::old_cluster::OldCluster;
 use crate::cli::restore::plan;
 use crate::cli::settings;
 use clap::{Arg, ArgMatches, Command, value_parser};
@@ -70,6 +71,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
                 format!("a metadata server still runs at {other}; if no quorum can form, stop all of them");
             return Err(CliError::Other(why));
         }
+        let members = std::mem::take(&mut sources.members);
         let new = plan::build(sources, matches, env.clock().wall())?;
         plan::describe(&new, matches)?;
         if matches.get_flag("dry-run") {
@@ -80,6 +82,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         if !matches.get_flag("yes") {
             confirm()?;
         }
+        OldCluster::new(identity.cluster, new.states[0].generation(), members).save(&data)?;
         FirstVoter { identity, address }.replace_groups(&env, new.states).await.map_err(failed)?;
         plan::advise(plan::NEXT_STEPS, matches)
     })

@@ -54,11 +54,12 @@ pub(in crate::cli) fn add_files(sources: &mut Sources, matches: &ArgMatches) -> 
 
 /// The first of these addresses at which a program listens.
 pub(in crate::cli) async fn find_listener(addresses: &BTreeSet<String>) -> Option<String> {
-    let probes = addresses.iter().map(async |address| {
-        let connected = tokio::time::timeout(CONNECT_MAX, TcpStream::connect(address.as_str())).await;
-        matches!(connected, Ok(Ok(_))).then(|| escaped(address))
-    });
+    let probes = addresses.iter().map(async |address| is_listening(address).await.then(|| escaped(address)));
     join_all(probes).await.into_iter().flatten().next()
+}
+
+pub(super) async fn is_listening(address: &str) -> bool {
+    matches!(tokio::time::timeout(CONNECT_MAX, TcpStream::connect(address)).await, Ok(Ok(_)))
 }
 
 /// Builds the new groups. Writes nothing.

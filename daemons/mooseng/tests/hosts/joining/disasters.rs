@@ -128,6 +128,7 @@ fn the_runbook_recovers_several_groups() {
     book.nodes[2].servers.truncate(1);
     book.follow(Step::Save, 1);
     assert!(book.follow(Step::Recover, 0).contains("node2.replicas"));
+    book.nodes[0].expect(1, &["`mooseng cluster confirm`"]);
     (1..3).for_each(|host| drop(book.follow(Step::Start, host)));
     book.nodes[0].expect(1, &["3 of 3 voters", "`mooseng cluster confirm`"]);
     // A second loss, before the first recovery is confirmed.

@@ -51,6 +51,7 @@ fn a_survivor_starts_a_new_group_that_the_old_majority_joins() {
     let printed = stdout(recover(&["--yes"]));
     assert!(printed.contains("LAST CHANGE") && printed.contains("are LOST"), "{printed}");
     assert!(failure(recover(&["--yes", forgotten])).1.contains("recovered already"));
+    the_first_start_is_refused_after_the_old_majority_has_served(&mut cluster);
 
     cluster.start_host(2);
     cluster.expect(1, &["2 of 2 alive", "`mooseng cluster confirm`"]);
@@ -69,6 +70,19 @@ fn a_survivor_starts_a_new_group_that_the_old_majority_joins() {
     assert_eq!(listed.lines().collect::<BTreeSet<_>>(), ["kept", "new"].into());
     assert!(fs::read(cluster.mount(&[]).point.path().join("kept")).expect("read") == CONTENTS);
     assert_eq!(inodes_in_replaced_replicas(&cluster.hosts[1].data()), 3, "`/`, `/kept` and `/lost`");
+}
+
+fn the_first_start_is_refused_after_the_old_majority_has_served(cluster: &mut Watched) {
+    (0..2).for_each(|index| cluster.start_host(index));
+    stdout(cluster.run(&["ns", "stat", "/lost"]));
+    // The second start finds no old server.
+    for refusals in 1..=2 {
+        cluster.start_host(2);
+        let is_refused = |log: &String| log.matches("the old cluster has served since").count() == refusals;
+        wait_for("the start is refused", || cluster.hosts[2].log(), is_refused);
+        (0..3).for_each(|index| cluster.hosts[index].stop());
+    }
+    fs::remove_file(cluster.hosts[2].data().join("old-cluster-resumed")).expect("rm");
 }
 
 fn inodes_in_replaced_replicas(data: &std::path::Path) -> serde_json::Value {
