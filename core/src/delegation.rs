@@ -117,7 +117,7 @@ impl LateTerms {
     /// Refuses a change that would move or remove another inode than its program has seen. `named` has the inodes of
     /// its names.
     pub fn check(&self, op: &Op, named: [Option<InodeId>; 2]) -> Result<(), Refusal> {
-        if !matches!(op, Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. }) {
+        if !op.removes_names() {
             return Ok(());
         }
         match plant!("late-change-ignores-its-inodes", named, [None, None]) {

@@ -9,6 +9,7 @@ mod name;
 mod permission;
 mod quota;
 pub mod rules;
+mod shape;
 mod xattr;
 
 pub use access_time::{ACCESS_TIMES_MAX, AccessTime};
@@ -21,13 +22,14 @@ pub use lock::{
 pub use name::{NAME_BYTES_MAX, Name, TARGET_BYTES_MAX, Target};
 pub use permission::{InodeFlags, Permissions};
 pub use quota::{Limit, LimitUse, Quota, QuotaLimits, Totals};
+pub use shape::{ContentChange, Shape, Subject};
 pub use xattr::{
     XATTR_BYTES_MAX, XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX, XattrMode, XattrName, XattrNamespace,
 };
 
 use crate::class::StorageClass;
 use crate::delegation::{BatchAnswer, LocalBatch};
-use crate::id::{InodeId, SessionId, SliceId, Slot, VolumeId};
+use crate::id::{InodeId, SessionId, SliceId, Slot};
 use crate::time::WallTime;
 use bytes::Bytes;
 
@@ -376,170 +378,6 @@ impl<Node> Op<Node> {
             Op::SetQuota { directory, limits } => Op::SetQuota { directory: node(directory), limits },
             Op::Batch(batch) => Op::Batch(batch),
         }
-    }
-}
-
-impl Op {
-    /// The ACL that the operation sets or removes.
-    pub fn acl_kind(&self) -> Option<AclKind> {
-        match self {
-            Op::SetXattr { name, .. } | Op::RemoveXattr { name, .. } => name.acl_kind(),
-            _ => None,
-        }
-    }
-
-    /// The slot whose group executes or coordinates the operation: that of the directory which gains or loses a
-    /// name (for a rename, the target's parent), otherwise the inode's.
-    pub fn slot(&self) -> Slot {
-        match (self, self.inodes()) {
-            (Op::Rename { target_parent, .. }, _) => target_parent.slot(),
-            (_, [Some(inode), _]) => inode.slot(),
-            (Op::Batch(batch), _) => batch.slot,
-            (Op::AbandonSlices { slices }, _) => slices.first().map_or(Slot::default(), |slice| slice.slot()),
-            (Op::StoreInline { slice, .. }, _) => slice.slice.slot(),
-            (Op::SetAccessTimes { times }, _) => {
-                times.first().map_or(Slot::default(), |time| time.inode.slot())
-            }
-            _ => Slot::default(),
-        }
-    }
-
-    /// The volume whose other regions the operation may have to wait for.
-    pub fn shared_volume(&self) -> Option<VolumeId> {
-        match self {
-            Op::GrantSlices { .. }
-            | Op::AbandonSlices { .. }
-            | Op::Compact { .. }
-            | Op::StoreInline { .. }
-            | Op::SetAccessTimes { .. } => None,
-            Op::Batch(batch) if batch.changes.is_empty() => None,
-            _ => self.slot().volume(),
-        }
-    }
-
-    /// Whether the operation grows the namespace. Commits do not count: their slices are already granted and
-    /// written.
-    pub fn grows(&self) -> bool {
-        matches!(
-            self,
-            Op::Mkdir { .. }
-                | Op::Create { .. }
-                | Op::CreateUnnamed { .. }
-                | Op::Rename { mode: RenameMode::Whiteout | RenameMode::KeepWhiteout, .. }
-                | Op::Symlink { .. }
-                | Op::Mknod { .. }
-                | Op::Link { .. }
-                | Op::SetXattr { .. }
-                | Op::GrantSlices { .. }
-                | Op::CopyRange { .. }
-        )
-    }
-
-    /// The file whose contents or size the operation changes.
-    pub fn written_file(&self) -> Option<InodeId> {
-        match self {
-            Op::Commit { inode, .. }
-            | Op::Punch { inode, .. }
-            | Op::Lengthen { inode, .. }
-            | Op::CopyRange { inode, .. } => Some(*inode),
-            Op::SetAttr { inode, change } => change.size.and(Some(*inode)),
-            Op::Mkdir { .. }
-            | Op::Create { .. }
-            | Op::CreateUnnamed { .. }
-            | Op::Symlink { .. }
-            | Op::Mknod { .. }
-            | Op::Unlink { .. }
-            | Op::Rmdir { .. }
-            | Op::Rename { .. }
-            | Op::Link { .. }
-            | Op::GrantSlices { .. }
-            | Op::AbandonSlices { .. }
-            | Op::Compact { .. }
-            | Op::StoreInline { .. }
-            | Op::SetClass { .. }
-            | Op::SetXattr { .. }
-            | Op::RemoveXattr { .. }
-            | Op::Lock { .. }
-            | Op::Unlock { .. }
-            | Op::SetAccessTimes { .. }
-            | Op::SetFlags { .. }
-            | Op::SetQuota { .. }
-            | Op::Batch(_) => None,
-        }
-    }
-
-    /// The inodes referenced by id.
-    pub fn inodes(&self) -> [Option<InodeId>; 2] {
-        match self {
-            Op::Mkdir { parent, .. }
-            | Op::Create { parent, .. }
-            | Op::CreateUnnamed { parent, .. }
-            | Op::Unlink { parent, .. }
-            | Op::Rmdir { parent, .. }
-            | Op::Symlink { parent, .. }
-            | Op::Mknod { parent, .. } => [Some(*parent), None],
-            Op::Rename { source_parent, target_parent, .. } => [Some(*source_parent), Some(*target_parent)],
-            Op::Link { inode, parent, .. } => [Some(*parent), Some(*inode)],
-            Op::CopyRange { source, inode, .. } => [Some(*inode), Some(*source)],
-            Op::SetAttr { inode, .. }
-            | Op::GrantSlices { inode, .. }
-            | Op::Commit { inode, .. }
-            | Op::Compact { inode, .. }
-            | Op::Punch { inode, .. }
-            | Op::Lengthen { inode, .. }
-            | Op::SetClass { inode, .. }
-            | Op::SetFlags { inode, .. }
-            | Op::SetQuota { directory: inode, .. }
-            | Op::SetXattr { inode, .. }
-            | Op::RemoveXattr { inode, .. }
-            | Op::Lock { inode, .. }
-            | Op::Unlock { inode, .. } => [Some(*inode), None],
-            Op::AbandonSlices { .. } | Op::StoreInline { .. } | Op::SetAccessTimes { .. } | Op::Batch(_) => {
-                [None, None]
-            }
-        }
-    }
-
-    /// The subset of [`Op::inodes`] that may change. A copy only reads its source.
-    pub fn changed_inodes(&self) -> [Option<InodeId>; 2] {
-        match self {
-            Op::CopyRange { inode, .. } => [Some(*inode), None],
-            Op::CreateUnnamed { .. } => [None, None],
-            _ => self.inodes(),
-        }
-    }
-
-    /// The directory entries that the operation adds or removes. A rename's source comes first.
-    pub fn names(&self) -> [Option<(InodeId, &Name)>; 2] {
-        match self {
-            Op::Mkdir { parent, name, .. }
-            | Op::Create { parent, name, .. }
-            | Op::Symlink { parent, name, .. }
-            | Op::Mknod { parent, name, .. }
-            | Op::Link { parent, name, .. }
-            | Op::Unlink { parent, name }
-            | Op::Rmdir { parent, name } => [Some((*parent, name)), None],
-            Op::Rename { source_parent, source_name, target_parent, target_name, .. } => {
-                [Some((*source_parent, source_name)), Some((*target_parent, target_name))]
-            }
-            _ => [None, None],
-        }
-    }
-
-    /// Whether client caches stay valid. Pending slices, locks and quotas are never cached, compaction does not
-    /// change contents, and cached access times may be stale.
-    pub fn changes_nothing_cached(&self) -> bool {
-        matches!(
-            self,
-            Op::GrantSlices { .. }
-                | Op::AbandonSlices { .. }
-                | Op::Compact { .. }
-                | Op::StoreInline { .. }
-                | Op::Lock { .. }
-                | Op::Unlock { .. }
-                | Op::SetAccessTimes { .. }
-                | Op::SetQuota { .. }
-        )
     }
 }
 

@@ -129,13 +129,14 @@ fn the_model_calls_no_rule_of_the_product() {
     let model = crate::root().join("sim/model/src");
     let classes = [".parts()", ".parts_to_commit(", ".losses_at_commit(", ".for_length(", ".is_met_by("];
     let others = ["Permissions", "without_set_id", "set_range", "held_in", ".replaces(", ".grows()"];
+    let shapes = [".shape()", ".removes_names()", ".creates_inode()", ".written_file()"];
     crate::source::check("Write the rule again in the model, so that the two can disagree.", |path, text| {
         let is_test = path.ends_with("tests.rs");
         let text = text
             .split("#[cfg(test)]\nmod tests {")
             .next()
             .filter(|_| path.starts_with(&model) && !is_test)?;
-        let mut rules = classes.iter().chain(&others);
+        let mut rules = classes.iter().chain(&others).chain(&shapes);
         rules.find(|rule| text.contains(**rule)).map(|rule| format!("uses `{rule}`"))
     });
 }

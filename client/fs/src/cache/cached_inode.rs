@@ -5,7 +5,7 @@ use bytes::Bytes;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{
     Access, AccessTime, Acl, AclKind, AclSummary, Answer, Attr, Caller, Op, Outcome, Permissions, Refusal,
-    Target, XattrName, XattrNamespace,
+    Subject, Target, XattrName, XattrNamespace,
 };
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
@@ -114,11 +114,9 @@ impl CachedInode {
                 self.permissions = None;
                 self.xattrs = None;
             }
-            Op::SetXattr { .. } => self.xattrs = None,
-            Op::RemoveXattr { .. } => self.xattrs = None,
-            Op::Commit { .. } | Op::Punch { .. } | Op::Lengthen { .. } | Op::CopyRange { .. } => {}
+            _ if matches!(op.shape().subject, Subject::Xattr(_)) => self.xattrs = None,
             Op::SetClass { .. } => {}
-            _ if op.names()[0].is_some() || op.changes_nothing_cached() => {}
+            _ if op.written_file().is_some() || op.names()[0].is_some() || op.changes_nothing_cached() => {}
             // Safe for any other operation.
             _ => (self.permissions, self.xattrs) = (None, None),
         }

@@ -525,7 +525,7 @@ impl CacheTable {
             self.insert_rename(op, moved, *index);
         }
         if let Ok(Answer::Attr(Attr { inode: created, acls, .. })) = answered.outcome
-            && creates_inode(op)
+            && op.creates_inode()
             && leased.contains(&created)
         {
             self.edit(created, *index, |cached| cached.init_created(op, acls));
@@ -776,23 +776,13 @@ fn reply_inode(outcome: &Outcome) -> Option<InodeId> {
     }
 }
 
-fn creates_inode(op: &Op) -> bool {
-    matches!(
-        op,
-        Op::Mkdir { .. }
-            | Op::Create { .. }
-            | Op::CreateUnnamed { .. }
-            | Op::Symlink { .. }
-            | Op::Mknod { .. }
-    )
-}
-
 /// The directory entry after a successful change, if the change determines it. A rename does not: renaming
 /// onto another link to the same inode keeps both names.
 fn entry_after(op: &Op, created: Option<InodeId>) -> Option<(InodeId, &Name, Option<InodeId>)> {
     let [Some((parent, name)), None] = op.names() else { return None };
-    match op {
-        Op::Unlink { .. } | Op::Rmdir { .. } => Some((parent, name, None)),
-        _ => created.map(|created| (parent, name, Some(created))),
+    if op.removes_names() {
+        Some((parent, name, None))
+    } else {
+        created.map(|created| (parent, name, Some(created)))
     }
 }

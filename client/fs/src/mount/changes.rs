@@ -4,7 +4,7 @@ use super::{FsError, Mount, attr};
 use futures::future::join_all;
 use mooseng_core::env::timeout;
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::namespace::{Answer, Attr, Caller, Name, Op, Query};
+use mooseng_core::namespace::{Answer, Attr, Caller, Name, Op, Query, Subject};
 use std::time::Duration;
 
 /// Max time that a change of a directory waits for unwritten changes in other groups, which may have no quorum.
@@ -16,7 +16,7 @@ impl Mount {
         let attr = match op {
             Op::SetAttr { inode, change } => self.setattr(caller, *inode, None, *change).await,
             // These affect no existing file.
-            Op::Mkdir { .. } | Op::Create { .. } | Op::Symlink { .. } | Op::Mknod { .. } => {
+            _ if matches!(op.shape().subject, Subject::NewDirectory | Subject::NewFile) => {
                 self.change_attr(caller, op).await
             }
             Op::Link { inode, .. } => {

@@ -3,7 +3,7 @@
 //! Bytes that another group has freed still count for a short time, and a refused write-back loses its data.
 
 use mooseng_core::id::Slot;
-use mooseng_core::namespace::{Op, Outcome, Refusal};
+use mooseng_core::namespace::{ContentChange, Op, Outcome, Refusal, Subject};
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,7 +29,7 @@ impl QuotaRetries {
         refused: &mut Option<Instant>,
         now: Instant,
     ) -> bool {
-        match (outcome, op) {
+        match (outcome, op.shape().subject) {
             (Err(Refusal::QuotaExceeded), _)
                 if refused.is_some()
                     || self.gave_up.get(&op.slot()).is_none_or(|at| now >= *at + FINAL_FOR) =>
@@ -39,8 +39,9 @@ impl QuotaRetries {
                 }
                 self.gave_up.insert(op.slot(), now);
             }
-            (Ok(_), Op::Rename { .. } | Op::Unlink { .. } | Op::Rmdir { .. }) => self.gave_up.clear(),
-            (Ok(_), Op::SetAttr { change, .. }) if change.size.is_some() => self.gave_up.clear(),
+            (Ok(_), Subject::Rename | Subject::Removal | Subject::Contents(ContentChange::Resize(_))) => {
+                self.gave_up.clear()
+            }
             _ => {}
         }
         false

@@ -239,6 +239,7 @@ impl MountSessions {
     }
 
     /// Refuses to change contents that the next owner of a lost lock may rely on.
+    #[deny(clippy::wildcard_enum_match_arm)]
     fn check_fence(&self, op: &Op) -> Result<(), ClientError> {
         let Some(inode) = op.written_file() else { return Ok(()) };
         // A commit that names a version fails by itself if another client has written.

@@ -15,7 +15,7 @@ use futures::future::join_all;
 use mooseng_core::delegation::{LocalAction, LocalAppend};
 use mooseng_core::env::{timeout, timeout_at};
 use mooseng_core::id::{GroupId, IdKind, InodeId};
-use mooseng_core::namespace::{Access, Answer, Attr, AttrChange, Caller, Op, Query, RenameMode};
+use mooseng_core::namespace::{Access, Answer, Attr, Caller, Op, Query};
 use std::time::Duration;
 
 /// Max wait for a grant or a refill. The change is synchronous after that.
@@ -387,23 +387,11 @@ impl MountSessions {
 
 /// The form in which a change would join a queue. `None` if a delegation is of no use to it.
 fn local_action(op: &Op) -> Option<LocalAction> {
-    let op = match op {
-        // The leader may not know the handle.
-        Op::SetAttr { inode, change } if change.size.is_none() => {
-            Op::SetAttr { inode: *inode, change: AttrChange { by_handle: false, ..*change } }
-        }
-        Op::Create { .. }
-        | Op::Symlink { .. }
-        | Op::Mknod { .. }
-        | Op::Mkdir { .. }
-        | Op::Link { .. }
-        | Op::Unlink { .. }
-        | Op::Rmdir { .. }
-        | Op::Rename { mode: RenameMode::Replace | RenameMode::Keep, .. }
-        | Op::SetXattr { .. }
-        | Op::RemoveXattr { .. } => op.clone(),
-        _ => return None,
-    };
+    let mut op = op.shape().may_be_local.then(|| op.clone())?;
+    // The leader may not know the handle.
+    if let Op::SetAttr { change, .. } = &mut op {
+        change.by_handle = false;
+    }
     Some(LocalAction::Op { op, created: None })
 }
 

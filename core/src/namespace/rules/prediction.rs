@@ -58,6 +58,7 @@ pub fn predict(
     let change = change.confined(rule).ok()?;
     let predictor = Predictor { facts, rule, limits, change: &change };
     match &change.action {
+        LocalAction::Op { op, .. } if !op.shape().may_be_local => None,
         LocalAction::Op { op, created: Some(id) } => predictor.create(op, *id),
         LocalAction::Op { op, created: None } => predictor.operation(op),
         LocalAction::Append(append) => predictor.append(append),
@@ -176,7 +177,6 @@ impl Predictor<'_> {
         let Op::Rename { source_parent, source_name, target_parent, target_name, mode } = op else {
             return None;
         };
-        require(matches!(mode, RenameMode::Replace | RenameMode::Keep))?;
         let source = self.directory(*source_parent)?;
         let target = self.directory(*target_parent)?;
         let file = self.file(self.facts.entry(*source_parent, source_name)??)?;
@@ -217,7 +217,7 @@ impl Predictor<'_> {
     }
 
     fn set_attr(&self, inode: InodeId, change: &AttrChange) -> Option<Prediction> {
-        require(change.size.is_none() && !change.by_handle)?;
+        require(!change.by_handle)?;
         let mut attr = self.attr(inode)?;
         let changes_permissions = change.mode.is_some() || change.uid.or(change.gid).is_some();
         require(!(changes_permissions && self.decides_reach(&attr)))?;

@@ -1,5 +1,7 @@
 //! Which inodes a change invalidates in client caches, and which inodes a cached reply depends on.
 
+#![deny(clippy::wildcard_enum_match_arm)]
+
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Name, Op, Outcome, Query, Refusal};
 use mooseng_core::plant;
@@ -23,8 +25,7 @@ pub fn touched(state: &State, op: &Op) -> Vec<InodeId> {
         return Vec::new();
     }
     let mut touched: Vec<InodeId> = op.changed_inodes().into_iter().flatten().collect();
-    // Other operations fail if the name exists, so they never modify the inode behind it.
-    if let Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. } = op {
+    if op.removes_names() {
         let [source, target] = op.names();
         let target = plant!("replaced-inode-not-recalled", target, None);
         let resolve =

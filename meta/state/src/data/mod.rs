@@ -28,7 +28,7 @@ use mooseng_core::class::StorageClass;
 use mooseng_core::extent::{GRANT_MAX, SIZE_MAX};
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::rules::{effects, permission};
-use mooseng_core::namespace::{Answer, Attr, FileKind, Op, Outcome, Refusal};
+use mooseng_core::namespace::{Answer, Attr, ContentChange, FileKind, Op, Outcome, Refusal, Shape, Subject};
 use mooseng_core::probe;
 
 pub(super) fn grant(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, count: u32) -> Outcome {
@@ -112,14 +112,10 @@ pub(super) fn has_to_wait(state: &State, op: &Op, cuts_max: u32) -> bool {
 
 /// The file to which `op` may add cuts.
 pub fn file_to_cut(op: &Op) -> Option<InodeId> {
-    match op {
-        Op::Commit { inode, .. }
-        | Op::Compact { inode, .. }
-        | Op::Punch { inode, .. }
-        | Op::CopyRange { inode, .. } => Some(*inode),
-        Op::SetAttr { inode, change } if change.size.is_some() => Some(*inode),
-        _ => None,
-    }
+    let Shape { subject, inodes, .. } = op.shape();
+    let may_cut = matches!(subject, Subject::Contents(_) | Subject::Slices)
+        && !matches!(subject, Subject::Contents(ContentChange::Lengthen));
+    if may_cut { inodes[0] } else { None }
 }
 
 /// Removes the data past `size`, so that the range reads as zeros if the file grows again.

@@ -1,5 +1,7 @@
 //! Finds the delegations that must end before a command may run. The leader recalls them, and `apply` checks again.
 
+#![deny(clippy::wildcard_enum_match_arm)]
+
 use crate::command::{Plan, Prepare};
 use crate::quota::Restrictions;
 use crate::transaction::footprint::Footprint;
@@ -7,15 +9,15 @@ use crate::transaction::prepare::items_wanted;
 use crate::volumes::{self, VolumeStep};
 use crate::{Aspect, Item, State};
 use mooseng_core::id::{IdKind, InodeId, SessionId};
-use mooseng_core::namespace::Op;
+use mooseng_core::namespace::{Op, Shape, Subject};
 use std::collections::{BTreeMap, BTreeSet};
 
 impl State {
     /// The delegations in the way of a session's change, perhaps its own. Without a session, none counts as its own.
     pub fn delegations_against(&self, session: Option<SessionId>, op: &Op) -> Vec<InodeId> {
         // These alter nothing that a local change reads.
-        let is_exempt = matches!(op, Op::Compact { .. } | Op::GrantSlices { .. } | Op::Unlock { .. });
-        if !self.has_delegations() || is_exempt {
+        let is_exempt = || matches!(op.shape().subject, Subject::Slices | Subject::Grant | Subject::Unlock);
+        if !self.has_delegations() || is_exempt() {
             return Vec::new();
         }
         let named = self.inodes_named(op);
@@ -31,30 +33,45 @@ impl State {
     fn undelegated_by(&self, op: &Op, named: [Option<InodeId>; 2]) -> Vec<InodeId> {
         let (mut directories, files): (Vec<InodeId>, Vec<InodeId>) =
             named.into_iter().flatten().partition(|inode| inode.kind() == IdKind::Directory);
-        let ends = op.inodes().map(|inode| self.covering_directory(inode?));
+        let Shape { subject, inodes, .. } = op.shape();
+        let ends = inodes.map(|inode| self.covering_directory(inode?));
         let crosses = ends[0] != ends[1];
-        match op {
-            Op::Link { .. } if crosses => ends.into_iter().flatten().collect(),
-            Op::Rmdir { .. } => directories,
-            Op::Rename { source_parent, .. } => {
-                if crosses && (!files.is_empty() || !self.owns(*source_parent)) {
+        match subject {
+            Subject::Link if crosses => ends.into_iter().flatten().collect(),
+            // An unlink of a directory fails.
+            Subject::Removal if matches!(op, Op::Unlink { .. }) => Vec::new(),
+            Subject::Removal => directories,
+            Subject::Rename => {
+                if crosses && (!files.is_empty() || inodes[0].is_some_and(|source| !self.owns(source))) {
                     directories.extend(ends.into_iter().flatten());
                 }
                 directories
             }
-            Op::SetQuota { directory, .. } => {
-                let top = BTreeSet::from_iter(self.covering_directory(*directory));
+            Subject::Quota => {
+                let top = BTreeSet::from_iter(ends[0]);
                 // No share would keep such credit from moving below the quota.
                 let unreserved = self.delegations.iter().filter(|(_, held)| held.credit.is_unreserved());
                 unreserved.map(|(directory, _)| *directory).chain(self.reservations_below(&top)).collect()
             }
-            _ => Vec::new(),
+            Subject::NewDirectory
+            | Subject::NewFile
+            | Subject::UnnamedFile
+            | Subject::Link
+            | Subject::Attributes
+            | Subject::Xattr(_)
+            | Subject::Contents(_)
+            | Subject::Grant
+            | Subject::Slices
+            | Subject::Lock
+            | Subject::Unlock
+            | Subject::AccessTimes(_)
+            | Subject::Batch(_) => Vec::new(),
         }
     }
 
     /// The delegated directories that a transaction moves. If another group has the name, only the evidence shows them.
     pub fn delegations_against_plan(&self, op: &Op, plan: &Plan) -> Vec<InodeId> {
-        if !self.has_delegations() || plan.evidence.is_empty() || !matches!(op, Op::Rename { .. }) {
+        if !self.has_delegations() || plan.evidence.is_empty() || op.shape().subject != Subject::Rename {
             return Vec::new();
         }
         let items = Footprint::new(self, op, plan).local.into_iter();

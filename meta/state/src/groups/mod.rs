@@ -18,7 +18,7 @@ use crate::sessions::{self, SessionRequest};
 use crate::{State, volumes};
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::id::{GroupId, IdKind, InodeId, SessionId};
-use mooseng_core::namespace::{Op, Refusal};
+use mooseng_core::namespace::{Op, Refusal, Shape, Subject};
 use mooseng_core::plant;
 use mooseng_core::time::WallTime;
 
@@ -135,12 +135,9 @@ pub(super) fn mutate(
 
 /// The id that a late change gives to its new file.
 fn late_id(state: &State, session: SessionId, op: &Op, plan: &Plan) -> Option<InodeId> {
-    match op {
-        Op::Create { parent, .. } | Op::Symlink { parent, .. } | Op::Mknod { parent, .. } => {
-            state.late_id(session, plan.late.as_ref()?, *parent)
-        }
-        _ => None,
-    }
+    let late = plan.late.as_ref()?;
+    let Shape { subject: Subject::NewFile, inodes: [Some(parent), _], .. } = op.shape() else { return None };
+    state.late_id(session, late, parent)
 }
 
 /// Executes a change outside volumes, if its plan has all that it needs.

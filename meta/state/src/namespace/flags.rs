@@ -5,7 +5,7 @@ use crate::State;
 use crate::apply::{ApplyContext, update};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::rules::permission;
-use mooseng_core::namespace::{FileKind, InodeFlags, Op, Outcome, Refusal};
+use mooseng_core::namespace::{FileKind, InodeFlags, Op, Outcome, Refusal, Shape};
 
 /// Replaces an inode's flags. The owner may only set the flags that it already has. As on ext4, an inode that stays
 /// immutable keeps its other flags.
@@ -30,15 +30,17 @@ pub(crate) fn set(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, fla
 ///
 /// As on Linux, `open` decides who may write to an append-only file: an earlier handle can still overwrite it.
 pub(crate) fn check_data_change(state: &State, op: &Op) -> Result<(), Refusal> {
-    let Some(record) = op.inodes()[0].and_then(|inode| state.inodes.get(&inode)) else { return Ok(()) };
-    let unless_immutable = record.flags().refuse_if(InodeFlags::IMMUTABLE);
-    match op {
-        // The client wrote these data before it lost its lease. It must learn that the file changed since.
-        Op::Commit { terms, .. } if terms.version.is_some_and(|version| version != record.version()) => {
-            unless_immutable.map_err(|_| Refusal::Conflict)
-        }
-        Op::Commit { .. } | Op::Lengthen { .. } | Op::CopyRange { .. } => unless_immutable,
-        Op::Punch { .. } | Op::SetClass { .. } => record.flags().refuse_if_any(),
-        _ => Ok(()),
+    let Shape { inodes, forbidding_flags, .. } = op.shape();
+    if forbidding_flags == InodeFlags::NONE {
+        return Ok(());
     }
+    let Some(record) = inodes[0].and_then(|inode| state.inodes.get(&inode)) else { return Ok(()) };
+    let checked = record.flags().refuse_if(forbidding_flags);
+    // The client wrote these data before it lost its lease. It must learn that the file changed since.
+    if let Op::Commit { terms, .. } = op
+        && terms.version.is_some_and(|version| version != record.version())
+    {
+        return checked.map_err(|_| Refusal::Conflict);
+    }
+    checked
 }

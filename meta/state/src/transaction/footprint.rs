@@ -1,10 +1,12 @@
 //! Finds the items that an operation changes or relies on. The leader plans with this footprint, and `apply` repeats it
 //! to verify the plan.
 
+#![deny(clippy::wildcard_enum_match_arm)]
+
 use crate::command::Plan;
 use crate::{Aspect, Fact, IntentId, Item, State};
 use mooseng_core::id::{IdKind, InodeId, Slot};
-use mooseng_core::namespace::{Name, Op, Refusal};
+use mooseng_core::namespace::{ContentChange, Name, Op, Refusal, Shape, Subject};
 use mooseng_core::plant;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,47 +36,39 @@ pub struct Paths([Vec<InodeId>; 2]);
 impl<'a> Footprint<'a> {
     pub fn new(state: &State, op: &Op, plan: &'a Plan) -> Self {
         let mut footprint = Self { facts: plan.facts(), ..Self::default() };
-        match op {
-            _ if crate::volumes::border_refusal(op).is_some() => {}
-            Op::Unlink { parent, name } | Op::Rmdir { parent, name } => {
-                footprint.named[0] = footprint.add_entry(state, *parent, name);
-            }
-            Op::Rename { source_parent, source_name, target_parent, target_name, .. } => {
-                let source = footprint.add_entry(state, *source_parent, source_name);
-                let target = footprint.add_entry(state, *target_parent, target_name);
-                footprint.named = [source, target];
-                let has_directory = footprint.named.iter().flatten().any(|id| id.kind() == IdKind::Directory);
-                let has_both = source.is_some() && state.directory(*target_parent).is_ok();
-                if has_directory && has_both && source_parent != target_parent {
-                    footprint.add_paths(state, [*source_parent, *target_parent], plan);
-                }
-            }
-            Op::Link { inode, parent, name } => {
-                footprint.add(state, Item::name(*parent, name));
-                footprint.add(state, Item::whole(*inode));
-            }
-            Op::Mkdir { parent, name, .. } => {
-                footprint.add(state, Item::name(*parent, name));
-                plan.new_inode.into_iter().for_each(|id| footprint.add(state, Item::whole(id)));
-            }
-            &Op::CopyRange { source, source_offset: offset, inode, length, .. } => {
-                footprint.local.push(Item::contents(inode));
-                footprint.add_source(state, source, offset, length, inode.slot());
+        if crate::volumes::border_refusal(op).is_some() {
+            return footprint;
+        }
+        let Shape { subject, inodes, names, slot, .. } = op.shape();
+        let name = || names[0].map(|(parent, name)| Item::name(parent, name));
+        let contents = || inodes.into_iter().flatten().map(Item::contents);
+        match subject {
+            Subject::Removal | Subject::Rename => footprint.add_entries(state, names, plan),
+            Subject::Link => footprint.add_new_name(state, name(), inodes[1]),
+            Subject::NewDirectory => footprint.add_new_name(state, name(), plan.new_inode),
+            Subject::Contents(ContentChange::Copy { source, source_offset, length, .. }) => {
+                footprint.local.extend(inodes[0].map(Item::contents));
+                footprint.add_source(state, source, source_offset, length, slot);
             }
             // The other operations stay within the group, so their items matter only if it has intents.
             _ if state.intents.is_empty() => {}
-            Op::Create { parent, name, .. }
-            | Op::Symlink { parent, name, .. }
-            | Op::Mknod { parent, name, .. } => {
-                footprint.local.push(Item::name(*parent, name));
-            }
+            Subject::NewFile => footprint.local.extend(name()),
             // A file outlives the transaction that removes it, and a directory does not.
-            Op::GrantSlices { inode, .. } | Op::Unlock { inode, .. }
-                if inode.kind() == IdKind::File || plant!("grant-sees-a-removed-directory", false, true) => {}
-            Op::SetAccessTimes { times } => {
+            Subject::Grant | Subject::Unlock => footprint.local.extend(contents().filter(|item| {
+                item.inode.kind() == IdKind::Directory
+                    && plant!("grant-sees-a-removed-directory", true, false)
+            })),
+            Subject::AccessTimes(times) => {
                 footprint.local.extend(times.iter().map(|time| Item::contents(time.inode)))
             }
-            _ => footprint.local.extend(op.inodes().into_iter().flatten().map(Item::contents)),
+            Subject::UnnamedFile
+            | Subject::Attributes
+            | Subject::Xattr(_)
+            | Subject::Contents(_)
+            | Subject::Slices
+            | Subject::Lock
+            | Subject::Quota
+            | Subject::Batch(_) => footprint.local.extend(contents()),
         }
         footprint
     }
@@ -100,6 +94,21 @@ impl<'a> Footprint<'a> {
             _ if state.owns(item.inode) => self.local.push(item),
             Some(held) => self.held.push(*held),
             None => self.missing.push(item),
+        }
+    }
+
+    fn add_new_name(&mut self, state: &State, name: Option<Item>, inode: Option<InodeId>) {
+        name.into_iter().chain(inode.map(Item::whole)).for_each(|item| self.add(state, item));
+    }
+
+    /// Adds the names of a removal or a rename, their inodes, and the paths that a moved directory relies on.
+    fn add_entries(&mut self, state: &State, names: [Option<(InodeId, &Name)>; 2], plan: &Plan) {
+        self.named = names.map(|entry| entry.and_then(|(parent, name)| self.add_entry(state, parent, name)));
+        let [Some((source_parent, _)), Some((target_parent, _))] = names else { return };
+        let has_directory = self.named.iter().flatten().any(|id| id.kind() == IdKind::Directory);
+        let has_both = self.named[0].is_some() && state.directory(target_parent).is_ok();
+        if has_directory && has_both && source_parent != target_parent {
+            self.add_paths(state, [source_parent, target_parent], plan);
         }
     }
 

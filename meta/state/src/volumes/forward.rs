@@ -7,7 +7,7 @@
 //!   the same Mutate: returns it
 //! ```
 
-use super::local::{Call, is_regional, origin_of};
+use super::local::{Call, origin_of};
 use super::locks::session_key;
 use super::records::Table;
 use super::space::{gaps, in_a_row, span};
@@ -397,7 +397,7 @@ impl Volume<'_> {
                     && (1..=COMMIT_EXTENTS_MAX).contains(&extents.len())
                     && extents.iter().all(FileExtent::is_valid)
             }
-            other => !is_regional(other),
+            other => !other.shape().is_regional,
         };
         if !is_valid || !op.inodes().into_iter().flatten().all(|inode| self.view().is_inside(inode)) {
             return Err(Refusal::Invalid);

@@ -1,6 +1,8 @@
 //! Operations in a volume. The usual rules judge each and change its names and attributes. Its data then take the path
 //! of a merged write, which holds them for the other regions.
 
+#![deny(clippy::wildcard_enum_match_arm)]
+
 use super::change::context;
 use super::forward::{encode_op, encode_outcome};
 use super::observe::Observation;
@@ -13,7 +15,7 @@ use crate::sessions::{self, SessionRequest};
 use crate::transaction::footprint::Footprint;
 use crate::{COUNTER_MAX, SliceMark, State, data};
 use mooseng_core::id::{IdKind, InodeId, VolumeId};
-use mooseng_core::namespace::{Answer, FileExtent, Op, Outcome, Refusal};
+use mooseng_core::namespace::{Answer, ContentChange, FileExtent, Op, Outcome, Refusal, Shape, Subject};
 use mooseng_meta_regions::Member;
 use mooseng_volume::{
     ByteRange, Effect, FileWrite, Forwarded, Mode, Origin, TreeEdit, VolumeError, VolumeStore,
@@ -61,13 +63,7 @@ pub(crate) fn mutate(
 }
 
 pub(super) fn is_lock(op: &Op) -> bool {
-    matches!(op, Op::Lock { .. } | Op::Unlock { .. })
-}
-
-/// Does the operation concern only what each region decides alone?
-pub(super) fn is_regional(op: &Op) -> bool {
-    matches!(op, Op::GrantSlices { .. } | Op::Compact { .. } | Op::SetClass { .. })
-        || op.inodes()[0].is_none()
+    matches!(op.shape().subject, Subject::Lock | Subject::Unlock)
 }
 
 impl Volume<'_> {
@@ -79,7 +75,7 @@ impl Volume<'_> {
         op: &Op,
         plan: &Plan,
     ) -> Result<Outcome, Reply> {
-        if matches!(op, Op::GrantSlices { .. } | Op::Compact { .. }) {
+        if matches!(op.shape().subject, Subject::Grant | Subject::Slices) {
             return Ok(self.manage_slices(ctx, op));
         }
         if !op.inodes().into_iter().flatten().all(|inode| self.view().is_inside(inode)) {
@@ -103,7 +99,9 @@ impl Volume<'_> {
         if let Some(Err(refusal)) = plan.late.map(|late| late.check(op, self.state.inodes_named(op))) {
             return Ok(Err(refusal));
         }
-        if is_regional(op) || self.is_on_removed_file(op) || (is_lock(op) && member.mode == Mode::Convergent)
+        if op.shape().is_regional
+            || self.is_on_removed_file(op)
+            || (is_lock(op) && member.mode == Mode::Convergent)
         {
             return self.execute_regionally(ctx, op);
         }
@@ -115,8 +113,8 @@ impl Volume<'_> {
                 self.execute_with_recall(member, &Call { ctx: *ctx, op, forwarded: None, payload: &[] }, plan)
             }
             Availability::Forwards => self.forward(member, request, ctx, op),
-            _ if matches!(op, Op::Unlock { .. }) => self.execute_regionally(ctx, op),
-            _ => Ok(Err(Refusal::ReadOnly)),
+            _ if op.shape().subject == Subject::Unlock => self.execute_regionally(ctx, op),
+            Availability::Absent | Availability::ReadOnly | Availability::Waits => Ok(Err(Refusal::ReadOnly)),
         }
     }
 
@@ -156,9 +154,11 @@ impl Volume<'_> {
     }
 
     pub(super) fn execute_regionally(&mut self, ctx: &ApplyContext<'_>, op: &Op) -> Result<Outcome, Reply> {
-        if let Op::SetClass { inode, .. } = op {
+        if let Shape { subject: Subject::Attributes, is_regional: true, inodes: [Some(inode), _], .. } =
+            op.shape()
+        {
             // All regions must keep the same ctime.
-            let time = self.state.inodes.get(inode).map_or(ctx.time, |record| record.ctime);
+            let time = self.state.inodes.get(&inode).map_or(ctx.time, |record| record.ctime);
             return Ok(execute(self.state, &ApplyContext { time, ..*ctx }, op));
         }
         if self.copies_remote_bytes(op) {
@@ -188,7 +188,11 @@ impl Volume<'_> {
 
     /// The extents that a copy reads, at their offsets in the target.
     fn copied_extents(&self, op: &Op) -> Vec<FileExtent> {
-        let Op::CopyRange { source, source_offset, offset, length, .. } = *op else { return Vec::new() };
+        let Subject::Contents(ContentChange::Copy { source, source_offset, offset, length }) =
+            op.shape().subject
+        else {
+            return Vec::new();
+        };
         let extents = self.state.source_range(source, source_offset, length).extents.into_iter();
         extents
             .flat_map(|extent| extent.moved(offset.saturating_add(extent.offset - source_offset)))
@@ -245,7 +249,7 @@ impl Volume<'_> {
             effects.push(Effect::Lock { region, session, op: encode_op(call.op) });
         } else if let Ok(answer) = &outcome {
             let answered = if let Answer::Attr(attr) = answer { Some(attr.inode) } else { None };
-            if matches!(call.op, Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. }) {
+            if call.op.removes_names() {
                 observation.inodes().for_each(|inode| self.count_links(inode, 0));
             }
             let write = self.write_data(call, size_before)?;
@@ -276,15 +280,13 @@ impl Volume<'_> {
     fn judge(&mut self, member: &Member, call: &Call<'_>) -> Outcome {
         let view = self.view();
         let next = self.state.next_id(0, IdKind::File, self.id.slot());
+        let Shape { subject, inodes, .. } = call.op.shape();
+        let empties = subject == Subject::Contents(ContentChange::Resize(0))
+            && inodes[0].is_some_and(|file| view.size_of(file).is_ok_and(|size| size > 0));
         // A full backlog takes no new name, so the removals that pass it are bounded.
-        let frees = match call.op {
-            Op::Unlink { .. } | Op::Rmdir { .. } => true,
-            Op::SetAttr { inode, change } => {
-                change.size == Some(0) && view.size_of(*inode).is_ok_and(|size| size > 0)
-            }
-            _ => false,
-        };
-        let writes_data = matches!(call.op, Op::Commit { .. } | Op::CopyRange { .. });
+        let frees = subject == Subject::Removal || empties;
+        let writes_data =
+            matches!(subject, Subject::Contents(ContentChange::Write { .. } | ContentChange::Copy { .. }));
         let is_full = !self.state.is_prepaid && !frees && view.is_full(member, writes_data);
         if is_full || next.is_none_or(|next| next.counter() > COUNTER_MAX - SPARE_IDS) {
             return Err(Refusal::NoSpace);
@@ -293,11 +295,8 @@ impl Volume<'_> {
             return Err(Refusal::Unsupported);
         }
         let plan = Plan::default();
-        let paths = if let Op::Rename { .. } = call.op {
-            Footprint::new(self.state, call.op, &plan).paths
-        } else {
-            None
-        };
+        let paths =
+            if subject == Subject::Rename { Footprint::new(self.state, call.op, &plan).paths } else { None };
         let data = if call.payload.is_empty() { DataMode::Deferred } else { DataMode::Forwarded };
         let ctx = ApplyContext { region: self.region.get(), paths: paths.as_ref(), data, ..call.ctx };
         execute(self.state, &ctx, call.op)
@@ -305,18 +304,20 @@ impl Volume<'_> {
 
     /// Holds the payload of an operation that has succeeded, and queues its write.
     fn write_data(&mut self, call: &Call<'_>, size_before: u64) -> Result<Option<FileWrite>, VolumeError> {
-        let file = call.op.inodes()[0].filter(|inode| inode.kind() == IdKind::File);
-        let Some(file) = file else { return Ok(None) };
+        let Shape { subject: Subject::Contents(change), inodes: [Some(file), _], .. } = call.op.shape()
+        else {
+            return Ok(None);
+        };
         let size = self.view().inode(file)?.size();
-        let (hole, extents) = match call.op {
-            Op::Commit { extents, terms, .. } => {
-                (None, data::rules::placed(extents, size_before, terms.append).unwrap_or_default())
+        let (hole, extents) = match change {
+            ContentChange::Write { extents, append } => {
+                (None, data::rules::placed(extents, size_before, append).unwrap_or_default())
             }
-            &Op::Punch { offset, length, .. } | &Op::CopyRange { offset, length, .. } => {
+            ContentChange::Punch { offset, length } | ContentChange::Copy { offset, length, .. } => {
                 (Some(ByteRange { offset, length }), self.copied_extents(call.op))
             }
-            _ if size == size_before => return Ok(None),
-            _ => (None, Vec::new()),
+            ContentChange::Resize(_) | ContentChange::Lengthen if size == size_before => return Ok(None),
+            ContentChange::Resize(_) | ContentChange::Lengthen => (None, Vec::new()),
         };
         // The extents beyond a truncation are still there.
         self.state.change_inode(file, |record| record.set_size(size.max(size_before)));

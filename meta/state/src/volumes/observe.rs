@@ -1,9 +1,11 @@
 //! Finds the edits of an operation by comparing its names and inodes before and after it. It knows no operation's rules.
 
+#![deny(clippy::wildcard_enum_match_arm)]
+
 use super::View;
 use crate::Inode;
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::namespace::{Op, XattrName};
+use mooseng_core::namespace::{Op, Subject, XattrName};
 use mooseng_volume::{Attribute, FileWrite, Node, Place, TreeEdit};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,9 +41,10 @@ fn attributes_of(view: View<'_>, inode: InodeId, xattr: &XattrName) -> Option<Ve
 
 impl Observation {
     pub(super) fn new(view: View<'_>, op: &Op) -> Self {
-        let xattr = match op {
-            Op::SetXattr { name, .. } | Op::RemoveXattr { name, .. } => name.clone(),
-            _ => XattrName::file_capabilities(),
+        let xattr = if let Subject::Xattr(name) = op.shape().subject {
+            name.clone()
+        } else {
+            XattrName::file_capabilities()
         };
         let mut names = Vec::new();
         for (directory, name) in op.names().into_iter().flatten() {

@@ -3,7 +3,7 @@
 //! The table may drop a prediction at any time: a miss on a dirty inode flushes the queue. A directory's delegation
 //! protects its dirty inodes. A clean one needs a lease again.
 
-use super::{CacheTable, creates_inode};
+use super::CacheTable;
 use crate::cache::directory::NameState;
 use crate::cache::{Granted, Ticket};
 use crate::write_behind::{Exclusion, Flight, MountState, Obstacle, Opens};
@@ -105,7 +105,7 @@ impl CacheTable {
         let named: Vec<InodeId> = match &mut action {
             LocalAction::Op { op: Op::Mkdir { .. }, .. } => return Err(Obstacle::Synchronous),
             LocalAction::Op { op, created } => {
-                if creates_inode(op)
+                if op.creates_inode()
                     && let Some(parent) = directories.first()
                 {
                     let id = self.queue.next_id(*parent).filter(|id| (call.is_owned)(*id));
