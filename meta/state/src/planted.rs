@@ -2,12 +2,14 @@
 
 #![allow(dead_code, reason = "unused in builds without planted bugs")]
 
-use crate::{EntryKey, EntryRecord, Field, SlotSet, State};
+use crate::{EntryLookup, EntryRecord, Field, SlotSet, State};
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::namespace::{FileKind, Name};
+use mooseng_core::namespace::{FileKind, Op};
 use mooseng_volume::Vector;
 
-pub(crate) fn add_dangling_entry(state: &mut State, region: u8, key: EntryKey, name: &Name) {
+pub(crate) fn add_dangling_entry(state: &mut State, region: u8, op: &Op) {
+    let (true, [Some((parent, name)), _]) = (op.creates_inode(), op.names()) else { return };
+    let EntryLookup::Free(key) = state.lookup_entry(parent, name) else { return };
     let dangling = InodeId::new(region, IdKind::File, key.directory.slot(), 1).unwrap_or(key.directory);
     state.entries.insert(key, EntryRecord::new(name, dangling, FileKind::Regular));
 }

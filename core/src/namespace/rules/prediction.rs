@@ -2,6 +2,7 @@
 //! delegations nor credit.
 
 use super::effects::{self, MODE_MASK};
+use super::links::{DIRECTORY_LINKS_MIN, NameChange, links_gained};
 use super::permission::{self, WithAcl};
 use crate::delegation::{BatchLimits, Cost, LocalAction, LocalAppend, LocalChange};
 use crate::export::ExportRule;
@@ -143,34 +144,38 @@ impl Predictor<'_> {
             may_have_xattrs: false,
             replacements: if kind == FileKind::Regular { directory.replacements } else { 0 },
         };
-        Some(self.with_new_name(directory, name, file))
+        let entries = vec![(parent, name.clone(), Some(id))];
+        let mut prediction = self.of_names(&[NameChange::added(parent, id)], vec![directory], entries, 0);
+        prediction.attrs.push(file);
+        Some(Prediction { answer: Answer::Attr(file), ..prediction })
     }
 
     fn link(&self, inode: InodeId, parent: InodeId, name: &Name) -> Option<Prediction> {
         let file = self.file(inode)?;
         require(self.facts.directory_of(inode)? == parent && file.links < self.limits.links_max)?;
         let directory = self.directory_for_new_name(parent, name)?;
-        let file = changed(Attr { links: file.links + 1, ..file }, self.change.time);
-        Some(self.with_new_name(directory, name, file))
+        let entries = vec![(parent, name.clone(), Some(inode))];
+        let names = [NameChange::added(parent, inode)];
+        let prediction = self.of_names(&names, vec![directory, file], entries, file.size);
+        Some(Prediction { answer: Answer::Attr(prediction.attrs[1]), ..prediction })
     }
 
     fn unlink(&self, parent: InodeId, name: &Name) -> Option<Prediction> {
         let directory = self.directory(parent)?;
         let file = self.file(self.facts.entry(parent, name)??)?;
         self.may_remove(&directory, &file)?;
-        let mut prediction = self.without_name(directory, name);
-        prediction.attrs.push(self.unlinked(file));
-        Some(prediction)
+        let entries = vec![(parent, name.clone(), None)];
+        Some(self.of_names(&[NameChange::removed(parent, file.inode)], vec![directory, file], entries, 0))
     }
 
     fn rmdir(&self, parent: InodeId, name: &Name) -> Option<Prediction> {
-        let mut directory = self.directory(parent)?;
+        let directory = self.directory(parent)?;
         let child = self.facts.entry(parent, name)??;
         self.may_remove(&directory, &self.directory(child)?)?;
         require(child.volume() == parent.volume() && self.facts.is_empty(child)?)?;
-        directory.links = (directory.links - 1).max(2);
-        let directories = vec![parent, child];
-        Some(Prediction { removed: Some(child), directories, ..self.without_name(directory, name) })
+        let entries = vec![(parent, name.clone(), None)];
+        let prediction = self.of_names(&[NameChange::removed(parent, child)], vec![directory], entries, 0);
+        Some(Prediction { removed: Some(child), directories: vec![parent, child], ..prediction })
     }
 
     fn rename(&self, op: &Op) -> Option<Prediction> {
@@ -181,24 +186,27 @@ impl Predictor<'_> {
         let target = self.directory(*target_parent)?;
         let file = self.file(self.facts.entry(*source_parent, source_name)??)?;
         self.may_remove(&source, &file)?;
-        let mut prediction = self.with_new_name(target, target_name, changed(file, self.change.time));
-        prediction.answer = Answer::Done;
-        prediction.entries.insert(0, (*source_parent, source_name.clone(), None));
+        let inode = file.inode;
+        let mut attrs = vec![target, file];
+        let mut names =
+            vec![NameChange::removed(source.inode, inode), NameChange::added(target.inode, inode)];
         if source_parent != target_parent {
             require(file.links == 1 && source_parent.volume() == target_parent.volume())?;
-            prediction.attrs.push(self.touched(source));
-            prediction.directories.push(*source_parent);
+            attrs.push(source);
         }
         if let Some(replaced) = self.facts.entry(*target_parent, target_name)? {
             require(*mode == RenameMode::Replace && replaced != file.inode)?;
             require(self.rule.is_none_or(|rule| rule.permit_removal(replaced).is_ok()))?;
             let replaced = self.file(replaced)?;
             self.may_remove(&target, &replaced)?;
-            prediction.attrs.push(self.unlinked(replaced));
+            attrs.push(replaced);
+            names.push(NameChange::removed(target.inode, replaced.inode));
         } else {
             self.may_add(&target)?;
         }
-        Some(prediction)
+        let entries =
+            vec![(source.inode, source_name.clone(), None), (target.inode, target_name.clone(), Some(inode))];
+        Some(self.of_names(&names, attrs, entries, file.size))
     }
 
     fn append(&self, append: &LocalAppend) -> Option<Prediction> {
@@ -312,15 +320,6 @@ impl Predictor<'_> {
         self.check(directory, |caller, directory| permission::may_remove(caller, directory, inode))
     }
 
-    /// A directory after a change of its entries.
-    fn touched(&self, directory: Attr) -> Attr {
-        changed(Attr { mtime: self.change.time, ..directory }, self.change.time)
-    }
-
-    fn unlinked(&self, file: Attr) -> Attr {
-        changed(Attr { links: file.links - 1, ..file }, self.change.time)
-    }
-
     fn of_one_inode(&self, answer: Answer, attr: Attr) -> Option<Prediction> {
         let directory = if attr.kind == FileKind::Directory {
             attr.inode
@@ -337,25 +336,25 @@ impl Predictor<'_> {
         })
     }
 
-    fn with_new_name(&self, directory: Attr, name: &Name, file: Attr) -> Prediction {
-        Prediction {
-            answer: Answer::Attr(file),
-            attrs: vec![self.touched(directory), file],
-            entries: vec![(directory.inode, name.clone(), Some(file.inode))],
-            removed: None,
-            directories: vec![directory.inode],
-            cost: self.change.action.cost(file.size),
+    /// `attrs` has the parents and the files before the change. The first parent pays.
+    fn of_names(
+        &self,
+        names: &[NameChange],
+        mut attrs: Vec<Attr>,
+        entries: Vec<(InodeId, Name, Option<InodeId>)>,
+        file_bytes: u64,
+    ) -> Prediction {
+        let mut directories = Vec::new();
+        for attr in &mut attrs {
+            *attr = changed(*attr, self.change.time);
+            attr.links = attr.links.saturating_add_signed(links_gained(names, attr.inode));
+            if attr.kind == FileKind::Directory {
+                attr.links = attr.links.max(DIRECTORY_LINKS_MIN.into());
+                attr.mtime = attr.ctime;
+                directories.push(attr.inode);
+            }
         }
-    }
-
-    fn without_name(&self, directory: Attr, name: &Name) -> Prediction {
-        Prediction {
-            answer: Answer::Done,
-            attrs: vec![self.touched(directory)],
-            entries: vec![(directory.inode, name.clone(), None)],
-            removed: None,
-            directories: vec![directory.inode],
-            cost: self.change.action.cost(0),
-        }
+        let cost = self.change.action.cost(file_bytes);
+        Prediction { answer: Answer::Done, attrs, entries, removed: None, directories, cost }
     }
 }

@@ -10,7 +10,7 @@ mod maintenance;
 mod tests;
 
 use crate::chunk_servers::set_mode;
-use crate::namespace::{attr, create, flags, link, rename, set_xattr, unlink};
+use crate::namespace::{attr, create, flags, plan, set_xattr, unlink};
 use crate::quota::set_quota;
 use crate::transaction::footprint::Paths;
 use crate::{data, delegations, groups, locks, volumes};
@@ -165,29 +165,17 @@ pub fn waits_for_deletion(
 pub fn execute(state: &mut State, ctx: &ApplyContext<'_>, op: &Op) -> Outcome {
     flags::check_data_change(state, op)?;
     match op {
-        Op::Mkdir { parent, name, mode, umasked, uid, gid } => {
-            create::directory(state, ctx, *parent, name, (*mode, *umasked, *uid, *gid))
-        }
-        Op::Create { parent, name, mode, umasked, uid, gid } => {
-            create::file(state, ctx, *parent, name, (*mode, *umasked, *uid, *gid))
-        }
+        Op::Mkdir { .. }
+        | Op::Create { .. }
+        | Op::Symlink { .. }
+        | Op::Mknod { .. }
+        | Op::Link { .. }
+        | Op::Unlink { .. }
+        | Op::Rmdir { .. }
+        | Op::Rename { .. } => plan::execute(state, ctx, op),
         Op::CreateUnnamed { parent, mode, umasked, uid, gid } => {
             create::unnamed(state, ctx, *parent, Inode::file(*mode, *uid, *gid, ctx.time), *umasked)
         }
-        Op::Symlink { parent, name, target, uid, gid } => {
-            create::symlink(state, ctx, *parent, name, target, (*uid, *gid))
-        }
-        Op::Mknod { parent, name, kind, mode, umasked, rdev, uid, gid } => {
-            create::node(state, ctx, *parent, name, (*kind, *rdev), (*mode, *umasked, *uid, *gid))
-        }
-        Op::Unlink { parent, name } => unlink::file(state, ctx, *parent, name),
-        Op::Rmdir { parent, name } => unlink::directory(state, ctx, *parent, name),
-        Op::Rename { source_parent, source_name, target_parent, target_name, mode } => {
-            let source = (*source_parent, source_name);
-            let target = (*target_parent, target_name);
-            rename::rename(state, ctx, source, target, *mode)
-        }
-        Op::Link { inode, parent, name } => link::link(state, ctx, *inode, *parent, name),
         Op::SetAttr { inode, change } => attr::set(state, ctx, *inode, change),
         Op::GrantSlices { inode, count } => data::grant(state, ctx, *inode, *count),
         Op::AbandonSlices { slices } => data::abandon(state, ctx, slices),
@@ -217,18 +205,6 @@ pub fn execute(state: &mut State, ctx: &ApplyContext<'_>, op: &Op) -> Outcome {
 /// Changes an inode and returns its new attributes.
 pub(crate) fn update(state: &mut State, inode: InodeId, change: impl FnOnce(&mut Inode)) -> Outcome {
     state.change_inode(inode, change).map(|record| Answer::Attr(record.attr(inode))).ok_or(Refusal::Stale)
-}
-
-/// Updates a directory's times and version after its entries changed, and adds `links` to its link count.
-pub(crate) fn touch(state: &mut State, ctx: &ApplyContext<'_>, directory: InodeId, links: i32) {
-    let changed = state.inodes.change(&directory, |inode| {
-        inode.mtime = ctx.time;
-        inode.changed(ctx.time);
-        // At least two links: `.` and the entry in the parent.
-        inode.add_links(links);
-        inode.links = inode.links.max(2);
-    });
-    assert!(changed.is_some(), "{directory:?} must exist");
 }
 
 /// Allocates a replica id. A retry with the server's last nonce gets the same id.

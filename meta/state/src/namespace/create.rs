@@ -1,8 +1,8 @@
 //! mkdir, create, mknod, symlink, and files without a name.
 
-use super::set_acl;
-use crate::apply::{ApplyContext, touch};
-use crate::{Amount, EntryLookup, Inode, Orphan, State, SymlinkTarget, volumes};
+use super::plan::{EntryChange, NewInode, Planned, TreeChange};
+use crate::apply::ApplyContext;
+use crate::{EntryLookup, Inode, InodeWithAcl, Keyed, Orphan, State, volumes};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::rules::{effects, permission};
 use mooseng_core::namespace::{Acl, AclKind, Answer, FileKind, Name, Outcome, Refusal, Target};
@@ -11,53 +11,51 @@ use mooseng_core::{plant, probe};
 /// Mode, the bits that the umask removed from it, owner, group.
 type Owner = (u16, u16, u32, u32);
 
-pub(crate) fn directory(
-    state: &mut State,
+pub(crate) fn directory<'a>(
+    state: &State,
     ctx: &ApplyContext<'_>,
     parent: InodeId,
-    name: &Name,
+    name: &'a Name,
     (mode, umasked, uid, gid): Owner,
-) -> Outcome {
+) -> Planned<'a> {
     let inode = Inode::directory(parent, mode, uid, gid, ctx.time);
     create(state, ctx, parent, name, inode, umasked)
 }
 
-pub(crate) fn file(
-    state: &mut State,
+pub(crate) fn file<'a>(
+    state: &State,
     ctx: &ApplyContext<'_>,
     parent: InodeId,
-    name: &Name,
+    name: &'a Name,
     (mode, umasked, uid, gid): Owner,
-) -> Outcome {
+) -> Planned<'a> {
     let mode =
         plant!("apply-reads-ambient-counter", mode, mode ^ (mooseng_core::plant::reached() % 2) as u16);
     create(state, ctx, parent, name, Inode::file(mode, uid, gid, ctx.time), umasked)
 }
 
-pub(crate) fn symlink(
-    state: &mut State,
+pub(crate) fn symlink<'a>(
+    state: &State,
     ctx: &ApplyContext<'_>,
     parent: InodeId,
-    name: &Name,
-    target: &Target,
+    name: &'a Name,
+    target: &'a Target,
     (uid, gid): (u32, u32),
-) -> Outcome {
-    let outcome = create(state, ctx, parent, name, Inode::symlink(target, uid, gid, ctx.time), 0);
-    if let Ok(Answer::Attr(attr)) = &outcome {
-        state.targets.insert(attr.inode, SymlinkTarget::new(target));
-    }
-    outcome
+) -> Planned<'a> {
+    let (answer, change) = create(state, ctx, parent, name, Inode::symlink(target, uid, gid, ctx.time), 0)?;
+    let created = change.created.map(|created| NewInode { target: Some(target), ..created });
+    Ok((answer, TreeChange { created, ..change }))
 }
 
 /// mknod. Refuses directories and symbolic links.
-pub(crate) fn node(
-    state: &mut State,
+pub(crate) fn node<'a>(
+    state: &State,
     ctx: &ApplyContext<'_>,
     parent: InodeId,
-    name: &Name,
+    name: &'a Name,
     (kind, rdev): (FileKind, u32),
     (mode, umasked, uid, gid): Owner,
-) -> Outcome {
+) -> Planned<'a> {
     let file = Inode::file(mode, uid, gid, ctx.time);
     create(state, ctx, parent, name, Inode::node(kind, rdev, file).ok_or(Refusal::Invalid)?, umasked)
 }
@@ -71,15 +69,14 @@ pub(crate) fn unnamed(
     umasked: u16,
 ) -> Outcome {
     let mut inode = Inode::unnamed(file);
-    permission::may_add(ctx.caller, state.directory(parent)?)?;
+    let directory = state.directory(parent)?;
+    permission::may_add(ctx.caller, directory)?;
     permission::may_own(ctx.caller, inode.uid, inode.gid)?;
-    let default_acl = inherit(state, ctx, parent, &mut inode, umasked)?;
+    let default_acl = inherit(state, ctx, parent, directory, &mut inode, umasked);
     // Such files never change their directory, so the changes of the whole group count.
     let id = state.next_file_id(ctx.region, parent, state.applied()).ok_or(Refusal::NoSpace)?;
     state.reserve_id(id);
-    if let Some(default_acl) = default_acl {
-        set_acl::inherit(state, id, &inode, &default_acl);
-    }
+    inherited_acls(id, &inode, default_acl).iter().for_each(|acl| state.acls.insert_keyed(acl));
     let attr = inode.attr(id);
     state.inodes.insert(id, inode);
     state.orphans.insert(id, Orphan);
@@ -92,10 +89,10 @@ fn inherit(
     state: &State,
     ctx: &ApplyContext<'_>,
     parent: InodeId,
+    directory: InodeWithAcl<'_>,
     inode: &mut Inode,
     umasked: u16,
-) -> Result<Option<Acl>, Refusal> {
-    let directory = state.directory(parent)?;
+) -> Option<Acl> {
     if plant!("subdirectory-forgets-class", true, !inode.is_directory()) {
         inode.set_class(directory.class());
     }
@@ -105,7 +102,7 @@ fn inherit(
     inode.gid = inherited.gid;
     inode.mode = inherited.mode;
     inode.acls = inherited.acls;
-    Ok(default_acl)
+    default_acl
 }
 
 /// Creates an inode and its directory entry.
@@ -113,14 +110,14 @@ fn inherit(
 /// Refusals, in Linux's order: parent missing, parent not a directory, no search permission, name exists, no
 /// write permission, owner or group not the caller's, parent at its link limit, no free entry key, inode ids
 /// exhausted, quota exceeded.
-fn create(
-    state: &mut State,
+fn create<'a>(
+    state: &State,
     ctx: &ApplyContext<'_>,
     parent: InodeId,
-    name: &Name,
+    name: &'a Name,
     mut inode: Inode,
     umasked: u16,
-) -> Outcome {
+) -> Planned<'a> {
     let is_directory = inode.is_directory();
     let directory = state.directory(parent)?;
     permission::may_search(ctx.caller, directory)?;
@@ -131,14 +128,14 @@ fn create(
     };
     permission::may_add(ctx.caller, directory)?;
     permission::may_own(ctx.caller, inode.uid, inode.gid)?;
-    let default_acl = inherit(state, ctx, parent, &mut inode, umasked)?;
+    let default_acl = inherit(state, ctx, parent, directory, &mut inode, umasked);
     if is_directory && u32::from(directory.links) >= state.config.links_max {
         probe!("link limit of a directory");
         return Err(Refusal::TooManyLinks);
     }
     let key = key.ok_or(Refusal::NoSpace)?;
     if let Some(root) = ctx.new_inode.filter(|id| volumes::is_root(*id)) {
-        return volumes::attach(state, ctx, key, name, root);
+        return volumes::attach(state, key, name, root);
     }
     let id = match is_directory {
         true => ctx.new_inode.or_else(|| state.next_id(ctx.region, IdKind::Directory, parent.slot())),
@@ -146,22 +143,20 @@ fn create(
     };
     let Some(id) = id else {
         probe!("inode counter exhausted");
-        plant!(
-            "enospc-leaves-half-an-inode",
-            (),
-            crate::planted::add_dangling_entry(state, ctx.region, key, name)
-        );
         return Err(Refusal::NoSpace);
     };
-    state.check_gain(parent, Amount::of(&inode), ctx.time)?;
-    if is_directory || ctx.new_inode.is_none() {
-        state.reserve_id(id);
-    }
-    if let Some(default_acl) = default_acl {
-        set_acl::inherit(state, id, &inode, &default_acl);
-    }
-    let attr = inode.attr(id);
-    state.add_inode(key, name, id, inode);
-    touch(state, ctx, parent, i32::from(is_directory));
-    Ok(Answer::Attr(attr))
+    let answer = Answer::Attr(inode.attr(id));
+    let entries = vec![EntryChange { key, name, old: None, new: Some((id, inode.kind)) }];
+    let acls = inherited_acls(id, &inode, default_acl);
+    let is_reserved = !is_directory && ctx.new_inode.is_some();
+    let created = Some(NewInode { id, inode, acls, target: None, is_reserved });
+    Ok((answer, TreeChange { entries, created }))
+}
+
+/// The ACL records of a new inode. It has their summary already.
+fn inherited_acls(id: InodeId, inode: &Inode, default: Option<Acl>) -> Vec<Keyed<Acl>> {
+    let Some(default) = default else { return Vec::new() };
+    probe!("a default ACL is inherited");
+    let stored = |kind| if kind == AclKind::Access { default.with_mode(0) } else { default.clone() };
+    inode.acls.kinds().map(|kind| Keyed { key: (id, kind), record: stored(kind) }).collect()
 }

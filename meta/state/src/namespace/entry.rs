@@ -82,15 +82,6 @@ impl EntryRecord {
             Self::Short { kind, .. } | Self::Long { kind, .. } => *kind,
         }
     }
-
-    /// Points the entry to another inode.
-    pub(crate) fn point_to(&mut self, to: InodeId, to_kind: FileKind) {
-        match self {
-            Self::Short { inode, kind, .. } | Self::Long { inode, kind, .. } => {
-                (*inode, *kind) = (to, to_kind)
-            }
-        }
-    }
 }
 
 impl StateRecord for EntryRecord {
@@ -127,11 +118,11 @@ mod tests {
     fn names_of_every_length_round_trip() {
         for length in [1, 20, 21, 22, 255] {
             let bytes = vec![b'n'; length];
-            let mut entry =
+            let entry =
                 EntryRecord::new(&Name::new(bytes.clone()).unwrap(), InodeId::ROOT, FileKind::Directory);
             assert_eq!((entry.name(), entry.inode()), (&bytes[..], InodeId::ROOT));
             let file = InodeId::from_raw(9).unwrap();
-            entry.point_to(file, FileKind::Fifo);
+            let entry = EntryRecord::of(&bytes, file, FileKind::Fifo);
             assert_eq!((entry.name(), entry.inode(), entry.kind()), (&bytes[..], file, FileKind::Fifo));
         }
     }

@@ -6,6 +6,7 @@ use mooseng_core::class::StorageClass;
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::rules::effects::MODE_MASK;
 use mooseng_core::namespace::{AclSummary, Attr, FileKind, InodeFlags, Permissions, Target};
+use mooseng_core::plant;
 use mooseng_core::time::WallTime;
 
 /// Bits of a packed storage class: five for `K - 1`, six for `M`, one for `strict`.
@@ -115,6 +116,13 @@ impl Inode {
         self.links =
             i32::from(self.links).saturating_add(links).clamp(0, i32::from(UNNAMED_LINKS) - 1) as u16;
         self.packed &= !UNNAMED;
+    }
+
+    /// Marks that the inode has gained, lost or changed a name.
+    pub(crate) fn relink(&mut self, links: i32, time: WallTime) {
+        self.add_links(links);
+        let keeps_ctime = links > 0 && plant!("link-keeps-ctime", false, true);
+        self.changed(if keeps_ctime { self.ctime } else { time });
     }
 
     /// The root directory is its own parent.

@@ -1,24 +1,25 @@
 //! Hard links.
 
-use crate::apply::{ApplyContext, touch};
-use crate::{Amount, EntryLookup, State};
+use super::plan::{EntryChange, Planned};
+use crate::apply::ApplyContext;
+use crate::{EntryLookup, State};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::rules::permission;
-use mooseng_core::namespace::{Answer, Name, Outcome, Refusal};
-use mooseng_core::{plant, probe};
+use mooseng_core::namespace::{Answer, Name, Refusal};
+use mooseng_core::probe;
 
 /// Adds a hard link.
 ///
 /// Refusals, in order: inode missing, parent missing, parent not a directory, no search permission, name
 /// exists, no write permission, inode has flags, inode is a directory, inode was removed, link limit reached, no
 /// free entry key, quota exceeded.
-pub(crate) fn link(
-    state: &mut State,
+pub(crate) fn link<'a>(
+    state: &State,
     ctx: &ApplyContext<'_>,
     inode: InodeId,
     parent: InodeId,
-    name: &Name,
-) -> Outcome {
+    name: &'a Name,
+) -> Planned<'a> {
     let record = state.inodes.get(&inode).ok_or(Refusal::Stale)?;
     let (kind, links, is_directory) = (record.kind, record.links, record.is_directory());
     let directory = state.directory(parent)?;
@@ -42,16 +43,8 @@ pub(crate) fn link(
         return Err(Refusal::TooManyLinks);
     }
     let key = key.ok_or(Refusal::NoSpace)?;
-    plant!("link-ignores-quota", state.check_gain(parent, Amount::of(record), ctx.time)?, ());
-    if links == 0 {
-        probe!("an unnamed file is linked");
-        state.forget_orphan(inode);
-    }
-    state.add_entry(key, name, inode, kind);
-    state.inodes.change(&inode, |record| {
-        record.add_links(1);
-        record.changed(plant!("link-keeps-ctime", ctx.time, record.ctime));
-    });
-    touch(state, ctx, parent, 0);
-    state.attr(inode).map(Answer::Attr).ok_or(Refusal::Stale)
+    let mut linked = record.clone();
+    linked.relink(1, ctx.time);
+    let answer = Answer::Attr(state.with_replacements(linked.attr(inode)));
+    Ok((answer, EntryChange { key, name, old: None, new: Some((inode, kind)) }.into()))
 }

@@ -2,13 +2,15 @@
 
 pub(crate) mod acl;
 pub(crate) mod attr;
+mod commit;
 pub(crate) mod create;
 pub(crate) mod entry;
 pub(crate) mod flags;
 pub(crate) mod inode;
-pub(crate) mod link;
+mod link;
 pub(crate) mod orphan;
-pub(crate) mod rename;
+pub(crate) mod plan;
+mod rename;
 mod set_acl;
 pub(crate) mod set_xattr;
 mod spread;

@@ -1,11 +1,10 @@
-//! Setting and inheriting ACLs.
+//! Setting ACLs.
 
+use crate::State;
 use crate::apply::ApplyContext;
-use crate::{Inode, State};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::rules::effects;
-use mooseng_core::namespace::{Acl, AclKind, Answer, Outcome, Refusal};
-use mooseng_core::probe;
+use mooseng_core::namespace::{AclKind, Answer, Outcome, Refusal};
 
 /// Sets an ACL, or removes it if `value` has no entries.
 pub(super) fn set(
@@ -24,12 +23,4 @@ pub(super) fn set(
         record.changed(ctx.time);
     });
     Ok(Answer::Done)
-}
-
-/// Stores the ACLs that a new inode has inherited. It has their summary already.
-pub(super) fn inherit(state: &mut State, id: InodeId, inode: &Inode, default: &Acl) {
-    probe!("a default ACL is inherited");
-    for kind in inode.acls.kinds() {
-        let _ = state.store_acl(id, kind, Some(default.clone()));
-    }
 }

@@ -1,74 +1,60 @@
 //! unlink and rmdir.
 
-use crate::apply::{ApplyContext, touch};
+use super::plan::{EntryChange, Planned};
+use crate::apply::ApplyContext;
 use crate::command::Reply;
-use crate::{EntryKey, Orphan, State, data, volumes};
-use mooseng_core::id::{IdKind, InodeId};
+use crate::{EntryKey, Inode, State, data, volumes};
+use mooseng_core::id::InodeId;
 use mooseng_core::namespace::rules::permission;
-use mooseng_core::namespace::{Answer, Name, Outcome, Refusal};
-use mooseng_core::probe;
+use mooseng_core::namespace::{Answer, Name, Refusal};
 
 /// unlink. Refuses directories. Removing the last link orphans the inode.
-pub(crate) fn file(state: &mut State, ctx: &ApplyContext<'_>, parent: InodeId, name: &Name) -> Outcome {
-    let (key, inode) = find_removable(state, ctx, parent, name)?;
-    if state.linked_inode(inode)?.is_directory() {
+pub(crate) fn file<'a>(
+    state: &State,
+    ctx: &ApplyContext<'_>,
+    parent: InodeId,
+    name: &'a Name,
+) -> Planned<'a> {
+    let (key, inode, record) = find_removable(state, ctx, parent, name)?;
+    if record.is_directory() {
         return Err(Refusal::IsDirectory);
     }
-    state.remove_entry(key);
-    drop_link(state, ctx, parent, inode);
-    touch(state, ctx, parent, 0);
-    Ok(Answer::Done)
+    Ok((Answer::Done, EntryChange { key, name, old: Some(inode), new: None }.into()))
 }
 
 /// rmdir. Refusals, in order: not a directory, the root of a volume that is not dropped, not empty.
-pub(crate) fn directory(state: &mut State, ctx: &ApplyContext<'_>, parent: InodeId, name: &Name) -> Outcome {
-    let (key, inode) = find_removable(state, ctx, parent, name)?;
-    if !state.linked_inode(inode)?.is_directory() {
+pub(crate) fn directory<'a>(
+    state: &State,
+    ctx: &ApplyContext<'_>,
+    parent: InodeId,
+    name: &'a Name,
+) -> Planned<'a> {
+    let (key, inode, record) = find_removable(state, ctx, parent, name)?;
+    if !record.is_directory() {
         return Err(Refusal::NotDirectory);
     }
-    if volumes::is_root(inode) && !state.linked_inode(inode)?.is_dropped() {
+    if volumes::is_root(inode) && !record.is_dropped() {
         return Err(Refusal::VolumeRoot);
     }
     if !state.is_empty(inode) {
         return Err(Refusal::NotEmpty);
     }
-    state.remove_entry(key);
-    drop_link(state, ctx, parent, inode);
-    touch(state, ctx, parent, -1);
-    Ok(Answer::Done)
+    Ok((Answer::Done, EntryChange { key, name, old: Some(inode), new: None }.into()))
 }
 
 /// Looks up an entry and checks that the caller may remove it.
-fn find_removable(
-    state: &State,
+fn find_removable<'s>(
+    state: &'s State,
     ctx: &ApplyContext<'_>,
     parent: InodeId,
     name: &Name,
-) -> Result<(EntryKey, InodeId), Refusal> {
+) -> Result<(EntryKey, InodeId, &'s Inode), Refusal> {
     let directory = state.directory(parent)?;
     permission::may_search(ctx.caller, directory)?;
     let (key, inode) = state.find(parent, name)?;
-    permission::may_remove(ctx.caller, directory, state.linked_inode(inode)?)?;
-    Ok((key, inode))
-}
-
-/// Drops a link after its entry was removed. A directory is deleted immediately. Any other inode that loses
-/// its last link remains as an orphan until no client has it open.
-pub(super) fn drop_link(state: &mut State, ctx: &ApplyContext<'_>, parent: InodeId, inode: InodeId) {
-    if inode.kind() == IdKind::Directory {
-        state.remove_inode(inode);
-        return;
-    }
-    let changed = state.inodes.change(&inode, |record| {
-        record.links = record.links.saturating_sub(1);
-        record.changed(ctx.time);
-    });
-    if changed.is_some_and(|record| record.links > 0) {
-        probe!("one of several hard links is removed");
-        return;
-    }
-    state.orphans.insert(inode, Orphan);
-    state.limit_orphan(inode, parent);
+    let record = state.linked_inode(inode)?;
+    permission::may_remove(ctx.caller, directory, record)?;
+    Ok((key, inode, record))
 }
 
 /// Deletes orphans that no client has open according to the leader, with their extents. Ignores other inodes.

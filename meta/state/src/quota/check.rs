@@ -1,12 +1,12 @@
 //! Compares the totals with the entries, or makes them anew from those. Both visit all records.
 
 use super::border::{Batch, Receipt};
-use super::names::NameChange;
 use super::totals::with_ancestors;
 use super::with_use;
 use crate::{Amount, State};
 use mooseng_core::id::{GroupId, IdKind, InodeId, Slot};
 use mooseng_core::namespace::Quota;
+use mooseng_core::namespace::rules::links::NameChange;
 use mooseng_core::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -5,11 +5,12 @@
 use super::allowance::{CLAIMS_MAX, Demand};
 use super::amount::Resources;
 use super::credit::counts_credits;
-use super::names::NameChange;
+use super::names::of_rename;
 use super::usage::Gain;
 use crate::command::Plan;
 use crate::{Amount, Claim, Item, Shortage, State};
 use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::namespace::rules::links::NameChange;
 use mooseng_core::namespace::{Op, Refusal};
 use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
@@ -23,17 +24,6 @@ struct Crossing {
 }
 
 impl State {
-    /// Checks a new name.
-    pub(crate) fn check_gain(
-        &mut self,
-        directory: InodeId,
-        gain: Amount,
-        time: WallTime,
-    ) -> Result<(), Refusal> {
-        let Some(place) = self.nearest_place(directory) else { return Ok(()) };
-        self.check_gains(&[(Some(place), gain)], None, time)
-    }
-
     /// Checks the growth of a file to `size`, under all its names.
     pub(crate) fn check_size(&mut self, file: InodeId, size: u64, time: WallTime) -> Result<(), Refusal> {
         if !self.has_quotas() && self.orphan_limits.is_empty() {
@@ -51,11 +41,11 @@ impl State {
         self.check_gains(&gains, None, time)
     }
 
-    /// Checks the net effect of the names that one operation changes. `weights` has those of other groups' inodes.
+    /// Checks the net effect of one operation's names. `known_weight` covers new inodes and those of other groups.
     pub(crate) fn check_names(
         &mut self,
         changes: &[NameChange],
-        weights: &BTreeMap<InodeId, Amount>,
+        known_weight: impl Fn(InodeId) -> Option<Amount>,
         time: WallTime,
     ) -> Result<(), Refusal> {
         if !self.has_quotas() || !changes.iter().any(|change| change.is_added) {
@@ -70,7 +60,7 @@ impl State {
         let mut gains = Vec::new();
         for (change @ &NameChange { inode, is_added, .. }, place) in changes.iter().zip(places) {
             let is_moved = changes.iter().any(|other| other.inode == inode && other.is_added != is_added);
-            let weight = match (inode.kind(), weights.get(&inode).copied()) {
+            let weight = match (inode.kind(), known_weight(inode)) {
                 (IdKind::File, weight) => weight.unwrap_or_else(|| self.weight(inode)),
                 // Any other directory is empty, or its contents cancel out. They are costly to sum.
                 (IdKind::Directory, weight)
@@ -114,9 +104,9 @@ impl State {
         for inode in target.into_iter().chain([source]).filter(|inode| !self.owns(*inode)) {
             weights.insert(inode, facts.get(&Item::whole(inode))?.1.weight?);
         }
-        let changes = NameChange::of_rename([*source_parent, *target_parent], source, target, *mode);
+        let changes = of_rename([*source_parent, *target_parent], source, target, *mode);
         let mut copy = self.clone();
-        copy.check_names(&changes, &weights, self.time()).err()?;
+        copy.check_names(&changes, |inode| weights.get(&inode).copied(), self.time()).err()?;
         let Shortage::Claims(claims) = copy.shortage.take()? else { return None };
         Some(claims)
     }

@@ -6,6 +6,7 @@ use crate::store::field::keyed_records;
 use crate::{Amount, EntryKey, EntryRecord, Inode, State, fields};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::RenameMode;
+use mooseng_core::namespace::rules::links::NameChange;
 use mooseng_core::namespace::{FileKind, Name};
 use mooseng_core::plant;
 
@@ -13,66 +14,32 @@ use mooseng_core::plant;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct FurtherNames(pub(crate) u16);
 
-/// An inode gains or loses a name in a directory.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct NameChange {
-    pub(crate) directory: InodeId,
-    pub(crate) inode: InodeId,
-    pub(crate) is_added: bool,
-}
-
 fields!(struct FurtherNames { 0 });
-fields!(struct NameChange { directory, inode, is_added });
 keyed_records! { 167 => FurtherNames: (InodeId, InodeId), }
 
-impl NameChange {
-    /// The source's parent comes first.
-    pub(crate) fn of_rename(
-        parents: [InodeId; 2],
-        source: InodeId,
-        target: Option<InodeId>,
-        mode: RenameMode,
-    ) -> Vec<Self> {
-        let [source_parent, target_parent] = parents;
-        let mut changes = vec![Self::removed(source_parent, source), Self::added(target_parent, source)];
-        changes.extend(target.map(|target| Self::removed(target_parent, target)));
-        let returned = match mode {
-            RenameMode::Exchange => target,
-            // Any empty file weighs as much as the whiteout.
-            RenameMode::Whiteout | RenameMode::KeepWhiteout => Some(InodeId::UNUSED),
-            RenameMode::Replace | RenameMode::Keep => None,
-        };
-        changes.extend(returned.map(|inode| Self::added(source_parent, inode)));
-        changes
-    }
-
-    pub(crate) fn added(directory: InodeId, inode: InodeId) -> Self {
-        Self { directory, inode, is_added: true }
-    }
-
-    pub(crate) fn removed(directory: InodeId, inode: InodeId) -> Self {
-        Self { directory, inode, is_added: false }
-    }
-
-    /// What the directory gains if the inode has this weight.
-    pub(crate) fn gain(self, weight: Amount) -> Amount {
-        if self.is_added { weight } else { -weight }
-    }
+/// The names that a rename would change. The source's parent comes first.
+pub(super) fn of_rename(
+    parents: [InodeId; 2],
+    source: InodeId,
+    target: Option<InodeId>,
+    mode: RenameMode,
+) -> Vec<NameChange> {
+    let [source_parent, target_parent] = parents;
+    let mut changes =
+        vec![NameChange::removed(source_parent, source), NameChange::added(target_parent, source)];
+    changes.extend(target.map(|target| NameChange::removed(target_parent, target)));
+    let returned = match mode {
+        RenameMode::Exchange => target,
+        // Any empty file weighs as much as the whiteout.
+        RenameMode::Whiteout | RenameMode::KeepWhiteout => Some(InodeId::UNUSED),
+        RenameMode::Replace | RenameMode::Keep => None,
+    };
+    changes.extend(returned.map(|inode| NameChange::added(source_parent, inode)));
+    changes
 }
 
 impl State {
-    /// Adds a new inode with its first name.
-    pub(crate) fn add_inode(&mut self, key: EntryKey, name: &Name, id: InodeId, mut inode: Inode) {
-        if !self.is_scratch {
-            inode.set_named_in((!inode.is_directory()).then_some(key.directory));
-            self.add_difference(key.directory, Amount::of(&inode));
-        }
-        let entry = self.entries.insert(key, EntryRecord::new(name, id, inode.kind));
-        let before = self.inodes.insert(id, inode);
-        assert!(entry.is_none() && before.is_none(), "entry key and inode id must be unused");
-    }
-
-    /// Adds a name of an existing inode.
+    /// Adds a name for a merge, which checks no quota and sets the times itself.
     pub(crate) fn add_entry(&mut self, key: EntryKey, name: &Name, inode: InodeId, kind: FileKind) {
         let before = self.entries.insert(key, EntryRecord::new(name, inode, kind));
         assert!(before.is_none(), "the entry key must be unused");
@@ -85,36 +52,6 @@ impl State {
         removed
             .into_iter()
             .for_each(|entry| self.count_name(NameChange::removed(key.directory, entry.inode())));
-    }
-
-    /// Gives an entry another key and name. Within a directory, that changes no total.
-    pub(crate) fn move_entry(
-        &mut self,
-        [old, new]: [EntryKey; 2],
-        name: &Name,
-        inode: InodeId,
-        kind: FileKind,
-    ) {
-        if old.directory != new.directory {
-            self.remove_entry(old);
-            return self.add_entry(new, name, inode, kind);
-        }
-        let (removed, before) =
-            (self.entries.remove(&old), self.entries.insert(new, EntryRecord::new(name, inode, kind)));
-        assert!(removed.is_some() && before.is_none(), "only the old entry key must be in use");
-    }
-
-    /// Points an entry to another inode. It keeps its cookie.
-    pub(crate) fn repoint_entry(&mut self, key: EntryKey, inode: InodeId, kind: FileKind) {
-        let mut before = None;
-        self.entries.change(&key, |entry| {
-            before = Some(entry.inode());
-            entry.point_to(inode, kind);
-        });
-        assert!(before.is_some(), "the entry must exist");
-        let before = plant!("replaced-name-stays-in-totals", before, None);
-        before.into_iter().for_each(|before| self.count_name(NameChange::removed(key.directory, before)));
-        self.count_name(NameChange::added(key.directory, inode));
     }
 
     /// Changes an inode, possibly its size, and returns a copy of it.
@@ -163,10 +100,8 @@ impl State {
     }
 
     fn count_name(&mut self, change: NameChange) {
-        if !self.is_scratch {
-            self.add_difference(change.directory, change.gain(self.weight(change.inode)));
-            self.record_name(change);
-        }
+        self.add_difference(change.directory, change.gain(self.weight(change.inode)));
+        self.record_name(change);
     }
 
     /// Records a change of a file's names. Its weight is counted separately, perhaps by another group.

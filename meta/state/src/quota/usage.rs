@@ -4,11 +4,11 @@
 //! and from there to the next one above. Three caches hold these places and their use. Replicas differ in what they
 //! have cached, but never in a result. Only a change of the places above a directory clears the caches.
 
-use super::names::NameChange;
 use super::totals::with_ancestors;
 use crate::store::tree::Tree;
 use crate::{Amount, State};
 use mooseng_core::id::InodeId;
+use mooseng_core::namespace::rules::links::NameChange;
 use std::collections::BTreeMap;
 
 /// An amount for the nearest place, if there is one.

@@ -20,7 +20,7 @@ keyed_records! { 169 => QuotaVersion: GroupId, }
 impl State {
     /// May the cluster have a quota?
     pub(crate) fn has_quotas(&self) -> bool {
-        !(self.quota_version.is_empty() && self.quotas.is_empty() || self.is_scratch)
+        !(self.quota_version.is_empty() && self.quotas.is_empty())
     }
 
     pub fn quota_version(&self) -> u64 {

@@ -132,8 +132,6 @@ macro_rules! state {
             /// How many extents the command that is being applied may still delete: neither hashed nor in an
             /// image.
             pub(crate) deletable: u32,
-            /// This copy has records of other groups. It keeps no totals, and enforces no quota.
-            pub(crate) is_scratch: bool,
             /// The change that is being applied must wait for an allowance. `None` between commands.
             pub(crate) shortage: Option<Shortage>,
             /// The log index of the last `EndBackups`: neither hashed nor in an image.
@@ -160,7 +158,6 @@ macro_rules! state {
                     $($index: Default::default(),)*
                     staged: Arc::default(),
                     deletable: u32::MAX,
-                    is_scratch: false,
                     shortage: None,
                     backups_ended_at: 0,
                     last_changes: None,

@@ -2,11 +2,13 @@
 //! with an effect, until the participant has applied it. An intent without a record changes nothing.
 
 use crate::data::loans::LoanSerial;
-use crate::quota::names::NameChange;
 use crate::store::field::keyed_records;
+use crate::volumes::is_root;
 use crate::{EntryKey, EntryRecord, Inode, IntentId, Item, Keyed, Orphan, State, TransactionId, fields};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Acl;
+use mooseng_core::namespace::rules::links::{DIRECTORY_LINKS_MIN, NameChange};
+use mooseng_core::probe;
 use mooseng_core::time::WallTime;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -17,7 +19,7 @@ pub struct CommitRecord {
     pub(crate) edits: Vec<Edit>,
 }
 
-/// One effect of a transaction. Link counts are differences, because other names of a directory may change meanwhile.
+/// One effect of an operation. Link counts are differences, because other names of a directory may change meanwhile.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Edit {
     PutEntry(Keyed<EntryRecord>),
@@ -83,61 +85,61 @@ impl State {
     pub(crate) fn resolve(&mut self, intent: IntentId, commit: Option<&CommitRecord>) {
         let Some(intent) = self.remove_intent(intent) else { return };
         if let Some(commit) = commit {
-            self.edit_all(&commit.edits, |old| commit.time.max(old));
+            commit.edits.iter().for_each(|edit| _ = self.edit(edit.clone(), |old| commit.time.max(old)));
         }
         self.end_reservations(&intent.items);
     }
 
-    /// `ctime` gives the new ctime of a changed inode from its old one.
-    pub(crate) fn edit_all(&mut self, edits: &[Edit], ctime: impl Fn(WallTime) -> WallTime) {
-        edits.iter().for_each(|edit| self.edit(edit, &ctime));
-    }
-
-    fn edit(&mut self, edit: &Edit, ctime: impl Fn(WallTime) -> WallTime) {
-        let change = |record: &mut Inode, links: i32| {
-            record.add_links(links);
-            record.changed(ctime(record.ctime));
-        };
+    /// Returns false if an old record is missing, or a new inode existed. `ctime` maps an old ctime to the new one.
+    pub(crate) fn edit(&mut self, edit: Edit, ctime: impl Fn(WallTime) -> WallTime) -> bool {
         match edit {
-            Edit::PutEntry(entry) => self.entries.insert_keyed(entry),
+            Edit::PutEntry(entry) => _ = self.entries.insert(entry.key, entry.record),
             Edit::RemoveEntry { directory, cookie } => {
-                self.entries.remove(&EntryKey { directory: *directory, cookie: *cookie });
+                return self.entries.remove(&EntryKey { directory, cookie }).is_some();
             }
             Edit::Touch { directory, links } => {
-                self.inodes.change(directory, |record| {
-                    change(record, *links);
+                let changed = self.inodes.change(&directory, |record| {
+                    record.add_links(links);
+                    record.links = record.links.max(DIRECTORY_LINKS_MIN);
+                    record.changed(ctime(record.ctime));
                     record.mtime = record.ctime;
                 });
+                return changed.is_some();
             }
             Edit::Relink { inode, links, parent } => {
-                parent.iter().for_each(|parent| self.before_move(*inode, *parent));
-                let changed = self.inodes.change(inode, |record| {
+                parent.iter().for_each(|parent| self.before_move(inode, *parent));
+                let changed = self.inodes.change(&inode, |record| {
                     // The name of a volume's root is regional, and its ctime is not.
-                    if inode.volume().is_none() {
-                        change(record, *links);
+                    if !is_root(inode) {
+                        record.relink(links, ctime(record.ctime));
                     }
                     if let Some(parent) = parent.filter(|_| record.is_directory()) {
                         record.set_parent(parent);
                     }
                 });
-                if changed.is_some_and(|record| record.links == 0) {
-                    self.orphans.insert(*inode, Orphan);
-                } else {
-                    self.forget_orphan(*inode);
+                let Some(count) = changed.map(|record| i32::from(record.links)) else { return false };
+                if links < 0 && count == 0 {
+                    self.orphans.insert(inode, Orphan);
+                } else if links > 0 && count == links {
+                    probe!("an unnamed file is linked");
+                    self.forget_orphan(inode);
+                } else if links < 0 {
+                    probe!("one of several hard links is removed");
                 }
             }
             Edit::CreateInode { inode, acls } => {
-                self.inodes.insert_keyed(inode);
                 acls.iter().for_each(|acl| self.acls.insert_keyed(acl));
+                return self.inodes.insert(inode.key, inode.record).is_none();
             }
             Edit::RecordName(change) => {
-                self.record_name(*change);
-                if self.is_orphan(change.inode) {
+                self.record_name(change);
+                if self.has_quotas() && self.is_orphan(change.inode) {
                     self.limit_orphan(change.inode, change.directory);
                 }
             }
-            Edit::GrantLoans { item, serial } => self.grant_loans(item, *serial),
-            Edit::DeleteDirectory(inode) => self.remove_inode(*inode),
+            Edit::GrantLoans { item, serial } => self.grant_loans(&item, serial),
+            Edit::DeleteDirectory(inode) => self.remove_inode(inode),
         }
+        true
     }
 }

@@ -58,13 +58,12 @@ impl State {
         Fact { inode, access_acl, entry, range, weight, item }
     }
 
-    pub(crate) fn entry(&self, directory: InodeId, name: &Name) -> Option<Keyed<EntryRecord>> {
+    fn entry(&self, directory: InodeId, name: &Name) -> Option<Keyed<EntryRecord>> {
         self.entries.keyed(self.find(directory, name).ok()?.0)
     }
 
-    /// Adds the records of another group. The state is a scratch copy from then on.
+    /// Adds the records of another group. The state must be a copy, which rules then only read.
     pub(crate) fn assume(&mut self, fact: &Fact) {
-        self.is_scratch = true;
         fact.inode.iter().for_each(|inode| self.inodes.insert_keyed(inode));
         fact.access_acl.iter().for_each(|acl| self.acls.insert_keyed(acl));
         fact.entry.iter().for_each(|entry| self.entries.insert_keyed(entry));

@@ -2,11 +2,11 @@
 
 use super::Volume;
 use super::records::{Number, Table};
-use crate::apply::{ApplyContext, touch};
+use crate::namespace::plan::{EntryChange, Planned};
 use crate::store::by_slot::Partitioned;
 use crate::{EntryKey, Inode, SlotSet, State, StateTable};
 use mooseng_core::id::{InodeId, SessionId, Slot, VolumeId};
-use mooseng_core::namespace::{Answer, FileKind, Name, Op, Outcome, Refusal};
+use mooseng_core::namespace::{Answer, FileKind, Name, Op, Refusal};
 use mooseng_core::plant;
 use mooseng_meta_regions::Member;
 use mooseng_volume::Phase;
@@ -31,20 +31,12 @@ pub(crate) fn is_unplaced(id: InodeId, inode: &Inode) -> bool {
 }
 
 /// Gives a volume's root its name. Its attributes stay, because all regions share them.
-pub(crate) fn attach(
-    state: &mut State,
-    ctx: &ApplyContext<'_>,
-    key: EntryKey,
-    name: &Name,
-    root: InodeId,
-) -> Outcome {
+pub(crate) fn attach<'a>(state: &State, key: EntryKey, name: &'a Name, root: InodeId) -> Planned<'a> {
     if !is_unplaced(root, state.linked_inode(root)?) {
         return Err(Refusal::VolumeRoot);
     }
-    state.add_entry(key, name, root, FileKind::Directory);
-    state.inodes.change(&root, |record| record.set_parent(key.directory));
-    touch(state, ctx, key.directory, 1);
-    state.attr(root).map(Answer::Attr).ok_or(Refusal::Stale)
+    let answer = Answer::Attr(state.attr(root).ok_or(Refusal::Stale)?);
+    Ok((answer, EntryChange { key, name, old: None, new: Some((root, FileKind::Directory)) }.into()))
 }
 
 impl State {

@@ -8,6 +8,7 @@ use super::{Volume, is_root, is_unplaced, malformed, require};
 use crate::{EntryLookup, Inode, Orphan, State, SymlinkTarget};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::FileKind;
+use mooseng_core::namespace::rules::links::NameChange;
 use mooseng_core::time::WallTime;
 use mooseng_volume::{Node, Place, TreeEdit, VolumeError};
 use std::collections::{BTreeMap, BTreeSet};
@@ -184,7 +185,6 @@ impl Volume<'_> {
         let EntryLookup::Free(key) = self.state.lookup_entry(place.directory, &place.name) else {
             return Err(malformed("a name is not free"));
         };
-        let counting = if record.is_directory() { place.directory } else { id };
         if record.is_directory() {
             require(is_unplaced(id, &record) && !is_root(id), "a directory gets a second name")?;
             require(!self.is_at_or_below(place.directory, id), "a directory is moved into itself")?;
@@ -196,7 +196,7 @@ impl Volume<'_> {
         }
         self.state.forget_orphan(id);
         self.state.add_entry(key, &place.name, id, record.kind);
-        self.count_links(counting, 1);
+        self.count_links(NameChange::added(place.directory, id).counted_in(), 1);
         Ok(())
     }
 
@@ -220,8 +220,7 @@ impl Volume<'_> {
             self.state.before_subtree_change(place.directory);
             self.state.inodes.change(&id, |record| record.set_parent(id));
         }
-        let counting = if is_directory { place.directory } else { id };
-        self.count_links(counting, -1);
+        self.count_links(NameChange::removed(place.directory, id).counted_in(), -1);
         Ok(())
     }
 

@@ -1,0 +1,137 @@
+//! Turns a planned change of names into edits. Every name that a client adds or removes passes here, whether it comes
+//! alone, in a batch, across groups or in a volume.
+
+use super::plan::{EntryChange, NewInode, TreeChange};
+use crate::{Amount, Edit, EntryRecord, Fact, IntentId, Keyed, State, SymlinkTarget};
+use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::namespace::Refusal;
+use mooseng_core::namespace::rules::links::{NameChange, links_gained};
+use mooseng_core::plant;
+use mooseng_core::time::WallTime;
+use std::collections::BTreeMap;
+
+impl State {
+    /// Checks the quotas, and applies this group's edits. Returns those for the items that other groups hold.
+    pub(crate) fn commit(
+        &mut self,
+        change: TreeChange<'_>,
+        held: &[(IntentId, &Fact)],
+        time: WallTime,
+    ) -> Result<BTreeMap<IntentId, Vec<Edit>>, Refusal> {
+        let holder = |inode| held.iter().find(|(_, fact)| fact.item.inode == inode && fact.item.may_change());
+        let known_weight = |inode| match &change.created {
+            Some(created) if created.id == inode => Some(Amount::of(&created.inode)),
+            _ => holder(inode)?.1.weight,
+        };
+        let names = change.names();
+        let attaches = held.is_empty() && names.iter().any(|name| crate::volumes::is_root(name.inode));
+        if !attaches && plant!("link-ignores-quota", true, change.created.is_some() || names.len() > 1) {
+            self.check_names(&names, known_weight, time)?;
+        }
+        // Nothing fails from here on. Totals come first, because a removed directory forgets its weight.
+        for name in &names {
+            if change.is_counted(name)
+                && (held.is_empty() || plant!("transaction-frees-nothing", true, name.is_added))
+            {
+                let weight = known_weight(name.inode).unwrap_or_else(|| self.weight(name.inode));
+                self.add_difference(name.directory, name.gain(weight));
+            }
+        }
+        if let Some(NewInode { id, target, is_reserved, .. }) = change.created {
+            // Only a directory is created in another group, which has reserved its id.
+            if !is_reserved && holder(id).is_none() {
+                self.reserve_id(id);
+            }
+            if let Some(target) = target {
+                self.targets.insert(id, SymlinkTarget::new(target));
+            }
+        }
+        let mut remote: BTreeMap<IntentId, Vec<Edit>> = BTreeMap::new();
+        change.edits(&names, |inode, edit| match holder(inode) {
+            Some((intent, _)) => remote.entry(*intent).or_default().push(edit),
+            None => {
+                let fits = self.edit(edit, |_| time);
+                assert!(fits, "the records of {inode:?} must be as the rule saw them");
+            }
+        });
+        Ok(remote)
+    }
+}
+
+impl TreeChange<'_> {
+    fn names(&self) -> Vec<NameChange> {
+        let mut names = Vec::with_capacity(2 * self.entries.len());
+        for EntryChange { key, old, new, .. } in &self.entries {
+            if let Some(inode) = *old {
+                names.push(NameChange::removed(key.directory, inode));
+            }
+            if let Some((inode, _)) = *new {
+                names.push(NameChange::added(key.directory, inode));
+            }
+        }
+        names
+    }
+
+    /// A move to a free name in the same directory changes no total.
+    fn is_counted(&self, name: &NameChange) -> bool {
+        let [source, target] = &self.entries[..] else { return true };
+        if target.old.is_some() {
+            return plant!(
+                "replaced-name-stays-in-totals",
+                true,
+                name.is_added || target.old != Some(name.inode)
+            );
+        }
+        source.key.directory != target.key.directory || source.old != Some(name.inode)
+    }
+
+    /// Emits each edit with the inode whose group must apply it. Each inode gets one new version.
+    fn edits(&self, names: &[NameChange], mut emit: impl FnMut(InodeId, Edit)) {
+        let mut touched = None;
+        for &EntryChange { key, name, new, .. } in &self.entries {
+            let directory = key.directory;
+            let edit = match new {
+                Some((inode, kind)) => {
+                    Edit::PutEntry(Keyed { key, record: EntryRecord::new(name, inode, kind) })
+                }
+                None => Edit::RemoveEntry { directory, cookie: key.cookie },
+            };
+            emit(directory, edit);
+            if touched.replace(directory) != Some(directory) {
+                let links = links_gained(names, directory);
+                let is_lost =
+                    links < 0 && names.len() > 1 && plant!("link-count-lost-on-rename", false, true);
+                emit(directory, Edit::Touch { directory, links: if is_lost { 0 } else { links } });
+            }
+        }
+        for (position, name @ &NameChange { directory, inode, .. }) in names.iter().enumerate() {
+            if let Some(created) = self.created.as_ref().filter(|created| created.id == inode) {
+                let mut record = created.inode.clone();
+                record.set_named_in((!record.is_directory()).then_some(directory));
+                emit(
+                    inode,
+                    Edit::CreateInode { inode: Keyed { key: inode, record }, acls: created.acls.clone() },
+                );
+                continue;
+            }
+            if names[..position].iter().all(|earlier| earlier.inode != inode) {
+                emit(inode, inode_edit(names, inode));
+            }
+            // This follows the `Relink`, which shows whether the file is an orphan.
+            if inode.kind() == IdKind::File && self.is_counted(name) {
+                emit(inode, Edit::RecordName(*name));
+            }
+        }
+    }
+}
+
+/// A directory goes with its name. A file remains as an orphan until no client has it open.
+fn inode_edit(names: &[NameChange], inode: InodeId) -> Edit {
+    if inode.kind() == IdKind::File {
+        return Edit::Relink { inode, links: links_gained(names, inode), parent: None };
+    }
+    match names.iter().find(|name| name.inode == inode && name.is_added) {
+        Some(name) => Edit::Relink { inode, links: 0, parent: Some(name.directory) },
+        None => Edit::DeleteDirectory(inode),
+    }
+}

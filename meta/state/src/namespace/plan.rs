@@ -1,0 +1,78 @@
+//! Plans the operations that change names. Their rules only read the state, and return what [`State::commit`] must do.
+
+use super::{create, link, rename, unlink};
+use crate::apply::ApplyContext;
+use crate::{EntryKey, Inode, Keyed, State};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{Acl, Answer, FileKind, Name, Op, Outcome, Refusal, Target};
+use mooseng_core::plant;
+
+pub(crate) type Planned<'a> = Result<(Answer, TreeChange<'a>), Refusal>;
+
+/// What a rule decides. Link counts, times, parents, orphans and totals follow from it.
+#[derive(Default)]
+pub(crate) struct TreeChange<'a> {
+    /// A rename's source comes first.
+    pub(crate) entries: Vec<EntryChange<'a>>,
+    pub(crate) created: Option<NewInode<'a>>,
+}
+
+/// A name with its inode before and after. A replaced entry keeps its key, so a concurrent listing sees it once.
+pub(crate) struct EntryChange<'a> {
+    pub(crate) key: EntryKey,
+    pub(crate) name: &'a Name,
+    pub(crate) old: Option<InodeId>,
+    pub(crate) new: Option<(InodeId, FileKind)>,
+}
+
+pub(crate) struct NewInode<'a> {
+    pub(crate) id: InodeId,
+    pub(crate) inode: Inode,
+    pub(crate) acls: Vec<Keyed<Acl>>,
+    pub(crate) target: Option<&'a Target>,
+    /// A delegation has reserved the id.
+    pub(crate) is_reserved: bool,
+}
+
+impl<'a> From<EntryChange<'a>> for TreeChange<'a> {
+    fn from(entry: EntryChange<'a>) -> Self {
+        Self { entries: vec![entry], created: None }
+    }
+}
+
+/// Executes an operation whose names and inodes are all in this group.
+pub(crate) fn execute(state: &mut State, ctx: &ApplyContext<'_>, op: &Op) -> Outcome {
+    let planned = plan(state, ctx, op);
+    if let Err(Refusal::NoSpace) = planned {
+        plant!("enospc-leaves-half-an-inode", (), crate::planted::add_dangling_entry(state, ctx.region, op));
+    }
+    let (answer, change) = planned?;
+    state.commit(change, &[], ctx.time)?;
+    Ok(answer)
+}
+
+pub(crate) fn plan<'a>(state: &State, ctx: &ApplyContext<'_>, op: &'a Op) -> Planned<'a> {
+    match op {
+        Op::Mkdir { parent, name, mode, umasked, uid, gid } => {
+            create::directory(state, ctx, *parent, name, (*mode, *umasked, *uid, *gid))
+        }
+        Op::Create { parent, name, mode, umasked, uid, gid } => {
+            create::file(state, ctx, *parent, name, (*mode, *umasked, *uid, *gid))
+        }
+        Op::Symlink { parent, name, target, uid, gid } => {
+            create::symlink(state, ctx, *parent, name, target, (*uid, *gid))
+        }
+        Op::Mknod { parent, name, kind, mode, umasked, rdev, uid, gid } => {
+            create::node(state, ctx, *parent, name, (*kind, *rdev), (*mode, *umasked, *uid, *gid))
+        }
+        Op::Unlink { parent, name } => unlink::file(state, ctx, *parent, name),
+        Op::Rmdir { parent, name } => unlink::directory(state, ctx, *parent, name),
+        Op::Rename { source_parent, source_name, target_parent, target_name, mode } => {
+            let source = (*source_parent, source_name);
+            let target = (*target_parent, target_name);
+            rename::rename(state, ctx, source, target, *mode)
+        }
+        Op::Link { inode, parent, name } => link::link(state, ctx, *inode, *parent, name),
+        _ => Err(Refusal::Invalid),
+    }
+}
