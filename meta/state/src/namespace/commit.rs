@@ -24,8 +24,7 @@ impl State {
             _ => holder(inode)?.1.weight,
         };
         let names = change.names();
-        let attaches = held.is_empty() && names.iter().any(|name| crate::volumes::is_root(name.inode));
-        if !attaches && plant!("link-ignores-quota", true, change.created.is_some() || names.len() > 1) {
+        if plant!("link-ignores-quota", true, change.created.is_some() || names.len() > 1) {
             self.check_names(&names, known_weight, time)?;
         }
         // Nothing fails from here on. Totals come first, because a removed directory forgets its weight.
