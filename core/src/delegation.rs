@@ -6,6 +6,7 @@
 //! A *tenure* lasts while a session has any delegation in a group. Its number is the log index at which it began.
 
 use crate::id::{GroupId, InodeId, Slot};
+use crate::namespace::rules::permission::STICKY;
 use crate::namespace::{Attr, Caller, Op, Refusal};
 use crate::time::WallTime;
 use crate::{fields, plant};
@@ -111,6 +112,12 @@ pub struct LateTerms {
     pub source: Option<InodeId>,
     /// The inode that a rename replaces.
     pub target: Option<InodeId>,
+    /// The version that the [guarded](Self::guarded) inode has if no other mount has changed it.
+    pub version: u64,
+    /// Asks for `Conflict` if another mount has had the new name meanwhile, and has freed it again.
+    pub is_exclusive: bool,
+    /// A quota has refused the change, so it spends the credit that the tenure had left.
+    pub uses_credit: bool,
 }
 
 impl LateTerms {
@@ -125,6 +132,36 @@ impl LateTerms {
             [Some(_), target @ Some(_)] if target != self.target => Err(Refusal::Exists),
             _ => Ok(()),
         }
+    }
+
+    /// The file that the change removes or replaces, or the inode whose permissions it sets.
+    pub fn guarded(&self, op: &Op) -> Option<InodeId> {
+        match op {
+            Op::Unlink { .. } => self.source,
+            Op::Rename { .. } => self.target,
+            Op::SetAttr { inode, change } => {
+                (change.mode.is_some() || change.uid.or(change.gid).is_some()).then_some(*inode)
+            }
+            _ => op.acl_kind().and(op.inodes()[0]),
+        }
+    }
+
+    /// Refuses to destroy or expose an inode that another mount has changed. `named` is as for [`Self::check`].
+    pub fn check_version(&self, op: &Op, named: [Option<InodeId>; 2], guarded: &Attr) -> Result<(), Refusal> {
+        let is_harmless = match op {
+            Op::Unlink { .. } | Op::Rename { .. } => {
+                named[0].is_none() || !named.contains(&Some(guarded.inode))
+            }
+            _ if guarded.links == 0 => true,
+            Op::SetAttr { change, .. } => {
+                change.mode.is_none_or(|mode| mode & !guarded.mode == 0 && guarded.mode & !mode & STICKY == 0)
+                    && change.uid.is_none_or(|uid| uid == guarded.uid)
+                    && change.gid.is_none_or(|gid| gid == guarded.gid)
+            }
+            _ => false,
+        };
+        let is_unchanged = plant!("late-change-ignores-versions", guarded.version == self.version, true);
+        if is_harmless || is_unchanged { Ok(()) } else { Err(Refusal::Conflict) }
     }
 }
 
@@ -187,7 +224,7 @@ pub struct TenureStatus {
 }
 
 fields!(struct DirectoryGrant { directory, ids, credit });
-fields!(struct LateTerms { tenure, created, source, target });
+fields!(struct LateTerms { tenure, created, source, target, version, is_exclusive, uses_credit });
 fields!(struct IdRange { first, count });
 fields!(struct Credit { bytes, inodes });
 fields!(struct Budget { metadata_bytes, inline_bytes });

@@ -357,6 +357,140 @@ def dead_mount_blocks_slot_moves():
         return seconds < 15, f"the move of another directory's slot takes {seconds:.0f} s{failure}"
 
 
+def put(path, data, flags=os.O_TRUNC):
+    with open(os.open(path, os.O_WRONLY | os.O_CREAT | flags, 0o644), "wb", 0) as file:
+        file.write(data)
+        os.fsync(file.fileno())
+
+
+def contents(top):
+    return {str(path.relative_to(top)): path.read_bytes() for path in top.rglob("*") if path.is_file()}
+
+
+def race(cluster, first, second, queued, meanwhile):
+    """`first` queues changes in a directory with the file `f`, and freezes while `second` works there. Returns its path."""
+    for attempt in range(5):
+        job = f"{attempt}/b/c"
+        obtain(first / job)
+        (first / job / "f").write_bytes(b"old;")
+        sync(first)
+        obtain(first / job)
+        contents(first / job)
+        sync(first)
+        with cluster.metadata_paused(0.7):
+            os.mknod(first / job / "sent")
+            time.sleep(0.05)
+            os.mknod(first / job / "queued")
+            queued(first / job)
+            with cluster.frozen(first):
+                if is_late := "queued" not in os.listdir(second / job):
+                    meanwhile(second / job)
+        if is_late:
+            time.sleep(3)
+            return job
+    raise RuntimeError("no change was late")
+
+
+def late_change_keeps_synced_data(queued, kept):
+    with Cluster() as cluster:
+        first, second = cluster.mount(), cluster.mount()
+        race(cluster, first, second, queued, lambda job: put(job / "f", b"PRECIOUS"))
+        synced, files = sync(first), contents(second)
+        return not synced and kept <= set(files.values()), f"sync succeeds: {synced}; {files}"
+
+
+def late_unlink():
+    """A late unlink does not remove what another mount has written meanwhile."""
+    return late_change_keeps_synced_data(lambda job: os.unlink(job / "f"), {b"PRECIOUS"})
+
+
+def late_rename():
+    """A late rename does not replace what another mount has written meanwhile."""
+    def save(job):
+        (job / "new").write_bytes(b"saved")
+        os.rename(job / "new", job / "f")
+    return late_change_keeps_synced_data(save, {b"PRECIOUS", b"saved"})
+
+
+def late_chmod():
+    """A late chmod does not open a file that another mount has closed meanwhile."""
+    def hide(job):
+        os.chmod(job / "f", 0o600)
+        put(job / "f", b"SECRET")
+    with Cluster() as cluster:
+        first, second = cluster.mount(), cluster.mount()
+        file = second / race(cluster, first, second, lambda job: os.chmod(job / "f", 0o664), hide) / "f"
+        synced, mode = sync(first), file.stat().st_mode & 0o777
+        return mode == 0o600 and not synced, f"sync succeeds: {synced}; {file.read_bytes()} has mode {mode:o}"
+
+
+def lock_taken_and_released():
+    """The owner of a lock file is also fenced if the other mount has already released it again."""
+    def lock(job):
+        os.close(os.open(job / "lock", os.O_CREAT | os.O_EXCL))
+    def update(job):
+        lock(job)
+        put(second / "guarded", b"B")
+        os.unlink(job / "lock")
+    with Cluster() as cluster:
+        first, second = cluster.mount(), cluster.mount()
+        put(first / "guarded", b"0")
+        guarded = os.open(first / "guarded", os.O_WRONLY)
+        job = race(cluster, first, second, lock, update)
+        error = error_of(os.write, guarded, b"A") or error_of(os.fsync, guarded) or error_of(os.unlink, first / job / "lock")
+        error_of(os.close, guarded)
+        return error, f"the first owner gets {error}; file: {(second / 'guarded').read_bytes()}"
+
+
+def lost_and_found_is_taken():
+    """Another user cannot make a mount drop files by taking a name in lost+found."""
+    with Cluster() as cluster:
+        first, second = cluster.mount(), cluster.mount()
+        second.chmod(0o1777)
+        subprocess.run(["mkdir", "-p", "lost+found/0"], cwd=second, user=65534, check=True)
+        race(cluster, first, second, lambda job: (job / "g").write_bytes(b"PRECIOUS"), lambda job: put(job / "g", b"x"))
+        synced, files = sync(first), contents(second)
+        return b"PRECIOUS" in files.values(), f"sync succeeds: {synced}; {files}"
+
+
+def quota_of_export():
+    """A queued file survives if another mount has used up the quota of its export."""
+    def fill(job):
+        for number in range(3000):
+            if error_of(os.mknod, job / f"fill{number}"):
+                break
+    with Cluster() as cluster:
+        second = cluster.mount() / "export"
+        second.mkdir()
+        second.chmod(0o777)
+        cluster.run("quota", "set", "/export", "--inodes", "1000")
+        first = cluster.mount("/export")
+        file = second / race(cluster, first, second, lambda job: (job / "g").write_bytes(b"PRECIOUS"), fill) / "g"
+        synced, found = sync(first), file.exists() and file.read_bytes()
+        return synced and found == b"PRECIOUS", f"sync succeeds: {synced}; the file has {found}"
+
+
+def unrelated_names_are_no_conflict():
+    """Late changes that build on each other all succeed, without a fence, if another mount has used only other names."""
+    def save(job):
+        for data in b"first", b"second":
+            with open(job / "new", "xb") as file:
+                file.write(data)
+            os.chmod(job / "new", 0o666)
+            os.rename(job / "new", job / "f")
+    def visit(job):
+        put(job / "other", b"B", os.O_EXCL)
+        os.unlink(job / "other")
+    with Cluster() as cluster:
+        first, second = cluster.mount(), cluster.mount()
+        log = os.open(first / "log", os.O_CREAT | os.O_WRONLY)
+        file = second / race(cluster, first, second, save, visit) / "f"
+        error = error_of(os.write, log, b"A") or error_of(os.fsync, log)
+        error_of(os.close, log)
+        synced, found = sync(first), file.read_bytes()
+        return synced and not error and found == b"second", f"sync succeeds: {synced}; a write gets {error}; {found}"
+
+
 CASES = [
     parallel_links_lose_files,
     parallel_links_stall,
@@ -367,6 +501,13 @@ CASES = [
     stale_name_in_large_directory,
     lock_file_has_two_owners,
     dead_mount_blocks_slot_moves,
+    late_unlink,
+    late_rename,
+    late_chmod,
+    lock_taken_and_released,
+    lost_and_found_is_taken,
+    quota_of_export,
+    unrelated_names_are_no_conflict,
 ]
 
 if __name__ == "__main__":

@@ -184,6 +184,8 @@ tables::state! {
         pub(crate) delegated_to: Tree<(SessionId, InodeId), ()>,
         /// Delegated directories by the last id of each of their ranges.
         pub(crate) reserved_ids: Tree<InodeId, InodeId>,
+        /// The directories of the ended tenures, each with its tenure's key.
+        pub(crate) ended_directories: Tree<(InodeId, (u64, u64)), ()>,
         /// One value: the budgets of all tenures.
         pub(crate) budget_sum: Tree<(), Budget>,
     }

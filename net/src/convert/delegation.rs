@@ -58,17 +58,20 @@ pub(super) fn batch(wire: proto::LocalBatch) -> Result<LocalBatch, Malformed> {
 }
 
 impl From<LateTerms> for metadata::LateTerms {
-    fn from(LateTerms { tenure, created, source, target }: LateTerms) -> Self {
+    fn from(terms: LateTerms) -> Self {
+        let LateTerms { tenure, created, source, target, version, is_exclusive, uses_credit } = terms;
         let [created, source, target] = [created, source, target].map(|inode| inode.map_or(0, InodeId::raw));
-        Self { tenure, created, source, target }
+        Self { tenure, created, source, target, version, is_exclusive, uses_credit }
     }
 }
 
 /// A malformed id counts as none, which allows less.
 impl From<metadata::LateTerms> for LateTerms {
-    fn from(metadata::LateTerms { tenure, created, source, target }: metadata::LateTerms) -> Self {
+    fn from(wire: metadata::LateTerms) -> Self {
+        let metadata::LateTerms { tenure, created, source, target, version, is_exclusive, uses_credit } =
+            wire;
         let [created, source, target] = [created, source, target].map(InodeId::from_raw);
-        Self { tenure, created, source, target }
+        Self { tenure, created, source, target, version, is_exclusive, uses_credit }
     }
 }
 

@@ -7,14 +7,14 @@
 //! | `predicted` | A change has the result that its mount has shown, apart from the times that the leader may clamp. |
 //! | `losses` | Each end of a tenure has a permitted cause, and the next `syncfs` reports each loss. |
 //! | `unharmed` | Before the first fault, no mount loses a tenure, a session or a change. |
-//! | `late` | A living mount commits each queued file, under its name or in lost+found, and removes no file of another. |
+//! | `late` | A living mount commits each queued file, under its name or in lost+found, and neither removes nor exposes the work of another. |
 
 mod late;
 
 use crate::Promise;
 use late::Lateness;
 use mooseng_client::write_behind::{QueueError, QueueEvent};
-use mooseng_core::delegation::{LocalAction, LocalChange};
+use mooseng_core::delegation::{Credit, LocalAction, LocalChange};
 use mooseng_core::id::{GroupId, IdKind, InodeId, SessionId};
 use mooseng_core::namespace::rules::Prediction;
 use mooseng_core::namespace::{Answer, Attr, Name, Op, Refusal};
@@ -96,6 +96,10 @@ pub struct QueueOracles {
     has_had_fault: bool,
     /// The files that late changes have created, each with the id that its program has seen.
     origins: BTreeMap<InodeId, InodeId>,
+    /// The ended tenures, each with the inodes of its queue that other requests have changed since.
+    overtaken: BTreeSet<(u64, InodeId)>,
+    /// What queued changes have added after a quota had refused them.
+    late_credit: Credit,
 }
 
 /// A command that only followers have applied. It has no reply yet, and the leader still serves the older state.
@@ -260,6 +264,7 @@ impl QueueOracles {
 
     /// Reads may miss a command until the leader has applied it, too. That excuses no batch: its calls have returned.
     pub fn on_transition(&mut self, kind: &CommandKind, before: State, after: &State) {
+        self.find_overtaken(kind, &before, after);
         if !self.mounts.is_empty() && !matches!(kind, CommandKind::Mutate { op: Op::Batch(_), .. }) {
             self.unserved.push(Unserved { before, after: after.clone() });
         }
@@ -515,6 +520,25 @@ mod tests {
             let has_loss = matches!(event, QueueEvent::Lost { .. });
             assert_eq!(violated(oracles.on_syncfs(HOLDER, 0, false)), has_loss.then_some(LOSSES));
         }
+    }
+
+    #[test]
+    fn a_late_change_may_not_expose_what_another_mount_has_changed() {
+        let inode = InodeId::ROOT;
+        let change = mooseng_core::namespace::AttrChange { uid: Some(7), ..Default::default() };
+        let judge = |oracles: &mut QueueOracles| {
+            let chown = Op::SetAttr { inode, change };
+            violated(oracles.on_late_change(
+                &chown,
+                &Default::default(),
+                &Ok(Answer::Done),
+                &states()[&GroupId::ROOT],
+            ))
+        };
+        let mut oracles = QueueOracles::default();
+        assert_eq!(judge(&mut oracles), None);
+        oracles.overtaken.insert((0, inode));
+        assert_eq!(judge(&mut oracles), Some(LATE));
     }
 
     #[test]

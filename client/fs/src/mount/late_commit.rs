@@ -48,16 +48,17 @@ impl<'a> LateCommit<'a> {
     }
 
     async fn commit(&mut self, late: &LateChange) -> Result<(), ClientError> {
-        let Some(request) = self.replay.request(late) else { return Ok(()) };
-        let outcome = self.send(&request).await?;
-        if late.is_exclusive && outcome == Err(Refusal::Exists) {
-            let volume = late.new_name().and_then(|(parent, _)| parent.volume());
-            let count = self.sessions.holds().fence_writers(volume);
-            self.sessions.env.note(Event::Note(format!(
-                "another client has taken a name that was created exclusively here; writes to {count} open files fail \
-                 until they are closed"
-            )));
-        }
+        let Some(mut request) = self.replay.request(late) else { return Ok(()) };
+        let outcome = loop {
+            let outcome = self.send(&request).await?;
+            if request.has_lost_lock(&outcome) {
+                self.fence(late);
+            }
+            match request.next_terms(&outcome) {
+                Some(terms) => request.terms = terms,
+                None => break outcome,
+            }
+        };
         let Some(refusal) = self.replay.on_outcome(late, &outcome) else { return Ok(()) };
         for top in lost_and_found::tops(self.sessions, &late.directories) {
             if self.save(late, &request, top).await?.is_some() {
@@ -66,6 +67,15 @@ impl<'a> LateCommit<'a> {
         }
         self.replay.on_lost(late, QueueError::Refused(refusal));
         Ok(())
+    }
+
+    fn fence(&self, late: &LateChange) {
+        let volume = late.new_name().and_then(|(parent, _)| parent.volume());
+        let count = self.sessions.holds().fence_writers(volume);
+        self.sessions.env.note(Event::Note(format!(
+            "another client has taken a name that was created exclusively here; writes to {count} open files fail \
+             until they are closed"
+        )));
     }
 
     /// Puts the file of a refused request into the lost+found of `top`. `None` if that is refused, too.
@@ -96,8 +106,16 @@ impl<'a> LateCommit<'a> {
         Ok(Some(()))
     }
 
+    async fn send(&mut self, request: &LateChange) -> Result<Outcome, ClientError> {
+        let outcome = self.repeat(request).await?;
+        if let Ok(answer) = &outcome {
+            self.replay.count_versions(request, answer);
+        }
+        Ok(outcome)
+    }
+
     /// Repeats a change until it has an outcome.
-    async fn send(&self, request: &LateChange) -> Result<Outcome, ClientError> {
+    async fn repeat(&self, request: &LateChange) -> Result<Outcome, ClientError> {
         loop {
             let outcome = match (&request.change.action, request.appended) {
                 (LocalAction::Op { op, .. }, _) => {

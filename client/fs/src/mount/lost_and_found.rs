@@ -5,6 +5,8 @@
 //!       1000/            one for each user, with the mode 0700: the files have left the protection of their directories
 //!           4711-name
 //! ```
+//!
+//! If another user has taken the name of either directory, it gets a random suffix.
 
 use super::FsError;
 use super::sessions::MountSessions;
@@ -13,6 +15,7 @@ use mooseng_core::delegation::LateTerms;
 use mooseng_core::env::sleep;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, Caller, FileKind, Name, Op, Query};
+use mooseng_core::random::Rng;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -70,20 +73,42 @@ async fn user_directory(
     top: InodeId,
     user: &Caller,
 ) -> Result<Option<UserDirectory>, ClientError> {
+    let env = &sessions.env;
+    let suffix = format!(".{:08x}", env.rng(NAME, env.clock().now().as_nanos()).between(0, u32::MAX.into()));
+    for (shared_suffix, own_suffix) in [("", ""), ("", suffix.as_str()), (suffix.as_str(), "")] {
+        let shared_name = format!("{NAME}{shared_suffix}");
+        if let Some(directory) = private_directory(sessions, top, user, &shared_name, own_suffix).await? {
+            return Ok(Some(directory));
+        }
+    }
+    Ok(None)
+}
+
+async fn private_directory(
+    sessions: &MountSessions,
+    top: InodeId,
+    user: &Caller,
+    shared_name: &str,
+    own_suffix: &str,
+) -> Result<Option<UserDirectory>, ClientError> {
     let caller = sessions.on_behalf_of(user);
     let uid = sessions.export.as_ref().map_or(user.uid, |export| export.rule.squash_uid(user.uid));
     // A squashed root cannot make directories for other users.
     let mode = if sessions.is_squashed() { 0o1777 } else { 0o755 };
-    let Some(shared) = find_or_make(sessions, &caller, (top, NAME), mode, &caller).await? else {
+    let Some(shared) = find_or_make(sessions, &caller, (top, shared_name), mode, &caller).await? else {
         return Ok(None);
     };
-    let own = find_or_make(sessions, &caller, (shared.inode, &uid.to_string()), 0o700, user).await?;
+    let own_name = format!("{uid}{own_suffix}");
+    let own = find_or_make(sessions, &caller, (shared.inode, &own_name), 0o700, user).await?;
     let path = match (&sessions.export, top.volume()) {
         (Some(export), _) if export.root == top => {
-            format!("{}/{NAME}/{uid}", String::from_utf8_lossy(&export.path).trim_end_matches('/'))
+            format!(
+                "{}/{shared_name}/{own_name}",
+                String::from_utf8_lossy(&export.path).trim_end_matches('/')
+            )
         }
-        (_, Some(volume)) => format!("{NAME}/{uid} of volume {}", volume.get()),
-        _ => format!("/{NAME}/{uid}"),
+        (_, Some(volume)) => format!("{shared_name}/{own_name} of volume {}", volume.get()),
+        _ => format!("/{shared_name}/{own_name}"),
     };
     let is_private = |own: &Attr| own.uid == uid && own.mode & 0o077 == 0;
     Ok(own.filter(is_private).map(|own| UserDirectory { inode: own.inode, path, caller }))

@@ -104,8 +104,9 @@ struct Held {
 struct Queued {
     change: LocalChange,
     terms: LateTerms,
-    is_exclusive: bool,
     inodes: Vec<InodeId>,
+    /// The versions of `inodes` before the change. A removed directory has none.
+    versions: Vec<u64>,
     directories: Vec<InodeId>,
     payer: InodeId,
     cost: Cost,
@@ -221,12 +222,19 @@ impl Queue {
             LocalAction::Op { op, created } => (*created, late::is_exclusive(op, opens)),
             LocalAction::Append(_) => (None, false),
         };
-        let terms = LateTerms { tenure: self.tenure, created, source: named[0], target: named[1] };
+        let terms = LateTerms {
+            tenure: self.tenure,
+            created,
+            source: named[0],
+            target: named[1],
+            is_exclusive,
+            ..LateTerms::default()
+        };
         let queued = Queued {
             change: change.clone(),
             terms,
-            is_exclusive,
             inodes,
+            versions: prediction.attrs.iter().map(|attr| attr.version.saturating_sub(1)).collect(),
             directories,
             payer,
             cost,

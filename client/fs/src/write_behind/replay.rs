@@ -23,8 +23,8 @@ pub(crate) struct LateChange {
     pub(crate) number: u64,
     pub(crate) change: LocalChange,
     pub(crate) terms: LateTerms,
-    /// Its program may take the new name for a lock.
-    pub(crate) is_exclusive: bool,
+    /// The predicted versions of its inodes before it.
+    pub(crate) versions: Vec<(InodeId, u64)>,
     pub(crate) directories: Vec<InodeId>,
     /// The queue's last prediction for the file of an append.
     pub(crate) appended: Option<Attr>,
@@ -68,6 +68,9 @@ pub(crate) struct Replay {
     unnamed: BTreeSet<InodeId>,
     /// The directories that have lost a file. A later removal there may be that of its original.
     damaged: BTreeSet<InodeId>,
+    /// The versions that inodes have if no other mount has changed them, by their ids at the leader. Unlike the
+    /// predictions, they count only the changes that have taken effect.
+    versions: BTreeMap<InodeId, u64>,
     loss: Loss,
 }
 
@@ -142,7 +145,27 @@ impl LateChange {
         }
         let mut diverted = self.with_op(op);
         diverted.change.caller = caller;
+        diverted.terms.target = None;
+        diverted.terms.is_exclusive = false;
         Some(diverted)
+    }
+
+    /// Does the outcome show that another mount has or had a name that its program may take for a lock?
+    pub(crate) fn has_lost_lock(&self, outcome: &Outcome) -> bool {
+        self.terms.is_exclusive && matches!(outcome, Err(Refusal::Exists | Refusal::Conflict))
+    }
+
+    /// The terms with which a refused request may still succeed as it is.
+    pub(crate) fn next_terms(&self, outcome: &Outcome) -> Option<LateTerms> {
+        let terms = self.terms;
+        let has_contents = terms.created.is_some() || self.appended.is_some();
+        match outcome {
+            Err(Refusal::Conflict) if terms.is_exclusive => Some(LateTerms { is_exclusive: false, ..terms }),
+            Err(Refusal::QuotaExceeded) if has_contents && !terms.uses_credit => {
+                Some(LateTerms { uses_credit: true, ..terms })
+            }
+            _ => None,
+        }
     }
 
     pub(crate) fn appending_to(&self, file: InodeId) -> Self {
@@ -162,6 +185,36 @@ impl Replay {
 
     /// What to send for the next change, if anything.
     pub(crate) fn request(&mut self, late: &LateChange) -> Option<LateChange> {
+        for (inode, version) in &late.versions {
+            self.versions.entry(*inode).or_insert(*version);
+        }
+        let mut request = self.redirect(late)?;
+        if let LocalAction::Op { op, .. } = &request.change.action
+            && let Some(version) = request.terms.guarded(op).and_then(|inode| self.versions.get(&inode))
+        {
+            request.terms.version = *version;
+        }
+        Some(request)
+    }
+
+    /// Gives a new version to each inode that a successful request has changed.
+    pub(crate) fn count_versions(&mut self, request: &LateChange, answer: &Answer) {
+        let LateTerms { created, source, target, .. } = request.terms;
+        let inodes = match &request.change.action {
+            LocalAction::Op { op, .. } => op.inodes(),
+            LocalAction::Append(append) => [Some(append.inode), None],
+        };
+        for inode in BTreeSet::from_iter(inodes.into_iter().chain([source, target]).flatten()) {
+            self.versions.entry(inode).and_modify(|version| *version = version.saturating_add(1));
+        }
+        if let (Some(_), Answer::Attr(file)) = (created, answer) {
+            // A forwarded create ends with a higher version. Contents can only be those of another mount.
+            self.versions.insert(file.inode, if file.size == 0 { file.version } else { 1 });
+        }
+    }
+
+    /// Adapts a change to the ids and places that its files have got.
+    fn redirect(&mut self, late: &LateChange) -> Option<LateChange> {
         let subject = late.subject()?;
         let [first, second] = late.names();
         if late.terms.source.is_some()

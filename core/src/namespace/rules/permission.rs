@@ -7,7 +7,7 @@ use crate::namespace::{
 };
 use crate::{plant, probe};
 
-const STICKY: u16 = 0o1000;
+pub(crate) const STICKY: u16 = 0o1000;
 
 /// An inode's permissions with its access ACL. If a check needs the ACL and it is missing, access is denied.
 #[derive(Clone, Copy)]

@@ -209,6 +209,7 @@ fn forget_old_groups(state: &mut State) {
         sessions::end(state, session);
     }
     state.ended_tenures = Default::default();
+    state.ended_directories = Default::default();
     state.added_groups = Default::default();
     state.placed_leaders = Default::default();
     state.placements = Default::default();

@@ -185,6 +185,9 @@ impl Run<'_> {
         };
         // The leader must not propose the batch again: its earlier changes have taken effect.
         self.state.shortage = None;
+        if outcome.is_ok() {
+            self.state.record_removed_name(op, None);
+        }
         outcome
     }
 

@@ -36,6 +36,7 @@ impl State {
         if rebuilt.budgets() != self.budgets()
             || !rebuilt.delegated_to.iter().eq(self.delegated_to.iter())
             || !rebuilt.reserved_ids.iter().eq(self.reserved_ids.iter())
+            || !rebuilt.ended_directories.iter().eq(self.ended_directories.iter())
         {
             return Err("the indexes of delegations differ from their records".into());
         }

@@ -206,7 +206,7 @@ impl State {
     }
 
     pub(crate) fn end_tenure(&mut self, session: SessionId) {
-        self.keep_unused_ids(session);
+        self.remember_tenure(session);
         let Some(tenure) = self.tenures.remove(&session) else { return };
         self.count_budget(tenure.budget, Budget::default());
         for directory in Vec::from_iter(self.delegations_of(session)) {
@@ -218,6 +218,10 @@ impl State {
         self.delegated_to = Default::default();
         self.reserved_ids = Default::default();
         self.budget_sum = Default::default();
+        self.ended_directories = Default::default();
+        for (key, ended) in self.ended_tenures.clone().iter() {
+            self.add_ended_directories(*key, ended);
+        }
         for (directory, delegation) in self.delegations.clone().iter() {
             self.delegated_to.insert((delegation.session, *directory), ());
             self.add_reserved_ids(*directory, delegation);

@@ -10,7 +10,8 @@ use crate::quota::{BorderCommand, Restrictions, check_sums};
 use crate::{Age, CallId, Item, Shortage, State, TransactionId, check};
 use mooseng_core::delegation::{BUDGET_MAX, BatchAnswer, Budget, LateTerms, LocalBatch, LocalChange};
 use mooseng_core::id::{GroupId, InodeId, SessionId};
-use mooseng_core::namespace::{Answer, Limit, Op, Outcome, QuotaLimits, Refusal, RenameMode};
+use mooseng_core::namespace::{Answer, AttrChange, Limit, Op, Outcome, QuotaLimits, Refusal, RenameMode};
+use mooseng_core::plant::with_bug;
 use mooseng_core::time::{Stamp, WallTime};
 
 const HOLDER: SessionId = SessionId(1);
@@ -129,7 +130,7 @@ fn a_late_file_gets_its_reserved_id_once() {
 fn a_late_change_spares_files_that_its_program_has_not_seen() {
     let (mut state, parent) = with_directory();
     let [seen, own, other] = ["seen", "own", "other"].map(|text| Some(create(&mut state, parent, text)));
-    let terms = |source, target| LateTerms { source, target, ..LateTerms::default() };
+    let terms = |source, target| LateTerms { source, target, version: 1, ..LateTerms::default() };
     let unlink = Op::Unlink { parent, name: name("other") };
     assert_eq!(late(&mut state, unlink, terms(seen, None)), Err(Refusal::NotFound));
     let rename = Op::Rename {
@@ -142,6 +143,80 @@ fn a_late_change_spares_files_that_its_program_has_not_seen() {
     assert_eq!(late(&mut state, rename.clone(), terms(own, seen)), Err(Refusal::Exists));
     assert_eq!(late(&mut state, rename.clone(), terms(own, None)), Err(Refusal::Exists));
     assert!(late(&mut state, rename, terms(own, other)).is_ok());
+}
+
+fn chmod(inode: InodeId, mode: u16) -> Op {
+    Op::SetAttr { inode, change: AttrChange { mode: Some(mode), ..AttrChange::default() } }
+}
+
+fn create_op(parent: InodeId, text: &str) -> Op {
+    Op::Create { parent, name: name(text), mode: 0o644, umasked: 0, uid: 0, gid: 0 }
+}
+
+#[test]
+fn a_late_change_neither_destroys_nor_exposes_a_changed_file() {
+    let (mut state, parent) = with_directory();
+    let [own, file] = ["own", "file"].map(|text| create(&mut state, parent, text));
+    mutate(&mut state, HOLDER, chmod(file, 0o600)).unwrap();
+    let rename = Op::Rename {
+        source_parent: parent,
+        source_name: name("own"),
+        target_parent: parent,
+        target_name: name("file"),
+        mode: RenameMode::Replace,
+    };
+    let chown = Op::SetAttr { inode: file, change: AttrChange { uid: Some(7), ..AttrChange::default() } };
+    let seen = LateTerms { version: 1, ..LateTerms::default() };
+    for (op, terms) in [
+        (Op::Unlink { parent, name: name("file") }, LateTerms { source: Some(file), ..seen }),
+        (rename, LateTerms { source: Some(own), target: Some(file), ..seen }),
+        (chmod(file, 0o664), seen),
+        (chown, seen),
+    ] {
+        assert_eq!(late(&mut state, op.clone(), terms), Err(Refusal::Conflict), "{op:?}");
+        assert!(
+            with_bug("late-change-ignores-versions", || late(&mut state.clone(), op.clone(), terms)).is_ok()
+        );
+        assert!(late(&mut state.clone(), op, LateTerms { version: 2, ..terms }).is_ok());
+    }
+    assert!(late(&mut state, chmod(file, 0o400), seen).is_ok(), "it only takes permissions away");
+}
+
+#[test]
+fn an_exclusive_late_name_conflicts_only_if_another_mount_has_had_it() {
+    let (mut state, parent) = with_directory();
+    let tenure = delegate(&mut state, HOLDER, parent).tenure;
+    apply_next(&mut state, CommandKind::CloseSession { session: HOLDER });
+    let mut state = restore(image(&state)).unwrap();
+    mutate(&mut state, RIVAL, create_op(parent, "lock")).unwrap();
+    mutate(&mut state, RIVAL, Op::Unlink { parent, name: name("lock") }).unwrap();
+    let plain = LateTerms { tenure, version: 1, ..LateTerms::default() };
+    let exclusive = LateTerms { is_exclusive: true, ..plain };
+    assert_eq!(late(&mut state, create_op(parent, "lock"), exclusive), Err(Refusal::Conflict));
+    assert!(late(&mut state, create_op(parent, "lock"), plain).is_ok());
+    for _ in 0..2 {
+        let Ok(Answer::Attr(own)) = late(&mut state, create_op(parent, "own"), exclusive) else {
+            panic!("refused")
+        };
+        let terms = LateTerms { source: Some(own.inode), ..plain };
+        late(&mut state, Op::Unlink { parent, name: name("own") }, terms).unwrap();
+    }
+}
+
+#[test]
+fn late_files_exceed_a_quota_by_at_most_their_credit() {
+    let (mut state, parent) = with_directory();
+    mutate(&mut state, RIVAL, set_quota(parent, Limit { soft: None, hard: Some(64) })).unwrap();
+    let BatchAnswer { tenure, grants, .. } = delegate(&mut state, HOLDER, parent);
+    apply_next(&mut state, CommandKind::CloseSession { session: HOLDER });
+    let mut fill = |uses_credit| {
+        let terms = LateTerms { tenure, uses_credit, ..LateTerms::default() };
+        let ops = (0..70).map(|number| create_op(parent, &format!("{uses_credit}-{number}")));
+        ops.filter_map(|op| late(&mut state, op, terms).ok()).count() as u64
+    };
+    assert_eq!(fill(false), 64);
+    assert!(grants[0].credit.inodes > 0);
+    assert_eq!(fill(true), grants[0].credit.inodes);
 }
 
 #[test]

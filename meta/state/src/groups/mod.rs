@@ -121,10 +121,19 @@ pub(super) fn mutate(
     }
     let created = late_id(state, request.session, op, plan);
     let ctx = ApplyContext { new_inode: created, ..*ctx };
+    let payment = plan.late.and_then(|late| state.late_payment(request.session, &late, op));
+    state.is_prepaid = payment.is_some();
     let reply = match op.inodes()[0].and_then(InodeId::volume) {
         Some(volume) => volumes::mutate(state, volume, request, &ctx, op, plan),
         None => mutate_planned(state, (index, term), request, &ctx, (op, plan), is_new),
     };
+    state.is_prepaid = false;
+    if is_new && matches!(reply, Reply::Outcome { outcome: Ok(_), .. }) {
+        state.record_removed_name(op, plan.late.map(|late| late.tenure));
+        if let Some(payment) = &payment {
+            state.pay_late(payment);
+        }
+    }
     if let (Some(id), Some(late)) = (created, plan.late)
         && state.inodes.contains(&id)
     {
@@ -160,7 +169,7 @@ fn mutate_planned(
     let new_inode = if let Op::Mkdir { .. } = op { plan.new_inode } else { ctx.new_inode };
     let ctx = ApplyContext { new_inode, paths: footprint.paths.as_ref(), ..*ctx };
     sessions::execute_once(state, index, request, |state| {
-        plan.late.map_or(Ok(()), |late| late.check(op, footprint.named))?;
+        plan.late.map_or(Ok(()), |late| state.check_late(&late, op, footprint.named, &footprint.held))?;
         match plan.transaction {
             Some(transaction) => view::execute(state, &ctx, op, &footprint, transaction),
             None => crate::apply::execute(state, &ctx, op),

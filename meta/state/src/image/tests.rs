@@ -350,7 +350,7 @@ fn the_bytes_of_a_small_image_are_pinned() {
 }
 
 const PINNED: [&str; 25] = [
-    "6d6e672d696d670a00000000f402000005722ed3003700000002000000000000",
+    "6d6e672d696d670b00000000f4020000930a7916003700000002000000000000",
     "00e803000000000000e8fd00000001000000000000a086010000000000000400",
     "00001000000b0000000000000009000000000000000300000000000000e90300",
     "000000000001010000000000000102ed01020000000000000000000000010000",
@@ -380,7 +380,7 @@ const PINNED: [&str; 25] = [
 #[test]
 fn an_image_has_the_format_of_its_level() {
     let mut state = populated(60);
-    for (level, format) in [(Level::OLDEST, 10), (Level::TEST, 11), (Level::OLDEST, 11)] {
+    for (level, format) in [(Level::OLDEST, 11), (Level::TEST, 12), (Level::OLDEST, 12)] {
         let before = state.level();
         apply_next(&mut state, CommandKind::RaiseLevel { level });
         let chunks: Vec<Bytes> = image(&state).collect();
@@ -396,7 +396,7 @@ fn an_image_has_the_format_of_its_level() {
 fn an_image_from_before_the_first_level_is_refused() {
     let chunk = image(&State::new(StateConfig::default())).next().expect("a first chunk");
     let records = &chunk[HEADER_BYTES..];
-    for format in 1..=9 {
+    for format in 1..=10 {
         let old = [&header(format, 0, records)[..], records].concat();
         assert_eq!(unsupported_format(&old), Some(format));
         let line = refusal(&[old.into()]);

@@ -96,7 +96,9 @@ impl Volume<'_> {
         if self.is_for_replaced_contents(op, plan) {
             return Ok(Err(Refusal::Stale));
         }
-        if let Some(Err(refusal)) = plan.late.map(|late| late.check(op, self.state.inodes_named(op))) {
+        if let Some(late) = &plan.late
+            && let Err(refusal) = self.state.check_late(late, op, self.state.inodes_named(op), &[])
+        {
             return Ok(Err(refusal));
         }
         if op.shape().is_regional

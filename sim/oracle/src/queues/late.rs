@@ -2,10 +2,11 @@
 
 use super::{Judged, LATE, QueueOracles, Unapplied};
 use mooseng_client::write_behind::{Loss, QueueError};
-use mooseng_core::delegation::{LateTerms, LocalAction};
+use mooseng_core::delegation::{Credit, LateTerms, LocalAction};
 use mooseng_core::id::{GroupId, InodeId};
-use mooseng_core::namespace::{Answer, Op, Outcome, Refusal};
+use mooseng_core::namespace::{Answer, Attr, Op, Outcome, Permissions, Refusal};
 use mooseng_meta_state::State;
+use mooseng_meta_state::command::CommandKind;
 use std::mem::discriminant;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -45,6 +46,30 @@ impl QueueOracles {
         self.origins.get(&file).copied().unwrap_or(file)
     }
 
+    /// The most by which late changes may have exceeded a quota.
+    pub fn late_credit(&self) -> Credit {
+        self.late_credit
+    }
+
+    /// Records the inodes of revoked queues whose contents or permissions another request changes.
+    pub(super) fn find_overtaken(&mut self, kind: &CommandKind, before: &State, after: &State) {
+        let CommandKind::Mutate { plan, .. } = kind else { return };
+        let work = |attr: Attr| (attr.size, attr.mtime, Permissions::from(&attr));
+        let own_tenure = plan.as_ref().and_then(|plan| plan.late).map(|late| late.tenure);
+        for one in self.unapplied.iter().filter(|one| one.is_revoked && own_tenure != Some(one.tenure)) {
+            for inode in one.prediction.attrs.iter().map(|attr| attr.inode) {
+                if inode.volume().is_none()
+                    && before
+                        .attr(inode)
+                        .zip(after.attr(inode))
+                        .is_some_and(|(old, new)| work(old) != work(new))
+                {
+                    self.overtaken.insert((one.tenure, inode));
+                }
+            }
+        }
+    }
+
     /// The first replica of a group has executed a late change on the state `before`.
     pub fn on_late_change(
         &mut self,
@@ -53,6 +78,17 @@ impl QueueOracles {
         outcome: &Outcome,
         before: &State,
     ) -> Judged {
+        if terms.is_exclusive && *outcome == Err(Refusal::Conflict) {
+            // The mount must send it again.
+            return Ok(());
+        }
+        if outcome.is_ok()
+            && let Some(inode) = harmed_by(op, before)
+        {
+            LATE.require(!self.overtaken.contains(&(terms.tenure, inode)), || {
+                format!("a late {op:?} removes or exposes {inode:?}, which another mount has changed")
+            })?;
+        }
         let is_next = |one: &&mut Unapplied| {
             let is_open = one.late == Some(Lateness::Waiting)
                 || (one.late == Some(Lateness::Refused) && one.has_contents());
@@ -61,6 +97,10 @@ impl QueueOracles {
         if let Some(one) = self.unapplied.iter_mut().find(is_next) {
             one.late = Some(if outcome.is_ok() { Lateness::Applied } else { Lateness::Refused });
             self.mounts[one.mount].has_refusal |= outcome.is_err();
+            if terms.uses_credit && outcome.is_ok() {
+                self.late_credit.bytes += one.prediction.cost.credit.bytes;
+                self.late_credit.inodes += one.prediction.cost.credit.inodes;
+            }
         }
         if let (Some(predicted), Ok(Answer::Attr(attr))) = (terms.created, outcome) {
             self.origins.insert(attr.inode, predicted);
@@ -129,4 +169,21 @@ impl QueueOracles {
         }
         Ok(())
     }
+}
+
+/// The file that a change takes away, or the inode that it may open to other users.
+fn harmed_by(op: &Op, before: &State) -> Option<InodeId> {
+    if let Op::Unlink { parent, name } | Op::Rename { target_parent: parent, target_name: name, .. } = op {
+        return before.find(*parent, name).ok().map(|(_, inode)| inode);
+    }
+    let old = before.attr(op.inodes()[0]?)?;
+    let exposes = match op {
+        Op::SetAttr { change, .. } => {
+            change.mode.is_some_and(|mode| mode & 0o777 & !old.mode != 0)
+                || change.uid.is_some_and(|uid| uid != old.uid)
+                || change.gid.is_some_and(|gid| gid != old.gid)
+        }
+        _ => op.acl_kind().is_some(),
+    };
+    (exposes && old.links > 0).then_some(old.inode)
 }

@@ -53,7 +53,7 @@ impl Queue {
             number,
             change: queued.change.clone(),
             terms: queued.terms,
-            is_exclusive: queued.is_exclusive,
+            versions: queued.inodes.iter().copied().zip(queued.versions.iter().copied()).collect(),
             directories: queued.directories.clone(),
             appended: match &queued.change.action {
                 LocalAction::Append(append) => {
@@ -98,7 +98,7 @@ impl Queue {
         now: Instant,
     ) -> Option<(Instant, oneshot::Receiver<()>)> {
         let is_protected = has_lease && !self.is_late() && self.status.protects(self.tenure);
-        if is_protected || !self.changes.iter().any(|queued| queued.is_exclusive) {
+        if is_protected || !self.changes.iter().any(|queued| queued.terms.is_exclusive) {
             return None;
         }
         let until = *self.writes_wait_until.get_or_insert(now + Self::LATE_WAIT_MAX);

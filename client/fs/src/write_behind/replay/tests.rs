@@ -22,7 +22,7 @@ fn late(op: Op, terms: LateTerms) -> LateChange {
     let directories = Vec::from_iter(op.inodes()[0]);
     let action = LocalAction::Op { op, created: terms.created };
     let change = LocalChange { caller: Caller::ROOT, time: WallTime(0), action };
-    LateChange { number: 1, change, terms, is_exclusive: false, directories, appended: None }
+    LateChange { number: 1, change, terms, versions: Vec::new(), directories, appended: None }
 }
 
 fn create(text: &str, id: InodeId) -> LateChange {
@@ -92,4 +92,36 @@ fn a_file_that_another_mount_has_removed_is_no_loss_unless_it_was_claimed() {
     assert!(replay.loss.is_empty());
     assert_eq!(replay.on_outcome(&rename("new", "taken", file(3)), &Err(Refusal::NotFound)), None);
     assert_eq!(replay.finish().changes, [(1, QueueError::Refused(Refusal::NotFound))]);
+}
+
+#[test]
+fn the_expected_version_counts_only_the_changes_that_have_taken_effect() {
+    let mut replay = Replay::default();
+    let at = |version, change| LateChange { versions: vec![(file(2), version)], ..change };
+    let applied = replay.request(&at(5, rename("a", "b", file(2)))).unwrap();
+    replay.count_versions(&applied, &Answer::Done);
+    let gone = at(6, unlink(HOME, "link", file(2)));
+    assert_eq!(replay.request(&gone).unwrap().terms.version, 6);
+    assert_eq!(replay.on_outcome(&gone, &Err(Refusal::NotFound)), None);
+    assert_eq!(replay.request(&at(7, unlink(HOME, "b", file(2)))).unwrap().terms.version, 6);
+}
+
+#[test]
+fn a_changed_file_diverts_a_rename_and_drops_an_unlink() {
+    let mut replay = Replay::default();
+    let conflict = Err(Refusal::Conflict);
+    assert_eq!(replay.on_outcome(&rename("new", "a", file(3)), &conflict), Some(Refusal::Conflict));
+    assert_eq!(replay.on_outcome(&unlink(HOME, "b", file(2)), &conflict), None);
+    assert_eq!(replay.finish().changes, [(1, QueueError::Refused(Refusal::Conflict))]);
+}
+
+#[test]
+fn a_file_is_sent_again_once_after_a_lost_lock_and_once_after_a_full_quota() {
+    let mut request = create("lock", file(7));
+    request.terms.is_exclusive = true;
+    assert!(request.has_lost_lock(&Err(Refusal::Conflict)));
+    for refusal in [Refusal::Conflict, Refusal::QuotaExceeded] {
+        request.terms = request.next_terms(&Err(refusal)).unwrap();
+        assert_eq!(request.next_terms(&Err(refusal)), None);
+    }
 }
