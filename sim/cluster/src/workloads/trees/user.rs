@@ -78,10 +78,11 @@ pub(super) async fn remove_all(env: Env, scene: Arc<Scene>) -> Done {
         }
     }
     let limits = scene.layout.limits;
-    let fits = |limit: Limit, used: u64| limit.hard.is_none_or(|hard| used <= hard);
+    let late = lock(&user.record().queues).late_credit();
+    let fits = |limit: Limit, used: u64, late: u64| limit.hard.is_none_or(|hard| used <= hard + late);
     user.record().require(
         DELEGATIONS,
-        fits(limits.inodes, entries.len() as u64) && fits(limits.bytes, bytes),
+        fits(limits.inodes, entries.len() as u64, late.inodes) && fits(limits.bytes, bytes, late.bytes),
         || format!("{} names with {bytes} bytes exceed {limits:?}", entries.len()),
     );
     user.empty(scene.layout.top).await?;
