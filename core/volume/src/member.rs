@@ -175,7 +175,7 @@ fields!(struct MemberStatus {
     backlog_bytes, held_bytes, conflicts, lags, size
 });
 
-/// The names that a member shows, the lengths of their files, and the bytes of removed files that it still holds.
+/// The names that a member shows, the data of their files without holes, and the data of removed files that it still holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TreeSize {
     pub names: u64,

@@ -45,6 +45,15 @@ def refusal(call, *arguments):
         return errno.errorcode[error.errno]
 
 
+def fill(directory):
+    """Fills the disks, and lets the gateways learn of it."""
+    for number in range(100):
+        if refusal(write, directory / f"fill{number}", os.urandom(8 * MIB)):
+            break
+        time.sleep(0.3)
+    time.sleep(5)
+
+
 def ends(seconds, *command):
     """Whether a program succeeds in time."""
     return subprocess.run(["timeout", "-s", "KILL", str(seconds), *command], capture_output=True).returncode == 0
@@ -141,7 +150,7 @@ def home_lost_in_resync():
         return False, f"neither r2 nor r3 can take over or read a file that both had: {done.stderr.strip()}"
 
 
-def full_region_frees_space():
+def full_region_frees_space(prepare=lambda regions: None):
     """A region whose disks are full gets space back when it deletes files of a volume."""
     with Regions(small_disks="r1") as regions:
         shared = regions.path("r1", "shared")
@@ -152,6 +161,7 @@ def full_region_frees_space():
         regions.sync("/shared")
         time.sleep(5)
         write(regions.path("r2", "shared/from-r2"), os.urandom(MIB))
+        prepare(regions)
         time.sleep(3)
         before = regions.stored_mib("r1")
         for path in shared.glob("fill*"):
@@ -162,6 +172,33 @@ def full_region_frees_space():
         writes = wait_for(lambda: not refusal(write, regions.path("r1", "local"), os.urandom(MIB)), 10)
         seen = f"{before} MiB before `rm`, {regions.stored_mib('r1')} after; r1 merges: {merges}; it writes again: {writes}"
         return is_freed and merges and writes, seen
+
+
+def holes_and_links_block_no_freeing():
+    """Neither of them needs space."""
+    def prepare(regions):
+        ends(10, "truncate", "-s", "1G", regions.path("r2", "shared/sparse"))
+        for number in range(100):
+            os.link(regions.path("r2", "shared/from-r2"), regions.path("r2", f"shared/link{number}"))
+
+    return full_region_frees_space(prepare)
+
+
+def sparse_removal_keeps_copy():
+    """A full follower keeps its whole old copy if a removal frees nothing."""
+    with Regions(small_disks="r2") as regions:
+        mirror = regions.path("r1", "mirror")
+        write(mirror / "db", os.urandom(2 * MIB))
+        ends(10, "truncate", "-s", "1G", mirror / "sparse")
+        regions.sync("/mirror")
+        fill(regions.path("r2"))
+        write(mirror / "new", os.urandom(60 * MIB))
+        write(mirror / "db", os.urandom(2 * MIB), 0)
+        time.sleep(8)
+        os.unlink(mirror / "sparse")
+        time.sleep(15)
+        error = refusal(regions.path("r2", "mirror/db").read_bytes)
+        return not error, f"a read of the old copy gives {error or 'no error'}"
 
 
 def full_voter_blocks_no_removal():
@@ -197,14 +234,10 @@ def full_home_refuses():
 
     with Regions("--metadata-budget", "16MiB", small_disks="r1") as regions:
         mirror = regions.path("r2", "mirror")
-        count = 0
-        while not refusal(write, regions.path("r1", f"data{count}"), os.urandom(8 * MIB)):
-            count += 1
-            time.sleep(0.3)
-        time.sleep(5)
+        fill(regions.path("r1"))
         disks = error_of("dd", "if=/dev/urandom", f"of={mirror}/data", "bs=1M", "count=8", "conv=fsync", "status=none")
-        fill = "for n in range({1}): os.mknod(p := '{0}/x%d' % n); os.setxattr(p, 'user.a', bytes(60000)); time.sleep(0.03)"
-        script = "import os, time\ntry:\n " + fill + "\nexcept OSError as error: exit(error.strerror)"
+        loop = "for n in range({1}): os.mknod(p := '{0}/x%d' % n); os.setxattr(p, 'user.a', bytes(60000)); time.sleep(0.03)"
+        script = "import os, time\ntry:\n " + loop + "\nexcept OSError as error: exit(error.strerror)"
         error_of("python3", "-c", script.format(regions.path("r1"), 200))
         memory = error_of("python3", "-c", script.format(mirror, 150))
         removal = error_of("find", mirror, "-type", "f", "-delete")
@@ -476,7 +509,7 @@ def union_pause():
 CASES = [home_lost_in_resync, full_region_frees_space, full_memory_heals, blip_spares_local_files, parent_of_waiting_volume,
          private_conflict_copy, removed_files_count_as_held, huge_change, one_link_down, open_file_in_cache,
          truncation_without_cut, union_pause, equal_files, removal_by_a_stranger, full_voter_blocks_no_removal,
-         full_resync_frees_space, full_home_refuses]
+         full_resync_frees_space, full_home_refuses, holes_and_links_block_no_freeing, sparse_removal_keeps_copy]
 
 if __name__ == "__main__":
     by_name = {case.__name__: case for case in CASES}

@@ -184,7 +184,7 @@ impl Editable for SlotExtents {
 
 impl Partition for SlotExtents {
     fn summary(&self) -> Summary {
-        Summary { records: self.len, bytes: self.footprint(), hash: self.sum }
+        Summary { records: self.len, bytes: self.footprint(), hash: self.sum, weight: 0 }
     }
 
     /// Bytes of memory, without the tree's branches. Takes constant time.

@@ -351,6 +351,13 @@ impl StateRecord for Inode {
     type Key = InodeId;
     const TABLE: u8 = 1;
 
+    /// The data of a file that a volume shows. Unlike for a quota, holes and further names do not count.
+    #[inline]
+    fn weight(&self, key: &InodeId) -> u64 {
+        let is_shown = self.links > 0 && key.volume().is_some_and(|volume| *key != volume.held_file());
+        if is_shown { self.covered } else { 0 }
+    }
+
     #[inline]
     fn put<S: Sink>(&self, key: &InodeId, sink: &mut S) {
         sink.u64(key.raw());

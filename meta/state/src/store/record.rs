@@ -12,6 +12,11 @@ pub trait StateRecord: Clone {
     /// Decodes a record. The error names the invalid field.
     fn take(reader: &mut Reader<'_>) -> Result<(Self::Key, Self), &'static str>;
 
+    /// A number that the table sums for each slot.
+    fn weight(&self, _key: &Self::Key) -> u64 {
+        0
+    }
+
     /// Encodes the derived fields. They move with a slot, but are neither hashed nor in an image.
     fn put_derived(&self, _sink: &mut Vec<u8>) {}
 

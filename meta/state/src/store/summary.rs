@@ -12,6 +12,8 @@ pub struct Summary {
     pub bytes: usize,
     /// 0 for an index.
     pub hash: u128,
+    /// The sum of [`StateRecord::weight`].
+    pub weight: u64,
 }
 
 impl Summary {
@@ -21,7 +23,7 @@ impl Summary {
         record.put(key, &mut digest);
         // A longer encoding comes from a separate allocation, such as that of a long name.
         let bytes = in_tree(size_of::<Option<(R::Key, R)>>().max(digest.length()));
-        Self { records: 1, bytes, hash: digest.finish() }
+        Self { records: 1, bytes, hash: digest.finish(), weight: record.weight(key) }
     }
 }
 
@@ -36,7 +38,8 @@ impl Add for Summary {
     #[inline]
     fn add(self, other: Self) -> Self {
         let hash = self.hash.wrapping_add(other.hash);
-        Self { records: self.records + other.records, bytes: self.bytes + other.bytes, hash }
+        let weight = self.weight.wrapping_add(other.weight);
+        Self { records: self.records + other.records, bytes: self.bytes + other.bytes, hash, weight }
     }
 }
 
@@ -46,7 +49,8 @@ impl Sub for Summary {
     #[inline]
     fn sub(self, other: Self) -> Self {
         let hash = self.hash.wrapping_sub(other.hash);
-        Self { records: self.records - other.records, bytes: self.bytes - other.bytes, hash }
+        let weight = self.weight.wrapping_sub(other.weight);
+        Self { records: self.records - other.records, bytes: self.bytes - other.bytes, hash, weight }
     }
 }
 

@@ -79,7 +79,7 @@ impl View<'_> {
                 let totals = self.state.totals(self.id.root());
                 status.size = Some(TreeSize {
                     names: totals.files.saturating_add(totals.directories),
-                    bytes: totals.bytes,
+                    bytes: self.state.inodes.weight_of(self.id.slot()),
                     removed_bytes: self.number(Number::RemovedBytes),
                 });
                 VolumeReply::Status(Box::new(status))

@@ -74,6 +74,10 @@ impl<R: StateRecord<Key: SlotKey>> BySlot<StateTable<R>> {
         self.partitions.get_mut(&key.slot())?.change_derived(key, change)
     }
 
+    pub(crate) fn weight_of(&self, slot: Slot) -> u64 {
+        self.partition(slot).map_or(0, |partition| partition.summary().weight)
+    }
+
     pub fn sum(&self) -> u128 {
         self.summary.hash
     }
@@ -81,7 +85,8 @@ impl<R: StateRecord<Key: SlotKey>> BySlot<StateTable<R>> {
 
 impl<K: Ord + Clone, V: Clone> Partition for Tree<K, V> {
     fn summary(&self) -> Summary {
-        Summary { records: self.len(), bytes: self.len() * in_tree(size_of::<Option<(K, V)>>()), hash: 0 }
+        let bytes = self.len() * in_tree(size_of::<Option<(K, V)>>());
+        Summary { records: self.len(), bytes, ..Summary::default() }
     }
 
     fn check(&self) -> Result<(), String> {
