@@ -424,6 +424,25 @@ def huge_change():
         return merges, f"r2 has {os.listdir(regions.path('r2', 'shared'))}, and its status is {regions.health('r2')}"
 
 
+def equal_sparse_files():
+    """The comparison skips holes, but not the byte between two of them."""
+    with Regions() as regions:
+        regions.run("wan cut r1")
+        for region, written in ("r1", "first"), ("r2", "second"):
+            for name in "first", "second", "same":
+                with regions.path(region, f"shared/{name}").open("wb") as file:
+                    file.truncate(10 << 40)
+                    if name == written:
+                        os.pwrite(file.fileno(), b"x", 5 << 40)
+                    os.fsync(file)
+        regions.run("wan heal")
+        regions.sync("/shared")
+        shared = regions.path("r3", "shared")
+        wait_for(lambda: not list(shared.glob("same.*")), 30)
+        copies = sorted(path.stem for path in shared.glob("*.conflict-*"))
+        return copies == ["first", "second"], f"these have conflict copies: {copies}"
+
+
 def removal_by_a_stranger():
     """`region remove` ends memberships only in the volumes of the region that runs it."""
     with Regions() as regions:
@@ -509,7 +528,8 @@ def union_pause():
 CASES = [home_lost_in_resync, full_region_frees_space, full_memory_heals, blip_spares_local_files, parent_of_waiting_volume,
          private_conflict_copy, removed_files_count_as_held, huge_change, one_link_down, open_file_in_cache,
          truncation_without_cut, union_pause, equal_files, removal_by_a_stranger, full_voter_blocks_no_removal,
-         full_resync_frees_space, full_home_refuses, holes_and_links_block_no_freeing, sparse_removal_keeps_copy]
+         full_resync_frees_space, full_home_refuses, holes_and_links_block_no_freeing, sparse_removal_keeps_copy,
+         equal_sparse_files]
 
 if __name__ == "__main__":
     by_name = {case.__name__: case for case in CASES}

@@ -1,7 +1,7 @@
 //! Compares the bytes of files that want the same name, and has equal ones removed.
 
 use super::Volume;
-use super::data::{READ_BYTES_MAX, pieces, whole};
+use super::data::READ_BYTES_MAX;
 use crate::failure::Failure;
 use crate::link::Lane;
 use bytes::Bytes;
@@ -75,12 +75,34 @@ async fn remove_if_equal(
 async fn has_equal_bytes(volume: &Volume, duplicate: Duplicate) -> Result<bool, Failure> {
     let own = Source::File { file: duplicate.file, version: duplicate.version };
     let other = Source::File { file: duplicate.holder, version: duplicate.holder_version };
-    for range in pieces(whole(duplicate.size), READ_BYTES_MAX) {
-        if read(volume, own, range).await? != read(volume, other, range).await? {
+    let mut offset = 0;
+    while offset < duplicate.size {
+        let range = ByteRange { offset, length: READ_BYTES_MAX.min(duplicate.size - offset) };
+        let bytes = read(volume, own, range).await?;
+        if bytes != read(volume, other, range).await? {
             return Ok(false);
+        }
+        offset += range.length;
+        if offset < duplicate.size && bytes.iter().all(|byte| *byte == 0) {
+            let rest = ByteRange { offset, length: duplicate.size - offset };
+            offset = end_of_hole(volume, own, rest).await.min(end_of_hole(volume, other, rest).await);
         }
     }
     Ok(true)
+}
+
+/// Where the first data in the range may begin.
+async fn end_of_hole(volume: &Volume, source: Source, mut range: ByteRange) -> u64 {
+    loop {
+        match volume.query(VolumeQuery::Map { source, range }).await {
+            Ok(VolumeReply::Map { stored, end }) => {
+                return stored.extents.first().map_or(end, |extent| extent.offset);
+            }
+            // A cache lacks the first data.
+            Err(Failure::Volume(VolumeError::Gone)) if range.length > READ_BYTES_MAX => range.length /= 2,
+            _ => return range.offset,
+        }
+    }
 }
 
 /// A cache may lack the bytes.
