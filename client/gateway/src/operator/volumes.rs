@@ -15,6 +15,7 @@ use mooseng_volume::{
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+const STILL_DELETING: &str = "the files are still being deleted; run this command again";
 const FAILOVER_AFTER_MS: u64 = 400;
 /// How long a new entry of the table may take to arrive in this region.
 const ARRIVAL_MAX: Duration = Duration::from_secs(10);
@@ -30,6 +31,14 @@ struct Site {
 }
 
 impl Site {
+    fn explain(&self, refusal: Refusal) -> String {
+        let remedy = match refusal {
+            Refusal::QuotaExceeded => "raise it, and run this command again",
+            _ => "if the volume was moved, move it back",
+        };
+        format!("{}: {refusal}; {remedy}", self.path)
+    }
+
     fn require_free(&self, volume: Option<VolumeId>) -> Result<(), String> {
         if self.occupant.is_some() && self.occupant != volume.map(VolumeId::root) {
             return Err(format!("{}: exists; a volume begins empty, so move that away first", self.path));
@@ -226,14 +235,23 @@ impl Operator {
     async fn detach(&self, volume: VolumeId, path: &str) -> Result<(), String> {
         let site = self.site(path).await?;
         site.require_free(Some(volume))?;
-        self.attach(volume, &site).await?;
-        let op = Op::Rmdir { parent: site.parent, name: site.name };
         let end = self.now() + 10 * STEP_MAX;
+        match self.try_attach(volume, &site).await? {
+            // A member without a name also goes by itself.
+            Err(Refusal::QuotaExceeded | Refusal::Stale) => {
+                while self.status(volume).await?.is_some() {
+                    self.pause(end, STILL_DELETING).await?;
+                }
+                return Ok(());
+            }
+            attached => attached.map_err(|refusal| site.explain(refusal))?,
+        }
+        let op = Op::Rmdir { parent: site.parent, name: site.name };
         loop {
             match self.session.mutate(&op).await.map_err(line)?.outcome {
                 Ok(_) | Err(Refusal::NotFound) => return Ok(()),
                 Err(Refusal::NotEmpty | Refusal::VolumeRoot) => {
-                    self.pause(end, "the files are still being deleted; run this command again").await?;
+                    self.pause(end, STILL_DELETING).await?;
                 }
                 Err(refusal) => return Err(format!("{path}: {refusal}")),
             }
@@ -280,13 +298,15 @@ impl Operator {
     }
 
     async fn attach(&self, volume: VolumeId, site: &Site) -> Result<(), String> {
+        self.try_attach(volume, site).await?.map_err(|refusal| site.explain(refusal))
+    }
+
+    async fn try_attach(&self, volume: VolumeId, site: &Site) -> Result<Result<(), Refusal>, String> {
         if site.occupant == Some(volume.root()) {
-            return Ok(());
+            return Ok(Ok(()));
         }
         let outcome = self.session.attach_volume(volume, site.parent, &site.name).await.map_err(line)?;
-        outcome
-            .map(drop)
-            .map_err(|refusal| format!("{}: {refusal}; if the volume was moved, move it back", site.path))
+        Ok(outcome.map(drop))
     }
 
     async fn site(&self, path: &str) -> Result<Site, String> {
