@@ -97,6 +97,10 @@ impl<'a> User<'a> {
         self.region.record.audits.caches().forget(self.number);
         // Otherwise its session expires.
         let _ = self.mount.close().await;
+        // A real mount's process ends here, and so do its attempts to store what `fsync` has refused.
+        if self.has_unsynced_data {
+            self.mount.abandon().await;
+        }
     }
 
     fn shown(&self) -> Option<Arc<Shown>> {
