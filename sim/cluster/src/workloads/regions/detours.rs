@@ -20,9 +20,11 @@ impl Regions {
         let [left, right] = [home, far].map(|region| region.nodes(&[NodeRole::Gateway]));
         run.inject(&Fault::Partition { left, right, for_ms: None });
         check_writable(run, home, volume)?;
-        let is_full = self.observer.status(far.site, volume.id)?.limits.cache_bytes_max.is_none();
+        let status = self.observer.status(far.site, volume.id)?;
+        let is_full = status.limits.cache_bytes_max.is_none();
         match rng.below(6) {
-            0 => far.order(run, Order::Resync { volume: volume.id, source: None })?,
+            // If another link was still down after an earlier fault, it has won an election.
+            0 if !status.is_home => far.order(run, Order::Resync { volume: volume.id, source: None })?,
             // The home lives, so even a forced promotion may lose nothing.
             1 if is_full => {
                 far.order(run, Order::Promote { volume: volume.id, is_forced: rng.chance(500_000) })?
