@@ -33,6 +33,8 @@ const SCATTERED_EXTENTS: u64 = 48;
 const LOCAL_EXTENTS: u64 = 8;
 /// The observer knows the writes of users by their lengths, which differ from the multiples of this.
 const SCATTERED_BYTES: u64 = 3_000;
+/// With full maps, a commit waits until nothing was compacted for 30 s, and only then gets ENOSPC.
+const SCATTER_TIMEOUT: Duration = Duration::from_secs(35);
 
 #[derive(Clone, Copy)]
 enum Action {
@@ -103,9 +105,13 @@ impl Ballast<'_> {
         let text = format!("ballast-{}-{number}", self.maker.site);
         let parent = self.parent;
         let env = run.sim.env(region.client);
-        let own = region.clone();
+        let mut config = region.mount_config();
+        if let Action::Scatter = action {
+            config.session.operation_timeout = SCATTER_TIMEOUT;
+            config.file.operation_timeout = SCATTER_TIMEOUT;
+        }
         region.finish(run, FREES, async move {
-            let mount = own.mount(&env).await?;
+            let mount = Mount::open(&env, config).await?;
             let result = execute(&mount, parent, &text, action).await;
             let _ = mount.close().await;
             match (action, result) {

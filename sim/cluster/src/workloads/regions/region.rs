@@ -126,13 +126,13 @@ impl Region {
         DataConfig::new(&self.plan, String::new(), &self.session.channel)
     }
 
-    pub(super) async fn mount(&self, env: &Env) -> Result<Mount, ClientError> {
+    pub(super) fn mount_config(&self) -> MountConfig {
         let data = self.data();
-        Mount::open(
-            env,
-            MountConfig { store: data.store, file: data.file, ..MountConfig::new(self.session.clone()) },
-        )
-        .await
+        MountConfig { store: data.store, file: data.file, ..MountConfig::new(self.session.clone()) }
+    }
+
+    pub(super) async fn mount(&self, env: &Env) -> Result<Mount, ClientError> {
+        Mount::open(env, self.mount_config()).await
     }
 
     /// Runs a task on the client's node. It must succeed in time.
