@@ -260,6 +260,8 @@ impl MountSessions {
         for inode in op.inodes().into_iter().flatten() {
             self.wait_for_changes_of(inode, cache.with_queue_of(inode, |queue| queue.flush_for(inode)))
                 .await?;
+            // The queue of the slot's former owner may have changes, too.
+            self.flush_if_dirty(inode).await?;
             for file in cache.with_table(self.slots.owner_of(inode), |table, _| table.files_to_register(op)) {
                 Box::pin(self.register(file)).await?;
             }
@@ -353,7 +355,9 @@ impl MountSessions {
 
     /// Does a late change of the inode wait for its commit?
     pub(super) fn is_late(&self, inode: InodeId) -> bool {
-        self.with_queue(inode, |queue| queue.is_late() && queue.is_dirty(inode))
+        let mut is_late = false;
+        self.for_each_queue(|queue| is_late |= queue.is_late() && queue.is_dirty(inode));
+        is_late
     }
 
     /// Flushes the inode's group, and reports an earlier loss of the inode's changes once.

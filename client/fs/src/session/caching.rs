@@ -337,7 +337,8 @@ impl SessionShared {
         // The reply could not be cached if the flush came after the ticket.
         self.flush_before(query).await?;
         let pending = cache_owner.begin_query();
-        let (answered, granted) = self.query(caller, query, cache_mode).await?;
+        let (answered, mut granted) = self.query(caller, query, cache_mode).await?;
+        cache_owner.cache().drop_outdated_leases(answered.group, &mut granted);
         if self.env.buggify("answer kept late") {
             sleep(&self.env, BUGGIFY_DELAY / 5).await;
         }

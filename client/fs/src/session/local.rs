@@ -94,22 +94,37 @@ impl SessionShared {
         cache_mode: CacheMode<'_>,
     ) -> Result<(Answered, Granted), ClientError> {
         self.flush_before(query).await?;
+        let cache = self.cache_owner.as_ref().map(|owner| owner.cache());
+        let mut positions = cache.map(|cache| cache.queue_positions()).unwrap_or_default();
         let known = self.with_queue(query.inode(), |queue| queue.answered);
+        positions.entry(self.slots.owner_of(query.inode())).or_insert(known);
         let reply = self.send_query(caller, query, cache_mode).await?;
         // Only the answer shows which inode a lookup describes.
-        if let (Query::Lookup { parent, .. }, Ok(Answer::Attr(found))) = (query, &reply.0.outcome)
-            && self.with_queue(*parent, |queue| queue.dirty.has_changed(found.inode, known))
+        if let (Query::Lookup { .. }, Ok(Answer::Attr(found))) = (query, &reply.0.outcome)
+            && let Some(cache) = cache
+            && positions.iter().any(|(group, known)| {
+                cache.with_queue(*group, |queue| queue.dirty.has_changed(found.inode, *known))
+            })
         {
-            self.wait_for_flush(self.with_queue(*parent, Queue::flush)).await?;
+            self.flush_before(&Query::GetAttr { inode: found.inode }).await?;
             return Box::pin(self.send_query(caller, query, cache_mode)).await;
         }
         Ok(reply)
     }
 
     pub(super) async fn flush_before(&self, query: &Query) -> Result<(), ClientError> {
-        let flush =
-            self.with_queue(query.inode(), |queue| if queue.precedes(query) { queue.flush() } else { None });
-        self.wait_for_flush(flush).await
+        let Some(owner) = &self.cache_owner else { return Ok(()) };
+        let flush_of = |queue: &mut Queue| if queue.precedes(query) { queue.flush() } else { None };
+        if matches!(query, Query::Usage { .. } | Query::Space { .. }) {
+            return self.wait_for_flush(self.with_queue(query.inode(), flush_of)).await;
+        }
+        // After a revocation, the inode's slot may have left the group of its queue.
+        let mut flushes = Vec::new();
+        owner.cache().for_each_queue(|queue| flushes.extend(flush_of(queue)));
+        for flush in flushes {
+            self.wait_for_flush(Some(flush)).await?;
+        }
+        Ok(())
     }
 
     /// A loss is no error here: the leader then has the truth.

@@ -295,6 +295,10 @@ impl Queue {
 
     // Flushes.
 
+    pub(crate) fn has_changes(&self) -> bool {
+        !self.changes.is_empty()
+    }
+
     pub(crate) fn is_dirty(&self, inode: InodeId) -> bool {
         self.dirty.has_changed(inode, self.answered)
     }

@@ -1,12 +1,13 @@
 //! Access to the queues of local changes. Unlike the cache's entries, they outlive their session.
 
 use super::{Cache, CacheState};
-use crate::cache::{CacheTable, Invalidation};
+use crate::cache::{CacheTable, Granted, Invalidation};
 use crate::write_behind::{Exclusion, LateChange, MountState, Queue, QueueEvent};
 use futures::channel::oneshot;
 use futures::future::{BoxFuture, FutureExt, join_all};
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::time::Instant;
+use std::collections::BTreeMap;
 
 /// Keeps local changes away from the inodes of a synchronous request until it is dropped.
 pub(crate) struct ExclusionGuard {
@@ -46,6 +47,21 @@ impl Cache {
 
     pub(crate) fn for_each_queue(&self, work: impl FnMut(&mut Queue)) {
         self.lock().tables.values_mut().map(|table| &mut table.queue).for_each(work);
+    }
+
+    /// The number of the last answered change of each queue that is not empty.
+    pub(crate) fn queue_positions(&self) -> BTreeMap<GroupId, u64> {
+        let inner = self.lock();
+        let busy = inner.tables.iter().filter(|(_, table)| table.queue.has_changes());
+        busy.map(|(group, table)| (*group, table.queue.answered)).collect()
+    }
+
+    /// Keeps out of the table of `group` what the queue of a slot's former owner has yet to change.
+    pub(crate) fn drop_outdated_leases(&self, group: GroupId, granted: &mut Granted) {
+        let inner = self.lock();
+        for (_, table) in inner.tables.iter().filter(|(other, _)| **other != group) {
+            granted.inodes.retain(|inode| !table.queue.is_dirty(*inode));
+        }
     }
 
     pub(crate) fn with_mount_state<R>(&self, work: impl FnOnce(&mut MountState) -> R) -> R {
