@@ -172,10 +172,14 @@ impl Queue {
     /// Raises the estimate to the mount's own time, if the leader's clock may show that. Writes have that time, and `make`
     /// must not find a later file older.
     pub(crate) fn offer_time(&mut self, own: WallTime, now: Instant) {
-        let passed_max = i64::try_from(now.since(self.asked_at).as_nanos()).unwrap_or(i64::MAX);
-        if own.0 <= self.leader_time.0.saturating_add(passed_max) {
+        if !self.is_ahead_of_leader(own, now) {
             self.time = self.time.max(own);
         }
+    }
+
+    pub(crate) fn is_ahead_of_leader(&self, time: WallTime, now: Instant) -> bool {
+        let passed_max = i64::try_from(now.since(self.asked_at).as_nanos()).unwrap_or(i64::MAX);
+        time > self.time && time.0 > self.leader_time.0.saturating_add(passed_max)
     }
 
     fn last_number(&self) -> u64 {

@@ -126,6 +126,8 @@ impl CacheTable {
         let time = named
             .iter()
             .filter_map(|inode| self.attr(*inode))
+            // A write has taken this time from a mount's clock. The leader would not keep a later one.
+            .filter(|attr| attr.ctime != attr.mtime || !self.queue.is_ahead_of_leader(attr.ctime, now))
             .fold(estimate, |time, attr| time.max(WallTime(attr.ctime.0.saturating_add(1))));
         let change = LocalChange { caller: call.caller.clone(), time, action };
         let Some(prediction) = predict(&*self, call.rule, &self.queue.limits, &change) else {
