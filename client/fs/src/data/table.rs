@@ -151,6 +151,10 @@ impl ServerTable {
     }
 
     pub(super) fn failed(&mut self, server: ServerId, now: Instant) {
+        // Without an address, no call was made.
+        if !self.servers.contains_key(&server) {
+            return;
+        }
         let health = self.health.entry(server).or_default();
         let wait = (SUSPECT_MIN * (1 << health.failures.min(8))).min(SUSPECT_MAX);
         health.failures = health.failures.saturating_add(1);
@@ -272,5 +276,13 @@ mod tests {
         table.succeeded(ServerId(2), Some(Duration::from_millis(100)));
         assert_eq!(table.hedge_delay(&[ServerId(1)], min, max), Duration::from_millis(40));
         assert_eq!(table.hedge_delay(&[ServerId(1), ServerId(2)], min, max), max);
+    }
+
+    #[test]
+    fn a_server_is_not_suspected_for_the_time_before_it_was_listed() {
+        let mut table = ServerTable::default();
+        table.failed(ServerId(1), Instant::ZERO);
+        table.update(vec![server(1)]);
+        assert!(table.is_healthy(ServerId(1), Instant::ZERO));
     }
 }
