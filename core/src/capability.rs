@@ -6,6 +6,7 @@
 //!   epoch key ──> server key ──> capability:  the principal may read or write this slice's parts on that server
 //! ```
 
+use crate::history::View;
 use crate::id::{InodeId, ServerId, SliceId};
 use crate::identity::{Principal, Role};
 use crate::random::Rng;
@@ -24,6 +25,8 @@ pub struct PrincipalId(pub u64);
 pub enum Tagged {
     File(InodeId),
     Slice(SliceId),
+    /// A file or a directory in the trash or a snapshot. It gives no access to the inode in any other view.
+    Past(View, InodeId),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -49,11 +52,18 @@ enum Purpose {
     Read,
     Write,
     Revocation,
+    View,
 }
 
 /// Must this principal prove its rights? Operators and metadata servers may do everything anyway.
 pub fn is_restricted(principal: &Principal) -> bool {
     !matches!(principal.role(), Role::Operator | Role::Meta)
+}
+
+impl Tagged {
+    pub fn inode(view: View, inode: InodeId) -> Self {
+        if view == View::Live { Self::File(inode) } else { Self::Past(view, inode) }
+    }
 }
 
 impl PrincipalId {
@@ -86,6 +96,10 @@ impl Key {
         first_word(&match tagged {
             Tagged::File(inode) => self.mac(Purpose::File, principal, inode.raw()),
             Tagged::Slice(slice) => self.mac(Purpose::Slice, principal, slice.raw()),
+            Tagged::Past(view, inode) => {
+                let key = Self(self.mac(Purpose::View, 0, view.raw()));
+                crate::plant!("tag-ignores-its-view", key, *self).mac(Purpose::File, principal, inode.raw())
+            }
         })
     }
 

@@ -34,6 +34,8 @@ pub struct ExportRule {
     pub uid: u32,
     pub gid: u32,
     pub denied: Operations,
+    /// The mount may read the trash and snapshots.
+    pub history: bool,
 }
 
 /// A directory that one principal may mount. It never changes: another rule needs another principal.
@@ -68,6 +70,7 @@ impl Default for ExportRule {
             uid: ANONYMOUS_ID,
             gid: ANONYMOUS_ID,
             denied: Operations::default(),
+            history: false,
         }
     }
 }
@@ -125,6 +128,9 @@ impl fmt::Display for ExportRule {
         write!(f, "{} squash={}", if self.writable { "rw" } else { "ro" }, self.squash.as_str())?;
         if (self.uid, self.gid) != (ANONYMOUS_ID, ANONYMOUS_ID) {
             write!(f, " uid={} gid={}", self.uid, self.gid)?;
+        }
+        if self.history {
+            f.write_str(" history")?;
         }
         if !self.denied.is_empty() {
             write!(f, " deny={}", self.denied)?;

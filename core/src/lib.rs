@@ -4,6 +4,7 @@
 //! This crate does no I/O and reads no clock. The simulator and the daemons implement [`env::Env`], and the
 //! same logic runs on both.
 
+pub mod calendar;
 pub mod capability;
 pub mod checksum;
 pub mod class;
@@ -15,6 +16,7 @@ pub mod erasure;
 pub mod event;
 pub mod export;
 pub mod extent;
+pub mod history;
 pub mod id;
 pub mod identity;
 pub mod lease;
@@ -25,6 +27,7 @@ pub mod parts_digest;
 pub mod placement;
 pub mod plant;
 pub mod random;
+pub mod schedule;
 pub mod setting;
 pub mod slot_table;
 pub mod telemetry;

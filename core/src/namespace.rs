@@ -29,6 +29,8 @@ pub use xattr::{
 
 use crate::class::StorageClass;
 use crate::delegation::{BatchAnswer, LocalBatch};
+use crate::history::Retention;
+use crate::history::View;
 use crate::id::{InodeId, SessionId, SliceId, Slot};
 use crate::time::WallTime;
 use bytes::Bytes;
@@ -251,6 +253,8 @@ pub enum Op<Node = InodeId> {
     /// or has too many extents.
     CopyRange {
         source: Node,
+        /// Only the live view is supported if either file is in a volume.
+        source_view: View,
         source_offset: u64,
         inode: Node,
         offset: u64,
@@ -318,6 +322,19 @@ pub enum Op<Node = InodeId> {
         directory: Node,
         limits: QuotaLimits,
     },
+    /// Sets how long a directory keeps removed names in its trash. New subdirectories inherit that. Only root may.
+    SetRetention {
+        directory: Node,
+        retention: Retention,
+    },
+    /// Purges a part of the trash of a live or removed directory. Only root may. The part is either one page of its
+    /// listing, with the cookies above `after` and up to `last`, or some `inodes` of one slot.
+    PurgeTrash {
+        directory: Node,
+        after: u64,
+        last: u64,
+        inodes: Vec<InodeId>,
+    },
     /// Commits local changes, and obtains or returns delegations. The methods of `Op` do not show the inodes in it.
     Batch(Box<LocalBatch>),
 }
@@ -357,9 +374,14 @@ impl<Node> Op<Node> {
             Op::StoreInline { slice, places } => Op::StoreInline { slice, places },
             Op::Punch { inode, offset, length } => Op::Punch { inode: node(inode), offset, length },
             Op::Lengthen { inode, size } => Op::Lengthen { inode: node(inode), size },
-            Op::CopyRange { source, source_offset, inode, offset, length } => {
-                Op::CopyRange { source: node(source), source_offset, inode: node(inode), offset, length }
-            }
+            Op::CopyRange { source, source_view, source_offset, inode, offset, length } => Op::CopyRange {
+                source: node(source),
+                source_view,
+                source_offset,
+                inode: node(inode),
+                offset,
+                length,
+            },
             Op::SetClass { inode, class } => Op::SetClass { inode: node(inode), class },
             Op::Symlink { parent, name, target, uid, gid } => {
                 Op::Symlink { parent: node(parent), name, target, uid, gid }
@@ -376,6 +398,12 @@ impl<Node> Op<Node> {
             Op::SetAccessTimes { times } => Op::SetAccessTimes { times },
             Op::SetFlags { inode, flags } => Op::SetFlags { inode: node(inode), flags },
             Op::SetQuota { directory, limits } => Op::SetQuota { directory: node(directory), limits },
+            Op::SetRetention { directory, retention } => {
+                Op::SetRetention { directory: node(directory), retention }
+            }
+            Op::PurgeTrash { directory, after, last, inodes } => {
+                Op::PurgeTrash { directory: node(directory), after, last, inodes }
+            }
             Op::Batch(batch) => Op::Batch(batch),
         }
     }
@@ -435,7 +463,7 @@ pub enum Query<Node = InodeId> {
         session: SessionId,
         lock: FileLock,
     },
-    /// The totals and the quota of a directory that the caller may read.
+    /// The totals, the quota and the retention of a directory that the caller may read.
     Usage {
         directory: Node,
     },
@@ -505,10 +533,10 @@ pub struct DirEntry {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
     /// For a new inode, Link, SetAttr, Commit, Compact, Punch, Lengthen, CopyRange (of the target),
-    /// SetClass, SetFlags, Lock, Lookup, GetAttr and Access.
+    /// SetClass, SetFlags, SetRetention, Lock, Lookup, GetAttr and Access.
     Attr(Attr),
-    /// For Unlink, Rmdir, Rename, AbandonSlices, StoreInline, SetXattr, RemoveXattr, Unlock, SetAccessTimes and
-    /// SetQuota.
+    /// For Unlink, Rmdir, Rename, AbandonSlices, StoreInline, SetXattr, RemoveXattr, Unlock, SetAccessTimes,
+    /// SetQuota and PurgeTrash.
     Done,
     /// For ReadDir. `end` marks the end of the listing.
     Entries { entries: Vec<DirEntry>, end: bool },
@@ -530,7 +558,7 @@ pub enum Answer {
     /// For Lookup, instead of `Attr`, if another group owns the inode. That group has its attributes.
     Elsewhere { inode: InodeId, kind: FileKind },
     /// For Usage.
-    Usage { totals: Totals, quota: Option<Quota> },
+    Usage { totals: Totals, quota: Option<Quota>, retention: Retention },
     /// For Space: `None` if no quota limits it.
     Space { bytes: Option<LimitUse>, inodes: Option<LimitUse> },
     /// For Batch.

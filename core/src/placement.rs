@@ -11,6 +11,9 @@ use crate::random::mix;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// A server with less free space gets no new parts from clients.
+pub const FREE_BYTES_MIN: u64 = 64 << 20;
+
 /// A server considered for placement.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Candidate {

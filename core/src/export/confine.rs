@@ -58,7 +58,9 @@ impl ExportRule {
             }
             // They replace data without a trace in the file's attributes.
             Op::Compact { .. } | Op::StoreInline { .. } => return Err(Refusal::NotPermitted),
-            Op::SetQuota { .. } => return Err(Refusal::NotPermitted),
+            Op::SetQuota { .. } | Op::SetRetention { .. } | Op::PurgeTrash { .. } => {
+                return Err(Refusal::NotPermitted);
+            }
             _ => {}
         }
         Ok(())
@@ -143,6 +145,8 @@ impl Operations {
             | Op::Unlock { .. }
             | Op::SetAccessTimes { .. }
             | Op::SetQuota { .. }
+            | Op::SetRetention { .. }
+            | Op::PurgeTrash { .. }
             | Op::Batch(_) => Self::default(),
         }
     }

@@ -5,13 +5,14 @@
 
 use super::{AccessTime, AclKind, AttrChange, FileExtent, InodeFlags, Name, Op, RenameMode, XattrName};
 use crate::delegation::LocalBatch;
+use crate::history::View;
 use crate::id::{InodeId, Slot, VolumeId};
 
 /// What an operation refers to, and what it may do.
 #[derive(Clone, Copy, Debug)]
 pub struct Shape<'a> {
     pub subject: Subject<'a>,
-    /// The inodes referenced by id. The second is a rename's target parent, a link's file or a copy's source.
+    /// The inodes referenced by id. The second is a rename's target parent, a link's file or a copy's live source.
     pub inodes: [Option<InodeId>; 2],
     /// The directory entries that it adds or removes. A rename's source comes first.
     pub names: [Option<(InodeId, &'a Name)>; 2],
@@ -43,7 +44,7 @@ pub enum Subject<'a> {
     Contents(ContentChange<'a>),
     /// New pending slices.
     Grant,
-    /// Where bytes are stored. No program sees a difference.
+    /// Where bytes are stored, or whether removed ones still are. The live tree shows no difference.
     Slices,
     Lock,
     Unlock,
@@ -57,7 +58,7 @@ pub enum Subject<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ContentChange<'a> {
     Write { extents: &'a [FileExtent], append: bool },
-    Copy { source: InodeId, source_offset: u64, offset: u64, length: u64 },
+    Copy { source: InodeId, source_view: View, source_offset: u64, offset: u64, length: u64 },
     Punch { offset: u64, length: u64 },
     Resize(u64),
     Lengthen,
@@ -95,9 +96,10 @@ impl Op {
             Op::Commit { inode, extents, terms, .. } => {
                 ContentChange::Write { extents, append: terms.append }.of(*inode).unless(immutable)
             }
-            &Op::CopyRange { source, source_offset, inode, offset, length } => {
-                let copy = ContentChange::Copy { source, source_offset, offset, length };
-                copy.of(inode).and(source).growing().unless(immutable)
+            &Op::CopyRange { source, source_view, source_offset, inode, offset, length } => {
+                let copy = ContentChange::Copy { source, source_view, source_offset, offset, length };
+                let shape = copy.of(inode).growing().unless(immutable);
+                if source_view == View::Live { shape.and(source) } else { shape }
             }
             &Op::Punch { inode, offset, length } => {
                 ContentChange::Punch { offset, length }.of(inode).unless(any_flag)
@@ -117,6 +119,10 @@ impl Op {
                 Subject::AccessTimes(times).in_slot(slot).regional()
             }
             Op::SetQuota { directory, .. } => Subject::Quota.of(*directory),
+            Op::SetRetention { directory, .. } => Subject::Attributes.of(*directory).regional(),
+            Op::PurgeTrash { directory, inodes, .. } => {
+                Subject::Slices.in_slot(inodes.first().unwrap_or(directory).slot()).regional()
+            }
             Op::Batch(batch) => Subject::Batch(batch).in_slot(batch.slot).regional(),
         }
     }

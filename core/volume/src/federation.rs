@@ -184,6 +184,8 @@ pub enum FederationRequest {
     Report(GatewayReport),
     /// Like `Get`, but fails if the operator of this name is revoked.
     CheckOperator(String),
+    /// Like `Get`, but fails if this region has a snapshot or a schedule in the volume.
+    CheckNoSnapshot(VolumeId),
 }
 
 fields!(enum FederationRequest {
@@ -191,6 +193,7 @@ fields!(enum FederationRequest {
     2 => Command(inner),
     3 => Report(inner),
     4 => CheckOperator(inner),
+    5 => CheckNoSnapshot(inner),
 });
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -7,6 +7,7 @@ use crate::{
 use bytes::Bytes;
 use mooseng_core::class::StorageClass;
 use mooseng_core::fields;
+use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::{InodeId, RegionId};
 use mooseng_core::namespace::{Caller, FileExtent, SliceInfo};
 use std::collections::{BTreeMap, BTreeSet};
@@ -213,6 +214,8 @@ pub enum VolumeCommand {
     Revert,
     /// The disks are full. The running resync frees the data of removed files, and ends before it has its history.
     Prune,
+    /// Raises the volume's snapshot number, so this entry is the instant of a snapshot. Only the leader proposes it.
+    Snapshot(SnapshotNumber),
 }
 
 fields!(enum VolumeCommand {
@@ -231,6 +234,7 @@ fields!(enum VolumeCommand {
     13 => RemoveDuplicate(inner),
     14 => Revert,
     15 => Prune,
+    16 => Snapshot(inner),
 });
 
 /// A question that the state alone answers.

@@ -8,7 +8,7 @@
     reason = "this module implements `Env` on the operating system"
 )]
 
-pub mod calendar;
+pub use mooseng_core::calendar;
 mod clock;
 mod disk;
 mod event;

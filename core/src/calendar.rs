@@ -1,6 +1,6 @@
 //! Human-readable timestamps.
 
-use mooseng_core::time::WallTime;
+use crate::time::WallTime;
 
 /// Formats as `2026-01-31T23:59:59.123Z`, using Howard Hinnant's `civil_from_days`.
 pub fn utc(time: WallTime) -> String {
@@ -19,9 +19,34 @@ pub fn utc(time: WallTime) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{millis:03}Z")
 }
 
+/// The inverse of [`utc`]. It accepts no other form.
+pub fn parse_utc(text: &str) -> Option<WallTime> {
+    let mut numbers =
+        text.split(['-', 'T', ':', '.', 'Z']).map(|digits| digits.parse::<u16>().ok().map(i64::from));
+    let mut next = || numbers.next().flatten();
+    let [year, month, day, hour, minute, second, millis] =
+        [next()?, next()?, next()?, next()?, next()?, next()?, next()?];
+    let year = year - i64::from(month <= 2);
+    let day_of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
+    let days = 365 * year + year / 4 - year / 100 + year / 400 + day_of_year - 719_468;
+    let seconds = ((days * 24 + hour) * 60 + minute) * 60 + second;
+    let time = WallTime((seconds * 1_000 + millis).checked_mul(1_000_000)?);
+    (utc(time) == text).then_some(time)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_formatted_timestamps_are_parsed() {
+        for time in (0..5_000).map(|step| WallTime(step * 987_654_321 * 1_000_000)) {
+            assert_eq!(parse_utc(&utc(time)), Some(time));
+        }
+        for text in ["", "2023-02-29T00:00:00.000Z", "2024-3-01T00:00:00.000Z", "65535-01-01T00:00:00.000Z"] {
+            assert_eq!(parse_utc(text), None, "{text}");
+        }
+    }
 
     #[test]
     fn formats_timestamps_as_rfc_3339() {
