@@ -18,6 +18,7 @@ const FILES: &[&str] = &[
     "mooseng/v1/drain.proto",
     "mooseng/v1/groups.proto",
     "mooseng/v1/slot_moves.proto",
+    "mooseng/v1/history.proto",
     "mooseng/v1/hosts.proto",
     "mooseng/v1/exports.proto",
     "mooseng/v1/level.proto",
@@ -32,6 +33,7 @@ const FILES: &[&str] = &[
     "mooseng/v1/support.proto",
     "mooseng/v1/telemetry.proto",
     "mooseng/v1/upgrade.proto",
+    "mooseng/v1/views.proto",
 ];
 
 #[allow(clippy::disallowed_methods, reason = "a build script reads and writes files on the builder's disk")]

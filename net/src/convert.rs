@@ -22,6 +22,7 @@ pub use drain::drain;
 pub use export::{key, mount_principal};
 pub use field::{
     Malformed, NONCE_BYTES, count, group, inode, inodes, nonce, put_group, required, session, sessions, slot,
+    view,
 };
 pub use op::{access, caller, write_caller};
 pub use sequence::{FailureDomain, SEQUENCE_RANGE_BITS, volume_of_sequence};

@@ -5,6 +5,7 @@ pub mod convert;
 pub mod diagnostics;
 pub mod discovery;
 pub mod frame;
+pub mod history;
 pub mod holdings;
 pub mod hosts;
 pub mod memory;

@@ -6,6 +6,7 @@ use crate::proto::exports as proto;
 use bytes::Bytes;
 use mooseng_core::capability::{Key, Tagged};
 use mooseng_core::export::{Export, ExportRule, Operations, PATH_BYTES_MAX, Squash};
+use mooseng_core::history::View;
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::identity::{Principal, Role};
 
@@ -14,8 +15,8 @@ enums! {
 }
 
 impl From<ExportRule> for proto::ExportRule {
-    fn from(ExportRule { writable, squash, uid, gid, denied }: ExportRule) -> Self {
-        Self { writable, squash: squash.put(), uid, gid, denied: denied.bits() }
+    fn from(ExportRule { writable, squash, uid, gid, denied, history }: ExportRule) -> Self {
+        Self { writable, squash: squash.put(), uid, gid, denied: denied.bits(), history }
     }
 }
 
@@ -23,10 +24,10 @@ impl TryFrom<proto::ExportRule> for ExportRule {
     type Error = Malformed;
 
     fn try_from(rule: proto::ExportRule) -> Result<Self, Malformed> {
-        let proto::ExportRule { writable, squash, uid, gid, denied } = rule;
+        let proto::ExportRule { writable, squash, uid, gid, denied, history } = rule;
         let denied = Operations::new(denied)
             .ok_or_else(|| Malformed::new("rule.denied", "has an unknown operation"))?;
-        Ok(Self { writable, squash: Field::take("rule.squash", squash)?, uid, gid, denied })
+        Ok(Self { writable, squash: Field::take("rule.squash", squash)?, uid, gid, denied, history })
     }
 }
 
@@ -65,16 +66,20 @@ pub fn key(field: &'static str, bytes: &Bytes) -> Result<Key, Malformed> {
 impl proto::Proofs {
     /// The tags, without those of invalid IDs.
     pub fn tags(&self) -> impl Iterator<Item = (Tagged, u64)> + '_ {
-        let files =
-            self.files.iter().filter_map(|tag| Some((Tagged::File(InodeId::from_raw(tag.id)?), tag.mac)));
+        let files = self.files.iter().filter_map(|tag| {
+            Some((Tagged::inode(View::from_raw(tag.view)?, InodeId::from_raw(tag.id)?), tag.mac))
+        });
         let slices = self.slices.iter();
         files.chain(slices.filter_map(|tag| Some((Tagged::Slice(SliceId::from_raw(tag.id)?), tag.mac))))
     }
 
     pub fn add_tag(&mut self, tagged: Tagged, mac: u64) {
         match tagged {
-            Tagged::File(inode) => self.files.push(proto::Tag { id: inode.raw(), mac }),
-            Tagged::Slice(slice) => self.slices.push(proto::Tag { id: slice.raw(), mac }),
+            Tagged::File(inode) => self.files.push(proto::Tag { id: inode.raw(), mac, view: 0 }),
+            Tagged::Past(view, inode) => {
+                self.files.push(proto::Tag { id: inode.raw(), mac, view: view.raw() })
+            }
+            Tagged::Slice(slice) => self.slices.push(proto::Tag { id: slice.raw(), mac, view: 0 }),
         }
     }
 }

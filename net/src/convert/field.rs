@@ -1,6 +1,7 @@
 //! Validation of single fields of incoming messages.
 
 use bytes::Bytes;
+use mooseng_core::history::View;
 use mooseng_core::id::{GroupId, InodeId, SLOTS, SessionId, Slot};
 use mooseng_core::namespace::{Name, Target, XattrName};
 
@@ -58,6 +59,10 @@ pub fn count(field: &'static str, raw: u64) -> Result<u64, Malformed> {
 pub fn inode(field: &'static str, raw: u64) -> Result<InodeId, Malformed> {
     InodeId::from_raw(raw)
         .ok_or_else(|| Malformed::new(field, format!("{raw:#x} is not a valid inode number")))
+}
+
+pub fn view(field: &'static str, raw: u64) -> Result<View, Malformed> {
+    View::from_raw(raw).ok_or_else(|| Malformed::new(field, format!("{raw} is not the number of a view")))
 }
 
 pub fn sessions(field: &'static str, raw: Vec<u64>) -> Result<Vec<SessionId>, Malformed> {

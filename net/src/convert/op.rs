@@ -5,6 +5,7 @@ use super::field::{mode, required};
 use super::lock::range;
 use super::table::{Field, enums, fields, messages, oneof};
 use crate::proto::namespace as proto;
+use mooseng_core::history::Retention;
 use mooseng_core::namespace::{
     Access, AccessTime, AclKind, AclSummary, Attr, AttrChange, CALLER_GROUPS_MAX, Caller, CommitTerms,
     FileKind, FileLock, InodeFlags, NewTime, Op, Query, RenameMode, SliceInfo, XattrMode,
@@ -29,7 +30,7 @@ oneof! {
         "store_inline" => StoreInline { slice, places }
         "punch" => Punch { inode, offset, length }
         "lengthen" => Lengthen { inode, size }
-        "copy_range" => CopyRange { source, source_offset, inode, offset, length }
+        "copy_range" => CopyRange { source, source_view, source_offset, inode, offset, length }
         "set_class" => SetClass { inode, class }
         "set_xattr" => SetXattr { inode, name, value, mode }
         "remove_xattr" => RemoveXattr { inode, name }
@@ -37,6 +38,8 @@ oneof! {
         "set_access_times" => SetAccessTimes { times }
         "set_flags" => SetFlags { inode, flags }
         "set_quota" => SetQuota { directory, limits }
+        "set_retention" => SetRetention { directory, retention }
+        "purge_trash" => PurgeTrash { directory, after, last, inodes }
     }
     put {
         Op::Commit { inode, slices, extents, mtime, terms } => proto::op::Kind::Commit(proto::Commit {
@@ -124,6 +127,7 @@ fields! {
     AccessTime as proto::AccessTime: |time| time.into(), |_, wire| wire.try_into();
     AttrChange as Option<proto::AttrChange>:
         |change| Some((*change).into()), |field, wire| required(field, wire)?.try_into();
+    Retention as u32: |retention| retention.0, |_, wire| Ok(Retention(wire));
     FileLock as Option<proto::FileLock>: |lock| Some(lock.into()), |field, wire| required(field, wire)?.try_into();
     SliceInfo as Option<proto::SliceInfo>:
         |info| Some(info.put()), |field, wire| Field::take(field, required(field, wire)?);

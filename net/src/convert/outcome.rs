@@ -41,9 +41,10 @@ impl From<&Outcome> for proto::Outcome {
             Ok(Answer::Elsewhere { inode, kind }) => {
                 Kind::Elsewhere(proto::Elsewhere { inode: inode.raw(), kind: kind.put() })
             }
-            Ok(Answer::Usage { totals, quota }) => Kind::Usage(proto::DirectoryUsage {
+            Ok(Answer::Usage { totals, quota, retention }) => Kind::Usage(proto::DirectoryUsage {
                 totals: Some(totals.into()),
                 quota: quota.as_ref().map(Into::into),
+                retention: retention.put(),
             }),
             Ok(Answer::Space { bytes, inodes }) => Kind::Space(proto::TightestLimits {
                 bytes: bytes.as_ref().map(Into::into),
@@ -98,6 +99,7 @@ impl TryFrom<proto::Outcome> for Outcome {
             Kind::Usage(usage) => Ok(Answer::Usage {
                 totals: required("usage.totals", usage.totals)?.try_into()?,
                 quota: usage.quota.map(TryInto::try_into).transpose()?,
+                retention: Field::take("usage.retention", usage.retention)?,
             }),
             Kind::Space(space) => Ok(Answer::Space {
                 bytes: space.bytes.map(TryInto::try_into).transpose()?,

@@ -5,6 +5,7 @@ use super::data::{class, slice};
 use super::field::{inode, mode, name, session, target, xattr_name};
 use bytes::Bytes;
 use mooseng_core::class::StorageClass;
+use mooseng_core::history::View;
 use mooseng_core::id::{InodeId, SessionId, SliceId};
 use mooseng_core::namespace::{Name, Target, XattrName};
 use mooseng_core::time::WallTime;
@@ -52,6 +53,7 @@ fields! {
     // Only modes have 16 bits.
     u16 as u32: |mode| u32::from(*mode), mode;
     InodeId as u64: |id| id.raw(), inode;
+    View as u64: |view| view.raw(), super::field::view;
     SliceId as u64: |id| id.raw(), slice;
     SessionId as u64: |id| id.0, session;
     StorageClass as u32: |class| class.to_raw(), class;

@@ -9,6 +9,7 @@ use mooseng_core::delegation::{
     LocalAction, LocalAppend, LocalBatch, LocalChange,
 };
 use mooseng_core::extent::CompactionJob;
+use mooseng_core::history::View;
 use mooseng_core::id::{GroupId, IdKind, InodeId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::namespace::{
     Access, AccessTime, AclKind, AclSummary, Answer, Attr, AttrChange, Caller, CommitTerms, DirEntry,
@@ -218,6 +219,7 @@ fn op(rng: &mut ChaCha8Rng) -> Op {
         18 => Op::Lengthen { inode: inode(rng), size: rng.word() },
         19 => Op::CopyRange {
             source: inode(rng),
+            source_view: View::from_raw(rng.below(4)).unwrap(),
             source_offset: rng.word(),
             inode: inode(rng),
             offset: rng.word(),

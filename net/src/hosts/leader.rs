@@ -28,8 +28,8 @@ pub struct LeaderRoute {
     channels: Channels,
     route: Route,
     members: MemberList,
-    rng: ChaCha8Rng,
-    timeout: Duration,
+    pub(crate) rng: ChaCha8Rng,
+    pub(crate) timeout: Duration,
     divides_timeout: bool,
 }
 
