@@ -3,6 +3,7 @@
 
 use crate::store::record::{Reader, Sink};
 use mooseng_core::extent::COMMIT_EXTENTS_MAX;
+use mooseng_core::history::Retention;
 use mooseng_core::level::Level;
 use mooseng_core::namespace::LINKS_MAX;
 
@@ -26,6 +27,10 @@ pub struct StateConfig {
     pub commit_extents_max: u32,
     /// Max pending slices per session.
     pub pending_max: u32,
+    /// The first retention of the root directory, and of the root of a volume.
+    pub root_retention: Retention,
+    /// An inode skips the trash if it has lived for fewer seconds.
+    pub trash_age_min: u32,
     /// The format level. An image stores it as its format number.
     pub level: Level,
 }
@@ -41,6 +46,8 @@ impl Default for StateConfig {
             sessions_max: 100_000,
             commit_extents_max: COMMIT_EXTENTS_MAX as u32,
             pending_max: 4_096,
+            root_retention: Retention::DEFAULT,
+            trash_age_min: 5,
             level: Level::NEWEST,
         }
     }
@@ -86,6 +93,8 @@ impl StateConfig {
         sink.u64(self.sessions_max);
         sink.u32(self.commit_extents_max);
         sink.u32(self.pending_max);
+        sink.u32(self.root_retention.0);
+        sink.u32(self.trash_age_min);
     }
 
     pub(crate) fn take(reader: &mut Reader<'_>, level: Level) -> Result<Self, &'static str> {
@@ -98,6 +107,8 @@ impl StateConfig {
             sessions_max: reader.u64("sessions_max")?,
             commit_extents_max: reader.u32("commit_extents_max")?,
             pending_max: reader.u32("pending_max")?,
+            root_retention: Retention(reader.u32("root_retention")?),
+            trash_age_min: reader.u32("trash_age_min")?,
             level,
         };
         config.check().map_err(|_| "configuration")?;

@@ -25,9 +25,13 @@ pub mod quota;
 pub mod sessions;
 mod setting;
 pub mod slots;
+pub mod snapshots;
 mod state;
 mod store;
 pub mod transaction;
+pub mod trash;
+pub mod undo;
+pub mod views;
 pub mod volumes;
 
 #[cfg(test)]

@@ -5,11 +5,12 @@ use bytes::Bytes;
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::rules::permission;
 use mooseng_core::namespace::{
-    Access, Answer, Caller, DirEntry, FileExtent, FileKind, Name, Outcome, Query, Refusal, XattrName,
+    Access, Answer, Attr, Caller, DirEntry, FileExtent, FileKind, Name, Outcome, Query, Refusal, XattrName,
     XattrNamespace,
 };
 use mooseng_core::{limit, plant, probe};
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 /// Max directory entries per reply, whatever the request's limit, so that the reply fits in a message.
 pub const ENTRIES_MAX: u32 = 1_000;
@@ -20,6 +21,9 @@ pub const EXTENTS_MAX: usize = 512;
 pub const INLINE_BYTES: usize = 128 << 10;
 
 pub fn query(state: &State, caller: &Caller, query: &Query) -> Outcome {
+    if state.is_hidden(query.inode()) {
+        return Err(Refusal::Stale);
+    }
     match query.inode().volume() {
         Some(volume) => crate::volumes::query(state, volume, caller, query),
         None => query_tables(state, caller, query),
@@ -85,8 +89,10 @@ pub(crate) fn query_tables(state: &State, caller: &Caller, query: &Query) -> Out
         }
 
         Query::Usage { directory } => {
-            permission::may(caller, state.directory(*directory)?, Access::READ)?;
-            Ok(Answer::Usage { totals: state.totals(*directory), quota: state.quota(*directory) })
+            let record = state.directory(*directory)?;
+            permission::may(caller, record, Access::READ)?;
+            let retention = record.retention();
+            Ok(Answer::Usage { totals: state.totals(*directory), quota: state.quota(*directory), retention })
         }
         Query::Space { inode } => space(state, *inode, &|_| true),
     }
@@ -145,15 +151,27 @@ fn list(state: &State, directory: InodeId, cookie: u64, limit: u32) -> Outcome {
 /// Returns the extents and slices of a range, as many as fit in one reply.
 fn map(state: &State, inode: InodeId, offset: u64, length: u64) -> Outcome {
     let attr = state.attr(inode).ok_or(Refusal::Stale)?;
+    let end = offset.saturating_add(length);
+    let extents = state.extents_in(inode, offset, end).filter_map(|extent| extent.clipped(offset, end));
+    map_of(state, attr, extents, offset..end)
+}
+
+/// Like [`map`], given all extents of the range.
+pub(crate) fn map_of(
+    state: &State,
+    attr: Attr,
+    all: impl Iterator<Item = FileExtent>,
+    range: Range<u64>,
+) -> Outcome {
     match attr.kind {
         FileKind::Regular => {}
         FileKind::Directory => return Err(Refusal::IsDirectory),
         _ => return Err(Refusal::Invalid),
     }
-    let mut end = offset.saturating_add(length);
+    let Range { start: offset, mut end } = range;
     let limit = plant!("control-short-maps", limit!(EXTENTS_MAX, 3), 1);
     let (mut extents, mut slices, mut inline) = (Vec::<FileExtent>::new(), BTreeSet::<SliceId>::new(), 0);
-    for extent in state.extents_in(inode, offset, end).filter_map(|extent| extent.clipped(offset, end)) {
+    for extent in all {
         if !slices.contains(&extent.slice) {
             inline += state.inline.get(&extent.slice).map_or(0, |record| record.bytes.len());
         }

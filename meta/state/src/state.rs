@@ -25,13 +25,17 @@ use crate::quota::totals::{Total, Unpropagated, Unsent};
 use crate::quota::version::QuotaVersion;
 use crate::setting::SettingValue;
 use crate::slots::disposal::Disposal;
+use crate::snapshots::catalog;
 use crate::store::by_slot::{BySlot, Partition, Partitioned, SlotSums};
 use crate::store::digest::Digest;
 use crate::store::edits::{Editable, RecordEdit, RecordEdits, edits};
 use crate::store::slot_records::slot_records;
 use crate::store::summary::Summary;
 use crate::store::tables;
+use crate::store::tracked::Tracked;
 use crate::store::tree::Tree;
+use crate::trash::{EarlyPurge, RemovedName, TrashItem, TrashQueue, TrashTotal, TrashedInode};
+use crate::undo;
 use crate::volumes::{DecodedFederation, FederationPart, RecordPart};
 use crate::{
     AllocatedReplica, Amount, AnswerKey, Arrival, Balancing, CachedReply, CachingSession, CallId,
@@ -54,14 +58,14 @@ use std::sync::Arc;
 tables::state! {
     // The records of slots, which move with them. An image has all tables in the order of these lists.
     slot_tables {
-        pub inodes: BySlot<StateTable<Inode>>,
-        pub entries: BySlot<StateTable<EntryRecord>>,
+        pub inodes: Tracked<Inode>,
+        pub entries: Tracked<EntryRecord>,
         /// The next inode counter of every slot that has allocated an id.
         pub counters: BySlot<StateTable<Counter>>,
         /// Symlink targets.
-        pub(crate) targets: BySlot<StateTable<SymlinkTarget>>,
+        pub(crate) targets: Tracked<SymlinkTarget>,
         pub orphans: BySlot<StateTable<Orphan>>,
-        pub(crate) xattrs: BySlot<StateTable<Xattr>>,
+        pub(crate) xattrs: Tracked<Xattr>,
         pub(crate) extents: ExtentTable,
         /// Ranges of files whose extents are hidden and still to be deleted.
         pub(crate) cuts: BySlot<StateTable<Cut>>,
@@ -75,20 +79,28 @@ tables::state! {
         pub(crate) inline: BySlot<StateTable<Inline>>,
         /// The live slices that only a backup refers to.
         pub(crate) held: BySlot<StateTable<Held>>,
-        pub acls: BySlot<StateTable<Acl>>,
+        pub acls: Tracked<Acl>,
         pub slice_marks: BySlot<StateTable<SliceMark>>,
         /// The loans of a slot's slices, the slices that it has borrowed, and those that it returns.
         pub(crate) loans: BySlot<StateTable<Loan>>,
         pub(crate) borrowed: BySlot<StateTable<Borrowed>>,
         pub(crate) returns: BySlot<StateTable<LoanSerial>>,
         pub(crate) totals: BySlot<StateTable<Total>>,
-        pub(crate) further_names: BySlot<StateTable<FurtherNames>>,
+        pub(crate) further_names: Tracked<FurtherNames>,
         /// The answer to each group's last batch of differences.
         pub(crate) receipts: BySlot<StateTable<Receipt>>,
         pub(crate) quotas: BySlot<StateTable<Quota>>,
         pub(crate) orphan_limits: BySlot<StateTable<OrphanLimit>>,
         pub(crate) slot_backups: BySlot<StateTable<slot_backups::SlotBackups>>,
         pub(crate) volume_parts: BySlot<StateTable<RecordPart>>,
+        pub(crate) volume_numbers: BySlot<StateTable<undo::VolumeNumbers>>,
+        /// What inodes were at earlier barriers, with the values and the data that have changed since.
+        pub(crate) undo_records: BySlot<StateTable<undo::UndoRecord>>,
+        pub(crate) saved_values: BySlot<StateTable<undo::SavedValue>>,
+        pub(crate) saved_ranges: BySlot<StateTable<undo::SavedRange>>,
+        pub(crate) undo_files: BySlot<StateTable<undo::UndoFile>>,
+        pub(crate) removed_names: BySlot<StateTable<RemovedName>>,
+        pub(crate) trashed_inodes: BySlot<StateTable<TrashedInode>>,
     }
     // Derived, each partition from its own slot's records alone. They move with the slot as they are.
     slot_indexes {
@@ -101,6 +113,14 @@ tables::state! {
         pub(crate) class_totals: SlotSums<u32, ClassTotal>,
         /// Space used by live slices.
         pub(crate) usage: SlotSums<(), Usage>,
+        /// Undo records by their verdict.
+        pub(crate) undo_index: undo::UndoIndex,
+        pub(crate) undo_totals: undo::UndoTotals,
+        /// The trash by owner and expiry, and the first expiry of each queue.
+        pub(crate) trash_queues: BySlot<Tree<(TrashQueue, TrashItem), ()>>,
+        pub(crate) trash_heads: BySlot<Tree<(WallTime, TrashQueue), ()>>,
+        /// The trash of each owner, and of all.
+        pub(crate) trash_totals: SlotSums<Option<u32>, TrashTotal>,
     }
     // The records of the group.
     tables {
@@ -157,6 +177,13 @@ tables::state! {
         pub(crate) tenures: StateTable<Tenure>,
         pub(crate) delegations: StateTable<Delegation>,
         pub(crate) ended_tenures: StateTable<crate::delegations::EndedTenure>,
+        /// One record, from the first barrier of a snapshot on.
+        pub(crate) group_numbers: StateTable<undo::Numbers>,
+        pub(crate) early_purge: StateTable<EarlyPurge>,
+        pub(crate) snapshots: StateTable<catalog::SnapshotRecord>,
+        /// One record, once a snapshot was attempted.
+        pub(crate) catalog_numbers: StateTable<catalog::SnapshotNumbers>,
+        pub(crate) schedules: StateTable<crate::snapshots::ScheduleRecord>,
     }
     // Derived from the tables, so neither hashed nor in an image.
     indexes {
@@ -188,6 +215,8 @@ tables::state! {
         pub(crate) ended_directories: Tree<(InodeId, (u64, u64)), ()>,
         /// One value: the budgets of all tenures.
         pub(crate) budget_sum: Tree<(), Budget>,
+        pub(crate) snapshots_by_root: catalog::SnapshotsByRoot,
+        pub(crate) snapshots_by_name: catalog::SnapshotsByName,
     }
 }
 
@@ -218,7 +247,9 @@ impl State {
             next_replica: config.first_replica,
         };
         let mut state = Self::empty(config, scalars);
-        state.inodes.insert(InodeId::ROOT, Inode::root());
+        let mut root = Inode::root();
+        root.set_retention(config.root_retention);
+        state.inodes.insert(InodeId::ROOT, root);
         state
     }
 
@@ -264,8 +295,9 @@ impl State {
         digest.finish().wrapping_add(tables).wrapping_add(rises)
     }
 
+    /// Without the files that only the trash keeps.
     pub fn inodes_count(&self) -> usize {
-        self.inodes.len()
+        self.inodes.len().saturating_sub(self.trash_total().files as usize)
     }
 
     /// Unlinked inodes that are not collected yet, starting after `after`.
@@ -315,9 +347,9 @@ impl State {
         self.inodes.get(&inode).map(|record| self.with_replacements(record.attr(inode)))
     }
 
-    /// Every inode, by slot and id.
+    /// Every inode that is not hidden, by slot and id.
     pub fn attrs(&self) -> impl Iterator<Item = Attr> + '_ {
-        self.inodes.iter().map(|(id, record)| record.attr(*id))
+        self.inodes.iter().filter(|(_, record)| !record.is_hidden()).map(|(id, record)| record.attr(*id))
     }
 
     /// All directory entries, as (directory, name, inode).

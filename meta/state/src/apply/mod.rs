@@ -13,7 +13,7 @@ use crate::chunk_servers::set_mode;
 use crate::namespace::{attr, create, flags, plan, set_xattr, unlink};
 use crate::quota::set_quota;
 use crate::transaction::footprint::Paths;
-use crate::{data, delegations, groups, locks, volumes};
+use crate::{data, delegations, groups, locks, trash, volumes};
 
 use crate::command::{Applied, Command, CommandKind, Effect, Plan, Reply};
 use crate::{AllocatedReplica, Inode, State, sessions};
@@ -65,10 +65,20 @@ pub fn apply_in_term(state: &mut State, (index, term): (u64, u64), command: &Com
     state.deletable = command.deleted_max;
     state.last_changes = None;
     state.last_batch = None;
+    state.begin_saving();
+    let applied = dispatch(state, (index, term), command);
+    state.update_grace_periods(command.time);
+    state.propagate();
+    state.end_saving();
+    applied
+}
+
+fn dispatch(state: &mut State, (index, term): (u64, u64), command: &Command) -> Applied {
     let mut effects = Vec::new();
     let reply = match &command.kind {
         kind if kind.level() > state.level() => Reply::Refused(Refusal::Unsupported),
         CommandKind::Noop => Reply::Done,
+        CommandKind::Undo(command) => crate::undo::apply(state, command),
         CommandKind::Volume(step) => volumes::apply(state, command.time, step),
         CommandKind::Federation(step) => state.apply_federation(command.time, step),
         CommandKind::Export(command) => crate::exports::apply(state, command),
@@ -108,6 +118,7 @@ pub fn apply_in_term(state: &mut State, (index, term): (u64, u64), command: &Com
         CommandKind::Hosts(hosts) => Reply::Hosts(crate::hosts::execute(state, command.time, hosts)),
         CommandKind::AllotReplica { server, nonce } => allot_replica(state, *server, *nonce),
         CommandKind::Collect { orphans } => unlink::collect(state, orphans),
+        CommandKind::PurgeTrash { items, reason } => trash::purge(state, command.time, items, *reason),
         CommandKind::DeleteCut { first } => {
             first.iter().for_each(|inode| state.delete_hidden_of(*inode));
             state.delete_hidden();
@@ -124,8 +135,6 @@ pub fn apply_in_term(state: &mut State, (index, term): (u64, u64), command: &Com
             maintenance::move_part(state, *slice, *index, *source, *target)
         }
     };
-    state.update_grace_periods(command.time);
-    state.propagate();
     Applied { reply, effects }
 }
 
@@ -152,7 +161,7 @@ fn mutate(
     groups::mutate(state, (index, term), request, &ctx, (op, plan.unwrap_or(&Plan::default())))
 }
 
-/// Must this request wait for cuts to be deleted? A retry of an executed request never waits.
+/// Must this request wait until cuts are deleted or old data saved? A retry of an executed request never waits.
 pub fn waits_for_deletion(
     state: &State,
     cuts_max: u32,
@@ -163,6 +172,7 @@ pub fn waits_for_deletion(
 }
 
 pub fn execute(state: &mut State, ctx: &ApplyContext<'_>, op: &Op) -> Outcome {
+    trash::refuse_hidden(state, op)?;
     flags::check_data_change(state, op)?;
     match op {
         Op::Mkdir { .. }
@@ -197,6 +207,10 @@ pub fn execute(state: &mut State, ctx: &ApplyContext<'_>, op: &Op) -> Outcome {
         Op::SetAccessTimes { times } => attr::set_access_times(state, times),
         Op::SetFlags { inode, flags } => flags::set(state, ctx, *inode, *flags),
         Op::SetQuota { directory, limits } => set_quota::set(state, ctx, *directory, *limits),
+        Op::SetRetention { directory, retention } => trash::set_retention(state, ctx, *directory, *retention),
+        Op::PurgeTrash { directory, after, last, inodes } => {
+            trash::purge_in(state, ctx, *directory, *after..*last, inodes)
+        }
         // Only a request of a session can be a batch.
         Op::Batch(_) => Err(Refusal::Invalid),
     }

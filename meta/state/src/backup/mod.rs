@@ -17,6 +17,7 @@ pub mod generation;
 pub mod regroup;
 mod relink;
 pub(crate) mod slot_backups;
+mod snapshots;
 #[cfg(test)]
 mod tests;
 

@@ -3,15 +3,18 @@
 //! 1. The newest copy of each group decides its transactions and slot moves.
 //! 2. Each slot comes from the copy that owns it at the highest epoch, and goes to one of the new groups.
 //! 3. Copies of different age may contradict each other, so names, links, totals and loans are counted again.
+//!    Before that, the snapshots that are no longer whole are dropped. The others do not change.
 //!
 //! The copies of one backup show one instant, so step 3 changes no file.
 
 pub use super::relink::Relinked;
 
+use super::snapshots::{Coverage, reconcile};
 use super::{generation, relink};
 use crate::command::SlotCommand;
 use crate::quota::count_again;
 use crate::slots::steps;
+use crate::snapshots::SnapshotRecord;
 use crate::{GROUPS_MAX, MoveOutcome, Scalars, ServerMode, SlotSet, State, recount_loans, sessions};
 use mooseng_core::id::{GroupId, SLOTS};
 use mooseng_core::time::WallTime;
@@ -66,6 +69,7 @@ pub struct Regrouped {
     /// The slots that no copy has. They are empty now.
     pub missing_slots: usize,
     pub relinked: Relinked,
+    pub dropped_snapshots: Vec<SnapshotRecord>,
 }
 
 /// Without a number of `groups`, the cluster gets as many as it had.
@@ -79,11 +83,17 @@ pub fn regroup(mut copies: Vec<GroupCopy>, groups: Option<u16>, now: WallTime) -
     if !(1..=GROUPS_MAX).contains(&groups.into()) {
         return Err(format!("groups: must be 1 to {GROUPS_MAX}"));
     }
+    let is_one_backup = backup.is_some() && copies.iter().all(|copy| copy.backup == backup);
     resolve_intents(&mut copies);
+    let unmoved = Vec::from_iter(copies.iter().map(|copy| copy.state.clone()));
     plant!("recovery-drops-moving-slots", finish_moves(&mut copies), ());
     let mut states = empty_groups(&copies, groups);
-    let used = deal_slots(copies, &mut states);
+    let shares = shares(&copies, &states[0]);
+    let coverage = coverage(&copies, unmoved, &shares);
+    let used = deal_slots(copies, shares, &mut states);
+    let dropped_snapshots = reconcile(&mut states, &coverage, is_one_backup);
     for state in &mut states {
+        plant!("recovery-changes-snapshots", state.begin_saving(), state.end_saving());
         generation::advance(state, now)?;
         state.mark_members_restored();
     }
@@ -92,13 +102,14 @@ pub fn regroup(mut copies: Vec<GroupCopy>, groups: Option<u16>, now: WallTime) -
     count_again(&mut states);
     recount_loans(&mut states);
     for state in &mut states {
+        state.end_saving();
         if let Some((index, time)) = backup {
             state.hold_only(index, time);
         }
     }
 
     let missing_slots = usize::from(SLOTS) - used.iter().map(|copy| copy.slots).sum::<usize>();
-    Ok(Regrouped { states, used, missing_slots, relinked })
+    Ok(Regrouped { states, used, missing_slots, relinked, dropped_snapshots })
 }
 
 fn newest(copies: &[GroupCopy], generation: u64, group: GroupId) -> Option<usize> {
@@ -110,6 +121,7 @@ fn newest(copies: &[GroupCopy], generation: u64, group: GroupId) -> Option<usize
 fn resolve_intents(copies: &mut [GroupCopy]) {
     for at in 0..copies.len() {
         let generation = copies[at].state.generation();
+        copies[at].state.begin_saving();
         for (id, intent) in copies[at].state.intents.clone().iter() {
             let transaction = intent.call.transaction;
             let coordinator = newest(copies, generation, transaction.group);
@@ -119,6 +131,7 @@ fn resolve_intents(copies: &mut [GroupCopy]) {
                 .state
                 .resolve(*id, plant!("restore-aborts-committed-transactions", commit.as_ref(), None));
         }
+        copies[at].state.end_saving();
     }
 }
 
@@ -137,6 +150,7 @@ fn finish_moves(copies: &mut [GroupCopy]) {
             && steps::apply(&mut copies[at].state, &SlotCommand::Finish(departure)).is_ok()
         {
             probe!("a recovery finishes a slot move");
+            copies[at].state.end_saving();
         }
     }
 }
@@ -176,18 +190,38 @@ fn empty_groups(copies: &[GroupCopy], groups: u16) -> Vec<State> {
     states
 }
 
-/// Moves the records of each slot from its last owner to its new group.
-fn deal_slots(copies: Vec<GroupCopy>, states: &mut [State]) -> Vec<UsedCopy> {
-    let mut shares = vec![BTreeMap::<GroupId, SlotSet>::new(); copies.len()];
+/// The slots whose last owner is one copy, by their new group.
+type Share = BTreeMap<GroupId, SlotSet>;
+
+fn shares(copies: &[GroupCopy], new_root: &State) -> Vec<Share> {
+    let mut shares = vec![Share::new(); copies.len()];
     for slot in SlotSet::from_iter(copies.iter().flat_map(|copy| copy.state.owned_slots())) {
         let owners = copies.iter().enumerate().filter(|(_, copy)| copy.state.owns_slot(slot));
         let last = owners.min_by_key(|(_, GroupCopy { state, .. })| {
             Reverse((state.generation(), plant!("recovery-ignores-epochs", state.ownership(slot).epoch, 0)))
         });
         if let Some((at, _)) = last {
-            shares[at].entry(states[0].ownership(slot).group).or_default().insert(slot);
+            shares[at].entry(new_root.ownership(slot).group).or_default().insert(slot);
         }
     }
+    shares
+}
+
+/// A finished move has raised its target's number, but the target's other slots are as old as in `unmoved`.
+fn coverage(copies: &[GroupCopy], unmoved: Vec<State>, shares: &[Share]) -> Coverage {
+    let mut coverage = Coverage::default();
+    let generation = copies[0].state.generation();
+    for ((copy, unmoved), share) in copies.iter().zip(unmoved).zip(shares) {
+        let (own, moved): (SlotSet, SlotSet) =
+            share.values().flatten().copied().partition(|slot| unmoved.owns_slot(*slot));
+        coverage.add(&unmoved, &own, generation);
+        coverage.add(&copy.state, &moved, generation);
+    }
+    coverage
+}
+
+/// Moves the records of each slot from its last owner to its new group.
+fn deal_slots(copies: Vec<GroupCopy>, shares: Vec<Share>, states: &mut [State]) -> Vec<UsedCopy> {
     let mut used = Vec::new();
     for (GroupCopy { mut state, source, .. }, share) in copies.into_iter().zip(shares) {
         let with_records = state.used_slots();

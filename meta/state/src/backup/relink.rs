@@ -5,6 +5,7 @@
 //! | A name has no inode. | The name is dropped. |
 //! | A directory has several names. | It keeps one, if possible that in its recorded parent. |
 //! | An inode has no name, or a directory is its own ancestor. | It goes to `/lost+found`. |
+//! | A file in the trash has a name. | It leaves the trash. |
 //! | A link count differs from the names. | The names count. |
 //!
 //! The caller must count the totals again.
@@ -116,7 +117,7 @@ impl Namespace<'_> {
         }
     }
 
-    /// Leaves out orphans: they were removed on purpose.
+    /// Leaves out orphans and the trash: they were removed on purpose.
     fn nameless(&self) -> Vec<(InodeId, FileKind)> {
         let inodes = self.states.iter().flat_map(|state| state.inodes.iter());
         let nameless = inodes.filter(|(id, inode)| match inode.is_directory() {
@@ -182,6 +183,9 @@ impl Namespace<'_> {
                     parent.into_iter().for_each(|parent| inode.set_parent(parent));
                 });
                 state.forget_orphan(*id);
+                if inode.links == 0 {
+                    state.take_out_of_trash(*id);
+                }
                 self.report.corrected_inodes += 1;
             }
         }

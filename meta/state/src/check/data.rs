@@ -36,14 +36,14 @@ pub(super) fn check_extents(state: &State, defects: &mut Defects) {
         let file = files.entry(inode).or_default();
         file.bytes += u64::from(extent.length);
         let error = |what: &str| Err(format!("{extent:?} of {inode}: {what}"));
-        let Some(record) = state.inodes.get(&inode) else { return error("the file does not exist") };
-        if record.kind != FileKind::Regular {
+        let Some(attr) = state.storage_attr(inode) else { return error("the file does not exist") };
+        if attr.kind != FileKind::Regular {
             return error("not a file");
         }
         if !extent.is_valid() {
             return error("invalid extent");
         }
-        if extent.end() > record.size() {
+        if extent.end() > attr.size {
             return error("extends past the end of the file");
         }
         let Some(used) = state.slice_use(inode, extent.slice) else { return error("the slice is not live") };

@@ -22,7 +22,7 @@ const DEFECTS_MAX: usize = 100_000;
 ///
 /// - every entry refers to an inode of the recorded kind, is in an existing directory, and has a cookie
 ///   that matches its hash; no directory has duplicate names;
-/// - a file has as many links as names, and is an orphan if it has none; every directory except the root
+/// - a file has as many links as names, and is an orphan or in the trash if it has none; every directory except the root
 ///   has one name, in its recorded parent; a directory has two more links than subdirectories;
 /// - a symlink's size is the length of its target, and only symlinks have targets;
 /// - every directory is reachable from the root exactly once: no cycles, no orphans;
@@ -30,6 +30,7 @@ const DEFECTS_MAX: usize = 100_000;
 ///   every slice is live, pending (for an existing session), garbage or forgotten; a live slice counts
 ///   its extents and loans, or is held for a backup; an inline slice has its data in the state;
 /// - a slot has borrowed exactly the slices of other slots that it refers to;
+/// - the undo records of an inode serve distinct numbers; each saved value, range and extent belongs to one;
 /// - each ACL belongs to an inode, whose summary matches it;
 /// - the totals of each directory match its entries; a grace period runs exactly while its soft limit is exceeded;
 /// - locks that conflict have one owner; their inode and their session exist;
@@ -69,6 +70,7 @@ pub fn defects(state: &State) -> Vec<Defect> {
     if !defects.0.is_empty() {
         return defects.0;
     }
+    defects.add(None, state.check_catalog());
     if state.hash() != state.hash_from_scratch() {
         defects.add(None, Err("the incremental hash differs from the recomputed hash".into()));
     }
@@ -77,12 +79,14 @@ pub fn defects(state: &State) -> Vec<Defect> {
         defects.add(None, check(state));
     }
     defects.add(None, state.check_acls());
+    defects.add(None, state.check_trash());
     defects.add(None, state.check_intents());
     defects.add(None, state.check_slot_records());
     data::check_extents(state, &mut defects);
     defects.add(None, data::check_inline(state));
     defects.add(None, data::check_slices(state));
     defects.add(None, state.check_loans());
+    defects.add(None, state.check_undo());
     defects.add(None, state.check_volumes());
     defects.add(None, state.check_delegations());
     // Any other defect of the tree would show here again.
@@ -176,7 +180,8 @@ fn check_inode(state: &State, id: InodeId, record: &Inode, count: &LinkCounts) -
     // Other groups may have further names.
     let may_be_part_of = |expected: u32| !has_all_names(state) && names <= expected;
     if !record.is_directory() {
-        if (names != links && !may_be_part_of(links)) || (links == 0) != state.orphans.get(&id).is_some() {
+        let is_removed = state.is_orphan(id) || record.is_hidden();
+        if (names != links && !may_be_part_of(links)) || (links == 0) != is_removed {
             return Err(format!("{id}: a file with {names} names has {links} links"));
         }
         return Ok(());

@@ -16,12 +16,12 @@ pub fn union(states: &[&State]) -> Result<State, String> {
         for (intent, commit) in states.iter().flat_map(|coordinator| coordinator.commit_records()) {
             state.resolve(intent, Some(commit));
         }
-        join(&mut union.inodes, &state.inodes)?;
-        join(&mut union.entries, &state.entries)?;
+        join(union.inodes.untracked(), &state.inodes)?;
+        join(union.entries.untracked(), &state.entries)?;
         join(&mut union.counters, &state.counters)?;
         join(&mut union.orphans, &state.orphans)?;
-        join(&mut union.targets, &state.targets)?;
-        join(&mut union.acls, &state.acls)?;
+        join(union.targets.untracked(), &state.targets)?;
+        join(union.acls.untracked(), &state.acls)?;
     }
     let mut defects = Defects::default();
     check_namespace(&union, &mut defects);

@@ -17,7 +17,7 @@ use mooseng_net::proto::log as proto;
 use prost::Message;
 
 /// Each level has one format. The numbers up to this one belong to development builds, and are refused.
-const FORMAT_OFFSET: u32 = 13;
+const FORMAT_OFFSET: u32 = 14;
 
 fn format_of(level: Level) -> u32 {
     FORMAT_OFFSET + u32::from(level.get())
@@ -120,6 +120,10 @@ fn decode_mutate(mutate: proto::MutateCommand) -> Result<CommandKind, Malformed>
     })
 }
 
+fn encode_open(nonce: &[u8]) -> proto::OpenSessionCommand {
+    proto::OpenSessionCommand { nonce: Bytes::copy_from_slice(nonce) }
+}
+
 fn raw_ids(sessions: &[SessionId]) -> Vec<u64> {
     sessions.iter().map(|session| session.0).collect()
 }
@@ -132,13 +136,13 @@ fn encode_kind(kind: &CommandKind) -> proto::command_record::Kind {
         CommandKind::Export(command) => Kind::Export(command.into()),
         CommandKind::Backup(command) => Kind::Backup(command.into()),
         CommandKind::Groups(command) => Kind::Groups(command.to_bytes()),
+        CommandKind::Undo(command) => Kind::Undo(command.to_bytes()),
         CommandKind::Volume(step) => Kind::Volume(step.to_bytes()),
+        CommandKind::PurgeTrash { items, reason } => Kind::PurgeTrash((*reason, items.clone()).to_bytes()),
         CommandKind::Federation(command) => Kind::Federation(command.to_bytes()),
         CommandKind::RaiseLevel { level } => Kind::RaiseLevel(level.get().into()),
-        CommandKind::OpenSession { nonce, caches } => {
-            let open = proto::OpenSessionCommand { nonce: Bytes::copy_from_slice(nonce) };
-            if *caches { Kind::OpenCachingSession(open) } else { Kind::OpenSession(open) }
-        }
+        CommandKind::OpenSession { nonce, caches: true } => Kind::OpenCachingSession(encode_open(nonce)),
+        CommandKind::OpenSession { nonce, caches: false } => Kind::OpenSession(encode_open(nonce)),
         CommandKind::CloseSession { session } => {
             Kind::CloseSession(proto::CloseSessionCommand { session: session.0 })
         }
@@ -226,7 +230,11 @@ fn decode_kind(kind: proto::command_record::Kind) -> Result<CommandKind, Malform
         }
         Kind::Mutate(mutate) => decode_mutate(mutate)?,
         Kind::Groups(bytes) => CommandKind::Groups(field("groups", &bytes)?),
+        Kind::Undo(bytes) => CommandKind::Undo(field("undo", &bytes)?),
         Kind::Volume(bytes) => CommandKind::Volume(field("volume", &bytes)?),
+        Kind::PurgeTrash(bytes) => {
+            field("purge_trash", &bytes).map(|(reason, items)| CommandKind::PurgeTrash { items, reason })?
+        }
         Kind::Federation(bytes) => CommandKind::Federation(field("federation", &bytes)?),
         Kind::AllotReplica(allot) => CommandKind::AllotReplica {
             server: ServerId(allot.server),

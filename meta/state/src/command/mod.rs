@@ -16,6 +16,8 @@ pub use codec::DecodeError;
 
 use crate::exports::ExportCommand;
 use crate::hosts::{HostCommand, HostRefusal};
+use crate::trash::{PurgeReason, TrashItem};
+use crate::undo::UndoCommand;
 use crate::volumes::VolumeStep;
 use crate::{Departure, Evidence, Nonce};
 use mooseng_core::id::{InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot};
@@ -47,6 +49,7 @@ pub enum CommandKind {
     Backup(BackupCommand),
     Groups(GroupCommand),
     Volume(Box<VolumeStep>),
+    Undo(UndoCommand),
     Federation(Box<FederationCommand>),
     /// Raises the format level, unless it is that high already.
     RaiseLevel {
@@ -89,6 +92,11 @@ pub enum CommandKind {
     /// Deletes orphans that no client has open according to the leader.
     Collect {
         orphans: Vec<InodeId>,
+    },
+    /// Removes records from the trash, and deletes the files that only they have kept.
+    PurgeTrash {
+        items: Vec<TrashItem>,
+        reason: PurgeReason,
     },
     /// Deletes hidden extents, up to `deleted_max`. Starts with the file `first`, whose writes are waiting
     /// for this.
@@ -173,7 +181,7 @@ pub enum Reply {
     /// replies and retries with the same sequence.
     TooManyInFlight,
     TooManySessions,
-    /// The file has too many cuts awaiting deletion, its volume waits, or a delegation is in the way. Not executed: the
+    /// The file has too many cuts or too much to save, its volume waits, or a delegation is in the way. Not executed: the
     /// client retries with the same sequence.
     HasToWait,
     /// The change fits its quotas, but not the allowances. Not executed: the leader claims one, and proposes it again.

@@ -1,6 +1,6 @@
 //! Commit and compact: both add new slices to a file.
 
-use super::{check_file, clear, rules};
+use super::{check_file, check_stored_file, clear, clear_unsaved, rules};
 use crate::State;
 use crate::apply::{ApplyContext, DataMode, update};
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, ranges};
@@ -62,7 +62,7 @@ pub(crate) fn compact(
     replaced: &[FileExtent],
     (slices, extents): (&[NewSlice], &[FileExtent]),
 ) -> Outcome {
-    check_file(state, inode)?;
+    check_stored_file(state, inode)?;
     rules::check(state, ctx.session, inode, slices, extents)?;
     let same_ranges = ranges(replaced).is_some_and(|replaced| Some(replaced) == ranges(extents));
     if replaced.len() > COMMIT_EXTENTS_MAX || !same_ranges || slices.iter().any(NewSlice::is_inline) {
@@ -75,14 +75,14 @@ pub(crate) fn compact(
     slices.iter().for_each(|info| state.make_live(info));
     let mut new = extents.iter().peekable();
     for (from, to) in ranges(&unchanged).unwrap_or_default() {
-        clear(state, inode, from, to);
+        clear_unsaved(state, inode, from, to);
         while new.next_if(|extent| extent.end() <= from).is_some() {}
         for extent in new.clone().take_while(|extent| extent.offset < to) {
             extent.clipped(from, to).iter().for_each(|part| state.insert_extent(inode, part));
         }
     }
     slices.iter().for_each(|info| state.release(info.slice));
-    state.attr(inode).map(Answer::Attr).ok_or(Refusal::Stale)
+    state.storage_attr(inode).map(Answer::Attr).ok_or(Refusal::Stale)
 }
 
 /// Inserts extents of new slices in order, each replacing the data it overlaps. Returns the bytes replaced

@@ -9,8 +9,10 @@ use crate::namespace::flags;
 use crate::{Aspect, CommitRecord, Edit, Fact, IntentId, Item, State, TransactionId};
 use mooseng_core::class::SLICE_BYTES_MAX;
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, SIZE_MAX};
+use mooseng_core::history::View;
 use mooseng_core::id::{InodeId, SliceId};
-use mooseng_core::namespace::{Access, Attr, FileExtent, Op, Outcome, Refusal};
+use mooseng_core::namespace::rules::permission::{self, WithAcl};
+use mooseng_core::namespace::{Access, Attr, FileExtent, FileKind, Op, Outcome, Refusal};
 use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,6 +23,7 @@ const INLINE_EXTENTS_MAX: u32 = 128;
 #[derive(Clone, Copy)]
 struct Ranges {
     source: InodeId,
+    view: View,
     source_offset: u64,
     inode: InodeId,
     offset: u64,
@@ -61,12 +64,15 @@ pub(crate) fn copy_range(
     op: &Op,
     remote: Option<&Fact>,
 ) -> Outcome {
-    let Op::CopyRange { source, source_offset, inode, offset, length } = *op else {
+    let Op::CopyRange { source, source_view: view, source_offset, inode, offset, length } = *op else {
         return Err(Refusal::Invalid);
     };
-    let ranges = Ranges { source, source_offset, inode, offset, length };
+    let ranges = Ranges { source, view, source_offset, inode, offset, length };
     let target = check_file(state, inode)?;
-    let range = read_source(state, ctx, ranges, remote)?;
+    let range = match view {
+        View::Live => read_source(state, ctx, ranges, remote)?,
+        _ => crate::volumes::border_refusal(op).map_or_else(|| read_past(state, ctx, ranges, remote), Err)?,
+    };
     let extents = target_extents(&range, ranges)?;
     let slices: BTreeSet<SliceId> = extents.iter().map(|extent| extent.slice).collect();
     if !slices.iter().all(|slice| can_share(state, &range, *slice, &target)) {
@@ -147,24 +153,59 @@ fn read_source(
     fact.range.clone().ok_or(Refusal::Invalid)
 }
 
+/// Reads a source in the trash or in a snapshot. If it cannot be shared, a read of it shows why.
+fn read_past(
+    state: &State,
+    ctx: &ApplyContext<'_>,
+    ranges: Ranges,
+    remote: Option<&Fact>,
+) -> Result<SourceRange, Refusal> {
+    let Ranges { source, view, source_offset: offset, inode, length, .. } = ranges;
+    let item = Item { inode: source, aspect: Aspect::Range { view, offset, length, borrower: inode.slot() } };
+    let fact = remote.cloned().unwrap_or_else(|| state.fact(&item));
+    let (Some(file), Some(range)) = (fact.inode, fact.range) else { return Err(Refusal::Unsupported) };
+    // No open has checked it.
+    let rights =
+        WithAcl { permissions: file.record.rights(), acl: fact.access_acl.as_ref().map(|acl| &acl.record) };
+    permission::may(
+        ctx.caller,
+        rights,
+        plant!("copy-from-view-needs-no-permission", Access::READ, Access::default()),
+    )?;
+    if file.record.kind != FileKind::Regular {
+        return Err(Refusal::Invalid);
+    }
+    check_bounds(ranges, file.record.size())?;
+    probe!("a range is copied from a view");
+    Ok(range)
+}
+
 fn check(state: &State, ctx: &ApplyContext<'_>, ranges: Ranges) -> Result<(), Refusal> {
-    let Ranges { source, source_offset, inode, offset, length } = ranges;
+    let source = ranges.source;
     // The gate of exports cannot see a source in another group.
     if let Some(rule) = state.session_rule(ctx.session) {
         may_use(state, &rule, source, Access::READ)?;
     }
     let attr = check_file(state, source)?;
+    if state.inodes.get(&source).is_some_and(crate::Inode::is_hidden) {
+        return Err(Refusal::Stale);
+    }
     // An orphan is deleted on last close, so a client that loses the reply could not find out whether the
     // copy happened.
     if attr.links == 0 {
         return Err(Refusal::Unsupported);
     }
+    check_bounds(ranges, attr.size)
+}
+
+fn check_bounds(ranges: Ranges, source_size: u64) -> Result<(), Refusal> {
+    let Ranges { source, view, source_offset, inode, offset, length } = ranges;
     let in_bounds = |from: u64| from.checked_add(length).is_some_and(|end| end <= SIZE_MAX);
-    let overlap = source == inode && source_offset.abs_diff(offset) < length;
+    let overlap = view == View::Live && source == inode && source_offset.abs_diff(offset) < length;
     if length == 0 || overlap || !in_bounds(source_offset) || !in_bounds(offset) {
         return Err(Refusal::Invalid);
     }
-    if source_offset + length > attr.size { Err(Refusal::Conflict) } else { Ok(()) }
+    if source_offset + length > source_size { Err(Refusal::Conflict) } else { Ok(()) }
 }
 
 /// Returns the extents of the source range, shifted to the target offset.

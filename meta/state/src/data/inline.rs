@@ -59,8 +59,8 @@ impl State {
 
     /// A file that refers to an inline slice.
     pub fn file_of_inline(&self, slice: SliceId) -> Option<InodeId> {
-        let files =
-            || self.extents_of_inline(slice).map(|key| key.inode).filter(|inode| self.inodes.contains(inode));
+        let exists = |inode: &InodeId| self.inodes.contains(inode) || self.undo_files.contains(inode);
+        let files = || self.extents_of_inline(slice).map(|key| key.inode).filter(exists);
         files().find(|inode| !is_held_file(*inode)).or_else(|| files().next())
     }
 

@@ -308,7 +308,10 @@ impl State {
         self.rebuild_owners();
         self.decode_federation();
         self.rebuild_intent_indexes();
+        self.rebuild_trash_indexes();
         self.rebuild_delegation_indexes();
+        self.rebuild_undo_indexes();
+        self.rebuild_catalog_indexes();
         self.usage = self.count_usage();
         self.rebuild_inline_index();
         self.rebuild_part_index();

@@ -10,6 +10,7 @@
 
 use crate::State;
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, EXTENT_BYTES};
+use mooseng_core::history::View;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{FileExtent, Op};
 
@@ -37,14 +38,14 @@ pub fn added_max(op: &Op) -> u64 {
 
 /// May this op be admitted? `extents` counts existing extents and those in flight.
 pub fn fits_limit(state: &State, op: &Op, extents: u64, limit: u64) -> bool {
+    let saves = || state.unsaved_ranges(op).next().is_some();
     let reserved = match op {
-        Op::Commit { inode, extents, terms, .. } if terms.append || adds_extents(state, *inode, extents) => {
-            if extents.len() > SMALL_COMMIT {
-                limit / 8
-            } else {
-                limit / 16
-            }
+        Op::Commit { inode, extents, terms, .. }
+            if terms.append || adds_extents(state, *inode, extents) || saves() =>
+        {
+            if extents.len() > SMALL_COMMIT { limit / 8 } else { limit / 16 }
         }
+        Op::CopyRange { source_view: View::Snapshot(_), .. } => limit / 8,
         Op::CopyRange { source, source_offset, length, .. } => {
             let copied = state.extents_in(*source, *source_offset, source_offset.saturating_add(*length));
             if copied.take(SMALL_COMMIT + 1).count() > SMALL_COMMIT { limit / 8 } else { limit / 16 }

@@ -26,7 +26,7 @@ impl State {
         if inode.slot() != slice.slot() {
             return self.borrowed.get(&(inode.slot(), slice)).is_some_and(|borrowed| borrowed.is_mixed);
         }
-        matches!(self.slice_marks.get(&slice), Some(SliceMark::Mixed { owner }) if *owner != Some(inode))
+        matches!(self.slice_marks.get(&slice), Some(SliceMark::Mixed { owner }) if *owner != Some(self.original_of(inode)))
     }
 
     /// Marks the slices of extents that `target` gets from another file.
@@ -61,8 +61,10 @@ impl State {
             mark_of(place).filter(|mark| *mark != SliceMark::Alone)
         } else {
             let extents = places.iter().flat_map(|place| self.extents_of_inline(place.inline));
-            let files: BTreeSet<InodeId> =
-                extents.map(|key| key.inode).filter(|inode| !is_held_file(*inode)).collect();
+            let files: BTreeSet<InodeId> = extents
+                .map(|key| self.original_of(key.inode))
+                .filter(|inode| !is_held_file(*inode))
+                .collect();
             // Bytes that only a volume holds may return to any of its files.
             let is_only_held =
                 |place: &InlinePlace| self.file_of_inline(place.inline).is_some_and(is_held_file);
@@ -90,7 +92,7 @@ impl State {
 }
 
 /// Do these extents, sorted by their offset in the slice, refer to all of it?
-fn covers(extents: &[FileExtent], length: u32) -> bool {
+pub(crate) fn covers(extents: &[FileExtent], length: u32) -> bool {
     let end = extents.iter().try_fold(0_u64, |end, extent| {
         (u64::from(extent.slice_offset) <= end).then(|| end.max(extent.slice_end()))
     });

@@ -23,6 +23,7 @@ pub(super) use copy::{copy_across_groups, copy_range};
 pub(super) use store_inline::store_inline;
 
 use crate::apply::{ApplyContext, DataMode, update};
+use crate::undo::is_undo_file;
 use crate::{Inode, SliceState, State};
 use mooseng_core::class::StorageClass;
 use mooseng_core::extent::{GRANT_MAX, SIZE_MAX};
@@ -32,7 +33,7 @@ use mooseng_core::namespace::{Answer, Attr, ContentChange, FileKind, Op, Outcome
 use mooseng_core::probe;
 
 pub(super) fn grant(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, count: u32) -> Outcome {
-    check_file(state, inode)?;
+    check_stored_file(state, inode)?;
     if !(1..=GRANT_MAX).contains(&count) {
         return Err(Refusal::Invalid);
     }
@@ -105,9 +106,10 @@ pub(super) fn lengthen(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId
 }
 
 /// Must `op` wait until some of its file's cuts are deleted? Cuts per file are limited because an operation
-/// also spends time on each of them.
+/// also spends time on each of them. It also waits while it would have too much to save for snapshots.
 pub(super) fn has_to_wait(state: &State, op: &Op, cuts_max: u32) -> bool {
-    file_to_cut(op).is_some_and(|inode| state.has_cuts_at_least(inode, cuts_max))
+    file_to_cut(op)
+        .is_some_and(|inode| state.has_cuts_at_least(inode, cuts_max) || state.waits_to_save(op, cuts_max))
 }
 
 /// The file to which `op` may add cuts.
@@ -128,6 +130,7 @@ pub(super) fn truncate(state: &mut State, inode: InodeId, size: u64) {
 
 /// Removes all extents of a deleted file. Those over the command's deletion limit are left to later commands.
 pub(super) fn drop_extents(state: &mut State, inode: InodeId) {
+    state.save_range(inode, 0..u64::MAX);
     if state.extents_in(inode, 0, u64::MAX).next().is_some() {
         state.hide(inode, 0, u64::MAX);
     }
@@ -146,6 +149,7 @@ pub(super) fn set_class(
     }
     permission::must_own(ctx.caller, record)?;
     state.recent_files.push(recent::FileChange::Written(inode));
+    state.note_undo_files(inode);
     update(state, inode, |record| {
         record.set_class(class);
         record.changed(ctx.time);
@@ -162,6 +166,12 @@ fn mark_written(record: &mut Inode, ctx: &ApplyContext<'_>) {
 /// Removes the extents in a range and returns how many bytes they covered. Those over the command's deletion
 /// limit are hidden and left to later commands.
 pub(super) fn clear(state: &mut State, inode: InodeId, from: u64, to: u64) -> u64 {
+    state.save_range(inode, from..to);
+    clear_unsaved(state, inode, from, to)
+}
+
+/// Like [`clear`], for a range that gets the same bytes again. Snapshots go on reading it from the file.
+pub(super) fn clear_unsaved(state: &mut State, inode: InodeId, from: u64, to: u64) -> u64 {
     let mut cleared = 0;
     let mut at = from;
     while at < to {
@@ -186,6 +196,15 @@ pub(super) fn clear(state: &mut State, inode: InodeId, from: u64, to: u64) -> u6
         at = extent.end().min(to);
     }
     cleared
+}
+
+/// Like [`check_file`], for the operations of workers. They also apply to undo files.
+fn check_stored_file(state: &State, inode: InodeId) -> Result<Attr, Refusal> {
+    if is_undo_file(inode) {
+        state.storage_attr(inode).ok_or(Refusal::Stale)
+    } else {
+        check_file(state, inode)
+    }
 }
 
 /// Returns the inode's attributes if it is a regular file.

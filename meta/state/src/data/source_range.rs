@@ -3,6 +3,7 @@
 use super::loans::SliceFormat;
 use crate::{Aspect, Item, State, fields};
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, ranges};
+use mooseng_core::history::View;
 use mooseng_core::id::{InodeId, SliceId, Slot};
 use mooseng_core::namespace::FileExtent;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,9 +22,35 @@ impl State {
     pub(crate) fn source_range(&self, inode: InodeId, offset: u64, length: u64) -> SourceRange {
         let end = offset.saturating_add(length);
         let extents = self.extents_in(inode, offset, end).filter_map(|extent| extent.clipped(offset, end));
+        self.source_range_of(inode, extents)
+    }
+
+    /// The extents belong to this file, or to another of its slot.
+    pub(crate) fn source_range_of(
+        &self,
+        inode: InodeId,
+        extents: impl Iterator<Item = FileExtent>,
+    ) -> SourceRange {
         let extents = Vec::from_iter(extents.take(COMMIT_EXTENTS_MAX + 1));
         let format = |extent: &FileExtent| Some((extent.slice, self.stored_format(inode, extent.slice)?));
         SourceRange { stored: extents.iter().filter_map(format).collect(), extents }
+    }
+}
+
+impl State {
+    /// Like [`Self::source_range`], in any view. `None` if the view cannot share the file's slices.
+    pub(crate) fn source_range_in(
+        &self,
+        view: View,
+        inode: InodeId,
+        offset: u64,
+        length: u64,
+    ) -> Option<SourceRange> {
+        match view {
+            View::Snapshot(number) => self.source_range_at(number, inode, offset, length).ok(),
+            View::Trash if !self.is_trashed(inode) || self.is_changed_since_removal(inode) => None,
+            View::Live | View::Trash => Some(self.source_range(inode, offset, length)),
+        }
     }
 }
 

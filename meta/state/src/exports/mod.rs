@@ -19,6 +19,7 @@ pub const EXPORTS_MAX: usize = 16_384;
 /// Flags of an export's record. With `DENIES`, its denied operations follow.
 const WRITABLE: u8 = 1;
 const DENIES: u8 = 2;
+const HISTORY: u8 = 4;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ExportCommand {
@@ -235,7 +236,9 @@ impl StateRecord for ExportRecord {
         sink.u64(root.raw());
         sink.long(path);
         let denies = !rule.denied.is_empty();
-        sink.u8((u8::from(rule.writable) * WRITABLE) | (u8::from(denies) * DENIES));
+        sink.u8((u8::from(rule.writable) * WRITABLE)
+            | (u8::from(denies) * DENIES)
+            | (u8::from(rule.history) * HISTORY));
         if denies {
             sink.u32(rule.denied.bits());
         }
@@ -258,7 +261,15 @@ impl StateRecord for ExportRecord {
         let (writable, squash) = (flags & WRITABLE != 0, reader.bytes("squash")?);
         let squash =
             Squash::ALL.into_iter().find(|known| known.as_str().as_bytes() == squash).ok_or("squash")?;
-        let rule = ExportRule { writable, squash, uid: reader.u32("uid")?, gid: reader.u32("gid")?, denied };
+        let history = flags & HISTORY != 0;
+        let rule = ExportRule {
+            writable,
+            squash,
+            uid: reader.u32("uid")?,
+            gid: reader.u32("gid")?,
+            denied,
+            history,
+        };
         let revoked = Some(reader.count("epoch of a revocation")?).filter(|epoch| *epoch != 0);
         Ok((PrincipalId::of(&principal), Self { export: Export { principal, root, path, rule }, revoked }))
     }
@@ -309,6 +320,7 @@ mod tests {
                 uid: 7,
                 gid: 8,
                 denied: Operations::new(denied).unwrap(),
+                history: denied != 0,
             },
         };
         let (old, new) = (export("a.1", Squash::All, 0), export("a.2", Squash::None, 0x180));

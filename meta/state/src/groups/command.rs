@@ -57,6 +57,7 @@ pub enum GroupCommand {
     /// Deletes the returns that their lenders have accepted.
     ForgetReturns(Vec<crate::LoanReturn>),
     Slots(SlotCommand),
+    Snapshots(crate::snapshots::SnapshotCommand),
     /// Deletes the commit records of intents that are resolved.
     Forget {
         intents: Vec<IntentId>,
@@ -131,6 +132,7 @@ fields!(enum GroupCommand {
     152 => EndLoans { sender, returns },
     153 => ForgetReturns(returns),
     20 => Slots(command),
+    223 => Snapshots(command),
     5 => Forget { intents },
 });
 fields!(struct Prepare { call, age, session, items, new_inode });

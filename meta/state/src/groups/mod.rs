@@ -62,6 +62,9 @@ pub(super) fn apply(
         GroupCommand::Layout(command) => {
             return state.apply_layout(command).map_or_else(Reply::Refused, |()| Reply::Done);
         }
+        GroupCommand::Snapshots(command) => {
+            return state.apply_snapshots(command).map_or_else(Reply::Refused, |()| Reply::Done);
+        }
         GroupCommand::Prepare(prepare) => return prepare::prepare(state, index, prepare),
         GroupCommand::Close => return state.close().map_or_else(Reply::Refused, |()| Reply::Done),
         GroupCommand::Slots(SlotCommand::Stage { .. }) if state.is_closed() => {

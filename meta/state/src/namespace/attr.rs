@@ -56,7 +56,9 @@ pub(crate) fn set_access_times(state: &mut State, times: &[AccessTime]) -> Outco
         return Err(Refusal::Invalid);
     }
     for time in times {
-        let Some(record) = state.inodes.get(&time.inode) else { continue };
+        let Some(record) = state.inodes.get(&time.inode).filter(|record| !record.is_hidden()) else {
+            continue;
+        };
         let (version, atime) = (record.version(), record.atime);
         let replaces = time.replaces(version, atime);
         if replaces {

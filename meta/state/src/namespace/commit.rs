@@ -2,12 +2,13 @@
 //! alone, in a batch, across groups or in a volume.
 
 use super::plan::{EntryChange, NewInode, TreeChange};
+use crate::apply::ApplyContext;
+use crate::trash::RemovedEntry;
 use crate::{Amount, Edit, EntryRecord, Fact, IntentId, Keyed, State, SymlinkTarget};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::Refusal;
 use mooseng_core::namespace::rules::links::{NameChange, links_gained};
 use mooseng_core::plant;
-use mooseng_core::time::WallTime;
 use std::collections::BTreeMap;
 
 impl State {
@@ -16,8 +17,9 @@ impl State {
         &mut self,
         change: TreeChange<'_>,
         held: &[(IntentId, &Fact)],
-        time: WallTime,
+        ctx: &ApplyContext<'_>,
     ) -> Result<BTreeMap<IntentId, Vec<Edit>>, Refusal> {
+        let time = ctx.time;
         let holder = |inode| held.iter().find(|(_, fact)| fact.item.inode == inode && fact.item.may_change());
         let known_weight = |inode| match &change.created {
             Some(created) if created.id == inode => Some(Amount::of(&created.inode)),
@@ -45,14 +47,34 @@ impl State {
                 self.targets.insert(id, SymlinkTarget::new(target));
             }
         }
+        let trashed = change.removed().and_then(|(entry, inode)| {
+            let record = match holder(inode) {
+                Some((_, fact)) => fact.inode.as_ref()?.record.clone(),
+                None => self.inodes.get(&inode)?.clone(),
+            };
+            let directory = entry.key.directory;
+            let removed = RemovedEntry {
+                directory,
+                name: entry.name,
+                inode,
+                record: &record,
+                user: ctx.caller.uid,
+                time,
+            };
+            Some((inode, Edit::Trash { inode, directory, expiry: self.trash_name(&removed)? }))
+        });
         let mut remote: BTreeMap<IntentId, Vec<Edit>> = BTreeMap::new();
-        change.edits(&names, |inode, edit| match holder(inode) {
+        let mut emit = |inode, edit| match holder(inode) {
             Some((intent, _)) => remote.entry(*intent).or_default().push(edit),
             None => {
                 let fits = self.edit(edit, |_| time);
                 assert!(fits, "the records of {inode:?} must be as the rule saw them");
             }
-        });
+        };
+        if let Some((inode, edit)) = trashed {
+            emit(inode, edit);
+        }
+        change.edits(&names, emit);
         Ok(remote)
     }
 }
@@ -69,6 +91,14 @@ impl TreeChange<'_> {
             }
         }
         names
+    }
+
+    /// The entry whose inode gets no other name instead. It is always in the group that decides the change.
+    fn removed(&self) -> Option<(&EntryChange<'_>, InodeId)> {
+        let last = self.entries.last()?;
+        let inode = last.old?;
+        let is_moved = self.entries.iter().any(|entry| entry.new.is_some_and(|(new, _)| new == inode));
+        (!is_moved).then_some((last, inode))
     }
 
     /// A move to a free name in the same directory changes no total.

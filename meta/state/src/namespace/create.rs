@@ -84,7 +84,7 @@ pub(crate) fn unnamed(
     Ok(Answer::Attr(attr))
 }
 
-/// Gives a new inode the class, group and mode that follow from its directory. Returns the default ACL.
+/// Gives a new inode the class, retention, group and mode that follow from its directory. Returns the default ACL.
 fn inherit(
     state: &State,
     ctx: &ApplyContext<'_>,
@@ -96,6 +96,7 @@ fn inherit(
     if plant!("subdirectory-forgets-class", true, !inode.is_directory()) {
         inode.set_class(directory.class());
     }
+    inode.set_retention(directory.retention());
     let default_acl = state.acl(parent, &directory, AclKind::Default);
     let inherited =
         effects::inherited(ctx.caller, directory.rights(), default_acl.as_ref(), inode.rights(), umasked);

@@ -1,8 +1,10 @@
-//! The in-memory inode: 72 bytes plus an 8-byte id.
+//! The in-memory inode: 80 bytes plus an 8-byte id.
 
 use crate::data::slice::take_class;
 use crate::store::record::{Reader, Sink, StateRecord};
 use mooseng_core::class::StorageClass;
+use mooseng_core::history::Retention;
+use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::rules::effects::MODE_MASK;
 use mooseng_core::namespace::{AclSummary, Attr, FileKind, InodeFlags, Permissions, Target};
@@ -18,7 +20,9 @@ const FLAGS_MASK: u64 = 3 << CLASS_BITS;
 const UNNAMED: u64 = 4 << CLASS_BITS;
 /// Marks an inode that has or had an extended attribute.
 const XATTRS: u64 = 8 << CLASS_BITS;
-const VERSION_SHIFT: u32 = CLASS_BITS + 4;
+/// Marks a removed file that no client has open. Only the trash keeps it.
+const HIDDEN: u64 = 16 << CLASS_BITS;
+const VERSION_SHIFT: u32 = CLASS_BITS + 5;
 /// Never reached in practice: a version grows by one per change.
 const VERSION_MAX: u64 = (1 << (64 - VERSION_SHIFT)) - 1;
 /// Set in a stored mode that is followed by an [`AclSummary`].
@@ -26,12 +30,15 @@ const HAS_ACLS: u16 = 0x4000;
 const MAY_HAVE_XATTRS: u16 = 0x8000;
 /// The stored link count of a file that has never had a name.
 const UNNAMED_LINKS: u16 = u16::MAX;
+const HIDDEN_LINKS: u16 = u16::MAX - 1;
+const SECOND: i64 = 1_000_000_000;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Inode {
-    /// From the highest bit down: the version, [`XATTRS`], [`UNNAMED`], the flags and the storage class.
+    /// From the highest bit down: the version, [`HIDDEN`], [`XATTRS`], [`UNNAMED`], the flags and the storage class.
     packed: u64,
-    /// How many bytes extents cover.
+    /// How many bytes extents cover. A directory has the second at which its last trash expires in the upper half,
+    /// and its retention in the lower.
     covered: u64,
     /// A directory's parent id, a device's number, or otherwise the size. No inode needs two of these.
     payload: u64,
@@ -40,6 +47,8 @@ pub struct Inode {
     pub(crate) atime: WallTime,
     pub(crate) mtime: WallTime,
     pub(crate) ctime: WallTime,
+    /// The second of its creation in this region.
+    birth: u32,
     pub links: u16,
     /// How many of a regular file's latest versions have left its contents and size as they were. Saturates.
     /// In the root of a volume, it marks that the volume is dropped.
@@ -49,10 +58,12 @@ pub struct Inode {
     pub(crate) mode: u16,
     pub(crate) kind: FileKind,
     pub(crate) acls: AclSummary,
+    /// Its scope's snapshot number at its last change. It stands still while no snapshot exists.
+    pub(crate) since: SnapshotNumber,
 }
 
 // This size determines the memory per empty file.
-const _: () = assert!(size_of::<Option<(InodeId, Inode)>>() == 80);
+const _: () = assert!(size_of::<Option<(InodeId, Inode)>>() == 88);
 
 impl Inode {
     pub fn file(mode: u16, uid: u32, gid: u32, time: WallTime) -> Self {
@@ -64,6 +75,7 @@ impl Inode {
             atime: time,
             mtime: time,
             ctime: time,
+            birth: second_of(time),
             links: 1,
             attribute_changes: 0,
             uid,
@@ -71,12 +83,14 @@ impl Inode {
             mode: mode & MODE_MASK,
             kind: FileKind::Regular,
             acls: AclSummary::NONE,
+            since: SnapshotNumber::default(),
         }
     }
 
     pub(crate) fn directory(parent: InodeId, mode: u16, uid: u32, gid: u32, time: WallTime) -> Self {
         let file = Self::file(mode, uid, gid, time);
-        Self { kind: FileKind::Directory, links: 2, payload: parent.raw(), ..file }
+        let covered = Retention::DEFAULT.0.into();
+        Self { kind: FileKind::Directory, links: 2, payload: parent.raw(), covered, ..file }
     }
 
     pub(crate) fn symlink(target: &Target, uid: u32, gid: u32, time: WallTime) -> Self {
@@ -104,6 +118,47 @@ impl Inode {
         self.packed & UNNAMED != 0
     }
 
+    pub fn is_hidden(&self) -> bool {
+        self.packed & HIDDEN != 0
+    }
+
+    pub(crate) fn hide(&mut self) {
+        assert!(self.links == 0, "only an orphan is hidden");
+        self.packed |= HIDDEN;
+    }
+
+    /// Never less than the whole seconds of its life. A birth in the future comes from a wrong clock, and is not recent.
+    pub(crate) fn age_seconds(&self, now: WallTime) -> u32 {
+        second_of(now).abs_diff(self.birth)
+    }
+
+    pub(crate) fn set_birth(&mut self, time: WallTime) {
+        self.birth = second_of(time);
+    }
+
+    pub(crate) fn retention(&self) -> Retention {
+        if self.is_directory() { Retention(self.covered as u32) } else { Retention::OFF }
+    }
+
+    /// Does nothing for a file.
+    pub(crate) fn set_retention(&mut self, retention: Retention) {
+        if self.is_directory() {
+            self.covered = self.covered >> 32 << 32 | u64::from(retention.0);
+        }
+    }
+
+    /// By this time, all the trash in this directory has expired.
+    pub(crate) fn trash_expiry(&self) -> WallTime {
+        assert!(self.is_directory(), "only a directory has a trash");
+        WallTime((self.covered >> 32).cast_signed() * SECOND)
+    }
+
+    pub(crate) fn set_trash_expiry(&mut self, expiry: WallTime) {
+        assert!(self.is_directory(), "only a directory has a trash");
+        let second = second_of(WallTime(expiry.0.saturating_add(SECOND - 1)));
+        self.covered = u64::from(second) << 32 | u64::from(self.retention().0);
+    }
+
     pub(crate) fn may_have_xattrs(&self) -> bool {
         self.packed & XATTRS != 0
     }
@@ -113,9 +168,8 @@ impl Inode {
     }
 
     pub(crate) fn add_links(&mut self, links: i32) {
-        self.links =
-            i32::from(self.links).saturating_add(links).clamp(0, i32::from(UNNAMED_LINKS) - 1) as u16;
-        self.packed &= !UNNAMED;
+        self.links = i32::from(self.links).saturating_add(links).clamp(0, i32::from(HIDDEN_LINKS) - 1) as u16;
+        self.packed &= !(UNNAMED | HIDDEN);
     }
 
     /// Marks that the inode has gained, lost or changed a name.
@@ -144,6 +198,10 @@ impl Inode {
     pub(crate) fn set_parent(&mut self, parent: InodeId) {
         assert!(self.is_directory(), "only a directory has a parent");
         self.payload = parent.raw();
+    }
+
+    pub(crate) fn with_atime(&self, atime: WallTime) -> Self {
+        Self { atime, ..self.clone() }
     }
 
     pub(crate) fn named_in(&self) -> Option<InodeId> {
@@ -211,7 +269,7 @@ impl Inode {
 
     /// How many bytes extents cover.
     pub(crate) fn covered(&self) -> u64 {
-        self.covered
+        if self.is_directory() { 0 } else { self.covered }
     }
 
     pub(crate) fn set_covered(&mut self, covered: u64) {
@@ -258,7 +316,7 @@ impl Inode {
             ctime: self.ctime,
             version: self.version(),
             class: self.class(),
-            blocks: self.covered.div_ceil(512),
+            blocks: self.covered().div_ceil(512),
             rdev: self.rdev(),
             flags: self.flags(),
             acls: self.acls,
@@ -272,6 +330,10 @@ impl From<&Inode> for Permissions {
     fn from(inode: &Inode) -> Self {
         inode.rights()
     }
+}
+
+fn second_of(time: WallTime) -> u32 {
+    (time.0 / SECOND).clamp(0, u32::MAX.into()) as u32
 }
 
 fn class_bits(class: StorageClass) -> u64 {
@@ -355,7 +417,7 @@ impl StateRecord for Inode {
     #[inline]
     fn weight(&self, key: &InodeId) -> u64 {
         let is_shown = self.links > 0 && key.volume().is_some_and(|volume| *key != volume.held_file());
-        if is_shown { self.covered } else { 0 }
+        if is_shown { self.covered() } else { 0 }
     }
 
     #[inline]
@@ -364,7 +426,8 @@ impl StateRecord for Inode {
         sink.u8(kind_number(self.kind));
         let may_have_xattrs = self.may_have_xattrs();
         StoredMode { mode: self.mode, flags: self.flags(), acls: self.acls, may_have_xattrs }.put(sink);
-        sink.u16(if self.is_unnamed() { UNNAMED_LINKS } else { self.links });
+        let links = if self.is_hidden() { HIDDEN_LINKS } else { self.links };
+        sink.u16(if self.is_unnamed() { UNNAMED_LINKS } else { links });
         sink.u16(self.attribute_changes);
         sink.u32(self.uid);
         sink.u32(self.gid);
@@ -376,6 +439,8 @@ impl StateRecord for Inode {
         sink.u32(self.class().to_raw());
         sink.u64(self.covered);
         sink.u64(self.named_in);
+        sink.u32(self.since.0);
+        sink.u32(self.birth);
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<(InodeId, Self), &'static str> {
@@ -409,6 +474,8 @@ impl StateRecord for Inode {
             covered,
             payload,
             named_in: reader.u64("directory of a name")?,
+            since: SnapshotNumber(reader.u32("snapshot number")?),
+            birth: reader.u32("birth")?,
             atime,
             mtime,
             ctime,
@@ -420,7 +487,11 @@ impl StateRecord for Inode {
             kind,
             acls,
         };
-        Ok((id, if links == UNNAMED_LINKS { Self::unnamed(inode) } else { inode }))
+        match links {
+            UNNAMED_LINKS => Ok((id, Self::unnamed(inode))),
+            HIDDEN_LINKS => Ok((id, Self { links: 0, packed: inode.packed | HIDDEN, ..inode })),
+            _ => Ok((id, inode)),
+        }
     }
 }
 

@@ -20,7 +20,7 @@ pub(crate) fn link<'a>(
     parent: InodeId,
     name: &'a Name,
 ) -> Planned<'a> {
-    let record = state.inodes.get(&inode).ok_or(Refusal::Stale)?;
+    let record = state.inodes.get(&inode).filter(|record| !record.is_hidden()).ok_or(Refusal::Stale)?;
     let (kind, links, is_directory) = (record.kind, record.links, record.is_directory());
     let directory = state.directory(parent)?;
     permission::may_search(ctx.caller, directory)?;

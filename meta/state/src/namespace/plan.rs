@@ -47,7 +47,7 @@ pub(crate) fn execute(state: &mut State, ctx: &ApplyContext<'_>, op: &Op) -> Out
         plant!("enospc-leaves-half-an-inode", (), crate::planted::add_dangling_entry(state, ctx.region, op));
     }
     let (answer, change) = planned?;
-    state.commit(change, &[], ctx.time)?;
+    state.commit(change, &[], ctx)?;
     Ok(answer)
 }
 

@@ -58,14 +58,19 @@ fn find_removable<'s>(
 }
 
 /// Deletes orphans that no client has open according to the leader, with their extents. Ignores other inodes.
-/// An orphan with cuts or an intent may be left to the next command.
+/// Those in the trash are only hidden.
+/// An orphan with cuts, an intent or much to save for snapshots may be left to the next command.
 pub(crate) fn collect(state: &mut State, orphans: &[InodeId]) -> Reply {
+    let mut saving_left = state.deletable as usize;
     for inode in orphans {
         let deferred = state.deletable == 0 && state.cuts_in(*inode, 0, u64::MAX).next().is_some();
+        let is_deleted = state.is_orphan(*inode) && !state.is_trashed(*inode);
         if !deferred
+            && (!is_deleted || state.save_first(*inode, 0..u64::MAX, &mut saving_left))
             && !state.is_locked(*inode)
             && volumes::before_collection(state, *inode)
             && state.orphans.remove(inode).is_some()
+            && !state.hide_if_trashed(*inode)
         {
             data::drop_extents(state, *inode);
             state.remove_inode(*inode);

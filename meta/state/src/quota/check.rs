@@ -137,7 +137,7 @@ impl State {
             self.inodes.change(&file, |record| record.set_named_in(None));
         }
         self.totals = Default::default();
-        self.further_names = Default::default();
+        self.further_names.clone().iter().for_each(|(key, _)| _ = self.further_names.remove(key));
         self.receipts = Default::default();
         self.unpropagated = Default::default();
         self.recounts = Default::default();

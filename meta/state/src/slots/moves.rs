@@ -3,6 +3,7 @@
 use crate::store::field::keyed_records;
 use mooseng_core::level::Level;
 
+use crate::undo::Numbers;
 use crate::{SlotSet, State, fields};
 use bytes::Bytes;
 use mooseng_core::id::{GroupId, SessionId, Slot};
@@ -29,6 +30,8 @@ pub struct Departure {
     pub is_frozen: bool,
     /// A new group may not know yet that the cluster has quotas.
     pub quota_version: u64,
+    /// The source's at the release. The target raises its own to these.
+    pub snapshot_numbers: Numbers,
     pub outcome: MoveOutcome,
 }
 
@@ -62,7 +65,7 @@ pub(crate) struct Arrival {
 pub(crate) struct Balancing(pub(crate) bool);
 
 fields!(struct MoveId { source, index });
-fields!(struct Departure { id, target, epochs, level, is_frozen, quota_version, outcome });
+fields!(struct Departure { id, target, epochs, level, is_frozen, quota_version, snapshot_numbers, outcome });
 fields!(enum MoveOutcome {
     1 => Pending,
     2 => Aborted,

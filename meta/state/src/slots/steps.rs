@@ -57,6 +57,7 @@ fn begin(state: &mut State, target: GroupId, slots: &[Slot]) -> Result<(), Refus
         level: state.level(),
         is_frozen: false,
         quota_version: state.quota_version(),
+        snapshot_numbers: state.snapshot_numbers(None),
         outcome: MoveOutcome::Pending,
     };
     state.departure.insert(id.source, departure);
@@ -131,6 +132,7 @@ fn release(
     departure.is_frozen = false;
     departure.lines().for_each(|(slot, line)| state.set_owner(slot, line));
     departure.outcome = MoveOutcome::Released { hash, sessions };
+    departure.snapshot_numbers = state.snapshot_numbers(None);
     state.departure.insert(id.source, departure.clone());
     Ok(Reply::SlotsMoved(Box::new(departure)))
 }
@@ -164,6 +166,11 @@ fn finish(state: &mut State, departure: &Departure) -> Result<Reply, Refusal> {
         departure.lines().for_each(|(slot, line)| state.set_owner(slot, line));
         state.learn_quota_version(departure.quota_version);
         state.put_slots(&departure.slots(), &mut staged);
+        plant!(
+            "slot-moves-without-its-number",
+            state.raise_snapshot_numbers(None, departure.snapshot_numbers),
+            ()
+        );
         plant!("numbers-per-group", (), crate::planted::restart_numbers(state, &departure.slots()));
         plant!("clock-per-group", (), crate::planted::restart_clocks(state, &departure.slots()));
     }

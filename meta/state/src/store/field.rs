@@ -31,10 +31,6 @@ impl<R: StateRecord<Key: SlotKey>> BySlot<crate::StateTable<R>> {
     pub(crate) fn keyed(&self, key: R::Key) -> Option<Keyed<R>> {
         self.get(&key).cloned().map(|record| Keyed { key, record })
     }
-
-    pub(crate) fn insert_keyed(&mut self, keyed: &Keyed<R>) {
-        self.insert(keyed.key.clone(), keyed.record.clone());
-    }
 }
 
 /// Implements [`StateRecord`] as the key, followed by the record.

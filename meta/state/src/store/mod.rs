@@ -9,4 +9,5 @@ pub(crate) mod slot_records;
 pub(crate) mod summary;
 pub(crate) mod table;
 pub(crate) mod tables;
+pub(crate) mod tracked;
 pub(crate) mod tree;

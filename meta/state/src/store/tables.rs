@@ -2,6 +2,7 @@
 
 use super::by_slot::{BySlot, SlotKey};
 use super::summary::Summary;
+use super::tracked::Tracked;
 use crate::data::extent_table::ExtentTable;
 use crate::{ExtentKey, ExtentRecord, LockRecord, LockTable, State, StateRecord, StateTable};
 use std::borrow::Borrow;
@@ -59,6 +60,7 @@ macro_rules! map_table {
 }
 
 map_table!(StateTable<R>);
+map_table!(Tracked<R>, SlotKey);
 map_table!(BySlot<StateTable<R>>, SlotKey);
 
 impl Table for ExtentTable {

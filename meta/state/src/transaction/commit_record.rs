@@ -50,6 +50,12 @@ pub(crate) enum Edit {
     },
     /// A file records a name, or forgets it. The coordinator has changed the totals.
     RecordName(NameChange),
+    /// The inode's name in `directory` goes into the trash. This precedes the inode's other edits.
+    Trash {
+        inode: InodeId,
+        directory: InodeId,
+        expiry: WallTime,
+    },
 }
 
 fields!(struct CommitRecord { transaction, time, edits });
@@ -62,6 +68,7 @@ fields!(enum Edit {
     6 => DeleteDirectory(inode),
     152 => GrantLoans { item, serial },
     7 => RecordName(change),
+    8 => Trash { inode, directory, expiry },
 });
 
 keyed_records! { 119 => CommitRecord: IntentId, }
@@ -138,6 +145,9 @@ impl State {
                 }
             }
             Edit::GrantLoans { item, serial } => self.grant_loans(&item, serial),
+            Edit::Trash { inode, directory, expiry } => {
+                self.trash_inode(inode, directory, expiry, ctime(WallTime(0)));
+            }
             Edit::DeleteDirectory(inode) => self.remove_inode(inode),
         }
         true

@@ -2,6 +2,7 @@
 
 use crate::data::source_range::SourceRange;
 use crate::{Amount, Aspect, EntryKey, EntryRecord, Inode, IntentId, Item, Keyed, State, fields};
+use mooseng_core::history::View;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Acl, AclKind, Name};
 
@@ -10,7 +11,7 @@ use mooseng_core::namespace::{Acl, AclKind, Name};
 pub struct Fact {
     pub item: Item,
     pub inode: Option<Keyed<Inode>>,
-    access_acl: Option<Keyed<Acl>>,
+    pub(crate) access_acl: Option<Keyed<Acl>>,
     /// The entry of a name. For a whole directory it is the first entry, which shows that it is not empty.
     pub(crate) entry: Option<Keyed<EntryRecord>>,
     pub(crate) range: Option<SourceRange>,
@@ -35,11 +36,23 @@ impl State {
         Evidence { intent, facts: items.map(|item| self.fact(item)).collect() }
     }
 
-    fn fact(&self, item: &Item) -> Fact {
+    pub(crate) fn fact(&self, item: &Item) -> Fact {
         let (directory, item) = (item.inode, item.clone());
         let entry = match &item.aspect {
             Aspect::Pin(_) | Aspect::Loans { .. } => {
                 return Fact { item, inode: None, access_acl: None, entry: None, range: None, weight: None };
+            }
+            &Aspect::Range { view: view @ (View::Trash | View::Snapshot(_)), offset, length, .. } => {
+                let past = if let View::Snapshot(number) = view {
+                    self.state_at(number, item.inode).ok()
+                } else {
+                    None
+                };
+                let records = past.as_ref().unwrap_or(self);
+                let inode = records.inodes.keyed(item.inode);
+                let access_acl = records.acls.keyed((item.inode, AclKind::Access));
+                let range = self.source_range_in(view, item.inode, offset, length);
+                return Fact { item, inode, access_acl, entry: None, range, weight: None };
             }
             Aspect::Range { .. } => None,
             Aspect::Name(name) => self.entry(directory, name),

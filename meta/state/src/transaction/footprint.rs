@@ -5,6 +5,7 @@
 
 use crate::command::Plan;
 use crate::{Aspect, Fact, IntentId, Item, State};
+use mooseng_core::history::View;
 use mooseng_core::id::{IdKind, InodeId, Slot};
 use mooseng_core::namespace::{ContentChange, Name, Op, Refusal, Shape, Subject};
 use mooseng_core::plant;
@@ -46,9 +47,9 @@ impl<'a> Footprint<'a> {
             Subject::Removal | Subject::Rename => footprint.add_entries(state, names, plan),
             Subject::Link => footprint.add_new_name(state, name(), inodes[1]),
             Subject::NewDirectory => footprint.add_new_name(state, name(), plan.new_inode),
-            Subject::Contents(ContentChange::Copy { source, source_offset, length, .. }) => {
+            Subject::Contents(ContentChange::Copy { source, source_view, source_offset, length, .. }) => {
                 footprint.local.extend(inodes[0].map(Item::contents));
-                footprint.add_source(state, source, source_offset, length, slot);
+                footprint.add_source(state, source_view, source, source_offset, length, slot);
             }
             // The other operations stay within the group, so their items matter only if it has intents.
             _ if state.intents.is_empty() => {}
@@ -127,11 +128,22 @@ impl<'a> Footprint<'a> {
     }
 
     /// Adds the source of a copy and, once its map is known, the loans of its slices.
-    fn add_source(&mut self, state: &State, source: InodeId, offset: u64, length: u64, borrower: Slot) {
-        let item = Item { inode: source, aspect: Aspect::Range { offset, length, borrower } };
+    fn add_source(
+        &mut self,
+        state: &State,
+        view: View,
+        source: InodeId,
+        offset: u64,
+        length: u64,
+        borrower: Slot,
+    ) {
+        let item = Item { inode: source, aspect: Aspect::Range { view, offset, length, borrower } };
         let loans = match self.facts.get(&item).and_then(|(_, fact)| fact.range.as_ref()) {
             Some(range) if !state.owns(source) => range.loans(source, borrower),
-            _ => state.source_range(source, offset, length).loans(source, borrower),
+            _ => state
+                .source_range_in(view, source, offset, length)
+                .unwrap_or_default()
+                .loans(source, borrower),
         };
         [item].into_iter().chain(loans).for_each(|item| self.add(state, item));
     }

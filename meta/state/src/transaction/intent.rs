@@ -1,6 +1,7 @@
 //! Intents: the locks that a participant has logged for a transaction of another group, and what they block.
 
 use crate::store::field::keyed_records;
+use mooseng_core::history::View;
 
 use crate::{SlotSet, State, fields};
 use mooseng_core::id::{GroupId, IdKind, InodeId, SliceId, Slot};
@@ -54,8 +55,9 @@ pub enum Aspect {
     Name(Name),
     /// A directory has this parent. Any number of transactions may pin it.
     Pin(InodeId),
-    /// A range of a file, for a copy into the slot `borrower`. Any number of transactions may read the file.
-    Range { offset: u64, length: u64, borrower: Slot },
+    /// A range of a file, for a copy into the slot `borrower`. Any number of transactions may read the file. In another
+    /// view than the live one, this blocks no operation: slices never change, and their loans keep them.
+    Range { view: View, offset: u64, length: u64, borrower: Slot },
     /// Slices of the item's slot, which stay live for `borrower`. This blocks no operation.
     Loans { borrower: Slot, slices: BTreeSet<SliceId> },
 }
@@ -78,7 +80,7 @@ fields!(enum Aspect {
     2 => Contents,
     3 => Name(name),
     4 => Pin(parent),
-    5 => Range { offset, length, borrower },
+    5 => Range { view, offset, length, borrower },
     6 => Loans { borrower, slices },
 });
 fields!(struct Intent { call, age, items });
@@ -103,9 +105,12 @@ impl Item {
         Some(Self { inode: InodeId::new(0, IdKind::File, slot, 2)?, aspect })
     }
 
-    /// False if the inode only stands for its slot.
+    /// False if the inode only stands for its slot, or for its past.
     pub(crate) fn is_of_inode(&self) -> bool {
-        !matches!(self.aspect, Aspect::Loans { .. })
+        !matches!(
+            self.aspect,
+            Aspect::Loans { .. } | Aspect::Range { view: View::Trash | View::Snapshot(_), .. }
+        )
     }
 
     /// May the transaction that has locked this item change what clients see of the inode?
@@ -117,12 +122,13 @@ impl Item {
     pub fn conflicts_with(&self, held: &Item) -> bool {
         self.inode == held.inode
             && match (&self.aspect, &held.aspect) {
-                (Aspect::Loans { .. }, _) | (_, Aspect::Loans { .. }) => false,
+                _ if !self.is_of_inode() || !held.is_of_inode() => false,
                 (Aspect::Whole, _) | (_, Aspect::Whole) => true,
                 (Aspect::Pin(_), _) | (_, Aspect::Pin(_)) => false,
                 (Aspect::Name(name), Aspect::Name(other)) => name == other,
                 (Aspect::Contents, _) | (_, Aspect::Contents) => true,
-                (Aspect::Range { .. }, _) | (_, Aspect::Range { .. }) => false,
+                (Aspect::Range { .. } | Aspect::Loans { .. }, _)
+                | (_, Aspect::Range { .. } | Aspect::Loans { .. }) => false,
             }
     }
 }

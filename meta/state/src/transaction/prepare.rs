@@ -56,8 +56,9 @@ pub fn items_wanted(state: &State, prepare: &Prepare) -> BTreeSet<Item> {
         {
             items.insert(Item::whole(inode));
         }
-        if let Aspect::Range { offset, length, borrower } = item.aspect {
-            let loans = state.source_range(item.inode, offset, length).loans(item.inode, borrower);
+        if let Aspect::Range { view, offset, length, borrower } = item.aspect {
+            let range = state.source_range_in(view, item.inode, offset, length).unwrap_or_default();
+            let loans = range.loans(item.inode, borrower);
             items.extend(loans.into_iter().filter(|loans| state.owns(loans.inode)));
         }
         items.insert(item.clone());

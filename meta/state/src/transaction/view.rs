@@ -33,7 +33,7 @@ pub(crate) fn execute(
     }
     // The copy shares the state's nodes, which every edit would have to copy.
     drop(view);
-    for (intent, edits) in state.commit(change, &footprint.held, ctx.time)? {
+    for (intent, edits) in state.commit(change, &footprint.held, ctx)? {
         state.commit_records.insert(intent, CommitRecord { transaction, time: ctx.time, edits });
     }
     Ok(answer)

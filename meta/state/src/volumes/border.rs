@@ -5,6 +5,7 @@ use super::records::{Number, Table};
 use crate::namespace::plan::{EntryChange, Planned};
 use crate::store::by_slot::Partitioned;
 use crate::{EntryKey, Inode, SlotSet, State, StateTable};
+use mooseng_core::history::View;
 use mooseng_core::id::{InodeId, SessionId, Slot, VolumeId};
 use mooseng_core::namespace::{Answer, FileKind, Name, Op, Refusal};
 use mooseng_core::plant;
@@ -13,6 +14,10 @@ use mooseng_volume::Phase;
 
 /// Refuses a rename, a link or a copy that would cross the border of a volume.
 pub fn border_refusal(op: &Op) -> Option<Refusal> {
+    // Other regions have neither this trash nor these snapshots.
+    if let Op::CopyRange { source, source_view: View::Trash | View::Snapshot(_), inode, .. } = op {
+        return source.volume().or(inode.volume()).map(|_| Refusal::Unsupported);
+    }
     let [Some(first), Some(second)] = op.inodes() else { return None };
     (first.volume() != second.volume()).then_some(Refusal::CrossesVolumes)
 }

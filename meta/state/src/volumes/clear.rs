@@ -1,4 +1,4 @@
-//! Empties a volume in steps, for a resync or a drop: first the names, then the inodes, the held data and the records.
+//! Empties a volume in steps, for a resync or a drop: the trash, the names, the inodes, the held data and the records.
 
 use super::queue::Step;
 use super::records::{Number, SHARED_TABLES, Table};
@@ -7,6 +7,7 @@ use super::{View, Volume, is_root, is_unplaced, malformed};
 use crate::{Orphan, data, fields};
 use bytes::Bytes;
 use mooseng_core::class::StorageClass;
+use mooseng_core::history::Retention;
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{FileKind, InodeFlags, NAME_BYTES_MAX, QuotaLimits, TARGET_BYTES_MAX};
 use mooseng_core::time::WallTime;
@@ -34,6 +35,7 @@ pub(super) enum ClearStep {
     File(InodeId),
     HeldData,
     Records,
+    Trash,
     /// Empties the directories that a failed merge has left without a name.
     Unplaced {
         after: Option<InodeId>,
@@ -43,6 +45,7 @@ pub(super) enum ClearStep {
 /// What a resync remembers of an inode.
 pub(super) struct Previous {
     pub(super) class: StorageClass,
+    pub(super) retention: Retention,
     /// Names the bytes in [`Space::Previous`]. Disks that were rolled back may have given a version to other bytes.
     pub(super) contents: Option<(Version, WallTime)>,
     pub(super) size: u64,
@@ -60,8 +63,9 @@ fields!(enum ClearStep {
     4 => HeldData,
     5 => Records,
     6 => Unplaced { after },
+    13 => Trash,
 });
-fields!(struct Previous { class, contents, size });
+fields!(struct Previous { class, retention, contents, size });
 
 /// Appends a name. A path that is too long for any program keeps only the name.
 pub(super) fn child_path(path: &[u8], name: &[u8]) -> Bytes {
@@ -92,7 +96,8 @@ impl View<'_> {
 
 impl Volume<'_> {
     pub(super) fn begin_clearing(&mut self, purpose: Purpose) {
-        let mut steps = vec![ClearStep::Names { directory: self.id.root(), path: Bytes::new() }];
+        let mut steps =
+            vec![ClearStep::Trash, ClearStep::Names { directory: self.id.root(), path: Bytes::new() }];
         if self.state.is_merging(self.id) {
             steps.push(ClearStep::Unplaced { after: None });
         }
@@ -133,6 +138,8 @@ impl Volume<'_> {
                 self.remove_inode(*file);
                 return Ok(steps);
             }
+            ClearStep::Trash if self.state.purge_one_in(self.id.slot()) => step,
+            ClearStep::Trash => return Ok(steps),
             ClearStep::HeldData => {
                 let is_unwanted = |space: &Space| {
                     purpose == Purpose::Drop || !matches!(space, Space::Previous(_) | Space::OldPiece(_))
@@ -227,7 +234,12 @@ impl Volume<'_> {
         {
             let is_shared = record.kind == FileKind::Regular && !view.has(Table::Originals, &key);
             let contents = is_shared.then(|| (mooseng_meta_merge::version(&view, inode), record.mtime));
-            let previous = Previous { class: record.class(), contents, size: record.size() };
+            let previous = Previous {
+                class: record.class(),
+                retention: record.retention(),
+                contents,
+                size: record.size(),
+            };
             self.set(Table::Previous, &key, &previous);
             steps.push(Step::Release(Space::Previous(inode)));
             steps.push(Step::copy(Space::File(inode), Space::Previous(inode), ALL_BYTES));

@@ -122,7 +122,11 @@ fn create(state: &mut State, time: WallTime, new: &NewMember) -> Result<(), Volu
     state.inodes.insert(new.volume.id.held_file(), held);
     state.inodes.insert(root, Inode::directory(root, 0o755, 0, 0, WallTime(0)));
     for inode in [root, new.volume.id.held_file()] {
-        state.inodes.change(&inode, |record| record.set_class(new.class));
+        let retention = state.config.root_retention;
+        state.inodes.change(&inode, |record| {
+            record.set_class(new.class);
+            record.set_retention(retention);
+        });
     }
     let member = Member::new(new);
     let counter = state.counters.get(&root.slot().get()).map(|counter| counter.0);
@@ -235,6 +239,7 @@ impl Volume<'_> {
             }
             VolumeCommand::Revert => self.revert(member)?,
             VolumeCommand::Prune => self.begin_pruning(member),
+            VolumeCommand::Snapshot(number) => self.take_snapshot(member, *number)?,
             VolumeCommand::Fill { source, stored } => self.fill(*source, &slices.extents(stored))?,
             VolumeCommand::MarkLost { source, range } => self.mark_lost(member, *source, *range)?,
             VolumeCommand::Evict(files) => self.evict(member, files),

@@ -4,6 +4,7 @@
 
 use super::queue::Step;
 use super::records::{Number, Table};
+use super::trash::Removals;
 use super::{Volume, is_root, is_unplaced, malformed, require};
 use crate::{EntryLookup, Inode, Orphan, State, SymlinkTarget};
 use mooseng_core::id::{IdKind, InodeId};
@@ -42,7 +43,13 @@ impl Volume<'_> {
     /// Returns the inodes that it has altered. After an error, the caller must roll back.
     pub(super) fn apply_edits(&mut self, edits: &[TreeEdit]) -> Result<BTreeSet<InodeId>, VolumeError> {
         let mut edited = EditedInodes::new();
-        edits.iter().try_for_each(|edit| self.apply_edit(edit, &mut edited))?;
+        let mut removals = Removals::of(edits);
+        for edit in edits {
+            if let Some((inode, place)) = removals.before(edit) {
+                self.trash(inode, place);
+            }
+            self.apply_edit(edit, &mut edited)?;
+        }
         // A union can move more files than a log entry can list as recalled. That alters only their directories.
         edited.retain(|id, edited| id.kind() == IdKind::Directory || !edited.is_only_moved());
         edited.iter().try_for_each(|(id, edited)| self.finish_inode(*id, edited))?;
@@ -151,6 +158,7 @@ impl Volume<'_> {
     }
 
     fn create(&mut self, id: InodeId, node: &Node) -> Result<(), VolumeError> {
+        self.drop_from_trash(id);
         require(
             self.view().is_inside(id) && !self.state.inodes.contains(&id),
             "a new inode has an unusable id",
@@ -170,6 +178,10 @@ impl Volume<'_> {
         record.atime = self.time;
         record.raise_version(view.number(Number::FirstInodeVersion));
         record.set_class(view.previous(id).map_or_else(|| view.class_of(id), |previous| previous.class));
+        match view.previous(id) {
+            Some(previous) => record.set_retention(previous.retention),
+            None => record.set_birth(self.time),
+        }
         self.skip_past(id);
         self.state.inodes.insert(id, record);
         if let Some(target) = &node.target {
@@ -192,7 +204,13 @@ impl Volume<'_> {
             self.state.inodes.change(&id, |record| record.set_parent(place.directory));
         }
         if is_new && self.view().previous(id).is_none() {
-            self.state.inodes.change(&id, |record| record.set_class(parent.class()));
+            self.state.inodes.change(&id, |record| {
+                record.set_class(parent.class());
+                record.set_retention(parent.retention());
+            });
+        }
+        if self.state.is_orphan(id) {
+            self.state.take_out_of_trash(id);
         }
         self.state.forget_orphan(id);
         self.state.add_entry(key, &place.name, id, record.kind);

@@ -180,7 +180,7 @@ impl VolumeImage {
 
 /// A removed file that cannot come back is regional.
 fn is_shared(view: View<'_>, inode: InodeId) -> bool {
-    !view.is_removed(inode) || mooseng_meta_merge::has_history(&view, inode)
+    !view.state.is_hidden(inode) && (!view.is_removed(inode) || mooseng_meta_merge::has_history(&view, inode))
 }
 
 fn is_xattr(value: &Attribute) -> bool {

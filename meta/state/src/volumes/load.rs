@@ -75,6 +75,8 @@ impl Volume<'_> {
     pub(super) fn note_resync(&mut self) {
         let position = self.state.ownership(self.id.slot()).position(self.state.applied());
         self.set_number(Number::ResyncedAt, position);
+        let snapshot = self.state.snapshot_numbers(Some(self.id)).current;
+        self.set_number(Number::ResyncedSnapshot, snapshot.0.into());
     }
 
     pub(super) fn invalidate_handles(&mut self) {

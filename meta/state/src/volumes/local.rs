@@ -190,7 +190,7 @@ impl Volume<'_> {
 
     /// The extents that a copy reads, at their offsets in the target.
     fn copied_extents(&self, op: &Op) -> Vec<FileExtent> {
-        let Subject::Contents(ContentChange::Copy { source, source_offset, offset, length }) =
+        let Subject::Contents(ContentChange::Copy { source, source_offset, offset, length, .. }) =
             op.shape().subject
         else {
             return Vec::new();

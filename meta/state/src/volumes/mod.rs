@@ -36,9 +36,11 @@ mod queue;
 mod records;
 mod remote;
 mod resolve;
+mod snapshots;
 mod space;
 #[cfg(test)]
 mod tests;
+mod trash;
 mod unsent;
 mod upkeep;
 mod versions;

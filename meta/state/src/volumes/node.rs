@@ -23,7 +23,9 @@ impl<'a> View<'a> {
 
     pub(super) fn inode(self, id: InodeId) -> Result<&'a Inode, VolumeError> {
         require(self.is_inside(id), "an inode outside the volume")?;
-        self.state.inodes.get(&id).ok_or_else(|| malformed("an inode does not exist"))
+        // The trash is regional, so the rules must not see it.
+        let record = self.state.inodes.get(&id).filter(|record| !record.is_hidden());
+        record.ok_or_else(|| malformed("an inode does not exist"))
     }
 
     pub(super) fn lookup(self, place: &Place) -> Option<InodeId> {

@@ -72,6 +72,7 @@ impl Volume<'_> {
             let size = self.view().inode(file)?.size();
             self.set(Table::Originals, &[file.raw()], &Original { node, size });
             self.steps.push_back(Step::copy(Space::File(file), Space::Original(file), ALL_BYTES));
+            self.steps.push_back(Step::Save(file));
         }
         self.run_steps()
     }
@@ -135,6 +136,15 @@ impl Volume<'_> {
 pub(crate) fn before_collection(state: &mut State, file: InodeId) -> bool {
     let Some(mut member) = file.volume().and_then(|volume| state.volume_member(volume)) else { return true };
     if !state.is_orphan(file) || state.view(member.volume.id).is_pinned(&member, file) {
+        return false;
+    }
+    if state.is_hidden(file) {
+        return true;
+    }
+    // No region offers the bytes that it lacks any more. The next command deletes it, after saving for snapshots.
+    let view = state.view(member.volume.id);
+    if state.is_trashed(file) && view.has(Table::Unfilled, &view.unfilled_key(Space::File(file))) {
+        state.take_out_of_trash(file);
         return false;
     }
     let time = state.time();

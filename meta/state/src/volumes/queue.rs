@@ -68,6 +68,8 @@ pub(super) enum Step {
     Merge,
     OldCopy(OldCopyStep),
     Prune(PruneStep),
+    /// Saves all of a file that snapshots need. Other steps do that for the range that they replace.
+    Save(InodeId),
 }
 
 fields!(enum Step {
@@ -85,6 +87,7 @@ fields!(enum Step {
     12 => Merge,
     13 => OldCopy(step),
     14 => Prune(step),
+    15 => Save(file),
 });
 
 impl Step {
@@ -165,6 +168,8 @@ impl Volume<'_> {
     /// Returns the steps that take its place.
     fn run_step(&mut self, step: Step) -> Result<Vec<Step>, VolumeError> {
         match step {
+            _ if !self.save_for(&step) => return Ok(vec![step]),
+            Step::Save(_) => {}
             Step::Write { file, version } => {
                 let size = self.view().size_of(file)?;
                 return self.begin_write(file, version, size);

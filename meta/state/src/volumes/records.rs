@@ -137,6 +137,8 @@ pub(super) enum Number {
     RecallsAll = 21,
     /// 1 if the running resync is pruned.
     IsPruned = 22,
+    /// The snapshot number at the last resync.
+    ResyncedSnapshot = 23,
 }
 
 fn key_of(table: Table, numbers: &[u64]) -> Vec<u8> {

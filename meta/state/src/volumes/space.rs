@@ -238,8 +238,9 @@ impl Volume<'_> {
             .change(&file, |record| record.set_covered(record.covered() + u64::from(extent.length)));
     }
 
+    /// Saves nothing for snapshots: a step has done that before, and a repair keeps the bytes.
     pub(super) fn punch(&mut self, file: InodeId, range: Range<u64>) {
-        let cleared = data::clear(self.state, file, range.start, range.end);
+        let cleared = data::clear_unsaved(self.state, file, range.start, range.end);
         if cleared > 0 {
             self.state
                 .inodes

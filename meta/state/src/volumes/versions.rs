@@ -3,7 +3,7 @@
 
 use super::queue::Step;
 use super::records::{Number, Table};
-use super::space::{ALL_BYTES, Space, gaps, joined};
+use super::space::{Space, gaps, joined};
 use super::{View, Volume, malformed, require};
 use crate::{State, fields};
 use mooseng_core::id::InodeId;
@@ -156,7 +156,8 @@ impl Volume<'_> {
         };
         let mut steps = Vec::from_iter(touched(&write).into_iter().map(|range| Step::punch(file, range)));
         steps.push(Step::Resize { file, size });
-        steps.push(Step::copy(Space::Replaced(version), Space::File(file), ALL_BYTES));
+        let replaced = touched(&write).into_iter().filter(|range| range.start < size);
+        steps.extend(replaced.map(|range| Step::copy(Space::Replaced(version), Space::File(file), range)));
         if count > 1 {
             steps.push(Step::Undo { file, version: base, count: count - 1 });
         }

@@ -7,6 +7,7 @@ use crate::data::map_memory::fits_limit;
 use crate::image::{image, restore};
 use crate::{SliceState, StateConfig, check};
 use mooseng_core::class::CHUNK_BYTES;
+use mooseng_core::history::View;
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::{CommitTerms, FileExtent, Op};
 use mooseng_core::time::WallTime;
@@ -189,7 +190,8 @@ fn a_copy_of_many_extents_waits_for_memory_first() {
     let admitted = |extents| {
         [40, 2].map(|pages| {
             let (source, inode, offset, length) = (file, file, 100 * PAGE, pages * PAGE);
-            let copy = Op::CopyRange { source, source_offset: 0, inode, offset, length };
+            let copy =
+                Op::CopyRange { source, source_view: View::Live, source_offset: 0, inode, offset, length };
             fits_limit(&shard.state, &copy, extents, 16_000)
         })
     };

@@ -94,20 +94,20 @@ fn a_transcript_is_pinned() {
 }
 
 const PINNED: &str = "
-2 6691305b d2@0.1317 mode 755 links 2 size 0 owner 1.2 times 20 20 20 version 1
-3 8d411885 f3@0.1317 mode 644 links 1 size 0 owner 1.2 times 30 30 30 version 1
-4 625ef65e Err(Exists)
-5 ab47a4a8 f3@0.1317 mode 644 links 2 size 0 owner 1.2 times 30 30 50 version 2
-6 29d3dd9c f3@0.1317 mode 644 links 2 size 5 owner 9.2 times 30 60 60 version 3
-7 56baec02 Err(Exists)
-8 090dd283 Ok(Done)
-9 1b2a4cc7 Err(NotFound)
-10 76738d7c Err(NotEmpty)
-11 52755a7b Ok(Done)
-12 dbdb0949 Ok(Done)
-13 c8ac82be Ok(Done)
-14 4de82647 Err(Stale)
-15 88d5d4e4 Replica { replica: r1000 }
-16 d98db19a Done
-17 7bb765d0 Done
+2 a85a1713 d2@0.1317 mode 755 links 2 size 0 owner 1.2 times 20 20 20 version 1
+3 d28de78c f3@0.1317 mode 644 links 1 size 0 owner 1.2 times 30 30 30 version 1
+4 40f09000 Err(Exists)
+5 b64a83b5 f3@0.1317 mode 644 links 2 size 0 owner 1.2 times 30 30 50 version 2
+6 928df5d1 f3@0.1317 mode 644 links 2 size 5 owner 9.2 times 30 60 60 version 3
+7 8a5c0105 Err(Exists)
+8 f2d60e5a Ok(Done)
+9 9141eed6 Err(NotFound)
+10 3948849f Err(NotEmpty)
+11 ec5b58fd Ok(Done)
+12 d3f7e9d3 Ok(Done)
+13 dfa25adc Ok(Done)
+14 34015003 Err(Stale)
+15 6dcced77 Replica { replica: r1000 }
+16 efa816a9 Done
+17 299ec445 Done
 ";

@@ -36,6 +36,10 @@ impl<K: Ord + Copy, V: Summand> SlotSums<K, V> {
         self.totals.iter()
     }
 
+    pub(crate) fn first_key_from(&self, key: &K) -> Option<K> {
+        self.totals.first_from(key).map(|(key, _)| *key)
+    }
+
     pub(crate) fn of(&self, slot: Slot, key: &K) -> V {
         self.by_slot.partition(slot).and_then(|sums| sums.get(key)).copied().unwrap_or_default()
     }

@@ -3,6 +3,7 @@
 use super::*;
 use crate::command::Command;
 use crate::volumes::{VolumeImage, VolumeStep};
+use mooseng_core::history::SnapshotNumber;
 use mooseng_core::time::{Stamp, WallTime};
 use mooseng_volume::{Control, LocalLimits, Payload, Settings, Stored};
 
@@ -61,6 +62,7 @@ fn two_full_members_fetch_deferred_bytes_also_into_conflict_copies() {
     pull_without_data(&mut second, &first);
     first.sync(&mut second);
     assert!(VolumeImage::new(&first.state, volume()).is_err());
+    assert_eq!(first.command(VolumeCommand::Snapshot(SnapshotNumber(1))), Err(VolumeError::Busy));
     first.fill_from(&second);
     second.fill_from(&first);
     for region in [first, second] {
@@ -74,11 +76,14 @@ fn two_full_members_fetch_deferred_bytes_also_into_conflict_copies() {
 #[test]
 fn deferred_bytes_of_a_removed_file_need_no_fetch() {
     let (mut home, mut other, file) = pair(Mode::Home, 1);
+    other.state.config.trash_age_min = 0;
     home.write(file, 0, b"too large");
     home.run(&unlink("f")).unwrap();
     pull_without_data(&mut other, &home);
     assert!(other.state.is_unfilled(volume()));
     home.sync(&mut other);
+    // The first one takes it out of the trash.
+    other.apply(CommandKind::Collect { orphans: vec![file] });
     other.apply(CommandKind::Collect { orphans: vec![file] });
     other.finish_work();
     assert!(!other.state.is_unfilled(volume()));

@@ -332,7 +332,7 @@ impl Region {
     }
 }
 
-fn paste(bytes: &mut [u8], stored: &Stored) {
+pub(super) fn paste(bytes: &mut [u8], stored: &Stored) {
     for extent in &stored.extents {
         let info = stored.slices.iter().find(|info| info.slice == extent.slice).unwrap();
         let source = &info.inline[extent.slice_offset as usize..extent.slice_end() as usize];

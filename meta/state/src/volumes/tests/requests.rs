@@ -6,6 +6,7 @@ use crate::command::{CommandKind, Plan, Reply};
 use crate::volumes::Volume;
 use crate::volumes::locks::ENDS_PER_ROUND;
 use crate::volumes::records::Table;
+use mooseng_core::history::View;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{CommitTerms, Op, Refusal};
 use mooseng_net::convert::FailureDomain;
@@ -91,7 +92,14 @@ fn a_handle_of_replaced_contents_changes_nothing() {
     second.load_from(&mut first);
     second.fill_from(&first);
     let new = second.state.attr(inode).unwrap().replacements;
-    let copy = Op::CopyRange { source: inode, source_offset: 0, inode, offset: 8, length: 1 };
+    let copy = Op::CopyRange {
+        source: inode,
+        source_view: View::Live,
+        source_offset: 0,
+        inode,
+        offset: 8,
+        length: 1,
+    };
     for (op, replacements, refusal) in [
         (truncate(inode, 0), vec![old], Some(Refusal::Stale)),
         (copy.clone(), vec![new, old], Some(Refusal::Stale)),

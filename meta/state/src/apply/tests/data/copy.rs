@@ -4,6 +4,7 @@ use super::{ByteModel, Shard, attr, compare, named, offset, random_commit, store
 use crate::{SliceState, StateConfig, check};
 use mooseng_core::class::CHUNK_BYTES;
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, SIZE_MAX};
+use mooseng_core::history::View;
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::{FileExtent, Op, Refusal};
 use mooseng_core::plant;
@@ -14,7 +15,7 @@ use std::collections::BTreeSet;
 const ROOT: InodeId = InodeId::ROOT;
 
 fn copy((source, source_offset): (InodeId, u64), (inode, offset): (InodeId, u64), length: u64) -> Op {
-    Op::CopyRange { source, source_offset, inode, offset, length }
+    Op::CopyRange { source, source_view: View::Live, source_offset, inode, offset, length }
 }
 
 /// Creates a source with a hole (`0..100=x1+0 150..200=x2+0`) and a target (`0..300=x3+0`).

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use mooseng_core::capability::Key;
 use mooseng_core::export::{Export, ExportRule};
 use mooseng_core::extent::INLINE_BYTES_MAX;
+use mooseng_core::history::View;
 use mooseng_core::id::{InodeId, SliceId, Slot};
 use mooseng_core::namespace::{Caller, CommitTerms, FileExtent, InlinePlace, NewSlice, Op, Outcome, Refusal};
 use mooseng_core::time::WallTime;
@@ -48,7 +49,14 @@ fn two_files() -> (Shard, [InodeId; 2], [SliceId; 2]) {
     let mut shard = Shard::new(StateConfig::default());
     let files = [shard.file("f"), shard.file("g")];
     let slices = [shard.write_inline(files[0], 0, b"hello"), shard.write_inline(files[0], 5, b"world")];
-    let copy = Op::CopyRange { source: files[0], source_offset: 0, inode: files[1], offset: 100, length: 5 };
+    let copy = Op::CopyRange {
+        source: files[0],
+        source_view: View::Live,
+        source_offset: 0,
+        inode: files[1],
+        offset: 100,
+        length: 5,
+    };
     shard.run(2, copy).expect("it refers to the same slice");
     (shard, files, slices)
 }
@@ -73,10 +81,30 @@ fn inline_bytes_are_limited_per_map_reply() {
     (0..5).for_each(|number| _ = shard.write_inline(file, number * length, &PAGES));
     // Several extents refer to the first slice, but a reply has its bytes only once.
     shard
-        .run(2, Op::CopyRange { source: file, source_offset: 0, inode: file, offset: 5 * length, length })
+        .run(
+            2,
+            Op::CopyRange {
+                source: file,
+                source_view: View::Live,
+                source_offset: 0,
+                inode: file,
+                offset: 5 * length,
+                length,
+            },
+        )
         .unwrap();
     shard
-        .run(2, Op::CopyRange { source: file, source_offset: 0, inode: file, offset: length, length })
+        .run(
+            2,
+            Op::CopyRange {
+                source: file,
+                source_view: View::Live,
+                source_offset: 0,
+                inode: file,
+                offset: length,
+                length,
+            },
+        )
         .unwrap();
     let (_, extents, infos, end) = shard.map(file, 0, 9 * length);
     assert_eq!((extents.len(), infos.len(), end), (4, 3, 4 * length));
@@ -222,8 +250,14 @@ fn storing_inline_slices_keeps_the_state_consistent() {
 #[test]
 fn copies_cannot_multiply_the_extents_of_an_inline_slice() {
     let (mut shard, [source, inode], _) = two_files();
-    let copy =
-        |number: u64| Op::CopyRange { source, source_offset: 0, inode, offset: number * 10, length: 5 };
+    let copy = |number: u64| Op::CopyRange {
+        source,
+        source_view: View::Live,
+        source_offset: 0,
+        inode,
+        offset: number * 10,
+        length: 5,
+    };
     let refused = (0..200).find_map(|number| shard.run(2, copy(number)).err());
     assert_eq!(refused, Some(Refusal::Unsupported));
 }
@@ -261,6 +295,7 @@ fn a_slice_is_mixed_for_the_files_that_never_had_all_of_it() {
     let (mut shard, [file, copy], [hello, world]) = two_files();
     let copy_range = |source, source_offset, inode, length| Op::CopyRange {
         source,
+        source_view: View::Live,
         source_offset,
         inode,
         offset: 200,

@@ -1,0 +1,225 @@
+//! The *catalog*: the snapshots of a cluster, with those in volumes. Only the root group has it.
+
+use crate::store::field::keyed_records;
+use crate::store::tree::Tree;
+use crate::{State, StateTable, fields};
+use bytes::Bytes;
+use mooseng_core::history::{Snapshot, SnapshotNumber};
+use mooseng_core::id::{GroupId, InodeId, VolumeId};
+use mooseng_core::namespace::Name;
+use mooseng_core::time::WallTime;
+use std::cmp::Reverse;
+
+pub const ROOT_SNAPSHOTS_MAX: usize = 1_024;
+pub const SNAPSHOTS_MAX: usize = 65_536;
+
+/// What an operator or a schedule asks for.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SnapshotRequest {
+    pub root: InodeId,
+    pub name: Name,
+    /// The root's path. It finds the snapshot once the root is gone.
+    pub path: Bytes,
+    pub is_scheduled: bool,
+    /// Distinguishes a retry from a second request for the name.
+    pub nonce: u64,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SnapshotRecord {
+    pub request: SnapshotRequest,
+    pub time: WallTime,
+}
+
+/// The numbers above `decided`, up to `last`, belong to the attempt that is under way.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct SnapshotNumbers {
+    pub(super) decided: SnapshotNumber,
+    pub(super) last: SnapshotNumber,
+}
+
+fields!(struct SnapshotRequest { root, name, path, is_scheduled, nonce });
+fields!(struct SnapshotRecord { request, time });
+fields!(struct SnapshotNumbers { decided, last });
+
+keyed_records! {
+    223 => SnapshotRecord: SnapshotNumber,
+    224 => SnapshotNumbers: (),
+}
+
+pub(crate) type SnapshotsByRoot = Tree<(InodeId, Reverse<SnapshotNumber>), ()>;
+pub(crate) type SnapshotsByName = Tree<(InodeId, Name), SnapshotNumber>;
+
+impl SnapshotRecord {
+    pub fn snapshot(&self, number: SnapshotNumber) -> Snapshot {
+        let SnapshotRequest { root, ref name, is_scheduled, .. } = self.request;
+        Snapshot { number, root, name: name.clone(), time: self.time, is_scheduled }
+    }
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum SnapshotStatus {
+    Known(Snapshot),
+    /// It was removed or aborted, or its root is on the other side of a volume's border.
+    Ended,
+    NotYetKnown,
+}
+
+/// Why the catalog takes no snapshot for a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Obstacle {
+    /// An earlier copy of the request has made this one.
+    Taken(SnapshotNumber),
+    NameTaken,
+    RootFull,
+    ClusterFull,
+}
+
+/// A copy of the catalog. It is made in constant time, and keeps no other table alive.
+#[derive(Clone, Default)]
+pub struct Catalog {
+    records: StateTable<SnapshotRecord>,
+    by_root: SnapshotsByRoot,
+    by_name: SnapshotsByName,
+    pub(super) schedules: StateTable<super::ScheduleRecord>,
+    numbers: SnapshotNumbers,
+}
+
+impl Catalog {
+    pub fn count(&self) -> usize {
+        self.records.len()
+    }
+
+    /// A number up to this one that has no snapshot will never get one.
+    pub fn decided(&self) -> SnapshotNumber {
+        self.numbers.decided
+    }
+
+    /// The highest number that an attempt has taken.
+    pub fn last(&self) -> SnapshotNumber {
+        self.numbers.last
+    }
+
+    /// Changes with the snapshots and with [`Self::decided`].
+    pub fn hash(&self) -> u128 {
+        self.records.sum().wrapping_add(self.decided().0.into())
+    }
+
+    pub fn record(&self, number: SnapshotNumber) -> Option<&SnapshotRecord> {
+        self.records.get(&number)
+    }
+
+    pub fn get(&self, number: SnapshotNumber) -> Option<Snapshot> {
+        self.record(number).map(|record| record.snapshot(number))
+    }
+
+    /// What a number means for the inodes in `volume`, or outside all volumes.
+    pub fn status(&self, volume: Option<VolumeId>, number: SnapshotNumber) -> SnapshotStatus {
+        match self.get(number) {
+            Some(snapshot) if snapshot.root.volume() == volume => SnapshotStatus::Known(snapshot),
+            _ if number > self.decided() => SnapshotStatus::NotYetKnown,
+            _ => SnapshotStatus::Ended,
+        }
+    }
+
+    /// All snapshots, oldest first.
+    pub fn all(&self) -> impl Iterator<Item = Snapshot> {
+        self.records.iter().map(|(number, record)| record.snapshot(*number))
+    }
+
+    /// The snapshots with higher numbers, oldest first.
+    pub fn after(&self, after: SnapshotNumber) -> impl Iterator<Item = (SnapshotNumber, &SnapshotRecord)> {
+        let records = self.records.iter_from(&after).map(|(number, record)| (*number, record));
+        records.skip_while(move |(number, _)| *number == after)
+    }
+
+    /// The snapshots of a root, newest first.
+    pub fn of_root(&self, root: InodeId) -> impl Iterator<Item = Snapshot> {
+        self.numbers_of(root, self.last()).filter_map(|number| self.get(number))
+    }
+
+    /// The numbers of a root's snapshots, from `until` downwards.
+    pub fn numbers_of(&self, root: InodeId, until: SnapshotNumber) -> impl Iterator<Item = SnapshotNumber> {
+        let keys = self.by_root.iter_from(&(root, Reverse(until))).map(|(key, ())| *key);
+        keys.take_while(move |(other, _)| *other == root).map(|(_, number)| number.0)
+    }
+
+    pub fn named(&self, root: InodeId, name: &Name) -> Option<SnapshotNumber> {
+        self.by_name.get(&(root, name.clone())).copied()
+    }
+
+    pub fn obstacle(&self, request: &SnapshotRequest) -> Option<Obstacle> {
+        if let Some(number) = self.named(request.root, &request.name) {
+            let is_retry = self.record(number).is_some_and(|record| record.request.nonce == request.nonce);
+            return Some(if is_retry { Obstacle::Taken(number) } else { Obstacle::NameTaken });
+        }
+        if self.numbers_of(request.root, self.last()).count() >= ROOT_SNAPSHOTS_MAX {
+            return Some(Obstacle::RootFull);
+        }
+        (self.count() >= SNAPSHOTS_MAX).then_some(Obstacle::ClusterFull)
+    }
+}
+
+impl State {
+    /// Empty, unless this is the root group.
+    pub fn catalog(&self) -> Catalog {
+        Catalog {
+            records: self.snapshots.clone(),
+            by_root: self.snapshots_by_root.clone(),
+            by_name: self.snapshots_by_name.clone(),
+            schedules: self.schedules.clone(),
+            numbers: self.catalog_numbers(),
+        }
+    }
+
+    pub(super) fn catalog_numbers(&self) -> SnapshotNumbers {
+        self.catalog_numbers.get(&()).copied().unwrap_or_default()
+    }
+
+    pub(super) fn add_snapshot(&mut self, number: SnapshotNumber, record: SnapshotRecord) {
+        self.index_snapshot(number, &record.request);
+        self.snapshots.insert(number, record);
+    }
+
+    fn index_snapshot(&mut self, number: SnapshotNumber, request: &SnapshotRequest) {
+        self.snapshots_by_root.insert((request.root, Reverse(number)), ());
+        self.snapshots_by_name.insert((request.root, request.name.clone()), number);
+    }
+
+    pub(crate) fn remove_snapshot(&mut self, number: SnapshotNumber) {
+        let Some(SnapshotRecord { request, .. }) = self.snapshots.remove(&number) else { return };
+        self.snapshots_by_root.remove(&(request.root, Reverse(number)));
+        self.snapshots_by_name.remove(&(request.root, request.name));
+    }
+
+    /// Ends the attempt that is under way. Later ones take numbers above `highest`.
+    pub(crate) fn decide_snapshot_numbers(&mut self, highest: SnapshotNumber) {
+        let numbers = self.catalog_numbers();
+        let last = numbers.last.max(highest);
+        if last > numbers.decided {
+            self.catalog_numbers.insert((), SnapshotNumbers { decided: last, last });
+        }
+    }
+
+    pub(crate) fn rebuild_catalog_indexes(&mut self) {
+        self.snapshots_by_root = Tree::default();
+        self.snapshots_by_name = Tree::default();
+        for (number, record) in self.snapshots.clone().iter() {
+            self.index_snapshot(*number, &record.request);
+        }
+    }
+
+    pub(crate) fn check_catalog(&self) -> Result<(), String> {
+        let catalog = self.catalog();
+        if catalog.count() > 0 && self.group() != GroupId::ROOT {
+            return Err("a group other than the root has a catalog".into());
+        }
+        if catalog.decided() > catalog.last() || catalog.after(catalog.last()).next().is_some() {
+            return Err("the catalog has a number that no attempt has taken".into());
+        }
+        if [catalog.by_root.len(), catalog.by_name.len()] != [catalog.count(); 2] {
+            return Err("the indexes of the catalog do not match its snapshots".into());
+        }
+        Ok(())
+    }
+}

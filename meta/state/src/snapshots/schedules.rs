@@ -1,0 +1,167 @@
+//! The schedules in the catalog. Only the entry that commits a scheduled snapshot prunes the older ones.
+
+use super::{Catalog, SnapshotRecord, SnapshotRequest};
+use crate::store::field::keyed_records;
+use crate::{State, fields};
+use bytes::Bytes;
+use mooseng_core::id::{InodeId, VolumeId};
+use mooseng_core::namespace::Refusal;
+use mooseng_core::probe;
+use mooseng_core::schedule::{Schedule, scheduled_name};
+use mooseng_core::time::WallTime;
+
+pub const SCHEDULES_MAX: usize = 1_024;
+/// A snapshot that is this late is *missed*.
+const LATE_NANOS_MAX: u64 = 60 * 1_000_000_000;
+
+/// It outlives its root, so that `status` reports the snapshots that are no longer taken.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ScheduleRecord {
+    pub schedule: Schedule,
+    /// The path under which it was set.
+    pub path: Bytes,
+    /// When the next snapshot is expected. Only reports use this.
+    pub due: WallTime,
+}
+
+fields!(struct ScheduleRecord { schedule, path, due });
+keyed_records! { 229 => ScheduleRecord: InodeId, }
+
+impl Catalog {
+    pub fn schedules(&self) -> impl Iterator<Item = (InodeId, &ScheduleRecord)> {
+        self.schedules.iter().map(|(root, record)| (*root, record))
+    }
+
+    fn is_due(&self, root: InodeId, now: WallTime) -> bool {
+        let Some(ScheduleRecord { schedule, .. }) = self.schedules.get(&root) else { return false };
+        // The newest one mostly decides.
+        let newest = self.of_root(root).find(|snapshot| snapshot.is_scheduled);
+        schedule.is_due(newest.as_slice(), now) && schedule.is_due(&Vec::from_iter(self.of_root(root)), now)
+    }
+
+    /// The snapshots that the schedules need now.
+    pub fn due_requests(&self, now: WallTime) -> impl Iterator<Item = SnapshotRequest> {
+        let due = self.schedules().filter(move |(root, _)| self.is_due(*root, now));
+        due.map(move |(root, record)| SnapshotRequest {
+            root,
+            name: scheduled_name(now),
+            path: record.path.clone(),
+            is_scheduled: true,
+            nonce: now.0.cast_unsigned(),
+        })
+    }
+
+    /// Is the root's scheduled snapshot overdue? The clock may also have jumped back.
+    pub fn is_missed(&self, root: InodeId, now: WallTime) -> bool {
+        self.schedules.get(&root).is_some_and(|record| now.0.abs_diff(record.due.0) > LATE_NANOS_MAX)
+            && self.is_due(root, now)
+    }
+
+    pub fn missed_schedules(&self, now: WallTime) -> usize {
+        self.schedules().filter(|(root, _)| self.is_missed(*root, now)).count()
+    }
+
+    /// Is the root of any snapshot or schedule in this volume?
+    pub fn has_root_in(&self, volume: VolumeId) -> bool {
+        let snapshots = self.all().map(|snapshot| snapshot.root);
+        snapshots.chain(self.schedules().map(|(root, _)| root)).any(|root| root.volume() == Some(volume))
+    }
+}
+
+impl State {
+    pub(super) fn set_schedule(
+        &mut self,
+        root: InodeId,
+        record: Option<&ScheduleRecord>,
+    ) -> Result<(), Refusal> {
+        let Some(record) = record else {
+            self.schedules.remove(&root);
+            return Ok(());
+        };
+        if self.schedules.len() >= SCHEDULES_MAX && self.schedules.get(&root).is_none() {
+            return Err(Refusal::NoSpace);
+        }
+        self.schedules.insert(root, record.clone());
+        if !self.catalog().is_due(root, record.due) {
+            self.expect_next_after(root, record.due);
+        }
+        Ok(())
+    }
+
+    /// Has the schedule ended, or got its snapshot, while this one was taken?
+    pub(super) fn is_needless(&self, record: &SnapshotRecord) -> bool {
+        record.request.is_scheduled && !self.catalog().is_due(record.request.root, record.time)
+    }
+
+    /// Follows the commit of a snapshot.
+    pub(super) fn prune_after(&mut self, new: &SnapshotRecord) {
+        let root = new.request.root;
+        if new.request.is_scheduled
+            && let Some(record) = self.schedules.get(&root)
+        {
+            let snapshots = Vec::from_iter(self.catalog().of_root(root));
+            for number in record.schedule.surplus(&snapshots) {
+                probe!("a schedule removes a snapshot");
+                self.remove_snapshot(number);
+            }
+            self.expect_next_after(root, new.time);
+        }
+    }
+
+    fn expect_next_after(&mut self, root: InodeId, time: WallTime) {
+        self.schedules.change(&root, |record| record.due = record.schedule.next_start(time));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::StateConfig;
+    use crate::image::{image, restore};
+    use crate::snapshots::SnapshotCommand;
+    use mooseng_core::history::SnapshotNumber;
+
+    fn at(minutes: i64) -> WallTime {
+        WallTime(minutes * 60_000_000_000)
+    }
+
+    fn set(state: &mut State, keep: &str, due: WallTime) {
+        let record = keep.parse().ok().map(|schedule| ScheduleRecord { schedule, path: Bytes::new(), due });
+        state.set_schedule(InodeId::ROOT, record.as_ref()).unwrap();
+        *state = restore(image(state)).unwrap();
+    }
+
+    fn due(state: &State, time: WallTime) -> Box<SnapshotRecord> {
+        Box::new(SnapshotRecord { request: state.catalog().due_requests(time).next().unwrap(), time })
+    }
+
+    fn commit(state: &mut State, record: Box<SnapshotRecord>) -> Result<(), Refusal> {
+        let after = state.catalog().last();
+        let number = SnapshotNumber(after.0 + 1);
+        state.apply_snapshots(&SnapshotCommand::Begin { after, last: number })?;
+        state.apply_snapshots(&SnapshotCommand::Commit { number, record })
+    }
+
+    #[test]
+    fn a_schedule_reports_a_late_snapshot_and_prunes_only_after_a_success() {
+        let mut state = State::new(StateConfig::default());
+        let missed =
+            |state: &State, times: [i64; 2]| times.map(|time| state.catalog().missed_schedules(at(time)));
+        set(&mut state, "1h=3", at(10));
+        assert_eq!(missed(&state, [11, 12]), [0, 1]);
+        for time in [12, 60] {
+            let record = due(&state, at(time));
+            commit(&mut state, record).unwrap();
+        }
+        set(&mut state, "1h=1", at(70));
+        assert_eq!(state.catalog().count(), 2);
+        assert_eq!(missed(&state, [121, 122]), [0, 1]);
+
+        let [first, second, third] = [122, 123, 180].map(|time| due(&state, at(time)));
+        commit(&mut state, first).unwrap();
+        assert_eq!(commit(&mut state, second), Err(Refusal::Conflict));
+        set(&mut state, "off", at(180));
+        assert_eq!(commit(&mut state, third), Err(Refusal::Conflict));
+        assert_eq!(Vec::from_iter(state.catalog().all().map(|snapshot| snapshot.time)), [at(122)]);
+    }
+}

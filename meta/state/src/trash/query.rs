@@ -1,0 +1,169 @@
+//! The trash's view. A directory, live or removed, lists its removed names. All else is answered as for a live inode.
+
+use super::RemovedName;
+use super::records::bucket;
+use crate::query::{ENTRIES_MAX, query_tables};
+use crate::{EntryKey, State};
+use mooseng_core::history::{name_at, name_stem, older_name};
+use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::namespace::{Access, Answer, Caller, DirEntry, FileKind, Name, Outcome, Query, Refusal};
+use mooseng_core::time::WallTime;
+use mooseng_core::{limit, plant};
+use std::cmp::Ordering;
+use std::ops::RangeInclusive;
+
+/// Max records that one page of a listing visits.
+pub(super) const PAGE_RECORDS_MAX: usize = 1_024;
+/// Behind this many newer records that the caller cannot see, a file shows only as `NAME@TIME`.
+const NEWER_MAX: usize = 64;
+/// An unlisted attribute of each trash, for the copier: the time of [`early_purge_in`], little-endian.
+const EARLY_PURGE_XATTR: &[u8] = b"security.mooseng.early-purge";
+
+pub fn query(state: &State, caller: &Caller, query: &Query) -> Outcome {
+    let listing = Listing { state, caller, directory: query.inode() };
+    match query {
+        Query::Lookup { name, .. } => {
+            listing.require(Access::READ)?;
+            listing.require(Access::EXECUTE)?;
+            let entry = &listing.find(name.as_bytes()).ok_or(Refusal::NotFound)?.entry;
+            let inode = entry.inode();
+            if !state.owns(inode) {
+                return Ok(Answer::Elsewhere { inode, kind: entry.kind() });
+            }
+            query_inode(state, caller, &Query::GetAttr { inode })
+        }
+        Query::ReadDir { cookie, limit, .. } => {
+            listing.require(Access::READ)?;
+            listing.page(*cookie, *limit)
+        }
+        Query::GetXattr { inode, name } if name.as_bytes() == EARLY_PURGE_XATTR => {
+            listing.require(Access::READ)?;
+            let time = early_purge_in(state, *inode).ok_or(Refusal::NoAttribute)?;
+            Ok(Answer::Value(time.0.to_le_bytes().to_vec().into()))
+        }
+        Query::GetLock { .. } | Query::Usage { .. } | Query::Space { .. } => Err(Refusal::Unsupported),
+        _ => query_inode(state, caller, query),
+    }
+}
+
+/// The group's last early purge, if it may have taken what this trash would have had at its last removal.
+fn early_purge_in(state: &State, directory: InodeId) -> Option<WallTime> {
+    let time = state.early_purge()?.time;
+    let removed = state.first_trashed(directory).and_then(|(_, trashed)| trashed.directory.as_ref());
+    let record = removed.map(|removed| &removed.inode.record).or(state.inodes.get(&directory))?;
+    let retention = i64::from(record.retention().0) * 1_000_000_000;
+    let expiry = record.trash_expiry().0;
+    (expiry.saturating_sub(2 * retention)..expiry).contains(&time.0).then_some(time)
+}
+
+fn query_inode(state: &State, caller: &Caller, query: &Query) -> Outcome {
+    let trashed = state.first_trashed(query.inode());
+    if trashed.is_none() && query.inode().kind() == IdKind::File {
+        return Err(Refusal::Stale);
+    }
+    let Some(removed) = trashed.and_then(|(_, trashed)| trashed.directory.as_ref()) else {
+        return query_tables(state, caller, query);
+    };
+    let mut tables = State::empty(state.config, state.scalars);
+    tables.inodes.insert_keyed(&removed.inode);
+    removed.acls.iter().for_each(|acl| tables.acls.insert_keyed(acl));
+    removed.xattrs.iter().for_each(|xattr| tables.xattrs.insert_keyed(xattr));
+    query_tables(&tables, caller, query)
+}
+
+/// The trash of one directory, as one user sees it.
+struct Listing<'a> {
+    state: &'a State,
+    caller: &'a Caller,
+    directory: InodeId,
+}
+
+impl Listing<'_> {
+    fn require(&self, access: Access) -> Result<(), Refusal> {
+        if self.directory.kind() != IdKind::Directory {
+            return Err(Refusal::NotDirectory);
+        }
+        query_inode(self.state, self.caller, &Query::Access { inode: self.directory, access }).map(drop)
+    }
+
+    /// The client finds out whether an inode of another group is still there.
+    fn shows(&self, name: &RemovedName) -> bool {
+        let inode = name.entry.inode();
+        let is_own = self.caller.is_root() || [name.owner, name.user].contains(&self.caller.uid);
+        plant!("trash-shows-other-users", is_own, true)
+            && (!self.state.owns(inode) || self.state.trashed_inodes.contains(&(inode, self.directory)))
+    }
+
+    fn newest(&self, name: &[u8]) -> Option<&RemovedName> {
+        let records = self.state.removed_in(self.directory, bucket(name)).take(NEWER_MAX);
+        records
+            .map(|(_, removed)| removed)
+            .find(|removed| removed.entry.name() == name && self.shows(removed))
+    }
+
+    fn find(&self, name: &[u8]) -> Option<&RemovedName> {
+        self.newest(name).or_else(|| {
+            let (stem, time) = older_name(name)?;
+            self.removed_at(stem, time)
+                .filter(|found| name_stem(found.entry.name()) == stem && self.shows(found))
+        })
+    }
+
+    /// A binary search: times fall as cookies rise.
+    fn removed_at(&self, stem: &[u8], time: WallTime) -> Option<&RemovedName> {
+        let (mut low, mut high) = bucket(stem).into_inner();
+        while low <= high {
+            let middle = low.midpoint(high);
+            let found = self.state.removed_in(self.directory, middle..=high).next();
+            match found.map(|(cookie, name)| (name.time.cmp(&time), cookie, name)) {
+                Some((Ordering::Equal, _, name)) => return Some(name),
+                Some((Ordering::Greater, cookie, _)) => low = cookie + 1,
+                Some((Ordering::Less, ..)) | None => high = middle - 1,
+            }
+        }
+        None
+    }
+
+    /// If it finds nothing to show before the end, its only entry has [`InodeId::UNUSED`], and says where to go on.
+    fn page(&self, after: u64, limit: u32) -> Outcome {
+        let mut records = self.state.removed_in(self.directory, after.saturating_add(1)..=u64::MAX);
+        let mut entries = Vec::new();
+        let mut last = after;
+        for (cookie, removed) in records.by_ref().take(limit!(PAGE_RECORDS_MAX, 3)) {
+            last = cookie;
+            if self.shows(removed) {
+                entries.push(self.entry(cookie, removed)?);
+            }
+            if entries.len() >= limit.min(ENTRIES_MAX) as usize {
+                break;
+            }
+        }
+        let end = records.next().is_none();
+        if entries.is_empty() && !end {
+            let name = Name::new("-")?;
+            entries.push(DirEntry { cookie: last, name, inode: InodeId::UNUSED, kind: FileKind::Regular });
+        }
+        Ok(Answer::Entries { entries, end })
+    }
+
+    fn entry(&self, cookie: u64, removed: &RemovedName) -> Result<DirEntry, Refusal> {
+        let RemovedName { entry, time, .. } = removed;
+        let is_newest = self.newest(entry.name()).is_some_and(|newest| newest.time == *time);
+        let name = if is_newest { entry.name().to_vec() } else { name_at(entry.name(), *time) };
+        Ok(DirEntry { cookie, name: Name::new(name)?, inode: entry.inode(), kind: entry.kind() })
+    }
+}
+
+impl State {
+    pub(super) fn removed_in(
+        &self,
+        directory: InodeId,
+        cookies: RangeInclusive<u64>,
+    ) -> impl Iterator<Item = (u64, &RemovedName)> {
+        let (first, last) = cookies.into_inner();
+        let names = self.removed_names.iter_from(&EntryKey { directory, cookie: first });
+        names.map_while(move |(key, name)| {
+            (key.directory == directory && key.cookie <= last).then_some((key.cookie, name))
+        })
+    }
+}

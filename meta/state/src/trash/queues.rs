@@ -1,0 +1,246 @@
+//! Orders and counts the trash by owner. All changes of the two tables pass here.
+//!
+//! A slot's *queues* are sorted by expiry. A second, small index has the head of each, so no search visits all owners.
+
+use super::{RemovedName, TrashedInode};
+use crate::store::by_slot::Summand;
+use crate::store::tree::Tree;
+use crate::{EntryKey, State, fields};
+use mooseng_core::id::{InodeId, Slot};
+use mooseng_core::time::WallTime;
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+
+/// Estimates of memory: a record with its index, a hidden file's inode, and a slice with its extent.
+const RECORD_MEMORY: u64 = 140;
+const INODE_MEMORY: u64 = 110;
+const SLICE_MEMORY: u64 = 120;
+const SLICE_BYTES: u64 = 4 << 20;
+
+/// Each owner has two queues, so a purge for disk space leaves names and directories alone.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct TrashQueue {
+    pub owner: u32,
+    pub has_data: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum TrashKey {
+    Name { directory: InodeId, cookie: u64 },
+    Inode { inode: InodeId, directory: InodeId },
+}
+
+/// Names a record. The expiry distinguishes it from a later one with the same key, so a late purge is harmless.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct TrashItem {
+    pub expiry: WallTime,
+    pub record: TrashKey,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct TrashTotal {
+    pub records: u64,
+    /// The hidden files, and their data without holes and redundancy.
+    pub files: u64,
+    pub bytes: u64,
+}
+
+fields!(struct TrashQueue { owner, has_data });
+fields!(enum TrashKey {
+    1 => Name { directory, cookie },
+    2 => Inode { inode, directory },
+});
+fields!(struct TrashItem { expiry, record });
+fields!(struct TrashTotal { records, files, bytes });
+
+impl TrashTotal {
+    /// A rough estimate, to compare owners.
+    pub fn memory(self) -> u64 {
+        self.records * RECORD_MEMORY + self.files * INODE_MEMORY + self.bytes / SLICE_BYTES * SLICE_MEMORY
+    }
+}
+
+impl Summand for TrashTotal {
+    fn plus(self, other: Self) -> Self {
+        let Self { records, files, bytes } = self;
+        Self {
+            records: records.plus(other.records),
+            files: files.plus(other.files),
+            bytes: bytes.plus(other.bytes),
+        }
+    }
+
+    fn minus(self, other: Self) -> Self {
+        let Self { records, files, bytes } = self;
+        Self {
+            records: records.minus(other.records),
+            files: files.minus(other.files),
+            bytes: bytes.minus(other.bytes),
+        }
+    }
+}
+
+/// What the indexes know of a record.
+struct Queued {
+    slot: Slot,
+    queue: TrashQueue,
+    item: TrashItem,
+    total: TrashTotal,
+}
+
+impl Queued {
+    fn name(key: EntryKey, name: &RemovedName) -> Self {
+        let EntryKey { directory, cookie } = key;
+        Self {
+            slot: directory.slot(),
+            queue: TrashQueue { owner: name.owner, has_data: false },
+            item: TrashItem { expiry: name.expiry, record: TrashKey::Name { directory, cookie } },
+            total: TrashTotal { records: 1, files: 0, bytes: 0 },
+        }
+    }
+
+    fn inode(inode: InodeId, directory: InodeId, trashed: &TrashedInode) -> Self {
+        let bytes = trashed.bytes.unwrap_or(0);
+        Self {
+            slot: inode.slot(),
+            queue: TrashQueue { owner: trashed.owner, has_data: bytes > 0 },
+            item: TrashItem { expiry: trashed.expiry, record: TrashKey::Inode { inode, directory } },
+            total: TrashTotal { records: 1, files: trashed.bytes.is_some().into(), bytes },
+        }
+    }
+}
+
+type Queues = Tree<(TrashQueue, TrashItem), ()>;
+
+fn start_of(queue: TrashQueue) -> (TrashQueue, TrashItem) {
+    let record = TrashKey::Name { directory: InodeId::default(), cookie: 0 };
+    (queue, TrashItem { expiry: WallTime(i64::MIN), record })
+}
+
+fn items_of(queues: &Queues, queue: TrashQueue) -> impl Iterator<Item = TrashItem> {
+    queues
+        .iter_from(&start_of(queue))
+        .map_while(move |((found, item), ())| (*found == queue).then_some(*item))
+}
+
+fn head_of(queues: &Queues, queue: TrashQueue) -> Option<(WallTime, TrashQueue)> {
+    let ((found, item), ()) = queues.first_from(&start_of(queue))?;
+    (*found == queue).then_some((item.expiry, queue))
+}
+
+impl State {
+    pub fn trash_total(&self) -> TrashTotal {
+        self.trash_totals.total(&None)
+    }
+
+    pub fn trash_by_owner(&self) -> impl Iterator<Item = (u32, TrashTotal)> {
+        self.trash_totals.totals().filter_map(|(owner, total)| Some(((*owner)?, *total)))
+    }
+
+    /// Estimates the part of [`Self::memory`] that a purge of everything would free.
+    pub fn trash_memory(&self) -> u64 {
+        let TrashTotal { files, bytes, .. } = self.trash_total();
+        let tables =
+            self.removed_names.summary() + self.trashed_inodes.summary() + self.trash_queues.summary();
+        let slices = (files + bytes / SLICE_BYTES).min(self.live.len() as u64);
+        tables.bytes as u64 + files * INODE_MEMORY + slices * SLICE_MEMORY
+    }
+
+    pub fn expired_trash(&self, now: WallTime) -> impl Iterator<Item = TrashItem> {
+        self.trash_heads.partitions().flat_map(move |(slot, heads)| {
+            let due = heads.iter().map_while(move |((expiry, queue), ())| (*expiry <= now).then_some(*queue));
+            let queues =
+                due.filter_map(move |queue| Some(items_of(self.trash_queues.partition(slot)?, queue)));
+            queues.flat_map(move |items| items.take_while(move |item| item.expiry <= now))
+        })
+    }
+
+    /// The items of these queues in all slots, by their expiry.
+    pub fn oldest_trash<'a>(&'a self, queues: &[TrashQueue]) -> impl Iterator<Item = TrashItem> + use<'a> {
+        let mut walks = Vec::new();
+        let mut heads = BinaryHeap::new();
+        for (_, partition) in self.trash_queues.partitions() {
+            for mut walk in queues.iter().map(|queue| items_of(partition, *queue)) {
+                if let Some(item) = walk.next() {
+                    heads.push(Reverse((item, walks.len())));
+                    walks.push(walk);
+                }
+            }
+        }
+        std::iter::from_fn(move || {
+            let Reverse((item, position)) = heads.pop()?;
+            heads.extend(walks[position].next().map(|next| Reverse((next, position))));
+            Some(item)
+        })
+    }
+
+    /// What the item adds to [`TrashTotal::bytes`].
+    pub fn trash_bytes_of(&self, item: TrashItem) -> u64 {
+        let TrashKey::Inode { inode, directory } = item.record else { return 0 };
+        self.trashed_inodes.get(&(inode, directory)).and_then(|trashed| trashed.bytes).unwrap_or(0)
+    }
+
+    pub(super) fn put_removed_name(&mut self, key: EntryKey, name: RemovedName) {
+        self.enqueue(Queued::name(key, &name));
+        let before = self.removed_names.insert(key, name);
+        assert!(before.is_none(), "the key of a removed name must be unused");
+    }
+
+    pub(super) fn take_removed_name(&mut self, key: EntryKey) {
+        if let Some(name) = self.removed_names.remove(&key) {
+            self.dequeue(Queued::name(key, &name));
+        }
+    }
+
+    pub(super) fn put_trashed(&mut self, inode: InodeId, directory: InodeId, trashed: TrashedInode) {
+        let queued = Queued::inode(inode, directory, &trashed);
+        if let Some(before) = self.trashed_inodes.insert((inode, directory), trashed) {
+            self.dequeue(Queued::inode(inode, directory, &before));
+        }
+        self.enqueue(queued);
+    }
+
+    pub(super) fn take_trashed(&mut self, inode: InodeId, directory: InodeId) -> Option<TrashedInode> {
+        let trashed = self.trashed_inodes.remove(&(inode, directory))?;
+        self.dequeue(Queued::inode(inode, directory, &trashed));
+        Some(trashed)
+    }
+
+    fn enqueue(&mut self, Queued { slot, queue, item, total }: Queued) {
+        self.change_queue(slot, queue, |queues| _ = queues.insert((queue, item), ()));
+        self.trash_totals.add(slot, None, total);
+        self.trash_totals.add(slot, Some(queue.owner), total);
+    }
+
+    fn dequeue(&mut self, Queued { slot, queue, item, total }: Queued) {
+        self.change_queue(slot, queue, |queues| _ = queues.remove(&(queue, item)));
+        self.trash_totals.subtract(slot, None, total);
+        self.trash_totals.subtract(slot, Some(queue.owner), total);
+    }
+
+    fn change_queue(&mut self, slot: Slot, queue: TrashQueue, change: impl FnOnce(&mut Queues)) {
+        let (before, after) = self.trash_queues.edit(slot, |queues| {
+            let before = head_of(queues, queue);
+            change(queues);
+            (before, head_of(queues, queue))
+        });
+        if before != after {
+            self.trash_heads.edit(slot, |heads| {
+                after.into_iter().for_each(|head| _ = heads.insert(head, ()));
+                before.iter().for_each(|head| _ = heads.remove(head));
+            });
+        }
+    }
+
+    pub(crate) fn rebuild_trash_indexes(&mut self) {
+        self.trash_queues = Default::default();
+        self.trash_heads = Default::default();
+        self.trash_totals = Default::default();
+        for (key, name) in self.removed_names.clone().iter() {
+            self.enqueue(Queued::name(*key, name));
+        }
+        for ((inode, directory), trashed) in self.trashed_inodes.clone().iter() {
+            self.enqueue(Queued::inode(*inode, *directory, trashed));
+        }
+    }
+}

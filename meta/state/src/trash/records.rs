@@ -1,0 +1,78 @@
+//! The two tables of the trash. Their records may be in different groups, and each expires by itself.
+//!
+//! ```text
+//!   removed name    directory, cookie = hash of the name (31 bits), then a number that counts down (32 bits)
+//!   trashed inode   inode, directory
+//! ```
+//!
+//! So the files of one name are adjacent, with the newest first.
+
+use crate::namespace::entry;
+use crate::store::field::keyed_records;
+use crate::{EntryKey, EntryRecord, Field, Inode, Keyed, Reader, Sink, StateRecord, Xattr, fields};
+use mooseng_core::history::name_stem;
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::Acl;
+use mooseng_core::time::WallTime;
+use std::ops::RangeInclusive;
+
+const HASH_BITS: u32 = 31;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RemovedName {
+    pub entry: EntryRecord,
+    /// The owner of its inode at the removal.
+    pub owner: u32,
+    /// The user who has removed it. For a change from another region, this is the owner.
+    pub user: u32,
+    /// The millisecond of the removal, or a later one: no two names with the same hash share it.
+    pub time: WallTime,
+    pub expiry: WallTime,
+}
+
+/// Keeps an inode for its removed names in one directory.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct TrashedInode {
+    pub(super) expiry: WallTime,
+    pub(super) owner: u32,
+    /// The version at which a regular file lost one of several names, or 0. All its records have the same.
+    pub(super) version: u64,
+    /// The data of a hidden file. Only its first record counts them.
+    pub(super) bytes: Option<u64>,
+    pub(super) directory: Option<Box<RemovedDirectory>>,
+}
+
+/// The records that a directory had in the live tables.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct RemovedDirectory {
+    pub(super) inode: Keyed<Inode>,
+    pub(super) acls: Vec<Keyed<Acl>>,
+    pub(super) xattrs: Vec<Keyed<Xattr>>,
+}
+
+fields!(struct TrashedInode { expiry, owner, version, bytes, directory });
+fields!(struct RemovedDirectory { inode, acls, xattrs });
+keyed_records! { 214 => TrashedInode: (InodeId, InodeId), }
+
+/// The cookies that a removed name may have.
+pub(super) fn bucket(name: &[u8]) -> RangeInclusive<u64> {
+    entry::bucket(name_stem(name), HASH_BITS)
+}
+
+impl StateRecord for RemovedName {
+    type Key = EntryKey;
+    const TABLE: u8 = 213;
+
+    fn put<S: Sink>(&self, key: &EntryKey, sink: &mut S) {
+        self.entry.put(key, sink);
+        (self.owner, self.user).write(sink);
+        (self.time, self.expiry).write(sink);
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<(EntryKey, Self), &'static str> {
+        let (key, entry) = EntryRecord::take(reader)?;
+        let (owner, user) = Field::read(reader)?;
+        let (time, expiry) = Field::read(reader)?;
+        Ok((key, Self { entry, owner, user, time, expiry }))
+    }
+}

@@ -1,0 +1,206 @@
+//! Saved ranges of file data. Their extents belong to the record's *undo file*; the rest of a saved range was a hole.
+//!
+//! An undo file has no inode, so no client can name it. Only workers reach it, with grants and compactions.
+
+use super::UndoKey;
+use crate::data::recent::FileChange;
+use crate::store::field::keyed_records;
+use crate::{COUNTER_MAX, State, fields};
+use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::namespace::{Attr, FileExtent};
+use mooseng_core::random::mix;
+use mooseng_core::{plant, probe};
+use std::ops::Range;
+
+/// No federation has a region with this number.
+const UNDO_REGION: u8 = 63;
+
+/// Keyed by its record and its end. The ranges of a record neither overlap nor touch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct SavedRange {
+    pub(super) start: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct UndoFile(pub(super) UndoKey);
+
+fields!(struct SavedRange { start });
+fields!(struct UndoFile { 0 });
+
+keyed_records! {
+    220 => SavedRange: (UndoKey, u64),
+    221 => UndoFile: InodeId,
+}
+
+/// A range of an old file, and the file that has its extents now. Without one, it is a hole.
+pub(super) struct Piece {
+    pub(super) range: Range<u64>,
+    pub(super) file: Option<InodeId>,
+}
+
+pub fn is_undo_file(file: InodeId) -> bool {
+    file.region() == UNDO_REGION
+}
+
+impl State {
+    /// The file whose old data an undo file has. Any other file is its own original.
+    pub fn original_of(&self, file: InodeId) -> InodeId {
+        self.undo_files.get(&file).map_or(file, |owner| owner.0.inode)
+    }
+
+    /// The attributes by which workers store a file's extents. An undo file follows the class of its original.
+    pub fn storage_attr(&self, file: InodeId) -> Option<Attr> {
+        let Some(UndoFile(key)) = self.undo_files.get(&file) else { return self.attr(file) };
+        let old = &self.undo_records.get(key)?.inode.record;
+        let class = self.inodes.get(&key.inode).unwrap_or(old).class();
+        Some(Attr { class, links: 0, ..old.attr(file) })
+    }
+
+    /// Lets compaction visit the undo files of a file.
+    pub(crate) fn note_undo_files(&mut self, inode: InodeId) {
+        let files = self.chain_from(UndoKey::first_of(inode)).filter_map(|(_, record)| record.file);
+        for file in Vec::from_iter(files) {
+            self.recent_files.push(FileChange::Written(file));
+        }
+    }
+
+    /// The record's first saved range that ends after this offset.
+    pub(super) fn saved_range_after(&self, key: UndoKey, offset: u64) -> Option<Range<u64>> {
+        let ((of, end), range) = self.saved_ranges.first_from(&(key, offset.checked_add(1)?))?;
+        (*of == key).then_some(range.start..*end)
+    }
+
+    /// The first part of the range that the record lacks.
+    pub(super) fn first_gap(&self, key: UndoKey, range: Range<u64>) -> Option<Range<u64>> {
+        let covering = self.saved_range_after(key, range.start).filter(|saved| saved.start <= range.start);
+        let start = covering.map_or(range.start, |saved| saved.end);
+        let end = self.saved_range_after(key, start).map_or(range.end, |saved| saved.start.min(range.end));
+        (start < end).then_some(start..end)
+    }
+
+    /// Divides a range by the first layer that has saved each byte. The live file has the rest.
+    pub(super) fn pieces<'a>(
+        &'a self,
+        inode: InodeId,
+        layers: &'a [UndoKey],
+        mut range: Range<u64>,
+    ) -> impl Iterator<Item = Piece> + 'a {
+        let mut next_ranges = vec![Some(0..0); layers.len()];
+        std::iter::from_fn(move || {
+            if range.is_empty() {
+                return None;
+            }
+            let mut piece = Piece { range: range.clone(), file: Some(inode) };
+            for (layer, next) in layers.iter().zip(&mut next_ranges) {
+                if next.as_ref().is_some_and(|saved: &Range<u64>| saved.end <= range.start) {
+                    *next = self.saved_range_after(*layer, range.start);
+                }
+                let Some(saved) = next else { continue };
+                if saved.start <= range.start {
+                    piece.range.end = piece.range.end.min(saved.end);
+                    piece.file = self.undo_records.get(layer).and_then(|record| record.file);
+                    break;
+                }
+                piece.range.end = piece.range.end.min(saved.start);
+            }
+            range.start = piece.range.end;
+            Some(piece)
+        })
+    }
+
+    pub(super) fn extents_of_piece<'a>(
+        &'a self,
+        piece: &Piece,
+    ) -> impl Iterator<Item = FileExtent> + use<'a> {
+        let Range { start, end } = piece.range;
+        let extents = piece.file.into_iter().flat_map(move |file| self.extents_in(file, start, end));
+        extents.filter_map(move |extent| extent.clipped(start, end))
+    }
+
+    /// The first extents of a piece, and where they end. It takes at least one step.
+    fn take_from_piece(&self, piece: &Piece, work_left: &mut usize) -> (Vec<FileExtent>, u64) {
+        let mut rest = self.extents_of_piece(piece);
+        let extents = Vec::from_iter(rest.by_ref().take((*work_left).max(1)));
+        *work_left = work_left.saturating_sub(extents.len().max(1));
+        (extents, rest.next().map_or(piece.range.end, |next| next.offset))
+    }
+
+    /// Gives a record what it reads from newer layers in this range, so no read changes. Returns whether it is done.
+    pub(super) fn fill_record(&mut self, key: UndoKey, range: Range<u64>, work_left: &mut usize) -> bool {
+        let end = self.undo_records.get(&key).map_or(0, |record| record.size().min(range.end));
+        let layers = self.layers(key.inode, key.until);
+        let mut start = range.start;
+        while let Some(gap) = self.first_gap(key, start..end) {
+            if *work_left == 0 && start > range.start {
+                return false;
+            }
+            let piece = self.pieces(key.inode, &layers, gap).next().expect("a gap is not empty");
+            let (extents, taken_end) = self.take_from_piece(&piece, work_left);
+            if !extents.is_empty() {
+                let file = self.undo_file_of(key);
+                extents.iter().for_each(|extent| self.insert_extent(file, extent));
+                self.count_saved_bytes(key, length_of(&extents), 0);
+            }
+            self.add_saved_range(key, piece.range.start..taken_end);
+            start = taken_end;
+        }
+        true
+    }
+
+    /// Moves the first data out of a dropped record. Returns false if it has none.
+    pub(super) fn merge_range(
+        &mut self,
+        dropped: UndoKey,
+        target: Option<UndoKey>,
+        work_left: &mut usize,
+    ) -> bool {
+        let Some(range) = self.saved_range_after(dropped, 0) else { return false };
+        let file = self.undo_records.get(&dropped).and_then(|record| record.file);
+        let mut filling_left = *work_left;
+        let (extents, end) = self.take_from_piece(&Piece { range: range.clone(), file }, work_left);
+        if let Some(target) = plant!("undo-merge-loses-data", target, None) {
+            probe!("saved data move to an older record");
+            let is_done = self.fill_record(target, range.start..end, &mut filling_left);
+            *work_left = filling_left.min(*work_left);
+            if !is_done {
+                return true;
+            }
+        }
+        if let Some(file) = file {
+            extents.iter().for_each(|extent| self.cut(file, extent, range.start, end));
+            self.count_saved_bytes(dropped, 0, length_of(&extents));
+        }
+        if end == range.end {
+            self.saved_ranges.remove(&(dropped, range.end));
+        } else {
+            self.saved_ranges.insert((dropped, range.end), SavedRange { start: end });
+        }
+        true
+    }
+
+    fn add_saved_range(&mut self, key: UndoKey, range: Range<u64>) {
+        let start = self.saved_ranges.remove(&(key, range.start)).map_or(range.start, |before| before.start);
+        let after = self.saved_range_after(key, range.end).filter(|after| after.start == range.end);
+        self.saved_ranges.insert((key, after.map_or(range.end, |after| after.end)), SavedRange { start });
+    }
+
+    /// The id comes from a hash, because a counter would have to stay after the last snapshot.
+    fn undo_file_of(&mut self, key: UndoKey) -> InodeId {
+        if let Some(file) = self.undo_records.get(&key).and_then(|record| record.file) {
+            return file;
+        }
+        let hash = mix(mix(key.inode.raw()) ^ u64::from(key.until.0));
+        let counters = (0..=COUNTER_MAX).map(|step| hash.wrapping_add(step) & COUNTER_MAX);
+        let mut ids =
+            counters.filter_map(|counter| InodeId::new(UNDO_REGION, IdKind::File, key.inode.slot(), counter));
+        let file =
+            ids.find(|id| !self.undo_files.contains(id)).expect("a slot has more ids than fit into memory");
+        self.undo_files.insert(file, UndoFile(key));
+        self.undo_records.change(&key, |record| record.file = Some(file));
+        file
+    }
+}
+
+fn length_of(extents: &[FileExtent]) -> u64 {
+    extents.iter().map(|extent| u64::from(extent.length)).sum()
+}

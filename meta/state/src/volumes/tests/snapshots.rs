@@ -1,0 +1,91 @@
+//! Snapshots in a volume, while merges and resyncs change it.
+
+use super::region::{Region, paste, root, volume};
+use super::{conflicts, pair, truncate};
+use crate::command::Reply;
+use crate::fixtures::name;
+use crate::undo;
+use crate::volumes::VOLUME_WORK_MAX;
+use mooseng_core::history::SnapshotNumber;
+use mooseng_core::namespace::{Answer, Caller, CommitTerms, FileExtent, Op, Query};
+use mooseng_volume::{MemberCommand, Mode, Phase, Stored, VolumeCommand, VolumeError};
+use std::collections::BTreeSet;
+
+fn snapshot(number: u32) -> VolumeCommand {
+    VolumeCommand::Snapshot(SnapshotNumber(number))
+}
+
+/// The bytes of `f`, which must be the only name.
+fn read_at(region: &Region, number: u32) -> Vec<u8> {
+    let ask = |query| undo::query(&region.state, SnapshotNumber(number), &Caller::ROOT, &query).unwrap();
+    let listing = ask(Query::ReadDir { directory: root(), cookie: 0, limit: 9 });
+    let Answer::Entries { entries, .. } = listing else { panic!("no listing") };
+    assert_eq!(Vec::from_iter(entries.iter().map(|entry| &entry.name)), [&name("f")]);
+    let mut bytes = Vec::new();
+    let mut offset = 0;
+    while offset <= bytes.len() as u64 {
+        let map = ask(Query::Map { inode: entries[0].inode, offset, length: 1 << 20 });
+        let Answer::Map { attr, extents, slices, end } = map else { panic!("no map") };
+        bytes.resize(attr.size as usize, 0);
+        paste(&mut bytes, &Stored { slices, extents });
+        offset = end;
+    }
+    bytes
+}
+
+#[test]
+fn a_snapshot_outlasts_a_lost_conflict_a_resync_and_a_drop() {
+    let (mut first, mut second, file) = pair(Mode::Convergent, 1);
+    first.command(snapshot(1)).unwrap();
+    first.run(&truncate(file, 4)).unwrap();
+    first.write(file, 5, b"BB");
+    first.command(snapshot(5)).unwrap();
+    let check =
+        |region: &Region| assert_eq!([1, 5].map(|at| read_at(region, at)), [&b"original"[..], b"orig\0BB"]);
+    second.write(file, 0, b"A");
+    first.sync(&mut second);
+    assert_eq!((first.read(file), conflicts(&first).len()), (b"Ariginal".to_vec(), 1));
+    check(&first);
+
+    second.load_from(&mut first);
+    second.fill_from(&first);
+    assert!(!second.state.has_undo_records(volume().slot()));
+    second.write(file, 1, b"C");
+    first.load_from(&mut second);
+    check(&first);
+    assert!(matches!(first.command(snapshot(6)), Err(VolumeError::Refused(_))));
+    first.fill_from(&second);
+    check(&first);
+    assert_eq!(first.command(snapshot(5)), Err(VolumeError::Gone));
+
+    first.order(MemberCommand::SetPhase(Phase::Dropped));
+    check(&first);
+}
+
+#[test]
+fn a_fragmented_file_is_saved_in_steps_during_which_no_snapshot_is_taken() {
+    let mut region = Region::new(0, Mode::Home);
+    let file = region.create(root(), "f", b"x");
+    for start in (0..=VOLUME_WORK_MAX as u64).step_by(1_000) {
+        let mut op = region.commit(file, 0, &[7; 1_000], CommitTerms::default());
+        let Op::Commit { extents, .. } = &mut op else { panic!("no commit") };
+        let whole = extents[0];
+        let byte =
+            |at| FileExtent { offset: 2 * (start + u64::from(at)), length: 1, slice_offset: at, ..whole };
+        *extents = (0..1_000).map(byte).collect();
+        region.run(&op).unwrap();
+        region.finish_work();
+    }
+    let before = region.read(file);
+    region.command(snapshot(1)).unwrap();
+    region.run(&truncate(file, 0)).unwrap();
+    let saved = |region: &Region| region.state.undo_totals().map(|(.., total)| total.bytes).sum::<u64>();
+    while region.state.has_queued_steps(volume()) {
+        assert_eq!(region.step(&snapshot(2), BTreeSet::new()), Reply::Volume(Err(VolumeError::Busy)));
+        let earlier = saved(&region);
+        region.step(&VolumeCommand::Continue, BTreeSet::new());
+        assert!(saved(&region) - earlier <= VOLUME_WORK_MAX as u64);
+        assert_eq!(read_at(&region, 1), before);
+    }
+    assert_eq!(saved(&region), 5_000);
+}

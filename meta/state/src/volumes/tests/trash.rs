@@ -1,0 +1,48 @@
+//! Each full member has a trash of its own.
+
+use super::*;
+
+fn pair_with_trash(other: u8) -> (Region, Region, InodeId) {
+    let (mut first, mut second, file) = pair(Mode::Convergent, other);
+    first.state.config.trash_age_min = 0;
+    second.state.config.trash_age_min = 0;
+    (first, second, file)
+}
+
+#[test]
+fn a_merge_fills_the_trash_and_a_resync_empties_it() {
+    // Region 2 is a cache.
+    for (other, records) in [(1, 4), (2, 0)] {
+        let (mut first, mut second, file) = pair_with_trash(other);
+        first.run(&mkdir(root(), "d")).unwrap();
+        let directory = first.find(root(), "d");
+        first.run(&rename(root(), "f", directory, "f")).unwrap();
+        first.run(&Op::Unlink { parent: directory, name: name("f") }).unwrap();
+        first.run(&Op::Rmdir { parent: root(), name: name("d") }).unwrap();
+        first.sync(&mut second);
+        for (region, records) in [(&mut first, 4), (&mut second, records)] {
+            region.apply(CommandKind::Collect { orphans: vec![file] });
+            assert_eq!(
+                (region.state.trash_total().records, region.state.is_hidden(file)),
+                (records, records > 0)
+            );
+        }
+        second.load_from(&mut first);
+        assert_eq!((second.state.trash_total().records, second.state.attr(file)), (0, None));
+    }
+}
+
+#[test]
+fn what_a_merge_brings_back_leaves_the_trash() {
+    let (mut first, mut second, file) = pair_with_trash(1);
+    first.run(&mkdir(root(), "d")).unwrap();
+    first.sync(&mut second);
+    let directory = first.find(root(), "d");
+    first.run(&Op::Unlink { parent: root(), name: name("f") }).unwrap();
+    first.run(&Op::Rmdir { parent: root(), name: name("d") }).unwrap();
+    assert_eq!(first.state.trashed_inodes().count(), 2);
+    second.write(file, 0, b"O");
+    second.create(directory, "new", b"new");
+    first.sync(&mut second);
+    assert_eq!((first.read(file), first.state.trashed_inodes().count()), (b"Original".to_vec(), 0));
+}
