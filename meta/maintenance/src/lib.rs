@@ -13,4 +13,6 @@ mod placements;
 pub mod registry;
 pub mod repair;
 pub mod replica_balance;
+pub mod snapshots;
+pub mod trash;
 pub mod upgrade;

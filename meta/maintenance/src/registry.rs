@@ -5,6 +5,7 @@
 //! Pure: the time is an argument.
 
 use crate::batch::SliceIds;
+use crate::trash::DiskPressure;
 use mooseng_core::id::{GroupId, PartId, ServerId, SliceId, Slot};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
@@ -117,6 +118,7 @@ pub struct Registry {
     relayed_count: u64,
     /// How often a group has asked without a receipt, and so lacked the older reports.
     fresh_starts: u64,
+    pub trash: DiskPressure,
 }
 
 impl Registry {

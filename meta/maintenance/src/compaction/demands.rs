@@ -21,6 +21,8 @@ const LIFETIME: Duration = Duration::from_secs(5);
 pub(super) struct Demands {
     /// The file and offset of each, and when it ends. The first is served next.
     queue: VecDeque<((InodeId, u64), Instant)>,
+    /// Extents of snapshots that need slices of their own, the file that holds them, and when the demand ends.
+    exact: VecDeque<(InodeId, Vec<FileExtent>, Instant)>,
     /// When the newest one ends.
     until: Instant,
 }
@@ -28,11 +30,20 @@ pub(super) struct Demands {
 impl Planner {
     /// Records that a mount waits for the extent at this offset.
     pub fn demand(&mut self, inode: InodeId, offset: u64, now: Instant) {
-        let Demands { queue, until } = &mut self.demands;
+        let Demands { queue, until, .. } = &mut self.demands;
         *until = now + LIFETIME;
         queue.retain(|(start, _)| *start != (inode, offset));
         queue.push_front(((inode, offset), *until));
         queue.truncate(DEMANDS_MAX);
+    }
+
+    /// Records that a mount waits until these extents share no slice with others.
+    pub fn demand_extents(&mut self, inode: InodeId, extents: Vec<FileExtent>, now: Instant) {
+        self.demands.until = now + LIFETIME;
+        let exact = &mut self.demands.exact;
+        if exact.len() < DEMANDS_MAX && exact.iter().all(|(file, ..)| *file != inode) {
+            exact.push_back((inode, extents, now + LIFETIME));
+        }
     }
 
     /// Has a mount waited for a job lately? Then workers should hardly pause.
@@ -41,6 +52,16 @@ impl Planner {
     }
 
     pub(super) fn demanded_job(&mut self, state: &State, now: Instant) -> Option<CompactionJob> {
+        while let Some((inode, extents, until)) = self.demands.exact.pop_front() {
+            let extents = state.unchanged_extents(inode, &extents);
+            let (extents, _) = split(extents, self.config.extents_max, u64::from(self.config.bytes_max));
+            if now < until
+                && !self.is_being_copied(inode, now)
+                && let Some(job) = job_of(state, inode, extents)
+            {
+                return Some(job);
+            }
+        }
         while let Some((start, until)) = self.demands.queue.pop_front() {
             if now < until
                 && let Some(job) = self.job_from(state, start, now)
@@ -52,6 +73,12 @@ impl Planner {
         None
     }
 
+    fn is_being_copied(&self, inode: InodeId, now: Instant) -> bool {
+        self.assigned.values().any(|Assignment { inode: of, extents, until, .. }| {
+            *of == inode && !extents.is_empty() && now + self.config.job_max < *until + LIFETIME
+        })
+    }
+
     /// A job for the first file that has mixed slices and no worker.
     fn job_from(
         &self,
@@ -59,15 +86,12 @@ impl Planner {
         (first, offset): (InodeId, u64),
         now: Instant,
     ) -> Option<CompactionJob> {
-        let is_busy = |inode| {
-            self.assigned.values().any(|Assignment { inode: of, extents, until, .. }| {
-                *of == inode && !extents.is_empty() && now + self.config.job_max < *until + LIFETIME
-            })
-        };
         let ahead = state.extents_from(first, offset).take(EXTENTS_AHEAD);
         let mut mixed = ahead
             .take_while(|(inode, _)| inode.slot() == first.slot())
-            .filter(|(inode, extent)| state.is_mixed_for(*inode, extent.slice) && !is_busy(*inode))
+            .filter(|(inode, extent)| {
+                state.is_mixed_for(*inode, extent.slice) && !self.is_being_copied(*inode, now)
+            })
             .peekable();
         let inode = mixed.peek()?.0;
         let extents: Vec<FileExtent> =

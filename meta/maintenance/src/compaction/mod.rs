@@ -336,7 +336,7 @@ impl Planner {
                 self.end_file(state);
                 self.inode = wanted;
                 self.offset = 0;
-                let policy = state.attr(wanted).map(|attr| self.policy_for(state, &attr, wall));
+                let policy = state.storage_attr(wanted).map(|attr| self.policy_for(state, &attr, wall));
                 self.policy = policy.unwrap_or_default();
                 if !self.ready.is_empty() {
                     return false;
@@ -389,7 +389,12 @@ impl Planner {
         if !enough {
             self.servers_needed = Some(self.servers_needed.unwrap_or(u8::MAX).min(attr.class.parts()));
         }
-        FilePolicy { class: enough.then_some(attr.class), may_defragment: is_quiet || self.is_urgent(state) }
+        // An undo file knows only an old class of a deleted file.
+        let converts = enough && state.inodes.contains(&state.original_of(attr.inode));
+        FilePolicy {
+            class: converts.then_some(attr.class),
+            may_defragment: is_quiet || self.is_urgent(state),
+        }
     }
 
     fn end_region(&mut self, state: &State) {
@@ -490,7 +495,7 @@ fn job_of(state: &State, inode: InodeId, mut extents: Vec<FileExtent>) -> Option
     if extents.is_empty() {
         return None;
     }
-    let class = state.attr(inode)?.class;
+    let class = state.storage_attr(inode)?.class;
     extents.sort_unstable_by_key(|extent| extent.offset);
     let slices: BTreeSet<SliceId> = extents.iter().map(|extent| extent.slice).collect();
     let slices = slices.into_iter().filter_map(|slice| state.slice(slice)).collect();

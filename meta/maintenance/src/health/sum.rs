@@ -4,7 +4,8 @@ use super::KindCounts;
 use super::tolerance::combine;
 use mooseng_core::id::GroupId;
 use mooseng_net::proto::admin::{
-    ChunkServerHealth, DrainProgress, LeaderReport, RebalanceReport, RebalanceState, SliceHealthCounts,
+    ChunkServerHealth, DrainProgress, HistoryReport, LeaderReport, RebalanceReport, RebalanceState,
+    SliceHealthCounts,
 };
 
 /// A sum has the last of these states that any group has.
@@ -50,6 +51,9 @@ fn add_report(total: &mut LeaderReport, share: &LeaderReport) {
     if let (Some(total), Some(share)) = (&mut total.backup, share.backup) {
         add!(total, share: held_slices, held_bytes, held_unreadable);
     }
+    if let (Some(total), Some(share)) = (&mut total.history, share.history) {
+        add_history(total, share);
+    }
     let repair = |report: &LeaderReport| {
         let is_done = report.slices.is_some_and(|counts| counts.repairing == 0);
         (is_done, report.repair_ms_left)
@@ -83,6 +87,15 @@ fn longer(one: (bool, Option<u64>), other: (bool, Option<u64>)) -> Option<u64> {
 fn add_counts(mut total: SliceHealthCounts, share: SliceHealthCounts) -> SliceHealthCounts {
     add!(total, share: live, under_replicated, at_risk, repairing, short_of_servers, unavailable, lost);
     SliceHealthCounts { age_ms: total.age_ms.max(share.age_ms), ..total }
+}
+
+fn add_history(total: &mut HistoryReport, share: HistoryReport) {
+    add!(total, share: trash_files, trash_bytes, snapshots, snapshot_bytes, schedules, schedules_missed);
+    if share.early_purge_age_ms.unwrap_or(u64::MAX) < total.early_purge_age_ms.unwrap_or(u64::MAX) {
+        total.early_purge_age_ms = share.early_purge_age_ms;
+        total.early_purge_for_memory = share.early_purge_for_memory;
+    }
+    total.sweep_lag_ms = total.sweep_lag_ms.max(share.sweep_lag_ms);
 }
 
 fn add_server(total: &mut ChunkServerHealth, share: &ChunkServerHealth) {
@@ -136,6 +149,17 @@ mod tests {
             "a slot is moving"
         );
         assert_eq!(longer((false, None), (false, Some(5))), None);
+    }
+
+    #[test]
+    fn history_has_the_latest_purge_and_the_slowest_sweep() {
+        let report = |trash_bytes, early_purge_age_ms, sweep_lag_ms| {
+            let history =
+                HistoryReport { trash_bytes, early_purge_age_ms, sweep_lag_ms, ..Default::default() };
+            LeaderReport { history: Some(history), ..LeaderReport::default() }
+        };
+        let others = [(GroupId(2), Some(report(2, Some(5), 9))), (GroupId(3), Some(report(4, Some(8), 3)))];
+        assert_eq!(sum(report(1, None, 0), others, true), report(7, Some(5), 9));
     }
 
     #[test]

@@ -1,0 +1,39 @@
+//! Chooses the trash that a leader purges before its expiry. It begins with the owner who has the most, so one user's
+//! build does not push out another's documents.
+
+mod disks;
+
+#[cfg(test)]
+mod tests;
+
+pub use disks::{DiskPressure, GroupTrash};
+
+use mooseng_meta_state::State;
+use mooseng_meta_state::trash::{TrashItem, TrashQueue};
+
+/// The oldest files of the owner with the most data, until that owner has at most `owner_bytes_max`.
+pub fn for_disks(state: &State, owner_bytes_max: u64, items_max: usize) -> Vec<TrashItem> {
+    let largest = state.trash_by_owner().max_by_key(|(_, total)| total.bytes);
+    let Some((owner, total)) = largest.filter(|(_, total)| total.bytes > owner_bytes_max) else {
+        return Vec::new();
+    };
+    let mut bytes = total.bytes;
+    let mut items = Vec::new();
+    for item in state.oldest_trash(&[TrashQueue { owner, has_data: true }]).take(items_max) {
+        items.push(item);
+        bytes = bytes.saturating_sub(state.trash_bytes_of(item));
+        if bytes <= owner_bytes_max {
+            break;
+        }
+    }
+    items
+}
+
+/// The oldest records of the owner with the most: an eighth of them, so that a small trash does not go at once.
+pub fn for_memory(state: &State, items_max: usize) -> Vec<TrashItem> {
+    let Some((owner, total)) = state.trash_by_owner().max_by_key(|(_, total)| total.memory()) else {
+        return Vec::new();
+    };
+    let queues = [false, true].map(|has_data| TrashQueue { owner, has_data });
+    state.oldest_trash(&queues).take(items_max.min(total.records.div_ceil(8) as usize)).collect()
+}

@@ -1,0 +1,87 @@
+//! Whose trash goes, and how much of it.
+
+use super::*;
+use crate::registry::ServerSpace;
+use mooseng_core::id::{GroupId, InodeId, SessionId};
+use mooseng_core::namespace::{AttrChange, Op};
+use mooseng_meta_state::StateConfig;
+use mooseng_meta_state::command::CommandKind;
+use mooseng_meta_state::fixtures::{apply_next, at_second, create, mutate, name, overwrite};
+use mooseng_meta_state::trash::PurgeReason;
+use std::time::Duration;
+
+#[test]
+fn the_owner_with_the_most_gives_way() {
+    let mut state = State::new(StateConfig { trash_age_min: 0, ..StateConfig::default() });
+    apply_next(&mut state, CommandKind::OpenSession { nonce: [1; 16], caches: false });
+    for uid in [1, 2, 2, 2, 2] {
+        let inode = create(&mut state, InodeId::ROOT, "file");
+        overwrite(&mut state, inode);
+        let change = AttrChange { uid: Some(uid), ..AttrChange::default() };
+        for op in [Op::SetAttr { inode, change }, Op::Unlink { parent: InodeId::ROOT, name: name("file") }] {
+            mutate(&mut state, SessionId(1), op).unwrap();
+        }
+        apply_next(&mut state, CommandKind::Collect { orphans: vec![inode] });
+    }
+    let left_after = |items| {
+        let mut state = state.clone();
+        apply_next(&mut state, CommandKind::PurgeTrash { items, reason: PurgeReason::Disks });
+        Vec::from_iter(state.trash_by_owner().map(|(_, total)| (total.records, total.bytes)))
+    };
+    assert_eq!(left_after(for_disks(&state, 400, 9)), [(2, 100), (8, 400)]);
+    assert_eq!(left_after(for_disks(&state, 250, 9)), [(2, 100), (6, 200)]);
+    assert_eq!(left_after(for_memory(&state, 9)), [(2, 100), (7, 400)]);
+}
+
+/// One user has all the trash. `free` is what each disk of 10,000 bytes can still take.
+fn limit(pressure: &mut DiskPressure, second: u64, bytes: u64, free: [i64; 3]) -> Option<u64> {
+    let servers = free.map(|free| ServerSpace {
+        total: 10_000,
+        free: disks::RESERVE_BYTES.saturating_add_signed(free),
+        disk: 0,
+    });
+    pressure.report(GroupId(2), GroupTrash { bytes, owner_bytes: bytes }, at_second(second));
+    pressure.update(&servers, 2, Duration::from_secs(10), at_second(second));
+    pressure.owner_bytes_max
+}
+
+#[test]
+fn the_limit_waits_for_purged_space_and_spares_a_small_trash() {
+    let pressure = &mut DiskPressure::default();
+    assert_eq!(limit(pressure, 0, 5_000, [1_000; 3]), None);
+    assert_eq!(limit(pressure, 1, 5_000, [900; 3]), Some(4_800));
+    assert_eq!(limit(pressure, 10, 4_800, [900; 3]), Some(4_800));
+    assert_eq!(limit(pressure, 11, 4_800, [900; 3]), Some(4_400));
+    assert_eq!(limit(pressure, 12, 100, [200; 3]), None);
+}
+
+#[test]
+fn one_full_server_counts_once_a_writer_needs_it() {
+    let pressure = &mut DiskPressure::default();
+    assert_eq!(limit(pressure, 0, 500, [-1, 5_000, 5_000]), None);
+    pressure.demand(at_second(1));
+    assert_eq!(limit(pressure, 1, 500, [-1, 5_000, 5_000]), Some(0));
+}
+
+#[test]
+fn no_writer_waits_for_ever() {
+    // Removals go on but free nothing, or the disks refuse parts although they report space.
+    for free in [-1, 5_000] {
+        let pressure = &mut DiskPressure::default();
+        let waits = Vec::from_iter((0..99).map(|second| {
+            pressure.demand(at_second(second));
+            limit(pressure, second, 500, [free; 3]);
+            pressure.reclaimable().is_some()
+        }));
+        assert!(waits[4] && !waits[30..].contains(&true), "{waits:?}");
+    }
+}
+
+#[test]
+fn a_writer_waits_for_what_was_removed_on_full_disks() {
+    let pressure = &mut DiskPressure::default();
+    for (second, bytes, waits) in [(0, 0, false), (1, 1, true), (20, 0, true), (31, 0, false)] {
+        assert_eq!(limit(pressure, second, bytes, [-1; 3]), Some(0));
+        assert_eq!(pressure.reclaimable().is_some(), waits);
+    }
+}
