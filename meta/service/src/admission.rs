@@ -70,7 +70,11 @@ impl FileStateMachine {
             return Admission::Reply(Err(denied));
         }
         if leads && self.exceeds_memory_budget(kind) {
-            return Admission::Reply(Err(NO_MEMORY));
+            return Admission::Reply(Err(if self.expects_memory_from_trash() {
+                Denied::Overloaded
+            } else {
+                NO_MEMORY
+            }));
         }
         let claimant = self.claimant(kind);
         if self.lacks_capacity(kind, claimant, turn) {
@@ -174,7 +178,10 @@ impl FileStateMachine {
                 self.memory_level() == MemoryLevel::Full
                     && !merging_volume(op).is_some_and(|volume| self.may_overdraw(volume))
             }
-            CommandKind::Mutate { op, .. } => op.grows() && self.memory_level() >= MemoryLevel::NearlyFull,
+            CommandKind::Mutate { op, .. } => {
+                let grows = op.grows() || self.group.state.grows_by_undo_record(op);
+                grows && self.memory_level() >= MemoryLevel::NearlyFull
+            }
             _ => false,
         }
     }
@@ -194,7 +201,7 @@ impl FileStateMachine {
         let CommandKind::Mutate { op, .. } = kind else { return None };
         let is_refused =
             op.grows() && plant!("growth-taken-on-a-full-disk", self.group.is_short_of_space(), false);
-        let waits = op.grows() && self.group.expects_leader_with_space();
+        let waits = op.grows() && (self.group.expects_leader_with_space() || self.is_disk_full_of_trash());
         (is_refused && !merging_volume(op).is_some_and(|volume| self.may_use_disk_reserve(volume)))
             .then_some(if waits { Denied::Overloaded } else { NO_SPACE })
     }

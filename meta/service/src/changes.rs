@@ -86,6 +86,7 @@ impl FileStateMachine {
         if !self.group.leads() {
             return self.refuse_proposals(&self.group.not_leader());
         }
+        self.yield_to_backup();
         if self.is_paused() {
             return;
         }
@@ -209,6 +210,7 @@ impl FileStateMachine {
             self.revoked.extend(self.group.state.revoked().cloned());
         }
         self.share_layout(&command.kind, &applied.reply);
+        self.follow_snapshots(&command.kind, &applied.reply);
         if let Some(hook) = &self.on_apply {
             hook(index, &command, &applied, &self.group.state, extents_before);
         }

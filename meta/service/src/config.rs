@@ -57,8 +57,8 @@ impl FileServiceConfig {
         if self.deleted_max == 0 {
             return Err("deleted_max: must be at least 1".into());
         }
-        if self.region >= 64 {
-            return Err("region: must be below 64".into());
+        if self.region >= 63 {
+            return Err("region: must be below 63".into());
         }
         if self.remote_directories_percent.is_some_and(|percent| percent > 100) {
             return Err("remote_directories_percent: must be at most 100".into());

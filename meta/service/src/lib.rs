@@ -21,10 +21,12 @@ pub mod sessions;
 pub mod slots;
 mod starvation;
 pub mod transaction;
+mod trash;
 pub mod volumes;
 
 pub use config::FileServiceConfig;
 pub use groups::known_groups::KnownGroups;
+pub use pause::BarrierStep;
 pub use request::{FileServiceHandle, Outbox};
 
 use bytes::Bytes;
@@ -90,8 +92,7 @@ pub struct FileStateMachine {
     transactions: Transactions,
     volumes: volumes::LedVolumes,
     handover: Option<handover::Handover>,
-    /// The latest end of the pause for a backup.
-    barrier_until: Option<Instant>,
+    barriers: pause::Barriers,
     /// When the last request arrived, or this replica was elected.
     used_at: Instant,
     /// The index of the newest cluster map by which the server has reported ended sessions.
@@ -137,7 +138,7 @@ impl FileStateMachine {
             transactions: Transactions::new(outbox),
             volumes: volumes::LedVolumes::default(),
             handover: None,
-            barrier_until: None,
+            barriers: pause::Barriers::default(),
             used_at: Instant::ZERO,
             map_index: 0,
             known_groups,
@@ -212,7 +213,8 @@ impl StateMachine for FileStateMachine {
             }
             FileRequest::BreakDeadlocks(victims) => self.break_deadlocks(&victims),
             FileRequest::Volume { volume, call } => self.on_volume_call(volume, call),
-            FileRequest::EndBarrier => self.barrier_until = None,
+            FileRequest::EndBarrier => self.barriers.backup_until = None,
+            FileRequest::Barrier { step, reply } => self.on_barrier_step(step, reply),
             FileRequest::HandOver { id, step } => self.hand_over(id, step),
             FileRequest::Evict { session, reply } => drop(reply.send(self.evict(session))),
             FileRequest::Deliver { sender, message, reply } => {
@@ -232,7 +234,9 @@ impl StateMachine for FileStateMachine {
             | FileRequest::DescribeClient { .. }
             | FileRequest::EndBarrier
             | FileRequest::EndSessions { .. } => {}
-            FileRequest::Deliver { reply, .. } => drop(reply.send(Err(denied))),
+            FileRequest::Deliver { reply, .. } | FileRequest::Barrier { reply, .. } => {
+                drop(reply.send(Err(denied)))
+            }
             FileRequest::ListSessions { reply, .. } => drop(reply.send(Err(denied))),
             FileRequest::ListClients(reply) => drop(reply.send(Err(denied))),
             FileRequest::ListHoldings { reply, .. } => drop(reply.send(Err(denied))),
@@ -284,7 +288,7 @@ impl StateMachine for FileStateMachine {
         if self.resume_handover() {
             return true;
         }
-        self.end_overdue_barrier();
+        self.resume_barriers();
         if self.is_paused() {
             self.finish_reads();
             self.send_recalls();
@@ -330,6 +334,7 @@ impl StateMachine for FileStateMachine {
             self.contacts.wake(self.group.now());
         }
         self.starvation.expire(self.group.now());
+        self.known_groups.memory().note_trash(self.group.now());
         self.known_groups.observe_size(&self.group.state);
         // Followers report too: the placement of directories reads the sizes of all groups on its own server.
         if self.group.ticks().is_multiple_of(self.group.config().housekeeping_ticks) {
@@ -365,6 +370,9 @@ impl StateMachine for FileStateMachine {
             self.disable_idle_caching();
             self.maintain_delegations();
             self.collect_orphans();
+            self.known_groups
+                .memory()
+                .set_short_of_disk(self.group.state.group(), self.is_disk_full_of_trash());
             self.learn_owners();
             self.maintain_volumes();
         }
@@ -380,7 +388,8 @@ impl StateMachine for FileStateMachine {
     }
 
     fn stepped_down(&mut self, denied: &Denied) {
-        (self.handover, self.barrier_until) = (None, None);
+        self.handover = None;
+        self.barriers = pause::Barriers::default();
         self.leasing.refuse(denied);
         self.delegations.refuse(denied);
         self.share_lease_budget();
@@ -424,6 +433,8 @@ impl StateMachine for FileStateMachine {
             ("cached replies", state.answers_count(), state.answers_max()),
             ("file extents", state.extents_count(), self.extents_limit()),
             ("records", state.records_count(), u64::MAX),
+            ("trash records", state.trash_total().records as usize, u64::MAX),
+            ("undo records", state.undo_records_count(), u64::MAX),
             ("leases", self.leasing.table.count(), leases_max as u64),
             ("lease cooldowns", self.leasing.table.cooldowns(), u64::MAX),
             (

@@ -306,7 +306,7 @@ impl FileStateMachine {
                     return Err(Refusal::Conflict);
                 }
                 // An intent may be about to create the inode.
-                let exists = |inode| state.attr(inode).is_some() || state.is_locked(inode);
+                let exists = |inode| state.live_attr(inode).is_some() || state.is_locked(inode);
                 let is_valid = |inode: &InodeId| {
                     state.owns(*inode) && plant!("invented-inode-attached", exists(*inode), true)
                 };

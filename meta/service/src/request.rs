@@ -4,6 +4,7 @@ use super::leases::{Grant, Recalls};
 use crate::exports::Requester;
 use crate::locks::deadlock::WaitEdge;
 use crate::locks::waits::WaitRequest;
+use crate::pause::BarrierStep;
 use crate::sessions::clients::{ClientRecord, ClientRecords};
 use crate::sessions::opens::{AttachTarget, OpenUpdate};
 use crate::slots::handover::HandoverStep;
@@ -58,6 +59,10 @@ pub enum FileRequest {
         step: HandoverStep,
     },
     EndBarrier,
+    Barrier {
+        step: BarrierStep,
+        reply: Responder<()>,
+    },
     ListLockWaits(Responder<Vec<WaitEdge>>),
     BreakDeadlocks(Vec<WaitEdge>),
     Change(PendingChange),
@@ -223,6 +228,11 @@ impl FileServiceHandle {
     ) -> Result<T, Denied> {
         self.ask(Lane::Report, |reply| Input::Request(FileRequest::Volume { volume, call: call(reply) }))
             .await
+    }
+
+    /// Takes a step of a snapshot's barrier. The load of clients does not hold it up.
+    pub async fn barrier(&self, step: BarrierStep) -> Result<(), Denied> {
+        self.ask(Lane::Report, |reply| Input::Request(FileRequest::Barrier { step, reply })).await
     }
 
     /// Ends the pause for a backup.

@@ -15,6 +15,7 @@ use mooseng_meta_state::apply::waits_for_deletion;
 use mooseng_meta_state::command::CommandKind;
 use mooseng_meta_state::data::file_to_cut;
 use mooseng_meta_state::data::map_memory::{added_max, fits_limit, used};
+use mooseng_meta_state::undo::UndoCommand;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -38,12 +39,14 @@ pub(crate) enum Turn {
     Resumed,
 }
 
-/// The deletion of extents that were cut out of files.
+/// The deletion of cuts and of dropped undo records, and the saving of data before a large change.
 #[derive(Default)]
 pub(crate) struct Deletion {
     /// The entries that are proposed and not applied yet.
     pub(crate) in_flight: u32,
-    /// Writes to files that have too many cuts, in arrival order. If the leader refused them instead, a busy
+    /// Cuts and dropped records take turns, so that neither starves.
+    merges_next: bool,
+    /// Writes that meet too many cuts or unsaved extents, in arrival order. If the leader refused them instead, a busy
     /// writer could always reach the limit again before another one retries.
     writes: VecDeque<WaitingWrite>,
     /// When each file was last found at the limit. New writes to these files queue, too.
@@ -97,7 +100,10 @@ impl FileStateMachine {
         }
         let held = used(&self.group.state);
         let fits = fits_limit(&self.group.state, op, held, self.extents_limit());
-        let may_shrink = self.group.state.has_cuts() || self.back_pressure.is_compacting(self.group.now());
+        let may_shrink = self.group.state.has_cuts()
+            || self.group.state.trash_total().bytes > 0
+            || self.group.state.has_dropped_records()
+            || self.back_pressure.is_compacting(self.group.now());
         if may_shrink || !self.group.is_ready_leader() || fits {
             probe!("a commit waits for memory of extents");
             return Some(if fits {
@@ -140,7 +146,7 @@ impl FileStateMachine {
         self.changes_in_flight().map(|change| change.extents).sum()
     }
 
-    /// The file whose cuts must be deleted before this change can run.
+    /// The file whose cuts must be deleted, or whose data saved, before this change can run.
     fn awaited_file(&self, kind: &CommandKind) -> Option<InodeId> {
         let CommandKind::Mutate { session, sequence, op, .. } = kind else { return None };
         let waits = waits_for_deletion(&self.group.state, self.config.deleted_max, (*session, *sequence), op);
@@ -186,11 +192,41 @@ impl FileStateMachine {
         // Otherwise one entry is in flight at a time, so that other changes get their turn.
         let first = self.resume_writes();
         let window = if first.is_some() { URGENT_DELETIONS_MAX } else { 1 };
-        while self.group.state.has_cuts() && self.deletion.in_flight < window && !self.is_full() {
+        while self.deletion.in_flight < window
+            && let Some(step) = self.next_step(first)
+            && !self.is_full()
+        {
             self.deletion.in_flight += 1;
-            self.propose_own(CommandKind::DeleteCut { first });
+            self.deletion.merges_next = !self.deletion.merges_next;
+            self.propose_own(step);
         }
         !self.proposals.is_empty()
+    }
+
+    /// The next entry that saves or deletes extents. A write waits for the file `first`.
+    fn next_step(&self, first: Option<InodeId>) -> Option<CommandKind> {
+        let state = &self.group.state;
+        if let Some((file, op)) = self.write_that_saves_first() {
+            probe!("a write waits until old data are saved");
+            let ranges = state.unsaved_ranges(op).take(self.ids_per_command().div_ceil(2)).collect();
+            return Some(CommandKind::Undo(UndoCommand::Save { file, ranges }));
+        }
+        let may_merge = !state.has_cuts() || (self.deletion.merges_next && first.is_none());
+        if may_merge && state.has_dropped_records() {
+            return Some(CommandKind::Undo(UndoCommand::Merge));
+        }
+        state.has_cuts().then_some(CommandKind::DeleteCut { first })
+    }
+
+    /// Would a barrier make a waiting write save its ranges all over again?
+    pub(crate) fn is_saving_first(&self) -> bool {
+        self.write_that_saves_first().is_some()
+    }
+
+    fn write_that_saves_first(&self) -> Option<(InodeId, &Op)> {
+        let write = self.deletion.writes.front()?;
+        let CommandKind::Mutate { op, .. } = &write.change.kind else { return None };
+        self.group.state.waits_to_save(op, self.config.deleted_max).then_some((write.file, op))
     }
 
     /// Resumes the first waiting write if its turn has come. Returns the file that it still waits for.
@@ -221,7 +257,8 @@ impl FileStateMachine {
     /// Updates the deletion progress after a command was applied. If a `Collect` left orphans, proposes them again.
     pub(crate) fn continue_deletion(&mut self, kind: CommandKind) {
         match kind {
-            CommandKind::DeleteCut { .. } => {
+            CommandKind::DeleteCut { .. }
+            | CommandKind::Undo(UndoCommand::Merge | UndoCommand::Save { .. }) => {
                 self.deletion.in_flight = self.deletion.in_flight.saturating_sub(1);
             }
             CommandKind::Collect { orphans } if self.group.leads() => {

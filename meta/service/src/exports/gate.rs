@@ -12,6 +12,7 @@ use crate::request::ReadRequest;
 use mooseng_core::capability::{PartRight, Tagged};
 use mooseng_core::delegation::{LocalAction, LocalBatch};
 use mooseng_core::export::Export;
+use mooseng_core::history::View;
 use mooseng_core::id::{IdKind, InodeId, SessionId, Slot};
 use mooseng_core::namespace::{Access, Caller, Op, Outcome, Query, Refusal};
 use mooseng_core::plant;
@@ -27,10 +28,10 @@ const SESSIONS_MAX: usize = 256;
 const BATCH_STEPS_MAX: u32 = 5 * STEPS_MAX;
 
 pub struct Gate<'a> {
-    state: &'a State,
-    requester: &'a Requester,
+    pub(super) state: &'a State,
+    pub(super) requester: &'a Requester,
     /// `None` for a compaction worker.
-    export: Option<&'a Export>,
+    pub(super) export: Option<&'a Export>,
     steps_left: Cell<u32>,
 }
 
@@ -61,9 +62,14 @@ impl<'a> Gate<'a> {
         }
         let Some(Export { rule, .. }) = self.export else { return self.compaction(op) };
         rule.admit(caller, op)?;
-        // `map` cannot omit a field, because it changes the type of each.
         let mut reached = Vec::new();
-        op.clone().map(|inode| reached.push(self.reach(inode)));
+        match *op {
+            Op::CopyRange { source, source_view, inode, .. } if source_view != View::Live => {
+                reached.extend([self.reach_past(source_view, source), self.reach(inode)])
+            }
+            // `map` cannot omit a field, because it changes the type of each.
+            _ => _ = op.clone().map(|inode| reached.push(self.reach(inode))),
+        }
         // `Stale` sorts before `AccessDenied`, so an inode outside the export always decides.
         reached.into_iter().filter_map(Result::err).min().map_or(Ok(()), Err)?;
         rule.restrict(op)?;
@@ -82,8 +88,11 @@ impl<'a> Gate<'a> {
             | Op::Commit { inode, .. }
             | Op::Punch { inode, .. }
             | Op::Lengthen { inode, .. } => self.may_use(*inode, Access::WRITE)?,
-            Op::CopyRange { source, inode, .. } => {
-                self.may_use(*source, Access::READ)?;
+            Op::CopyRange { source, source_view, inode, .. } => {
+                // `apply` checks the permissions in other views.
+                if *source_view == View::Live {
+                    self.may_use(*source, Access::READ)?;
+                }
                 self.may_use(*inode, Access::WRITE)?;
             }
             Op::Lock { inode, .. } => self.may_lock(*inode)?,
@@ -93,7 +102,11 @@ impl<'a> Gate<'a> {
                 times.first().ok_or(Refusal::Stale)?;
             }
             Op::Batch(batch) => self.batch(batch)?,
-            Op::Compact { .. } | Op::StoreInline { .. } | Op::SetQuota { .. } => {
+            Op::Compact { .. }
+            | Op::StoreInline { .. }
+            | Op::SetQuota { .. }
+            | Op::SetRetention { .. }
+            | Op::PurgeTrash { .. } => {
                 return Err(Refusal::NotPermitted);
             }
             Op::Create { .. }
@@ -301,7 +314,7 @@ impl<'a> Gate<'a> {
     }
 
     /// May a mount name this inode? A worker reaches none.
-    fn reach(&self, inode: InodeId) -> Result<(), Refusal> {
+    pub(super) fn reach(&self, inode: InodeId) -> Result<(), Refusal> {
         self.reach_below(inode, &BTreeSet::new())
     }
 
@@ -333,7 +346,7 @@ impl<'a> Gate<'a> {
         space(self.state, inode, &is_shown)
     }
 
-    fn has_tag(&self, tagged: Tagged) -> Result<(), Refusal> {
+    pub(super) fn has_tag(&self, tagged: Tagged) -> Result<(), Refusal> {
         // Tags do not expire, and a retired chunk server keeps its credential.
         if self.requester.server.is_some_and(|server| self.state.server_mode(server).is_retired) {
             return Err(Refusal::Stale);
@@ -352,7 +365,7 @@ impl<'a> Gate<'a> {
         self.may_read(inode).or_else(|_| self.may_use(inode, Access::WRITE))
     }
 
-    fn may_use(&self, inode: InodeId, access: Access) -> Result<(), Refusal> {
+    pub(super) fn may_use(&self, inode: InodeId, access: Access) -> Result<(), Refusal> {
         self.export.map_or(Ok(()), |export| may_use(self.state, &export.rule, inode, access))
     }
 }

@@ -7,6 +7,9 @@ mod confinement;
 mod gate;
 mod operations;
 mod requester;
+mod trash_tag;
+mod views;
 
 pub use gate::Gate;
 pub use requester::Requester;
+pub use views::{Separation, ViewAnswer, ViewQuery};

@@ -8,13 +8,17 @@ use mooseng_core::namespace::{Access, Query};
 /// Only maps, listings and totals show contents. An open fails, too, so that programs get the error early.
 pub(super) fn of_read(request: &ReadRequest) -> Operations {
     match request {
-        ReadRequest::Query { query, .. } => Operations::those([
-            (matches!(query, Query::Map { .. }), Operation::Read),
-            (matches!(query, Query::ReadDir { .. } | Query::Usage { .. }), Operation::Readdir),
-        ]),
+        ReadRequest::Query { query, .. } => of_query(query),
         ReadRequest::Open { inode, access, writes, .. } if inode.kind() == IdKind::File => {
             Operations::those([(access.contains(Access::READ), Operation::Read), (*writes, Operation::Write)])
         }
         _ => Operations::default(),
     }
+}
+
+pub(super) fn of_query(query: &Query) -> Operations {
+    Operations::those([
+        (matches!(query, Query::Map { .. }), Operation::Read),
+        (matches!(query, Query::ReadDir { .. } | Query::Usage { .. }), Operation::Readdir),
+    ])
 }

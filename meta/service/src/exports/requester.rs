@@ -3,6 +3,7 @@
 use mooseng_core::capability::{PartAccess, PartRight, PrincipalId, Tagged, is_restricted};
 use mooseng_core::export::Export;
 use mooseng_core::extent::{CompactionJob, SliceInfo};
+use mooseng_core::history::View;
 use mooseng_core::id::{IdKind, InodeId, ServerId};
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::namespace::{Answer, Attr, Outcome, Refusal};
@@ -149,6 +150,20 @@ impl Requester {
 
     pub fn prove_slices(&self, slices: &[SliceInfo]) -> Option<Proofs> {
         self.prove(std::iter::empty(), slices)
+    }
+
+    /// The proofs for inodes in snapshots, and for slices.
+    pub fn prove_past(
+        &self,
+        inodes: impl Iterator<Item = (View, InodeId)>,
+        slices: &[SliceInfo],
+    ) -> Option<Proofs> {
+        let mut proofs = self.prove_slices(slices)?;
+        let key = self.admitted().keys?.tag_key;
+        for tagged in inodes.map(|(view, inode)| Tagged::Past(view, inode)) {
+            proofs.add_tag(tagged, key.tag(self.id, tagged));
+        }
+        Some(proofs)
     }
 
     pub fn prove_job(&self, job: &CompactionJob) -> Option<Proofs> {

@@ -8,6 +8,7 @@ use futures::channel::oneshot;
 use futures::task::AtomicWaker;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_meta_state::quota::Shortage;
+use mooseng_meta_state::snapshots::Catalog;
 use mooseng_meta_state::{Removal, State};
 use mooseng_net::proto::groups::GroupReport;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +27,7 @@ pub struct KnownGroups {
     removals: Mutex<BTreeMap<GroupId, Removal>>,
     /// The tasks that end with a group. They wake when their sender is dropped.
     removal_waiters: Mutex<Vec<(GroupId, oneshot::Sender<()>)>>,
+    catalog: Mutex<Catalog>,
     memory: Mutex<KnownMemory>,
     slots: Mutex<KnownSlots>,
     reports: Mutex<KnownReports>,
@@ -44,6 +46,7 @@ impl KnownGroups {
             self.slots().observe(state);
             self.observe_size(state);
             if state.group() == GroupId::ROOT {
+                *self.catalog.lock().unwrap_or_else(PoisonError::into_inner) = state.catalog();
                 self.observe_removals(state);
                 let ready =
                     Vec::from_iter(state.ready_groups().filter(|group| self.removal(*group).is_none()));
@@ -53,9 +56,9 @@ impl KnownGroups {
         }
     }
 
-    pub(crate) fn observe_size(&self, state: &State) {
+    pub fn observe_size(&self, state: &State) {
         if !state.is_vacant() {
-            self.memory().set_replica(state.group(), state.memory());
+            self.memory().set_replica(state.group(), state.memory(), state.trash_memory());
         }
     }
 
@@ -76,7 +79,7 @@ impl KnownGroups {
 
     /// Forgets a replica that has stopped.
     pub fn forget_replica(&self, group: GroupId) {
-        self.memory().set_replica(group, 0);
+        self.memory().set_replica(group, 0, 0);
         if self.is_removed(group) {
             self.slots().forget_size(group);
         }
@@ -119,6 +122,11 @@ impl KnownGroups {
         if !self.is_removed(group) {
             let _ = receiver.await;
         }
+    }
+
+    /// The catalog of this server's replica of the root group, which may lag.
+    pub fn catalog(&self) -> Catalog {
+        self.catalog.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub fn memory(&self) -> MutexGuard<'_, KnownMemory> {

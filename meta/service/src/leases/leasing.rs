@@ -354,7 +354,7 @@ impl FileStateMachine {
         if matches!(answer, Answer::Batch(_)) {
             inodes.extend(self.changed_by_batch(index));
         }
-        inodes.retain(|inode| self.group.state.attr(*inode).is_some());
+        inodes.retain(|inode| self.group.state.live_attr(*inode).is_some());
         let mut granted = self.grant_leases(change.session, inodes, index);
         let others = granted.inodes.iter().filter(|inode| replied != Some(**inode));
         granted.attrs = others.filter_map(|inode| self.group.state.attr(*inode)).collect();
@@ -371,7 +371,7 @@ impl FileStateMachine {
         if self.leasing.table.is_idle() {
             return Grant::default();
         }
-        let exists = |inode: &InodeId| outcome.is_ok() || self.group.state.attr(*inode).is_some();
+        let exists = |inode: &InodeId| outcome.is_ok() || self.group.state.live_attr(*inode).is_some();
         let inodes: Vec<InodeId> = inodes.into_iter().flatten().filter(exists).collect();
         self.grant_leases(session, inodes, self.group.replica().applied())
     }

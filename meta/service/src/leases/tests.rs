@@ -3,6 +3,7 @@
 use super::touched::{covering, keys, touched};
 use super::{ClientChange, LeaseTable, LeasesConfig, MappedWriter, PollAction, RECALLS_MAX};
 use crate::sessions::opens::Opens;
+use mooseng_core::history::View;
 use mooseng_core::id::{InodeId, SessionId, VolumeId};
 use mooseng_core::lease::{CLAIMS_MAX, Poll};
 use mooseng_core::namespace::{Answer, Op, Query, Refusal, RenameMode, XattrMode, XattrName};
@@ -534,7 +535,14 @@ fn a_change_touches_its_inodes_and_the_targets_of_its_names() {
     let link = Op::Link { inode: a, parent: InodeId::ROOT, name: name("l") };
     assert_eq!(touched(&state, &link), sorted(&[InodeId::ROOT, a]));
     assert_eq!(touched(&state, &Op::GrantSlices { inode: a, count: 1 }), []);
-    let copy = Op::CopyRange { source: a, source_offset: 0, inode: b, offset: 0, length: 1 };
+    let copy = Op::CopyRange {
+        source: a,
+        source_view: View::Live,
+        source_offset: 0,
+        inode: b,
+        offset: 0,
+        length: 1,
+    };
     assert_eq!(touched(&state, &copy), [b], "the source does not change");
     assert_eq!(keys(&rename(directory, "a", "a")).len(), 1);
     assert_eq!(keys(&rename(directory, "a", "b")).len(), 2);

@@ -12,7 +12,7 @@ use mooseng_core::id::GroupId;
 use mooseng_core::time::Instant;
 use mooseng_meta_raft::handle::Denied;
 use mooseng_meta_raft::read_queue::ReadQueue;
-use mooseng_meta_state::command::{CommandKind, Prepare};
+use mooseng_meta_state::command::{CommandKind, GroupCommand, Prepare};
 use mooseng_meta_state::quota::Shortage;
 use mooseng_net::rpc::Load;
 use reads::WaitingRead;
@@ -60,6 +60,11 @@ impl Transactions {
         let Self { changes, reads, .. } = std::mem::replace(self, Self::new(self.outbox.clone()));
         changes.into_values().for_each(|change| change.refuse(&Denied::Uncertain));
         reads.into_values().for_each(|waiting| drop(waiting.read.reply.send(Err(denied.clone()))));
+    }
+
+    /// Is a `Prepare` on its way through the log?
+    pub(crate) fn is_preparing(&self) -> bool {
+        self.proposed.values().any(|kind| matches!(kind, CommandKind::Groups(GroupCommand::Prepare(_))))
     }
 
     pub(crate) fn commands(&self) -> usize {

@@ -86,7 +86,7 @@ impl FileStateMachine {
     pub(super) fn is_metadata_full(&self) -> bool {
         let limit = self.extents_limit();
         self.group.is_short_of_space()
-            || self.memory_level() >= MemoryLevel::NearlyFull
+            || self.memory_level_after_freeing(self.group.state.trash_memory()) >= MemoryLevel::NearlyFull
             || used(&self.group.state) > limit - limit / 16
     }
 

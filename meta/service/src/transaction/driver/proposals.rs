@@ -113,7 +113,7 @@ impl FileStateMachine {
             return Err(Obstacle::Busy);
         }
         let items = items_to_lock(&self.group.state, prepare).map_err(|_| Obstacle::Busy)?;
-        if self.is_leaving(&items) {
+        if self.is_leaving(&items) || self.barriers.refuses_prepares() {
             return Err(Obstacle::Busy);
         }
         if self.recall_against_prepare(prepare).is_some() {

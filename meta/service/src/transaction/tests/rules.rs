@@ -4,6 +4,7 @@ use super::workload::rename;
 use crate::transaction::GroupSizes;
 use crate::transaction::placement::Allocator;
 use crate::transaction::{Context, Message, Obstacle, Output, TransactionLeader, place};
+use mooseng_core::history::View;
 use mooseng_core::id::{GroupId, IdKind, InodeId, SLOTS, SessionId, Slot};
 use mooseng_core::namespace::{Caller, Op, Refusal, RenameMode};
 use mooseng_core::time::{Instant, Stamp};
@@ -79,7 +80,14 @@ fn a_group_does_not_judge_the_inodes_of_another() {
     assert_eq!(request(&mut state, Op::Lengthen { inode: foreign, size: 1 }, None), wrong);
     let link = Op::Link { inode: foreign, parent: InodeId::ROOT, name: name("l") };
     assert_eq!(request(&mut state, link, None), Reply::Again, "there is no evidence");
-    let copy = Op::CopyRange { source: foreign, source_offset: 0, inode: own, offset: 0, length: 1 };
+    let copy = Op::CopyRange {
+        source: foreign,
+        source_view: View::Live,
+        source_offset: 0,
+        inode: own,
+        offset: 0,
+        length: 1,
+    };
     assert_eq!(request(&mut state, copy, None), Reply::Again);
 }
 
