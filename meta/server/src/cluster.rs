@@ -249,8 +249,12 @@ impl Cluster for ClusterService {
         self.server.chunk_heartbeat(request).await
     }
 
-    async fn chunk_servers(&self, call: Call, _: ChunkServersRequest) -> Result<ChunkServersReply, Status> {
-        self.server.chunk_servers(&call).await
+    async fn chunk_servers(
+        &self,
+        call: Call,
+        request: ChunkServersRequest,
+    ) -> Result<ChunkServersReply, Status> {
+        self.server.chunk_servers(&call, request.lacks_space).await
     }
 
     async fn next_job(&self, call: Call, request: NextJobRequest) -> Result<(NextJobReply, Body), Status> {

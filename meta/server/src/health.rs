@@ -14,12 +14,14 @@ use mooseng_meta_maintenance::registry::{Registry, ServerSpace};
 use mooseng_meta_maintenance::repair::{RepairSpeed, awaited_server};
 use mooseng_meta_raft::handle::{Denied, GroupView};
 use mooseng_meta_state::hosts::RotationStage;
+use mooseng_meta_state::trash::PurgeReason;
+use mooseng_meta_state::undo::Verdict;
 use mooseng_meta_state::{Field, Rebalance, RebalancePhase, State};
 use mooseng_net::convert;
 use mooseng_net::proto::admin::{
     ChunkServerHealth, DrainProgress, FileFilter, FindFilesReply, FindFilesRequest, HealthReply,
-    HealthRequest, LeaderReport, MemberHealth, RebalanceReport, RebalanceState, SliceHealthCounts,
-    TreePosition,
+    HealthRequest, HistoryReport, LeaderReport, MemberHealth, RebalanceReport, RebalanceState,
+    SliceHealthCounts, TreePosition,
 };
 use mooseng_net::proto::backup::HeldBackup;
 use mooseng_net::proto::cluster::ChunkServerLiveness;
@@ -71,6 +73,7 @@ impl MetaServer {
                 .map(|(index, time)| HeldBackup { index, time: time.0 })
                 .collect(),
             rebalance: rebalance_report(&state, &registry, &progress, now),
+            history: Some(self.history_report(&state)),
             root_class: state.attr(InodeId::ROOT).map(|root| root.class.to_raw()),
             ..LeaderReport::default()
         };
@@ -91,6 +94,26 @@ impl MetaServer {
             report.counting = report.tolerance.is_none();
         }
         report
+    }
+
+    fn history_report(&self, state: &State) -> HistoryReport {
+        let now = self.env.clock().wall();
+        let trash = state.trash_total();
+        let purge = state.early_purge();
+        let catalog = state.catalog();
+        let needed = state.undo_totals().filter(|(_, verdict, _)| matches!(verdict, Verdict::NeededBy(_)));
+        HistoryReport {
+            trash_files: trash.files,
+            trash_bytes: trash.bytes,
+            // A purge by a clock that was ahead must not stay recent.
+            early_purge_age_ms: purge.map(|purge| now.0.abs_diff(purge.time.0) / 1_000_000),
+            early_purge_for_memory: purge.is_some_and(|purge| purge.reason == PurgeReason::Memory),
+            snapshots: catalog.count() as u64,
+            snapshot_bytes: needed.map(|(_, _, total)| total.bytes).fold(0, u64::saturating_add),
+            schedules: catalog.schedules().count() as u64,
+            schedules_missed: catalog.missed_schedules(now) as u64,
+            sweep_lag_ms: self.sweep_lag(state.group()).as_millis() as u64,
+        }
     }
 
     fn health_view(&self, state: &State) -> Result<HealthView, Denied> {

@@ -26,10 +26,12 @@ mod quota;
 mod replicas;
 mod sessions;
 mod slots;
+mod snapshots;
 mod support;
 mod tables;
 mod transaction;
 mod upgrade;
+mod views;
 mod volumes;
 
 pub use backup::new_generation::{FirstVoter, Sources, restore};
@@ -64,6 +66,7 @@ use mooseng_net::proto::cluster::ClusterHandler;
 use mooseng_net::proto::drain::DrainHandler;
 use mooseng_net::proto::exports::ExportsHandler;
 use mooseng_net::proto::groups::{GroupsHandler, LayoutHandler};
+use mooseng_net::proto::history::HistoryHandler;
 use mooseng_net::proto::hosts::HostsHandler;
 use mooseng_net::proto::metadata::MetadataHandler;
 use mooseng_net::proto::raft::RaftHandler;
@@ -73,6 +76,7 @@ use mooseng_net::proto::slot_moves::SlotMovesHandler;
 use mooseng_net::proto::support::SupportHandler;
 use mooseng_net::proto::telemetry::ConsolesHandler;
 use mooseng_net::proto::upgrade::{ProcessHandler, UpgradeHandler};
+use mooseng_net::proto::views::ViewsHandler;
 use mooseng_net::rpc::{self, Channels};
 use mooseng_storage::{Identity, Role, StorageError};
 use rand_chacha::ChaCha8Rng;
@@ -114,6 +118,7 @@ struct MetaServer {
     /// Held from reading the placement of a group until its change is logged.
     placing: futures::lock::Mutex<()>,
     slot_loads: Mutex<SlotLoads>,
+    snapshot_queue: Mutex<snapshots::SnapshotQueue>,
     /// How many closed groups each session has left.
     groups_left: Mutex<BTreeMap<SessionId, u64>>,
     couriers: groups::Couriers,
@@ -129,6 +134,7 @@ struct MetaServer {
     upgrade: upgrade::UpgradeState,
     authority: hosts::AuthorityState,
     gateway_reports: volumes::GatewayReports,
+    scheduled_attempts: Mutex<snapshots::ScheduledAttempts>,
 }
 
 impl MetaServer {
@@ -185,6 +191,7 @@ async fn start_and_serve(env: Env, config: MetaServerConfig) -> Result<(), MetaS
         addresses: Mutex::default(),
         placing: futures::lock::Mutex::new(()),
         slot_loads: Mutex::default(),
+        snapshot_queue: Mutex::default(),
         groups_left: Mutex::default(),
         couriers: groups::Couriers::default(),
         admission: admission.clone(),
@@ -196,6 +203,7 @@ async fn start_and_serve(env: Env, config: MetaServerConfig) -> Result<(), MetaS
         revoked_exports: Default::default(),
         upgrade: upgrade::UpgradeState::new(&env),
         gateway_reports: volumes::GatewayReports::default(),
+        scheduled_attempts: Mutex::default(),
         authority: hosts::AuthorityState::new(config.master_keys.clone(), config.certificates.report_window),
         config,
     });
@@ -237,6 +245,8 @@ fn services(server: &Arc<MetaServer>) -> impl rpc::Handler + use<> {
     let rare = (rare, ConsolesHandler::new(hosts::consoles::ConsolesService::new(server.clone())));
     let rare = (rare, VolumesHandler::new(volumes::VolumesService { server: server.clone() }));
     let rare = (rare, SupportHandler::new(support::SupportService { server: server.clone() }));
+    let rare = (rare, ViewsHandler::new(views::ViewsService { server: server.clone() }));
+    let rare = (rare, HistoryHandler::new(snapshots::HistoryService { server: server.clone() }));
     (raft, (metadata, rare))
 }
 

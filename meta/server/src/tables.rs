@@ -4,6 +4,7 @@ use super::groups::AllowanceClaims;
 use super::maintenance::MaintenanceProgress;
 use crate::MetaServerConfig;
 use crate::backup::images::ImageTable;
+use crate::snapshots::SweepProgress;
 use crate::volumes::VolumeImages;
 use mooseng_core::extent::EXTENT_BYTES;
 use mooseng_core::id::SessionId;
@@ -29,6 +30,7 @@ pub(super) struct LeaderTables {
     /// A cache of the sessions that this group has registered. The root group does not use it.
     registered: Mutex<BTreeSet<SessionId>>,
     claims: Mutex<AllowanceClaims>,
+    pub(super) sweep: Mutex<SweepProgress>,
 }
 
 impl LeaderTables {
@@ -50,6 +52,7 @@ impl LeaderTables {
             searching_deadlocks: futures::lock::Mutex::new(()),
             registered: Mutex::default(),
             claims: Mutex::default(),
+            sweep: Mutex::default(),
         }
     }
 

@@ -78,6 +78,7 @@ fn describe(
         rebalance: root.rebalance_order(),
         backups: root.held_backups().backups.into_iter().collect(),
         unconfirmed: !root.may_delete_parts(),
+        trash_owner_bytes_max: registry.trash.owner_bytes_max,
     }
 }
 
@@ -155,6 +156,7 @@ fn adopt(state: &State, registry: &mut Registry, root: &ListHeartbeatsReply, now
                 .insert(server, Heartbeat { at: now, space: ServerSpace { total, free, disk }, incarnation });
         }
     }
+    registry.trash.owner_bytes_max = root.trash_owner_bytes_max;
     registry.adopt(
         RootReport { listened, silences, receipt: root.receipt, gains: state.slot_gains() },
         heartbeats,

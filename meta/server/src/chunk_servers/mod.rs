@@ -192,7 +192,11 @@ impl MetaServer {
         })
     }
 
-    pub(super) async fn chunk_servers(&self, call: &Call) -> Result<ChunkServersReply, Status> {
+    pub(super) async fn chunk_servers(
+        &self,
+        call: &Call,
+        lacks_space: bool,
+    ) -> Result<ChunkServersReply, Status> {
         let (_, view, state) = self.leading().await?;
         let principal = &call.claims()?.principal;
         if principal.role() == Role::Mount && state.export(PrincipalId::of(principal)).is_none() {
@@ -225,7 +229,20 @@ impl MetaServer {
         let disk_free = self.disk.total_and_free().map_or(0, |(_, free)| free);
         let inodes = self.known_groups.reports().inodes().saturating_add(state.inodes_count() as u64);
         let inodes_free = view.space_level.inodes(disk_free);
-        Ok(ChunkServersReply { servers, slices, inodes, inodes_free, members: addresses(&view) })
+        let reclaimable_bytes = self.with_registry(|registry| {
+            if lacks_space {
+                registry.trash.demand(now);
+            }
+            registry.trash.reclaimable()
+        });
+        Ok(ChunkServersReply {
+            servers,
+            slices,
+            inodes,
+            inodes_free,
+            reclaimable_bytes,
+            members: addresses(&view),
+        })
     }
 
     /// Returns a worker's next compaction job.

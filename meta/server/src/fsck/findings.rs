@@ -1,6 +1,7 @@
 //! Turns the defects of a state and its damaged slices into findings with paths and remedies. Pure.
 
 use super::{DamagedSlice, PartFault};
+use mooseng_core::history::VIEWS_NAME;
 use mooseng_core::id::{IdKind, InodeId, PartId, SLOTS, ServerId, SliceId};
 use mooseng_core::namespace::FileExtent;
 use mooseng_meta_state::{Defect, SlotSet, State};
@@ -68,9 +69,15 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// The file, if it is unreadable and has no name.
+    /// The file, if it is unreadable and has no name outside the trash.
     pub(crate) fn removed_file(&self) -> Option<InodeId> {
-        if self.kind == FindingKind::Unreadable && self.path.is_none() { self.inode } else { None }
+        let is_in_view =
+            |path: &Vec<u8>| path.split(|byte| *byte == b'/').any(|name| name == VIEWS_NAME.as_bytes());
+        if self.kind == FindingKind::Unreadable && self.path.as_ref().is_none_or(is_in_view) {
+            self.inode
+        } else {
+            None
+        }
     }
 }
 
@@ -98,6 +105,7 @@ impl Findings {
     /// Adds one finding per file, for its unreadable ranges or else for its degraded ones.
     fn add_files(
         &mut self,
+        state: &State,
         extents: impl Iterator<Item = (InodeId, FileExtent)>,
         slices: &BTreeMap<SliceId, &DamagedSlice>,
     ) {
@@ -116,10 +124,13 @@ impl Findings {
             let faults: Vec<_> =
                 slice.faults.iter().map(|(index, fault)| format!("part {index} {fault}")).collect();
             let what = if kind.is_error() { "cannot be read" } else { "lack redundancy" };
+            let original = state.original_of(inode);
+            let place = if state.is_hidden(inode) { " in the trash" } else { "" };
+            let place = if original == inode { place } else { " in a snapshot" };
             self.add(
                 kind,
-                Some(inode),
-                format!("{bytes} bytes {what}; at offset {offset}, {}", faults.join(", ")),
+                Some(original),
+                format!("{bytes} bytes{place} {what}; at offset {offset}, {}", faults.join(", ")),
             );
         }
     }
@@ -197,9 +208,9 @@ impl<'a> FileSearch<'a> {
 
     pub(super) fn visit(&mut self, state: &State) {
         let extents = || state.extents().filter(|(inode, _)| !self.visited.contains(&inode.slot()));
-        self.findings.add_files(extents(), &self.damaged);
+        self.findings.add_files(state, extents(), &self.damaged);
         for (inode, extent) in extents() {
-            self.files.entry(extent.slice).and_modify(|file| *file = Some(inode));
+            self.files.entry(extent.slice).and_modify(|file| *file = Some(state.original_of(inode)));
         }
         self.visited.extend(state.owned_slots());
         self.volumes.extend(super::volume_slots(state));
@@ -209,6 +220,18 @@ impl<'a> FileSearch<'a> {
             // A later group may have a finding for an inode whose name is here.
             if inode.kind() == IdKind::Directory || wanted.contains(&inode) || !state.owns(inode) {
                 self.names.insert(inode, (directory, name.into()));
+            }
+        }
+        for (directory, removed) in state.removed_names() {
+            let inode = removed.entry.inode();
+            if inode.kind() == IdKind::Directory || wanted.contains(&inode) || !state.owns(inode) {
+                let view = if state.attr(directory).is_some() {
+                    format!("{VIEWS_NAME}/trash/")
+                } else {
+                    String::new()
+                };
+                let name = [view.as_bytes(), removed.entry.name()].concat();
+                self.names.entry(inode).or_insert((directory, name.into()));
             }
         }
     }

@@ -27,6 +27,7 @@ fn timeout(question: &Question) -> Duration {
         // A permit must follow its survey soon.
         Question::Survey(_) => Duration::from_millis(400),
         Question::GiveSlots(_) => Duration::from_secs(60),
+        Question::Snapshots(_) => crate::snapshots::CALL_TIMEOUT,
         // These visit all slices.
         Question::CheckRetirement(_) | Question::CountSlices(_) | Question::CheckStop(_) => {
             Duration::from_secs(30)
@@ -122,7 +123,13 @@ impl MetaServer {
     pub(super) async fn answer(&self, request: AskLeaderRequest) -> Result<AskLeaderReply, Status> {
         let (group, question) = (GroupId(request.group), convert::required("question", request.question)?);
         if group == GroupId::ROOT
-            && !matches!(question, Question::Climb(_) | Question::Locate(_) | Question::ListLockWaits(_))
+            && !matches!(
+                question,
+                Question::Climb(_)
+                    | Question::ClimbViews(_)
+                    | Question::Locate(_)
+                    | Question::ListLockWaits(_)
+            )
         {
             return Err(Status::new(Code::Invalid, "group: name a group other than the root"));
         }
@@ -137,6 +144,9 @@ impl MetaServer {
                     (crate::admin::quota_page(&state, request)?, owned_slots(&state))
             }
             Question::Climb(question) => reply.climb = across_groups::climb(&state, question)?.to_bytes(),
+            Question::ClimbViews(question) => {
+                reply.climb = crate::views::entering::advance(&state, &question)?.to_bytes()
+            }
             Question::Locate(question) => reply.located = describe_slices(&state, &question),
             Question::LookUp(question) => reply.inode = across_groups::look_up(&state, &question)?,
             Question::RevokeExport(revoked) => {

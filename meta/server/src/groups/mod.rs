@@ -220,6 +220,10 @@ impl Groups for GroupsService {
             let moved_slots = crate::slots::give(&self.server, GroupId(request.group), order).await?;
             return Ok(AskLeaderReply { moved_slots, ..AskLeaderReply::default() });
         }
+        if let Some(Question::Snapshots(call)) = &request.question {
+            let snapshots = self.server.answer_about_snapshots(GroupId(request.group), call).await?;
+            return Ok(AskLeaderReply { snapshots, ..AskLeaderReply::default() });
+        }
         self.server.answer(request).await
     }
 }

@@ -9,6 +9,7 @@ use mooseng_core::env::{Address, sleep};
 use mooseng_core::id::{GroupId, InodeId, ServerId};
 use mooseng_core::plant;
 use mooseng_core::slot_table::Ownership;
+use mooseng_meta_maintenance::trash::GroupTrash;
 use mooseng_meta_raft::quiescence::Presence;
 use mooseng_meta_state::quota::Restrictions;
 use mooseng_meta_state::{GROUPS_MAX, State};
@@ -117,6 +118,8 @@ impl MetaServer {
                 records: state.records_count() as u64,
                 inodes: state.inodes_count() as u64,
                 weight: Some(self.weigh(state)),
+                trash_bytes: GroupTrash::of(state, self.env.clock().wall()).bytes,
+                trash_owner_bytes: GroupTrash::of(state, self.env.clock().wall()).owner_bytes,
                 awaited_sessions: self.known_groups.reports().awaited(state.group()),
             });
             let reports = GroupReports {
@@ -134,7 +137,14 @@ impl MetaServer {
 
     pub(super) fn on_reports(&self, reports: GroupReports) {
         self.admission.revoked.extend(reports.revoked.iter().filter_map(|principal| principal.parse().ok()));
-        reports.groups.into_iter().take(REPORTS_MAX).for_each(|report| self.known_groups.add_report(report));
+        for report in reports.groups.into_iter().take(REPORTS_MAX) {
+            let group = report.survey.as_ref().map(|survey| convert::group(survey.group));
+            if let Some(group) = group.filter(|group| *group <= self.known_groups.last()) {
+                let trash = GroupTrash { bytes: report.trash_bytes, owner_bytes: report.trash_owner_bytes };
+                self.with_registry(|registry| registry.trash.report(group, trash, self.env.clock().now()));
+            }
+            self.known_groups.add_report(report);
+        }
         let lines = reports.moves.into_iter().take(MOVES_MAX).filter_map(|line| {
             let owner = Ownership { group: convert::group(line.owner?.group), epoch: line.epoch };
             let is_valid = owner.group <= self.known_groups.last() && owner.epoch <= Ownership::EPOCH_MAX;

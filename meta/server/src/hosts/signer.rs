@@ -202,6 +202,11 @@ impl MetaServer {
     /// Whether another voter has about this time, or none exists. A process with a certificate from the far future
     /// would take all its peers for expired.
     async fn is_confirmed_time(&self, view: &GroupView, now: WallTime) -> bool {
+        self.confirmed_time(view, now).await.is_some()
+    }
+
+    /// The earlier of `now` and the time of a voter that confirms it.
+    pub(crate) async fn confirmed_time(&self, view: &GroupView, now: WallTime) -> Option<WallTime> {
         let deadline = self.env.clock().now() + CLOCK_TIMEOUT;
         let mut replies = FuturesUnordered::new();
         for (_, voter) in view.answer.members.iter() {
@@ -212,11 +217,13 @@ impl MetaServer {
         }
         let (is_alone, error_max) = (replies.is_empty(), self.config.certificates.clock_error_max);
         while let Some(reply) = replies.next().await {
-            if reply.is_ok_and(|reply| Duration::from_nanos(reply.time.abs_diff(now.0)) <= error_max) {
-                return true;
+            if let Ok(reply) = reply
+                && Duration::from_nanos(reply.time.abs_diff(now.0)) <= error_max
+            {
+                return Some(now.min(WallTime(reply.time)));
             }
         }
-        is_alone
+        is_alone.then_some(now)
     }
 }
 

@@ -22,6 +22,7 @@ pub(super) struct Leadership {
     pub(super) repair_task: Arc<TaskLock<RepairTask>>,
     pub(super) garbage_task: Arc<TaskLock<GarbageTask>>,
     pub(super) strays_task: Arc<TaskLock<()>>,
+    pub(super) purge_task: Arc<TaskLock<()>>,
     queues: Mutex<Queues>,
 }
 
@@ -43,6 +44,7 @@ impl Leadership {
             repair_task: Arc::default(),
             garbage_task: Arc::default(),
             strays_task: Arc::default(),
+            purge_task: Arc::default(),
             queues: Mutex::default(),
         }
     }

@@ -1,5 +1,5 @@
 //! The leader's maintenance loop. Each round counts the slices that lack parts, and starts the tasks that have work:
-//! repair, garbage, strays, and one for each inventory. None waits for another. Garbage status and part locations are
+//! repair, garbage, strays, trash, and one for each inventory. None waits for another. Garbage status and part locations are
 //! committed to the log, so overlapping leaders do no harm.
 
 mod adopt;
@@ -11,6 +11,7 @@ mod leadership;
 mod rebuild;
 mod repair;
 mod strays;
+mod trash;
 mod volumes;
 
 pub(super) use inventory::listed_parts;
@@ -63,6 +64,8 @@ pub struct MaintenanceConfig {
     pub rebuild_timeout: Duration,
     /// How long an image stays open without a read, and a backup runs without an open image.
     pub image_idle_max: Duration,
+    /// The time from one barrier of snapshots to the next, at least.
+    pub barrier_spacing: Duration,
 }
 
 impl Default for MaintenanceConfig {
@@ -79,6 +82,7 @@ impl Default for MaintenanceConfig {
             call_timeout: Duration::from_secs(5),
             rebuild_timeout: Duration::from_secs(60),
             image_idle_max: Duration::from_secs(60),
+            barrier_spacing: Duration::from_secs(5),
         }
     }
 }
@@ -140,10 +144,15 @@ pub(super) async fn run(server: Arc<MetaServer>, group: GroupId) {
         round.forget_stale_damage(health);
         round.start_inventories();
         round.start_repair();
+        server.maintain_snapshots(round.handle, &round.state, term);
         if round.state.may_delete_parts() {
             round.start_garbage();
             round.start_strays();
         }
+        if group == GroupId::ROOT {
+            round.limit_trash();
+        }
+        round.start_purge(view);
         round.count(health, lost).await;
         round.repair_across_regions(lost).await;
         // The other groups copy the modes of the chunk servers.

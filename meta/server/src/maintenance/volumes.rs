@@ -39,6 +39,7 @@ impl LostSearch {
             }
             if let Some(volume) = file.volume()
                 && self.slices.contains(&extent.slice)
+                && !mooseng_meta_state::undo::is_undo_file(file)
             {
                 found.entry(volume).or_default().push(LostRange {
                     file,

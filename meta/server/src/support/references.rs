@@ -82,7 +82,7 @@ fn find_files(state: &State, search: SliceSearch, records_max: usize) -> Result<
     let mut extents =
         state.extents_from(InodeId::from_raw(search.inode).unwrap_or(InodeId::UNUSED), search.offset);
     let users = extents.by_ref().take(records_max).filter(|(_, extent)| extent.slice == slice);
-    let mut files = Vec::from_iter(users.map(|(inode, _)| inode.raw()));
+    let mut files = Vec::from_iter(users.map(|(file, _)| state.original_of(file).raw()));
     files.dedup();
     let next = extents.next().and_then(|(inode, extent)| {
         continue_with(Step::Files(SliceSearch { inode: inode.raw(), offset: extent.offset, ..search }))
@@ -115,7 +115,7 @@ fn find_parents(state: &State, inodes: Vec<InodeId>, records_max: usize) -> Find
         records += 1 + directories.len();
         reply.parents.push(InodeParents {
             inode: inode.raw(),
-            exists: state.attr(inode).is_some(),
+            exists: state.attr(inode).is_some() || state.has_past(inode),
             directories,
         });
         if records >= records_max {

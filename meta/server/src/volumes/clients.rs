@@ -13,6 +13,7 @@ use mooseng_meta_raft::handle::Denied;
 use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_service::request::{ChangeReply, ClientState, ReadReply};
 use mooseng_meta_service::volumes::{Shown, VolumeCall};
+use mooseng_meta_state::State;
 use mooseng_meta_state::command::{CommandKind, Plan, Reply};
 use mooseng_meta_state::volumes::is_root;
 use mooseng_net::rpc::{Code, Status};
@@ -137,7 +138,16 @@ impl MetaServer {
         Ok(())
     }
 
-    async fn await_safety(
+    /// Waits until the trash of this state shows only safe changes of the inode.
+    pub(crate) async fn await_safe_trash(&self, state: &State, inode: InodeId) -> Result<(), Status> {
+        let Some(volume) = plant!("trash-read-before-safe", inode.volume(), None) else { return Ok(()) };
+        let handle = self.replicas.serving(state.group())?;
+        let shown = Shown { index: state.applied(), inodes: Some(vec![inode]), request: None };
+        let awaited = self.await_safety(&handle, volume, shown, self.env.clock().now() + ATTEMPT_MAX).await;
+        awaited.map_err(|_| Status::overloaded("the volume waits for a majority of its regions"))
+    }
+
+    pub(super) async fn await_safety(
         &self,
         handle: &FileServiceHandle,
         volume: VolumeId,

@@ -18,6 +18,8 @@ use std::time::Duration;
 
 /// A gateway reports four times within this time.
 const REPORT_LIFETIME: Duration = Duration::from_secs(1);
+const HAS_SNAPSHOTS: &str = "this region has snapshots or schedules in the volume; find them with \
+                             `mooseng snapshot ls` and `mooseng snapshot schedule`, and remove them first";
 
 #[derive(Default)]
 pub(crate) struct GatewayReports {
@@ -59,6 +61,7 @@ fn may_request(caller: &Principal, request: &FederationRequest) -> bool {
                 | TakeOver
         ),
         FederationRequest::Get | FederationRequest::CheckOperator(_) => true,
+        FederationRequest::CheckNoSnapshot(_) => false,
     }
 }
 
@@ -105,7 +108,10 @@ impl MetaServer {
         }
         let (handle, _, mut state) = self.confirmed(GroupId::ROOT).await?;
         let command = match request {
-            FederationRequest::Get => None,
+            FederationRequest::CheckNoSnapshot(volume) if state.catalog().has_root_in(volume) => {
+                return Ok(FederationReply::Failed(VolumeError::Refused(HAS_SNAPSHOTS.to_owned())));
+            }
+            FederationRequest::Get | FederationRequest::CheckNoSnapshot(_) => None,
             FederationRequest::CheckOperator(name) => {
                 if state.revoked().any(|one| one.role() == Role::Operator && one.name() == name) {
                     return Ok(FederationReply::Failed(VolumeError::Refused(REMOVED.to_owned())));

@@ -4,6 +4,7 @@ mod clients;
 mod federation;
 mod images;
 mod silences;
+mod snapshots;
 
 pub(crate) use clients::given_plan;
 pub(crate) use federation::GatewayReports;
@@ -54,7 +55,7 @@ fn decode<T: Field>(body: &[u8]) -> Result<T, Status> {
 
 fn may_propose(command: &VolumeCommand, is_operator: bool) -> bool {
     match command {
-        VolumeCommand::Evict(_) | VolumeCommand::Continue => false,
+        VolumeCommand::Evict(_) | VolumeCommand::Continue | VolumeCommand::Snapshot(_) => false,
         VolumeCommand::Create(_)
         | VolumeCommand::Resolve { .. }
         | VolumeCommand::Member(MemberCommand::SetPhase(Phase::Dropped)) => is_operator,

@@ -1,0 +1,111 @@
+//! The task that purges the trash: what has expired, and more if memory or disks are short.
+
+use super::{BUSY_PAUSE, MaintenanceRound};
+use mooseng_core::env::sleep;
+use mooseng_core::extent::EXTENT_BYTES;
+use mooseng_core::id::GroupId;
+use mooseng_core::{limit, plant, probe};
+use mooseng_meta_maintenance::trash::{GroupTrash, for_disks, for_memory};
+use mooseng_meta_raft::handle::GroupView;
+use mooseng_meta_state::command::CommandKind;
+use mooseng_meta_state::trash::{PURGE_ITEMS_MAX, PurgeReason, TrashItem};
+use std::time::Duration;
+
+/// Upper bound on an item's share of a log entry.
+const ITEM_BYTES_MAX: usize = 64;
+/// A purge, the deletion of its parts and the reports of both take this many rounds, besides the grace period.
+const DELAY_ROUNDS: u32 = 10;
+/// A group's reports reach a new leader within this time.
+const FIRST_REPORTS_WITHIN: Duration = Duration::from_secs(2);
+
+impl MaintenanceRound<'_> {
+    /// Only for the root group.
+    pub(super) fn limit_trash(&self) {
+        let config = &self.server.config.maintenance;
+        let servers = self.state.chunk_servers().map(|(server, _)| server);
+        let servers = Vec::from_iter(servers.filter(|server| self.is_alive(*server)));
+        let parts =
+            self.state.class_totals().map(|(class, _)| usize::from(class.parts())).fold(2, usize::max);
+        let now = self.now();
+        self.tables.with_registry(|registry| {
+            let spaces = servers.iter().map(|server| registry.space(*server));
+            let spaces = Vec::from_iter(spaces.filter(|space| space.total > 0));
+            let is_informed = now >= registry.started() + FIRST_REPORTS_WITHIN;
+            let spaces: &[_] = if is_informed { &spaces } else { &[] };
+            registry.trash.report(
+                GroupId::ROOT,
+                GroupTrash::of(&self.state, self.server.env.clock().wall()),
+                now,
+            );
+            registry.trash.update(spaces, parts, config.grace + DELAY_ROUNDS * config.pause, now);
+        });
+    }
+
+    pub(super) fn start_purge(&self, view: GroupView) {
+        if self.state.trash_total().records == 0 {
+            return;
+        }
+        let Some(task) = self.leadership.purge_task.try_lock_owned() else { return };
+        let leadership = self.leadership.clone();
+        let state = self.state.clone();
+        self.server.env.spawn("trash", async move {
+            let _task = task;
+            let mut next = Some(leadership.round_on(state));
+            while let Some(round) = next
+                && round.purge(&view).await
+            {
+                sleep(&round.server.env, BUSY_PAUSE).await;
+                next = leadership.round().await;
+            }
+        });
+    }
+
+    /// Purges one batch. Returns whether more may wait.
+    async fn purge(&self, view: &GroupView) -> bool {
+        let entry_bytes_max = self.server.config.driver.group.entry_bytes_max();
+        let items_max = (entry_bytes_max / ITEM_BYTES_MAX).clamp(1, limit!(PURGE_ITEMS_MAX, 4));
+        let expired = self.expired(view, items_max).await;
+        let has_more = expired.len() == items_max;
+        if self.propose_purge(expired, PurgeReason::Expiry).await && has_more {
+            return true;
+        }
+        if plant!("trash-never-gives-way", false, true) {
+            return false;
+        }
+        let limit = self.tables.with_registry(|registry| registry.trash.owner_bytes_max);
+        let items = limit.map(|bytes| for_disks(&self.state, bytes, items_max)).unwrap_or_default();
+        if self.propose_purge(items, PurgeReason::Disks).await {
+            probe!("trash is purged for disk space");
+            return true;
+        }
+        self.lacks_memory(view)
+            && self.propose_purge(for_memory(&self.state, items_max), PurgeReason::Memory).await
+    }
+
+    async fn propose_purge(&self, items: Vec<TrashItem>, reason: PurgeReason) -> bool {
+        !items.is_empty() && self.handle.propose(CommandKind::PurgeTrash { items, reason }).await.is_ok()
+    }
+
+    /// What has expired by this server's clock, and by that of another voter.
+    async fn expired(&self, view: &GroupView, items_max: usize) -> Vec<TrashItem> {
+        let own = self.server.env.clock().wall();
+        if self.state.expired_trash(own).next().is_none() {
+            return Vec::new();
+        }
+        let confirmed = self.server.confirmed_time(view, own).await;
+        let Some(now) = plant!("trash-expires-by-one-clock", confirmed, Some(own)) else { return Vec::new() };
+        probe!("trash expires");
+        self.state.expired_trash(now).take(items_max).collect()
+    }
+
+    fn lacks_memory(&self, view: &GroupView) -> bool {
+        let extents_max = self.server.config.files.extent_bytes_max / EXTENT_BYTES;
+        // The extents of the last purge may still be there.
+        let lacks_extents = self.state.trash_total().bytes > 0
+            && !self.state.has_cuts()
+            && self.state.extents_count() as u64 >= extents_max - extents_max / 10;
+        let servers = view.answer.members.iter().map(|(_, member)| member.server);
+        self.server.known_groups.observe_size(&self.state);
+        lacks_extents || self.server.known_groups.memory().must_purge(self.state.group(), servers, self.now())
+    }
+}

@@ -1,0 +1,15 @@
+//! Snapshots: the root group's leader takes, lists and removes them, and each group's leader sweeps its undo records.
+
+mod attempts;
+mod barrier;
+mod calls;
+mod failure;
+mod schedules;
+mod service;
+mod sweep;
+
+pub(crate) use attempts::SnapshotQueue;
+pub(crate) use calls::CALL_TIMEOUT;
+pub(crate) use schedules::ScheduledAttempts;
+pub(crate) use service::HistoryService;
+pub(crate) use sweep::SweepProgress;

@@ -1,0 +1,155 @@
+//! Sets and lists schedules, and requests their snapshots. The catalog decides what is due, and what stays.
+
+use super::failure::Failure;
+use super::service::parse_path;
+use crate::MetaServer;
+use bytes::Bytes;
+use futures::future::join_all;
+use mooseng_core::id::{GroupId, InodeId};
+use mooseng_core::limit;
+use mooseng_core::schedule::Schedule;
+use mooseng_core::time::Instant;
+use mooseng_meta_state::State;
+use mooseng_meta_state::snapshots::{
+    Catalog, SCHEDULES_MAX, ScheduleRecord, SnapshotCommand, SnapshotRequest,
+};
+use mooseng_net::convert;
+use mooseng_net::proto::history::{
+    ListSchedulesReply, ListSchedulesRequest, ScheduleInfo, SetScheduleRequest, SnapshotRoot,
+};
+use mooseng_net::rpc::{Code, Status};
+use std::collections::BTreeMap;
+use std::sync::{Arc, MutexGuard, PoisonError};
+use std::time::Duration;
+
+const PAGE_SCHEDULES_MAX: usize = 32;
+
+/// The schedules that are due, by their roots.
+pub(crate) type ScheduledAttempts = BTreeMap<InodeId, LastAttempt>;
+
+#[derive(Default)]
+pub(crate) struct LastAttempt {
+    failure: Option<Failure>,
+    /// [`Instant::MAX`] while an attempt runs.
+    retry_at: Instant,
+}
+
+/// Each attempt may pause all groups, so a hopeless one is rare. Only a merge brings a directory back.
+fn retry_pause(failure: &Failure) -> Duration {
+    match failure {
+        Failure::Delayed(_) | Failure::NameTaken => Duration::ZERO,
+        Failure::NoDirectory => Duration::from_secs(600),
+        _ => Duration::from_secs(10),
+    }
+}
+
+async fn attempt(server: Arc<MetaServer>, request: SnapshotRequest) {
+    let root = request.root;
+    let failure = server.take_snapshot(request).await.err();
+    let retry_at = server.env.clock().now() + failure.as_ref().map(retry_pause).unwrap_or_default();
+    server.scheduled_attempts().insert(root, LastAttempt { failure, retry_at });
+}
+
+/// What a request names: the directory that has its path now, and the schedules that were set under that path.
+struct Selection {
+    directory: Option<(InodeId, Bytes)>,
+    scheduled: Vec<InodeId>,
+}
+
+impl MetaServer {
+    fn scheduled_attempts(&self) -> MutexGuard<'_, ScheduledAttempts> {
+        self.scheduled_attempts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Requests the snapshots that are due. They share a barrier.
+    pub(super) fn follow_schedules(self: &Arc<Self>, catalog: &Catalog) {
+        let due = catalog.due_requests(self.env.clock().wall());
+        let due = BTreeMap::from_iter(due.map(|request| (request.root, request)));
+        let mut attempts = self.scheduled_attempts();
+        attempts.retain(|root, _| due.contains_key(root));
+        let mut started = Vec::new();
+        for (root, request) in due {
+            let last = attempts.entry(root).or_default();
+            if last.retry_at <= self.env.clock().now() {
+                last.retry_at = Instant::MAX;
+                started.push(attempt(self.clone(), request));
+            }
+        }
+        if !started.is_empty() {
+            self.env.spawn("scheduled snapshots", async move { drop(join_all(started).await) });
+        }
+    }
+
+    async fn select_schedules(&self, state: &State, root: &SnapshotRoot) -> Result<Selection, Status> {
+        let directory = self.resolve_root(state, root).await?;
+        let path = if root.inode == 0 { Some(parse_path(&root.path)?.0) } else { None };
+        let current = directory.as_ref().map(|(inode, _)| *inode);
+        let catalog = state.catalog();
+        let named = catalog
+            .schedules()
+            .filter(|(inode, record)| current == Some(*inode) || path.as_ref() == Some(&record.path));
+        let scheduled = Vec::from_iter(named.map(|(inode, _)| inode));
+        if directory.is_none() && scheduled.is_empty() {
+            return Err(no_directory());
+        }
+        Ok(Selection { directory, scheduled })
+    }
+
+    pub(super) async fn set_schedule(&self, request: SetScheduleRequest) -> Result<(), Status> {
+        let schedule = request.keep.map(|text| text.parse::<Schedule>()).transpose();
+        let schedule = schedule.map_err(|line| Status::new(Code::Invalid, format!("keep: {line}")))?;
+        let named = convert::required("root", request.root)?;
+        let (handle, _, state) = self.confirmed(GroupId::ROOT).await?;
+        let Selection { directory, scheduled: mut ended } = self.select_schedules(&state, &named).await?;
+        if let Some(schedule) = schedule {
+            let (root, path) = directory.ok_or_else(no_directory)?;
+            let record = Some(Box::new(ScheduleRecord { schedule, path, due: self.env.clock().wall() }));
+            if !self.log_despite_load(&handle, SnapshotCommand::Schedule { root, record }.into()).await? {
+                let line = format!("the cluster has {SCHEDULES_MAX} schedules; use one for a common parent");
+                return Err(Status::new(Code::Invalid, line));
+            }
+            self.scheduled_attempts().remove(&root);
+            ended.retain(|other| *other != root);
+        }
+        for root in ended {
+            self.log_despite_load(&handle, SnapshotCommand::Schedule { root, record: None }.into()).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn list_schedules(
+        &self,
+        request: ListSchedulesRequest,
+    ) -> Result<ListSchedulesReply, Status> {
+        let (_, _, state) = self.confirmed(GroupId::ROOT).await?;
+        let wanted = match &request.root {
+            Some(root) => Some(self.select_schedules(&state, root).await?.scheduled),
+            None => None,
+        };
+        let catalog = state.catalog();
+        let mut rest = catalog.schedules().filter(|(root, _)| {
+            root.raw() > request.after && wanted.as_ref().is_none_or(|wanted| wanted.contains(root))
+        });
+        let page = rest.by_ref().take(limit!(PAGE_SCHEDULES_MAX, 1)).map(|(root, record)| ScheduleInfo {
+            root: root.raw(),
+            path: record.path.clone(),
+            keep: record.schedule.to_string(),
+            due: record.due.0,
+            missed: catalog.is_missed(root, self.env.clock().wall()),
+            failure: self.scheduled_attempts().get(&root).and_then(|last| last.failure.as_ref()).map(
+                |failure| match failure {
+                    Failure::NoDirectory => {
+                        "its directory was removed; set the schedule again, or end it".to_owned()
+                    }
+                    failure => failure.to_string(),
+                },
+            ),
+        });
+        let schedules = page.collect();
+        Ok(ListSchedulesReply { schedules, more: rest.next().is_some() })
+    }
+}
+
+fn no_directory() -> Status {
+    Status::new(Code::Invalid, Failure::NoDirectory.to_string())
+}

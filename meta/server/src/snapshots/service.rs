@@ -1,0 +1,266 @@
+//! The `History` service.
+
+use super::attempts::known_result;
+use super::barrier::open_groups;
+use super::calls::GroupCall;
+use super::failure::Failure;
+use crate::MetaServer;
+use bytes::Bytes;
+use mooseng_core::env::timeout;
+use mooseng_core::export::PATH_BYTES_MAX;
+use mooseng_core::history::{Snapshot, SnapshotNumber};
+use mooseng_core::id::{GroupId, IdKind, InodeId};
+use mooseng_core::namespace::Name;
+use mooseng_core::{limit, plant};
+use mooseng_meta_maintenance::snapshots::ANSWER_BYTES_MAX;
+use mooseng_meta_state::snapshots::{Catalog, SnapshotCommand, SnapshotRequest};
+use mooseng_meta_state::{Field, State};
+use mooseng_net::convert;
+use mooseng_net::history::question::{PastQuestion, QUESTIONS_MAX};
+use mooseng_net::proto::history::{
+    CreateSnapshotReply, CreateSnapshotRequest, History, ListSchedulesReply, ListSchedulesRequest,
+    ListSnapshotsReply, ListSnapshotsRequest, ReadPastReply, ReadPastRequest, RemoveSnapshotReply,
+    RemoveSnapshotRequest, SetScheduleReply, SetScheduleRequest, SnapshotInfo, SnapshotRoot,
+};
+use mooseng_net::rpc::{Call, Code, Status};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// A page of snapshots ends once it has this size. Each takes at most `INFO_BYTES`, besides its name and path.
+const SNAPSHOT_PAGE_BYTES: usize = 256 << 10;
+const INFO_BYTES: usize = 64;
+/// Max time for which a call waits for an attempt, or for other groups.
+const WAIT_MAX: Duration = Duration::from_secs(3);
+
+#[derive(Clone)]
+pub(crate) struct HistoryService {
+    pub(crate) server: Arc<MetaServer>,
+}
+
+fn invalid(line: impl Into<String>) -> Status {
+    Status::new(Code::Invalid, line)
+}
+
+/// The path in the form that the catalog has, and its names.
+pub(super) fn parse_path(path: &[u8]) -> Result<(Bytes, Vec<Name>), Status> {
+    if !path.starts_with(b"/") || path.len() > PATH_BYTES_MAX {
+        return Err(invalid(format!("path: must start with / and have at most {PATH_BYTES_MAX} bytes")));
+    }
+    let parts = Vec::from_iter(path.split(|byte| *byte == b'/').filter(|part| !matches!(*part, b"" | b".")));
+    let names = parts.iter().map(|part| Name::new(part.to_vec())).collect::<Result<_, _>>();
+    let names = names.map_err(|_| invalid("path: use no `..`, and no name of over 255 bytes"))?;
+    Ok(([&b"/"[..], &parts.join(&b'/')].concat().into(), names))
+}
+
+fn info(Snapshot { number, root, name, time, is_scheduled }: Snapshot, path: Bytes) -> SnapshotInfo {
+    let name = name.into_bytes();
+    SnapshotInfo {
+        number: number.0,
+        root: root.raw(),
+        name,
+        time: time.0,
+        scheduled: is_scheduled,
+        path,
+        bytes: None,
+    }
+}
+
+/// The snapshot that an earlier copy of the request has taken. Its path may lead elsewhere by now.
+fn taken_before(catalog: &Catalog, name: &Name, nonce: u64) -> Option<SnapshotInfo> {
+    let mut records = catalog.after(SnapshotNumber(0));
+    let (number, record) =
+        records.find(|(_, record)| record.request.nonce == nonce && record.request.name == *name)?;
+    Some(info(record.snapshot(number), record.request.path.clone()))
+}
+
+fn page(catalog: &Catalog, after: u32, is_wanted: impl Fn(&SnapshotRequest) -> bool) -> ListSnapshotsReply {
+    let mut reply = ListSnapshotsReply::default();
+    let mut bytes = 0;
+    for (number, record) in
+        catalog.after(SnapshotNumber(after)).filter(|(_, record)| is_wanted(&record.request))
+    {
+        if bytes >= limit!(SNAPSHOT_PAGE_BYTES, 100) {
+            reply.more = true;
+            break;
+        }
+        bytes += INFO_BYTES + record.request.path.len() + record.request.name.as_bytes().len();
+        reply.snapshots.push(info(record.snapshot(number), record.request.path.clone()));
+    }
+    reply
+}
+
+fn creation_reply(result: Result<SnapshotInfo, Failure>) -> CreateSnapshotReply {
+    match result {
+        Ok(info) => CreateSnapshotReply { snapshot: Some(info), ..CreateSnapshotReply::default() },
+        Err(failure) => CreateSnapshotReply {
+            snapshot: None,
+            refusal: failure.refusal().into(),
+            reason: failure.to_string(),
+        },
+    }
+}
+
+impl MetaServer {
+    /// The directory that a request names, and the path for its snapshots. One that is named by its ID may not exist.
+    pub(super) async fn resolve_root(
+        &self,
+        state: &State,
+        root: &SnapshotRoot,
+    ) -> Result<Option<(InodeId, Bytes)>, Status> {
+        if root.inode != 0 {
+            let directory = convert::inode("root.inode", root.inode)?;
+            let catalog = state.catalog();
+            let newest = catalog
+                .numbers_of(directory, catalog.last())
+                .next()
+                .and_then(|number| catalog.record(number));
+            let path = match root.path.is_empty() {
+                true => newest.map(|record| record.request.path.clone()).unwrap_or_default(),
+                false => parse_path(&root.path)?.0,
+            };
+            return Ok((directory.kind() == IdKind::Directory).then_some((directory, path)));
+        }
+        let (path, names) = parse_path(&root.path)?;
+        let mut directory = InodeId::ROOT;
+        for name in names {
+            match self.look_up(state, directory, &name).await? {
+                Some(inode) if inode.kind() == IdKind::Directory => directory = inode,
+                _ => return Ok(None),
+            }
+        }
+        Ok(Some((directory, path)))
+    }
+}
+
+impl HistoryService {
+    /// Leaves time for the reply, so that the caller stays with this server.
+    fn wait_max(&self, call: &Call) -> Duration {
+        WAIT_MAX.min(call.deadline.since(self.server.env.clock().now()) / 2)
+    }
+
+    /// Leaves the bytes out if a group does not answer.
+    async fn count_bytes(&self, call: &Call, groups: &[GroupId], snapshots: &mut [SnapshotInfo]) {
+        let numbers = BTreeSet::from_iter(snapshots.iter().map(|info| SnapshotNumber(info.number)));
+        let calls =
+            self.server.call_leaders::<BTreeMap<SnapshotNumber, u64>>(groups, GroupCall::CountBytes(numbers));
+        let Ok(Ok(shares)) = timeout(&self.server.env, self.wait_max(call), calls).await else { return };
+        for info in snapshots {
+            let bytes = shares.iter().filter_map(|share| share.get(&SnapshotNumber(info.number)));
+            info.bytes = Some(bytes.copied().fold(0, u64::saturating_add));
+        }
+    }
+}
+
+impl History for HistoryService {
+    async fn create_snapshot(
+        &self,
+        call: Call,
+        request: CreateSnapshotRequest,
+    ) -> Result<CreateSnapshotReply, Status> {
+        let server = &self.server;
+        let CreateSnapshotRequest { root, name, nonce } = request;
+        let root = convert::required("root", root)?;
+        let name =
+            Name::new(name).map_err(|_| invalid("name: use 1 to 255 bytes without /, and not . or .."))?;
+        let nonce = plant!("retried-snapshot-is-refused", nonce, call.deadline.as_nanos());
+        let (_, _, state) = server.confirmed(GroupId::ROOT).await?;
+        let catalog = state.catalog();
+        if let Some(info) = taken_before(&catalog, &name, nonce) {
+            return Ok(creation_reply(Ok(info)));
+        }
+        let (root, path) = match server.resolve_root(&state, &root).await {
+            Ok(Some(found)) => found,
+            // The attempt that is under way may serve an earlier copy of the request.
+            Ok(None) if catalog.decided() < catalog.last() => {
+                return Ok(creation_reply(Err(Failure::Delayed(Failure::NoDirectory.to_string()))));
+            }
+            Ok(None) => return Ok(creation_reply(Err(Failure::NoDirectory))),
+            Err(status) => return Ok(creation_reply(Err(status.into()))),
+        };
+        drop(state);
+        let request = SnapshotRequest { root, name, path: path.clone(), is_scheduled: false, nonce };
+        let result = match known_result(&catalog, &request) {
+            Some(result) => result,
+            None => timeout(&server.env, self.wait_max(&call), server.take_snapshot(request))
+                .await
+                .unwrap_or_else(|_| Err(server.snapshot_queue().delay(root.volume()))),
+        };
+        Ok(creation_reply(result.map(|snapshot| info(snapshot, path))))
+    }
+
+    async fn remove_snapshot(
+        &self,
+        _: Call,
+        request: RemoveSnapshotRequest,
+    ) -> Result<RemoveSnapshotReply, Status> {
+        let (handle, _, state) = self.server.confirmed(GroupId::ROOT).await?;
+        let number = SnapshotNumber(request.number);
+        if state.catalog().record(number).is_some_and(|record| record.time.0 == request.time) {
+            handle.propose(SnapshotCommand::Remove(number).into()).await?;
+        }
+        Ok(RemoveSnapshotReply {})
+    }
+
+    async fn list_snapshots(
+        &self,
+        call: Call,
+        request: ListSnapshotsRequest,
+    ) -> Result<ListSnapshotsReply, Status> {
+        let (_, _, state) = self.server.confirmed(GroupId::ROOT).await?;
+        let mut directory = None;
+        let mut path = None;
+        if let Some(root) = &request.root {
+            directory = self.server.resolve_root(&state, root).await?.map(|(directory, _)| directory);
+            path = (root.inode == 0).then(|| parse_path(&root.path)).transpose()?.map(|(path, _)| path);
+        }
+        let mut reply = page(&state.catalog(), request.after, |taken| {
+            let has_root =
+                request.root.is_none() || directory == Some(taken.root) || path.as_ref() == Some(&taken.path);
+            has_root && (request.name.is_empty() || request.name == taken.name.as_bytes())
+        });
+        reply.directory = directory.map_or(0, InodeId::raw);
+        if request.with_bytes && !reply.snapshots.is_empty() {
+            self.count_bytes(&call, &open_groups(&state), &mut reply.snapshots).await;
+        }
+        Ok(reply)
+    }
+
+    async fn set_schedule(&self, _: Call, request: SetScheduleRequest) -> Result<SetScheduleReply, Status> {
+        self.server.set_schedule(request).await.map(|()| SetScheduleReply {})
+    }
+
+    async fn list_schedules(
+        &self,
+        _: Call,
+        request: ListSchedulesRequest,
+    ) -> Result<ListSchedulesReply, Status> {
+        self.server.list_schedules(request).await
+    }
+
+    async fn read_past(&self, _: Call, request: ReadPastRequest) -> Result<ReadPastReply, Status> {
+        let questions = Vec::<PastQuestion>::from_bytes(&request.questions).unwrap_or_default();
+        if !(1..=QUESTIONS_MAX).contains(&questions.iter().map(PastQuestion::weight).sum()) {
+            return Err(invalid(format!("questions: send 1 to {QUESTIONS_MAX} valid ones")));
+        }
+        self.server.leading().await?;
+        let mut failed = BTreeMap::new();
+        let mut answers = self.server.ask_about_past(&questions, &mut failed).await;
+        if let Some((_, failure)) = failed.pop_first() {
+            return Err(Status::new(Code::Unavailable, failure.to_string()));
+        }
+        if answers.iter().all(Option::is_none) {
+            return Err(Status::overloaded("slots are moving between groups"));
+        }
+        let mut bytes = 0;
+        for answer in &mut answers {
+            answer.take_if(|_| bytes > ANSWER_BYTES_MAX);
+            bytes += answer.to_bytes().len();
+        }
+        // The sweep drops no record of a snapshot that still exists after the answers.
+        let catalog = self.server.confirmed(GroupId::ROOT).await?.2.catalog();
+        let removed =
+            request.snapshots.iter().any(|number| catalog.record(SnapshotNumber(*number)).is_none());
+        Ok(ReadPastReply { answers: answers.to_bytes(), removed })
+    }
+}

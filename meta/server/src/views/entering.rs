@@ -1,0 +1,157 @@
+//! Decides in which snapshots a user reaches a directory. The ascents follow a snapshot's parents up to its root, and
+//! the live ones from there.
+
+use super::{PAUSE, PAUSES_MAX};
+use crate::MetaServer;
+use futures::future::try_join_all;
+use mooseng_core::env::sleep;
+use mooseng_core::export::Export;
+use mooseng_core::history::{Snapshot, View};
+use mooseng_core::id::{GroupId, IdKind, InodeId};
+use mooseng_core::namespace::Caller;
+use mooseng_core::{plant, probe};
+use mooseng_meta_state::views::{Ascent, Ascents};
+use mooseng_meta_state::{Field, State};
+use mooseng_net::proto::groups::ask_leader_request::Question;
+use mooseng_net::rpc::{Code, Status};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Max rounds of questions for one call.
+const ROUNDS_MAX: usize = 2_048;
+
+pub(super) struct User {
+    caller: Caller,
+    /// `None` if the mount may read everything.
+    export_root: Option<InodeId>,
+}
+
+impl User {
+    pub(super) fn new(caller: &Caller, export: Option<Export>) -> Self {
+        match export.filter(|export| !export.shows_everything()) {
+            Some(export) => {
+                Self { caller: export.rule.squash_caller(caller), export_root: Some(export.root) }
+            }
+            None => Self { caller: caller.clone(), export_root: None },
+        }
+    }
+
+    /// The live ascents of which one must arrive before the user sees a root's snapshots. None if it always does.
+    fn ways_to(&self, root: InodeId, directory: InodeId) -> Vec<Ascent> {
+        let up_to = |top| Ascent::new(View::Live, root, top);
+        match self.export_root {
+            Some(top) => plant!("snapshot-root-may-be-outside", vec![up_to(top)], Vec::new()),
+            None if self.caller.is_root() || root == directory => Vec::new(),
+            // A mount may begin below a directory that its users cannot search.
+            None => vec![Ascent::new(View::Live, directory, root), up_to(InodeId::ROOT)],
+        }
+    }
+}
+
+/// Continues the ascents of another server.
+pub(crate) fn advance(state: &State, question: &[u8]) -> Result<Ascents, Status> {
+    let mut ascents = decode(question)?;
+    ascents.advance(state);
+    Ok(ascents)
+}
+
+fn decode(bytes: &[u8]) -> Result<Ascents, Status> {
+    Ascents::from_bytes(bytes)
+        .map_err(|field| Status::new(Code::Invalid, format!("climb_views: invalid {field}")))
+}
+
+impl MetaServer {
+    /// Those of the snapshots in which the user reaches the directory, each with its depth there.
+    pub(super) async fn enter(
+        &self,
+        state: &State,
+        user: &User,
+        directory: InodeId,
+        mut snapshots: Vec<Snapshot>,
+    ) -> Result<Vec<(Snapshot, u32)>, Status> {
+        snapshots.retain(|snapshot| {
+            directory.kind() == IdKind::Directory && snapshot.root.volume() == directory.volume()
+        });
+        let mut past = Vec::new();
+        for snapshot in &snapshots {
+            past.push(Ascent::new(View::Snapshot(snapshot.number), directory, snapshot.root));
+        }
+        self.finish_ascents(state, user, &mut past).await?;
+        let mut open_roots = BTreeSet::new();
+        let mut tried_roots = BTreeSet::new();
+        let mut entered = Vec::new();
+        for (mut snapshot, ascent) in snapshots.into_iter().zip(past) {
+            if !ascent.has_arrived() {
+                continue;
+            }
+            if ascent.has_met_export {
+                snapshot.root = user.export_root.unwrap_or(snapshot.root);
+            } else if tried_roots.insert(snapshot.root) {
+                let mut ways = user.ways_to(snapshot.root, directory);
+                self.finish_ascents(state, user, &mut ways).await?;
+                if ways.is_empty() || ways.iter().any(Ascent::has_arrived) {
+                    open_roots.insert(snapshot.root);
+                }
+            }
+            if ascent.has_met_export || open_roots.contains(&snapshot.root) {
+                entered.push((snapshot, ascent.depth));
+            }
+        }
+        Ok(entered)
+    }
+
+    /// Asks all groups at which an ascent stands, until each has ended.
+    async fn finish_ascents(&self, state: &State, user: &User, ascents: &mut [Ascent]) -> Result<(), Status> {
+        let mut pauses = 0;
+        for _ in 0..ROUNDS_MAX {
+            let mut places: BTreeMap<GroupId, Vec<usize>> = BTreeMap::new();
+            for (place, ascent) in ascents.iter().enumerate().filter(|(_, ascent)| ascent.end.is_none()) {
+                places
+                    .entry(self.known_groups.slots().table.owner(ascent.at.slot()))
+                    .or_default()
+                    .push(place);
+            }
+            if places.is_empty() {
+                return Ok(());
+            }
+            let mut calls = Vec::new();
+            for (group, places) in &places {
+                let ascents = places.iter().map(|place| ascents[*place]).collect();
+                let question =
+                    Ascents { caller: user.caller.clone(), export_root: user.export_root, ascents };
+                // After a pause, the state at hand is too old.
+                calls.push(self.advance_in(*group, (pauses == 0).then_some(state), question));
+            }
+            let replies = try_join_all(calls).await?;
+            let mut has_moved = false;
+            for (places, reply) in places.values().zip(replies) {
+                for (place, ascent) in places.iter().zip(reply.ascents) {
+                    has_moved |= std::mem::replace(&mut ascents[*place], ascent) != ascent;
+                }
+            }
+            if !has_moved {
+                pauses += 1;
+                if pauses == PAUSES_MAX {
+                    break;
+                }
+                sleep(&self.env, PAUSE).await;
+            }
+        }
+        Err(Status::overloaded("a directory on the path is being moved"))
+    }
+
+    async fn advance_in(
+        &self,
+        group: GroupId,
+        state: Option<&State>,
+        mut question: Ascents,
+    ) -> Result<Ascents, Status> {
+        if let Some(state) = state.filter(|state| state.group() == group) {
+            question.advance(state);
+            return Ok(question);
+        }
+        probe!("an ascent goes on in another group");
+        let reply = self.ask_group(group, Question::ClimbViews(question.to_bytes())).await;
+        // The client must stay with this leader.
+        decode(&reply.map_err(|status| Status::overloaded(&status.message))?.climb)
+    }
+}

@@ -1,0 +1,238 @@
+//! The `Views` service. It reads a confirmed copy of a group's state, so it meets no lease, delegation or pause.
+
+pub(crate) mod entering;
+
+use crate::MetaServer;
+use crate::exports::requester;
+use entering::User;
+use mooseng_core::env::sleep;
+use mooseng_core::export::{Export, Operation, Operations};
+use mooseng_core::history::{Snapshot, SnapshotNumber, View};
+use mooseng_core::id::{GroupId, InodeId, SessionId};
+use mooseng_core::namespace::{Access, Query};
+use mooseng_core::{limit, probe};
+use mooseng_meta_service::exports::{Gate, Requester, Separation, ViewAnswer, ViewQuery};
+use mooseng_meta_state::State;
+use mooseng_meta_state::query::{ENTRIES_MAX, intents_met};
+use mooseng_net::convert;
+use mooseng_net::proto::views::{
+    QueryViewReply, QueryViewRequest, ReachedSnapshot, SnapshotsOfReply, SnapshotsOfRequest, Views,
+};
+use mooseng_net::rpc::{Call, Code, Status};
+use mooseng_net::slot_map::wrong_group;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+
+/// A call waits this long, and this often, for the catalog, a transaction or a slot. Then its client repeats it.
+const PAUSE: Duration = Duration::from_millis(2);
+const PAUSES_MAX: usize = 32;
+/// Max snapshots that one call examines.
+const PAGE_SNAPSHOTS: usize = 512;
+
+#[derive(Clone)]
+pub(super) struct ViewsService {
+    pub(super) server: Arc<MetaServer>,
+}
+
+/// Where a call comes from.
+#[derive(Clone, Copy)]
+struct Source<'a> {
+    session: SessionId,
+    requester: Option<&'a Requester>,
+}
+
+impl<'a> Source<'a> {
+    fn gate(self, state: &'a State) -> Option<Gate<'a>> {
+        Gate::of_session(state, self.requester?, self.session)
+    }
+
+    fn export(self) -> Option<Export> {
+        self.requester?.export()
+    }
+}
+
+impl MetaServer {
+    /// The state of a group that this server leads. Fails unless the session is the caller's, so each mount has a gate.
+    async fn state_for(&self, group: GroupId, source: Source<'_>) -> Result<State, Status> {
+        let (.., state) = self.confirmed(group).await?;
+        if state.has_session(source.session) && (source.requester.is_none() || source.gate(&state).is_some())
+        {
+            return Ok(state);
+        }
+        Err(self.refuse_session(source.session).await)
+    }
+
+    /// A state with all that was removed before the call, also by transactions of other groups.
+    async fn state_to_read(
+        &self,
+        group: GroupId,
+        source: Source<'_>,
+        asked: &ViewQuery,
+    ) -> Result<State, Status> {
+        let slot = asked.query.slot();
+        let mut state = self.state_for(group, source).await?;
+        let awaited = intents_met(&state, &Query::GetAttr { inode: asked.query.inode() });
+        for _ in 0..PAUSES_MAX {
+            if !state.owns_slot(slot) {
+                return Err(wrong_group(slot, state.ownership(slot)));
+            }
+            if asked.view != View::Trash
+                || awaited.iter().all(|intent| state.intent_items(*intent).is_empty())
+            {
+                return Ok(state);
+            }
+            probe!("a query of the trash waits for a transaction");
+            sleep(&self.env, PAUSE).await;
+            state = self.state_for(group, source).await?;
+        }
+        Err(Status::overloaded("a transaction of another group is changing the inode"))
+    }
+
+    /// The snapshot with this number, or `None` if it has ended or never began.
+    async fn await_snapshot(
+        &self,
+        state: &State,
+        inode: InodeId,
+        number: SnapshotNumber,
+    ) -> Result<Option<Snapshot>, Status> {
+        let has_begun =
+            [None, inode.volume()].into_iter().any(|scope| number <= state.snapshot_numbers(scope).current);
+        for _ in 0..PAUSES_MAX {
+            let catalog = self.known_groups.catalog();
+            if number <= catalog.decided() || !has_begun {
+                return Ok(catalog.get(number));
+            }
+            probe!("a query waits for the catalog");
+            sleep(&self.env, PAUSE).await;
+        }
+        Err(Status::overloaded("this server does not know the snapshot yet"))
+    }
+
+    /// Returns the answer, and the log index of the state.
+    async fn read_view(
+        &self,
+        group: GroupId,
+        source: Source<'_>,
+        mut asked: ViewQuery,
+    ) -> Result<(Result<ViewAnswer, Separation>, u64), Status> {
+        let state = self.state_to_read(group, source, &asked).await?;
+        let inode = asked.query.inode();
+        if let View::Snapshot(number) = asked.view {
+            asked.snapshot = self.await_snapshot(&state, inode, number).await?;
+        }
+        if asked.view == View::Trash {
+            Box::pin(self.await_safe_trash(&state, inode)).await?;
+        }
+        let needs_ascent = source.gate(&state).is_some_and(|gate| gate.needs_ascent(&asked));
+        if needs_ascent {
+            let user = User::new(&asked.caller, source.export());
+            let entered = self.enter(&state, &user, inode, Vec::from_iter(asked.snapshot.clone()));
+            asked.is_entered = !Box::pin(entered).await?.is_empty();
+        }
+        let gate = source.gate(&state);
+        Ok((asked.answer(&state, gate.as_ref()), state.applied()))
+    }
+
+    fn demand_separation(&self, group: GroupId, separation: Separation) -> Status {
+        let now = self.env.clock().now();
+        let mut planner = self.tables(group).planner.lock().unwrap_or_else(PoisonError::into_inner);
+        match separation {
+            Separation::Mixed { file, offset } => planner.demand(file, offset, now),
+            Separation::FromLaterBytes { file, extents } => planner.demand_extents(file, extents, now),
+        }
+        Status::overloaded("a chunk server must first copy the data out of a slice with other data")
+    }
+}
+
+/// The snapshots of the next page that could have the directory, and the number after which the next one begins.
+fn candidates(state: &State, directory: InodeId, after: u32, name: &[u8]) -> (Vec<Snapshot>, u32) {
+    // Whether a snapshot has a numbered name depends on the others that have its own.
+    let stem = name.iter().rposition(|byte| *byte == b'@').map(|at| &name[..at]);
+    let fits = |own: &[u8]| name.is_empty() || own == name || stem.is_some_and(|stem| own.starts_with(stem));
+    let catalog = state.catalog();
+    let mut records = catalog.after(SnapshotNumber(after)).filter(|(_, record)| {
+        record.request.root.volume() == directory.volume() && fits(record.request.name.as_bytes())
+    });
+    let page = records.by_ref().take(limit!(PAGE_SNAPSHOTS, 2));
+    let page = Vec::from_iter(page.map(|(number, record)| record.snapshot(number)));
+    let next = records.next().and(page.last()).map_or(0, |last| last.number.0);
+    (page, next)
+}
+
+impl Views for ViewsService {
+    async fn query_view(&self, call: Call, request: QueryViewRequest) -> Result<QueryViewReply, Status> {
+        let server = &self.server;
+        let view = convert::view("view", request.view)?;
+        if view == View::Live {
+            return Err(Status::new(Code::Invalid, "view: name the trash or a snapshot"));
+        }
+        let mut asked = ViewQuery {
+            view,
+            caller: convert::caller("caller", request.caller)?,
+            query: Query::try_from(convert::required("query", request.query)?)?,
+            access: if request.executes { Access::EXECUTE } else { Access::READ },
+            attrs_wanted: request.attrs_wanted,
+            siblings: convert::inodes("siblings", request.siblings)?,
+            snapshot: None,
+            is_entered: false,
+        };
+        asked.siblings.truncate(ENTRIES_MAX as usize);
+        let requester = requester(&call, request.proofs.as_ref())?;
+        let source = Source {
+            session: convert::session("session", request.session)?,
+            requester: requester.as_deref(),
+        };
+        server.with_session(server.named_group(request.group)?, source.session).await?;
+        let group = convert::group(request.group);
+        let queried = asked.query.inode();
+        let map_offset = if let Query::Map { offset, .. } = asked.query { Some(offset) } else { None };
+        let read = |asked| Box::pin(server.read_view(group, source, asked));
+        let (answer, index) = server.until_decided(source.requester, asked, read).await?;
+        let mut answer = answer.map_err(|separation| server.demand_separation(group, separation))?;
+        if let (Some(offset), Ok(map)) = (map_offset, &mut answer.outcome) {
+            Box::pin(server.complete_map(offset, map)).await?;
+        }
+        Ok(QueryViewReply {
+            outcome: Some((&answer.outcome).into()),
+            index,
+            attrs: answer.attrs.iter().map(Into::into).collect(),
+            names_only: answer.names_only,
+            proofs: source.requester.and_then(|requester| answer.proofs(view, queried, requester)),
+        })
+    }
+
+    async fn snapshots_of(
+        &self,
+        call: Call,
+        request: SnapshotsOfRequest,
+    ) -> Result<SnapshotsOfReply, Status> {
+        let directory = convert::inode("directory", request.directory)?;
+        let caller = convert::caller("caller", request.caller)?;
+        let requester = requester(&call, None)?;
+        let source = Source {
+            session: convert::session("session", request.session)?,
+            requester: requester.as_deref(),
+        };
+        let state = self.server.state_for(GroupId::ROOT, source).await?;
+        let export = source.export();
+        let listing = Operations::those([(request.name.is_empty(), Operation::Readdir)]);
+        if export.as_ref().is_some_and(|export| !export.rule.history || export.rule.permit(listing).is_err())
+        {
+            return Ok(SnapshotsOfReply { not_permitted: true, ..SnapshotsOfReply::default() });
+        }
+        let (page, next) = candidates(&state, directory, request.after, &request.name);
+        let user = User::new(&caller, export);
+        let entered = Box::pin(self.server.enter(&state, &user, directory, page)).await?;
+        let shown = entered.iter().map(|(snapshot, _)| (View::Snapshot(snapshot.number), directory));
+        let proofs = source.requester.and_then(|requester| requester.prove_past(shown, &[]));
+        let snapshots = entered.into_iter().map(|(snapshot, depth)| ReachedSnapshot {
+            number: snapshot.number.0,
+            root: snapshot.root.raw(),
+            name: snapshot.name.into_bytes(),
+            time: snapshot.time.0,
+            is_scheduled: snapshot.is_scheduled,
+            depth,
+        });
+        Ok(SnapshotsOfReply { snapshots: snapshots.collect(), next, proofs, not_permitted: false })
+    }
+}

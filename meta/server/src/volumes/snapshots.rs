@@ -1,0 +1,63 @@
+//! Takes the place of the barrier for a snapshot in a volume.
+
+use crate::MetaServer;
+use mooseng_core::env::sleep;
+use mooseng_core::history::SnapshotNumber;
+use mooseng_core::id::{GroupId, InodeId, SessionId};
+use mooseng_core::plant;
+use mooseng_meta_service::volumes::Shown;
+use mooseng_meta_state::command::{CommandKind, Reply};
+use mooseng_meta_state::volumes::{VolumeStep, is_root};
+use mooseng_net::rpc::{Code, Status};
+use mooseng_volume::{VolumeCommand, VolumeError};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// The next attempt, also for other roots, waits for this one.
+const WAIT_MAX: Duration = Duration::from_millis(1_500);
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+impl MetaServer {
+    /// Raises the number of the root's volume, and waits until all that the snapshot shows is safe. Returns whether
+    /// the root existed. Only [`Code::Invalid`] is final.
+    pub(crate) async fn raise_volume_number(
+        &self,
+        group: GroupId,
+        root: InodeId,
+        number: SnapshotNumber,
+    ) -> Result<bool, Status> {
+        let Some(volume) = root.volume() else { return Ok(false) };
+        let handle = self.replicas.serving(group)?;
+        let end = self.env.clock().now() + WAIT_MAX;
+        let command = VolumeCommand::Snapshot(number);
+        let step = Box::new(VolumeStep { volume, session: SessionId(0), recalled: BTreeSet::new(), command });
+        let index = loop {
+            let (reply, index) = handle.propose(CommandKind::Volume(step.clone())).await?;
+            match reply {
+                Reply::Volume(Ok(())) => break index,
+                Reply::Volume(Err(VolumeError::Unknown)) => return Ok(false),
+                Reply::Volume(Err(VolumeError::Refused(line))) => {
+                    return Err(Status::new(Code::Invalid, line));
+                }
+                Reply::Volume(Err(_)) if self.env.clock().now() < end => sleep(&self.env, RETRY_PAUSE).await,
+                Reply::Volume(Err(_)) => {
+                    return Err(Status::overloaded("the volume still merges changes or fetches their data"));
+                }
+                other => return Err(crate::namespace::refused(&other)),
+            }
+        };
+        if plant!("snapshot-before-safe", true, false) {
+            let awaited =
+                self.await_safety(&handle, volume, Shown { index, inodes: None, request: None }, end);
+            awaited
+                .await
+                .map_err(|_| Status::overloaded("the volume waits for a majority of its regions"))?;
+        }
+        let (_, state) = handle.copy().await?;
+        if !state.owns(root) {
+            return Err(Status::overloaded("the volume is moving to another group"));
+        }
+        // A directory that a merge has united with another has no parent.
+        Ok(state.parents_at(number, root).is_ok_and(|parents| is_root(root) || !parents.is_empty()))
+    }
+}
