@@ -5,6 +5,7 @@
 //! internals.
 
 pub mod cache;
+pub mod copier;
 pub mod data;
 pub mod disk_cache;
 mod error;
@@ -18,5 +19,6 @@ pub mod write_behind;
 
 pub use error::ClientError;
 pub use session::{
-    Answered, Hold, LeaderSilence, NumberedChange, Session, SessionConfig, SessionLoss, WITHOUT_LIMIT,
+    Answered, Hold, LeaderSilence, NumberedChange, Session, SessionConfig, SessionLoss, ViewPage,
+    WITHOUT_LIMIT,
 };

@@ -20,12 +20,15 @@ mod proofs;
 mod reading;
 mod retry;
 mod silence;
+mod trash;
+mod views;
 mod volumes;
 
 pub use change::NumberedChange;
 pub use holding::Hold;
 pub(crate) use proofs::ProofStore;
 pub use silence::LeaderSilence;
+pub use views::ViewPage;
 
 use crate::cache::{Cache, CacheConfig, CacheOwner};
 use crate::error::ClientError;
@@ -349,9 +352,16 @@ impl Session {
 
     /// The chunk servers, as the leader sees them. Also updates the list of metadata servers.
     pub async fn chunk_servers(&self) -> Result<ChunkServersReply, ClientError> {
+        self.ask_chunk_servers(ChunkServersRequest::default()).await
+    }
+
+    pub(crate) async fn ask_chunk_servers(
+        &self,
+        request: ChunkServersRequest,
+    ) -> Result<ChunkServersReply, ClientError> {
         let call = self.shared.call(|client, deadline| async move {
             let cluster = ClusterClient::new(client.channel().clone());
-            cluster.chunk_servers(&ChunkServersRequest {}, deadline).await
+            cluster.chunk_servers(&request, deadline).await
         });
         let reply = call.await?.reply;
         self.shared.config.members.set(&reply.members);

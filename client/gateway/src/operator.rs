@@ -11,6 +11,7 @@ use crate::view::View;
 use crate::volume::PAUSE;
 use mooseng_client::Session;
 use mooseng_core::env::{Env, sleep};
+use mooseng_core::id::VolumeId;
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::time::{Instant, WallTime};
 use mooseng_net::hosts::random_bytes;
@@ -166,6 +167,10 @@ impl Operator {
 
     async fn view(&self) -> Result<View, String> {
         View::after(&self.env, &self.session, &FederationRequest::Get).await.map_err(line)
+    }
+
+    async fn require_no_snapshot(&self, volume: VolumeId) -> Result<View, String> {
+        View::after(&self.env, &self.session, &FederationRequest::CheckNoSnapshot(volume)).await.map_err(line)
     }
 
     async fn command(&self, command: FederationCommand) -> Result<(), String> {

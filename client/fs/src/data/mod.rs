@@ -17,7 +17,8 @@ mod upload;
 
 pub use authorizer::Authorizer;
 pub use error::DataError;
-pub use table::{FREE_BYTES_MIN, ListedServer};
+pub use mooseng_core::placement::FREE_BYTES_MIN;
+pub use table::ListedServer;
 
 use crate::error::ClientError;
 use bytes::Bytes;
@@ -37,13 +38,18 @@ use rectangle::{Rectangle, Strip, join, split};
 use servers::ServerChannels;
 use std::future::Future;
 use std::pin::pin;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use upload::{SliceUpload, UploadStatus};
 
 /// Provides the list of chunk servers.
 pub trait ServerSource: Send + Sync + 'static {
-    fn chunk_servers(&self) -> impl Future<Output = Result<Vec<ListedServer>, ClientError>> + Send;
+    /// With `lacks_space`, the trash gives way on all full servers.
+    fn chunk_servers(
+        &self,
+        lacks_space: bool,
+    ) -> impl Future<Output = Result<Vec<ListedServer>, ClientError>> + Send;
 
     /// `None` if calls to chunk servers need no capabilities.
     fn authorizer(&self) -> Option<Arc<dyn Authorizer>> {
@@ -175,7 +181,7 @@ impl SliceStore {
                 let part = &parts[usize::from(index)];
                 sends.push(async move { (index, server, servers.put(server, part).await) });
             }
-            match upload.status(servers.now() >= deadline) {
+            match self.upload_status(&upload, servers.now() >= deadline) {
                 UploadStatus::Waiting => match sends.next().await {
                     Some((index, server, Ok(Ok(())))) => upload.stored(index, server),
                     Some((index, server, Ok(Err(failure)))) => upload.failed(index, server, failure),
@@ -193,6 +199,23 @@ impl SliceStore {
                     upload.retry(candidates());
                 }
             }
+        }
+    }
+
+    /// Full servers only delay an upload while the trash takes space.
+    fn upload_status(&self, upload: &SliceUpload, timed_out: bool) -> UploadStatus {
+        match upload.status(timed_out) {
+            UploadStatus::Failed(DataError::NoSpace { slice, what })
+                if upload.has_met_full_servers() && self.servers.with_table(|table, _| table.has_trash()) =>
+            {
+                self.servers.lacks_space.store(true, Ordering::Relaxed);
+                if timed_out {
+                    UploadStatus::Failed(DataError::TimedOut { slice, what })
+                } else {
+                    UploadStatus::Retry
+                }
+            }
+            status => status,
         }
     }
 
@@ -338,9 +361,10 @@ async fn refresh_table(
     loop {
         let Some(servers) = store.upgrade() else { return };
         let (env, config) = (servers.env.clone(), servers.config.clone());
+        let lacks_space = servers.lacks_space.swap(false, Ordering::Relaxed);
         // Do not keep the store alive while waiting.
         drop(servers);
-        let list = source.chunk_servers().await;
+        let list = source.chunk_servers(lacks_space).await;
         let Some(servers) = store.upgrade() else { return };
         let interval = match list {
             Ok(list) => {

@@ -7,12 +7,14 @@ use futures::future::BoxFuture;
 use mooseng_core::capability::PartAccess;
 use mooseng_core::env::Address;
 use mooseng_core::id::ServerId;
-use mooseng_net::proto::cluster::{ChunkServerLiveness, ChunkServerStatus, ChunkServersReply};
+use mooseng_net::proto::cluster::{
+    ChunkServerLiveness, ChunkServerStatus, ChunkServersReply, ChunkServersRequest,
+};
 use std::sync::Arc;
 
 impl ServerSource for Session {
-    async fn chunk_servers(&self) -> Result<Vec<ListedServer>, ClientError> {
-        let reply = Session::chunk_servers(self).await?;
+    async fn chunk_servers(&self, lacks_space: bool) -> Result<Vec<ListedServer>, ClientError> {
+        let reply = self.ask_chunk_servers(ChunkServersRequest { lacks_space }).await?;
         Ok(addressable(reply))
     }
 
@@ -33,7 +35,13 @@ impl Authorizer for Session {
 
 /// The servers in the reply that have an id and an address.
 pub(crate) fn addressable(reply: ChunkServersReply) -> Vec<ListedServer> {
-    reply.servers.into_iter().filter_map(chunk_server).collect()
+    let reclaimable = reply.reclaimable_bytes.map(|bytes| bytes / reply.servers.len().max(1) as u64);
+    reply
+        .servers
+        .into_iter()
+        .filter_map(chunk_server)
+        .map(|server| ListedServer { reclaimable, ..server })
+        .collect()
 }
 
 /// `None` if the server has no id or no address.
@@ -46,6 +54,7 @@ fn chunk_server(status: ChunkServerStatus) -> Option<ListedServer> {
         total: status.total,
         free: status.free,
         disk: status.disk,
+        reclaimable: None,
         alive,
         draining: status.draining,
     })

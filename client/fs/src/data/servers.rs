@@ -26,6 +26,7 @@ use mooseng_net::proto::chunk::{
 use mooseng_net::rpc::{CallError, Channel};
 use rand_chacha::ChaCha8Rng;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -42,6 +43,8 @@ pub(super) struct ServerChannels {
     /// Spreads clients over equal copies.
     pub(super) salt: u64,
     pub(super) authorizer: Option<Arc<dyn Authorizer>>,
+    /// A write has waited for the trash since the last refresh.
+    pub(super) lacks_space: AtomicBool,
     inner: Mutex<ServersState>,
     /// Requests a refresh of the server table. Each clone of the sender would add a place to the queue.
     refresh: Mutex<mpsc::Sender<()>>,
@@ -67,7 +70,15 @@ impl ServerChannels {
         let salt = rng.word();
         let (table, channels, reported, lost) = Default::default();
         let inner = Mutex::new(ServersState { table, channels, reported, lost, rng });
-        Self { env: env.clone(), config, salt, authorizer, inner, refresh: Mutex::new(refresh) }
+        Self {
+            env: env.clone(),
+            config,
+            salt,
+            authorizer,
+            lacks_space: AtomicBool::new(false),
+            inner,
+            refresh: Mutex::new(refresh),
+        }
     }
 
     pub(super) fn update(&self, servers: Vec<ListedServer>) {

@@ -3,7 +3,7 @@
 
 use mooseng_core::env::Address;
 use mooseng_core::id::{ServerId, SliceId};
-use mooseng_core::placement::{Candidate, host_of};
+use mooseng_core::placement::{Candidate, FREE_BYTES_MIN, host_of};
 use mooseng_core::random::mix;
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
@@ -19,6 +19,8 @@ pub struct ListedServer {
     /// Disk capacity in bytes; 0 if not reported yet.
     pub total: u64,
     pub free: u64,
+    /// Its share of the data in the trash, without redundancy. If this is set, a full server will soon have space.
+    pub reclaimable: Option<u64>,
     /// Identifies the file system that `total` and `free` describe; 0: not shared with another server.
     pub disk: u64,
     pub alive: bool,
@@ -31,8 +33,6 @@ impl ListedServer {
     }
 }
 
-/// A server with less free space gets no new parts.
-pub const FREE_BYTES_MIN: u64 = 64 << 20;
 /// How long a failed server is tried last. Doubles with each consecutive failure.
 const SUSPECT_MIN: Duration = Duration::from_millis(500);
 const SUSPECT_MAX: Duration = Duration::from_secs(16);
@@ -92,7 +92,11 @@ impl ServerTable {
     /// Are so many servers full that fewer than `parts` are left?
     pub(super) fn is_full(&self, parts: usize) -> bool {
         let with_space = self.servers.values().filter(|info| info.has_space()).take(parts).count();
-        with_space < parts.min(self.servers.len())
+        with_space < parts.min(self.servers.len()) && !self.has_trash()
+    }
+
+    pub(super) fn has_trash(&self) -> bool {
+        self.servers.values().any(|info| info.reclaimable.is_some())
     }
 
     /// The bytes that each of the `count` emptiest servers can still take.
@@ -107,7 +111,10 @@ impl ServerTable {
         let counted = self.servers.values().filter(|info| !are_enough || is_usable(info));
         let mut free = Vec::from_iter(counted.map(|info| match info.total {
             0 => u64::MAX,
-            _ => info.free.saturating_sub(FREE_BYTES_MIN) / sharing.get(&info.disk).unwrap_or(&1),
+            _ => {
+                let free = info.free.saturating_sub(FREE_BYTES_MIN) / sharing.get(&info.disk).unwrap_or(&1);
+                free.saturating_add(info.reclaimable.unwrap_or(0))
+            }
         }));
         free.sort_unstable();
         free.get(free.len().saturating_sub(count)).copied().unwrap_or(u64::MAX)
@@ -184,6 +191,7 @@ mod tests {
 
     fn server(number: u64) -> ListedServer {
         ListedServer {
+            reclaimable: None,
             server: ServerId(number),
             address: Address::new(format!("chunk-{number}:9422")),
             rack: format!("rack {number}").into(),

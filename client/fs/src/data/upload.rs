@@ -136,6 +136,10 @@ impl SliceUpload {
         })
     }
 
+    pub(super) fn has_met_full_servers(&self) -> bool {
+        self.full > 0 || self.failed.iter().any(|(_, failure)| *failure == PutFailure::Full)
+    }
+
     /// Starts a new round with fresh candidates, including those that failed. Keeps the durable parts.
     pub(super) fn retry(&mut self, (candidates, full): (Vec<Candidate>, usize)) {
         plant!("upload-round-keeps-failed-servers", self.failed.clear(), ());

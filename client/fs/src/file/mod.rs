@@ -30,6 +30,7 @@ mod write_back;
 pub use cache_control::{CacheAction, CacheStep};
 pub use error::FileError;
 pub use open::{OpenFile, WriteMode};
+pub(crate) use service::RangeMap;
 pub use service::{Delegation, FileService, PendingAnswer, Size};
 pub use state::CommitLimits;
 
@@ -39,7 +40,7 @@ use budget::MemoryBudget;
 use futures::future::join_all;
 use grants::Grants;
 use losses::Losses;
-use mooseng_core::class::StorageClass;
+use mooseng_core::class::{CHUNK_BYTES, StorageClass};
 use mooseng_core::env::Env;
 use mooseng_core::extent::{COMMIT_BYTES_MAX, INLINE_BYTES_MAX};
 use mooseng_core::id::{InodeId, VolumeId};
@@ -246,6 +247,15 @@ impl OpenFileSet {
             }
         };
         OpenFile::new(self.clone(), file)
+    }
+
+    /// Opens a file in the trash or in a snapshot, with the map of its start. It shares no state with the live file.
+    pub(crate) fn open_past(&self, attr: &Attr, first: RangeMap, maps: Arc<dyn FileService>) -> OpenFile {
+        let mut file = SharedFile::new(self.mount.clone(), attr.inode, attr.class, attr.into());
+        file.past = Some(maps);
+        let first = Arc::new(map::CachedMap::new(first, 0, CHUNK_BYTES));
+        file.with(|state| state.maps.insert(self.mount.env.clock().now(), first));
+        OpenFile::new(self.clone(), Arc::new(file))
     }
 
     /// Applies newer attributes to a file, if it is open.

@@ -217,7 +217,7 @@ impl OpenFile {
         if offset >= end {
             return Ok(Bytes::new());
         }
-        if offset == 0 {
+        if offset == 0 && self.file.past.is_none() {
             self.file.prefetch_next_files();
         }
         self.read_ahead(offset, end - offset, size, generation);
@@ -517,7 +517,7 @@ impl OpenFile {
         self.file.flush().await?;
         target.file.flush().await?;
         // One change copies at most the range that one map reply covers.
-        let map = self.file.mount.service.map(source, offset, length).await?;
+        let map = self.file.source().map(source, offset, length).await?;
         if map.size.replacements != self.replacements {
             return Err(Refusal::Stale.into());
         }
@@ -527,6 +527,7 @@ impl OpenFile {
         }
         let copy = Op::CopyRange {
             source,
+            source_view: self.file.source().view(),
             source_offset: offset,
             inode: target.inode(),
             offset: target_offset,

@@ -112,12 +112,12 @@ impl SharedFile {
             // The map of a shared file serves one read only. In a volume, earlier bytes may be in another region.
             start = from;
         }
-        let mut map = self.mount.service.map(self.inode, start, boundary - start).await?;
+        let mut map = self.source().map(self.inode, start, boundary - start).await?;
         self.with(|state| state.maps.measure(start, &map));
         if map.end < from {
             // The file is more fragmented before the range than expected.
             start = from;
-            map = self.mount.service.map(self.inode, start, boundary - start).await?;
+            map = self.source().map(self.inode, start, boundary - start).await?;
         }
         let rest = self.query_pieces(map.end, to, boundary).await?;
         let mut pieces = Pieces(std::iter::once(map).chain(rest).collect());
@@ -143,7 +143,7 @@ impl SharedFile {
     async fn query_pieces(&self, mut from: u64, to: u64, boundary: u64) -> Result<Vec<RangeMap>, FileError> {
         let mut pieces = Vec::new();
         while from < to {
-            let piece = self.mount.service.map(self.inode, from, boundary - from).await?;
+            let piece = self.source().map(self.inode, from, boundary - from).await?;
             if piece.end <= from {
                 return Err(FileError::Io { what: "the metadata service sent a zero-length map".to_owned() });
             }

@@ -5,6 +5,7 @@ use crate::Session;
 use futures::future::BoxFuture;
 use mooseng_core::delegation::LocalAppend;
 use mooseng_core::extent::{FileExtent, SliceInfo};
+use mooseng_core::history::View;
 use mooseng_core::id::{GroupId, InodeId, SliceId, Slot};
 use mooseng_core::namespace::{Answer, Attr, Caller, Op, Query};
 
@@ -24,6 +25,11 @@ pub trait FileService: Send + Sync + 'static {
     }
 
     fn ask<'a>(&'a self, query: &'a Query) -> PendingAnswer<'a>;
+
+    /// The view in which [`Self::ask`] reads.
+    fn view(&self) -> View {
+        View::Live
+    }
 
     /// The file's current delegation. Without one, each write commits before it returns, and each read
     /// fetches the map.
@@ -72,11 +78,11 @@ impl From<&Attr> for Size {
 
 /// The extent map of a file range up to `end`. Extents are sorted and do not overlap; gaps read as zeros.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) struct RangeMap {
-    pub(super) size: Size,
-    pub(super) extents: Vec<FileExtent>,
-    pub(super) slices: Vec<SliceInfo>,
-    pub(super) end: u64,
+pub(crate) struct RangeMap {
+    pub(crate) size: Size,
+    pub(crate) extents: Vec<FileExtent>,
+    pub(crate) slices: Vec<SliceInfo>,
+    pub(crate) end: u64,
 }
 
 /// The basis on which a client may cache a file's contents and buffer writes to it.

@@ -69,6 +69,8 @@ pub(super) async fn seal_when_due(env: Env, mut timers: mpsc::UnboundedReceiver<
 pub(super) struct SharedFile {
     pub(super) mount: Arc<MountContext>,
     pub(super) inode: InodeId,
+    /// For a file in the trash or in a snapshot: the source of its maps.
+    pub(super) past: Option<Arc<dyn FileService>>,
     inner: Mutex<SharedFileState>,
     /// See [`super::OpenFile::pause_writes`].
     pub(super) write_pause: futures::lock::Mutex<()>,
@@ -156,9 +158,15 @@ impl SharedFile {
         Self {
             mount,
             inode,
+            past: None,
             write_pause: Default::default(),
             inner: Mutex::new(SharedFileState { state, class, permit, permits, timer }),
         }
+    }
+
+    /// The service that reads ask.
+    pub(super) fn source(&self) -> &dyn FileService {
+        self.past.as_deref().unwrap_or(&*self.mount.service)
     }
 
     pub(super) fn domain(&self) -> FailureDomain {
@@ -393,7 +401,7 @@ impl SharedFile {
     }
 
     pub(super) fn is_delegated(&self) -> bool {
-        self.mount.service.delegation(self.inode).is_some()
+        self.source().delegation(self.inode).is_some()
     }
 
     /// Sets the file size after all earlier writes. Runs even if the caller stops waiting, because later

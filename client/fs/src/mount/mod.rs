@@ -27,6 +27,7 @@ mod sessions;
 mod sharing;
 mod space;
 mod sync_pattern;
+mod views;
 mod write_back;
 mod write_behind;
 mod xattrs;
@@ -39,6 +40,7 @@ pub use handles::HandleId;
 pub use listing::ListEntry;
 pub use ranges::{Reserve, Seek};
 pub use space::{FsSpace, Inodes, MountStats};
+pub use views::ViewFile;
 
 use crate::cache::{Cache, CacheConfig, LeaseGeneration};
 use crate::data::{SliceStore, SliceStoreConfig};
@@ -316,6 +318,6 @@ fn attr(answer: Answer) -> Result<Attr, FsError> {
 }
 
 /// An error rather than a panic, because the service may be faulty or run another version.
-fn unexpected_reply(answer: &Answer) -> FsError {
+pub(crate) fn unexpected_reply(answer: &Answer) -> FsError {
     FsError::Io { what: format!("unexpected reply from the metadata service: {answer:?}") }
 }

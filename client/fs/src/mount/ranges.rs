@@ -4,6 +4,7 @@ use super::files::READ_TRIES;
 use super::{FsError, HandleId, Mount, attr, unexpected_reply};
 use crate::write_behind::Opens;
 use mooseng_core::extent::{FileExtent, INLINE_BYTES_MAX};
+use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, Caller, Op, Query, Refusal, SET_GID, SET_UID};
 use mooseng_core::plant;
 
@@ -160,25 +161,35 @@ impl Mount {
         let file = self.files.get(handle)?;
         self.prepare_access(&file).await?;
         plant!("seek-misses-buffered-writes", file.open.commit().await?, ());
-        let inode = file.open.inode();
-        let mut at = from;
-        loop {
-            let query = Query::Map { inode, offset: at, length: MAP_BYTES };
-            let (attr, extents, end) = match self.sessions.query(&Caller::ROOT, &query).await? {
-                Answer::Map { attr, extents, end, .. } => (attr, extents, end),
-                other => return Err(unexpected_reply(&other)),
-            };
-            if at >= attr.size {
-                return Ok(None);
+        let map = |query: Query| async move { self.sessions.query(&Caller::ROOT, &query).await };
+        seek_by_maps(file.open.inode(), from, whence, map).await
+    }
+}
+
+/// Seeks in a file whose queries `map` answers.
+pub(super) async fn seek_by_maps<F: Future<Output = Result<Answer, FsError>>>(
+    inode: InodeId,
+    from: u64,
+    whence: Seek,
+    map: impl Fn(Query) -> F,
+) -> Result<Option<u64>, FsError> {
+    let mut at = from;
+    loop {
+        let query = Query::Map { inode, offset: at, length: MAP_BYTES };
+        let (attr, extents, end) = match map(query).await? {
+            Answer::Map { attr, extents, end, .. } => (attr, extents, end),
+            other => return Err(unexpected_reply(&other)),
+        };
+        if at >= attr.size {
+            return Ok(None);
+        }
+        match seek_in(&extents, at, end.min(attr.size), whence) {
+            Some(found) => return Ok(Some(found)),
+            None if end >= attr.size => {
+                return Ok((whence == Seek::Hole).then_some(attr.size));
             }
-            match seek_in(&extents, at, end.min(attr.size), whence) {
-                Some(found) => return Ok(Some(found)),
-                None if end >= attr.size => {
-                    return Ok((whence == Seek::Hole).then_some(attr.size));
-                }
-                None if end > at => at = end,
-                None => return Err(FsError::Io { what: "the extent map covers no bytes".to_owned() }),
-            }
+            None if end > at => at = end,
+            None => return Err(FsError::Io { what: "the extent map covers no bytes".to_owned() }),
         }
     }
 }

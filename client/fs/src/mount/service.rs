@@ -14,8 +14,8 @@ use mooseng_core::plant;
 use std::sync::Arc;
 
 impl ServerSource for Arc<MountSessions> {
-    async fn chunk_servers(&self) -> Result<Vec<ListedServer>, ClientError> {
-        ServerSource::chunk_servers(&self.current().await?).await
+    async fn chunk_servers(&self, lacks_space: bool) -> Result<Vec<ListedServer>, ClientError> {
+        ServerSource::chunk_servers(&self.current().await?, lacks_space).await
     }
 
     fn authorizer(&self) -> Option<Arc<dyn Authorizer>> {

@@ -65,8 +65,10 @@ impl Mount {
     pub(super) async fn check_space(&self, class: StorageClass, bytes: u64) -> Result<(), FsError> {
         // If free space is unknown, leave the error to `write`.
         let Ok(reply) = self.sessions.server_statuses().await else { return Ok(()) };
+        // The trash may have more copies than the new data.
+        let reclaimable = reply.reclaimable_bytes.unwrap_or(0).saturating_mul(reply.servers.len() as u64);
         match free_at_most(&server_source::addressable(reply), class) {
-            Some(free) if free < bytes => {
+            Some(free) if free.saturating_add(reclaimable) < bytes => {
                 Err(FsError::NoSpace { what: format!("{bytes} bytes requested, {free} free") })
             }
             _ => Ok(()),
@@ -158,7 +160,17 @@ mod tests {
 
     fn server(number: u64, disk: u64, total: u64, free: u64) -> ListedServer {
         let (server, address) = (ServerId(number), Address::new("c:1"));
-        ListedServer { server, address, rack: "a".into(), total, free, disk, alive: true, draining: false }
+        ListedServer {
+            server,
+            address,
+            rack: "a".into(),
+            total,
+            free,
+            reclaimable: None,
+            disk,
+            alive: true,
+            draining: false,
+        }
     }
 
     #[test]

@@ -8,6 +8,7 @@ use crate::error::ClientError;
 use mooseng_core::capability::{PartAccess, PartRight, Tagged};
 use mooseng_core::delegation::LocalAction;
 use mooseng_core::export::Export;
+use mooseng_core::history::View;
 use mooseng_core::id::{InodeId, ServerId, SliceId};
 use mooseng_core::namespace::{Caller, Op};
 use mooseng_net::convert::put_group;
@@ -57,6 +58,7 @@ impl<K: Ord + Copy> Recent<K> {
 #[derive(Default)]
 struct Tables {
     files: Recent<InodeId>,
+    past: Recent<(View, InodeId)>,
     slices: Recent<SliceId>,
     capabilities: Recent<PartAccess>,
 }
@@ -89,6 +91,7 @@ impl ProofStore {
         for tagged in named {
             let mac = match tagged {
                 Tagged::File(inode) => tables.files.get(inode),
+                Tagged::Past(view, inode) => tables.past.get((view, inode)),
                 Tagged::Slice(slice) => tables.slices.get(slice),
             };
             mac.into_iter().for_each(|mac| proofs.add_tag(tagged, mac));
@@ -110,6 +113,9 @@ impl ProofStore {
             Op::StoreInline { places, .. } => {
                 places.iter().map(|place| Tagged::Slice(place.inline)).collect()
             }
+            Op::CopyRange { source, source_view, .. } if *source_view != View::Live => {
+                vec![Tagged::Past(*source_view, *source)]
+            }
             Op::Batch(batch) => {
                 let named = batch.changes.iter().flat_map(|change| match &change.action {
                     LocalAction::Op { op, .. } => op.inodes(),
@@ -129,16 +135,18 @@ impl SessionShared {
     pub(super) fn keep_proofs(&self, proofs: Option<Proofs>) {
         let Some(proofs) = proofs else { return };
         self.proofs.is_used.store(true, Ordering::Relaxed);
-        let Tables { files, slices, capabilities } = &mut *self.proofs.lock();
+        let Tables { files, past, slices, capabilities } = &mut *self.proofs.lock();
         // The kernel does not look up a file that is open, and a lookup of a cached one does not reach the leader.
         let is_cached =
             |inode| self.cache_owner.as_ref().is_some_and(|owner| owner.cache().attr(inode).is_some());
         files.age(FILES_MAX, |inode| is_cached(inode) || self.holds().is_open(inode));
+        past.age(FILES_MAX, |_| false);
         slices.age(SLICES_MAX, |_| false);
         capabilities.age(SLICES_MAX, |_| false);
         for (tagged, mac) in proofs.tags() {
             match tagged {
                 Tagged::File(inode) => files.new.insert(inode, mac),
+                Tagged::Past(view, inode) => past.new.insert((view, inode), mac),
                 Tagged::Slice(slice) => slices.new.insert(slice, mac),
             };
         }

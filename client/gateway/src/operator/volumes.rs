@@ -199,7 +199,7 @@ impl Operator {
 
     /// Leaves the volume, and deletes this region's copy. With the last member, the volume ends.
     pub async fn remove_volume(&self, volume: VolumeId) -> Result<(), String> {
-        let view = self.view().await?;
+        let view = self.require_no_snapshot(volume).await?;
         let region = view.region();
         let mut is_alone = false;
         if let Some(status) = self.status(volume).await? {
@@ -289,6 +289,8 @@ impl Operator {
         let key = new.volume;
         self.command(FederationCommand::Accept { volume: key, is_accepted: true }).await?;
         if self.status(key.id).await?.is_none() {
+            // One may have been taken during the removal of an earlier volume. The new root has the same inode.
+            self.require_no_snapshot(key.id).await?;
             self.call(key.id, VolumeRequest::Command(VolumeCommand::Create(Box::new(new)))).await?;
         }
         let status = self.status(key.id).await?.filter(|status| status.progress.volume == key);

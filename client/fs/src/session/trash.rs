@@ -1,0 +1,77 @@
+//! An operator's purge of a directory's trash. Names go last, so an interrupted purge can be repeated.
+
+use crate::Session;
+use crate::error::ClientError;
+use futures::stream::{self, StreamExt, TryStreamExt};
+use mooseng_core::id::{InodeId, Slot};
+use mooseng_core::namespace::{Answer, DirEntry, FileKind, Op, Outcome, Query, Refusal};
+use std::collections::{BTreeMap, BTreeSet};
+
+const PAGE_ENTRIES: u32 = 256;
+const REQUESTS_MAX: usize = 16;
+
+enum PurgeStep {
+    List { directory: InodeId, after: u64 },
+    Purge { directory: InodeId, after: u64, last: u64, entries: Vec<DirEntry> },
+}
+
+impl Session {
+    /// Purges the trash of a live directory, with all that is in its removed directories. Returns the number of names.
+    pub async fn purge_trash(&self, top: InodeId) -> Result<Result<u64, Refusal>, ClientError> {
+        let mut steps = vec![PurgeStep::List { directory: top, after: 0 }];
+        let mut visited = BTreeSet::from([top]);
+        let mut count = 0;
+        while let Some(step) = steps.pop() {
+            match step {
+                PurgeStep::List { directory, after } => {
+                    let query = Query::ReadDir { directory, cookie: after, limit: PAGE_ENTRIES };
+                    let (mut entries, end) = match self.unfiltered_trash_page(&query).await?.outcome {
+                        Ok(Answer::Entries { entries, end }) => (entries, end),
+                        Err(Refusal::Stale) if directory != top => continue,
+                        other => return Ok(other.and(Err(Refusal::Invalid))),
+                    };
+                    let mut last = u64::MAX;
+                    if let (Some(entry), false) = (entries.last(), end) {
+                        last = entry.cookie;
+                        steps.push(PurgeStep::List { directory, after: last });
+                    }
+                    entries.retain(|entry| entry.inode != InodeId::UNUSED);
+                    let below = entries
+                        .iter()
+                        .filter(|entry| entry.kind == FileKind::Directory && visited.insert(entry.inode));
+                    let below = Vec::from_iter(
+                        below.map(|entry| PurgeStep::List { directory: entry.inode, after: 0 }),
+                    );
+                    steps.push(PurgeStep::Purge { directory, after, last, entries });
+                    steps.extend(below);
+                }
+                PurgeStep::Purge { directory, after, last, entries } => {
+                    let mut outcome = self.purge_inodes(directory, &entries).await?;
+                    if outcome.is_ok() {
+                        outcome = self
+                            .mutate(&Op::PurgeTrash { directory, after, last, inodes: Vec::new() })
+                            .await?
+                            .outcome;
+                    }
+                    if let Err(refusal) = outcome {
+                        return Ok(Err(refusal));
+                    }
+                    count += entries.len() as u64;
+                }
+            }
+        }
+        Ok(Ok(count))
+    }
+
+    async fn purge_inodes(&self, directory: InodeId, entries: &[DirEntry]) -> Result<Outcome, ClientError> {
+        let mut by_slot = BTreeMap::<Slot, Vec<InodeId>>::new();
+        entries.iter().for_each(|entry| by_slot.entry(entry.inode.slot()).or_default().push(entry.inode));
+        let requests = Vec::from_iter(by_slot.into_values().map(|inodes| async move {
+            self.mutate(&Op::PurgeTrash { directory, after: 0, last: 0, inodes })
+                .await
+                .map(|answered| answered.outcome)
+        }));
+        let outcomes: Vec<Outcome> = stream::iter(requests).buffered(REQUESTS_MAX).try_collect().await?;
+        Ok(outcomes.into_iter().find(Result::is_err).unwrap_or(Ok(Answer::Done)))
+    }
+}
