@@ -34,12 +34,12 @@ use tokio::time::timeout;
 
 /// TTL for entries and attributes that the mount would not invalidate. Zero costs an extra request per system
 /// call, but the shortest nonzero TTL is a jiffy or two: enough for another mount to change and close a file.
-const NO_CACHE: Duration = Duration::ZERO;
+pub(super) const NO_CACHE: Duration = Duration::ZERO;
 /// Added to the operation timeout to get a request's deadline, so that a pending call can fail by itself
 /// first.
 const DEADLINE_MARGIN: Duration = Duration::from_secs(1);
 /// Constant, because inode numbers are never reused.
-const GENERATION: Generation = Generation(0);
+pub(super) const GENERATION: Generation = Generation(0);
 
 /// Inode number 0 marks a negative entry: the name does not exist.
 const NEGATIVE_ENTRY: FileAttr = FileAttr {
@@ -59,6 +59,12 @@ const NEGATIVE_ENTRY: FileAttr = FileAttr {
     blksize: 0,
     flags: 0,
 };
+
+/// The kernel lists an entry with an impossible size, but forgets it at once. Node 0 would do that too, but fuser also
+/// sends it as the inode number, and programs skip such entries.
+pub(super) fn uncached_entry(number: INodeNo, kind: FileKind) -> FileAttr {
+    FileAttr { ino: number, kind: file_type(kind), size: u64::MAX, ..NEGATIVE_ENTRY }
+}
 
 pub(super) type MountRef = Arc<Subtree>;
 
@@ -422,12 +428,7 @@ impl Replier {
                     }
                     (ttls.0.min(ttls.1), self.attributes(attr))
                 }
-                // The kernel lists an entry with an impossible size, but caches nothing of it. Node 0 would do that too,
-                // but fuser also sends it as the inode number, and programs skip such entries.
-                None => (
-                    NO_CACHE,
-                    FileAttr { ino: inode, kind: file_type(entry.kind), size: u64::MAX, ..NEGATIVE_ENTRY },
-                ),
+                None => (NO_CACHE, uncached_entry(inode, entry.kind)),
             };
             if reply.add(inode, entry.offset, name, &ttl, &attributes, GENERATION) {
                 break;
@@ -446,7 +447,7 @@ impl Replier {
             self.kernel.directory_events.notify_one();
         }
         self.kernel.sizes.offer(self.mount.numbers().number(attr.inode).0, attr.size);
-        attributes(self.mount.numbers(), attr)
+        attributes(self.mount.numbers().number(attr.inode), attr)
     }
 
     fn record_path(&self, entry_key: &EntryKey, attr: &Attr) {

@@ -21,6 +21,9 @@ impl Adapter {
         handle: Option<FileHandle>,
         reply: ReplyAttr,
     ) {
+        if self.is_view(number) {
+            return self.get_view_attributes(request, number, reply);
+        }
         let kernel = self.kernel.clone();
         let paths = self.paths.clone();
         let process = Process::of(request);

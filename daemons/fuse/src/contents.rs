@@ -167,6 +167,9 @@ impl Adapter {
     /// Never sets FOPEN_NOFLUSH: only the flush shows that a process has closed a descriptor, which ends its fcntl locks.
     pub(super) fn open_file(&self, request: &Request, inode: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
         let mode = open_mode(flags.0);
+        if self.is_view(inode) {
+            return self.open_view_file(request, inode, mode, reply);
+        }
         let may_bypass = self.maps_direct_handles && !mode.execute;
         let always_bypasses = self.direct_io && !mode.execute;
         let storing = mode.write.then(|| self.kernel.sizes.begin_writer_open(inode.0));

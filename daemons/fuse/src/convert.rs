@@ -1,7 +1,6 @@
 //! Conversions between FUSE types and MooseNG types.
 
-use super::numbers::InodeNumbers;
-use fuser::{FileAttr, FileType, RenameFlags, TimeOrNow};
+use fuser::{FileAttr, FileType, INodeNo, RenameFlags, TimeOrNow};
 use mooseng_client::mount::{AccessMode, Reserve, Seek};
 use mooseng_core::namespace::{Attr, FileKind, InodeFlags, NewTime, RenameMode, XattrMode};
 use mooseng_core::time::WallTime;
@@ -10,9 +9,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// Preferred I/O size (`st_blksize`). Stdio sizes its buffers by it.
 const BLOCK_BYTES: u32 = 128 << 10;
 
-pub(super) fn attributes(numbers: &InodeNumbers, attr: &Attr) -> FileAttr {
+pub(super) fn attributes(number: INodeNo, attr: &Attr) -> FileAttr {
     FileAttr {
-        ino: numbers.number(attr.inode),
+        ino: number,
         size: attr.size,
         // `tar --sparse` reads nothing of a file without blocks, but mapped pages may hold data that no mount has seen.
         blocks: attr.blocks.max(u64::from(attr.kind == FileKind::Regular && attr.size > 0)),

@@ -17,6 +17,17 @@ pub(super) fn errno(error: &FsError) -> Errno {
     }
 }
 
+/// The way back, for the system calls of the copier.
+pub(super) fn from_system(error: rustix::io::Errno) -> FsError {
+    use Refusal::*;
+    let of_names =
+        [NotFound, Exists, NotDirectory, IsDirectory, NotEmpty, TooManyLinks, CrossesVolumes, Stale];
+    let others = [NotPermitted, AccessDenied, NoSpace, NoAttribute, Unsupported, ReadOnly, QuotaExceeded];
+    let known =
+        of_names.into_iter().chain(others).find(|refusal| refused(*refusal).code() == error.raw_os_error());
+    known.map_or_else(|| FsError::Io { what: error.to_string() }, FsError::Refused)
+}
+
 fn refused(refusal: Refusal) -> Errno {
     match refusal {
         Refusal::NotFound => Errno::ENOENT,

@@ -4,14 +4,15 @@ use super::adapter::{Adapter, MountRef, reply_empty};
 use super::contents::{FileIo, IoRoute};
 use super::convert::{
     FlagsArgument, apply_umask, file_type, kind_of, new_time, open_mode, permissions, rename_mode, reserve,
-    seek, xattr_mode,
+    seek,
 };
 use super::errno::errno;
 use super::locks::{END, LockRequest};
 use super::privilege::Checked;
 use super::process::{Capability, Process};
-use super::xattrs::xattr_name;
+use super::xattrs::{xattr_change, xattr_name};
 use crate::kernel::Kernel;
+use crate::views::Listing;
 use crate::{holes, kernel_checks_permissions};
 use bytes::Bytes;
 use fuser::{
@@ -20,10 +21,8 @@ use fuser::{
     ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry, ReplyIoctl, ReplyLock, ReplyLseek,
     ReplyOpen, ReplyStatfs, ReplyWrite, ReplyXattr, Request, RequestId, TimeOrNow, WriteFlags,
 };
-use mooseng_client::mount::{FsError, FsSpace, HandleId, NewFile, NewOwner, WriteMode};
-use mooseng_core::namespace::{
-    self, Access, AttrChange, Caller, LockKind, NAME_BYTES_MAX, Op, Refusal, Target,
-};
+use mooseng_client::mount::{FsError, HandleId, NewFile, NewOwner, ViewFile, WriteMode};
+use mooseng_core::namespace::{self, Access, AttrChange, Caller, LockKind, Op, Refusal, Target};
 use mooseng_machine::LogLevel;
 use rustix::fs::OFlags;
 use std::ffi::OsStr;
@@ -60,8 +59,6 @@ const READDIR_ENTRIES_MAX: usize = 1_000;
 const READDIRPLUS_ENTRIES_MAX: usize = 256;
 /// Max bytes per copy_file_range request. The reply's length field has 32 bits.
 const COPY_BYTES_MAX: u64 = 1 << 30;
-/// Block size reported by statfs.
-const SPACE_BLOCK_BYTES: u32 = 4_096;
 const O_EXCL: i32 = 0o200;
 const O_APPEND: i32 = 0o2000;
 
@@ -89,9 +86,6 @@ impl Filesystem for Adapter {
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let _span = self.trace("lookup", parent);
-        if let b"." | b".." = name.as_bytes() {
-            return self.lookup_dot(request, parent, name == "..", reply);
-        }
         self.look_up(request, parent, name, reply);
     }
 
@@ -144,6 +138,9 @@ impl Filesystem for Adapter {
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
         let _span = self.trace("readlink", ino);
+        if self.is_view(ino) {
+            return self.read_view_link(request, ino, reply);
+        }
         let work =
             move |mount: MountRef, caller| async move { mount.readlink(&caller, mount.inode(ino)?).await };
         self.serve(request, work, |result| match result {
@@ -271,17 +268,8 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let _span = self.trace("setxattr", ino);
-        let op = || {
-            let mode = xattr_mode(flags).ok_or(FsError::Refused(Refusal::Invalid))?;
-            let name = xattr_name(name)?;
-            Ok(Op::SetXattr {
-                inode: self.mount.inode(ino)?,
-                name,
-                value: Bytes::copy_from_slice(value),
-                mode,
-            })
-        };
-        self.change_xattr(request, op(), reply);
+        let op = self.mount.inode(ino).and_then(|inode| xattr_change(inode, name, value, flags));
+        self.change_xattr(request, op, reply);
     }
 
     fn getxattr(&self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
@@ -314,6 +302,9 @@ impl Filesystem for Adapter {
     ) {
         let _span = self.trace("ioctl", ino);
         let Some(argument) = FlagsArgument::of(cmd) else { return reply.error(Errno::ENOTTY) };
+        if self.is_view(ino) && cmd == argument.get {
+            return self.get_view_flags(request, ino, argument, reply);
+        }
         let wanted = (cmd != argument.get).then(|| argument.decode(in_data).ok_or(FsError::Unsupported));
         let process = Process::of(request);
         let work = move |mount: MountRef, caller, wanted| async move {
@@ -335,6 +326,9 @@ impl Filesystem for Adapter {
 
     fn access(&self, request: &Request, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
         let _span = self.trace("access", ino);
+        if self.is_view(ino) {
+            return self.check_view_access(request, ino, mask, reply);
+        }
         self.kernel.directory_events.notify_one();
         let work = move |mount: MountRef, caller| async move {
             let bits = (mask.bits() & 7) as u8;
@@ -425,6 +419,9 @@ impl Filesystem for Adapter {
         reply: ReplyData,
     ) {
         let _span = self.trace("read", ino);
+        if self.is_view(ino) {
+            return self.read_view_file(request, ino, fh, offset, size, reply);
+        }
         let thread = request.pid().try_into().ok();
         let io = FileIo {
             inode: ino,
@@ -480,6 +477,9 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let _span = self.trace("flush", ino);
+        if self.is_view(ino) {
+            return reply.ok();
+        }
         let work = move |mount: MountRef, _| async move {
             mount.close_descriptor(HandleId(fh.0), lock_owner.0).await
         };
@@ -492,6 +492,9 @@ impl Filesystem for Adapter {
 
     fn fsync(&self, request: &Request, ino: INodeNo, fh: FileHandle, _datasync: bool, reply: ReplyEmpty) {
         let _span = self.trace("fsync", ino);
+        if self.is_view(ino) {
+            return reply.ok();
+        }
         let work = move |mount: MountRef, _| async move { mount.fsync(HandleId(fh.0)).await };
         self.serve(request, work, |result| reply_empty(reply, result));
     }
@@ -508,6 +511,9 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let _span = self.trace("release", ino);
+        if self.is_view(ino) {
+            return self.release_view_file(fh, reply);
+        }
         self.kernel.release(ino, HandleId(fh.0));
         let work = move |mount: MountRef, _| async move { mount.release(HandleId(fh.0)).await };
         let calls = self.lock_calls.clone();
@@ -614,10 +620,14 @@ impl Filesystem for Adapter {
         let length = len.min(COPY_BYTES_MAX);
         self.kernel.sizes.may_grow(ino_out.0, offset_out.saturating_add(length));
         let process = Process::of(request);
-        let work = move |mount: MountRef, caller| async move {
-            mount.copy_range(&process.add_groups(caller), source, target, length).await
+        let work = move |mount: MountRef, caller, in_view: Option<Arc<ViewFile>>| async move {
+            let caller = process.add_groups(caller);
+            match in_view {
+                Some(file) => mount.copy_from_view(&caller, (&file, offset_in), target, length).await,
+                None => mount.copy_range(&caller, source, target, length).await,
+            }
         };
-        self.serve(request, work, |result| match result {
+        self.serve_with(request, self.view_file(ino_in, fh_in), work, |result| match result {
             Ok(copied) => reply.written(u32::try_from(copied).unwrap_or(u32::MAX)),
             Err(error) => reply.error(error),
         });
@@ -633,14 +643,16 @@ impl Filesystem for Adapter {
         reply: ReplyLseek,
     ) {
         let _span = self.trace("lseek", ino);
-        let work = move |mount: MountRef, _, kernel: Arc<Kernel>| async move {
+        let work = move |mount: MountRef, _, (kernel, in_view): (Arc<Kernel>, Option<Arc<ViewFile>>)| async move {
             let target = seek(whence).ok_or(FsError::Refused(Refusal::Invalid))?;
-            match u64::try_from(offset) {
-                Ok(from) => holes::find(&mount, &kernel, ino, HandleId(fh.0), from, target).await,
-                Err(_) => Ok(None),
+            let Ok(from) = u64::try_from(offset) else { return Ok(None) };
+            match in_view {
+                Some(file) => file.seek(from, target).await,
+                None => holes::find(&mount, &kernel, ino, HandleId(fh.0), from, target).await,
             }
         };
-        self.serve_with(request, Ok(self.kernel.clone()), work, |result| match result {
+        let args = self.view_file(ino, fh).map(|in_view| (self.kernel.clone(), in_view));
+        self.serve_with(request, args, work, |result| match result {
             Ok(Some(found)) => reply.offset(i64::try_from(found).unwrap_or(i64::MAX)),
             Ok(None) => reply.error(Errno::ENXIO),
             Err(error) => reply.error(error),
@@ -649,6 +661,9 @@ impl Filesystem for Adapter {
 
     fn opendir(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
         let _span = self.trace("opendir", ino);
+        if self.is_view(ino) {
+            return self.open_view_directory(request, ino, reply);
+        }
         let keeps_atime = open_mode(flags.0).keeps_atime;
         let work = move |mount: MountRef, caller, inode| async move {
             let opened = mount.opendir(&caller, inode, keeps_atime).await;
@@ -671,6 +686,9 @@ impl Filesystem for Adapter {
         mut reply: ReplyDirectory,
     ) {
         let _span = self.trace("readdir", ino);
+        if self.is_view(ino) {
+            return self.list_view(request, ino, offset, Listing::Plain(reply));
+        }
         let work = move |mount: MountRef, _| async move {
             mount.readdir(HandleId(fh.0), offset, READDIR_ENTRIES_MAX).await
         };
@@ -699,6 +717,9 @@ impl Filesystem for Adapter {
         reply: ReplyDirectoryPlus,
     ) {
         let _span = self.trace("readdirplus", ino);
+        if self.is_view(ino) {
+            return self.list_view(request, ino, offset, Listing::Plus(reply));
+        }
         let work = move |mount: MountRef, _| async move {
             mount.readdir_with_attributes(HandleId(fh.0), offset, READDIRPLUS_ENTRIES_MAX).await
         };
@@ -712,38 +733,20 @@ impl Filesystem for Adapter {
     fn releasedir(
         &self,
         _request: &Request,
-        _ino: INodeNo,
+        ino: INodeNo,
         fh: FileHandle,
         _flags: OpenFlags,
         reply: ReplyEmpty,
     ) {
+        if self.is_view(ino) {
+            return reply.ok();
+        }
         reply_empty(reply, self.mount.releasedir(HandleId(fh.0)).map_err(|error| errno(&error)));
     }
 
     fn statfs(&self, request: &Request, ino: INodeNo, reply: ReplyStatfs) {
         let _span = self.trace("statfs", ino);
-        // If umount(8) asks for the type in this way, it learns only `fuse`, and misses its helper. It never does so for
-        // a lazy or forced unmount.
-        let precedes_unmount = ino == INodeNo::ROOT && Process::of(request).is_umount();
-        let work = move |mount: MountRef, _| async move {
-            if precedes_unmount {
-                mount.sync().await?;
-            }
-            match mount.space(mount.inode(ino)?).await {
-                Err(FsError::Refused(Refusal::Stale)) => mount.space(mount.directory()).await,
-                space => space,
-            }
-        };
-        self.serve(request, work, |result| match result {
-            Ok((FsSpace { total, free }, inodes)) => {
-                let blocks = |bytes: u64| bytes / u64::from(SPACE_BLOCK_BYTES);
-                let (block, name) = (SPACE_BLOCK_BYTES, NAME_BYTES_MAX as u32);
-                let (total, free) = (blocks(total), blocks(free));
-                let files = inodes.used.saturating_add(inodes.free);
-                reply.statfs(total, free, free, files, inodes.free, block, name, block);
-            }
-            Err(error) => reply.error(error),
-        });
+        self.get_space(request, ino, reply);
     }
 
     /// Commits the queued changes in the directory's group. The root stands for the whole mount.

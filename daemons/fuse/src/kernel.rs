@@ -18,6 +18,7 @@ use super::page_drops::{PendingDrop, PendingDrops};
 use super::reloads::{Reloads, Thread};
 use super::rename_races::RenameRaces;
 use super::sizes::KernelSizes;
+use super::views::Views;
 use bytes::Bytes;
 use fuser::INodeNo;
 use futures::FutureExt;
@@ -57,6 +58,7 @@ pub(super) struct Kernel {
     pub(super) sizes: KernelSizes,
     pub(super) appends: AppendOrder,
     pub(super) renames: RenameRaces,
+    pub(super) views: Views,
     /// Signals that a directory was recalled, or that a process may have entered one.
     pub(super) directory_events: Arc<Notify>,
 }
@@ -65,6 +67,7 @@ impl Kernel {
     pub(super) fn new(runtime: runtime::Handle, numbers: Arc<InodeNumbers>) -> Self {
         Self {
             runtime,
+            views: Views::new(numbers.clone()),
             numbers,
             notifier: OnceLock::new(),
             device: OnceLock::new(),
@@ -373,7 +376,7 @@ impl Kernel {
 
 impl CacheListener for Kernel {
     fn entries(&self) -> usize {
-        self.lock().entries()
+        self.views.entries() + self.lock().entries()
     }
 
     fn before_change(&self, inodes: &[InodeId]) {

@@ -20,6 +20,7 @@ mod cache_control;
 mod contention;
 mod contents;
 mod convert;
+mod details;
 mod errno;
 mod filesystem;
 mod growth;
@@ -47,9 +48,12 @@ mod removal;
 mod rename_races;
 mod size_checks;
 mod sizes;
+mod space;
 mod subtree;
 mod sync;
+mod system_files;
 mod tracing;
+mod views;
 mod watchdog;
 mod write_behind;
 mod xattrs;
@@ -60,6 +64,7 @@ pub use mount_table::{MountedPath, is_covered, is_in_mount, locate};
 pub use options::KernelOptions;
 pub use subtree::Subtree;
 pub use sync::sync_mount;
+pub use system_files::{SystemFile, SystemFiles, SystemNode};
 
 use adapter::Adapter;
 use fuser::{BackgroundSession, Config, MountOption, Session, SessionACL};
@@ -166,7 +171,7 @@ impl Mounted {
             what: mount_error_cause(&error.to_string()).to_owned(),
         };
         let mut options = config.options.clone();
-        if mount.export().is_some_and(|export| !export.rule.writable) {
+        if mount.export().is_some_and(|export| !export.rule.writable) || mount.numbers().snapshot.is_some() {
             options.add("ro");
         }
         let (mount, keeps_access_times) = (Arc::new(mount), options.keeps_access_times());

@@ -128,6 +128,9 @@ impl LockCalls {
 impl Adapter {
     /// Finds a conflicting lock. Only fcntl(2) has this query.
     pub(super) fn get_lock(&self, request: &Request, lock: LockRequest, reply: ReplyLock) {
+        if self.is_view(lock.inode) {
+            return reply_conflict(reply, Ok(None));
+        }
         let work = move |mount: MountRef, _, calls: Arc<LockCalls>| async move {
             let held = lock.decode()?.1.ok_or(Refusal::Invalid)?;
             let attempt = || mount.conflicting_lock(lock.handle, FileLock { owner: lock.owner, held });
@@ -138,6 +141,10 @@ impl Adapter {
 
     pub(super) fn set_lock(&self, request: &Request, lock: LockRequest, waits: bool, reply: ReplyEmpty) {
         let LockRequest { inode, handle, owner, .. } = lock;
+        if self.is_view(inode) {
+            // A view has no writer that a lock would have to keep out.
+            return reply.ok();
+        }
         let calls = self.lock_calls.clone();
         locked(&calls.handles).insert((inode.0, handle), Closing::Open);
         let work = move |mount: MountRef, _| {

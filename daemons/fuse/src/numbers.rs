@@ -1,13 +1,15 @@
 //! The numbers by which the kernel knows inodes. Does no I/O.
 //!
-//! A number is the inode's id, with two exceptions:
+//! A number is the inode's id, with three exceptions:
 //!
 //! - FUSE requires the mounted directory to be inode 1, which is also a valid id, so these two are swapped.
 //! - The kernel has one page cache for each number. So a file gets a spare number if it is opened beside handles of
 //!   contents that another region has replaced. Its earlier numbers are stale until the kernel has forgotten them all.
+//! - The inodes below `.mooseng` have hashes, in the upper half of the spare numbers.
 
 use fuser::INodeNo;
 use mooseng_client::mount::{FsError, ListEntry};
+use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Refusal;
 use std::collections::BTreeMap;
@@ -16,9 +18,12 @@ use std::time::UNIX_EPOCH;
 
 /// From here on, ids would be those of region 63, which no federation has.
 const SPARE_MIN: u64 = 63 << 58;
+pub(super) const VIEWS_MIN: u64 = SPARE_MIN | 1 << 57;
 
 pub(super) struct InodeNumbers {
     pub(super) root: InodeId,
+    /// The whole mount shows this snapshot.
+    pub(super) snapshot: Option<SnapshotNumber>,
     spares: Mutex<Spares>,
 }
 
@@ -31,17 +36,25 @@ struct Spares {
 }
 
 impl InodeNumbers {
-    pub(super) fn new(root: InodeId) -> Self {
+    pub(super) fn new(root: InodeId, snapshot: Option<SnapshotNumber>) -> Self {
         // NFS clients keep numbers across a remount. Those must not name other files then.
         let last = UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64;
-        Self { root, spares: Mutex::new(Spares { last, ..Spares::default() }) }
+        Self { root, snapshot, spares: Mutex::new(Spares { last, ..Spares::default() }) }
     }
 
     pub(super) fn number(&self, inode: InodeId) -> INodeNo {
         INodeNo(self.spare_of(inode).unwrap_or_else(|| self.swap_root(inode.raw())))
     }
 
+    pub(super) fn is_view(&self, number: INodeNo) -> bool {
+        number.0 >= VIEWS_MIN || self.snapshot.is_some()
+    }
+
+    /// The live inode. Every change asks for it, so none can reach one through a view.
     pub(super) fn inode(&self, number: INodeNo) -> Result<InodeId, FsError> {
+        if self.is_view(number) {
+            return Err(Refusal::ReadOnly.into());
+        }
         self.owner(number)
             .filter(|inode| self.number(*inode) == number)
             .ok_or(FsError::Refused(Refusal::Stale))
@@ -104,7 +117,7 @@ mod tests {
     fn any_root_maps_to_inode_one_without_collisions() {
         let inodes = [InodeId::ROOT, InodeId::from_raw(1).unwrap(), InodeId::from_raw(77).unwrap()];
         for root in inodes {
-            let numbers = InodeNumbers::new(root);
+            let numbers = InodeNumbers::new(root, None);
             for inode in inodes {
                 assert_eq!(numbers.inode(numbers.number(inode)), Ok(inode));
                 assert_eq!(numbers.number(inode) == INodeNo::ROOT, inode == root);
@@ -115,7 +128,7 @@ mod tests {
 
     #[test]
     fn only_the_last_number_of_a_file_is_valid() {
-        let numbers = InodeNumbers::new(InodeId::ROOT);
+        let numbers = InodeNumbers::new(InodeId::ROOT, None);
         let file = VolumeId::new(1).unwrap().held_file();
         let earlier = [(); 2].map(|()| {
             let number = numbers.number(file);

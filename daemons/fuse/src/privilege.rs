@@ -30,6 +30,10 @@ pub(super) enum Checked {
     Use(INodeNo),
     /// The permissions and owners of all inodes of this change.
     Change(Box<Op>),
+    /// The permission to read an inode of a snapshot. Only a capability that /proc shows counts.
+    Past {
+        owner: u32,
+    },
 }
 
 /// The versions at which the leader must refuse the caller to prove a privilege.
@@ -110,6 +114,7 @@ impl Credentials {
     ) -> Result<Option<Vec<InodeId>>, FsError> {
         let op = match &self.checked {
             Checked::Nothing => return Ok(None),
+            Checked::Past { owner } => return Ok(self.shows_capability(refusal, *owner).then(Vec::new)),
             Checked::Read(number) | Checked::Use(number) => return Ok(Some(vec![mount.inode(*number)?])),
             Checked::Change(op) => op,
         };
@@ -145,7 +150,9 @@ impl Credentials {
                 }
                 _ => Capability::Fowner,
             }),
-            Checked::Read(_) => has(Capability::DacReadSearch) || has(Capability::DacOverride),
+            Checked::Read(_) | Checked::Past { .. } => {
+                has(Capability::DacReadSearch) || has(Capability::DacOverride)
+            }
             _ => has(Capability::DacOverride),
         }
     }

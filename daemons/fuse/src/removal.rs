@@ -13,6 +13,7 @@ use fuser::{INodeNo, ReplyEmpty, ReplyEntry, Request};
 use futures::future::join;
 use mooseng_client::Hold;
 use mooseng_client::mount::FsError;
+use mooseng_core::history::VIEWS_NAME;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, Op, Refusal, RenameMode};
 use std::ffi::OsStr;
@@ -35,6 +36,15 @@ pub(super) enum Kept {
 impl Adapter {
     /// Fails with ESTALE if a rename may be about to take the old and the new name of a moved inode for hard links.
     pub(super) fn look_up(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
+        if self.is_view(parent) {
+            return self.look_up_in_view(request, parent, name, reply);
+        }
+        if name == "." || name == ".." {
+            return self.lookup_dot(request, parent, name == "..", reply);
+        }
+        if name == VIEWS_NAME && self.mount.has_views() {
+            return self.look_up_views(request, parent, reply);
+        }
         let kernel = self.kernel.clone();
         let thread = Process::of(request);
         let work = move |mount: MountRef, caller, entry: Entry| {
@@ -111,13 +121,22 @@ impl Adapter {
                     Some(inode) => keep_by_lease(&mount, &kernel, &removed_inodes, inode),
                     None => keep_open(&mount, hold).await,
                 }
-                changed.map(drop)
+                match changed {
+                    // The kernel has found the name, so it is the way to the views.
+                    Err(FsError::Refused(Refusal::NotFound)) if names_views(&op) => {
+                        Err(Refusal::ReadOnly.into())
+                    }
+                    changed => changed.map(drop),
+                }
             }
         };
         self.serve_change(request, op, work, |result| reply_empty(reply, result));
     }
 
     pub(super) fn forget_inode(&self, number: INodeNo, lookups: u64) {
+        if self.is_view(number) {
+            return self.kernel.views.forget(number, lookups);
+        }
         let Some(inode) = self.mount.numbers().owner(number) else { return };
         // No reply can give the inode to the kernel again meanwhile.
         let mut guard = self.kernel.begin_reply();
@@ -170,6 +189,10 @@ fn open_if_leased(mount: &MountRef, inode: InodeId) {
 
 fn entries(op: &Op) -> [Option<Entry>; 2] {
     op.names().map(|entry| entry.map(|(parent, name)| (parent, name.clone())))
+}
+
+fn names_views(op: &Op) -> bool {
+    op.names().into_iter().flatten().any(|(_, name)| name.as_bytes() == VIEWS_NAME.as_bytes())
 }
 
 fn exchanges(op: &Op) -> bool {

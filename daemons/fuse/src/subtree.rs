@@ -9,8 +9,9 @@ use super::removal::Kept;
 use bytes::Bytes;
 use fuser::INodeNo;
 use mooseng_client::mount::{FsError, Mount};
+use mooseng_core::history::{SnapshotNumber, View};
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::namespace::{Attr, Caller, FileKind, Name, Refusal};
+use mooseng_core::namespace::{Attr, Caller, FileKind, Name, Query, Refusal};
 use rustix::process::{getegid, geteuid, getgroups};
 use std::ffi::OsStr;
 use std::ops::Deref;
@@ -30,11 +31,15 @@ pub struct Subtree {
     known: Mutex<KnownInodes<Kept>>,
 }
 
+fn own_caller() -> Caller {
+    let groups = getgroups().unwrap_or_default().into_iter().map(|group| group.as_raw()).collect();
+    Caller { uid: geteuid().as_raw(), gid: getegid().as_raw(), groups }
+}
+
 impl Subtree {
     /// Looks up a directory below [`Mount::root`] with the permissions of this process. Does not follow symbolic links.
     pub async fn find(mount: Arc<Mount>, path: &[Name]) -> Result<Self, FsError> {
-        let groups = getgroups().unwrap_or_default().into_iter().map(|group| group.as_raw()).collect();
-        let caller = Caller { uid: geteuid().as_raw(), gid: getegid().as_raw(), groups };
+        let caller = own_caller();
         let mut root = mount.root();
         for name in path {
             let found = mount.lookup(&caller, root, name.clone()).await?;
@@ -43,14 +48,43 @@ impl Subtree {
             }
             root = found.inode;
         }
-        Ok(Self {
+        Ok(Self::new(mount, root, None))
+    }
+
+    /// Like [`Self::find`], in the snapshot of the deepest directory on the path that has one of this name.
+    pub async fn find_in_snapshot(mount: Arc<Mount>, path: &[Name], name: &Name) -> Result<Self, FsError> {
+        let caller = own_caller();
+        for depth in (0..=path.len()).rev() {
+            let found = async {
+                let live = Self::find(mount.clone(), &path[..depth]).await?.directory();
+                let number = mount.find_snapshot(&caller, live, name).await?.number;
+                let mut root = live;
+                for name in &path[depth..] {
+                    let query = Query::Lookup { parent: root, name: name.clone() };
+                    root = mount.view_attr(&caller, View::Snapshot(number), &query).await?.inode;
+                }
+                if root.kind() != IdKind::Directory || root.volume() != live.volume() {
+                    return Err(Refusal::NotFound.into());
+                }
+                Ok(Self::new(mount.clone(), root, Some(number)))
+            };
+            match found.await {
+                Err(FsError::Refused(Refusal::NotFound | Refusal::NotDirectory)) => {}
+                found => return found,
+            }
+        }
+        Err(Refusal::NotFound.into())
+    }
+
+    pub fn new(mount: Arc<Mount>, root: InodeId, snapshot: Option<SnapshotNumber>) -> Self {
+        Self {
             mount,
             fallback: OnceLock::new(),
             fell_back: Notify::new(),
             keeps_access_times: AtomicBool::new(false),
-            numbers: Arc::new(InodeNumbers::new(root)),
+            numbers: Arc::new(InodeNumbers::new(root, snapshot)),
             known: Mutex::new(KnownInodes::new()),
-        })
+        }
     }
 
     pub fn is_in_volume(&self) -> bool {

@@ -35,6 +35,9 @@ impl Adapter {
     }
 
     pub(super) fn sync_directory(&self, request: &Request, number: INodeNo, reply: ReplyEmpty) {
+        if self.is_view(number) {
+            return reply.ok();
+        }
         let work = move |mount: MountRef, _| async move { mount.sync_directory(mount.inode(number)?).await };
         self.serve(request, work, |result| reply_empty(reply, result));
     }

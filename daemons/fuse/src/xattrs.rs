@@ -3,6 +3,8 @@
 
 use super::adapter::{Adapter, MountRef, reply_empty, reply_xattr};
 use super::cache_control::CACHE_XATTR_PREFIX;
+use super::convert::xattr_mode;
+use super::details::{self, CLASS_XATTR, DETAILS_XATTR};
 use super::privilege::Checked;
 use super::process::{Capability, Process};
 use super::sync::SYNC_XATTR;
@@ -10,6 +12,8 @@ use bytes::Bytes;
 use fuser::{INodeNo, ReplyEmpty, ReplyXattr, Request};
 use mooseng_client::mount::FsError;
 use mooseng_client::write_behind::WriteBehind;
+use mooseng_core::history::View;
+use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{AclKind, Caller, Op, Refusal, XattrName, XattrNamespace};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -19,6 +23,15 @@ const WRITE_BEHIND_XATTR: &str = "system.mooseng.write-behind";
 
 pub(super) fn xattr_name(name: &OsStr) -> Result<XattrName, FsError> {
     Ok(XattrName::new(Bytes::copy_from_slice(name.as_bytes()))?)
+}
+
+/// Decodes setxattr(2).
+pub(super) fn xattr_change(inode: InodeId, name: &OsStr, value: &[u8], flags: i32) -> Result<Op, FsError> {
+    let mode = xattr_mode(flags).ok_or(Refusal::Invalid)?;
+    if name == CLASS_XATTR {
+        return Ok(Op::SetClass { inode, class: details::decode_class(value).ok_or(Refusal::Invalid)? });
+    }
+    Ok(Op::SetXattr { inode, name: xattr_name(name)?, value: Bytes::copy_from_slice(value), mode })
 }
 
 impl Adapter {
@@ -37,6 +50,15 @@ impl Adapter {
         if name == WRITE_BEHIND_XATTR {
             let mode = if self.mount.write_behind() == WriteBehind::Off { "off" } else { "on" };
             return reply_xattr(reply, size, Ok(Bytes::from(mode)));
+        }
+        if self.is_view(number) {
+            return self.get_view_xattr(request, number, name, size, reply);
+        }
+        if name == DETAILS_XATTR {
+            let work = move |mount: MountRef, caller| async move {
+                Ok(details::encode(View::Live, &mount.getattr(&caller, mount.inode(number)?).await?))
+            };
+            return self.serve(request, work, move |result| reply_xattr(reply, size, result));
         }
         if let Some(command) = name.to_str().and_then(|name| name.strip_prefix(CACHE_XATTR_PREFIX)) {
             return self.control_cache(request, number, command, size, reply);
@@ -58,6 +80,9 @@ impl Adapter {
     }
 
     pub(super) fn list_xattrs(&self, request: &Request, number: INodeNo, size: u32, reply: ReplyXattr) {
+        if self.is_view(number) {
+            return self.list_view_xattrs(request, number, size, reply);
+        }
         let process = Process::of(request);
         let work = move |mount: MountRef, caller: Caller| async move {
             let inode = mount.inode(number)?;
@@ -88,6 +113,10 @@ impl Adapter {
                 if op.acl_kind() == Some(AclKind::Access) { process.add_groups(caller) } else { caller };
             mount.change(&caller, &op).await.map(drop)
         };
+        if let Ok(Op::SetClass { .. }) = op {
+            // The kernel checks no permission for `system.` attributes, so a refusal proves no privilege.
+            return self.serve_with(request, op, work, |result| reply_empty(reply, result));
+        }
         self.serve_change(request, op, work, |result| reply_empty(reply, result));
     }
 }
