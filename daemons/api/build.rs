@@ -5,17 +5,19 @@ use protox::prost_reflect::{DescriptorPool, MethodDescriptor};
 use std::error::Error;
 use std::path::PathBuf;
 
-const FILES: [&str; 10] = [
+const FILES: [&str; 12] = [
     "admin",
     "cluster",
     "drain",
     "exports",
     "groups",
+    "history",
     "hosts",
     "metadata",
     "slot_moves",
     "telemetry",
     "upgrade",
+    "views",
 ];
 /// A backup arrives in the bodies of frames, which gRPC lacks. Only consoles take reports.
 const LEFT_OUT: [&str; 3] = ["Backup", "Chunk", "Telemetry"];

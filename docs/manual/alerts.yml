@@ -81,6 +81,20 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "The rotation of the CA is stuck. Run `mooseng status`."}
+      - alert: MooseNGTrashPurgedEarly
+        expr: max_over_time(mooseng_cluster_trash_purged_early[1h]) == 1
+        labels: {severity: warning}
+        annotations: {summary: "Removed files have left the trash before their expiry. Add disk space or metadata memory."}
+      - alert: MooseNGScheduleMissed
+        expr: mooseng_cluster_schedules_missed > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $value }} schedules have missed a snapshot. Run `mooseng snapshot schedule`."}
+      - alert: MooseNGSweepBehind
+        expr: mooseng_cluster_sweep_lag_seconds >= 60
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "Data that no snapshot needs have kept their space for {{ $value }} s. Run `mooseng status`."}
       - alert: MooseNGMountLostChanges
         expr: increase(mooseng_mount_lost_changes_total[1h]) > 0
         labels: {severity: critical}

@@ -4,7 +4,7 @@ use crate::groups::{GroupSummary, summaries};
 use crate::survey::{MetaReplies, Survey};
 use crate::verdict::Verdict;
 use crate::words::liveness_name;
-use crate::{ca, rebalance, tolerance};
+use crate::{ca, history, rebalance, tolerance};
 use mooseng_core::time::WallTime;
 use mooseng_machine::calendar::utc;
 use mooseng_net::proto::admin::{ChunkServerHealth, LeaderReport};
@@ -18,6 +18,7 @@ pub fn report(survey: &Survey, verdict: &Verdict) -> Value {
         reasons.map(|(level, text)| json!({ "level": level.word(), "topic": topic.name, "text": text }))
     });
     let chunks = survey.report().into_iter().flat_map(|report| &report.chunk_servers);
+    let totals = survey.report().and_then(history::totals);
     json!({
         "health": verdict.level().word(),
         "reasons": reasons.collect::<Vec<_>>(),
@@ -26,6 +27,8 @@ pub fn report(survey: &Survey, verdict: &Verdict) -> Value {
         "chunk_servers": chunks.map(|chunk| chunk_server(survey, chunk)).collect::<Vec<_>>(),
         "tolerance": tolerance::to_json(survey),
         "slices": survey.report().and_then(slices),
+        "trash": totals.map(history::trash_json),
+        "snapshots": totals.map(history::snapshots_json),
         "backup": survey.report().and_then(backup),
         "rebalance": survey.report().and_then(rebalance::to_json),
         "regions": survey.regions.to_json(),

@@ -4,6 +4,7 @@
 pub mod ca;
 pub mod conflicts;
 pub mod groups;
+pub mod history;
 pub mod holders;
 pub mod json;
 pub mod local;
@@ -13,5 +14,6 @@ pub mod regions;
 pub mod stop;
 pub mod survey;
 pub mod tolerance;
+pub mod trash;
 pub mod verdict;
 pub mod words;

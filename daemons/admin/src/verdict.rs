@@ -17,6 +17,7 @@ pub use drain::{DrainState, drain_state};
 pub use metadata::space_warning;
 
 use crate::groups::summaries;
+use crate::history;
 use crate::survey::Survey;
 
 /// The values are the exit codes.
@@ -84,6 +85,8 @@ impl Verdict {
                 storage::judge_incomplete(of_data, file);
             }
             storage::judge_lost_and_found(of_data, &report.lost_and_found);
+            of_data.facts.extend(history::facts(report));
+            history::warnings(report).into_iter().for_each(|warning| of_data.warn(warning.text));
             report.backup.iter().for_each(|backup| storage::judge_backup(of_data, backup));
         } else {
             of_chunk_servers.facts.push("unknown without a leader".to_owned());

@@ -5,7 +5,7 @@ use crate::survey::Survey;
 use crate::words::human_size;
 use mooseng_net::memory::MemoryLevel;
 
-const REMEDY: &str = "remove files, add memory or metadata hosts, or raise `metadata-budget`";
+const REMEDY: &str = "add memory or metadata hosts, or raise `metadata-budget`";
 
 pub(super) fn judge(topic: &mut Topic, survey: &Survey) {
     let replies = survey.servers.iter().filter_map(|server| server.status.as_ref().ok());
@@ -22,8 +22,12 @@ pub(super) fn judge(topic: &mut Topic, survey: &Survey) {
         MemoryLevel::Full => "its groups refuse new files and new data",
     };
     let name = survey.host_of(server).map_or(format!("server {server}"), |host| host.name.clone());
-    let reason =
-        format!("{name} has used {} % of its memory budget: {consequence}; {REMEDY}", memory.percent());
+    let history = survey.report().and_then(|report| report.history).unwrap_or_default();
+    let removable = if history.snapshots > 0 { "files and snapshots" } else { "files" };
+    let reason = format!(
+        "{name} has used {} % of its memory budget: {consequence}; remove {removable}, {REMEDY}",
+        memory.percent()
+    );
     match memory.level() {
         MemoryLevel::Short => topic.warn(reason),
         _ => topic.error(format!("writes fail, because {reason}")),

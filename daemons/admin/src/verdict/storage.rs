@@ -256,8 +256,8 @@ pub(super) fn judge_incomplete(topic: &mut Topic, file: &IncompleteFile) {
         }
         IncompleteFile::Nameless => {
             "missing parts hold up restarts and drains, but no listed file has them; if that \
-            lasts, end the session that keeps a removed file open (`mooseng session ls`), and take a \
-            new backup if you keep one"
+            lasts, purge the trash that `mooseng fsck` names, end the session that keeps a removed file open \
+            (`mooseng session ls`), and take a new backup if you keep one"
                 .to_owned()
         }
     });

@@ -61,6 +61,9 @@ pub(super) fn space_remedy(report: &LeaderReport) -> String {
             count(backup.count.into(), "backup"),
             human_size(backup.held_bytes)
         )
+    } else if let Some(history) = report.history.filter(|history| history.snapshots > 0) {
+        let held = human_size(history.snapshot_bytes);
+        format!("add space, or remove files and snapshots, which hold {held}; see `mooseng snapshot ls`")
     } else {
         "add space, or remove files".to_owned()
     }
