@@ -2,7 +2,7 @@
 
 use crate::cluster::{self, Cluster};
 use crate::error::Result;
-use crate::forecast::{Capacity, CapacityPlan, forecast};
+use crate::forecast::{Capacity, CapacityPlan, Kept, forecast};
 use crate::otlp::Collector;
 use crate::processes::Processes;
 use crate::recorder;
@@ -166,7 +166,8 @@ impl Console {
 
     pub(crate) async fn capacity(&self, plan: &CapacityPlan) -> Result<Capacity> {
         let mut history = self.store.spaces(self.now()).await?;
-        history.extend(self.cluster.recent(self.now_ms()).await.complete_space());
-        forecast(history, plan)
+        let view = self.cluster.recent(self.now_ms()).await;
+        history.extend(view.complete_space());
+        Ok(Capacity { kept: Kept::of(&view.report), ..forecast(history, plan)? })
     }
 }

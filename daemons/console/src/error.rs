@@ -6,6 +6,7 @@ use mooseng_admin::conflicts::ConflictError;
 use mooseng_admin::words::escaped;
 use mooseng_client::ClientError;
 use mooseng_core::namespace::Refusal;
+use mooseng_net::history::{SnapshotError, SnapshotRefusal};
 use mooseng_net::hosts::LeaderError;
 use mooseng_net::rpc::Code;
 
@@ -68,6 +69,19 @@ impl From<ConflictError> for ConsoleError {
             ConflictError::Client(error) => error.into(),
             ConflictError::Copy(_) | ConflictError::Unexpected => Self::Unavailable(error.to_string()),
             _ => Self::Invalid(error.to_string()),
+        }
+    }
+}
+
+impl From<SnapshotError> for ConsoleError {
+    fn from(error: SnapshotError) -> Self {
+        match error {
+            SnapshotError::Refused(SnapshotRefusal::NoDirectory | SnapshotRefusal::NoSnapshot, line) => {
+                Self::NotFound(line)
+            }
+            SnapshotError::Refused(_, line) => Self::Invalid(line),
+            SnapshotError::Leader(error) => error.into(),
+            SnapshotError::Delayed(_) | SnapshotError::Malformed(_) => Self::Unavailable(error.to_string()),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::error::{ConsoleError, Result};
 use mooseng_core::class::StorageClass;
+use mooseng_net::proto::admin::{HistoryReport, LeaderReport};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -20,6 +21,24 @@ pub struct Space {
     pub total_bytes: u64,
     /// The slices, without redundancy.
     pub data_bytes: u64,
+}
+
+/// What the trash and the snapshots keep. The bytes are without redundancy.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
+pub struct Kept {
+    pub trash_files: u64,
+    pub trash_bytes: u64,
+    pub snapshots: u64,
+    pub snapshot_bytes: u64,
+    pub schedules: u64,
+}
+
+impl Kept {
+    pub(crate) fn of(report: &LeaderReport) -> Option<Self> {
+        let HistoryReport { trash_files, trash_bytes, snapshots, snapshot_bytes, schedules, .. } =
+            mooseng_admin::history::totals(report)?;
+        Some(Self { trash_files, trash_bytes, snapshots, snapshot_bytes, schedules })
+    }
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, IntoParams)]
@@ -41,6 +60,8 @@ pub struct Capacity {
     pub full_at: Option<i64>,
     /// The same, under the plan.
     pub planned_full_at: Option<i64>,
+    /// Null while a group does not answer.
+    pub kept: Option<Kept>,
 }
 
 fn days_between(earlier: &Space, later: &Space) -> f64 {
@@ -81,6 +102,7 @@ pub(crate) fn forecast(history: Vec<Space>, plan: &CapacityPlan) -> Result<Capac
         full_at: full_at(growth, 0),
         planned_full_at: full_at(planned_growth, plan.add_bytes.unwrap_or(0)),
         history,
+        kept: None,
     })
 }
 

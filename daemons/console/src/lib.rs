@@ -19,7 +19,7 @@ mod views;
 
 pub use console::{Console, ConsoleConfig};
 pub use error::ConsoleError;
-pub use forecast::{Capacity, CapacityPlan};
+pub use forecast::{Capacity, CapacityPlan, Kept};
 pub use otlp::Collector;
 pub use records::{Event, EventFilter, Trace, TraceFilter};
 pub use service::{Question, Top, TopRow};

@@ -19,7 +19,9 @@ mod history;
 mod holders;
 mod login;
 mod openapi;
+mod snapshots;
 mod state;
+mod trash;
 
 use crate::console::Console;
 use crate::error::{ConsoleError, Result};
@@ -55,6 +57,8 @@ pub(crate) fn router(console: &Arc<Console>) -> Router {
     let for_operators = actions::routes()
         .merge(access::routes())
         .merge(files::routes())
+        .merge(trash::routes())
+        .merge(snapshots::routes())
         .merge(holders::routes())
         .merge(bench::routes())
         .merge(conflicts::routes());

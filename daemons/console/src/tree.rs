@@ -6,6 +6,7 @@
 use crate::error::{ConsoleError, Result};
 use mooseng_client::{Session, SessionConfig};
 use mooseng_core::env::Address;
+use mooseng_core::history::Retention;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, DirEntry, Name, Op, Query, Quota, Totals};
 use mooseng_machine::RealEnv;
@@ -13,7 +14,7 @@ use mooseng_net::hosts::from_hex;
 use mooseng_net::proto::metadata::ClientInfo;
 use std::time::Duration;
 
-const PAGE_ENTRIES: u32 = 500;
+pub(crate) const PAGE_ENTRIES: u32 = 500;
 
 pub(crate) fn path_text(bytes: &[u8]) -> String {
     let escape = |bytes: &[u8]| String::from_iter(bytes.iter().map(|byte| format!("\\x{byte:02x}")));
@@ -45,6 +46,12 @@ pub(crate) fn path_bytes(text: &str) -> Result<Vec<u8>> {
     parse().ok_or_else(|| {
         ConsoleError::Invalid("path: begin it with `/`, and write a backslash as \\x5c".to_owned())
     })
+}
+
+pub(crate) fn path_names(text: &str) -> Result<Vec<Name>> {
+    let bytes = path_bytes(text)?;
+    let names = bytes.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
+    names.map(|name| Ok(Name::new(name.to_vec())?)).collect()
 }
 
 pub(crate) fn unexpected() -> ConsoleError {
@@ -82,12 +89,10 @@ impl Tree {
     }
 
     pub(crate) async fn find(&self, path: &str) -> Result<Attr> {
-        let bytes = path_bytes(path)?;
-        let names: Vec<Vec<u8>> =
-            bytes.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).map(Vec::from).collect();
+        let names = path_names(path)?;
         let mut attr = self.attr(Query::GetAttr { inode: InodeId::ROOT }).await?;
         for name in names {
-            attr = self.attr(Query::Lookup { parent: attr.inode, name: Name::new(name)? }).await?;
+            attr = self.attr(Query::Lookup { parent: attr.inode, name }).await?;
         }
         Ok(attr)
     }
@@ -98,11 +103,11 @@ impl Tree {
         Ok(inode)
     }
 
-    pub(crate) async fn usage(&self, directory: InodeId) -> Result<(Totals, Option<Quota>)> {
-        let Answer::Usage { totals, quota } = self.query(Query::Usage { directory }).await? else {
+    pub(crate) async fn usage(&self, directory: InodeId) -> Result<(Totals, Option<Quota>, Retention)> {
+        let Answer::Usage { totals, quota, retention } = self.query(Query::Usage { directory }).await? else {
             return Err(unexpected());
         };
-        Ok((totals, quota))
+        Ok((totals, quota, retention))
     }
 
     /// Also returns the cookie of the next page.

@@ -2,7 +2,7 @@
 
 import { reloadAll, request } from "./api.js";
 import { h, render } from "./dom.js";
-import { SIZE_PATTERN, count, exactSize, parseSize, quoted, sentence, size, sum } from "./format.js";
+import { SIZE_PATTERN, child, count, exactSize, parseSize, quoted, sentence, size, sum } from "./format.js";
 import { go, link, redraw, state, toast } from "./state.js";
 import { clientName, isChunk, notice, options } from "./widgets.js";
 
@@ -10,7 +10,7 @@ const dialog = document.querySelector("dialog");
 
 export const check = (name, label, checked) => h("label.check", h("input", { type: "checkbox", name, checked }), h("span", label));
 export const menu = (name, label, pairs) => h("label", label, h("select", { name }, options(pairs)));
-const input = (name, label, attributes) => h("label", label, h("input", { name, autocomplete: "off", ...attributes }));
+export const input = (name, label, attributes) => h("label", label, h("input", { name, autocomplete: "off", ...attributes }));
 
 function commandLine(label, text) {
   const onclick = ({ target }) => navigator.clipboard.writeText(text).then(() => render(target, "Copied"), () => {});
@@ -29,12 +29,13 @@ export function confirm({ title, effect, warnings = () => [], fields, verb, comm
       h("p", effect),
       h("fieldset", { inert: isBusy }, fields),
       warnings(values()).filter(Boolean).map((text) => notice("warning", text)),
-      commandLine("The same on the command line", `mooseng ${command(values())}`),
+      commandLine(call ? "The same on the command line" : "Run this on a computer with that mount", `mooseng ${command(values())}`),
       error && h("div", { role: "alert" }, notice("error", error)),
-      h(".buttons", close(isBusy ? "Close" : "Cancel"), h("button.primary", { disabled: isBusy }, isBusy ? "Working…" : verb)),
+      h(".buttons", close(isBusy || !call ? "Close" : "Cancel"), call && h("button.primary", { disabled: isBusy }, isBusy ? "Working…" : verb)),
     );
   async function onsubmit(event) {
     event.preventDefault();
+    if (!call) return;
     // The user may close the dialog, and open another, before the reply arrives.
     const isShown = () => dialog.open && event.target.isConnected;
     show({ isBusy: true });
@@ -58,6 +59,17 @@ export function confirm({ title, effect, warnings = () => [], fields, verb, comm
   show();
   dialog.showModal();
 }
+
+/** For what needs a mount. `command` first takes a function that turns a path of the cluster into an argument. */
+export const showCommand = ({ fields, command, ...rest }) =>
+  confirm({
+    ...rest,
+    fields: [fields, input("point", "Where the root directory is mounted", { value: localStorage.mountPoint ?? "/mnt" })],
+    command: (values) => {
+      localStorage.mountPoint = values.point;
+      return command((path) => quoted(child(values.point, path.slice(1))), values);
+    },
+  });
 
 /** 3 for `copies=3`, and 6 for `ec=4+2`. */
 const partsPerSlice = (kind) => sum(kind.class.match(/\d+/g), Number);
@@ -226,11 +238,14 @@ export const grant = (directory) =>
       input("path", "Directory", { required: true, value: directory }),
       menu("squash", "Treat as anonymous", [["root", "Only root"], ["all", "All users"], ["none", "No user"]]),
       check("writable", "It may write"),
+      check("history", "It may read the trash and snapshots"),
     ],
     verb: "Grant",
-    command: ({ name, path, squash, writable }) =>
-      `access grant ${quoted(name || "NAME")} ${quoted(path)} ${writable ? "rw" : "ro"} squash=${squash}`,
-    call: (values) => ["POST", "exports", { ...values, writable: Boolean(values.writable) }],
+    command: ({ name, path, squash, writable, history }) =>
+      `access grant ${quoted(name || "NAME")} ${quoted(path)} ${writable ? "rw" : "ro"} squash=${squash}` +
+      (history ? " history" : ""),
+    call: (values) =>
+      ["POST", "exports", { ...values, writable: Boolean(values.writable), history: Boolean(values.history) }],
   });
 
 export const revokeExport = ({ name, sessions }) =>

@@ -47,5 +47,19 @@ export function exactSize(bytes) {
   return `${bytes / 1024 ** power}${UNITS[power]}`;
 }
 
+const TIME_UNITS = [[86400, "day"], [3600, "hour"], [60, "minute"], [1, "second"]];
+const inLargestUnit = (format) => (seconds) => {
+  const [unit, name] = TIME_UNITS.find(([unit]) => seconds % unit === 0);
+  return seconds ? format(seconds / unit, name) : "0";
+};
+
+// Seconds as commands take them, such as `7d`.
+export const TIME_PATTERN = String.raw`0|\d+[smhd]`;
+export const parseTime = (text) => parseInt(text) * (TIME_UNITS.find(([, name]) => text.endsWith(name[0]))?.[0] ?? 1);
+export const exactTime = inLargestUnit((amount, name) => `${amount}${name[0]}`);
+export const timeInWords = inLargestUnit(count);
+
+export const child = (directory, name) => `${directory.replace(/\/$/, "")}/${name}`;
+
 /** Quotes a word for bash, which reads `\xNN` as the API does. */
-export const quoted = (word) => (/^[\w/.=+,-]+$/.test(word) ? word : `$'${word.replace(/\\(?!x)|'/g, "\\$&")}'`);
+export const quoted = (word) => (/^[\w/.=+,@:-]+$/.test(word) ? word : `$'${word.replace(/\\(?!x)|'/g, "\\$&")}'`);

@@ -10,6 +10,9 @@ export const card = (title, aside, ...body) => h("section.card", { key: title },
 export const icon = (path) => h("svg.icon", { viewBox: "0 0 24 24", "aria-hidden": "true" }, h("path", { d: path }));
 export const anchor = (path, filters, ...text) => h("a", { href: link(path, filters) }, text);
 
+export const entryName = ({ name, kind }, href) =>
+  h(href ? "a.entry" : ".entry", { href }, icon(kind === "directory" ? "M3 5h6l2 3h10v11H3z" : "M6 3h8l4 4v14H6z"), h("span.name", name));
+
 /** `level` is `healthy`, `info`, `warning` or `error`. Each has its own shape. */
 export const badge = (level, text) => h(`span.badge.${level}`, text);
 

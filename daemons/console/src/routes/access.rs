@@ -84,6 +84,9 @@ struct NewExport {
     path: String,
     #[serde(default)]
     writable: bool,
+    /// The client may read the trash and snapshots.
+    #[serde(default)]
+    history: bool,
     /// `root` (the default), `all` or `none`.
     squash: Option<String>,
 }
@@ -94,7 +97,7 @@ async fn grant_export(user: User, Json(new): Json<NewExport>) -> Result<Json<Don
     let squash =
         Squash::ALL.into_iter().find(|squash| squash.as_str() == new.squash.as_deref().unwrap_or("root"));
     let squash = squash.ok_or_else(|| ConsoleError::Invalid("squash: use root, all or none".to_owned()))?;
-    let rule = ExportRule { writable: new.writable, squash, ..ExportRule::default() };
+    let rule = ExportRule { writable: new.writable, history: new.history, squash, ..ExportRule::default() };
     let request =
         GrantExportRequest { name: new.name, path: path_bytes(&new.path)?.into(), rule: Some(rule.into()) };
     let export = export_of(call!(user.leader(), ExportsClient::grant_export, request)?.export)?;

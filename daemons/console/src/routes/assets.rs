@@ -31,8 +31,10 @@ const FILES: &[(&str, &str)] = embed![
     "pages/performance.js",
     "pages/regions.js",
     "pages/servers.js",
+    "snapshots.js",
     "state.js",
     "style.css",
+    "trash.js",
     "widgets.js",
 ];
 

@@ -35,7 +35,7 @@ pub(super) fn routes() -> Routes {
         .routes(routes!(set_quota))
 }
 
-async fn open(user: &User) -> Result<Tree> {
+pub(super) async fn open(user: &User) -> Result<Tree> {
     Tree::open(&user.sign_in.env, user.console.servers(), TIMEOUT).await
 }
 
@@ -65,6 +65,8 @@ struct Entry {
     gid: u32,
     modified_ms: i64,
     quota: Option<Limits>,
+    /// How long a directory keeps removed files; 0 if it has no trash.
+    retention_seconds: Option<u32>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -104,15 +106,19 @@ struct Place {
     cookie: Option<u64>,
 }
 
+pub(super) fn kind_name(kind: FileKind) -> &'static str {
+    match kind {
+        FileKind::Directory => "directory",
+        FileKind::Regular => "file",
+        FileKind::Symlink => "symlink",
+        _ => "special",
+    }
+}
+
 async fn describe(tree: &Tree, name: String, inode: InodeId) -> Result<Entry> {
     let attr = tree.attr(namespace::Query::GetAttr { inode }).await?;
-    let (kind, usage) = match attr.kind {
-        FileKind::Directory => ("directory", Some(tree.usage(inode).await?)),
-        FileKind::Regular => ("file", None),
-        FileKind::Symlink => ("symlink", None),
-        _ => ("special", None),
-    };
-    let quota = usage.and_then(|(_, quota)| quota).map(|quota| {
+    let usage = if attr.kind == FileKind::Directory { Some(tree.usage(inode).await?) } else { None };
+    let quota = usage.and_then(|(_, quota, _)| quota).map(|quota| {
         let QuotaLimits { bytes, inodes, grace_seconds } = quota.limits;
         Limits {
             bytes: bytes.hard,
@@ -124,15 +130,16 @@ async fn describe(tree: &Tree, name: String, inode: InodeId) -> Result<Entry> {
     });
     Ok(Entry {
         name,
-        kind,
-        bytes: usage.map_or(attr.size, |(totals, _)| totals.bytes),
-        inodes: usage.map_or(1, |(totals, _)| totals.inodes()),
+        kind: kind_name(attr.kind),
+        bytes: usage.map_or(attr.size, |(totals, ..)| totals.bytes),
+        inodes: usage.map_or(1, |(totals, ..)| totals.inodes()),
         class: attr.class.to_string(),
         mode: attr.mode,
         uid: attr.uid,
         gid: attr.gid,
         modified_ms: attr.mtime.0 / 1_000_000,
         quota,
+        retention_seconds: usage.map(|(.., retention)| retention.0),
     })
 }
 
@@ -278,7 +285,7 @@ struct NewClass {
 #[utoipa::path(post, path = "/files/class", responses((status = 200, body = Done)))]
 async fn set_class(user: User, Json(new): Json<NewClass>) -> Result<Json<Done>> {
     let class = parse_class(&new.class)?;
-    let servers = call!(user.leader(), ClusterClient::chunk_servers, ChunkServersRequest {})?.servers;
+    let servers = call!(user.leader(), ClusterClient::chunk_servers, ChunkServersRequest::default())?.servers;
     check_class(class, &servers, new.force).map_err(ConsoleError::Invalid)?;
     let tree = open(&user).await?;
     let changed = tree.change(&new.path, |inode| Op::SetClass { inode, class }).await;

@@ -1,5 +1,7 @@
 //! The redundancy of the stored data. Pure.
 
+use crate::forecast::Kept;
+use mooseng_admin::history;
 use mooseng_core::class::StorageClass;
 use mooseng_net::proto::admin::LeaderReport;
 use serde::Serialize;
@@ -25,6 +27,10 @@ pub(crate) struct Slices {
     /// The time of the last complete backup.
     backup_ms: Option<i64>,
     backup_running: bool,
+    /// Null while a group does not answer.
+    kept: Option<Kept>,
+    /// An early purge of the trash, a missed schedule, or a sweep that is behind.
+    history_warnings: Vec<String>,
 }
 
 #[derive(Clone, Serialize, ToSchema)]
@@ -67,5 +73,7 @@ pub(crate) fn of(report: &LeaderReport) -> Slices {
         kinds: kinds.collect(),
         backup_ms: backup.filter(|backup| backup.index != 0).map(|backup| backup.time / 1_000_000),
         backup_running: backup.is_some_and(|backup| backup.running),
+        kept: Kept::of(report),
+        history_warnings: history::warnings(report).into_iter().map(|warning| warning.text).collect(),
     }
 }

@@ -1,4 +1,4 @@
-// The redundancy of the data, repairs, the last backup, and the forecast of space.
+// The redundancy of the data, repairs, the trash, snapshots, the last backup, and the forecast of space.
 
 import { resource } from "../api.js";
 import { drawing, key } from "../charts.js";
@@ -58,6 +58,13 @@ const backup = ({ backup_ms, backup_running }) =>
     ? facts({ "Last backup": dateTime(backup_ms), Age: duration(Math.max(state.live.time_ms - backup_ms, 1000) / 1000) })
     : empty("There is no backup yet. `mooseng backup --help` shows how to take one."));
 
+const trashAndSnapshots = ({ kept }) =>
+  card("Trash and snapshots", state.user.operator && anchor("/files", { show: "snapshots" }, "All snapshots"), facts({
+    Trash: kept ? `${size(kept.trash_bytes)} in ${count(kept.trash_files, "file")}` : "–",
+    Snapshots: kept ? `${size(kept.snapshot_bytes)} in ${count(kept.snapshots, "snapshot")}` : "–",
+    Schedules: number(kept?.schedules),
+  }));
+
 function forecast({ history, growth_bytes_per_day: growth, full_at, planned_full_at }) {
   const last = history.at(-1);
   if (!last) return empty("No chunk server has reported its space.");
@@ -96,6 +103,7 @@ export default function data() {
     figure(name, value ? h(`span.mark.${level}`, number(value)) : number(value), detail, filesLink({ find }));
   return fromLeader(
     silent && notice("error", `no answer from ${silent}, so the totals are unknown`, anchor("/metadata", {}, "See why")),
+    slices.history_warnings.map((text) => notice("warning", text)),
     h(".figures",
       figure("Data", size(slices.bytes), slices.counted ? `in ${count(slices.live, "slice")}` : "not counted", filesLink()),
       figure("Reclaimable", size(slices.dead_bytes), "overwritten, not yet compacted"),
@@ -104,6 +112,6 @@ export default function data() {
       counted("Unreadable", slices.unreadable, "error", "slices with too few parts", "unreadable")),
     card("Redundancy", "slices, by how many more servers they can lose", matrix(slices)),
     tolerance(health.tolerance),
-    h(".columns", repair(slices), backup(slices)),
+    h(".columns", repair(slices), trashAndSnapshots(slices), backup(slices)),
     space());
 }

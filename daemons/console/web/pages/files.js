@@ -3,17 +3,17 @@
 import { grant, setClass, setQuota } from "../actions.js";
 import { resource } from "../api.js";
 import { h } from "../dom.js";
-import { count, date, number, size, sum } from "../format.js";
+import { child, count, date, number, size, sum } from "../format.js";
 import { fileHolders } from "../holders.js";
+import { allSnapshots, snapshots, snapshotsFigure } from "../snapshots.js";
 import { changed, link, parameter, state } from "../state.js";
-import { action, anchor, badge, card, empty, figure, fullness, icon, loaded, notice, serverLevel, table } from "../widgets.js";
+import { trash, trashFigure } from "../trash.js";
+import { action, anchor, badge, card, empty, entryName, figure, fullness, loaded, notice, serverLevel, table } from "../widgets.js";
 
 const TILES_MAX = 30;
 /** Smaller entries share one tile. */
 const TILE_SHARE_MIN = 0.015;
 const SEARCHES = { unreadable: "Unreadable files", "at-risk": "Files at risk", incomplete: "Files that lack a part" };
-
-const child = (directory, name) => `${directory.replace(/\/$/, "")}/${name}`;
 
 /** Splits items, largest first, into two halves along the longer side, and so on. `aspect` is width by height. */
 function split(items, aspect, tile) {
@@ -42,9 +42,7 @@ function treemap(directory, entries) {
 function directory({ entry, entries, next }) {
   if (!entries.length) return card("Entries", null, empty("This directory is empty. Fill it through a mount: `mooseng mount DIRECTORY`."));
   const sorted = entries.toSorted((one, other) => other.bytes - one.bytes);
-  const name = ({ name, kind }) =>
-    h("a.entry", { href: link("/files", { path: child(entry.name, name) }) },
-      icon(kind === "directory" ? "M3 5h6l2 3h10v11H3z" : "M6 3h8l4 4v14H6z"), h("span.name", name));
+  const name = (row) => entryName(row, link("/files", { path: child(entry.name, row.name) }));
   return [
     treemap(entry, sorted),
     card("Entries", next && [`${entries.length} at a time`, h("a.button", { href: changed({ cookie: next }) }, "Next")], table("entries", sorted, [
@@ -74,7 +72,7 @@ const file = ({ slices, more_slices }) =>
     { name: "Chunk servers of its parts", kind: "wide", cell: ({ parts }) => (parts.length ? h(".tiles", parts.map(part)) : "still in the metadata") },
   ]));
 
-function summary({ kind, bytes, inodes, quota, uid, gid, mode, class: storageClass }) {
+function summary({ name: path, kind, retention_seconds, bytes, inodes, quota, uid, gid, mode, class: storageClass }) {
   const limited = (name, value, limit, format) => limit == null
     ? figure(name, format(value), kind === "directory" ? "no quota" : "as programs see it")
     : figure(name, [format(value), h("small", ` of ${format(limit)}`)], fullness(value / limit));
@@ -82,6 +80,7 @@ function summary({ kind, bytes, inodes, quota, uid, gid, mode, class: storageCla
     limited("Size", bytes, quota?.bytes ?? quota?.soft_bytes, size),
     kind === "directory" && limited("Files and directories", inodes, quota?.inodes ?? quota?.soft_inodes, number),
     figure("Storage class", storageClass, "for new data"),
+    kind === "directory" && [snapshotsFigure(path), trashFigure(retention_seconds)],
     figure("Owner", `${uid}:${gid}`, `mode ${mode.toString(8).padStart(4, "0")}`));
 }
 
@@ -95,6 +94,7 @@ function browser(path) {
       entry && h(".buttons", action("Set class", () => setClass(entry)),
         entry.kind === "directory" && [action("Set quota", () => setQuota(entry)), action("Grant access", () => grant(path))])),
     loaded(listing, (value) => [summary(entry), entry.kind === "directory" ? directory(value) : file(value)]),
+    entry?.kind === "directory" && [h(".stack", { id: "snapshots" }, snapshots(path)), h(".stack", { id: "trash" }, trash(entry))],
     fileHolders(path),
   ];
 }
@@ -109,4 +109,7 @@ function search(filter, losses) {
   ]));
 }
 
-export default () => (parameter("find") ? search(parameter("find"), parameter("losses")) : browser(parameter("path") ?? "/"));
+export default function files() {
+  if (parameter("show") === "snapshots") return allSnapshots();
+  return parameter("find") ? search(parameter("find"), parameter("losses")) : browser(parameter("path") ?? "/");
+}

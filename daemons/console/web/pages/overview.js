@@ -23,6 +23,7 @@ function reason({ level, topic, text }) {
   const isDown = server && isChunk(server) && ["silent", "no answer"].includes(server.state);
   return notice(level.toLowerCase(), server ? text.replace(/server \d+/, serverName(source)) : text.replace(hint, ""),
     find && state.user.operator && button("Show files", "/files", { find }),
+    text.includes("`mooseng snapshot ") && state.user.operator && button("Show snapshots", "/files", { show: "snapshots" }),
     server && button("Show server", `/servers/${source}`),
     server?.state === "lost" && action("Retire", () => retire(server)),
     isDown && server.maintenance_ms_left == null && action("Start maintenance", () => startMaintenance(server)));
