@@ -31,7 +31,7 @@ enum AccessCommand {
         /// A directory of the cluster
         path: NsPath,
         /// ro (the default) or rw; squash=root (the default), all or none; uid=NUMBER and gid=NUMBER for squashed
-        /// users; deny=OPERATIONS, such as deny=unlink:rmdir
+        /// users; history, for the trash and snapshots; deny=OPERATIONS, such as deny=unlink:rmdir
         options: Vec<String>,
     },
     /// List the exports
@@ -91,6 +91,7 @@ fn parse_rule(options: &[String]) -> Result<ExportRule, String> {
         let id = |text: &str| text.parse().map_err(|_| format!("{option}: use a number, such as 1000"));
         match option.split_once('=') {
             None if option == "ro" || option == "rw" => rule.writable = option == "rw",
+            None if option == "history" => rule.history = true,
             Some(("squash", text)) => {
                 let squash = Squash::ALL.into_iter().find(|squash| squash.as_str() == text);
                 rule.squash =
@@ -103,7 +104,7 @@ fn parse_rule(options: &[String]) -> Result<ExportRule, String> {
             }
             _ => {
                 return Err(format!(
-                    "{option}: unknown option; use ro, rw, squash=, uid=, gid= or deny=A:B (with colons)"
+                    "{option}: unknown option; use ro, rw, history, squash=, uid=, gid= or deny=A:B (with colons)"
                 ));
             }
         }
@@ -212,6 +213,7 @@ fn export_json((export, status): &(Export, ExportStatus)) -> Value {
         "path": String::from_utf8_lossy(&export.path),
         "removed": status.removed,
         "writable": export.rule.writable,
+        "history": export.rule.history,
         "squash": export.rule.squash.as_str(),
         "uid": export.rule.uid,
         "gid": export.rule.gid,

@@ -6,7 +6,7 @@ use super::failure::CliError;
 use super::output::{human_size, long_duration, print_line};
 use crate::settings::{ByteSize, FromText};
 use clap::{ArgMatches, Args, Command};
-use mooseng_console::{Capacity, CapacityPlan, Question};
+use mooseng_console::{Capacity, CapacityPlan, Kept, Question};
 use mooseng_core::class::StorageClass;
 use mooseng_core::time::WallTime;
 use mooseng_machine::calendar::utc;
@@ -42,8 +42,17 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     run_client(settings, async |env, settings| {
         let capacity: Capacity =
             Consoles::find(&env, &settings).await?.ask(Question::Capacity(plan.clone())).await?;
-        print_line(if options.json { format!("{:#}", json!(capacity)) } else { describe(&capacity, &plan) })
+        if options.json {
+            return print_line(format!("{:#}", json!(capacity)));
+        }
+        print_line(describe(&capacity, &plan))?;
+        capacity.kept.iter().map(describe_kept).try_for_each(print_line)
     })
+}
+
+fn describe_kept(kept: &Kept) -> String {
+    let [trash, snapshots] = [kept.trash_bytes, kept.snapshot_bytes].map(human_size);
+    format!("the trash holds {trash} and snapshots hold {snapshots}, without redundancy")
 }
 
 fn full_on(time: Option<i64>) -> String {

@@ -21,6 +21,8 @@ pub(super) enum CliError {
     Mount(#[from] MountError),
     #[error(transparent)]
     Backup(#[from] mooseng_meta_server::backup::BackupError),
+    #[error(transparent)]
+    Snapshot(#[from] mooseng_net::history::SnapshotError),
     #[error("{path}: {refusal}")]
     Refused { path: String, refusal: Refusal },
     #[error("{0}")]

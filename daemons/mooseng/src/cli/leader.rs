@@ -20,6 +20,10 @@ impl Leader {
         &mut self.0
     }
 
+    pub(super) fn into_route(self) -> LeaderRoute {
+        self.0
+    }
+
     /// Tries one server after another until the timeout. The call must be idempotent.
     pub(super) async fn call<T>(
         &mut self,

@@ -18,6 +18,7 @@ mod completion;
 mod conflict;
 mod consent;
 mod console;
+mod copy;
 mod credential;
 mod data_directory;
 mod du;
@@ -53,9 +54,11 @@ mod restore;
 mod session;
 mod set;
 mod slot;
+mod snapshot;
 mod status;
 mod top;
 mod trace;
+mod trash;
 mod up;
 mod upgrade;
 mod user;
@@ -109,10 +112,13 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (set::command, set::run),
     (ns::command, ns::run),
     (file::command, file::run),
+    (copy::clone::command, copy::clone::run),
     (class::command, class::run),
     (cache::command, cache::run),
     (du::command, du::run),
     (quota::command, quota::run),
+    (trash::command, trash::run),
+    (snapshot::command, snapshot::run),
     (session::command, session::run),
     (profile::command, profile::run),
     (access::command, access::run),

@@ -9,6 +9,7 @@ mod log_file;
 pub(super) mod origin;
 mod request;
 mod silence;
+mod snapshot;
 mod source;
 mod token;
 pub(crate) mod umount;
@@ -103,6 +104,7 @@ pub(super) static SECTION: Section = Section {
             "Bypass the page cache, for files that several hosts write at once",
         ),
         write_behind::WRITE_BEHIND,
+        key("snapshot", "NAME", None, "Mount the directory as this snapshot has it, read-only"),
         key("cache-budget", "SIZE", Some("128MiB"), "Max memory for cached names and attributes"),
         key(
             "cache-dir",
@@ -265,12 +267,17 @@ async fn connect(env: &RealEnv, request: &MountRequest, role: Arc<MountRole>) ->
     let late =
         |_| CliError::Other(format!("no metadata leader has replied within {limit:?}; see `mooseng status`"));
     let mount = Arc::new(timeout_at(deadline, Mount::open(env, config)).await.map_err(late)??);
-    let subtree = match directory.below(mount.export()) {
-        Ok(names) => {
+    let subtree = match (directory.below(mount.export()), &request.snapshot) {
+        (Ok(names), Some(name)) => {
+            timeout_at(deadline, snapshot::find(env, request, mount.clone(), names, name))
+                .await
+                .map_err(late)?
+        }
+        (Ok(names), None) => {
             let found = timeout_at(deadline, Subtree::find(mount.clone(), names)).await.map_err(late)?;
             found.map_err(|error| format!("{error}; specify a directory of the cluster"))
         }
-        Err(outside) => Err(outside),
+        (Err(outside), _) => Err(outside),
     };
     match subtree {
         Ok(subtree) => {

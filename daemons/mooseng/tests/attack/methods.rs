@@ -41,17 +41,17 @@ const RIGHTS: [(Role, &str); 7] = [
     ),
     (
         Role::Mount,
-        "Metadata. Cluster.Status Cluster.ChunkServers Chunk.Put Chunk.Read Chunk.ReadMany Chunk.ReportBad \
+        "Metadata. Views. Cluster.Status Cluster.ChunkServers Chunk.Put Chunk.Read Chunk.ReadMany Chunk.ReportBad \
          Hosts.Join Hosts.Renew Hosts.CheckAuthorities Exports.GetCapability Consoles.ListConsoles",
     ),
     (
         Role::Operator,
-        "Metadata. Admin. Drain. Support. Layout. SlotMoves.MoveSlots SlotMoves.Balance \
+        "Metadata. Views. Admin. Drain. Support. Layout. SlotMoves.MoveSlots SlotMoves.Balance \
          Cluster.Status Cluster.ChunkServers Cluster.RemoveReplica Cluster.TransferLeader Chunk.Put \
          Chunk.Read Chunk.ReadMany Chunk.ReportBad Chunk.Status Chunk.Inventory Hosts.Join Hosts.Renew Hosts.AddDisk \
          Hosts.CheckAuthorities Hosts.RotateAuthority Hosts.RotationStatus Hosts.ListIdentities \
          Hosts.ListHosts Hosts.CreateToken Hosts.RevokeIdentity Hosts.RemoveHost Exports.GrantExport \
-         Exports.ListExports Exports.RevokeExport Backup. Upgrade.UpgradeStatus Upgrade.FinishUpgrade \
+         Exports.ListExports Exports.RevokeExport Backup. History. Upgrade.UpgradeStatus Upgrade.FinishUpgrade \
          Consoles.ListConsoles Consoles.CertifyConsole Consoles.CreateSignIn Volumes.",
     ),
     (

@@ -7,6 +7,7 @@ use mooseng_core::identity::Fingerprint;
 use mooseng_machine::RealEnv;
 use mooseng_net::proto::admin::{HealthReply, HealthRequest};
 use mooseng_net::proto::cluster::{ChunkServersReply, ChunkServersRequest, StatusReply, StatusRequest};
+use mooseng_net::proto::history::{ListSnapshotsReply, ListSnapshotsRequest, SnapshotRoot};
 use mooseng_net::proto::metadata::{OpenSessionReply, OpenSessionRequest, QueryReply, QueryRequest};
 use mooseng_net::proto::namespace::{GetAttr, Query, query};
 use std::time::{Duration, Instant};
@@ -78,7 +79,10 @@ async fn reflection_lists_services(channel: Channel) {
     assert!(names.contains(&"grpc.health.v1.Health"), "{names:?}");
     let mut own: Vec<_> = names.iter().filter_map(|name| name.strip_prefix("mooseng.v1.")).collect();
     own.sort_unstable();
-    assert_eq!(own.join(" "), "Admin Cluster Consoles Drain Exports Hosts Layout Metadata SlotMoves Upgrade");
+    assert_eq!(
+        own.join(" "),
+        "Admin Cluster Consoles Drain Exports History Hosts Layout Metadata SlotMoves Upgrade Views"
+    );
 }
 
 async fn health_is_serving(channel: Channel) {
@@ -105,8 +109,12 @@ async fn calls_work(channels: &[Channel]) {
         let reply: QueryReply = call(channel, "Metadata/Query", request.clone()).await.expect("a reply");
         assert!(reply.outcome.is_some(), "{reply:?}");
         let servers: ChunkServersReply =
-            call(channel, "Cluster/ChunkServers", ChunkServersRequest {}).await.expect("a reply");
+            call(channel, "Cluster/ChunkServers", ChunkServersRequest::default()).await.expect("a reply");
         assert_eq!(servers.servers.len(), crate::CHUNKS as usize);
+        let of_root = ListSnapshotsRequest { root: Some(SnapshotRoot::at("/")), ..Default::default() };
+        let listed: ListSnapshotsReply =
+            call(channel, "History/ListSnapshots", of_root).await.expect("a reply");
+        assert_eq!(listed.directory, InodeId::ROOT.raw());
         let end = Instant::now() + WAIT_MAX;
         while !call(channel, "Admin/Health", HealthRequest {})
             .await

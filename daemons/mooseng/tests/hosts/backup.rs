@@ -86,6 +86,7 @@ fn back_up_and_restore(before: &[&str], after: &[&str]) {
     let files = [("kept", 1), ("removed", 2), ("overwritten", 3), ("compacted", 4)];
     files.iter().for_each(|(name, seed)| write(&old.point.path().join(name), &contents(*seed, LENGTH)));
     let operate = |line: &&str| drop(stdout(call(&site, &Vec::from_iter(line.split(' ')))));
+    operate(&"trash set / 0");
     before.iter().for_each(operate);
     let taken = stdout(call(&site, &["backup", file, "--json"]));
     after.iter().for_each(operate);

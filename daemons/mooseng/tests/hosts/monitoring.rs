@@ -238,7 +238,9 @@ fn alert_rules_name_existing_metrics(metrics: impl Fn() -> String) {
     for expression in expressions {
         let words = expression.split(|letter: char| !letter.is_ascii_alphabetic() && letter != '_');
         let names: Vec<&str> = words
-            .filter(|word| !["", "absent", "max", "by", "group", "increase", "h"].contains(word))
+            .filter(|word| {
+                !["", "absent", "max", "max_over_time", "by", "group", "increase", "h"].contains(word)
+            })
             .collect();
         assert!(!names.is_empty(), "{expression}");
         for name in names {

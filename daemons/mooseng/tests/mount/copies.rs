@@ -13,6 +13,7 @@ fn a_copy_in_another_group_shares_the_data_and_outlives_its_source() {
     let Some(mounted) = Mounted::start_with(case, 3, &["--groups", "3"]) else { return };
     let cluster = &mounted.cluster;
     cluster.run_ok(&["slot", "balance", "off"]);
+    cluster.run_ok(&["trash", "set", "/", "0"]);
     for group in ["1", "2", "3"] {
         fs::create_dir(mounted.path(group)).expect("mkdir");
         cluster.run_ok(&["slot", "move", &format!("/{group}"), "--to", group]);

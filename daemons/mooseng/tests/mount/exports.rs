@@ -6,6 +6,7 @@ use crate::support::{self, KillOnDrop, TempDir, WAIT_MAX, wait_until};
 use mooseng_client::data::{SliceStore, SliceStoreConfig};
 use mooseng_client::{ClientError, Session, SessionConfig};
 use mooseng_core::env::{Address, Net};
+use mooseng_core::history::View;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, CommitTerms, FileExtent, Name, Op, Query, Refusal, SliceInfo};
 use mooseng_core::time::WallTime;
@@ -257,7 +258,8 @@ fn a_partial_copy_shows_only_its_range(mounted: &Mounted, laptop: &Laptop) {
     };
     for (name, length, is_shared) in [("whole", 200_000, true), ("part", 150_000, false)] {
         let inode = inode_of(mounted, &format!("home/anna/{name}"));
-        let copy = Op::CopyRange { source, source_offset: 0, inode, offset: 0, length };
+        let copy =
+            Op::CopyRange { source, source_view: View::Live, source_offset: 0, inode, offset: 0, length };
         runtime.block_on(operator.mutate(&copy)).expect("a reply").outcome.expect("a copy by reference");
         assert!(fs::read(laptop.path(name)).expect("read") == diary[..length as usize]);
         ask(&session, Query::Lookup { parent, name: Name::new(name).expect("a name") }).expect("its tag");
@@ -339,7 +341,8 @@ fn status_names_a_file_with_false_parts() {
     let status = || String::from_utf8(mounted.cluster.run(&["status"]).stdout).expect("UTF-8");
     wait_until("`status` names one", || status().contains("/box/"));
     mounted.cluster.run_ok(&["access", "revoke", "laptop"]);
-    mounted.shell("rm box/absent box/short");
+    mounted.shell("rm box/absent box/short; sync box");
+    mounted.cluster.run_ok(&["trash", "purge", "/box"]);
     wait_until("no slice lacks parts", || status().contains(" 0 unreadable") && listed().is_empty());
     drop(laptop);
     mounted.stop();

@@ -171,6 +171,7 @@ fn ids_lead_to_paths(mounted: &Mounted) {
     for id in [slice, mounted.shell(&find).trim()] {
         assert_eq!(which(id), "/a/b/data /a/copy /a/link /a/second");
     }
+    cluster.run_ok(&["trash", "set", "-r", "/", "0"]);
     mounted.shell("rm a/b/data a/copy a/link a/second");
     let error = || String::from_utf8_lossy(&cluster.run(&["file", "which", slice]).stderr).into_owned();
     wait_for("the slice is unused", error, |line| line.contains("its data were removed"));
@@ -180,6 +181,7 @@ fn ids_lead_to_paths(mounted: &Mounted) {
 fn only_a_live_program_keeps_an_unreadable_file_and_its_mount_is_named() {
     let Some(mounted) = Mounted::start("only_a_live_program_keeps_an_unreadable_file") else { return };
     let cluster = &mounted.cluster;
+    cluster.run_ok(&["trash", "set", "/", "0"]);
     mounted.shell("dd if=/dev/urandom of=data bs=1M count=4 conv=fsync");
     let inode = fs::metadata(mounted.path("data")).expect("stat").ino().to_string();
     let reader = ExtraMount::start(cluster, &[]);

@@ -14,6 +14,8 @@ mod fstab;
 mod fuse_limits;
 mod groups;
 mod handles;
+mod history;
+mod history_commands;
 mod holders;
 mod kills;
 mod leases;

@@ -97,7 +97,9 @@ fn without_path(inode: u64) -> String {
         Some(volume) if volume.held_file().raw() == inode => {
             format!("inode {inode} keeps the data that volume {} has yet to send", volume.get())
         }
-        _ => format!("inode {inode} has no path: it is removed"),
+        _ => {
+            format!("inode {inode} has no path: it is removed, but still open, in the trash or in a snapshot")
+        }
     }
 }
 

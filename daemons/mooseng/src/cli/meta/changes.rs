@@ -1,7 +1,7 @@
 //! Turns changes of the cluster's health into events. Pure: it compares each report with the one before.
 
 use crate::cli::output::{count, escaped};
-use mooseng_admin::rebalance;
+use mooseng_admin::{history, rebalance};
 use mooseng_machine::LogEvent;
 use mooseng_machine::LogLevel::{Error, Info, Warning};
 use mooseng_net::proto::admin::{HealthReply, LeaderReport, MemberHealth};
@@ -28,6 +28,8 @@ struct LeaderChanges {
     repair_start: Option<u64>,
     /// The start of the last rebalance, or 0, and whether it runs. `None` before the first report.
     rebalance: Option<(u64, bool)>,
+    /// The kinds of the present warnings about the trash and snapshots.
+    history: BTreeSet<&'static str>,
 }
 
 impl HealthChanges {
@@ -52,6 +54,7 @@ impl HealthChanges {
                 self.leading.modes(report, &mut events);
                 self.leading.data(report, &mut events);
                 self.leading.rebalance(report, &mut events);
+                self.leading.history(report, &mut events);
             }
             None => self.leading = LeaderChanges::default(),
         }
@@ -123,6 +126,16 @@ impl LeaderChanges {
         if self.rebalance.replace(current).map_or(is_running, |before| before != current) {
             events
                 .extend(rebalance::describe(report).map(|message| LogEvent::new(Info, "rebalance", message)));
+        }
+    }
+
+    fn history(&mut self, report: &LeaderReport, events: &mut Vec<LogEvent>) {
+        let before = std::mem::take(&mut self.history);
+        for warning in history::warnings(report) {
+            self.history.insert(warning.kind);
+            if !before.contains(warning.kind) {
+                events.push(LogEvent::new(Warning, warning.kind, warning.text));
+            }
         }
     }
 
@@ -204,6 +217,10 @@ mod tests {
             (report.slices, report.repaired) =
                 (Some(SliceHealthCounts { lost, repairing, ..Default::default() }), repaired);
             assert_eq!(observe(1, &members, &report), expected);
+        }
+        for missed in [1, 0, 1] {
+            report.history.get_or_insert_default().schedules_missed = missed;
+            assert_eq!(observe(1, &members, &report).starts_with("1 schedule missed"), missed == 1);
         }
         assert_eq!(observe(0, &members, &report), "leader changed: no leader is known");
     }

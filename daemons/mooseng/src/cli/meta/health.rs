@@ -6,7 +6,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use mooseng_admin::regions::Regions;
 use mooseng_admin::verdict::space_warning;
-use mooseng_admin::{ca, rebalance};
+use mooseng_admin::{ca, history, rebalance};
 use mooseng_api::http::{Labels, Metrics, Monitored};
 use mooseng_core::env::{Address, sleep};
 use mooseng_machine::RealEnv;
@@ -218,6 +218,7 @@ fn cluster_metrics(health: &HealthReply) -> Metrics {
         metrics.gauge(&format!("mooseng_cluster_{name}"), report.silent_groups.is_empty().then_some(sum));
     }
     tolerance_metrics(&mut metrics, report);
+    history_metrics(&mut metrics, report);
     mode_metrics(&mut metrics, report);
     rebalance_metrics(&mut metrics, report);
     metrics.add("mooseng_cluster_parts_repaired_total", "counter", [(Labels::new(), report.repaired)]);
@@ -243,6 +244,19 @@ fn tolerance_metrics(metrics: &mut Metrics, report: &LeaderReport) {
         "gauge",
         classes.map(|(domain, all)| sample(domain, all.len() as u64)),
     );
+}
+
+fn history_metrics(metrics: &mut Metrics, report: &LeaderReport) {
+    let totals = history::totals(report);
+    metrics.gauge("mooseng_cluster_trash_files", totals.map(|totals| totals.trash_files));
+    metrics.gauge("mooseng_cluster_trash_bytes", totals.map(|totals| totals.trash_bytes));
+    metrics.gauge("mooseng_cluster_snapshots", totals.map(|totals| totals.snapshots));
+    metrics.gauge("mooseng_cluster_snapshot_bytes", totals.map(|totals| totals.snapshot_bytes));
+    metrics.gauge("mooseng_cluster_schedules", totals.map(|totals| totals.schedules));
+    let known = report.history.unwrap_or_default();
+    metrics.gauge("mooseng_cluster_trash_purged_early", [u64::from(history::is_purging_early(&known))]);
+    metrics.gauge("mooseng_cluster_schedules_missed", [known.schedules_missed]);
+    metrics.gauge("mooseng_cluster_sweep_lag_seconds", [known.sweep_lag_ms / 1_000]);
 }
 
 fn rebalance_metrics(metrics: &mut Metrics, report: &LeaderReport) {

@@ -28,6 +28,7 @@ pub(super) struct MountRequest {
     pub(super) cluster: Option<ClusterId>,
     pub(super) fuse: FuseConfig,
     pub(super) directory: NsPath,
+    pub(super) snapshot: Option<String>,
     pub(super) members_file: PathBuf,
     pub(super) log_file: Option<PathBuf>,
     pub(super) cache_directory: Option<PathBuf>,
@@ -73,6 +74,12 @@ impl MountRequest {
             .text("abort-after")
             .map(|_| settings.at_least("abort-after", ABORT_AFTER_MIN))
             .transpose()?;
+        let snapshot = settings.find::<String>("snapshot")?;
+        if snapshot.is_some() && settings.text("fallback").is_some() {
+            return Err(CliError::Usage(
+                "fallback: no other region has the snapshot; keep one of the two".to_owned(),
+            ));
+        }
         settings.find::<Address>("http")?;
         reload::log_level(&settings)?;
         let mut addresses: Vec<_> = config.session.servers.iter().map(ToString::to_string).collect();
@@ -93,6 +100,7 @@ impl MountRequest {
                 abort_after,
             },
             directory: source.map(|source| source.directory.clone()).unwrap_or_default(),
+            snapshot,
             members_file: absolute(state_directory(&settings)?).join(members_file),
             fallback: settings.find::<String>("fallback")?.map(|path| absolute(path.into())),
             cache_directory: settings.find::<String>("cache-dir")?.map(|path| absolute(path.into())),

@@ -2,7 +2,7 @@
 
 pub(super) mod mounted;
 pub(crate) mod path;
-mod show;
+pub(super) mod show;
 
 use super::client::{ClientSettings, parse_subcommand, run_client, with_subcommands};
 use super::failure::CliError;
@@ -143,7 +143,7 @@ impl Namespace {
                         other => other?,
                     }
                 }
-                self.must_be_directory(&path).await?;
+                self.find_directory(&path).await?;
             }
             NsCommand::Mkdir { path, mode, .. } => self.create(&path, mode, FileKind::Directory).await?,
             NsCommand::Create { path, mode } => self.create(&path, mode, FileKind::Regular).await?,
@@ -244,7 +244,7 @@ impl Namespace {
         }
     }
 
-    fn below_export<'a>(&self, path: &'a NsPath) -> Result<&'a [Name], CliError> {
+    pub(super) fn below_export<'a>(&self, path: &'a NsPath) -> Result<&'a [Name], CliError> {
         path.below(self.session.export()).map_err(|why| CliError::Other(format!("{path}: {why}")))
     }
 
@@ -298,7 +298,7 @@ impl Namespace {
         directory: InodeId,
     ) -> Result<(Totals, Option<Quota>), CliError> {
         match self.query(path, Query::Usage { directory }).await? {
-            Answer::Usage { totals, quota } => Ok((totals, quota)),
+            Answer::Usage { totals, quota, .. } => Ok((totals, quota)),
             other => Err(unexpected_reply(&other)),
         }
     }
@@ -315,9 +315,9 @@ impl Namespace {
         Ok((self.find(&parent).await?.inode, name))
     }
 
-    async fn must_be_directory(&self, path: &NsPath) -> Result<(), CliError> {
-        match self.find(path).await?.kind {
-            FileKind::Directory => Ok(()),
+    pub(super) async fn find_directory(&self, path: &NsPath) -> Result<InodeId, CliError> {
+        match self.find(path).await? {
+            Attr { kind: FileKind::Directory, inode, .. } => Ok(inode),
             _ => Err(refused(path, Refusal::NotDirectory)),
         }
     }
@@ -333,7 +333,7 @@ impl Namespace {
     }
 }
 
-fn refused(path: &NsPath, refusal: Refusal) -> CliError {
+pub(super) fn refused(path: &NsPath, refusal: Refusal) -> CliError {
     CliError::Refused { path: path.to_string(), refusal }
 }
 

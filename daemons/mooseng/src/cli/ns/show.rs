@@ -4,7 +4,7 @@ use mooseng_core::namespace::{Attr, DirEntry, FileKind};
 use mooseng_machine::calendar::utc;
 use serde_json::{Value, json};
 
-fn kind_name(kind: FileKind) -> &'static str {
+pub(in crate::cli) fn kind_name(kind: FileKind) -> &'static str {
     match kind {
         FileKind::Regular => "file",
         FileKind::Directory => "directory",

@@ -143,8 +143,15 @@ fn exports(plan: &Regrouped) -> BTreeMap<String, String> {
         .collect()
 }
 
+/// The path and the name of each.
+fn dropped_snapshots(plan: &Regrouped) -> impl Iterator<Item = [String; 2]> {
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let requests = plan.dropped_snapshots.iter().map(|record| &record.request);
+    requests.map(move |request| [text(&request.path), text(request.name.as_bytes())])
+}
+
 fn lines(plan: &Regrouped) -> Vec<String> {
-    let Regrouped { states, used, missing_slots, relinked } = plan;
+    let Regrouped { states, used, missing_slots, relinked, .. } = plan;
     let rows = used.iter().map(|copy| {
         [copy.group.0.to_string(), copy.slots.to_string(), utc(copy.time), escaped(&copy.source)]
     });
@@ -161,6 +168,9 @@ fn lines(plan: &Regrouped) -> Vec<String> {
     ] {
         lines.extend((number > 0).then(|| format!("  {} {what}", count(number, noun))));
     }
+    lines.extend(dropped_snapshots(plan).map(|[path, name]| {
+        format!("  snapshot {} of {} dropped: the copies lack a part of it", escaped(&name), escaped(&path))
+    }));
     for (directory, inodes) in &relinked.found {
         lines.push(format!("  {} put into /{directory}", count(*inodes as u64, "inode")));
     }
@@ -189,6 +199,7 @@ fn to_json(plan: &Regrouped) -> Value {
         "missing_slots": plan.missing_slots,
         "dropped_names": plan.relinked.dropped_names,
         "corrected_inodes": plan.relinked.corrected_inodes,
+        "dropped_snapshots": dropped_snapshots(plan).map(|[path, name]| json!({"path": path, "name": name})).collect::<Value>(),
         "found": found.collect::<Value>(),
         "valid_credentials": credentials(plan),
         "exports": exports(plan),

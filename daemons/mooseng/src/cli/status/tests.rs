@@ -1,5 +1,6 @@
 //! Tests the verdict and its text on made-up replies.
 
+mod history;
 mod regions;
 mod stores;
 

@@ -81,6 +81,7 @@ fn health_and_maintenance_count_hosts_and_voters() {
     first.run_when_safe(&words("node maintenance node2 1h"));
     first.refuses("node maintenance 103 1h", "already down or in maintenance: chunk servers 102, 1002");
 
+    first.run(&words("trash set / 0"));
     fs::remove_file(laptop.point.path().join("wide")).expect("rm");
     first.expect_status("/slices/live", &json!(0));
     first.run_when_safe(&words("node ok-to-stop 103 1003"));
@@ -133,6 +134,7 @@ fn a_forced_retirement_names_the_loss_of_backups(first: &Node, laptop: &Laptop) 
     first.run(&words("class set /single copies=1 --force"));
     write(laptop, "single", 200_000);
     first.run(&["backup", &format!("{}/backup", first.root.as_str())]);
+    first.run(&words("trash set / 0"));
     fs::remove_file(laptop.point.path().join("single")).expect("rm");
     let ask = |server| first.answer(&format!("node retire {server} --force"), "no").stdout;
     let questions = || String::from_utf8_lossy(&[ask(101), ask(103)].concat()).into_owned();

@@ -1,0 +1,40 @@
+//! `mooseng clone`: copies a file or a tree, which shares its data with the source.
+
+use super::path::LocalPath;
+use super::run_copier;
+use crate::cli::failure::CliError;
+use crate::cli::output::{count, escaped, print_line};
+use clap::{ArgMatches, Args, Command, FromArgMatches};
+use mooseng_fuse::SystemFiles;
+use std::path::PathBuf;
+
+#[derive(Args)]
+struct CloneOptions {
+    /// A file or a directory below a mount point
+    source: PathBuf,
+    /// The path of the copy, which must not exist
+    target: PathBuf,
+    /// Copy the source as this snapshot has it
+    #[arg(long, value_name = "NAME")]
+    snapshot: Option<String>,
+}
+
+pub(in crate::cli) fn command() -> Command {
+    CloneOptions::augment_args(Command::new("clone"))
+        .about("Copy a file or a tree with all its attributes, sharing its data")
+        .after_help("The copy gets its name when it is finished. It shows one instant only with --snapshot.")
+}
+
+pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    let options =
+        CloneOptions::from_arg_matches(matches).map_err(|error| CliError::Other(error.to_string()))?;
+    let path = LocalPath::new(&options.source)?;
+    let source = match &options.snapshot {
+        Some(snapshot) => path.in_snapshot(snapshot)?,
+        None => path.in_mount().and_then(|_| path.open())?,
+    };
+    let (base, name) = LocalPath::new(&options.target)?.split()?;
+    let parent = base.open()?;
+    let report = run_copier(&base.0, |copier| SystemFiles::run(copier.clone_tree(source, parent, name)))?;
+    print_line(escaped(&format!("cloned {} to {}", count(report.copied, "name"), options.target.display())))
+}

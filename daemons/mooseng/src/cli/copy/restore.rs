@@ -1,0 +1,85 @@
+//! `mooseng trash restore`: copies removed files back.
+
+use super::path::LocalPath;
+use super::{failed, problem, run_copier};
+use crate::cli::failure::CliError;
+use crate::cli::output::{count, escaped, print_line};
+use crate::settings::FromText;
+use clap::Args;
+use mooseng_client::copier::Files;
+use mooseng_core::history::{VIEWS_NAME, View};
+use mooseng_core::time::WallTime;
+use mooseng_fuse::SystemFiles;
+use std::path::PathBuf;
+use std::time::{Duration, UNIX_EPOCH};
+
+#[derive(Args)]
+pub(in crate::cli) struct RestoreOptions {
+    /// Where the file or directory was, or a directory that has lost files; below a mount point
+    path: PathBuf,
+    /// Only what was removed within this time, like 10m or 2h
+    #[arg(long, value_name = "TIME", value_parser = time_ago)]
+    since: Option<WallTime>,
+    /// Restore to this path instead
+    #[arg(long, value_name = "PATH")]
+    to: Option<PathBuf>,
+}
+
+fn time_ago(text: &str) -> Result<WallTime, String> {
+    let ago = Duration::from_text(text).map_err(|why| format!("it {why}; write {}", Duration::FORM))?;
+    Ok(WallTime(UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(ago).as_nanos() as i64))
+}
+
+impl RestoreOptions {
+    pub(in crate::cli) fn run(self) -> Result<(), CliError> {
+        let path = former_path(LocalPath::new(&self.path)?);
+        let (mut base, names) = path.in_mount()?;
+        let top = base.open()?;
+        // Without views, each directory would give a line.
+        if SystemFiles::at(&base.0.join(VIEWS_NAME)).is_err() {
+            SystemFiles::run(SystemFiles::default().trash(&top)).map_err(|error| failed(&base.0, &error))?;
+        }
+        let mut to = None;
+        if let Some(target) = &self.to {
+            let (parent, name) = LocalPath::new(target)?.split()?;
+            to = Some((parent.open()?, name));
+            base = parent;
+        }
+        let report =
+            run_copier(&base.0, |copier| SystemFiles::run(copier.restore(top, &names, self.since, to)))?;
+        let target = self.to.as_ref().unwrap_or(&path.0);
+        if report.copied > 0 {
+            return print_line(escaped(&format!(
+                "restored {} to {}",
+                count(report.copied, "name"),
+                target.display()
+            )));
+        }
+        match LocalPath::new(target)?.open() {
+            Ok(found) if found.status.is_directory() => {
+                print_line(escaped(&format!("the trash has nothing that {} lacks", target.display())))
+            }
+            Ok(_) if self.to.is_none() => {
+                Err(problem(target, "exists; restore an earlier file of this name with --to"))
+            }
+            _ => {
+                let within = if self.since.is_some() { " from that time" } else { "" };
+                Err(problem(
+                    &path.0,
+                    format!("your trash has nothing of it{within}; list .mooseng/trash in its directory"),
+                ))
+            }
+        }
+    }
+}
+
+/// Takes `DIRECTORY/.mooseng/trash/NAME` for `DIRECTORY/NAME`.
+fn former_path(path: LocalPath) -> LocalPath {
+    let trash = path.0.ancestors().find(|above| {
+        above.ends_with(".mooseng/trash")
+            && SystemFiles::at(above).is_ok_and(|found| found.status.view == View::Trash)
+    });
+    let former =
+        trash.and_then(|trash| Some(trash.parent()?.parent()?.join(path.0.strip_prefix(trash).ok()?)));
+    former.map_or(path, LocalPath)
+}

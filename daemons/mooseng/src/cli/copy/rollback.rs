@@ -1,0 +1,75 @@
+//! `mooseng snapshot rollback`: makes a directory equal to a snapshot, after it has taken one of the present.
+
+use super::path::LocalPath;
+use super::{problem, run_copier};
+use crate::cli::client::{ClientSettings, run_client};
+use crate::cli::consent::Consent;
+use crate::cli::failure::CliError;
+use crate::cli::leader::Leader;
+use crate::cli::ns::path::NsPath;
+use crate::cli::output::{count, escaped, print_line};
+use clap::{ArgMatches, Args};
+use mooseng_core::history::name_at;
+use mooseng_core::namespace::Name;
+use mooseng_fuse::SystemFiles;
+use mooseng_net::history::{SnapshotClient, SnapshotRoot};
+use std::path::Path;
+
+#[derive(Args)]
+pub(in crate::cli) struct RollbackOptions {
+    /// A directory below a mount point
+    directory: NsPath,
+    /// A snapshot of it, or of a directory above it
+    name: String,
+    #[command(flatten)]
+    consent: Consent,
+}
+
+impl RollbackOptions {
+    pub(in crate::cli) fn run(self, matches: &ArgMatches) -> Result<(), CliError> {
+        let argument = matches.subcommand().and_then(|(_, own)| own.get_raw("directory")?.next());
+        let argument = Path::new(argument.unwrap_or_default());
+        let Some(mount) = self.directory.mount() else {
+            return Err(problem(argument, "is in no mount of MooseNG; name a path below a mount point"));
+        };
+        let path = LocalPath::new(argument)?;
+        let snapshot = path.in_snapshot(&self.name)?;
+        let is_possible =
+            snapshot.status.is_directory() && path.open().is_ok_and(|live| live.status.is_directory());
+        if !is_possible {
+            return Err(problem(
+                argument,
+                "is no directory, now or in the snapshot; use `mooseng clone --snapshot`",
+            ));
+        }
+        let shown = argument.display();
+        let mut saved_root = 0;
+        run_client(ClientSettings::read(matches)?, async |env, settings| {
+            let effect = format!(
+                "This undoes all changes in {shown} since `{}`. Stop the programs that use it.",
+                self.name
+            );
+            self.consent.ask(&effect).await?;
+            mooseng_fuse::sync_mount(&mount.point).map_err(|error| problem(&mount.point, error))?;
+            let text =
+                String::from_utf8_lossy(&name_at(b"before-rollback", env.clock().wall())).replace('@', "-");
+            let name = Name::new(text.clone()).map_err(|refusal| problem(argument, refusal))?;
+            let route = Leader::new(&env, settings).into_route();
+            let root = SnapshotRoot::at(self.directory.to_bytes());
+            let saved = SnapshotClient::new(route).create(&root, &name).await;
+            saved_root =
+                saved.map_err(|error| problem(argument, format!("nothing was changed: {error}")))?.root.raw();
+            print_line(format_args!("the snapshot {text} keeps the present state until you remove it"))
+        })?;
+        let target = path.open()?;
+        if target.status.inode != saved_root {
+            return Err(problem(argument, "has moved, so nothing was changed; repeat the command"));
+        }
+        let report = run_copier(&path.0, |copier| SystemFiles::run(copier.roll_back(snapshot, target)))?;
+        let copied = count(report.copied, "name");
+        print_line(escaped(&format!(
+            "rolled {shown} back to {}: copied {copied}, removed {}",
+            self.name, report.removed
+        )))
+    }
+}
