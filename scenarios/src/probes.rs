@@ -50,6 +50,18 @@ pub const MOUNT_PROBES: &[&str] = &[
 
 /// Probes that no scenario is required to reach, each with the reason.
 pub const PROBES_ELSEWHERE: &[(&str, &str)] = &[
+    ("a write waits until old data are saved", "the scenario `history` reaches it"),
+    ("a range is copied from a view", "the scenario `history` reaches it"),
+    ("bytes are copied from a view", "the scenario `history` reaches it"),
+    ("the copier links to a file that was there", "the scenario `history` reaches it"),
+    ("the copier finds an unfinished copy", "the scenario `history` reaches it"),
+    ("a listing of a view asks for attributes", "the scenario `history` reaches it"),
+    ("trash is purged for disk space", "the scenario `history` reaches it"),
+    ("a listing of a snapshot skips many newer names", "the scenario `history` reaches it"),
+    ("an ascent goes on in another group", "only with exports and several groups"),
+    ("a slice of a snapshot may have later bytes", "only with exports"),
+    ("a query of the trash waits for a transaction", "a rare race between groups"),
+    ("a query waits for the catalog", "only while a replica of the root group lags"),
     ("a file takes another slot than its directory", "the scenario `limits` reaches it"),
     ("a rebuild outlasts its round", "the scenario `cluster-beyond` reaches it"),
     ("rpc call denied", "`attacks` reaches it"),
@@ -109,6 +121,9 @@ pub const PROBES_ELSEWHERE: &[(&str, &str)] = &[
     ("a commit names a retired chunk server", "`drains` reaches it"),
     ("a retired chunk server tries to register", "`drains` reaches it"),
     ("a recovery finishes a slot move", "`recover` reaches it"),
+    ("a recovery drops a snapshot", "the tests of `regroup` reach it"),
+    ("a step of a volume saves in several entries", "the tests of volumes reach it"),
+    ("a schedule removes a snapshot", "`regions` reaches it"),
     ("a recovery drops a name", "`recover` reaches it"),
     ("a recovery finds inodes without a name", "`recover` reaches it"),
     ("a replica learns that its group was replaced", "`recover` reaches it"),

@@ -49,6 +49,8 @@ const OF_CLUSTERS: &[Scenario] = &[
     row("group-exports", Several, Plan::group_exports),
     // Mounts with write-behind, their rivals and a forger; or `mounts` or `races` with it, and without faults.
     row("write-behind", Drawn, Plan::write_behind),
+    // The trash, snapshots and the copier: alone, with full disks or memory, or beside other workloads.
+    row("history", Drawn, Plan::history),
     // A new group starts from the last of three metadata servers, and the others return.
     row("recover", Several, Plan::recover),
     // Backups and `fsck` under faults, then the loss of all metadata servers and a restore.
@@ -107,6 +109,29 @@ const WITH_CLIENTS: &[&str] = &["cluster", "swarm", "mounts", "races"];
 /// The scenarios that `limits` varies.
 const WITH_LIMITS: &[&str] = &["cluster", "swarm", "mounts", "races", "repairs", "drains"];
 
+/// An operator takes snapshots in some seeds of these scenarios, and of those that vary them.
+const WITH_SNAPSHOTS: &[&str] = &[
+    "swarm",
+    "cluster",
+    "mounts",
+    "races",
+    "full-disks",
+    "repairs",
+    "drains",
+    "exports",
+    "group-exports",
+    "write-behind",
+    "recover",
+    "backup",
+    "group-backup",
+    "groups",
+    "layout",
+    "operators",
+    "slots",
+    "mixed",
+    "combined",
+];
+
 struct Scenario {
     name: &'static str,
     groups: Groups,
@@ -145,7 +170,10 @@ pub fn scenarios() -> Vec<&'static str> {
 /// Generates the plan for one of the [`scenarios`] and a seed, before its [`variation`](crate::variation).
 pub fn draw(scenario: &str, seed: u64) -> Plan {
     match find(scenario) {
-        Some(row) => (row.draw)(seed),
+        Some(row) if WITH_SNAPSHOTS.contains(&scenario) => {
+            (row.draw)(seed).with_trash().with_some_snapshots()
+        }
+        Some(row) => (row.draw)(seed).with_trash(),
         None => components::find(scenario).expect("the scenario exists").plan(seed),
     }
 }

@@ -19,6 +19,7 @@ mod regions;
 mod rotation;
 mod search;
 mod slot_moves;
+mod snapshots;
 mod stories;
 mod testbed;
 mod traces;

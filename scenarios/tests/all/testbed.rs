@@ -8,12 +8,12 @@ use mooseng_core::event::Event;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::plant::with_bug;
-use mooseng_meta_raft::handle::GroupView;
+use mooseng_meta_raft::handle::{GroupView, Input};
 use mooseng_meta_server::{self as server, FirstVoter, FormatConfig, MetaServerConfig, Tap};
 use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_state::backup::regroup::{GroupCopy, regroup};
 use mooseng_meta_state::command::CommandKind;
-use mooseng_meta_state::{LOCATION_BYTES_MAX, StateConfig};
+use mooseng_meta_state::{LOCATION_BYTES_MAX, State, StateConfig};
 use mooseng_sim_cluster::programs;
 use mooseng_sim_machine::{Fault, MachineConfig, NodeConfig, NodeId, Sim, SimEvent};
 use mooseng_storage::Identity;
@@ -210,6 +210,22 @@ impl Testbed {
     pub(crate) fn view_of(&mut self, server: u64, group: u64) -> Option<GroupView> {
         let handle = self.seen().other_handles.get(&(server, group))?.clone();
         self.sim.run(node(server), Duration::from_secs(1), async move { handle.view().await })?.ok()
+    }
+
+    pub(crate) fn state_of(&mut self, server: u64, group: u64) -> State {
+        let other = self.seen().other_handles.get(&(server, group)).cloned();
+        let copy = self.call(server, |root| async move { other.unwrap_or(root).copy().await });
+        copy.and_then(Result::ok).expect("the replica runs").1
+    }
+
+    /// Ends a server's replica of a group other than the root.
+    pub(crate) fn fence(&mut self, server: u64, group: u64) {
+        let replica = self.view_of(server, group).and_then(|view| view.answer.replica).expect("a replica");
+        let handle = self.seen().other_handles[&(server, group)].clone();
+        self.call(
+            server,
+            |_| async move { handle.notify(Input::Fence { replica, reason: "a test".into() }) },
+        );
     }
 
     /// Empties a server's disk, and restores its idle replicas there as one group.

@@ -35,6 +35,7 @@ fn plans_with_workloads_are_valid_and_round_trip_through_text() {
         "mixed",
         "combined",
         "write-behind",
+        "history",
     ] {
         for seed in 0..100 {
             let plan = draw(scenario, seed);

@@ -182,6 +182,7 @@ pub(crate) fn listing(number: u64) -> ListedServer {
     let (address, rack) =
         (Address::new(format!("chunk-{number}:9422")), format!("rack {}", number % 3).into());
     ListedServer {
+        reclaimable: None,
         server: ServerId(number),
         address,
         rack,
@@ -194,7 +195,7 @@ pub(crate) fn listing(number: u64) -> ListedServer {
 }
 
 impl ServerSource for FixedServers {
-    fn chunk_servers(&self) -> impl Future<Output = Result<Vec<ListedServer>, ClientError>> + Send {
+    fn chunk_servers(&self, _: bool) -> impl Future<Output = Result<Vec<ListedServer>, ClientError>> + Send {
         std::future::ready(Ok(self.0.clone()))
     }
 }

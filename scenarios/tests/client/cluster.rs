@@ -69,6 +69,10 @@ pub(crate) fn add_metadata_servers(sim: &mut Sim) {
 }
 
 pub(crate) fn add_tuned_metadata_servers(sim: &mut Sim, tune: fn(&mut MetaServerConfig)) {
+    add_metadata_groups(sim, 1, tune);
+}
+
+pub(crate) fn add_metadata_groups(sim: &mut Sim, groups: u16, tune: fn(&mut MetaServerConfig)) {
     let voters: Vec<_> = (1..=METADATA_SERVERS)
         .map(|number| (ReplicaId(number), ServerId(number), metadata(number)))
         .collect();
@@ -87,7 +91,7 @@ pub(crate) fn add_tuned_metadata_servers(sim: &mut Sim, tune: fn(&mut MetaServer
         };
         sim.boot_idle(node);
         let env = sim.env(node);
-        sim.run(node, Duration::from_secs(30), server::format(env, format)).unwrap().unwrap();
+        sim.run(node, Duration::from_secs(30), server::format_groups(env, format, groups)).unwrap().unwrap();
         sim.apply(&Fault::Kill { node: format!("meta-{number}"), restart_ms: None }).unwrap();
         sim.boot(node, move |env| programs::meta_server(env, config.clone()));
     }

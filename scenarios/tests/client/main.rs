@@ -23,3 +23,5 @@ mod ranges;
 mod reading;
 mod server_ids;
 mod sharing;
+mod trash;
+mod views;

@@ -155,7 +155,7 @@ impl FakeMeta {
                 }
                 inode
             }
-            Op::CopyRange { source, source_offset, inode, offset, length } => {
+            Op::CopyRange { source, source_offset, inode, offset, length, .. } => {
                 metadata.copy((source, source_offset), (inode, offset), length);
                 inode
             }

@@ -121,8 +121,8 @@ impl FileService for SessionProxy {
 }
 
 impl ServerSource for SessionProxy {
-    async fn chunk_servers(&self) -> Result<Vec<ListedServer>, ClientError> {
-        ServerSource::chunk_servers(&self.runner().await?.session).await
+    async fn chunk_servers(&self, lacks_space: bool) -> Result<Vec<ListedServer>, ClientError> {
+        ServerSource::chunk_servers(&self.runner().await?.session, lacks_space).await
     }
 }
 
@@ -209,7 +209,14 @@ impl ClientFiles {
                 let open = self.ensure_open(runner, runner.find(file).await?).await?;
                 self.truncate(&open, *size).await;
             }
-            Action::Change(Op::CopyRange { source, source_offset: from, inode: file, offset, length }) => {
+            Action::Change(Op::CopyRange {
+                source,
+                source_offset: from,
+                inode: file,
+                offset,
+                length,
+                ..
+            }) => {
                 let source = self.ensure_open(runner, runner.find(source).await?).await?;
                 let open = self.ensure_open(runner, runner.find(file).await?).await?;
                 self.copy(&source, *from, &open, (*offset, *length)).await;

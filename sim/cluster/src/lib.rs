@@ -24,6 +24,7 @@ pub mod shrink;
 mod site;
 mod timeline;
 pub mod trace;
+mod trash;
 mod workloads;
 
 pub use workloads::regions::aims;
@@ -180,6 +181,7 @@ impl<'a> ClusterRun<'a> {
         self.phase(workloads, Workload::heal);
         self.run_until(Instant::ZERO + self.plan.end);
         self.phase(workloads, Workload::finish);
+        self.empty_trash();
         self.phase(workloads, Workload::check);
         self.phase(workloads, Workload::destroy);
         let is_audited = self.plan.fault_level() == FaultLevel::Tolerated && self.plan.clocks_within_bound();

@@ -30,6 +30,8 @@ pub(super) struct RunRecord {
     pub(super) queues: Mutex<QueueOracles>,
     /// The records of the regions from the second on.
     pub(super) regions: Mutex<Vec<Arc<Self>>>,
+    /// The leaders purge all trash, for the checks at rest.
+    pub(super) empties_trash: AtomicBool,
     inner: Mutex<RecordState>,
     /// Wakes the run loop after a violation or a change to the fault schedule.
     wakeup: AtomicBool,
@@ -77,6 +79,7 @@ impl RunRecord {
             control,
             audits,
             states: Mutex::default(),
+            empties_trash: AtomicBool::new(false),
             served: Mutex::default(),
             queues: Mutex::default(),
             regions: Mutex::default(),

@@ -11,6 +11,7 @@ use futures::future::BoxFuture;
 use mooseng_client::SessionConfig;
 use mooseng_core::env::{Address, Env, sleep};
 use mooseng_core::event::Event;
+use mooseng_core::history::Retention;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::level::Level;
@@ -84,6 +85,10 @@ impl MetaProcess {
         let Self { node, config, name, handles, record, upgrades } = self;
         // Drop the handles of the previous incarnation.
         lock(&handles).retain(|(other, _), _| *other != node);
+        env.spawn(
+            "emptying",
+            crate::trash::empty_on_demand(env.clone(), node, handles.clone(), record.clone()),
+        );
         env.spawn("measured", measure(env.clone(), node, name, handles, record));
         let process = upgrades.map(|upgrades| upgrades.start_build(&env, name));
         let process = process.unwrap_or_default();
@@ -351,6 +356,12 @@ fn final_replica((number, group): (u32, GroupId), view: &GroupView, state: &Stat
         members: view.answer.members.clone(),
         tree: TreeDump {
             inodes: inodes_by_id(state),
+            hidden_files: state
+                .inodes
+                .iter()
+                .filter(|(_, inode)| inode.is_hidden())
+                .filter_map(|(id, _)| state.attr(*id))
+                .collect(),
             entries: entries.collect(),
             extents: state.extents().collect(),
             live: state.referred().map(|(slice, _)| slice).collect(),
@@ -359,6 +370,7 @@ fn final_replica((number, group): (u32, GroupId), view: &GroupView, state: &Stat
             pending: state.pending().collect(),
             garbage: state.garbage().map(|(slice, _)| slice).collect(),
             sessions: state.sessions().collect(),
+            trash_records: state.trash_total().records,
         },
         slices: state.slices_from(None).collect(),
         referred: state.referred().collect(),
@@ -463,7 +475,7 @@ async fn measure(env: Env, node: NodeId, member: NodeName, handles: Handles, rec
     }
 }
 
-fn replicas_on(handles: &Handles, node: NodeId) -> Vec<(GroupId, FileServiceHandle, Admission)> {
+pub(super) fn replicas_on(handles: &Handles, node: NodeId) -> Vec<(GroupId, FileServiceHandle, Admission)> {
     let handles = lock(handles);
     let own = handles.iter().filter(|((other, _), _)| *other == node);
     own.map(|((_, group), (handle, admission))| (*group, handle.clone(), admission.clone())).collect()
@@ -510,6 +522,8 @@ fn state_config(plan: &Plan) -> StateConfig {
         name_hash_bits: knobs.name_hash_bits,
         first_counter: knobs.inode_start,
         links_max: knobs.links_max,
+        root_retention: Retention(knobs.trash_seconds),
+        trash_age_min: knobs.trash_age_seconds,
         session_window: u64::from(knobs.cached_replies_max),
         sessions_max: knobs.sessions_max,
         commit_extents_max: knobs.data.commit_extents_max,

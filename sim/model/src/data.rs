@@ -6,11 +6,15 @@ use crate::{Expected, Model, NodeKey, SIZE_MAX, TreeDump, class, wrong};
 use mooseng_core::checksum::crc32c;
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId};
-use mooseng_core::namespace::{Attr, FileExtent, FileKind, InlinePlace, NewSlice, Op, Refusal, SliceInfo};
+use mooseng_core::namespace::{
+    Answer, Attr, FileExtent, FileKind, InlinePlace, NewSlice, Op, Outcome, Refusal, SliceInfo,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Max slices granted or abandoned per request.
 const GRANT_MAX: u64 = 256;
+/// The IDs of undo files have this region.
+const UNDO_REGION: u8 = 63;
 /// Max inodes per access time report.
 const READS_MAX: usize = 256;
 
@@ -171,7 +175,7 @@ impl Model {
     }
 
     fn copy_refusals(&self, operation: &Op) -> Vec<Refusal> {
-        let Op::CopyRange { source, source_offset, inode, offset, length } = *operation else {
+        let Op::CopyRange { source, source_offset, inode, offset, length, .. } = *operation else {
             return vec![];
         };
         let mut reasons = [self.file_refusals(inode), self.file_refusals(source)].concat();
@@ -245,6 +249,31 @@ impl Model {
         }
     }
 
+    /// Follows only the slices of a worker's step on the data of snapshots, which have their own oracles. `None` for any
+    /// other operation.
+    pub(super) fn compact_undo_file(
+        &mut self,
+        session: Option<SessionId>,
+        operation: &Op,
+        observed: Option<&Outcome>,
+    ) -> Option<Result<(), Expected>> {
+        let (Op::GrantSlices { inode, .. } | Op::Compact { inode, .. }) = operation else { return None };
+        match (operation, observed) {
+            _ if inode.region() != UNDO_REGION => return None,
+            (_, Some(Ok(Answer::Slices { first, count }))) => {
+                return Some(self.observe_granted(session, *inode, (*first, *count)));
+            }
+            (Op::Compact { slices, .. }, Some(Ok(_))) => self.commit_slices(slices),
+            (Op::Compact { slices, .. }, None) => {
+                let pending = self.slices.clone();
+                self.commit_slices(slices);
+                self.mark_slices_uncertain(operation, &pending);
+            }
+            _ => {}
+        }
+        Some(Ok(()))
+    }
+
     /// Does the operation use a slice that may already be committed?
     pub(super) fn may_be_committed(&self, operation: &Op) -> bool {
         let is_uncertain = |slice: &SliceId| matches!(self.slices.0.get(slice), Some(Slice::Uncertain(..)));
@@ -304,7 +333,7 @@ impl Model {
                 }
                 Some(node)
             }
-            Op::CopyRange { source, source_offset, inode, offset, length } => {
+            Op::CopyRange { source, source_offset, inode, offset, length, .. } => {
                 Some(self.copy_range((*source, *source_offset), (*inode, *offset), *length))
             }
             Op::SetClass { inode, class } => {

@@ -40,6 +40,7 @@ pub use tree::{TreeDump, TreeEntry};
 use bytes::Bytes;
 use data::{Layer, Slices};
 use mooseng_core::class::StorageClass;
+use mooseng_core::history::Retention;
 use mooseng_core::id::{InodeId, SessionId, Slot};
 use mooseng_core::namespace::{
     Answer, Caller, FileKind, Name, Op, Outcome, Query, QuotaLimits, Refusal, Target, XattrName,
@@ -117,6 +118,8 @@ struct ModelNode {
     xattrs: BTreeMap<XattrName, Bytes>,
     /// Directories only.
     limits: QuotaLimits,
+    /// Unknown until it is set here, or inherited from where it was.
+    retention: Option<Retention>,
     /// Orphans only.
     size_max: Option<u64>,
     /// It was created without a name, and has not had one since.
@@ -127,6 +130,8 @@ struct ModelNode {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Model {
     nodes: BTreeMap<NodeKey, ModelNode>,
+    /// The orphans that are gone for programs. In the trash, they may still be compacted.
+    hidden: BTreeMap<NodeKey, ModelNode>,
     /// Every id observed so far, including those of deleted inodes.
     ids: BTreeMap<InodeId, NodeKey>,
     limits: ModelLimits,
@@ -155,7 +160,14 @@ impl Model {
     /// Creates a file system with an empty root directory owned by root.
     pub fn new(limits: impl Into<ModelLimits>) -> Self {
         let (nodes, ids, numbers) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        let mut model = Self { nodes, ids, limits: limits.into(), numbers, slices: Slices::default() };
+        let mut model = Self {
+            nodes,
+            hidden: BTreeMap::new(),
+            ids,
+            limits: limits.into(),
+            numbers,
+            slices: Slices::default(),
+        };
         model.nodes.insert(ROOT, ModelNode::new(FileKind::Directory, 0o755, 0, 0));
         model.assign_id(ROOT, InodeId::ROOT);
         model
@@ -183,6 +195,14 @@ impl Model {
         observed: Option<&Outcome>,
     ) -> Result<(), Expected> {
         assert!(!self.nodes.contains_key(&key), "operation {key} is applied twice");
+        if let Some(result) = self.compact_undo_file(session, operation, observed) {
+            return result;
+        }
+        if let Some(file) = self.unhide_for_compaction(operation, observed) {
+            let result = self.apply_as(session, caller, key, operation, observed);
+            self.hide(file);
+            return result;
+        }
         let reasons = self.refusals(session, caller, operation);
         if self.accept_deleted_orphan(&operation.inodes(), &reasons, observed) {
             return Ok(());
@@ -297,7 +317,11 @@ impl Model {
             (Query::ListXattr { inode }, Ok(Answer::XattrNames(names))) => {
                 self.observe_xattr_names(caller, self.live(*inode), names)
             }
-            (Query::Usage { directory }, Ok(Answer::Usage { totals, quota })) => {
+            (Query::Usage { directory }, Ok(Answer::Usage { totals, quota, retention })) => {
+                if let Some(set) = self.nodes[&self.live(*directory)].retention.filter(|set| set != retention)
+                {
+                    return wrong(format!("{set:?}"));
+                }
                 self.observe_usage(*directory, *totals, *quota)
             }
             (Query::Space { inode }, Ok(Answer::Space { bytes, inodes })) => {
@@ -417,6 +441,7 @@ impl ModelNode {
             layers: Vec::new(),
             xattrs: BTreeMap::new(),
             limits: QuotaLimits::default(),
+            retention: None,
             size_max: None,
             awaits_name: false,
         }

@@ -3,7 +3,7 @@
 
 use crate::{Model, NodeKey, ROOT};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Attr, Outcome, Refusal};
+use mooseng_core::namespace::{Attr, Op, Outcome, Refusal};
 
 impl Model {
     pub(super) fn is_orphan(&self, node: NodeKey) -> bool {
@@ -27,9 +27,28 @@ impl Model {
         let mut orphans: Vec<NodeKey> = named.filter(|node| self.is_orphan(*node)).collect();
         orphans.dedup();
         if let [orphan] = orphans[..] {
-            self.nodes.remove(&orphan);
+            self.hide(orphan);
         }
         !orphans.is_empty()
+    }
+
+    pub(super) fn hide(&mut self, orphan: NodeKey) {
+        self.hidden.extend(self.nodes.remove_entry(&orphan));
+    }
+
+    /// Returns the hidden file that a step of compaction has found. One that has missed it shows that it is purged.
+    pub(super) fn unhide_for_compaction(
+        &mut self,
+        operation: &Op,
+        observed: Option<&Outcome>,
+    ) -> Option<NodeKey> {
+        let (Op::GrantSlices { inode, .. } | Op::Compact { inode, .. }) = operation else { return None };
+        let (key, node) = self.hidden.remove_entry(self.ids.get(inode)?)?;
+        if observed == Some(&Err(Refusal::Stale)) {
+            return None;
+        }
+        self.nodes.insert(key, node);
+        Some(key)
     }
 
     /// Finds an orphan that matches `attr`, even if its id was not yet known.

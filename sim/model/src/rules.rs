@@ -82,6 +82,10 @@ impl Model {
             Op::SetQuota { directory, limits } => {
                 self.directory_refusals(*directory, |_| Self::set_quota_refusals(caller, limits))
             }
+            Op::SetRetention { directory, .. } => self.directory_refusals(*directory, |_| {
+                Vec::from_iter((caller.uid != 0).then_some(Refusal::NotPermitted))
+            }),
+            Op::PurgeTrash { .. } => Vec::from_iter((caller.uid != 0).then_some(Refusal::NotPermitted)),
             data => [self.data_refusals(session, data), self.owner_refusals(caller, data)].concat(),
         };
         reasons.extend(self.flag_refusals(operation));
@@ -381,6 +385,11 @@ impl Model {
                 self.node(self.live(*directory)).limits = *limits;
                 None
             }
+            Op::SetRetention { directory, retention } => {
+                self.node(self.live(*directory)).retention = Some(*retention);
+                Some(self.live(*directory))
+            }
+            Op::PurgeTrash { .. } => None,
             data => {
                 self.clear_set_id_on_write(caller, data);
                 self.change_data(data)
@@ -419,6 +428,7 @@ impl Model {
         *self.numbers.entry(parent.slot()).or_default() += 1;
         let parent = self.live(parent);
         node.class = self.nodes[&parent].class;
+        node.retention = self.nodes[&parent].retention;
         self.inherit_with_acl(caller, parent, &mut node, umasked);
         self.nodes.insert(key, node);
     }

@@ -27,12 +27,27 @@ pub struct TreeDump {
     pub pending: Vec<(SliceId, SessionId)>,
     pub garbage: Vec<SliceId>,
     pub sessions: Vec<SessionId>,
+    pub trash_records: u64,
+    /// The files that only the trash shows. They are not in `inodes`.
+    pub hidden_files: Vec<Attr>,
 }
 
 impl TreeDump {
     /// Adds the state of another group.
     pub fn extend(&mut self, other: Self) {
-        let Self { inodes, entries, extents, live, hidden, loans, pending, garbage, sessions } = other;
+        let Self {
+            inodes,
+            entries,
+            extents,
+            live,
+            hidden,
+            loans,
+            pending,
+            garbage,
+            sessions,
+            trash_records,
+            hidden_files,
+        } = other;
         self.inodes.extend(inodes);
         self.entries.extend(entries);
         self.extents.extend(extents);
@@ -42,6 +57,8 @@ impl TreeDump {
         self.pending.extend(pending);
         self.garbage.extend(garbage);
         self.sessions.extend(sessions);
+        self.trash_records += trash_records;
+        self.hidden_files.extend(hidden_files);
     }
 
     /// A loan whose borrower has no visible extent of the slice.
@@ -51,10 +68,10 @@ impl TreeDump {
         self.loans.keys().copied().find(|loan| !used.contains(loan))
     }
 
-    /// Inodes without links, kept because a client may have them open.
+    /// Inodes without links, kept because a client may have them open, or for the trash.
     pub fn orphans(&self) -> impl Iterator<Item = InodeId> + '_ {
         let orphans = self.inodes.iter().filter(|attr| attr.links == 0 && attr.kind != FileKind::Directory);
-        orphans.map(|attr| attr.inode)
+        orphans.chain(&self.hidden_files).map(|attr| attr.inode)
     }
 }
 

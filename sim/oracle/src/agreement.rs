@@ -2,6 +2,7 @@
 //! every reply and on the final tree.
 
 use mooseng_core::class::StorageClass;
+use mooseng_core::history::View;
 use mooseng_core::id::{IdKind, InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{
@@ -259,7 +260,7 @@ impl OpGenerator {
             9 => {
                 let (source, source_offset) = (self.file(), self.rng.below(60));
                 let (offset, length) = (self.rng.below(90), self.rng.below(40));
-                Op::CopyRange { source, source_offset, inode, offset, length }
+                Op::CopyRange { source, source_view: View::Live, source_offset, inode, offset, length }
             }
             6 if !self.mapped.is_empty() => {
                 let (inode, replaced) = self.mapped.pop().unwrap();

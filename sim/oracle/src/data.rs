@@ -50,7 +50,8 @@ pub fn loans_of(state: &State) -> BTreeMap<(SliceId, Slot), u32> {
 
 /// Checks the references between inodes, extents, slices and sessions. Returns the first inconsistency.
 pub fn check_references(tree: &TreeDump) -> Result<(), String> {
-    let inodes: BTreeMap<InodeId, &Attr> = tree.inodes.iter().map(|attr| (attr.inode, attr)).collect();
+    let inodes: BTreeMap<InodeId, &Attr> =
+        tree.inodes.iter().chain(&tree.hidden_files).map(|attr| (attr.inode, attr)).collect();
     let live: BTreeSet<SliceId> = tree.live.iter().copied().collect();
     let mut used: BTreeSet<SliceId> = tree.hidden.iter().map(|(slice, _)| *slice).collect();
     used.extend(tree.loans.keys().map(|(slice, _)| slice));

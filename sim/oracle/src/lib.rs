@@ -39,6 +39,7 @@ pub mod needless_repair;
 pub mod open_files;
 pub mod operators;
 pub mod parts;
+pub mod past;
 pub mod permits;
 pub mod progress;
 pub mod promises;

@@ -203,6 +203,8 @@ impl InodeTimes {
             | Op::Compact { .. }
             | Op::StoreInline { .. }
             | Op::SetQuota { .. }
+            | Op::SetRetention { .. }
+            | Op::PurgeTrash { .. }
             | Op::Lock { .. }
             | Op::Unlock { .. }
             | Op::Batch(_) => {}

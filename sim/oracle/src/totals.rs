@@ -86,7 +86,7 @@ impl QuotaTotals {
     }
 
     fn check_reply(&self, directory: InodeId, answer: &Answer, index: u64) -> Result<(), String> {
-        let Answer::Usage { totals, quota } = answer else { return Ok(()) };
+        let Answer::Usage { totals, quota, .. } = answer else { return Ok(()) };
         let shown = quota.map(|quota| (quota, [totals.bytes, totals.inodes()]));
         let account =
             self.past.range(..=index).next_back().and_then(|(_, accounts)| accounts.get(&directory));

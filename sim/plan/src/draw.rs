@@ -16,6 +16,7 @@ mod faults;
 mod files;
 mod full_disks;
 mod groups;
+mod history;
 mod hosts;
 mod hung_disks;
 mod idle;

@@ -149,6 +149,9 @@ pub struct Knobs {
     pub links_max: u32,
     /// Bits of a name's hash in its cookie; few make names collide.
     pub name_hash_bits: u32,
+    /// The retention of the root directory, and the age from which a file goes into the trash.
+    pub trash_seconds: u32,
+    pub trash_age_seconds: u32,
     /// The first inode number to allocate, so that a run can start near 2^32 or near the maximum.
     pub inode_start: u64,
     /// The share of new directories that a leader places in another group. With 0, it follows its usual policy.
@@ -215,6 +218,8 @@ impl Default for Knobs {
             replaced_check_ms: 0,
             links_max: LINKS_MAX,
             name_hash_bits: 55,
+            trash_seconds: 0,
+            trash_age_seconds: 0,
             inode_start: 2,
             remote_directories_percent: 0,
             leader_balance_ms: 0,

@@ -27,7 +27,7 @@ pub use fault::{Milestone, OperationTrigger, PlannedFault, When, renamed};
 pub use knobs::{Differences, Knobs, Topology};
 pub use member::{NodeName, NodeRole};
 pub use path::{Base, StepPath};
-pub use selection::{Disaster, FsckRuns, Volumes, Workloads};
+pub use selection::{Disaster, FsckRuns, Pressure, Volumes, Workloads};
 pub use text::{BadPlan, GROUPS_MAX};
 pub use upgrade::{UpgradeAction, UpgradeKnobs, UpgradeStep};
 pub use weights::Weights;
@@ -103,6 +103,17 @@ impl Plan {
         Self { planted: Some(name.to_owned()), ..self }
     }
 
+    /// Turns the trash on in three seeds of four, unless the plan has chosen a retention.
+    #[must_use]
+    pub fn with_trash(mut self) -> Self {
+        let word = mooseng_core::random::once(self.seed, "plan: trash", 0, 0) as usize;
+        if self.knobs.trash_seconds == 0 {
+            self.knobs.trash_seconds = [0, 1, 3, 86_400][word % 4];
+            self.knobs.trash_age_seconds = [0, 0, 0, 2][word / 4 % 4];
+        }
+        self
+    }
+
     /// Does the plan use default knobs on a calm machine? Timing guarantees apply only then.
     pub fn is_ordinary(&self) -> bool {
         // Both caching and non-caching clients count as ordinary.
@@ -112,6 +123,8 @@ impl Plan {
         knobs.group_idle_ms = Knobs::default().group_idle_ms;
         knobs.key_epoch_ms = Knobs::default().key_epoch_ms;
         knobs.data.grace_ms = Knobs::default().data.grace_ms;
+        knobs.trash_seconds = 0;
+        knobs.trash_age_seconds = 0;
         knobs == Knobs::default() && self.machine == MachineConfig::calm()
     }
 

@@ -1,6 +1,6 @@
 //! Selects the workloads that a plan's steps and knobs do not imply, and says which of them go together.
 //!
-//! Hosts, exports, trees, backups, volumes and a recovery are *scripts*: they draw their steps from the seed while they run,
+//! Hosts, exports, trees, backups, copies, volumes and a recovery are *scripts*: they draw their steps from the seed while they run,
 //! and have their own oracles. A plan with scripts has no steps, because their model must know every change.
 
 use crate::{Harm, Milestone, NodeName, NodeRole, Plan, PlannedFault, harm};
@@ -24,10 +24,29 @@ pub struct Workloads {
     pub backups: bool,
     /// Mounts in all regions change the same few names in these volumes.
     pub volumes: Volumes,
+    /// An operator takes, reads, compares and removes snapshots. It changes no file, so it also goes with steps.
+    pub snapshots: bool,
+    /// A user clones a tree, restores the clone from the trash, and rolls the tree back.
+    pub copies: bool,
+    pub pressure: Pressure,
     pub disaster: Disaster,
     pub fsck: FsckRuns,
     /// All chunk servers stop in the end, and the health report must name every file with data.
     pub health_report: bool,
+}
+
+/// What threatens the trash in the end.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Pressure {
+    #[default]
+    None,
+    /// A user removes more than the memory of the metadata servers holds, and then fills it.
+    Memory,
+    /// The same with the disks of the chunk servers.
+    Disks,
+    /// The leader's clock jumps beyond the retention.
+    Clock,
 }
 
 /// When the operator runs `fsck`.
@@ -111,6 +130,8 @@ impl Workloads {
             || self.exports
             || self.trees
             || self.backups
+            || self.copies
+            || self.pressure != Pressure::None
             || self.has_volumes()
             || self.disaster != Disaster::None
     }
@@ -191,7 +212,23 @@ impl Plan {
         Err(format!("topology.regions: {problem}"))
     }
 
+    fn check_history(&self) -> Result<(), String> {
+        let Workloads { snapshots, copies, pressure, .. } = self.workloads;
+        let has_script = copies || pressure != Pressure::None;
+        let problem = if snapshots && self.workloads.has_volumes() {
+            "volumes take their own snapshots: remove `snapshots`"
+        } else if has_script && !snapshots {
+            "`copies` and `pressure` need `snapshots`: set it"
+        } else if has_script && (self.knobs.trash_age_seconds > 0 || self.topology.chunk_servers < 3) {
+            "`copies` and `pressure` need 3 chunk servers and a `trash_age_seconds` of 0: set those"
+        } else {
+            return Ok(());
+        };
+        Err(format!("workloads: {problem}"))
+    }
+
     pub(super) fn check_workloads(&self) -> Result<(), String> {
+        self.check_history()?;
         if !self.workloads.is_scripted() {
             return Ok(());
         }

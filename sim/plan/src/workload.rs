@@ -7,6 +7,7 @@ mod text;
 pub(super) use text::{read_duration, write_duration};
 
 use super::path::StepPath;
+use mooseng_core::history::View;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{AttrChange, Caller, FileLock, Name, Op, Query, RenameMode};
 use mooseng_core::setting::{Drain, Setting};
@@ -170,7 +171,14 @@ impl Action {
     }
 
     pub fn copy(source: StepPath, source_offset: u64, inode: StepPath, offset: u64, length: u64) -> Self {
-        Action::Change(Op::CopyRange { source, source_offset, inode, offset, length })
+        Action::Change(Op::CopyRange {
+            source,
+            source_view: View::Live,
+            source_offset,
+            inode,
+            offset,
+            length,
+        })
     }
 
     /// An operation on the directory entry that `at` names.

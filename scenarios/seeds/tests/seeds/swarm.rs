@@ -36,6 +36,7 @@ const SEEDS: &[(&str, u64, u64)] = &[
     ("exports", 6, 50),
     ("group-exports", 2, 6),
     ("write-behind", 24, 600),
+    ("history", 16, 400),
     ("recover", 10, 90),
     ("backup", 10, 60),
     ("group-backup", 6, 16),
@@ -96,6 +97,10 @@ fn passes(scenario: &str, tally: &Tally) -> bool {
         // A lost leader is replaced within a second.
         "failover" => !tally.failovers_ms.is_empty() && percentile(&tally.failovers_ms, 99) < 1_000.0,
         "write-behind" => tally.probes.contains_key("local changes are committed"),
+        "history" => tally.probes.contains_key("a clone, a restore and a rollback are checked"),
+        "swarm" | "cluster" | "races" if tally.seeds >= 100 => {
+            tally.operations > 0 && tally.probes.contains_key("a diff is checked")
+        }
         "mounts" if tally.seeds >= 100 => {
             tally.operations > 0 && tally.probes.contains_key("local changes are committed")
         }

@@ -82,7 +82,7 @@ impl MountClient {
             Op::SetAttr { inode, change } => self.setattr(inode, change).await,
             Op::Unlock { inode, range, .. } => self.unlock_file(inode, range).await,
             Op::Punch { inode, offset, length } => self.punch(inode, offset, length).await,
-            Op::CopyRange { source, source_offset, inode, offset, length } => {
+            Op::CopyRange { source, source_offset, inode, offset, length, .. } => {
                 self.copy((source, source_offset), (inode, offset), length).await
             }
             _ => {

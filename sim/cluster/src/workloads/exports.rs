@@ -12,6 +12,7 @@ mod liar;
 mod mixing;
 mod oracle;
 mod origins;
+mod past;
 mod requests;
 mod setup;
 
@@ -57,6 +58,7 @@ pub(super) fn select(run: &mut ClusterRun<'_>) -> Selected {
     // The time limits of the oracle follow from these settings, so no knob changes them.
     run.servers.configure(|config| {
         config.key_epoch = Some(KEY_EPOCH);
+        config.maintenance.barrier_spacing = Duration::from_millis(50);
         config.files.leases.lease = Duration::from_secs(1);
         config.compaction.inline_age = Duration::from_millis(500);
         config.compaction.job_max = Duration::from_secs(1);
@@ -92,6 +94,8 @@ impl Workload for Exports {
         let stopped = join_all(std::mem::take(&mut self.working));
         let mounts = self.step(run, OPERATOR, "the work of a mount", stopped);
         self.stopped = mounts.into_iter().flatten().filter_map(Result::ok).collect();
+        let removal = past::remove(run.sim.env(run.machines[OPERATOR]), self.oracle.clone());
+        self.step(run, OPERATOR, "the removal of the snapshots", removal);
     }
 
     fn check(&mut self, run: &mut ClusterRun<'_>) {

@@ -9,6 +9,7 @@ mod exports;
 mod fixed_servers;
 mod fsck;
 mod health;
+mod history;
 mod hosts;
 pub(crate) mod layout;
 mod old_names;
@@ -79,6 +80,8 @@ pub(super) const ALL: &[fn(&mut ClusterRun<'_>) -> Selected] = &[
     trees::select,
     backup::select,
     backup::recover::select,
+    // It reads the snapshots that have survived those disasters.
+    history::select,
     old_names::select,
     attackers::select,
     drains::select,

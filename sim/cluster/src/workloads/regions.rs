@@ -10,18 +10,23 @@
 //! | `converges` | After healing, all members accept writes, become equal, and delete their history. |
 //! | `confined` | A region reads and alters nothing outside its volumes. |
 //! | `contained` | A volume that waits, or drops its locks, breaks no call outside it. |
+//! | `regional-past` | A snapshot shows the tree of its instant, and the trash a removed file. Both leave nothing behind. |
+//! | `schedule` | A schedule keeps the snapshots that its rule names. |
 
 pub mod aims;
 mod bystander;
 mod detours;
 mod disaster;
 mod freeing;
+mod history;
 mod intruders;
 mod member;
 mod observer;
 mod operator;
+mod past;
 mod region;
 mod resyncs;
+mod schedules;
 mod tables;
 mod users;
 mod voters;
@@ -41,6 +46,7 @@ use observer::Observer;
 use rand_chacha::ChaCha8Rng;
 use region::{Region, as_operator};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 const PROMISE: Promise = Promise(11);
@@ -116,6 +122,7 @@ impl Workload for Regions {
     fn start(&mut self, run: &mut ClusterRun<'_>) {
         let end = run.faults_end;
         self.start_users(run, end);
+        self.start_snapshots(run, end);
         for region in &self.regions {
             let env = run.sim.env(region.client);
             if region.plan.topology.groups > 1 && self.rng.chance(500_000) {
@@ -144,7 +151,9 @@ impl Workload for Regions {
     }
 
     fn check(&mut self, run: &mut ClusterRun<'_>) {
-        self.observer.report(self.check_at_rest(run));
+        // The trash stays through the disaster.
+        self.regions.iter().for_each(|region| region.record.empties_trash.store(false, Ordering::Relaxed));
+        self.observer.report(self.check_at_rest(run).and_then(|()| self.take_snapshots(run)));
     }
 
     fn destroy(&mut self, run: &mut ClusterRun<'_>) {
@@ -166,6 +175,9 @@ impl Workload for Regions {
             _ if self.volumes[0].mode == Mode::Convergent => self.check_bypass(run),
             _ => self.check_detour(run),
         });
+        if !run.has_failed() {
+            self.observer.report(self.check_schedule(run).and_then(|()| self.check_nothing_remains(run)));
+        }
         for region in &self.regions[1..] {
             if let Some(found) = region.record.audits.finding() {
                 region.record.fail(found.oracle, found.promise, found.what);

@@ -14,6 +14,7 @@ use mooseng_sim_oracle::members::unfinished_change;
 use mooseng_sim_oracle::parts::find_mismatch;
 use mooseng_sim_oracle::{Fact, FinalChunkServer, FinalReplica, Judge, union};
 use mooseng_sim_plan::FaultBudget;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Max time for compaction workers to finish their jobs.
@@ -101,6 +102,7 @@ fn wait_for_replicas(run: &mut ClusterRun<'_>) -> Vec<FinalReplica> {
     // With one entry per round trip, a follower falls behind a long workload and needs time in proportion.
     let is_throttled = run.plan.knobs.message_bytes_max == 1 && run.plan.knobs.inflight_messages_max == 1;
     let mut lag_before = 0;
+    let keeps_trash = !run.record.empties_trash.load(Ordering::Relaxed);
     loop {
         let is_resolved = are_transactions_over(run);
         let replicas = run.servers.inspect(&mut run.sim);
@@ -114,8 +116,10 @@ fn wait_for_replicas(run: &mut ClusterRun<'_>) -> Vec<FinalReplica> {
             replica.applied >= last(replica.group)
                 && replica.tree.garbage.is_empty()
                 && replica.tree.hidden.is_empty()
+                && (keeps_trash || replica.tree.trash_records == 0)
         };
-        let orphans = replicas.iter().map(|replica| replica.tree.orphans().count()).sum();
+        let kept = |replica: &FinalReplica| if keeps_trash { replica.tree.hidden_files.len() } else { 0 };
+        let orphans = replicas.iter().map(|replica| replica.tree.orphans().count() - kept(replica)).sum();
         if orphans < orphans_before {
             (orphans_before, progress_at) = (orphans, now);
         }

@@ -38,6 +38,7 @@ impl ModelSource {
     pub(super) fn new(driver: &mut Driver, peers: &Peers) -> Self {
         peers.lock().epoch = driver.pick(&[0, 1]);
         let describe = |server| ListedServer {
+            reclaimable: None,
             server: ServerId(server),
             address: peers.address(server),
             rack: driver.pick(&["", "near", "far"]).into(),
@@ -77,7 +78,7 @@ impl ModelSource {
 }
 
 impl ServerSource for ModelSource {
-    async fn chunk_servers(&self) -> Result<Vec<ListedServer>, ClientError> {
+    async fn chunk_servers(&self, _: bool) -> Result<Vec<ListedServer>, ClientError> {
         let mut state = self.lock();
         state.requests += 1;
         if state.failures > 0 {

@@ -134,6 +134,7 @@ fn draw_config(rng: &mut ChaCha8Rng) -> MetaServerConfig {
         call_timeout: Duration::from_millis(300),
         rebuild_timeout: pick_ms(rng, &[500, 1_500, 3_000]),
         image_idle_max: pick_ms(rng, &[1_000, 5_000]),
+        ..config.maintenance
     };
     config.registry.silent_after = Duration::from_secs(1);
     config.registry.lost_after = pick_ms(rng, &[1_500, 4_000]);
@@ -283,8 +284,8 @@ impl Driver<'_> {
         let node = self.nodes[1];
         let deadline = self.sim.now() + STEP;
         let client = ClusterClient::new(self.channel(node));
-        let reply =
-            self.run(node, async move { client.chunk_servers(&ChunkServersRequest {}, deadline).await });
+        let reply = self
+            .run(node, async move { client.chunk_servers(&ChunkServersRequest::default(), deadline).await });
         let SlicesStatus { live, under_replicated, at_risk, lost, unavailable, repaired, .. } =
             reply.ok().and_then(|reply| reply.slices).ok_or("the slices are not counted")?;
         let client = AdminClient::new(self.channel(node));

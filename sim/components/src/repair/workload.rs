@@ -194,6 +194,7 @@ pub(super) fn gain_slots(state: &mut State, slots: &SlotSet, edits: Vec<u8>) {
             level,
             is_frozen: false,
             quota_version: 0,
+            snapshot_numbers: Default::default(),
             outcome,
         })
         .into(),

@@ -31,9 +31,13 @@ impl Plan {
         plan
     }
 
-    /// Adds the workload, and makes repair, compaction and deletion fast enough to meet a backup.
     pub(super) fn add_backups(&mut self, rng: &mut impl Rng) {
         self.workloads.backups = true;
+        self.hasten_upkeep(rng);
+    }
+
+    /// Makes repair, compaction and deletion fast enough to meet a backup or a snapshot.
+    pub(super) fn hasten_upkeep(&mut self, rng: &mut impl Rng) {
         let knobs = &mut self.knobs;
         (knobs.segment_bytes, knobs.deadline_ms, knobs.clients_caching) = (256 << 10, 120_000, 1);
         knobs.snapshot_chunk_bytes = *rng.pick(&[1 << 10, 16 << 10]);

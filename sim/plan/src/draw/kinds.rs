@@ -9,6 +9,7 @@ use super::{acls, overlay, quotas};
 use crate::{Action, StepPath};
 use MountStep::{One, Scene};
 use mooseng_core::class::{CHUNK_BYTES, StorageClass};
+use mooseng_core::history::{Retention, View};
 use mooseng_core::namespace::{
     Access, AttrChange, Caller, FileKind, FileLock, HeldRange, InodeFlags, LockKind, LockOwner, LockRange,
     Op, Query, RenameMode, Target, XattrMode,
@@ -59,6 +60,10 @@ pub(crate) const SESSION: &[Kind<SessionStep>] = &[
     ("set-class", 2, |draw| {
         let class = StorageClass::copies(*draw.rng.pick(&[2, 3])).unwrap_or_default();
         Action::Change(Op::SetClass { inode: draw.any_inode(), class })
+    }),
+    ("set-retention", 1, |draw| {
+        let retention = Retention(*draw.rng.pick(&[0, 1, 4]));
+        Action::Change(Op::SetRetention { directory: draw.directory(), retention })
     }),
     ("map", 8, |draw| {
         let length = *draw.rng.pick(&[1, 30, u64::MAX]);
@@ -316,6 +321,7 @@ fn copy(rng: &mut ChaCha8Rng) -> Action {
     Action::Change(Op::CopyRange {
         source: permanent_file(rng),
         inode: permanent_file(rng),
+        source_view: View::Live,
         source_offset: *rng.pick(&[0, 5, 50]),
         offset: *rng.pick(&[0, 20, 90, CHUNK_BYTES - 10]),
         length: *rng.pick(&[1, 20, 100]),

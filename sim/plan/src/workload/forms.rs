@@ -6,6 +6,7 @@ use super::syntax::{
     Owner, Parent, Range, ServerName, Switch, Syntax, Umasked, Word, Words,
 };
 use super::{Action, MODE_DIRECTORY, MODE_FILE};
+use mooseng_core::history::View;
 use mooseng_core::namespace::{FileKind, Op, Query, RenameMode, XattrMode};
 use mooseng_core::setting::{Drain, Setting};
 use std::fmt;
@@ -96,7 +97,7 @@ forms! { Op<StepPath> {
     "setattr" => SetAttr { inode: FullPath, change: Attributes }
     "punch" => Punch { inode: FullPath, offset: OFFSET, length: Number("length", 1) }
     "copy" => CopyRange {
-        source: FullPath, inode: FullPath,
+        source: FullPath, source_view: Is(View::Live), inode: FullPath,
         source_offset: Number("from", 0), offset: OFFSET, length: Number("length", 1),
     }
     "set-class" => SetClass { inode: FullPath, class: Word }
@@ -106,6 +107,7 @@ forms! { Op<StepPath> {
     "remove-xattr" => RemoveXattr { inode: FullPath, name: Word }
     "set-flags" => SetFlags { inode: FullPath, flags: Bits }
     "set-quota" => SetQuota { directory: FullPath, limits: Limits }
+    "set-retention" => SetRetention { directory: FullPath, retention: Word }
     "unlock" => Unlock { inode: FullPath, owner: Owner, range: Range }
 }}
 

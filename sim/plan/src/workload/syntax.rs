@@ -4,6 +4,7 @@ use super::super::member::NodeName;
 use super::super::path::{Base, StepPath};
 use bytes::Bytes;
 use mooseng_core::class::{ParseClassError, StorageClass};
+use mooseng_core::history::Retention;
 use mooseng_core::namespace::{
     Access, AttrChange, FileLock, HeldRange, InodeFlags, Limit, LockKind, LockOwner, LockRange, Name,
     NewTime, QuotaLimits, Target, XATTR_BYTES_MAX, XattrName,
@@ -330,6 +331,17 @@ impl Syntax<StorageClass> for Word {
             .next("a storage class, such as `copies=2`")?
             .parse()
             .map_err(|why: ParseClassError| why.to_string())
+    }
+}
+
+impl Syntax<Retention> for Word {
+    fn write(&self, retention: &Retention, line: &mut String) {
+        push(line, retention.0);
+    }
+
+    fn read(&self, words: &mut Words<'_>) -> Result<Retention, String> {
+        let word = words.next("a retention in seconds")?;
+        word.parse().map(Retention).map_err(|_| format!("`{word}` is not a number of seconds"))
     }
 }
 

@@ -11,6 +11,13 @@ const WRITE_BEHIND_PROBES: [&str; 4] = [
     "a forger's honest batch takes effect",
 ];
 
+const HISTORY_PROBES: [&str; 4] = [
+    "a file is read in the trash",
+    "a snapshot outlives its metadata servers",
+    "the removal of a snapshot ends a shortage",
+    "slots are released",
+];
+
 /// The probes, faults and amounts of work that the sweep lacks.
 pub(super) fn missing(scenario: &str, tally: &Tally) -> Vec<&'static str> {
     let mut missing = probes(scenario);
@@ -77,6 +84,9 @@ fn probes(scenario: &str) -> Vec<&'static str> {
             "a restored voter refuses a deposed home",
             "a resync loses its source",
             "all followers lose the source of their resync",
+            "a snapshot in a volume is compared with the model",
+            "a file in the trash of a volume is compared with the model",
+            "a schedule removes a snapshot",
         ],
         "limits" => vec!["a file takes another slot than its directory"],
         "cluster-beyond" => vec!["a rebuild outlasts its round"],
@@ -91,6 +101,7 @@ fn probes(scenario: &str) -> Vec<&'static str> {
         "replicas" => vec!["a server deletes the replica of a moved group", "a quiescent replica wakes"],
         "group-backup" => vec!["slots are released", "a slice is held for a backup"],
         "group-exports" => vec!["slots are released"],
+        "history" => HISTORY_PROBES.to_vec(),
         "write-behind" => WRITE_BEHIND_PROBES.to_vec(),
         "slots" => vec![
             "slots are released",

@@ -7,7 +7,8 @@ use futures::channel::oneshot;
 use mooseng_client::mount::{AccessMode, FsError, HandleId, Mount, MountConfig, WriteMode};
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::export::Operation;
-use mooseng_core::namespace::{Access, AttrChange, Caller, Op, Refusal, RenameMode};
+use mooseng_core::history::View;
+use mooseng_core::namespace::{Access, AttrChange, Caller, Op, Query, Refusal, RenameMode};
 use mooseng_core::probe;
 use mooseng_core::random::Rng;
 use mooseng_sim_machine::simulated::Simulated;
@@ -99,6 +100,9 @@ async fn work(env: Env, admin: Env, number: u8, oracle: &SharedOracle) -> Result
             mount.setattr(&USER, attr.inode, Some(handle), change).await?;
             expect(mount.read(handle, 0, 1 << 20).await? == contents, "the log has what was written")?;
             save(&mount, round).await?;
+            if round % 8 == 1 {
+                Box::pin(read_past(&mount, "open", &[area.byte(); FILE_BYTES])).await?;
+            }
             if number == 0 && lock(oracle).groups > 1 {
                 nest(&mount).await?;
                 take_lock_files(&mount).await?;
@@ -121,11 +125,24 @@ async fn read_mixed(mount: &Mount, area: Area) -> Result<(), FsError> {
     for (text, contents) in
         [("note", run(area.byte())), ("excerpt", [run(0), run(Area::Outside.byte())].concat())]
     {
+        Box::pin(read_past(mount, text, &contents)).await?;
         let handle = open(mount, text).await?;
         expect(mount.read(handle, 0, 1 << 20).await? == contents, "a file with a mixed slice is intact")?;
         mount.release(handle).await?;
     }
     Ok(())
+}
+
+/// Reads a file in the snapshot of the cluster's root, if the export has views.
+async fn read_past(mount: &Mount, text: &str, contents: &[u8]) -> Result<(), FsError> {
+    if !mount.has_views() {
+        return Ok(());
+    }
+    let view = View::Snapshot(mount.find_snapshot(&USER, mount.root(), &name("exported")).await?.number);
+    let attr =
+        mount.view_attr(&USER, view, &Query::Lookup { parent: mount.root(), name: name(text) }).await?;
+    let file = mount.open_view(&USER, view, attr.inode, Access::READ).await?;
+    expect(file.read(0, 1 << 20).await? == contents, "a file in a snapshot is intact")
 }
 
 /// Saves a file as an editor does, and finds it in a listing.

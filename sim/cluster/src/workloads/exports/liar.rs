@@ -1,11 +1,14 @@
 //! Hostile clients that speak the protocol themselves. They share all sessions, tags and capabilities that they get.
 
+mod views;
+
 use super::oracle::{Area, Client, Sent};
 use super::requests::Draw;
 use super::{KEY_EPOCH, SharedOracle, setup};
 use crate::roster::Roster;
 use mooseng_core::capability::{PartAccess, PartRight, Tagged};
 use mooseng_core::env::{Body, Env, sleep};
+use mooseng_core::history::View;
 use mooseng_core::id::{GroupId, IdKind, InodeId, ServerId, SessionId, SliceId, Slot};
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::{Caller, Op, Outcome, Query};
@@ -154,6 +157,7 @@ impl Liar {
     }
 
     async fn step(&mut self) {
+        self.step_in_views().await;
         let client = CLIENTS[self.rng.weighted(&WEIGHTS)];
         let (mut sent, kind) = (self.sent(client), self.rng.below(20));
         if self.rng.below(8) == 0 {
@@ -299,7 +303,14 @@ impl Liar {
     async fn mutate(&mut self, sent: Sent) -> Result<(), CallError> {
         let caller = self.draw(sent.client, |draw| draw.caller());
         let op = self.draw(sent.client, |draw| draw.op(&caller));
+        self.send_change(sent, caller, op).await
+    }
+
+    async fn send_change(&mut self, sent: Sent, caller: Caller, op: Op) -> Result<(), CallError> {
         let mut named = match &op {
+            Op::CopyRange { source, source_view, .. } if *source_view != View::Live => {
+                vec![Tagged::Past(*source_view, *source)]
+            }
             Op::SetAccessTimes { times } => vec![Tagged::File(times[0].inode)],
             Op::Compact { replaced, .. } => vec![Tagged::Slice(replaced[0].slice)],
             Op::StoreInline { places, .. } => vec![Tagged::Slice(places[0].inline)],

@@ -6,6 +6,7 @@ use super::setup::{name, session_config};
 use mooseng_client::Session;
 use mooseng_core::class::StorageClass;
 use mooseng_core::env::{Env, sleep};
+use mooseng_core::history::View;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, CommitTerms, FileExtent, Op, Query, RenameMode, SliceInfo};
 use mooseng_core::random::Rng;
@@ -44,7 +45,15 @@ pub(super) async fn prepare(env: &Env, session: &Session, oracle: &SharedOracle)
     let mut notes = Vec::new();
     for area in Area::ALL {
         let (inode, length) = (create(area, "excerpt").await, u64::from(BYTES));
-        run(Op::CopyRange { source, source_offset: 0, inode, offset: length, length }).await;
+        run(Op::CopyRange {
+            source,
+            source_view: View::Live,
+            source_offset: 0,
+            inode,
+            offset: length,
+            length,
+        })
+        .await;
         notes.push((create(area, "note").await, area));
     }
     for (inode, area) in &notes {
@@ -73,7 +82,16 @@ pub(super) async fn work(env: Env, oracle: SharedOracle) {
             let length = *rng.pick(&[bytes, bytes / 2]);
             // Faults and the leader's limits may refuse either step.
             if write(&session, source, source_offset, 0).await.is_some() && rng.below(3) > 0 {
-                let _ = session.mutate(&Op::CopyRange { source, source_offset, inode, offset, length }).await;
+                let _ = session
+                    .mutate(&Op::CopyRange {
+                        source,
+                        source_view: View::Live,
+                        source_offset,
+                        inode,
+                        offset,
+                        length,
+                    })
+                    .await;
             }
             sleep(&env, PAUSE).await;
         }
@@ -81,7 +99,7 @@ pub(super) async fn work(env: Env, oracle: SharedOracle) {
 }
 
 /// Commits one inline slice.
-async fn write(session: &Session, inode: InodeId, offset: u64, byte: u8) -> Option<Answer> {
+pub(super) async fn write(session: &Session, inode: InodeId, offset: u64, byte: u8) -> Option<Answer> {
     let granted = session.mutate(&Op::GrantSlices { inode, count: 1 }).await.ok()?.outcome;
     let Ok(Answer::Slices { first: slice, .. }) = granted else { return None };
     let stored = SliceInfo::stored(slice, StorageClass::default(), BYTES, Vec::new());

@@ -5,11 +5,13 @@
 
 use super::KEY_EPOCH;
 use super::origins::Origins;
+use super::past::Past;
 use crate::ClusterRun;
 use crate::record::RunRecord;
 use crate::roster::Roster;
 use mooseng_core::capability::PartAccess;
 use mooseng_core::export::{ExportRule, Operation, Squash};
+use mooseng_core::history::View;
 use mooseng_core::id::{GroupId, InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::{AclKind, Answer, Attr, Caller, FileKind, Op, Outcome, Query, Refusal};
@@ -72,7 +74,8 @@ pub(super) struct Oracle {
     pub(super) named: BTreeMap<(Area, &'static str), InodeId>,
     /// The file into which each slice was committed.
     pub(super) slices: BTreeMap<SliceId, InodeId>,
-    origins: Origins,
+    pub(super) origins: Origins,
+    pub(super) past: Past,
     /// The session to which each slice was granted.
     pub(super) granted: BTreeMap<SliceId, SessionId>,
     /// `None` is the operator.
@@ -116,6 +119,7 @@ impl Oracle {
             named: BTreeMap::new(),
             slices: BTreeMap::new(),
             origins: Origins::default(),
+            past: Past::default(),
             granted: BTreeMap::new(),
             sessions: BTreeMap::new(),
             job_slices: BTreeSet::new(),
@@ -145,13 +149,13 @@ impl Oracle {
         self.grants.entry(client).and_modify(|grant| grant.revoked = grant.revoked.or(Some(now)));
     }
 
-    fn is_foreign(&self, client: Client, inode: InodeId) -> bool {
+    pub(super) fn is_foreign(&self, client: Client, inode: InodeId) -> bool {
         let own = self.grants.get(&client).map(|grant| grant.area);
         self.areas.get(&inode).is_some_and(|area| Some(*area) != own)
     }
 
     /// Is this one of the inodes that only root and its group may use, and is the client squashed?
-    fn is_closed_to(&self, client: Client, inode: InodeId) -> bool {
+    pub(super) fn is_closed_to(&self, client: Client, inode: InodeId) -> bool {
         let is_closed = |grant: &Grant| {
             ["secret", "locked", "below", "entry"]
                 .iter()
@@ -210,7 +214,7 @@ impl Oracle {
     }
 
     /// A client can read a whole slice.
-    fn shown(&mut self, client: Client, slice: SliceId) {
+    pub(super) fn shown(&mut self, client: Client, slice: SliceId) {
         let is_visible = |file| match client {
             Client::Worker => self.job_slices.contains(&slice),
             _ => !self.is_foreign(client, file) && !self.is_closed_to(client, file),
@@ -226,6 +230,14 @@ impl Oracle {
         if sent.client != Client::Worker {
             let mut named = Vec::new();
             op.clone().map(|inode| named.push(inode));
+            if let Op::CopyRange { source, source_view, inode, .. } = *op
+                && source_view != View::Live
+            {
+                named = vec![inode];
+                if outcome.is_ok() {
+                    self.revealed(sent, source_view, source, true);
+                }
+            }
             return self.answered(sent, (&named, writes(op)), outcome);
         }
         self.served(sent);

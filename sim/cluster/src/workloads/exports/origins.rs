@@ -6,7 +6,10 @@ use mooseng_meta_state::State;
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Default)]
-pub(super) struct Origins(BTreeMap<SliceId, SliceOrigins>);
+pub(super) struct Origins {
+    slices: BTreeMap<SliceId, SliceOrigins>,
+    shared_starts: BTreeMap<InodeId, (u64, InodeId)>,
+}
 
 #[derive(Clone, Default)]
 struct SliceOrigins {
@@ -21,9 +24,9 @@ impl Origins {
         match op {
             Op::Commit { inode, slices, extents, .. } | Op::Compact { inode, slices, extents, .. } => {
                 for info in slices {
-                    self.0.entry(info.slice).or_default().length = info.length.into();
+                    self.slices.entry(info.slice).or_default().length = info.length.into();
                 }
-                extents.iter().for_each(|extent| self.add(*inode, extent));
+                extents.iter().for_each(|extent| self.add(state.original_of(*inode), extent));
             }
             Op::CopyRange { inode, .. } => {
                 state.extents().filter(|(of, _)| of == inode).for_each(|(of, extent)| self.add(of, &extent));
@@ -31,23 +34,33 @@ impl Origins {
             Op::StoreInline { slice, places } => {
                 let mut stored = SliceOrigins { length: slice.length.into(), ..SliceOrigins::default() };
                 for place in places {
-                    let (ranges, at) = (self.0[&place.inline].ranges.iter(), u64::from(place.offset));
+                    let (ranges, at) = (self.slices[&place.inline].ranges.iter(), u64::from(place.offset));
                     stored.ranges.extend(ranges.map(|(from, to, file)| (at + from, at + to, *file)));
                 }
-                self.0.insert(slice.slice, stored);
+                self.slices.insert(slice.slice, stored);
             }
             _ => {}
         }
     }
 
+    /// From now on, the first bytes of `file` also count as those of `other`.
+    pub(super) fn share_start(&mut self, file: InodeId, bytes: u64, other: InodeId) {
+        self.shared_starts.insert(file, (bytes, other));
+    }
+
     fn add(&mut self, file: InodeId, extent: &FileExtent) {
+        if let Some(&(bytes, other)) = self.shared_starts.get(&file)
+            && let Some(start) = extent.clipped(0, bytes)
+        {
+            self.add(other, &start);
+        }
         let range = (extent.slice_offset.into(), extent.slice_end(), file);
-        self.0.entry(extent.slice).or_default().ranges.insert(range);
+        self.slices.entry(extent.slice).or_default().ranges.insert(range);
     }
 
     /// The first byte of a slice that no visible file has ever had. A pending slice has none.
     pub(super) fn hidden_byte(&self, slice: SliceId, is_visible: impl Fn(InodeId) -> bool) -> Option<u64> {
-        let SliceOrigins { length, ranges } = self.0.get(&slice)?;
+        let SliceOrigins { length, ranges } = self.slices.get(&slice)?;
         let visible = ranges.iter().filter(|(_, _, file)| is_visible(*file));
         let end = visible.fold(0, |end: u64, (from, to, _)| if *from <= end { end.max(*to) } else { end });
         (end < *length).then_some(end)

@@ -4,6 +4,7 @@ use super::oracle::{Area, Oracle};
 use super::setup::name;
 use bytes::Bytes;
 use mooseng_core::class::StorageClass;
+use mooseng_core::history::View;
 use mooseng_core::id::{IdKind, InodeId, SessionId, SliceId};
 use mooseng_core::namespace::{
     Access, AccessTime, AclKind, AttrChange, Caller, CommitTerms, FileExtent, FileKind, FileLock, HeldRange,
@@ -148,6 +149,7 @@ impl Draw<'_> {
             10 => Op::SetClass { inode, class: StorageClass::default() },
             _ => Op::CopyRange {
                 source: self.inode(IdKind::File),
+                source_view: View::Live,
                 source_offset: 0,
                 inode,
                 offset: 100,

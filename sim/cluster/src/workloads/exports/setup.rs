@@ -1,7 +1,7 @@
 //! What the operator of exports does: it builds the tree, grants, revokes and verifies.
 
 use super::oracle::{Area, Client, Grant};
-use super::{SharedOracle, honest, mixing};
+use super::{SharedOracle, honest, mixing, past};
 use mooseng_client::mount::{AccessMode, AtimeMode, Mount, MountConfig, NewFile, WriteMode};
 use mooseng_client::{Session, SessionConfig, WITHOUT_LIMIT};
 use mooseng_core::env::{Env, sleep};
@@ -35,6 +35,7 @@ pub(super) struct Tree {
 }
 
 /// Builds each area, and grants the exports. The variant selects how the liars are squashed, and what they are denied.
+/// Half of the variants have a past.
 pub(super) async fn prepare(env: Env, oracle: SharedOracle, variant: u64) -> Tree {
     let mut config = MountConfig::new(session_config(&oracle));
     (config.file.inline_bytes_max, config.atime.mode) = (0, AtimeMode::Never);
@@ -47,12 +48,22 @@ pub(super) async fn prepare(env: Env, oracle: SharedOracle, variant: u64) -> Tre
         inodes.extend(built.into_iter().filter(|_| matches!(area, Area::Outside | Area::ReadOnly)));
     }
     mixing::prepare(&env, &session, &oracle).await;
+    let history = variant >> 63 == 1;
+    if history {
+        Box::pin(past::prepare(&env, &session, &oracle)).await;
+    }
     for inode in inodes {
         protected.push(mount.getattr(&Caller::ROOT, inode).await.expect("it was just created"));
     }
     mount.close().await.expect("a calm cluster");
-    let rule =
-        |writable, squash| ExportRule { writable, squash, uid: 500, gid: 600, denied: Operations::default() };
+    let rule = |writable, squash| ExportRule {
+        writable,
+        squash,
+        uid: 500,
+        gid: 600,
+        denied: Operations::default(),
+        history,
+    };
     let squash = [Squash::Root, Squash::All][variant as usize % 2];
     let drawn = Operation::ALL
         .into_iter()
@@ -65,7 +76,7 @@ pub(super) async fn prepare(env: Env, oracle: SharedOracle, variant: u64) -> Tre
     let denying = |denied: Vec<Operation>, rule| ExportRule { denied: denied.into_iter().collect(), ..rule };
     for (client, area, rule) in [
         (Client::Writer, Area::Shared, denying(changes, rule(true, squash))),
-        (Client::Thief, Area::Shared, rule(true, Squash::Root)),
+        (Client::Thief, Area::Shared, ExportRule { history: false, ..rule(true, Squash::Root) }),
         (Client::Reader, Area::ReadOnly, denying(reads, rule(false, Squash::ALL[variant as usize % 3]))),
         (Client::Honest(0), Area::Home(0), rule(true, Squash::Root)),
         (Client::Honest(1), Area::Home(1), denying(unused, rule(true, Squash::All))),

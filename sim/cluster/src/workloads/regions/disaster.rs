@@ -65,6 +65,7 @@ async fn write_groups(env: Env, voter: FirstVoter, file: BackupFile) -> Result<(
     let mut sources = Sources::default();
     sources.add("backup", &info, states).expect("there is one cluster");
     let new = regroup(sources.copies, None, env.clock().wall())?;
+    assert_eq!(new.dropped_snapshots, [], "a backup has all its snapshots");
     server::restore(&env, &voter, new.states).await.map_err(|error| error.to_string())?;
     Ok(())
 }
@@ -100,6 +101,8 @@ impl Regions {
 
     /// No operator takes part in the repair.
     pub(super) fn lose_chunks(&self, run: &mut ClusterRun<'_>, region: &Arc<Region>) -> Judged {
+        // No other region has its old versions.
+        self.end_past(run, region)?;
         for node in region.nodes(&[NodeRole::Chunk]) {
             run.inject(&Fault::Empty { node, restart_ms: Some(0) });
         }
@@ -127,6 +130,7 @@ impl Regions {
         if status.is_home {
             other.order(run, Order::Promote { volume, is_forced: false })?;
         }
+        self.free_for_removal(run, region, volume)?;
         self.observer.remove_voter(volume);
         region.operate(run, move |operator| async move { operator.remove_volume(volume).await })?;
         self.observer.check_states()?;

@@ -1,9 +1,12 @@
 //! Follows the committed state of each member and what its clients see, and compares both with the model.
 
 use super::member::Shown;
+use super::past::Past;
+use super::schedules::check_kept;
 use super::{CONFINED, CONVERGES, Judged, NO_LOST_WRITE, ONE_TREE, PROMISE, SAFE, Volume};
 use crate::monitor::Monitor;
 use crate::site::Site;
+use mooseng_core::history::Snapshot;
 use mooseng_core::id::{GroupId, InodeId, VolumeId};
 use mooseng_core::namespace::Attr;
 use mooseng_core::visits::uncounted;
@@ -57,6 +60,7 @@ struct Observed {
     orphans: BTreeSet<InodeId>,
     /// For each file, the last request for its lock that was granted.
     lock_requests: BTreeMap<InodeId, u64>,
+    pasts: BTreeMap<Site, Past>,
 }
 
 /// The hash of each maker's last change. They identify a set of changes.
@@ -91,6 +95,11 @@ impl ObservedVolume {
             verified: BTreeMap::new(),
             removed_voters: 0,
         }
+    }
+
+    fn has_majority(&self, change: u128, regions: u32) -> bool {
+        let holders = self.members.values().filter(|member| member.merged.contains(&change)).count();
+        2 * holders > (regions - self.removed_voters) as usize
     }
 
     fn on_state(&mut self, site: Site, volume: VolumeId, state: &Arc<State>) -> Judged {
@@ -135,7 +144,26 @@ impl Observed {
         self.states.get(&(site, state.group())).is_none_or(|newest| position(newest) < position(state))
     }
 
+    /// A snapshot in a `strong` volume has only changes that a majority has.
+    fn follow_past(&mut self, site: Site, command: &Command, state: &Arc<State>) -> Judged {
+        let Some(before) = self.states.get(&(site, state.group())) else { return Ok(()) };
+        check_kept(before, command, state)?;
+        let past = self.pasts.entry(site).or_default();
+        let Some(snapshot) = past.follow(before, command, state)? else { return Ok(()) };
+        let volume = snapshot.root.volume().expect("it is in a volume");
+        let member = past.instants[&snapshot.number].volume_member(volume).expect("it has a member");
+        let members = &self.volumes[&volume].members;
+        let is_safe = |hash: &u128| {
+            2 * members.values().filter(|one| one.merged.contains(hash)).count() > members.len()
+        };
+        if member.mode == Mode::Strong && !member.progress().hashes.values().all(is_safe) {
+            return Err((SAFE, format!("{snapshot:?} has a change that no majority has")));
+        }
+        Ok(())
+    }
+
     fn on_apply(&mut self, site: Site, command: &Command, state: &Arc<State>) -> Judged {
+        self.follow_past(site, command, state)?;
         if let Some(before) = self.states.insert((site, state.group()), state.clone())
             && before.generation() == state.generation()
             && let CommandKind::Volume(step) = &command.kind
@@ -220,9 +248,7 @@ impl Observer {
             return Err((NO_LOST_WRITE, format!("{seen:?} has made no change")));
         }
         if volume.mode == Mode::Strong {
-            let holders =
-                |hash: &u128| own.members.values().filter(|member| member.merged.contains(hash)).count();
-            causes.retain(|hash| 2 * holders(hash) > (self.regions - own.removed_voters) as usize);
+            causes.retain(|hash| own.has_majority(*hash, self.regions));
             if causes.is_empty() && !is_orphan {
                 return Err((SAFE, format!("a client sees {seen:?}, which no majority has")));
             }
@@ -231,6 +257,18 @@ impl Observer {
             own.promised.entry(seen).or_insert(causes);
         }
         Ok(())
+    }
+
+    /// A client has found a file in the trash of a `strong` volume.
+    pub(super) fn check_removal_is_safe(&self, volume: VolumeId, removed: InodeId) -> Judged {
+        let inner = lock(&self.inner);
+        let own = &inner.volumes[&volume];
+        let removals =
+            own.archive.find(|effect| matches!(effect, Effect::RemoveLink { file, .. } if *file == removed));
+        if removals.iter().any(|hash| own.has_majority(*hash, self.regions)) {
+            return Ok(());
+        }
+        Err((SAFE, format!("a client sees the removal of {removed:?}, which no majority has")))
     }
 
     pub(super) fn on_locked(&self, file: InodeId, request: u64) {
@@ -275,6 +313,18 @@ impl Observer {
         state.ok_or_else(|| (CONVERGES, format!("{site} has no member of {volume:?}")))
     }
 
+    pub(super) fn states(&self) -> BTreeMap<(Site, GroupId), Arc<State>> {
+        lock(&self.inner).states.clone()
+    }
+
+    pub(super) fn past<T>(&self, site: Site, access: impl FnOnce(&mut Past) -> T) -> T {
+        access(lock(&self.inner).pasts.entry(site).or_default())
+    }
+
+    pub(super) fn snapshots(&self, site: Site) -> Vec<Snapshot> {
+        lock(&self.inner).states[&(site, GroupId::ROOT)].catalog().all().collect()
+    }
+
     pub(super) fn owner(&self, site: Site, volume: VolumeId) -> Option<GroupId> {
         self.state(site, volume).ok().map(|state| state.group())
     }
@@ -286,7 +336,18 @@ impl Observer {
 
     /// The bytes that these files of a member must have.
     pub(super) fn contents(&self, site: Site, volume: VolumeId, files: &[InodeId]) -> Checked<Vec<Vec<u8>>> {
-        let progress = self.status(site, volume).map_err(|(_, what)| what)?.progress;
+        self.contents_in(&*self.state(site, volume).map_err(|(_, what)| what)?, volume, files)
+    }
+
+    /// The same for an earlier state of a member.
+    pub(super) fn contents_in(
+        &self,
+        state: &State,
+        volume: VolumeId,
+        files: &[InodeId],
+    ) -> Checked<Vec<Vec<u8>>> {
+        let progress =
+            uncounted(|| state.volume_member(volume)).expect("the state has the member").progress();
         let inner = lock(&self.inner);
         let view = inner.volumes[&volume].archive.view(&progress)?;
         Ok(files.iter().map(|file| view.bytes(*file)).collect())

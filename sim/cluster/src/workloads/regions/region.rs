@@ -22,8 +22,10 @@ use mooseng_sim_oracle::{Judge, RunSettings};
 use mooseng_sim_plan::{NodeRole, Plan};
 use mooseng_volume::{Order, VolumeCommand, VolumeReply, VolumeRequest};
 use std::sync::Arc;
+use std::time::Duration;
 
 const GATEWAY_PORT: u16 = 9423;
+const BARRIER_SPACING: Duration = Duration::from_millis(100);
 
 pub(super) struct Region {
     pub(super) site: Site,
@@ -53,6 +55,7 @@ fn add_cluster(run: &mut ClusterRun<'_>, site: Site, observer: &Arc<Observer>) -
     run.monitor.add_region(node(run, &site.node(NodeRole::Meta, 1).to_string()), Arc::new(monitor));
     run.without_faults(|run| servers.format(&mut run.sim, &plan));
     servers.watch(observer.hook(site));
+    servers.configure(|config| config.maintenance.barrier_spacing = BARRIER_SPACING);
     for process in servers.processes(&run.sim, &record) {
         run.sim.install(process.node, move |env| process.clone().start(env));
     }
@@ -75,6 +78,7 @@ impl Region {
     pub(super) fn add(run: &mut ClusterRun<'_>, site: Site, observer: &Arc<Observer>) -> Self {
         let region = if site == Site::FIRST {
             run.servers.watch(observer.hook(site));
+            run.servers.configure(|config| config.maintenance.barrier_spacing = BARRIER_SPACING);
             Self {
                 site,
                 plan: run.plan.clone(),

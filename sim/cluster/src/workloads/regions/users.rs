@@ -7,6 +7,7 @@ use bytes::Bytes;
 use mooseng_client::mount::{AccessMode, FsError, HandleId, Mount, NewFile, Reserve, WriteMode};
 use mooseng_client::write_behind::WriteBehind;
 use mooseng_core::env::{Env, sleep};
+use mooseng_core::history::View;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{
     Answer, AttrChange, Caller, FileLock, HeldRange, LockKind, LockOwner, LockRange, Name, Op, Refusal,
@@ -275,6 +276,14 @@ impl<'a> User<'a> {
         }
     }
 
+    async fn look_into_trash(&self) {
+        let volume = self.volume.id;
+        let Ok(page) = self.mount.list_view(ROOT, View::Trash, volume.root(), 0, 100).await else { return };
+        for (entry, _) in page.entries.iter().filter(|(entry, _)| !is_directory(entry.inode)) {
+            self.region.observer.report(self.region.observer.check_removal_is_safe(volume, entry.inode));
+        }
+    }
+
     /// Reads files. Each must have the bytes of the model, for as long as the member `is_unchanged`.
     async fn compare(&self, files: &[InodeId], is_unchanged: impl Fn() -> bool) -> Result<(), String> {
         let contents = self.region.observer.contents(self.region.site, self.volume.id, files)?;
@@ -322,6 +331,9 @@ pub(super) async fn keep_changing(region: Arc<Region>, env: Env, volume: Volume,
 pub(super) async fn keep_looking(region: Arc<Region>, env: Env, volume: Volume, end: Instant) {
     let Ok(mut user) = User::new(&region, &env, volume).await else { return };
     while env.true_time() < end {
+        if volume.mode == Mode::Strong && region.plan.knobs.trash_seconds > 0 && user.rng.chance(300_000) {
+            user.look_into_trash().await;
+        }
         user.look().await;
         sleep(&env, Duration::from_millis(user.rng.between(1, 50))).await;
     }

@@ -74,6 +74,7 @@ async fn grant(env: &Env, config: &MountConfig, name: &str, path: &str) -> Princ
         uid: OWNER,
         gid: OWNER,
         denied: Operations::default(),
+        history: false,
     };
     let request =
         &GrantExportRequest { name: name.to_owned(), path: path.to_owned().into(), rule: Some(rule.into()) };

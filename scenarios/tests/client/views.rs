@@ -1,0 +1,287 @@
+//! The trash and snapshots through mounts, in three groups. Each directory is in another group than its parent.
+
+use crate::cluster::{add_chunk_servers, add_idle_node, add_metadata_groups, metadata_addresses};
+use mooseng_client::SessionConfig;
+use mooseng_client::data::{SliceStore, SliceStoreConfig};
+use mooseng_client::file::compactor::{self, CompactorConfig, WorkerSession};
+use mooseng_client::mount::{AccessMode, FsError, Mount, MountConfig, NewFile, Seek, WriteMode};
+use mooseng_client::write_behind::WriteBehind;
+use mooseng_core::env::{Env, sleep};
+use mooseng_core::export::{Export, ExportRule};
+use mooseng_core::history::{Snapshot, SnapshotNumber, View};
+use mooseng_core::id::{InodeId, ServerId};
+use mooseng_core::identity::Principal;
+use mooseng_core::namespace::{
+    Access, Answer, AttrChange, Caller, Name, Op, Query, Refusal, RenameMode, SliceInfo,
+};
+use mooseng_net::history::{SnapshotClient, SnapshotRoot};
+use mooseng_net::hosts::LeaderRoute;
+use mooseng_net::proto::exports::{ExportsClient, GrantExportRequest};
+use mooseng_net::rpc::ChannelConfig;
+use mooseng_sim_machine::{MachineConfig, Sim, Simulated};
+use std::time::Duration;
+
+const ROOT: &Caller = &Caller::ROOT;
+const USER: &Caller = &Caller { uid: 7, gid: 7, groups: Vec::new() };
+const WRITE: AccessMode =
+    AccessMode { read: true, write: true, execute: false, append: false, keeps_atime: true };
+const STALE: FsError = FsError::Refused(Refusal::Stale);
+/// Too many for an inline slice.
+const BYTES: usize = 100_000;
+
+struct Cluster {
+    env: Env,
+    mount: Mount,
+}
+
+fn name(text: &str) -> Name {
+    Name::new(text.to_owned()).unwrap()
+}
+
+async fn mount(env: &Env) -> Mount {
+    Mount::open(env, MountConfig::new(SessionConfig::new(metadata_addresses()))).await.unwrap()
+}
+
+fn run<F: Future<Output = ()> + Send>(story: impl FnOnce(Cluster) -> F + Send + 'static) {
+    let mut sim = Sim::new(1, MachineConfig::calm());
+    add_metadata_groups(&mut sim, 3, |config| {
+        config.files.remote_directories_percent = Some(100);
+        config.maintenance.barrier_spacing = Duration::from_millis(10);
+        config.compaction.inline_age = Duration::from_secs(2);
+    });
+    add_chunk_servers(&mut sim, &metadata_addresses());
+    let node = add_idle_node(&mut sim, "client");
+    sim.run_for(Duration::from_secs(3));
+    let env = sim.env(node);
+    let story = async move {
+        let worker = env.acting_as(Principal::chunk(ServerId(1)));
+        let session = WorkerSession::new(&worker, SessionConfig::new(metadata_addresses()));
+        let store = SliceStore::new(&worker, SliceStoreConfig::default(), session.clone());
+        env.spawn("worker", compactor::run(worker, CompactorConfig::default(), store, session));
+        Box::pin(story(Cluster { mount: mount(&env).await, env })).await
+    };
+    sim.run(node, Duration::from_secs(200), story).expect("in time");
+}
+
+async fn read(
+    mount: &Mount,
+    caller: &Caller,
+    view: View,
+    parent: InodeId,
+    text: &str,
+) -> Result<Vec<u8>, FsError> {
+    let attr = mount.view_attr(caller, view, &Query::Lookup { parent, name: name(text) }).await?;
+    Ok(mount.open_view(caller, view, attr.inode, Access::READ).await?.read(0, 1 << 20).await?.to_vec())
+}
+
+async fn slices(mount: &Mount, view: View, inode: InodeId) -> Vec<SliceInfo> {
+    match mount.query_view(ROOT, view, &Query::Map { inode, offset: 0, length: 1 << 20 }).await {
+        Ok(Answer::Map { slices, .. }) => slices,
+        other => panic!("{other:?}"),
+    }
+}
+
+async fn snapshot_names(mount: &Mount, caller: &Caller, directory: InodeId) -> Vec<Name> {
+    mount.snapshots_of(caller, directory).await.unwrap().into_iter().map(|snapshot| snapshot.name).collect()
+}
+
+impl Cluster {
+    fn route(&self) -> LeaderRoute {
+        LeaderRoute::new(&self.env, metadata_addresses(), ChannelConfig::default(), Duration::from_secs(30))
+    }
+
+    async fn wait(&self, seconds: u64) {
+        sleep(&self.env, Duration::from_secs(seconds)).await;
+    }
+
+    async fn change(&self, op: Op) {
+        Box::pin(self.mount.change(ROOT, &op)).await.unwrap();
+    }
+
+    async fn mkdir(&self, parent: InodeId, text: &str, mode: u16) -> InodeId {
+        let op = Op::Mkdir { parent, name: name(text), mode, umasked: 0, uid: 0, gid: 0 };
+        Box::pin(self.mount.change_inode(ROOT, &op)).await.unwrap().inode
+    }
+
+    async fn chmod(&self, inode: InodeId, mode: u16) {
+        self.change(Op::SetAttr { inode, change: AttrChange { mode: Some(mode), ..AttrChange::default() } })
+            .await;
+    }
+
+    async fn move_to(&self, source_parent: InodeId, text: &str, target_parent: InodeId) {
+        let mode = RenameMode::Keep;
+        self.change(Op::Rename {
+            source_parent,
+            source_name: name(text),
+            target_parent,
+            target_name: name(text),
+            mode,
+        })
+        .await;
+    }
+
+    async fn write(&self, parent: InodeId, text: &str, offset: u64, bytes: &[u8]) -> InodeId {
+        let (attr, handle) =
+            Box::pin(self.mount.create(ROOT, NewFile::plain(parent, name(text)), WRITE)).await.unwrap();
+        self.mount.write(handle, offset, bytes, WriteMode::default()).await.unwrap();
+        self.mount.release(handle).await.unwrap();
+        attr.inode
+    }
+
+    async fn snapshot(&self, root: InodeId, text: &str) -> Snapshot {
+        SnapshotClient::new(self.route()).create(&SnapshotRoot::of(root), &name(text)).await.unwrap()
+    }
+
+    async fn export(&self, path: &'static str, history: bool) -> Mount {
+        let rule = ExportRule { history, ..ExportRule::default() };
+        let request =
+            &GrantExportRequest { name: history.to_string(), path: path.into(), rule: Some(rule.into()) };
+        let grant =
+            |channel, end| async move { ExportsClient::new(channel).grant_export(request, end).await };
+        let export = Export::try_from(self.route().call(grant).await.unwrap().export.unwrap()).unwrap();
+        mount(&self.env.acting_as(export.principal)).await
+    }
+}
+
+#[test]
+fn a_directory_lists_the_snapshots_in_which_the_user_could_reach_it() {
+    run(async |cluster: Cluster| {
+        let mount = &cluster.mount;
+        let home = cluster.mkdir(InodeId::ROOT, "home", 0o755).await;
+        let anna = cluster.mkdir(home, "anna", 0o700).await;
+        cluster.snapshot(home, "before").await;
+        let work = cluster.mkdir(anna, "work", 0o755).await;
+        cluster.snapshot(home, "closed").await;
+        cluster.chmod(anna, 0o755).await;
+        let outer = cluster.snapshot(home, "same").await;
+        let inner = cluster.snapshot(anna, "same").await;
+        cluster.move_to(anna, "work", InodeId::ROOT).await;
+        cluster.snapshot(home, "after").await;
+
+        let all = [name("closed"), outer.numbered_name(), name("same")];
+        assert_eq!(snapshot_names(mount, ROOT, work).await, all);
+        assert_eq!(snapshot_names(mount, USER, work).await, all[1..]);
+        assert_eq!(mount.find_snapshot(USER, work, &all[0]).await, Err(Refusal::NotFound.into()));
+        assert_eq!(mount.find_snapshot(USER, work, &all[1]).await.unwrap().number, outer.number);
+        assert_eq!(mount.find_snapshot(USER, work, &all[2]).await, Ok(inner));
+        cluster.chmod(home, 0o700).await;
+        assert_eq!(snapshot_names(mount, USER, work).await, all[2..], "the inner root is closed now");
+        let never = View::Snapshot(SnapshotNumber(u32::MAX));
+        assert_eq!(mount.view_attr(ROOT, never, &Query::GetAttr { inode: home }).await, Err(STALE));
+    });
+}
+
+#[test]
+fn a_copy_shares_the_slices_of_its_view_and_outlives_it() {
+    run(async |cluster: Cluster| {
+        let mount = &cluster.mount;
+        let home = cluster.mkdir(InodeId::ROOT, "home", 0o755).await;
+        let inode = cluster.write(home, "file", 8_192, &[1; BYTES]).await;
+        let snapshot = cluster.snapshot(home, "old").await;
+        let old = View::Snapshot(snapshot.number);
+        cluster.write(home, "file", 8_192, &[2; BYTES]).await;
+        cluster.wait(6).await;
+        cluster.change(Op::Unlink { parent: home, name: name("file") }).await;
+        cluster.wait(2).await;
+        let mut copies = Vec::new();
+        for (view, byte, parent) in [(old, 1, home), (old, 1, InodeId::ROOT), (View::Trash, 2, InodeId::ROOT)]
+        {
+            let source = mount.open_view(ROOT, view, inode, Access::READ).await.unwrap();
+            assert_eq!(source.seek(0, Seek::Data).await, Ok(Some(8_192)));
+            let (copy, handle) =
+                mount.create(ROOT, NewFile::plain(parent, name(&byte.to_string())), WRITE).await.unwrap();
+            assert_eq!(
+                mount.copy_from_view(ROOT, (&source, 0), (handle, 0), u64::MAX).await,
+                Ok(source.attr().size)
+            );
+            assert_eq!(slices(mount, View::Live, copy.inode).await, slices(mount, view, inode).await);
+            copies.push((handle, byte));
+        }
+        let open = mount.open_view(ROOT, old, inode, Access::READ).await.unwrap();
+        SnapshotClient::new(cluster.route()).remove_found(&snapshot).await.unwrap();
+        cluster.change(Op::PurgeTrash { directory: home, after: 0, last: 0, inodes: vec![inode] }).await;
+        cluster.wait(20).await;
+        assert_eq!(open.read(8_192, 1).await, Err(STALE));
+        for (handle, byte) in copies {
+            assert!(mount.read(handle, 8_192, 2 * BYTES).await.unwrap() == vec![byte; BYTES]);
+        }
+        let borrowing = View::Snapshot(cluster.snapshot(InodeId::ROOT, "new").await.number);
+        assert!(read(mount, USER, borrowing, InodeId::ROOT, "2").await.unwrap()[8_192..] == vec![2; BYTES]);
+    });
+}
+
+#[test]
+fn the_trash_shows_queued_removals_but_no_name_without_its_inode() {
+    run(async |cluster: Cluster| {
+        let mount = &cluster.mount;
+        let home = cluster.mkdir(InodeId::ROOT, "home", 0o755).await;
+        let gone = cluster.write(InodeId::ROOT, "gone", 0, b"gone").await;
+        cluster.write(InodeId::ROOT, "far", 0, b"far").await;
+        for number in 0..20 {
+            cluster.write(home, &number.to_string(), 0, b"near").await;
+        }
+        cluster.wait(6).await;
+        for text in ["gone", "far"] {
+            cluster.move_to(InodeId::ROOT, text, home).await;
+            cluster.change(Op::Unlink { parent: home, name: name(text) }).await;
+            assert_eq!(read(mount, ROOT, View::Trash, home, text).await.unwrap(), text.as_bytes());
+        }
+        cluster.change(Op::PurgeTrash { directory: home, after: 0, last: 0, inodes: vec![gone] }).await;
+        assert_eq!(read(mount, ROOT, View::Trash, home, "gone").await, Err(Refusal::NotFound.into()));
+        mount.set_write_behind(WriteBehind::On);
+        let mut queued = 0;
+        for number in 0..20 {
+            let name = name(&number.to_string());
+            mount.lookup(ROOT, home, name.clone()).await.unwrap();
+            let began = cluster.env.clock().now();
+            cluster.change(Op::Unlink { parent: home, name }).await;
+            queued += u32::from(cluster.env.clock().now() == began);
+            let page = mount.list_view(ROOT, View::Trash, home, 0, 100).await.unwrap();
+            assert_eq!(page.entries.len(), number + 2);
+            assert!(page.entries.iter().all(|(entry, attr)| attr.unwrap().inode == entry.inode));
+        }
+        assert!(queued > 0);
+    });
+}
+
+#[test]
+fn an_export_reads_a_file_that_has_left_without_its_later_bytes() {
+    run(async |cluster: Cluster| {
+        let home = cluster.mkdir(InodeId::ROOT, "home", 0o755).await;
+        let with = cluster.export("/home", true).await;
+        let without = cluster.export("/home", false).await;
+        let inode = cluster.write(home, "file", 0, b"public").await;
+        let view = View::Snapshot(cluster.snapshot(InodeId::ROOT, "old").await.number);
+        cluster.move_to(home, "file", InodeId::ROOT).await;
+        cluster.write(InodeId::ROOT, "file", 6, b"secret").await;
+        cluster.wait(10).await;
+        assert!(slices(&cluster.mount, view, inode).await[0].length >= 12, "both writes share a slice");
+
+        assert_eq!(read(&with, USER, view, home, "file").await.unwrap(), b"public");
+        assert_eq!(slices(&with, view, inode).await[0].length, 6);
+        assert_eq!(with.getattr(USER, inode).await, Err(STALE));
+        assert_eq!(read(&with, USER, view, InodeId::ROOT, "home").await, Err(STALE));
+        assert_eq!(read(&without, USER, view, home, "file").await, Err(Refusal::NotPermitted.into()));
+        assert_eq!(without.snapshots_of(USER, home).await, Err(Refusal::NotPermitted.into()));
+    });
+}
+
+#[test]
+fn a_tag_in_the_trash_ends_with_its_removed_name() {
+    run(async |cluster: Cluster| {
+        let home = cluster.mkdir(InodeId::ROOT, "home", 0o777).await;
+        let export = cluster.export("/home", true).await;
+        let inode = cluster.write(InodeId::ROOT, "file", 0, b"public").await;
+        cluster.change(Op::Link { inode, parent: home, name: name("link") }).await;
+        cluster.wait(6).await;
+        cluster.mount.change(USER, &Op::Unlink { parent: home, name: name("link") }).await.unwrap();
+        assert_eq!(read(&export, USER, View::Trash, home, "link").await.unwrap(), b"public");
+
+        cluster.write(InodeId::ROOT, "file", 0, b"secret").await;
+        assert_eq!(read(&export, USER, View::Trash, home, "link").await, Err(Refusal::NotFound.into()));
+        cluster.change(Op::PurgeTrash { directory: home, after: 0, last: 0, inodes: vec![inode] }).await;
+        cluster.change(Op::Unlink { parent: InodeId::ROOT, name: name("file") }).await;
+        assert_eq!(read(&cluster.mount, ROOT, View::Trash, InodeId::ROOT, "file").await.unwrap(), b"secret");
+        assert_eq!(export.open_view(USER, View::Trash, inode, Access::READ).await.err(), Some(STALE));
+    });
+}

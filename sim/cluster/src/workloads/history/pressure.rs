@@ -1,0 +1,148 @@
+//! The trash gives way to a shortage, and not to a wrong clock. No fault heals here, and no limit rises.
+
+use super::History;
+use super::changes::READ_AND_WRITE;
+use super::client::{Client, Failure, ROOT, Scene, Turn, require};
+use super::copies::LONG;
+use crate::ClusterRun;
+use futures::FutureExt;
+use mooseng_client::mount::{FsError, NewFile, WriteMode};
+use mooseng_core::env::{Env, sleep};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{Op, Refusal, XattrMode, XattrName};
+use mooseng_core::placement::FREE_BYTES_MIN;
+use mooseng_core::probe;
+use mooseng_sim_machine::{Fault, lock};
+use mooseng_sim_model::testing::{name, unlink};
+use mooseng_sim_oracle::past::{GIVES_WAY, TRASH};
+use mooseng_sim_plan::{NodeName, Pressure};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// About 30 files fill the memory with their attributes, or the disks with their data.
+pub(super) const BUDGET_BYTES: u64 = 1 << 20;
+const ATTRIBUTE_BYTES: usize = 30_000;
+const SPARE_BYTES: u64 = 1_200 << 10;
+const FILE_BYTES: usize = 80_000;
+/// So many files never fit.
+const FILES_MAX: u32 = 70;
+const SNAPSHOT_FILES: u32 = 12;
+/// Without a trash, a removed file would be gone after a few of these.
+const FILE_PAUSE: Duration = Duration::from_millis(150);
+/// The sweep, the deletion of parts and the reports of free space take less.
+const FREEING_MAX: Duration = Duration::from_secs(6);
+const CALL_MAX: Duration = Duration::from_secs(20);
+
+impl History {
+    pub(super) fn apply_pressure(&self, run: &mut ClusterRun<'_>) {
+        match run.plan.workloads.pressure {
+            Pressure::None => return,
+            Pressure::Clock => return self.step_clock(run),
+            Pressure::Memory => {}
+            Pressure::Disks => {
+                for node in run.chunk_servers.names() {
+                    run.inject(&Fault::DiskFull {
+                        node,
+                        free_bytes: FREE_BYTES_MIN + SPARE_BYTES,
+                        for_ms: None,
+                    });
+                }
+            }
+        }
+        self.attempt(run, exhaust).unwrap_or_else(|what| self.scene.fail(GIVES_WAY, what));
+    }
+
+    /// The leader's clock jumps beyond the retention of the copies.
+    fn step_clock(&self, run: &mut ClusterRun<'_>) {
+        let lasting = || {
+            let past = lock(&self.scene.past);
+            let names = past.states.all().flat_map(|state| state.removed_names());
+            names
+                .filter(|(_, name)| (name.expiry.0 - name.time.0) / 1_000_000_000 + 1 >= LONG.0.into())
+                .count()
+        };
+        let before = lasting();
+        let node = NodeName::Server(run.monitor.leader().unwrap_or(1)).to_string();
+        let by_ms = 2_000 * i64::from(LONG.0);
+        run.inject(&Fault::WallStep { node: node.clone(), by_ms });
+        run.run_for(Duration::from_secs(2));
+        if lasting() < before {
+            self.scene.fail(TRASH, "trash expires by a clock that no other voter confirms".to_owned());
+        }
+        run.inject(&Fault::WallStep { node, by_ms: -by_ms });
+    }
+}
+
+async fn exhaust(env: Env, scene: Arc<Scene>) -> Turn {
+    let mut config = scene.mount_config(&env);
+    config.session.operation_timeout = CALL_MAX;
+    config.file.operation_timeout = CALL_MAX;
+    config.store.write_max = CALL_MAX;
+    let mut client = Client::open(&env, &scene, config).await?;
+    let directory = client.ensure_directory(InodeId::ROOT, "ballast").await?;
+    client.change(Op::SetRetention { directory, retention: LONG }).await?;
+    // Only the trash grows.
+    for number in 0..FILES_MAX {
+        client.add_ballast(directory, number, "while only the trash has files").await?;
+        client.change(unlink(directory, &number.to_string())).await?;
+    }
+    for number in 0..SNAPSHOT_FILES {
+        client.add_ballast(directory, number, "beside a full trash").await?;
+    }
+    let taken = client.take("ballast", directory).await?;
+    let mut count = SNAPSHOT_FILES;
+    while client.try_ballast(directory, count).await? {
+        count += 1;
+        require(GIVES_WAY, count < FILES_MAX, || "the space never runs out".to_owned())?;
+    }
+    let trashed: u64 = client.past().states.all().map(|state| state.trash_total().files).sum();
+    require(GIVES_WAY, trashed == 0, || format!("a write gets ENOSPC while the trash has {trashed} files"))?;
+    // The snapshot keeps their space, and must not give way.
+    for number in 0..SNAPSHOT_FILES {
+        client.change(unlink(directory, &number.to_string())).await?;
+    }
+    sleep(&env, FREEING_MAX / 2).await;
+    for inode in taken.image.nodes.keys() {
+        client.check_inode(&taken, *inode).await?;
+    }
+    client.remove(&taken.snapshot).await?;
+    sleep(&env, FREEING_MAX).await;
+    for number in 0..SNAPSHOT_FILES / 3 {
+        client.add_ballast(directory, number, "after the removal of a snapshot").await?;
+    }
+    probe!("the removal of a snapshot ends a shortage");
+    client.close(Ok(())).await
+}
+
+impl Client {
+    async fn add_ballast(&self, directory: InodeId, number: u32, when: &str) -> Turn {
+        require(GIVES_WAY, self.try_ballast(directory, number).await?, || {
+            format!("file {number} gets ENOSPC {when}")
+        })
+    }
+
+    /// Returns false if there is no space.
+    async fn try_ballast(&self, directory: InodeId, number: u32) -> Turn<bool> {
+        sleep(&self.env, FILE_PAUSE).await;
+        let written = self.write_ballast(NewFile::plain(directory, name(&number.to_string()))).boxed().await;
+        self.scene.trace(|| format!("writes file {number}: {written:?}"));
+        match written {
+            Ok(()) => Ok(true),
+            Err(FsError::Refused(Refusal::NoSpace) | FsError::NoSpace { .. }) => Ok(false),
+            Err(error) => Err(Failure::Call(error)),
+        }
+    }
+
+    async fn write_ballast(&self, file: NewFile) -> Result<(), FsError> {
+        let (attr, handle) = self.mount.create(ROOT, file, READ_AND_WRITE).await?;
+        let result = if self.scene.workloads.pressure == Pressure::Disks {
+            let written = self.mount.write(handle, 0, &vec![7; FILE_BYTES], WriteMode::default()).await;
+            written.and(self.mount.fsync(handle).await)
+        } else {
+            let name = XattrName::new("user.a").expect("a valid name");
+            let value = vec![7; ATTRIBUTE_BYTES].into();
+            self.change(Op::SetXattr { inode: attr.inode, name, value, mode: XattrMode::Set }).await.map(drop)
+        };
+        result.and(self.mount.release(handle).await)
+    }
+}
