@@ -1,4 +1,6 @@
 """What the end-to-end scripts share: they run commands, wait for conditions, and write in the background."""
+import os
+import re
 import subprocess
 import sys
 import tempfile
@@ -8,6 +10,11 @@ import traceback
 from concurrent.futures import ThreadPoolExecutor
 
 WAIT_SECONDS_MAX = 300
+POSIX_SETTINGS = """
+features = { posix_fallocate = {}, rename_ctime = {}, utime_now = {}, utimensat = {} }
+settings = { naptime = 0.01, allow_remount = false }
+dummy_auth = { entries = [["nobody", "nogroup"], ["daemon", "daemon"]] }
+"""
 
 
 def run(*command, **options):
@@ -22,6 +29,17 @@ def make_newer_build(binary, copy):
     copy.chmod(0o755)
     assert run(copy, "upgrade", "levels") != run(binary, "upgrade", "levels"), "the copy has no further level"
     return copy
+
+
+def check_posix(prefix, local):
+    """Runs pjdfstest in a new directory. `local` is a directory of another file system."""
+    (local / "settings.toml").write_text(POSIX_SETTINGS)
+    # Some other lengths break the suite's arithmetic of paths.
+    directory = str(prefix).ljust(36, "s")
+    os.mkdir(directory)
+    command = ["pjdfstest", "-c", local / "settings.toml", "-p", directory, "-s", local]
+    output = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True).stdout
+    assert "Summary: 0 failed, " in output, (directory, re.findall(r".* FAILED\n.*", output) or output)
 
 
 def wait_until(what, condition):

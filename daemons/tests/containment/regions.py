@@ -166,10 +166,11 @@ def full_region_frees_space(prepare=lambda regions: None):
         before = regions.stored_mib("r1")
         for path in shared.glob("fill*"):
             path.unlink()
-        is_freed = wait_for(lambda: regions.stored_mib("r1") < before / 2, 60)
+        writes = wait_for(lambda: not refusal(write, regions.path("r1", "local"), os.urandom(MIB)), 70)
         merges = regions.sync("/shared", 10)
-        # A mount learns of free space within seconds.
-        writes = wait_for(lambda: not refusal(write, regions.path("r1", "local"), os.urandom(MIB)), 10)
+        # The trash gives way only as far as it must.
+        regions.run("trash purge /shared --yes")
+        is_freed = wait_for(lambda: regions.stored_mib("r1") < before / 2, 60)
         seen = f"{before} MiB before `rm`, {regions.stored_mib('r1')} after; r1 merges: {merges}; it writes again: {writes}"
         return is_freed and merges and writes, seen
 

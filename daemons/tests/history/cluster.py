@@ -1,0 +1,155 @@
+"""A cluster of four groups with a mount, its faults, and PostgreSQL on it."""
+import contextlib
+import json
+import math
+import os
+import random
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+from harness import Writer, run, wait_until
+
+BINARY = os.path.abspath(sys.argv[1])
+MIB = 1 << 20
+
+
+def shell(script, directory):
+    return run("bash", "-ec", script, cwd=directory)
+
+
+def write(path, data):
+    with open(path, "wb") as file:
+        file.write(data)
+        file.flush()
+        os.fsync(file.fileno())
+
+
+def age(path):
+    """Waits until the files of a mount are old enough for the trash."""
+    run("sync", "-f", path)
+    time.sleep(6)
+
+
+def check_equal(source, target):
+    differences = run("rsync", "-naHAXOci", "--delete", f"{source}/", f"{target}/")
+    assert not differences, differences[:2_000]
+
+
+class Cluster(contextlib.ExitStack):
+    def start(self, *options, chunk_mib=None):
+        """Returns the mount point."""
+        self.root = Path(self.enter_context(tempfile.TemporaryDirectory(dir="/var/tmp")))
+        # The trash gives way on a full disk, and that of the computer may be full.
+        self.tmpfs(self.root, 16_000)
+        for server in range(101, 104) if chunk_mib else ():
+            self.tmpfs(self.root / f"data/chunk-{server}", chunk_mib)
+        self.up = self.spawn("up", "--data", self.root / "data", "--chunks", "3", "--groups", "4", "--mount", "none", *options)
+        wait_until("all chunk servers have reported", lambda: "3 of 3 alive" in self.attempt("status").stdout)
+        # In a PID namespace, this is not the default, as it is on a host.
+        os.environ["MOOSENG_MOUNT_SYNCFS"] = "true"
+        self.point = self.mount("m")
+        return self.point
+
+    def tmpfs(self, path, mib):
+        path.mkdir(parents=True, exist_ok=True)
+        run("mount", "-t", "tmpfs", "-o", f"mode=755,size={mib}m", "data", path)
+        self.callback(run, "umount", "--lazy", path)
+
+    def spawn(self, *arguments):
+        process = self.enter_context(subprocess.Popen([BINARY, *arguments], stdout=sys.stderr))
+        self.callback(process.send_signal, signal.SIGINT)
+        return process
+
+    def mount(self, name, *options):
+        point = self.root / name
+        point.mkdir()
+        self.spawn("mount", "--state", self.root, *options, point)
+        wait_until(f"{point} is mounted", point.is_mount)
+        return point
+
+    def attempt(self, words, *arguments):
+        return subprocess.run([BINARY, *words.split(), *arguments], capture_output=True, text=True)
+
+    def run(self, words, *arguments):
+        return run(BINARY, *words.split(), *arguments)
+
+    def check_refused(self, mention, words, *arguments):
+        """The command must fail with one line."""
+        done = self.attempt(words, *arguments)
+        assert done.returncode != 0 and len(done.stderr.splitlines()) == 1 and mention in done.stderr, done
+
+    def snapshot(self, path, name):
+        run("sync", self.point)
+        self.run("snapshot create", path, name)
+        return self.point / path[1:] / ".mooseng/snapshots" / name
+
+    def status(self):
+        return json.loads(self.attempt("status --json").stdout)
+
+    def stored_bytes(self):
+        return sum(server.get("bytes", math.inf) for server in self.status()["chunk_servers"])
+
+    def has_on_disk(self, text):
+        return subprocess.run(["grep", "-rqsF", text, *self.root.glob("data/chunk-10?")]).returncode == 0
+
+    def memory_bytes(self):
+        return sum(group["memory_bytes"] for group in self.status()["groups"])
+
+    def check_all_returns(self):
+        """Removes all files and purges them. No snapshot may be left."""
+        shell("rm -rf ./*; sync .", self.point)
+        self.run("trash purge / --yes")
+        wait_until("all parts are deleted", lambda: self.stored_bytes() == 0)
+        wait_until("only the root is left", lambda: sum(group["inodes"] for group in self.status()["groups"]) == 1)
+        self.run("fsck")
+
+    @contextlib.contextmanager
+    def faults(self):
+        """Kills leaders, which `up` restarts, and moves slots."""
+
+        def fault(step):
+            groups = wait_until("the groups are healthy", healthy_groups)
+            first = random.randrange(3_072)
+            self.run(f"slot move {first}-{first + 1_023} --to {random.choice(groups)['group']}")
+            leader = groups[step % len(groups)]["leader"]
+            os.kill(int(run("pgrep", "-P", str(self.up.pid), "-f", f" meta --data .* --server {leader} ")), signal.SIGKILL)
+
+        def healthy_groups():
+            groups = self.status()["groups"]
+            return all(group["state"] == "healthy" for group in groups) and groups
+
+        faults = Writer(fault, sleep_seconds=8)
+        yield
+        faults.finish()
+        wait_until("the groups are healthy", healthy_groups)
+
+
+class Postgres:
+    PROGRAMS = max(Path("/usr/lib/postgresql").glob("*/bin"))
+
+    def __init__(self, data, port):
+        self.data, self.port = data, str(port)
+
+    def run(self, program, *arguments):
+        variables = os.environ | {"PGDATA": str(self.data), "PGPORT": self.port, "PGHOST": "127.0.0.1", "PGUSER": "postgres"}
+        return run(self.PROGRAMS / program, *arguments, user="postgres", group="postgres", env=variables, cwd="/")
+
+    def create(self):
+        self.data.mkdir()
+        shutil.chown(self.data, "postgres", "postgres")
+        self.run("initdb", "-k", "-A", "trust")
+        return self
+
+    def __enter__(self):
+        # In a clone, it names the process of the original.
+        (self.data / "postmaster.pid").unlink(missing_ok=True)
+        self.run("pg_ctl", "-o", "-k ''", "-l", "/dev/null", "-t", "300", "start")
+        return self
+
+    def __exit__(self, *_):
+        self.run("pg_ctl", "-m", "immediate", "stop")
