@@ -26,6 +26,8 @@ const SPARE_BYTES: u64 = 1_200 << 10;
 const FILE_BYTES: usize = 80_000;
 /// So many files never fit.
 const FILES_MAX: u32 = 70;
+/// So many leave no space. A mount writes more into the disks' reserve, until it learns that they are full.
+const FULL_FILES: u32 = 35;
 const SNAPSHOT_FILES: u32 = 12;
 /// Without a trash, a removed file would be gone after a few of these.
 const FILE_PAUSE: Duration = Duration::from_millis(150);
@@ -97,8 +99,8 @@ async fn exhaust(env: Env, scene: Arc<Scene>) -> Turn {
     }
     let trashed: u64 = client.past().states.all().map(|state| state.trash_total().files).sum();
     require(GIVES_WAY, trashed == 0, || format!("a write gets ENOSPC while the trash has {trashed} files"))?;
-    // The snapshot keeps their space, and must not give way.
-    for number in 0..SNAPSHOT_FILES {
+    // The snapshot keeps the space of its files, and must not give way.
+    for number in (0..SNAPSHOT_FILES).chain(FULL_FILES..count) {
         client.change(unlink(directory, &number.to_string())).await?;
     }
     sleep(&env, FREEING_MAX / 2).await;
