@@ -35,7 +35,7 @@ struct World {
 #[test]
 fn each_number_reads_as_its_copy_and_nothing_remains() {
     let mut waits = 0;
-    for seed in 0..std::env::var("UNDO_SEEDS").map_or(12, |count| count.parse().unwrap()) {
+    for seed in 0..12 {
         let mut world = World::new(seed);
         for step in 1..=300 {
             world.step();

@@ -11,6 +11,17 @@ const WRITE_BEHIND_PROBES: [&str; 4] = [
     "a forger's honest batch takes effect",
 ];
 
+const REGION_PROBES: [&str; 8] = [
+    "slots are released",
+    "local changes are committed",
+    "a restored voter refuses a deposed home",
+    "a resync loses its source",
+    "all followers lose the source of their resync",
+    "a snapshot in a volume is compared with the model",
+    "a file in the trash of a volume is compared with the model",
+    "a schedule removes a snapshot",
+];
+
 const HISTORY_PROBES: [&str; 4] = [
     "a file is read in the trash",
     "a snapshot outlives its metadata servers",
@@ -78,16 +89,7 @@ fn probes(scenario: &str) -> Vec<&'static str> {
             "a leaving leader hands over",
             "no voter confirms the leader's clock",
         ],
-        "regions" => vec![
-            "slots are released",
-            "local changes are committed",
-            "a restored voter refuses a deposed home",
-            "a resync loses its source",
-            "all followers lose the source of their resync",
-            "a snapshot in a volume is compared with the model",
-            "a file in the trash of a volume is compared with the model",
-            "a schedule removes a snapshot",
-        ],
+        "regions" => REGION_PROBES.to_vec(),
         "limits" => vec!["a file takes another slot than its directory"],
         "cluster-beyond" => vec!["a rebuild outlasts its round"],
         "recover" => vec!["a replica learns that its group was replaced"],
