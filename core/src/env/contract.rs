@@ -42,7 +42,7 @@ macro_rules! contract_cases {
                 a_gap_reads_as_zeros, set_len_truncates_and_extends, handles_share_one_file,
                 buffers_are_owned, concurrent_writes_do_not_interfere, a_large_write_is_complete,
                 sync_succeeds, write_durably_behaves_like_write_at, write_filler_behaves_like_write_at,
-                out_of_range_offsets_fail_cleanly,
+                out_of_range_offsets_fail_cleanly, allocate_only_extends, punch_zeroes_only_its_range,
                 free_space_is_at_most_total;
             names: open_modes_check_existence, missing_names_are_not_found, directories_nest,
                 a_list_is_sorted, a_rename_replaces, a_rename_moves_between_directories,

@@ -116,6 +116,14 @@ pub trait File: Send + Sync + 'static {
     /// Truncates the file or extends it with zeros.
     async fn set_len(&self, len: u64) -> Result<(), DiskError>;
 
+    /// Extends a shorter file to `len` with zeros. Reserves their space, if possible without writing them. Durable
+    /// only after `sync`. After `NoSpace`, the file may have grown by a part of it.
+    async fn allocate(&self, len: u64) -> Result<(), DiskError>;
+
+    /// Makes a range read as zeros, and frees the whole blocks in it. The length stays. Like a write, a crash may keep
+    /// this for any subset of its sectors until `sync` has returned. Fails on a file system without holes.
+    async fn punch(&self, offset: u64, len: u64) -> Result<(), DiskError>;
+
     /// Returns an immutable range to send as a frame body. The range must lie within the file.
     async fn extent(&self, offset: u64, len: u64) -> Result<Arc<dyn Extent>, DiskError>;
 }

@@ -27,6 +27,8 @@ pub struct Stats {
     pub frames_encoded: u64,
     /// Of files and of directories.
     pub syncs: u64,
+    /// Of spinning disks.
+    pub seeks: u64,
     pub faults: BTreeMap<&'static str, FaultCount>,
     pub points: BTreeMap<&'static str, PointCount>,
 }

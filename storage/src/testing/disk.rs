@@ -335,6 +335,16 @@ impl File for TestFile {
         Ok(())
     }
 
+    async fn allocate(&self, len: u64) -> Result<(), DiskError> {
+        let end = self.length().await?;
+        self.write_at(end, vec![0; len.saturating_sub(end) as usize].into()).await
+    }
+
+    async fn punch(&self, offset: u64, len: u64) -> Result<(), DiskError> {
+        let len = len.min(self.length().await?.saturating_sub(offset));
+        self.write_at(offset, vec![0; len as usize].into()).await
+    }
+
     async fn extent(&self, _offset: u64, _len: u64) -> Result<Arc<dyn Extent>, DiskError> {
         Ok(Arc::new(NoExtent))
     }

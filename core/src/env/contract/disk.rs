@@ -61,6 +61,33 @@ pub async fn set_len_truncates_and_extends(env: Env) {
     assert_eq!(file.read_at(0, 1).await, Ok(Bytes::new()));
 }
 
+pub async fn allocate_only_extends(env: Env) {
+    let file = create_file(&env, "file", pattern(1, 5_000)).await;
+    let mut wanted = pattern(1, 5_000).to_vec();
+    for len in [0, 100, 5_000, 20_001, 6_000] {
+        file.allocate(len as u64).await.expect("allocates");
+        wanted.resize(wanted.len().max(len), 0);
+        let found = file.read_at(0, 30_000).await.expect("reads");
+        assert_same(&found, &wanted.clone().into(), &format!("after allocating {len} bytes"));
+    }
+    assert!(file.allocate(u64::MAX).await.is_err());
+}
+
+pub async fn punch_zeroes_only_its_range(env: Env) {
+    let file = create_file(&env, "file", pattern(1, 40_000)).await;
+    let mut wanted = pattern(1, 40_000).to_vec();
+    for (offset, len) in
+        [(7, 0), (4_096, 4_096), (4_096, 4_096), (10_001, 12_000), (39_000, 9_000), (50_000, 1)]
+    {
+        file.punch(offset as u64, len as u64).await.expect("punches");
+        wanted.iter_mut().skip(offset).take(len).for_each(|byte| *byte = 0);
+        let found = file.read_at(0, 60_000).await.expect("reads");
+        assert_same(&found, &wanted.clone().into(), &format!("after a hole of {len} bytes at {offset}"));
+    }
+    file.write_durably(4_096, pattern(2, 100)).await.expect("writes into a hole");
+    assert_same(&file.read_at(4_096, 100).await.expect("reads"), &pattern(2, 100), "in the hole");
+}
+
 pub async fn handles_share_one_file(env: Env) {
     let one = create_file(&env, "file", pattern(1, 100)).await;
     let two = env.disk().open("file", OpenMode::Existing).await.expect("opens twice");

@@ -8,7 +8,7 @@ use mooseng_core::env::{DiskError, Extent, File, async_trait};
 use mooseng_core::telemetry::{Counter, Family};
 use rustix::buffer::spare_capacity;
 use rustix::fd::AsFd;
-use rustix::fs::{Advice, fadvise};
+use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
 use rustix::io::ReadWriteFlags;
 use std::fmt;
 use std::io::{self, IoSliceMut};
@@ -87,6 +87,33 @@ impl FileInner {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
         RECORDER.count(Counter::DiskWritten, bytes.len() as u64);
         timed("write", || self.file.write_all_at(bytes, offset)).map_err(|error| self.disk_error(&error))
+    }
+
+    fn fallocate(&self, flags: FallocateFlags, offset: u64, len: u64) -> rustix::io::Result<()> {
+        // The kernel refuses an empty range.
+        if len == 0 {
+            return Ok(());
+        }
+        rustix::io::retry_on_intr(|| fallocate(&self.file, flags, offset, len))
+    }
+
+    fn allocate(&self, len: u64) -> Result<(), DiskError> {
+        let end = self.length()?;
+        match self.fallocate(FallocateFlags::empty(), end, len.saturating_sub(end)) {
+            Err(rustix::io::Errno::OPNOTSUPP) => {
+                let zeros = vec![0; FILLER_BYTES_MAX];
+                for offset in (end..len).step_by(zeros.len()) {
+                    self.write_at(offset, &zeros[..zeros.len().min((len - offset) as usize)])?;
+                }
+                Ok(())
+            }
+            result => result.map_err(|error| self.disk_error(&error.into())),
+        }
+    }
+
+    fn punch(&self, offset: u64, len: u64) -> Result<(), DiskError> {
+        let flags = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+        self.fallocate(flags, offset, len).map_err(|error| self.disk_error(&error.into()))
     }
 
     fn sync(&self) -> Result<(), DiskError> {
@@ -180,6 +207,14 @@ impl File for RealFile {
 
     async fn set_len(&self, len: u64) -> Result<(), DiskError> {
         self.run(move |handle| handle.file.set_len(len).map_err(|error| handle.disk_error(&error))).await
+    }
+
+    async fn allocate(&self, len: u64) -> Result<(), DiskError> {
+        self.run(move |handle| handle.allocate(len)).await
+    }
+
+    async fn punch(&self, offset: u64, len: u64) -> Result<(), DiskError> {
+        self.run(move |handle| handle.punch(offset, len)).await
     }
 
     async fn extent(&self, offset: u64, len: u64) -> Result<Arc<dyn Extent>, DiskError> {

@@ -141,6 +141,15 @@ impl File for MadFile {
         self.env.image().set_len(self.id, len).map_err(|error| self.with_path(error))
     }
 
+    async fn allocate(&self, len: u64) -> Result<(), DiskError> {
+        self.set_len(len.max(self.length().await?)).await
+    }
+
+    async fn punch(&self, offset: u64, len: u64) -> Result<(), DiskError> {
+        let len = len.min(self.length().await?.saturating_sub(offset));
+        self.write_at(offset, vec![0; len as usize].into()).await
+    }
+
     async fn extent(&self, offset: u64, len: u64) -> Result<Arc<dyn Extent>, DiskError> {
         self.env.hang_if_dead().await;
         let length = self.env.image().length(self.id);

@@ -125,8 +125,19 @@ impl File for SimFile {
         self.submit(|file| DiskOp::SetLength { file, length }).await.map(drop)
     }
 
+    async fn allocate(&self, length: u64) -> Result<(), DiskError> {
+        self.submit(|file| DiskOp::Allocate { file, length }).await.map(drop)
+    }
+
+    async fn punch(&self, offset: u64, len: u64) -> Result<(), DiskError> {
+        self.submit(|file| DiskOp::Punch { file, offset, len }).await.map(drop)
+    }
+
     async fn extent(&self, offset: u64, len: u64) -> Result<Arc<dyn Extent>, DiskError> {
-        let length = self.length().await?;
+        let DiskReply::Length(length) = self.submit(|file| DiskOp::Extent { file, offset, len }).await?
+        else {
+            unreachable!("Extent returns the file's length")
+        };
         if offset.checked_add(len).is_none_or(|end| end > length) {
             let what = format!("{len} bytes at {offset} exceed the file length of {length}");
             return Err(DiskError::Io { path: self.0.path.to_string(), what });

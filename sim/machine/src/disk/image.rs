@@ -90,6 +90,34 @@ impl DiskImage {
         }
     }
 
+    /// Grows to `length` with allocated pages of zeros.
+    pub(crate) fn allocate(&mut self, length: u64, touched: &mut Sectors) {
+        for number in self.length / PAGE_BYTES..length.div_ceil(PAGE_BYTES) {
+            if self.pages.get(number).is_none() {
+                self.pages.entry(number);
+                *touched.entry(number) = u8::MAX;
+            }
+        }
+        self.length = length;
+    }
+
+    /// Zeroes a range, and frees the whole pages in it.
+    pub(crate) fn punch(&mut self, offset: u64, len: u64, touched: &mut Sectors) {
+        let end = offset.saturating_add(len).min(self.length);
+        let mut at = offset;
+        while at < end {
+            let number = at / PAGE_BYTES;
+            let take = (PAGE_BYTES - at % PAGE_BYTES).min(end - at);
+            if take == PAGE_BYTES {
+                self.pages.remove(number);
+                *touched.entry(number) = u8::MAX;
+            } else if self.pages.get(number).is_some() {
+                self.write(at, &vec![0; take as usize], touched);
+            }
+            at += take;
+        }
+    }
+
     fn write_page(&mut self, number: u64, start: usize, piece: &[u8]) {
         let page = self.pages.entry(number);
         if piece.len() == PAGE_BYTES as usize {

@@ -11,6 +11,7 @@ mod names;
 mod neighbours;
 mod operation;
 mod pages;
+mod spindle;
 
 pub use file::SimExtent;
 pub use inspect::FileEdit;
@@ -25,6 +26,7 @@ use image::{DiskImage, PAGE_BYTES, Sectors};
 use mooseng_core::env::{DiskError, DiskSpace};
 use mooseng_core::random::Rng;
 use names::{DurableNames, NameTarget, NameTree, not_found};
+use spindle::Spindle;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -83,6 +85,8 @@ pub(crate) struct NodeDisk {
     syncs: u64,
     pub(crate) damage: DiskDamage,
     checkpoint: Option<DiskCheckpoint>,
+    /// `None` for flash, which runs all operations in parallel.
+    spindle: Option<Spindle>,
     rng: TimedRng,
 }
 
@@ -97,6 +101,7 @@ impl NodeDisk {
             syncs: 0,
             damage: DiskDamage::default(),
             checkpoint: None,
+            spindle: None,
             rng: TimedRng::new(seed, &format!("disk/{node}"), 0, 0),
         }
     }
@@ -248,6 +253,35 @@ impl NodeDisk {
         Ok(())
     }
 
+    fn allocate(&mut self, key: SlabKey, path: &str, length: u64) -> Result<(), DiskError> {
+        if length > FILE_BYTES_MAX {
+            return Err(names::io(path, TOO_LARGE));
+        }
+        let live = &self.file(key, path)?.live;
+        if length <= live.length() {
+            return Ok(());
+        }
+        let missing = live.pages_missing(live.length(), length - live.length());
+        if !self.has_free_pages(missing) {
+            return Err(DiskError::NoSpace { path: path.into() });
+        }
+        let Some(file) = self.files.get_mut(key) else { return Err(not_found(path)) };
+        file.live.allocate(length, &mut file.dirty);
+        file.length_dirty = true;
+        self.used_pages += if file.charged { missing } else { 0 };
+        Ok(())
+    }
+
+    fn punch(&mut self, key: SlabKey, path: &str, offset: u64, len: u64) -> Result<(), DiskError> {
+        let Some(file) = self.files.get_mut(key) else { return Err(not_found(path)) };
+        let before = file.live.page_count();
+        file.live.punch(offset, len, &mut file.dirty);
+        if file.charged {
+            self.used_pages -= before - file.live.page_count();
+        }
+        Ok(())
+    }
+
     /// Starts a sync. Later writes belong to the next one.
     fn begin_sync(&mut self, key: SlabKey) {
         let Some(file) = self.files.get_mut(key) else { return };
@@ -335,6 +369,9 @@ impl NodeDisk {
     fn remount(&mut self) {
         let needed = self.tree.files_needed();
         self.unlinked.clear();
+        if let Some(spindle) = &mut self.spindle {
+            *spindle = Spindle::default();
+        }
         self.used_pages = 0;
         for key in self.files.keys() {
             if !needed.contains(&key) {

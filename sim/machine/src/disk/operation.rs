@@ -37,6 +37,9 @@ pub(crate) enum DiskOp {
     Sync { file: SlabKey },
     Length { file: SlabKey },
     SetLength { file: SlabKey, length: u64 },
+    Allocate { file: SlabKey, length: u64 },
+    Punch { file: SlabKey, offset: u64, len: u64 },
+    Extent { file: SlabKey, offset: u64, len: u64 },
 }
 
 /// The result of a successful request.
@@ -65,19 +68,29 @@ impl DiskOp {
             DiskOp::Sync { .. } => "sync",
             DiskOp::Length { .. } => "length",
             DiskOp::SetLength { .. } => "set length",
+            DiskOp::Allocate { .. } => "allocate",
+            DiskOp::Punch { .. } => "punch",
+            DiskOp::Extent { .. } => "extent",
         }
     }
 
     fn kind(&self) -> Option<OperationKind> {
         match self {
             DiskOp::Read { .. } => Some(OperationKind::Read),
-            DiskOp::Write { .. } | DiskOp::SetLength { .. } => Some(OperationKind::Write),
+            DiskOp::Write { .. }
+            | DiskOp::SetLength { .. }
+            | DiskOp::Allocate { .. }
+            | DiskOp::Punch { .. } => Some(OperationKind::Write),
             DiskOp::Sync { .. } => Some(OperationKind::Sync),
             DiskOp::SyncDirectory => Some(OperationKind::SyncDir),
             DiskOp::Open { new: true } | DiskOp::Rename { .. } | DiskOp::Remove | DiskOp::CreateDirectory => {
                 Some(OperationKind::Names)
             }
-            DiskOp::Open { new: false } | DiskOp::List | DiskOp::Space | DiskOp::Length { .. } => None,
+            DiskOp::Open { new: false }
+            | DiskOp::List
+            | DiskOp::Space
+            | DiskOp::Length { .. }
+            | DiskOp::Extent { .. } => None,
         }
     }
 
@@ -85,7 +98,8 @@ impl DiskOp {
         match self {
             DiskOp::Read { offset, len, .. } => (*offset, *len as u64),
             DiskOp::Write { offset, bytes, .. } => (*offset, bytes.len() as u64),
-            DiskOp::SetLength { length, .. } => (*length, 0),
+            DiskOp::SetLength { length, .. } | DiskOp::Allocate { length, .. } => (*length, 0),
+            DiskOp::Punch { offset, .. } => (*offset, 0),
             _ => (0, 0),
         }
     }
@@ -115,7 +129,7 @@ impl SimWorld {
         waker: &Waker,
     ) -> Option<SlabKey> {
         let now = self.now;
-        let latency = self.operation_latency(node, &op);
+        let latency = self.operation_latency(node, &path, &op);
         let after = match op.kind() {
             Some(kind) => self.on_operation(node, kind, &path, latency)?,
             None => Vec::new(),
@@ -150,7 +164,7 @@ impl SimWorld {
         Some(key)
     }
 
-    fn operation_latency(&mut self, node: NodeId, op: &DiskOp) -> u64 {
+    fn operation_latency(&mut self, node: NodeId, path: &str, op: &DiskOp) -> u64 {
         let now = self.now;
         let config = &self.config.disk;
         let span: NanosRange = match op {
@@ -162,7 +176,10 @@ impl SimWorld {
         let disk = &mut self.nodes[node.0 as usize].disk;
         let rng = disk.rng.at(now);
         let transfer_ns = op.range().1.saturating_mul(1_000_000_000) / config.bytes_per_second.max(1);
-        let latency = (span.draw(rng) + transfer_ns).saturating_mul(disk.damage.slow_factor);
+        let queued =
+            disk.spindle.as_mut().and_then(|spindle| spindle.enqueue(now, path, op, &mut self.stats));
+        let latency =
+            queued.unwrap_or_else(|| span.draw(rng) + transfer_ns).saturating_mul(disk.damage.slow_factor);
         if config.stall_ppm > 0 && rng.chance(config.stall_ppm) {
             disk.damage.stalled_until = disk.damage.stalled_until.max(now + config.stall_ns.draw(rng));
         }
@@ -221,11 +238,18 @@ impl SimWorld {
             DiskOp::List => disk.tree.list(path).map(DiskReply::Names),
             DiskOp::SyncDirectory => self.perform_sync_directory(node, path),
             DiskOp::Space => Ok(DiskReply::Space(disk.space())),
-            DiskOp::Length { file } => {
+            DiskOp::Length { file } | DiskOp::Extent { file, .. } => {
                 disk.file(file, path).map(|file| DiskReply::Length(file.live.length()))
             }
             DiskOp::SetLength { file, length } => {
                 disk.set_length(file, path, length).map(|()| DiskReply::Done)
+            }
+            DiskOp::Allocate { file, length } => {
+                let allocated = disk.allocate(file, path, length);
+                self.finish_growth(node, path, allocated)
+            }
+            DiskOp::Punch { file, offset, len } => {
+                disk.punch(file, path, offset, len).map(|()| DiskReply::Done)
             }
             DiskOp::Read { file, mut offset, len } => {
                 if take_matching(&mut disk.damage.misdirected_reads, path) {
@@ -262,6 +286,17 @@ impl SimWorld {
         if ppm > 0 && disk.rng.at(now).chance(ppm) {
             disk.write_back(file, now);
         }
+        self.finish_growth(node, path, written)
+    }
+
+    /// Reports the fault of a full disk if it has caused this result.
+    fn finish_growth(
+        &mut self,
+        node: NodeId,
+        path: &str,
+        written: Result<(), DiskError>,
+    ) -> Result<DiskReply, DiskError> {
+        let disk = &self.node(node).disk;
         if matches!(written, Err(DiskError::NoSpace { .. })) && disk.damage.used_pages_max != u64::MAX {
             self.struck(node, "disk-full", path.to_string());
         }
@@ -305,7 +340,11 @@ impl SimWorld {
         let operation = self.operations.get_mut(key)?;
         let read_only = matches!(
             operation.op,
-            DiskOp::Read { .. } | DiskOp::List | DiskOp::Space | DiskOp::Length { .. }
+            DiskOp::Read { .. }
+                | DiskOp::List
+                | DiskOp::Space
+                | DiskOp::Length { .. }
+                | DiskOp::Extent { .. }
         );
         if operation.result.is_some() || read_only {
             return self.operations.remove(key);
@@ -357,6 +396,12 @@ impl SimWorld {
                 DiskOp::SyncDirectory if applied => drop(disk.sync_dir(&operation.path)),
                 DiskOp::SetLength { file, length } if applied => {
                     drop(disk.set_length(file, &operation.path, length));
+                }
+                DiskOp::Allocate { file, length } if applied => {
+                    drop(disk.allocate(file, &operation.path, length))
+                }
+                DiskOp::Punch { file, offset, len } if applied => {
+                    drop(disk.punch(file, &operation.path, offset, len))
                 }
                 _ => {}
             }

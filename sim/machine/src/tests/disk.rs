@@ -223,3 +223,51 @@ fn an_extent_holds_the_space_of_a_removed_file() {
     });
     assert_eq!(used, Some((40_960, 40_960, 0)));
 }
+
+#[test]
+fn an_unsynced_hole_survives_in_any_part() {
+    let zeros_after = |seed, syncs: bool| {
+        let punch = move |env: Env| async move {
+            let file = create_durable(&env, "f", 7, 16_384).await;
+            file.punch(4_096, 8_192).await.unwrap();
+            if syncs {
+                file.sync().await.unwrap();
+            }
+        };
+        let bytes = read_after(seed, punch, Fault::Crash { node: "a".into(), restart_ms: Some(1) }).unwrap();
+        assert!(bytes[..4_096] == [7; 4_096] && bytes[12_288..] == [7; 4_096]);
+        bytes.iter().filter(|byte| **byte == 0).count()
+    };
+    let seen = BTreeSet::from_iter((0..SEEDS).map(|seed| zeros_after(seed, false)));
+    assert!(seen.contains(&0) && seen.contains(&8_192) && seen.len() > 2, "{seen:?}");
+    assert!((0..SEEDS).all(|seed| zeros_after(seed, true) == 8_192));
+}
+
+#[test]
+fn allocation_takes_space_and_a_hole_returns_it() {
+    let mut sim = alone(1);
+    inject(&mut sim, Fault::DiskFull { node: "a".into(), free_bytes: 16_384, for_ms: None }, 1);
+    run_on(&mut sim, A, |env| async move {
+        let file = create(&env, "f", 7, 10).await;
+        file.allocate(16_384).await.unwrap();
+        assert!(matches!(file.allocate(16_385).await, Err(DiskError::NoSpace { .. })));
+        file.write_at(0, vec![7; 16_384].into()).await.unwrap();
+        file.punch(1, 12_288).await.unwrap();
+        assert_eq!(env.disk().space().await.unwrap().free, 8_192);
+    });
+}
+
+#[test]
+fn a_spinning_disk_serves_one_access_at_a_time() {
+    let mut sim = alone(1);
+    sim.set_spinning(A);
+    run_on(&mut sim, A, |env| async move {
+        let file = create(&env, "f", 0, 600_000).await;
+        for (offsets, seeks) in [([0, 200_000, 400_000], 1), ([400_000, 200_000, 0], 3)] {
+            let start = env.clock().now();
+            futures::future::join_all(offsets.map(|offset| file.read_at(offset, 200_000))).await;
+            let micros = env.clock().now().since(start).as_micros();
+            assert!(micros.abs_diff(3_000 + seeks * 8_000) < 100, "{offsets:?} take {micros} us");
+        }
+    });
+}
