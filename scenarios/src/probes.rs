@@ -20,6 +20,7 @@ pub const CLUSTER_PROBES: &[&str] = &[
     "slice committed under-replicated",
     "source of a repair failed",
     "store batch served more than one",
+    "store punched a hole",
     "store recovers a part that was deleted and stored again",
     "store rewrote its last batch",
     "store segment removed",
@@ -48,7 +49,7 @@ pub const MOUNT_PROBES: &[&str] = &[
     "a change times out waiting for leases",
 ];
 
-/// Probes that no scenario is required to reach, each with the reason.
+/// The other probes that `swarm` need not reach, each with the reason.
 pub const PROBES_ELSEWHERE: &[(&str, &str)] = &[
     ("a write waits until old data are saved", "the scenario `history` reaches it"),
     ("a range is copied from a view", "the scenario `history` reaches it"),
@@ -58,10 +59,9 @@ pub const PROBES_ELSEWHERE: &[(&str, &str)] = &[
     ("a listing of a view asks for attributes", "the scenario `history` reaches it"),
     ("trash is purged for disk space", "the scenario `history` reaches it"),
     ("a listing of a snapshot skips many newer names", "the scenario `history` reaches it"),
-    ("an ascent goes on in another group", "only with exports and several groups"),
-    ("a slice of a snapshot may have later bytes", "only with exports"),
+    ("an ascent goes on in another group", "`group-exports` reaches it"),
+    ("a slice of a snapshot may have later bytes", "`exports` reaches it"),
     ("a query of the trash waits for a transaction", "a rare race between groups"),
-    ("a query waits for the catalog", "only while a replica of the root group lags"),
     ("a file takes another slot than its directory", "the scenario `limits` reaches it"),
     ("a rebuild outlasts its round", "the scenario `cluster-beyond` reaches it"),
     ("rpc call denied", "`attacks` reaches it"),
@@ -123,6 +123,7 @@ pub const PROBES_ELSEWHERE: &[(&str, &str)] = &[
     ("a recovery finishes a slot move", "`recover` reaches it"),
     ("a recovery drops a snapshot", "the tests of `regroup` reach it"),
     ("a step of a volume saves in several entries", "the tests of volumes reach it"),
+    ("a merge fills the trash", "`regions` reaches it"),
     ("a schedule removes a snapshot", "`regions` reaches it"),
     ("a recovery drops a name", "`recover` reaches it"),
     ("a recovery finds inodes without a name", "`recover` reaches it"),

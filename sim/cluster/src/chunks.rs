@@ -282,6 +282,9 @@ fn config(plan: &Plan, site: Site, number: u32, metadata: Vec<Address>) -> Chunk
             batch_bytes_max: plan.knobs.batch_bytes_max.max(64 << 10) as usize,
             // No reserve: a disk fills only through a planned fault, and then completely.
             free_bytes_min: 0,
+            writes_zeros: !data.spinning_layout,
+            punch_above_bytes: data.spinning_layout.then_some(1_000),
+            caches_tables: data.spinning_layout,
             ..StoreConfig::default()
         },
         scrub_bytes_per_second: data.scrub_bytes_per_second,

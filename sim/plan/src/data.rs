@@ -35,6 +35,8 @@ pub struct DataKnobs {
     /// Chunk store settings.
     pub segment_bytes: u64,
     pub small_bytes_max: u64,
+    /// Stores allocate segments, punch holes and cache their tables, as on spinning disks.
+    pub spinning_layout: bool,
     pub scrub_bytes_per_second: u64,
     pub scrub_pause_ms: u64,
     pub compact_pause_ms: u64,
@@ -113,6 +115,7 @@ impl Default for DataKnobs {
             read_timeout_ms: 1_000,
             segment_bytes: 4 << 20,
             small_bytes_max: 256 << 10,
+            spinning_layout: false,
             scrub_bytes_per_second: 16 << 20,
             scrub_pause_ms: 3_600_000,
             compact_pause_ms: 5_000,
@@ -188,6 +191,7 @@ impl DataKnobs {
             compaction_live_permille: *rng.pick(&[default.compaction_live_permille, 900, 1_000]),
             compaction_extents_max: *rng.pick(&[4, 32, default.compaction_extents_max]),
             compaction_bytes_max: *rng.pick(&[5_000, 64 << 10, default.compaction_bytes_max]),
+            spinning_layout: small_bytes_max > LEAF && rng.chance(500_000),
             ..default
         }
     }

@@ -1,8 +1,10 @@
-//! The background task that preallocates segments and writes the tables of full ones.
+//! The background task that preallocates segments, writes the tables of full ones, and punches holes.
 //!
 //! One prepared segment is a reserve that new parts cannot use, so that deletes and compaction still work on
 //! a full disk.
 
+use super::StoreConfig;
+use super::holes::punch_next;
 use super::layout::{SEQUENCE_MAX, SegmentRecord, StoreSegmentHeader};
 use super::shared::{StoreSegment, StoreShared};
 use super::table::SegmentTable;
@@ -33,6 +35,8 @@ pub(super) enum StoreAllocatorJob {
     Prepare,
     /// Remove the file of an abandoned upload.
     Discard(String),
+    /// Look for holes to punch.
+    Punch,
 }
 
 pub(super) fn table_name(sequence: u32) -> String {
@@ -47,20 +51,36 @@ pub(super) fn table_of(name: &str) -> Option<u64> {
 pub(super) async fn run(shared: Arc<StoreShared>, mut jobs: UnboundedReceiver<StoreAllocatorJob>) {
     let mut job = Some(StoreAllocatorJob::Prepare);
     while let Some(next) = job {
+        let refills = !matches!(next, StoreAllocatorJob::Punch);
         let done = match next {
             StoreAllocatorJob::Full { header, used, records } => {
                 write_table(&shared, &header, used, records).await
             }
-            StoreAllocatorJob::Prepare => Ok(()),
+            StoreAllocatorJob::Prepare | StoreAllocatorJob::Punch => Ok(()),
             StoreAllocatorJob::Discard(path) => {
                 remove_if_exists(&shared.env, &path).await.map_err(Into::into)
             }
         };
-        if let Err(error) = done.and(refill(&shared).await) {
+        if refills && let Err(error) = done.and(refill(&shared).await) {
             return shared.halt(&error);
         }
-        job = jobs.next().await;
+        job = next_job(&shared, &mut jobs).await;
     }
+}
+
+/// Punches holes until there is another job.
+async fn next_job(
+    shared: &StoreShared,
+    jobs: &mut UnboundedReceiver<StoreAllocatorJob>,
+) -> Option<StoreAllocatorJob> {
+    while punch_next(shared).await {
+        while let Ok(job) = jobs.try_recv() {
+            if !matches!(job, StoreAllocatorJob::Punch) {
+                return Some(job);
+            }
+        }
+    }
+    jobs.next().await
 }
 
 /// Prepares segments until there are enough or the disk is full.
@@ -123,7 +143,8 @@ async fn prepare_next(shared: &StoreShared, reserve: bool) -> Result<(), Storage
         return Err(DiskError::NoSpace { path: shared.segment_path(sequence) }.into());
     }
     let header = header(&shared.env, &shared.config, shared.store, sequence);
-    let file = prepare(&shared.env, &shared.directory, &header, || shared.count_ended_sync()).await?;
+    let file = prepare(&shared.env, &shared.directory, &shared.config, &header, || shared.count_ended_sync())
+        .await?;
     shared.count_ended_sync();
     let mut state = shared.lock();
     state.next_sequence += 1;
@@ -132,12 +153,7 @@ async fn prepare_next(shared: &StoreShared, reserve: bool) -> Result<(), Storage
     Ok(())
 }
 
-pub(super) fn header(
-    env: &Env,
-    config: &super::StoreConfig,
-    store: [u8; 16],
-    sequence: u32,
-) -> StoreSegmentHeader {
+pub(super) fn header(env: &Env, config: &StoreConfig, store: [u8; 16], sequence: u32) -> StoreSegmentHeader {
     assert!(sequence <= SEQUENCE_MAX, "segments are numbered up to {SEQUENCE_MAX}");
     let mut rng = env.rng("store epoch", u64::from(sequence));
     let (segment_bytes, sector_bytes) = (config.segment_bytes, config.sector_bytes);
@@ -148,6 +164,7 @@ pub(super) fn header(
 pub(super) async fn prepare(
     env: &Env,
     directory: &str,
+    config: &StoreConfig,
     header: &StoreSegmentHeader,
     on_sync: impl Fn(),
 ) -> Result<Arc<dyn File>, StorageError> {
@@ -156,7 +173,12 @@ pub(super) async fn prepare(
     remove_if_exists(env, &spare).await?;
     let file = disk.open(&spare, OpenMode::New).await?;
     let filled = async {
-        fill(&file, &header.encode(), header.segment_bytes, on_sync).await?;
+        if config.writes_zeros {
+            fill(&file, &header.encode(), header.segment_bytes, on_sync).await?;
+        } else {
+            file.allocate(header.segment_bytes).await?;
+            file.write_at(0, header.encode().into()).await?;
+        }
         Ok(file.sync().await?)
     };
     if let Err(error) = filled.await {
@@ -177,17 +199,18 @@ pub(super) async fn write_table(
     used: u64,
     records: Vec<SegmentRecord>,
 ) -> Result<(), StorageError> {
-    let _guard = shared.housekeeping.lock().await;
+    let mut cache = shared.housekeeping.lock().await;
     let sequence = header.sequence;
     if !shared.lock().index.has_segment(sequence) {
         return Ok(());
     }
     let table = SegmentTable { store: shared.store, sequence, epoch: header.epoch, used, records };
+    let table = Bytes::from(table.encode());
     let (partial, path) = (shared.path(TABLE_PARTIAL), shared.path(&table_name(sequence)));
     remove_if_exists(&shared.env, &partial).await?;
     let written = async {
         let file = shared.env.disk().open(&partial, OpenMode::New).await?;
-        file.write_at(0, Bytes::from(table.encode())).await?;
+        file.write_at(0, table.clone()).await?;
         file.sync().await?;
         shared.env.disk().rename(&partial, &path).await?;
         Ok(shared.env.disk().sync_dir(&shared.directory).await?)
@@ -195,8 +218,13 @@ pub(super) async fn write_table(
     match written.await {
         Err(StorageError::Disk(DiskError::NoSpace { .. })) => {
             probe!("store found no space for a table");
-            Ok(remove_if_exists(&shared.env, &partial).await?)
+            return Ok(remove_if_exists(&shared.env, &partial).await?);
         }
-        done => done,
+        done => done?,
     }
+    shared.lock().index.add_table(sequence);
+    if let Some(cache) = cache.as_mut() {
+        cache.append(sequence, table).await;
+    }
+    Ok(())
 }

@@ -6,7 +6,7 @@
 use super::allocator::{StoreAllocatorJob, table_name};
 use super::index::{IndexEntry, Location};
 use super::layout::{Put, SegmentRecord, StoreSegmentHeader, Tombstone};
-use super::shared::{FileKey, WriteOp, WriteOutcome};
+use super::shared::{WriteOp, WriteOutcome};
 use super::table::SegmentTable;
 use super::writer::bytes_of;
 use super::{Store, StoreError, scan};
@@ -15,16 +15,12 @@ use crate::error::StorageError;
 use crate::segment::{SECTOR_BYTES_MIN, read, segment_name};
 use futures::channel::oneshot;
 use mooseng_core::checksum::{self, first_bad_leaf};
-use mooseng_core::env::{Env, File, OpenMode, sleep};
+use mooseng_core::env::{Env, File, OpenMode};
 use mooseng_core::{limit, plant, probe};
 use std::sync::Arc;
-use std::time::Duration;
 
 /// Bytes to queue for the writer before waiting for them to become durable.
 const MOVING_BYTES_MAX: usize = 4 << 20;
-/// The parts that one step of a search through the index visits, and the pause after it.
-const SEARCH_PARTS: usize = 16_384;
-const SEARCH_PAUSE: Duration = Duration::from_millis(1);
 
 /// The result of one compaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -136,21 +132,11 @@ impl Compaction<'_> {
     /// Quarantines the parts that are left in the segment. Its records may be damaged, so this searches the index.
     async fn quarantine_remaining(&self) {
         let shared = &self.store.shared;
-        let mut after = None;
-        loop {
-            let (page, is_last) = shared.lock().index.page(after, SEARCH_PARTS);
-            for (part, entry) in page {
-                let is_here = matches!(entry.location(), Location::Segment { sequence, .. } if sequence == self.sequence);
-                if is_here && shared.lock().index.set_damaged(part, &entry) {
-                    probe!("stored part missing from its segment");
-                    shared.note(format!("part {part} is missing from its segment: quarantined"));
-                }
-                after = Some(part);
+        for (part, entry) in self.store.search_segment(self.sequence).await {
+            if shared.lock().index.set_damaged(part, &entry) {
+                probe!("stored part missing from its segment");
+                shared.note(format!("part {part} is missing from its segment: quarantined"));
             }
-            if is_last {
-                return;
-            }
-            sleep(&shared.env, SEARCH_PAUSE).await;
         }
     }
 
@@ -198,7 +184,11 @@ impl Compaction<'_> {
     }
 
     fn move_tombstone(&self, tombstone: &Tombstone) -> Option<WriteOp> {
-        let needed = self.store.shared.lock().index.is_needed_without(tombstone, self.sequence);
+        let index = &self.store.shared.lock().index;
+        // If opening could not read the tombstone, its part has returned, and a put may rely on it by now.
+        let has_returned =
+            index.get(tombstone.part).is_some_and(|entry| entry.incarnation == tombstone.incarnation);
+        let needed = !has_returned && index.is_needed_without(tombstone, self.sequence);
         needed.then_some(WriteOp::MoveTombstone(*tombstone))
     }
 
@@ -251,15 +241,12 @@ impl Compaction<'_> {
 
     async fn remove(&self) -> Result<(), StoreError> {
         let shared = &self.store.shared;
-        let _guard = shared.housekeeping.lock().await;
-        if let Err(error) = self.remove_files().await {
-            shared.halt(&error);
-            return Err(error.into());
+        let mut cache = shared.housekeeping.lock().await;
+        self.remove_files().await.inspect_err(|error| shared.halt(error))?;
+        shared.lock().remove_segment(self.sequence);
+        if let Some(cache) = cache.as_mut() {
+            cache.remove(self.sequence).await.inspect_err(|error| shared.halt(error))?;
         }
-        let mut state = shared.lock();
-        state.index.remove_segment(self.sequence);
-        state.close_file(FileKey::Segment(self.sequence));
-        drop(state);
         let _ = self.store.jobs.unbounded_send(StoreAllocatorJob::Prepare);
         probe!("store segment removed");
         Ok(())

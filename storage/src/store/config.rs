@@ -23,6 +23,12 @@ pub struct StoreConfig {
     pub free_bytes_min: u64,
     /// Max files kept open for reading.
     pub files_open_max: usize,
+    /// New segments are filled with zeros, not only allocated. That speeds up syncs, but writes each byte twice.
+    pub writes_zeros: bool,
+    /// A deleted part above this length leaves a hole in its segment. With `None`, only compaction frees space.
+    pub punch_above_bytes: Option<u32>,
+    /// One file holds a copy of all tables, so that opening needs no seek for each segment.
+    pub caches_tables: bool,
 }
 
 impl Default for StoreConfig {
@@ -36,11 +42,39 @@ impl Default for StoreConfig {
             needed_percent_max: 50,
             free_bytes_min: 64 << 20,
             files_open_max: 512,
+            writes_zeros: true,
+            punch_above_bytes: None,
+            caches_tables: false,
         }
     }
 }
 
 impl StoreConfig {
+    /// The settings for a spinning disk; the default is for flash. A store may change between them at any start.
+    pub fn spinning() -> Self {
+        Self {
+            segment_bytes: 256 << 20,
+            small_bytes_max: 17 << 20,
+            batch_bytes_max: 32 << 20,
+            // All uploads that a server buffers can end at once.
+            queue_bytes_max: 320 << 20,
+            writes_zeros: false,
+            punch_above_bytes: Some(256 << 10),
+            caches_tables: true,
+            ..Self::default()
+        }
+    }
+
+    /// The free space that a server must not offer. Larger segments end the writes earlier, by their extra size.
+    pub fn withheld_bytes(&self) -> u64 {
+        self.free_bytes_min.saturating_add(self.segment_bytes.saturating_sub(Self::default().segment_bytes))
+    }
+
+    /// Whether the deletion of a part of this length leaves a hole.
+    pub(super) fn punches(&self, length: u32) -> bool {
+        self.punch_above_bytes.is_some_and(|bytes| length > bytes)
+    }
+
     pub(super) fn check(&self) -> Result<(), StorageError> {
         let refuse = |field, why: String| Err(StorageError::Config { field, why });
         let sector = self.sector_bytes;

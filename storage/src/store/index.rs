@@ -2,9 +2,9 @@
 //! bytes plus its key. No I/O.
 
 use super::PartInfo;
-use super::layout::{Put, RECORD_BYTES, SegmentRecord, Tombstone, area_bytes};
+use super::layout::{Put, RECORD_BYTES, Tombstone, area_bytes};
+use super::part_map::PartMap;
 use super::quarantine::Quarantine;
-use super::table::LargeFile;
 use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::id::{PartId, SliceId, Slot};
 use mooseng_core::parts_digest::PartsDigest;
@@ -12,8 +12,8 @@ use mooseng_core::{plant, probe, visits};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-/// Where a part is stored.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// Where a part is stored. Locations in segments compare in log order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Location {
     /// In a file of its own.
     Large,
@@ -40,6 +40,15 @@ impl IndexEntry {
             Self { incarnation, content, length, sequence: NO_SEGMENT, offset: 0, damaged: false };
         entry.set_location(location);
         entry
+    }
+
+    pub(super) fn of_put(sequence: u32, put: &Put) -> Self {
+        Self::new(
+            put.incarnation,
+            put.content,
+            put.length,
+            Location::Segment { sequence, offset: put.offset },
+        )
     }
 
     pub(super) fn info(self, part: PartId) -> PartInfo {
@@ -87,6 +96,7 @@ struct SegmentUsage {
     live_parts: u32,
     /// Number of tombstones, by the range of segments that may hold the deleted part.
     tombstones: BTreeMap<(u32, u32), u32>,
+    has_table: bool,
     /// Its contents are unknown, so it is never compacted.
     unreadable: bool,
     /// Compaction left only damaged parts in it: it stays until they are deleted, or one verifies again.
@@ -120,7 +130,7 @@ pub(super) enum DeletePlan {
 
 #[derive(Default, Debug)]
 pub(super) struct Index {
-    parts: BTreeMap<PartId, IndexEntry>,
+    parts: PartMap,
     /// The slots that have parts.
     digests: BTreeMap<Slot, PartsDigest>,
     segments: BTreeMap<u32, SegmentUsage>,
@@ -139,10 +149,10 @@ pub(super) struct Index {
 
 /// The first `limit` parts, and whether these are all.
 fn first_page<'a>(
-    mut parts: impl Iterator<Item = (&'a PartId, &'a IndexEntry)>,
+    mut parts: impl Iterator<Item = &'a (PartId, IndexEntry)>,
     limit: usize,
 ) -> (Vec<(PartId, IndexEntry)>, bool) {
-    let page = Vec::from_iter(parts.by_ref().take(limit).map(|(part, entry)| (*part, *entry)));
+    let page = Vec::from_iter(parts.by_ref().take(limit).copied());
     visits::add(page.len());
     (page, parts.next().is_none())
 }
@@ -151,66 +161,13 @@ fn stored_bytes(put_length: u32) -> u64 {
     (RECORD_BYTES + area_bytes(put_length)) as u64
 }
 
-/// Does one of these tombstones name the part and its incarnation?
-fn is_deleted(put: &Put, tombstones: &BTreeSet<(PartId, u64)>) -> bool {
-    let is_deleted = tombstones.contains(&(put.part, put.incarnation));
-    if !is_deleted && tombstones.range((put.part, 0)..=(put.part, u64::MAX)).next().is_some() {
-        probe!("store recovers a part that was deleted and stored again");
-    }
-    is_deleted
-}
-
 impl Index {
-    /// Builds the index from the records of all segments and the files of large parts.
-    pub(super) fn build(segments: &[(u32, Vec<SegmentRecord>)], large: &[LargeFile]) -> Self {
-        let mut index = Self::default();
-        let mut deleted = BTreeSet::new();
-        for (sequence, records) in segments {
-            index.add_segment(*sequence);
-            for record in records {
-                if let SegmentRecord::Tombstone(tombstone) = record {
-                    deleted.insert((tombstone.part, tombstone.incarnation));
-                }
-            }
-        }
-        for (sequence, records) in segments {
-            for record in records {
-                match record {
-                    SegmentRecord::Tombstone(tombstone) if index.is_needed(tombstone) => {
-                        index.count_tombstone(*sequence, tombstone)
-                    }
-                    SegmentRecord::Put(put) if !is_deleted(put, &deleted) => {
-                        index.replay_put(*sequence, put);
-                    }
-                    SegmentRecord::Tombstone(_) | SegmentRecord::Put(_) => {}
-                }
-            }
-        }
-        for file in large {
-            index.insert(
-                file.part,
-                IndexEntry::new(file.incarnation, file.content, file.length, Location::Large),
-            );
-        }
-        index.rank_changed();
-        index
-    }
-
-    /// Replays a live record. Called in log order: a later record wins.
-    fn replay_put(&mut self, sequence: u32, put: &Put) {
-        let same = self.parts.get(&put.part).filter(|entry| entry.incarnation == put.incarnation);
-        if let Some(Location::Segment { sequence: older, .. }) = same.map(IndexEntry::location) {
-            self.old_copies.entry(put.part).or_default().push(older);
-        }
-        self.insert_put(sequence, put);
-    }
-
     fn segment_mut(&mut self, sequence: u32) -> &mut SegmentUsage {
         self.changed.insert(sequence);
         self.segments.entry(sequence).or_default()
     }
 
-    fn rank_changed(&mut self) {
+    pub(super) fn rank_changed(&mut self) {
         for sequence in std::mem::take(&mut self.changed) {
             let Some(segment) = self.segments.get_mut(&sequence) else { continue };
             self.compactable.remove(&(segment.ranked_bytes, sequence));
@@ -230,6 +187,23 @@ impl Index {
         self.segment_mut(sequence).unreadable = true;
     }
 
+    pub(super) fn add_table(&mut self, sequence: u32) {
+        self.segment_mut(sequence).has_table = true;
+    }
+
+    pub(super) fn has_table(&self, sequence: u32) -> bool {
+        self.segments.get(&sequence).is_some_and(|segment| segment.has_table)
+    }
+
+    pub(super) fn live_parts(&self, sequence: u32) -> usize {
+        self.segments.get(&sequence).map_or(0, |segment| segment.live_parts as usize)
+    }
+
+    /// The newest segment before `sequence` that has live parts.
+    pub(super) fn used_segment_before(&self, sequence: u32) -> Option<u32> {
+        self.segments.range(..sequence).rfind(|(_, segment)| segment.live_parts > 0).map(|(found, _)| *found)
+    }
+
     pub(super) fn has_segment(&self, sequence: u32) -> bool {
         self.segments.contains_key(&sequence)
     }
@@ -239,7 +213,7 @@ impl Index {
     }
 
     pub(super) fn get(&self, part: PartId) -> Option<IndexEntry> {
-        self.parts.get(&part).copied()
+        self.parts.get(part).copied()
     }
 
     pub(super) fn len(&self) -> usize {
@@ -249,7 +223,7 @@ impl Index {
     /// Returns up to `limit` parts after `after`, in order, and whether this is the last page.
     pub(super) fn page(&self, after: Option<PartId>, limit: usize) -> (Vec<(PartId, IndexEntry)>, bool) {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        first_page(self.parts.range((from, Bound::Unbounded)), limit)
+        first_page(self.parts.iter_from(from), limit)
     }
 
     /// Like [`Self::page`], for the parts of one slot.
@@ -262,7 +236,7 @@ impl Index {
         let parts = (0..).map_while(|region| SliceId::new(region, slot, 1)).flat_map(|slice| {
             let first = PartId { slice, index: 0 };
             let from = after.filter(|after| *after >= first).map_or(Bound::Included(first), Bound::Excluded);
-            let rest = self.parts.range((from, Bound::Unbounded));
+            let rest = self.parts.iter_from(from);
             rest.take_while(move |(part, _)| {
                 part.slice.slot() == slot && part.slice.region() == slice.region()
             })
@@ -296,12 +270,11 @@ impl Index {
     }
 
     pub(super) fn insert_put(&mut self, sequence: u32, put: &Put) {
-        let location = Location::Segment { sequence, offset: put.offset };
-        self.insert(put.part, IndexEntry::new(put.incarnation, put.content, put.length, location));
+        self.insert(put.part, IndexEntry::of_put(sequence, put));
     }
 
     pub(super) fn remove(&mut self, part: PartId) -> Option<IndexEntry> {
-        let entry = self.parts.remove(&part)?;
+        let entry = self.parts.remove(part)?;
         self.adjust_digest(part, PartsDigest::default(), entry.digest(part));
         self.bytes -= u64::from(entry.length);
         self.quarantine.remove(part);
@@ -323,16 +296,20 @@ impl Index {
         let Some(mut entry) = current else { return false };
         entry.set_location(to);
         entry.damaged = false;
-        if let Location::Segment { sequence, .. } = from {
-            self.old_copies.entry(part).or_default().push(sequence);
-        }
+        self.add_old_copy(part, from);
         self.insert(part, entry);
         true
     }
 
+    pub(super) fn add_old_copy(&mut self, part: PartId, location: Location) {
+        if let Location::Segment { sequence, .. } = location {
+            self.old_copies.entry(part).or_default().push(sequence);
+        }
+    }
+
     /// Quarantines the part if it is still the `checked` copy. Returns whether its state changed.
     pub(super) fn set_damaged(&mut self, part: PartId, checked: &IndexEntry) -> bool {
-        match self.parts.get_mut(&part) {
+        match self.parts.get_mut(part) {
             Some(entry) if entry.is_same(checked) && !entry.damaged => {
                 let intact = entry.digest(part);
                 entry.damaged = true;
@@ -346,7 +323,7 @@ impl Index {
 
     /// Ends the part's quarantine if it is still the `checked` copy. Returns whether its state changed.
     pub(super) fn clear_damaged(&mut self, part: PartId, checked: &IndexEntry) -> bool {
-        match self.parts.get_mut(&part) {
+        match self.parts.get_mut(part) {
             Some(entry) if entry.is_same(checked) && entry.damaged => {
                 entry.damaged = false;
                 self.quarantine.remove(part);
@@ -364,7 +341,7 @@ impl Index {
 
     /// Decides how to delete a part. `incarnation` 0 matches any.
     pub(super) fn plan_delete(&self, part: PartId, incarnation: u64) -> DeletePlan {
-        let Some(entry) = self.parts.get(&part) else { return DeletePlan::Absent };
+        let Some(entry) = self.parts.get(part) else { return DeletePlan::Absent };
         if incarnation != 0 && entry.incarnation != incarnation {
             probe!("a deletion names an earlier incarnation");
             plant!("late-deletion-hits-newer-part", return DeletePlan::Conflict, ());
@@ -383,25 +360,28 @@ impl Index {
         }
     }
 
-    /// Applies a tombstone that is durable in segment `sequence`.
-    pub(super) fn apply_tombstone(&mut self, sequence: u32, tombstone: &Tombstone) {
-        let deletes = match self.parts.get(&tombstone.part) {
+    /// Applies a tombstone that is durable in segment `sequence`. Returns the entry that it deletes.
+    pub(super) fn apply_tombstone(&mut self, sequence: u32, tombstone: &Tombstone) -> Option<IndexEntry> {
+        let deletes = match self.parts.get(tombstone.part) {
             Some(entry) if entry.incarnation != tombstone.incarnation => {
                 probe!("a tombstone moves after its part was stored again");
                 plant!("moved-tombstone-deletes-newer-part", false, true)
             }
             entry => entry.is_some(),
         };
-        if deletes {
-            self.remove(tombstone.part);
-            self.old_copies.remove(&tombstone.part);
+        self.count_tombstone(sequence, tombstone);
+        if !deletes {
+            return None;
         }
-        if self.is_needed(tombstone) {
-            self.count_tombstone(sequence, tombstone);
-        }
+        self.old_copies.remove(&tombstone.part);
+        self.remove(tombstone.part)
     }
 
-    fn count_tombstone(&mut self, sequence: u32, tombstone: &Tombstone) {
+    /// Counts a tombstone as live contents of its segment, if it is needed.
+    pub(super) fn count_tombstone(&mut self, sequence: u32, tombstone: &Tombstone) {
+        if !self.is_needed(tombstone) {
+            return;
+        }
         let segment = self.segment_mut(sequence);
         *segment.tombstones.entry((tombstone.oldest, tombstone.newest)).or_default() += 1;
         self.tombstone_ranges.insert(((tombstone.oldest, tombstone.newest), sequence));

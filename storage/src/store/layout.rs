@@ -1,6 +1,6 @@
 //! The on-disk format of segments: encoding and decoding, without I/O.
 //!
-//! Small parts are packed into segment files named `<sequence, 20 digits>.segment`. A segment is filled with
+//! Small parts are packed into segment files named `<sequence, 20 digits>.segment`. A segment is allocated as
 //! zeros before it gets that name. Its first sector holds the header, an envelope (see `envelope`) with the
 //! magic `MOOSESEG` and this body:
 //!

@@ -4,7 +4,7 @@
 //! Parts are immutable. Small parts are packed into segments with group commit (format: [`layout`]). A large
 //! part has its own file, which gets its final name once it is durable (format: [`table`]). The index is
 //! rebuilt from disk at each start ([`index`], [`opening`]). Mostly dead segments are compacted
-//! ([`compaction`]).
+//! ([`compaction`]). On a spinning disk nearly all parts count as small, and [`holes`] and [`table_cache`] are in use.
 //!
 //! A damaged part is quarantined and reported. Its data stays until it is deleted, and its intact leaves are
 //! still served, because other copies may be damaged elsewhere. The store deletes parts only on request and
@@ -14,16 +14,21 @@ mod allocator;
 mod compaction;
 mod config;
 mod deletion;
+mod holes;
 mod index;
 mod large;
 mod layout;
 mod opening;
+mod part_map;
 mod planted;
 mod quarantine;
 mod reading;
+mod replay;
 mod scan;
+mod scrub;
 mod shared;
 mod table;
+mod table_cache;
 mod writer;
 
 #[cfg(test)]
@@ -35,6 +40,7 @@ pub use large::PartUpload;
 pub use opening::OpenedStore;
 pub use reading::{Health, PartRange};
 pub use scan::Damage;
+pub use scrub::ScrubPosition;
 
 use crate::error::StorageError;
 use allocator::StoreAllocatorJob;
@@ -202,6 +208,10 @@ impl Store {
         length: u32,
         sums: &[u32],
     ) -> Result<Option<Sealed>, StoreError> {
+        // If damage has hit its tombstone, a deleted part returns with a hole behind intact checksums.
+        if self.shared.config.punches(length) {
+            self.verify(part).await?;
+        }
         let Some(entry) = self.shared.entry(part)? else { return Ok(None) };
         if !entry.damaged {
             let stored = self.sums(part, &entry).await;

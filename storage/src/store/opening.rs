@@ -1,14 +1,16 @@
 //! Formats and opens a store. Opening reads the tables of full segments, lists the large parts and scans
-//! segments without a table. It makes the recovered state durable before serving requests.
+//! segments without a table. It makes the recovered state durable before serving requests. It holds one table or
+//! one scanned segment in memory at a time.
 
 use super::allocator::{self, SPARE, StoreAllocatorJob, TABLE_PARTIAL, table_name, table_of};
 use super::compaction::{read_segment, read_table};
-use super::index::Index;
 use super::large::INCOMING;
 use super::layout::{SEGMENT, SEQUENCE_MAX, SegmentRecord, StoreSegmentHeader};
+use super::replay::IndexReplay;
 use super::scan::{Damage, SegmentScan, scan};
 use super::shared::{LARGE_DIRECTORY, StoreSegment, StoreShared, StoreState};
-use super::table::LargeFile;
+use super::table::{LargeFile, SegmentTable};
+use super::table_cache::{TABLE_CACHE, TableCache};
 use super::writer::StoreWriter;
 use super::{Store, StoreConfig};
 use crate::disk::{create_dir_durably, list_if_exists, remove_if_exists};
@@ -23,6 +25,9 @@ use mooseng_core::event::Event;
 use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
+
+/// Opening logs its progress after each such number of tables that are not cached.
+const PROGRESS_TABLES: usize = 2_000;
 
 /// The state of a store when it was opened.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -46,7 +51,7 @@ pub(super) async fn format(env: &Env, directory: &str, config: &StoreConfig) -> 
         });
     }
     let store = new_id(env, "chunk store", directory);
-    allocator::prepare(env, directory, &allocator::header(env, config, store, 1), || ()).await?;
+    allocator::prepare(env, directory, config, &allocator::header(env, config, store, 1), || ()).await?;
     Ok(())
 }
 
@@ -66,17 +71,14 @@ pub(super) async fn open(
         env.disk().sync_dir(&join(directory, LARGE_DIRECTORY)).await?,
         ()
     );
-    for sequence in opening.sequences.clone() {
-        opening.read(sequence).await?;
-    }
-    opening.finish(&large).await
+    opening.build_index(&large).await?;
+    opening.finish().await
 }
 
 /// A scanned segment that has no table.
 struct Scanned {
     file: Arc<dyn File>,
     header: StoreSegmentHeader,
-    image: Bytes,
     scan: SegmentScan,
 }
 
@@ -87,9 +89,12 @@ struct StoreOpening<'a> {
     sequences: BTreeSet<u32>,
     tables: BTreeSet<u32>,
     store: Option<[u8; 16]>,
-    records: Vec<(u32, Vec<SegmentRecord>)>,
+    replay: IndexReplay,
+    cache: Option<TableCache>,
     scanned: BTreeMap<u32, Scanned>,
-    unreadable: Vec<u32>,
+    /// The segment, offset and bytes of the newest batch that a scan has found.
+    last_batch: Option<(u32, u64, Bytes)>,
+    unreadable: usize,
     opened: OpenedStore,
 }
 
@@ -102,9 +107,11 @@ impl<'a> StoreOpening<'a> {
             sequences: BTreeSet::new(),
             tables: BTreeSet::new(),
             store: None,
-            records: Vec::new(),
+            replay: IndexReplay::default(),
+            cache: None,
             scanned: BTreeMap::new(),
-            unreadable: Vec::new(),
+            last_batch: None,
+            unreadable: 0,
             opened: OpenedStore::default(),
         }
     }
@@ -132,9 +139,12 @@ impl<'a> StoreOpening<'a> {
                 self.sequences.insert(sequence);
             } else if let Some(sequence) = number(table_of(name)) {
                 self.tables.insert(sequence);
-            } else if name == SPARE || name == TABLE_PARTIAL {
+            } else if name == SPARE
+                || name == TABLE_PARTIAL
+                || (name == TABLE_CACHE && !self.config.caches_tables)
+            {
                 remove_if_exists(self.env, &self.path(name)).await?;
-            } else if name != LARGE_DIRECTORY {
+            } else if name != LARGE_DIRECTORY && name != TABLE_CACHE {
                 self.damage(self.path(name), "unexpected file in the chunk store");
             }
         }
@@ -174,22 +184,78 @@ impl<'a> StoreOpening<'a> {
         Ok(large)
     }
 
-    async fn read(&mut self, sequence: u32) -> Result<(), StorageError> {
-        if self.tables.contains(&sequence) {
-            let name = table_name(sequence);
-            match read_table(self.env, &self.path(&name)).await? {
-                Some(table) if table.sequence == sequence => {
-                    self.check_store_id(&name, table.store)?;
-                    self.records.push((sequence, table.records));
-                    return Ok(());
-                }
-                _ => {
-                    probe!("store table damaged");
-                    self.damage(self.path(&name), "corrupt table; scanning its segment instead");
-                }
+    async fn build_index(&mut self, large: &[LargeFile]) -> Result<(), StorageError> {
+        self.replay = IndexReplay::new(&self.sequences, self.tables.last().copied().unwrap_or(0));
+        // Scans come first, so that their memory is free again before the index grows.
+        for sequence in &self.sequences - &self.tables {
+            self.scan(sequence).await?;
+        }
+        let mut unread = &self.sequences & &self.tables;
+        if self.config.caches_tables {
+            self.cache = Some(self.read_cache(&mut unread).await?);
+        }
+        for (done, sequence) in unread.iter().enumerate() {
+            if done > 0 && done.is_multiple_of(PROGRESS_TABLES) {
+                self.env
+                    .note(Event::Info(format!("opening the store: read {done} of {} tables", unread.len())));
+            }
+            self.read(*sequence).await?;
+        }
+        self.replay.finish(large);
+        for (damage, put) in self.scanned.values_mut().flat_map(|scanned| scanned.scan.damage.drain(..)) {
+            let is_hole =
+                put.is_some_and(|put| self.config.punches(put.length) && self.replay.is_deleted(&put));
+            if !is_hole {
+                self.opened.damage.push(damage);
             }
         }
-        self.scan(sequence).await
+        Ok(())
+    }
+
+    /// Replays the cached tables, and removes them from `unread`.
+    async fn read_cache(&mut self, unread: &mut BTreeSet<u32>) -> Result<TableCache, StorageError> {
+        let mut cache = TableCache::new(self.env, self.directory);
+        let Some(mut tables) = cache.read().await? else { return Ok(cache) };
+        let mut has_stale = false;
+        while let Some((table, bytes)) = tables.next().await
+            && self.store.is_none_or(|store| store == table.store)
+        {
+            let is_live = unread.remove(&table.sequence);
+            cache.count(table.sequence, bytes.len(), is_live);
+            if is_live {
+                self.add_table(TABLE_CACHE, &table)?;
+            } else {
+                let is_past_the_end = self.sequences.last().is_none_or(|last| table.sequence > *last);
+                has_stale |= is_past_the_end || self.sequences.contains(&table.sequence);
+            }
+        }
+        cache.truncate(tables).await?;
+        if has_stale {
+            plant!("stale-table-stays-cached", cache.rewrite().await?, ());
+        }
+        Ok(cache)
+    }
+
+    async fn read(&mut self, sequence: u32) -> Result<(), StorageError> {
+        let name = table_name(sequence);
+        let table = read_table(self.env, &self.path(&name)).await?;
+        let Some(table) = table.filter(|table| table.sequence == sequence) else {
+            probe!("store table damaged");
+            self.damage(self.path(&name), "corrupt table; scanning its segment instead");
+            return self.scan(sequence).await;
+        };
+        self.add_table(&name, &table)?;
+        if let Some(cache) = &mut self.cache {
+            cache.append(sequence, table.encode().into()).await;
+        }
+        Ok(())
+    }
+
+    fn add_table(&mut self, name: &str, table: &SegmentTable) -> Result<(), StorageError> {
+        self.check_store_id(name, table.store)?;
+        self.replay.add(table.sequence, &table.records);
+        self.replay.index.add_table(table.sequence);
+        Ok(())
     }
 
     async fn scan(&mut self, sequence: u32) -> Result<(), StorageError> {
@@ -202,18 +268,24 @@ impl<'a> StoreOpening<'a> {
             }
             probe!("store segment unreadable");
             self.damage(path, "corrupt header; its parts are lost on this server");
-            self.unreadable.push(sequence);
+            self.replay.index.add_unreadable(sequence);
+            self.unreadable += 1;
             return Ok(());
         };
         self.check_store_id(&segment_name(u64::from(sequence)), header.store)?;
         if header.sequence != sequence {
             return Err(self.foreign_file(&path));
         }
-        let mut scan = scan(&header, &image, &path);
+        let scan = scan(&header, &image, &path);
         self.opened.scanned += 1;
-        self.opened.damage.append(&mut scan.damage);
-        self.records.push((sequence, scan.records.clone()));
-        self.scanned.insert(sequence, Scanned { file, header, image, scan });
+        self.replay.add(sequence, &scan.records);
+        if let Some((start, end)) = scan.last
+            && self.last_batch.as_ref().is_none_or(|(other, ..)| *other < sequence)
+        {
+            self.last_batch =
+                Some((sequence, start, Bytes::copy_from_slice(&image[start as usize..end as usize])));
+        }
+        self.scanned.insert(sequence, Scanned { file, header, scan });
         Ok(())
     }
 
@@ -234,8 +306,8 @@ impl<'a> StoreOpening<'a> {
         }
     }
 
-    /// Builds the index, picks the active segment and starts the background tasks.
-    async fn finish(mut self, large: &[LargeFile]) -> Result<(Store, OpenedStore), StorageError> {
+    /// Picks the active segment and starts the background tasks.
+    async fn finish(mut self) -> Result<(Store, OpenedStore), StorageError> {
         let last = self.sequences.last().copied().unwrap_or(0).max(self.tables.last().copied().unwrap_or(0));
         let Some(store) = self.store else {
             return Err(StorageError::Refused {
@@ -247,11 +319,7 @@ impl<'a> StoreOpening<'a> {
         let mut next_sequence = last + 1;
         let mut prepared = self.unused_segments(&mut next_sequence).await?;
         let written = self.scanned.keys().next_back().copied();
-        // Damage can make a prepared segment look written. The last batch is then in an earlier one.
-        let last_batch = self.scanned.keys().rfind(|sequence| self.scanned[*sequence].scan.last.is_some());
-        if let Some(written) = last_batch.copied() {
-            self.rewrite_last_batch(written).await?;
-        }
+        self.rewrite_last_batch().await?;
         // Keep appending to the last written segment if its tail is clean and it has the configured size.
         let fits = |scanned: &Scanned| {
             scanned.scan.clean && scanned.header.segment_bytes == self.config.segment_bytes
@@ -275,17 +343,25 @@ impl<'a> StoreOpening<'a> {
                 (segment, end, Vec::new())
             }
         };
-        let mut index = Index::build(&self.records, large);
-        self.unreadable.iter().for_each(|sequence| index.add_unreadable(*sequence));
+        let IndexReplay { mut index, recently_deleted, .. } = std::mem::take(&mut self.replay);
         if let Some(segment) = &segment {
             index.add_segment(segment.header.sequence);
         }
         let active = segment.as_ref().map_or(next_sequence - 1, |segment| segment.header.sequence);
         (self.opened.parts, self.opened.segments) = (index.len() as u64, index.segments() as u64);
-        let state = StoreState::new(index, prepared, next_sequence, active);
+        let mut state = StoreState::new(index, prepared, next_sequence, active);
+        for deleted in &recently_deleted {
+            state.holes.add(&self.config, deleted);
+        }
         let directory = self.directory.to_owned();
-        let shared =
-            Arc::new(StoreShared::new(self.env.clone(), directory, self.config.clone(), store, state));
+        let shared = Arc::new(StoreShared::new(
+            self.env.clone(),
+            directory,
+            self.config.clone(),
+            store,
+            state,
+            self.cache.take(),
+        ));
         let opened = std::mem::take(&mut self.opened);
         for Damage { file, what } in &opened.damage {
             self.env.note(Event::Note(format!("{file}: {what}")));
@@ -344,11 +420,11 @@ impl<'a> StoreOpening<'a> {
             let header = &entry.get().header;
             wrong_size |= (header.segment_bytes, header.sector_bytes) != wanted;
             // Opening needs one readable segment, and a crash or a full disk may prevent its replacement.
-            if wrong_size && self.records.len() == 1 {
+            if wrong_size && self.replay.index.segments() - self.unreadable == 1 {
                 break;
             }
             let Scanned { file, header, .. } = entry.remove();
-            self.records.retain(|(other, _)| *other != sequence);
+            self.replay.index.remove_segment(sequence);
             prepared.push_front(StoreSegment { file, header });
         }
         while wrong_size && let Some(segment) = prepared.pop_back() {
@@ -367,7 +443,7 @@ impl<'a> StoreOpening<'a> {
         next_sequence: &mut u32,
     ) -> Result<Option<StoreSegment>, StorageError> {
         let header = allocator::header(self.env, &self.config, store, *next_sequence);
-        let file = match allocator::prepare(self.env, self.directory, &header, || ()).await {
+        let file = match allocator::prepare(self.env, self.directory, &self.config, &header, || ()).await {
             Err(StorageError::Disk(DiskError::NoSpace { .. })) => {
                 return Ok(None);
             }
@@ -379,10 +455,14 @@ impl<'a> StoreOpening<'a> {
 
     /// Rewrites and syncs the last batch before any reply depends on it. The batch may exist only in the page
     /// cache, and a sync alone is not enough: a failed writeback leaves pages marked clean.
-    async fn rewrite_last_batch(&self, sequence: u32) -> Result<(), StorageError> {
-        let Scanned { file, image, scan, .. } = &self.scanned[&sequence];
-        let Some((start, end)) = scan.last else { return Ok(()) };
-        file.write_at(start, image.slice(start as usize..end as usize)).await?;
+    async fn rewrite_last_batch(&mut self) -> Result<(), StorageError> {
+        let Some((sequence, start, batch)) = self.last_batch.take() else { return Ok(()) };
+        // A later table proves that the batch is durable. It may have holes, which a full disk could not fill.
+        if self.tables.last().is_some_and(|table| *table > sequence) {
+            return Ok(());
+        }
+        let file = &self.scanned[&sequence].file;
+        file.write_at(start, batch).await?;
         file.sync().await?;
         probe!("store rewrote its last batch");
         Ok(())

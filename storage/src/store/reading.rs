@@ -10,7 +10,7 @@ use mooseng_core::class::LEAF_BYTES;
 use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::env::{Body, DiskError, File};
 use mooseng_core::id::PartId;
-use mooseng_core::{limit, probe};
+use mooseng_core::{limit, plant, probe};
 use std::sync::Arc;
 
 /// Bytes verified at once. A multiple of the leaf size.
@@ -25,8 +25,8 @@ pub struct PartRange<Data = Body> {
     pub part_length: u32,
     /// The checksum of each leaf in the range.
     pub sums: Vec<u32>,
-    /// Whole leaves, except at the end of the part. A quarantined part is read into memory; others are sent
-    /// directly from disk.
+    /// Whole leaves, except at the end of the part. They are sent directly from disk, unless the part is
+    /// quarantined or its deletion would punch a hole.
     pub data: Data,
 }
 
@@ -59,6 +59,12 @@ impl Store {
             Body::Empty
         } else if open.entry.damaged {
             Body::Bytes(open.read_leaves(offset / LEAF_BYTES, &sums).await?)
+        } else if self.shared.config.punches(open.entry.length) {
+            // The bytes of an extent must never change.
+            match open.data(offset, end - offset).await {
+                Err(StoreError::Damaged) => Body::Bytes(open.read_leaves(offset / LEAF_BYTES, &sums).await?),
+                data => Body::Checksummed(data?),
+            }
         } else {
             let extent = open.file.extent(open.data_at + u64::from(offset), u64::from(end - offset)).await;
             Body::Extent(extent.map_err(|error| open.unreadable(&error))?)
@@ -231,13 +237,26 @@ impl OpenPart<'_> {
                 bytes[end - 1] = 1;
             }
         }
+        self.check_not_punched()?;
         if any_verifies { Ok(bytes.freeze()) } else { Err(StoreError::Damaged) }
     }
 
     /// Reads exactly `length` bytes of the file. Quarantines the part on an error or a short read.
     async fn read_exact(&self, at: u64, length: usize) -> Result<Bytes, StoreError> {
         let bytes = self.file.read_at(at, length).await.map_err(|error| self.unreadable(&error))?;
+        self.check_not_punched()?;
         if bytes.len() < length { Err(self.quarantine("is truncated")) } else { Ok(bytes) }
+    }
+
+    /// Fails with `Absent` if a read that has ended may have met a hole. A part leaves the index before it gets one.
+    fn check_not_punched(&self) -> Result<(), StoreError> {
+        let shared = &self.store.shared;
+        if shared.config.punches(self.entry.length)
+            && shared.entry(self.part)?.is_none_or(|now| now.incarnation != self.entry.incarnation)
+        {
+            plant!("read-returns-a-hole", return Err(StoreError::Absent), ());
+        }
+        Ok(())
     }
 
     fn unreadable(&self, error: &DiskError) -> StoreError {

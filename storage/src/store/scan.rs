@@ -17,8 +17,8 @@ pub(super) struct SegmentScan {
     pub(super) used: u64,
     /// Start and end of the last batch, including padding.
     pub(super) last: Option<(u64, u64)>,
-    /// The damage found, in offset order.
-    pub(super) damage: Vec<Damage>,
+    /// The damage found, in offset order, with the part if it concerns only one.
+    pub(super) damage: Vec<(Damage, Option<Put>)>,
     /// The last batch is intact and only zeros follow it, so appending can resume.
     pub(super) clean: bool,
 }
@@ -61,7 +61,7 @@ pub(super) fn scan(header: &StoreSegmentHeader, image: &[u8], file: &str) -> Seg
             Some(next) => format!("bytes {at} to {next} are corrupt; their parts are lost"),
             None => format!("invalid data after byte {at}: a torn write or lost parts"),
         };
-        found.damage.push(Damage { file: file.to_owned(), what });
+        found.damage.push((Damage { file: file.to_owned(), what }, None));
         found.clean = false;
         let Some(next) = next else { break };
         at = next;
@@ -91,7 +91,7 @@ impl SegmentScan {
                 self.records.push(record);
             } else if let SegmentRecord::Put(put) = record {
                 let what = format!("part {} at byte {at} is torn or damaged", put.part);
-                self.damage.push(Damage { file: file.to_owned(), what });
+                self.damage.push((Damage { file: file.to_owned(), what }, Some(put)));
                 self.clean = false;
             }
         }

@@ -1,9 +1,11 @@
 //! State shared by a store's handles and tasks: the index, open files and prepared segments. The state lock
 //! is held briefly, never across an await.
 
+use super::holes::PendingHoles;
 use super::index::{Index, IndexEntry, Location};
 use super::layout::StoreSegmentHeader;
 use super::table::LargeFile;
+use super::table_cache::TableCache;
 use super::{StoreConfig, StoreError, SyncCounts};
 use crate::disk::open_if_exists;
 use crate::error::StorageError;
@@ -79,8 +81,8 @@ pub(super) struct StoreShared {
     pub(super) store: [u8; 16],
     /// Held while a segment is prepared.
     pub(super) preparing: futures::lock::Mutex<()>,
-    /// Held while tables are written and segments are removed.
-    pub(super) housekeeping: futures::lock::Mutex<()>,
+    /// Held while tables are written, holes are punched and segments are removed.
+    pub(super) housekeeping: futures::lock::Mutex<Option<TableCache>>,
     state: Mutex<StoreState>,
 }
 
@@ -93,6 +95,7 @@ pub(super) enum FileKey {
 
 pub(super) struct StoreState {
     pub(super) index: Index,
+    pub(super) holes: PendingHoles,
     /// Prepared segments, in order.
     pub(super) prepared: VecDeque<StoreSegment>,
     /// No segment is prepared, and the disk had no space for one. The active segment is then the reserve.
@@ -120,6 +123,7 @@ impl StoreState {
     ) -> Self {
         Self {
             index,
+            holes: PendingHoles::default(),
             prepared,
             is_reserve_missing: false,
             next_sequence,
@@ -136,6 +140,13 @@ impl StoreState {
     pub(super) fn next_tick(&mut self) -> u64 {
         self.ticks += 1;
         self.ticks
+    }
+
+    /// Forgets a durably removed segment.
+    pub(super) fn remove_segment(&mut self, sequence: u32) {
+        self.index.remove_segment(sequence);
+        self.holes.remove_segment(sequence);
+        self.close_file(FileKey::Segment(sequence));
     }
 
     pub(super) fn close_file(&mut self, key: FileKey) {
@@ -162,8 +173,9 @@ impl StoreShared {
         config: StoreConfig,
         store: [u8; 16],
         state: StoreState,
+        cache: Option<TableCache>,
     ) -> Self {
-        let (preparing, housekeeping) = (futures::lock::Mutex::new(()), futures::lock::Mutex::new(()));
+        let (preparing, housekeeping) = (futures::lock::Mutex::new(()), futures::lock::Mutex::new(cache));
         Self { env, directory, config, store, preparing, housekeeping, state: Mutex::new(state) }
     }
 

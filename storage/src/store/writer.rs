@@ -235,6 +235,7 @@ impl StoreWriter {
     fn finish(&self, records: &[SegmentRecord], effects: Effects) {
         let sequence = self.active().header.sequence;
         let mut state = self.shared.lock();
+        let mut has_holes = false;
         for record in records {
             match record {
                 SegmentRecord::Put(put) => match effects.moved.get(&put.part) {
@@ -244,10 +245,17 @@ impl StoreWriter {
                     }
                     None => state.index.insert_put(sequence, put),
                 },
-                SegmentRecord::Tombstone(tombstone) => state.index.apply_tombstone(sequence, tombstone),
+                SegmentRecord::Tombstone(tombstone) => {
+                    if let Some(deleted) = state.index.apply_tombstone(sequence, tombstone) {
+                        has_holes |= state.holes.add(&self.shared.config, &deleted);
+                    }
+                }
             }
         }
         drop(state);
+        if has_holes {
+            let _ = self.jobs.unbounded_send(StoreAllocatorJob::Punch);
+        }
         if effects.replies.len() > 1 {
             probe!("store batch served more than one");
         }

@@ -45,6 +45,7 @@ fn config() -> StoreConfig {
         needed_percent_max: 60,
         free_bytes_min: 0,
         files_open_max: 4,
+        ..StoreConfig::default()
     }
 }
 

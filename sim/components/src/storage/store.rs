@@ -4,7 +4,7 @@
 //! contain ([`StoreImage`]). The stricter checks of an idle store are in [`super::store_audit`].
 
 use super::host::{Host, IDLE, SECTOR_BYTES};
-use super::store_faults::damage;
+use super::store_faults::{damage, remove_table};
 use super::store_image::{DIRECTORY, LEAF_BYTES, StoreImage};
 use super::store_model::{PartQuery, StoreCall, StoreModel, StoreReply, StoreResult, brief};
 use crate::{Checked, Trial, ensure, swarm};
@@ -27,7 +27,7 @@ pub(super) const UNLIMITED_BYTES: usize = 1 << 20;
 pub(super) struct StoreMix {
     parts: u64,
     large_ppm: u32,
-    weights: [u32; 12],
+    weights: [u32; 13],
     pub(super) damages: bool,
     cancels: bool,
     /// Like a copy-on-write file system, the disk may lack space inside a segment.
@@ -48,7 +48,7 @@ pub(super) fn play(trial: &mut Trial) -> Checked {
     let mix = StoreMix {
         parts: *host.rng.pick(&[2, 6, 12, 24, 40]),
         large_ppm: *host.rng.pick(&[0, 100_000, 500_000]),
-        weights: swarm(host.rng, [24, 10, 6, 10, 5, 2, 3, 5, 2, 1, 4, 6]),
+        weights: swarm(host.rng, [24, 10, 6, 10, 5, 2, 3, 5, 2, 1, 4, 6, 1]),
         damages: host.one_in(2),
         cancels: host.one_in(3),
         is_sparse: host.one_in(5),
@@ -66,6 +66,9 @@ pub(super) fn play(trial: &mut Trial) -> Checked {
         while mix.damages && host.one_in(3) {
             damage(host, &mut model, false);
         }
+        if !mix.damages && host.one_in(6) {
+            remove_table(host);
+        }
         let Some(store) = open(host, &config, &mut model)? else { return Ok(()) };
         let state = DriverState { was_full: host.is_full, ..DriverState::default() };
         StoreDriver { host, model: &mut model, mix: &mix, store, config: config.clone(), state }.run()
@@ -74,6 +77,7 @@ pub(super) fn play(trial: &mut Trial) -> Checked {
 
 fn draw_config(host: &mut Host<'_>, small_bytes_max: u32) -> StoreConfig {
     let segment_bytes_min = if small_bytes_max > 3_000 { 16 << 10 } else { 8 << 10 };
+    let is_spinning = host.one_in(2);
     StoreConfig {
         segment_bytes: segment_bytes_min + *host.rng.pick(&[0, 0, 0, 4 << 10, 12 << 10]),
         sector_bytes: *host.rng.pick(&[512, 512, 512, 1_024, 1_024, 4_096]),
@@ -83,6 +87,9 @@ fn draw_config(host: &mut Host<'_>, small_bytes_max: u32) -> StoreConfig {
         needed_percent_max: *host.rng.pick(&[0, 10, 30, 50, 90, 90]),
         free_bytes_min: *host.rng.pick(&[0, 16 << 10]),
         files_open_max: *host.rng.pick(&[1, 3, 100]),
+        writes_zeros: !is_spinning,
+        punch_above_bytes: is_spinning.then(|| *host.rng.pick(&[0, 0, 1_000])),
+        caches_tables: is_spinning,
     }
 }
 
@@ -90,7 +97,8 @@ fn draw_config(host: &mut Host<'_>, small_bytes_max: u32) -> StoreConfig {
 fn open(host: &mut Host<'_>, config: &StoreConfig, model: &mut StoreModel) -> Checked<Option<Store>> {
     host.log.step(|| format!("open with {config:?}"));
     let (image, env, config) = (StoreImage::read(host), host.env(), config.clone());
-    let expected = image.recover();
+    model.has_punched |= config.punch_above_bytes.is_some();
+    let expected = image.recover(&config);
     let (store, opened) = match host.run(async move { Store::open(&env, DIRECTORY, config).await })? {
         Err(_) if !expected.is_readable && !model.damaged_files.is_empty() => return Ok(None),
         // Rewriting the last batch can need space. A new segment can wait.
@@ -178,6 +186,7 @@ impl StoreDriver<'_, '_> {
                 9 => self.audit_refusals()?,
                 10 => self.overtake()?,
                 11 => self.churn()?,
+                12 => self.overtake_read()?,
                 _ => {}
             }
             self.turns(&[0, pace, pace])?;

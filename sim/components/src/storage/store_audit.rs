@@ -1,6 +1,7 @@
 //! Checks of an idle chunk store, in which the files determine the result of each call: damage is found, intact
 //! leaves are served, the reserve serves deletions, and space comes back.
 
+use super::fields::is_zero;
 use super::store::{StoreDriver, UNLIMITED_BYTES};
 use super::store_image::{FoundRecord, FoundSegment, LEAF_BYTES, RECORD_BYTES, StoreImage};
 use super::store_model::{PartQuery, StoreCall, StoreReply, brief};
@@ -95,11 +96,13 @@ impl StoreDriver<'_, '_> {
                 Some("segment" | "table") => {
                     image.files.contains_key(&segment) || self.model.damaged_files.contains_key(&segment)
                 }
+                Some("cache") => self.config.caches_tables,
                 Some("part") => is_live(path),
                 _ => self.state.has_cancelled && path.contains("incoming"),
             };
             ensure!(is_needed, "{path} is left behind");
         }
+        self.audit_cache(image)?;
         if !self.model.damaged_files.is_empty() {
             return Ok(());
         }
@@ -108,12 +111,54 @@ impl StoreDriver<'_, '_> {
         ensure!(open <= self.config.files_open_max + 1 + prepared, "{open} files are open");
         ensure!(prepared == 2 || prepared == 3 || self.state.was_full, "{prepared} segments are prepared");
         for segment in image.segments.values().rev().skip(prepared + 1) {
-            let records = image.scan(segment).map(|(records, _)| records);
+            let (intact, ..) = image.scan(segment).ok_or("a crash has destroyed a header")?;
+            // A hole can come after the table. Or a scan has met it, and a power cut has undone it since.
+            let is_fixed = |record: &&FoundRecord| !matches!(record, FoundRecord::Put(copy) if self.model.has_punched && self.model.was_deleted(copy.key));
+            let is_right =
+                |table: &Vec<FoundRecord>| table.iter().filter(is_fixed).eq(intact.iter().filter(is_fixed));
             let had_no_space = segment.table.is_none() && self.state.was_full;
             ensure!(
-                segment.table == records || had_no_space,
+                segment.table.as_ref().is_some_and(is_right) || had_no_space,
                 "the table of {} is missing or wrong",
                 segment.path
+            );
+        }
+        Ok(())
+    }
+
+    /// Each table is cached at most once, and without faults exactly once. The copy equals the table.
+    fn audit_cache(&self, image: &StoreImage) -> Checked {
+        let cached = image.cached_tables();
+        let is_complete = self.config.caches_tables && !self.mix.damages && !self.state.was_full;
+        for (sequence, segment) in &image.segments {
+            let Some(table) = &segment.table else { continue };
+            let copies =
+                Vec::from_iter(cached.iter().filter(|(other, _)| other == sequence).map(|(_, copy)| copy));
+            ensure!(
+                copies == [table] || (copies.is_empty() && !is_complete),
+                "table {sequence} is cached wrongly"
+            );
+        }
+        Ok(())
+    }
+
+    /// In segments with tables, the parts that were deleted since the inventory `before` are holes.
+    fn audit_holes(&self, before: &[PartInfo]) -> Checked {
+        let image = StoreImage::read(self.host);
+        let copies = image.copies();
+        let sector = self.config.sector_bytes as usize;
+        for key in
+            before.iter().map(|info| (info.part, info.incarnation)).filter(|key| self.model.was_deleted(*key))
+        {
+            let [(path, copy)] = Vec::from_iter(copies.iter().filter(|(_, copy)| copy.key == key))[..] else {
+                continue;
+            };
+            let hole = copy.sums.start.next_multiple_of(sector)..copy.data.end / sector * sector;
+            let is_due = copy.is_punchable(&self.config)
+                && image.files.contains_key(&path.replace(".segment", ".table"));
+            ensure!(
+                hole.is_empty() || is_zero(&image.files[*path].bytes[hole]) == is_due,
+                "the hole of {key:?} in {path} is missing or early"
             );
         }
         Ok(())
@@ -163,10 +208,12 @@ impl StoreDriver<'_, '_> {
         let (prepared, before, call) =
             (self.prepared(&image), self.store.usage(), self.draw_call(kind, part));
         let (free, free_min) = (self.host.sim.free_bytes(self.host.node), self.config.free_bytes_min);
+        let parts = self.model.parts().to_vec();
         let is_refused = self.call(call.clone())? == Err(StoreError::NoSpace);
         if !self.model.damaged_files.is_empty() || self.mix.is_sparse {
             return Ok(());
         }
+        self.audit_holes(&parts)?;
         let fits_segment = prepared >= 2 || free >= free_min + (2 - prepared) * self.config.segment_bytes;
         let is_right = match &call {
             StoreCall::Put(_, data) if data.len() > self.config.small_bytes_max as usize => {

@@ -2,8 +2,8 @@
 
 use super::host::{Damage, Host, SECTOR_BYTES};
 use super::store::StoreDriver;
-use super::store_image::{LEAF_BYTES, StoreImage};
-use super::store_model::{StoreCall, StoreModel};
+use super::store_image::{LEAF_BYTES, StoreImage, TABLE_CACHE};
+use super::store_model::{PartQuery, StoreCall, StoreModel};
 use crate::Checked;
 use mooseng_core::id::PartId;
 use mooseng_core::random::Rng;
@@ -20,6 +20,13 @@ pub(super) fn damage(host: &mut Host<'_>, model: &mut StoreModel, is_open: bool)
         return damage_part(host, model);
     }
     let (image, kind) = (StoreImage::read(host), Damage::draw(host.rng));
+    if let Some(cache) = image.files.get(TABLE_CACHE).filter(|file| !file.bytes.is_empty())
+        && host.one_in(4)
+    {
+        // The model does not learn of this damage, because it excuses nothing.
+        host.damage(TABLE_CACHE, cache, kind, 0);
+        return;
+    }
     let suffix = *host.rng.pick(&[".segment", ".segment", ".table", ".part"]);
     let files =
         image.files.iter().rev().filter(|(path, file)| path.ends_with(suffix) && !file.bytes.is_empty());
@@ -32,6 +39,16 @@ pub(super) fn damage(host: &mut Host<'_>, model: &mut StoreModel, is_open: bool)
         let range = host.damage(path, file, kind, from);
         model.damage(&image, path, &range);
         model.has_read_errors |= kind == Damage::Unreadable;
+    }
+}
+
+/// Removes a table, like a crash in a compaction. That must lose nothing.
+pub(super) fn remove_table(host: &mut Host<'_>) {
+    let tables = Vec::from_iter(host.files().into_keys().filter(|path| path.ends_with(".table")));
+    if !tables.is_empty() {
+        let path = host.rng.pick(&tables);
+        host.log.step(|| format!("remove {path}"));
+        host.sim.edit_file(host.node, path, &FileEdit::Remove);
     }
 }
 
@@ -96,17 +113,34 @@ impl StoreDriver<'_, '_> {
         self.drain()?;
         let (part, kind) = (self.draw_part(), *self.host.rng.pick(&[0, 0, 1, 2, 3, 3]));
         let call = self.draw_call(kind, part);
-        self.start(call);
-        self.turns(&[0, 8, 40])?;
-        self.host.slow_disk(1_000);
-        self.turn()?;
-        self.turn()?;
-        self.host.slow_disk(1);
+        self.start_delayed(call, &[0, 8, 40])?;
         for kind in *self.host.rng.pick(&[[2, 2, 2], [2, 2, 2], [1, 0, 2], [2, 1, 0]]) {
             let call = self.draw_call(kind, part);
             self.complete(call)?;
         }
         self.drain().map(drop)
+    }
+
+    /// Delays one disk operation of a read, while its part becomes a hole.
+    pub(super) fn overtake_read(&mut self) -> Checked {
+        self.drain()?;
+        let small = self.model.parts().iter().filter(|info| info.length <= self.config.small_bytes_max);
+        let Some(&info) = small.max_by_key(|info| info.length) else { return Ok(()) };
+        let query = PartQuery::Read { offset: 0, length: info.length };
+        self.start_delayed(StoreCall::Query(info.part, query), &[4])?;
+        self.complete(StoreCall::Delete(vec![(info.part, 0)]))?;
+        self.drain().map(drop)
+    }
+
+    /// Starts a call, and delays its disk operation after a random number of turns.
+    fn start_delayed(&mut self, call: StoreCall, limits: &[usize]) -> Checked {
+        self.start(call);
+        self.turns(limits)?;
+        self.host.slow_disk(1_000);
+        self.turn()?;
+        self.turn()?;
+        self.host.slow_disk(1);
+        Ok(())
     }
 
     /// Replaces one part several times. This fills segments in which few other parts stay live.

@@ -5,10 +5,12 @@ use super::host::{Files, Host};
 use mooseng_core::checksum::{crc32c, leaf};
 use mooseng_core::id::{PartId, SliceId};
 use mooseng_sim_machine::FileView;
+use mooseng_storage::StoreConfig;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
 
 pub(super) const DIRECTORY: &str = "store";
+pub(super) const TABLE_CACHE: &str = "store/tables.cache";
 pub(super) const LEAF_BYTES: usize = 4_096;
 pub(super) const RECORD_BYTES: usize = 64;
 pub(super) const HEADER_BYTES: usize = 68;
@@ -49,6 +51,11 @@ impl StoredCopy {
             })
         };
         Some((0..sums.len() / 4).filter(is_intact).collect())
+    }
+
+    /// Whether its deletion leaves a hole.
+    pub(super) fn is_punchable(&self, config: &StoreConfig) -> bool {
+        !self.is_large && config.punch_above_bytes.is_some_and(|bytes| self.data.len() > bytes as usize)
     }
 
     pub(super) fn is_intact(&self, file: &FileView) -> bool {
@@ -108,8 +115,7 @@ impl StoreImage {
             let sequence = number(path, ".segment")?;
             let table = files.get(&path.replace(".segment", ".table")).and_then(|file| {
                 let body = envelope(file.read(0..file.bytes.len())?, b"MOOSETAB")?;
-                let records = body[40..].chunks_exact(RECORD_BYTES).filter_map(FoundRecord::decode);
-                (u64_at(body, 16) == sequence).then(|| records.collect())
+                (u64_at(body, 16) == sequence).then(|| table_records(body))
             });
             Some((sequence, FoundSegment { path: path.clone(), records: batches(&file.bytes).0, table }))
         };
@@ -127,32 +133,55 @@ impl StoreImage {
         small.chain(self.files.keys().filter_map(|path| Some((path, StoredCopy::large(path)?)))).collect()
     }
 
-    /// The intact records of a segment, and whether it contains anything else. `None` if its header is damaged.
-    pub(super) fn scan(&self, segment: &FoundSegment) -> Option<(Vec<FoundRecord>, bool)> {
+    /// The valid entries at the start of the cache of tables, with their segments.
+    pub(super) fn cached_tables(&self) -> Vec<(u64, Vec<FoundRecord>)> {
+        let bytes =
+            self.files.get(TABLE_CACHE).map(|file| file.salvage(file.bytes.len())).unwrap_or_default();
+        let mut rest = &bytes[..];
+        let mut tables = Vec::new();
+        while let Some(body) = envelope(rest, b"MOOSETAB") {
+            tables.push((u64_at(body, 16), table_records(body)));
+            rest = &rest[u32_at(rest, 12)..];
+        }
+        tables
+    }
+
+    /// The intact and the broken records of a segment, and whether it contains anything else. `None` if its header is
+    /// damaged.
+    pub(super) fn scan(&self, segment: &FoundSegment) -> Option<(Vec<FoundRecord>, Vec<FoundRecord>, bool)> {
         let file = &self.files[&segment.path];
         let header = envelope(file.read(0..HEADER_BYTES)?, b"MOOSESEG")?;
         let (records, has_strays) = batches(&file.salvage(u64_at(header, 32) as usize));
         let (broken, intact): (Vec<_>, _) = records.into_iter().map(|(_, record)| record).partition(
             |record| matches!(record, FoundRecord::Put(copy) if !copy.data.is_empty() && !copy.is_intact(file)),
         );
-        Some((intact, has_strays || !broken.is_empty()))
+        Some((intact, broken, has_strays))
     }
 
-    pub(super) fn recover(&self) -> StoreRecovery {
+    pub(super) fn recover(&self, config: &StoreConfig) -> StoreRecovery {
         let (mut recovery, mut puts, mut deleted) = (StoreRecovery::default(), Vec::new(), BTreeSet::new());
+        let cached = if config.caches_tables { self.cached_tables() } else { Vec::new() };
+        let mut tables = BTreeMap::new();
         for path in self.files.keys() {
-            match number(path, ".table").map(|sequence| self.segments.get(&sequence)) {
-                Some(None) => _ = recovery.damaged_files.insert(path.replace(".table", ".segment")),
-                Some(Some(FoundSegment { table: None, .. })) => {
-                    _ = recovery.damaged_files.insert(path.clone())
-                }
-                _ => {}
+            let Some(sequence) = number(path, ".table") else { continue };
+            let Some(segment) = self.segments.get(&sequence) else {
+                recovery.damaged_files.insert(path.replace(".table", ".segment"));
+                continue;
+            };
+            // The cache may stand in for a damaged table, but must never contradict an intact one.
+            let copy = cached.iter().find(|(other, _)| *other == sequence).map(|(_, records)| records);
+            match segment.table.as_ref().or(copy) {
+                Some(records) => _ = tables.insert(sequence, records.clone()),
+                None => _ = recovery.damaged_files.insert(path.clone()),
             }
         }
-        for segment in self.segments.values() {
-            let found = segment.table.clone().map(|records| (records, false)).or_else(|| self.scan(segment));
+        let mut broken_puts = Vec::new();
+        for (sequence, segment) in &self.segments {
+            let found = tables.remove(sequence).map(|records| (records, Vec::new(), false));
+            let found = found.or_else(|| self.scan(segment));
             recovery.is_readable |= found.is_some();
-            let (records, is_damaged) = found.unwrap_or((Vec::new(), true));
+            let (records, broken, is_damaged) = found.unwrap_or((Vec::new(), Vec::new(), true));
+            broken_puts.extend(broken.into_iter().map(|record| (&segment.path, record)));
             recovery.damaged_files.extend(is_damaged.then(|| segment.path.clone()));
             for record in records {
                 match record {
@@ -161,10 +190,20 @@ impl StoreImage {
                 }
             }
         }
+        for (path, record) in broken_puts {
+            if !matches!(record, FoundRecord::Put(copy) if copy.is_punchable(config) && deleted.contains(&copy.key))
+            {
+                recovery.damaged_files.insert(path.clone());
+            }
+        }
         puts.extend(self.files.keys().filter_map(|path| Some(StoredCopy::large(path)?.key)));
         recovery.parts.extend(puts.into_iter().filter(|key| !deleted.contains(key)));
         recovery
     }
+}
+
+fn table_records(body: &[u8]) -> Vec<FoundRecord> {
+    body[40..].chunks_exact(RECORD_BYTES).filter_map(FoundRecord::decode).collect()
 }
 
 /// The records of a segment's valid batches, and whether any other sector is written or precedes a batch.

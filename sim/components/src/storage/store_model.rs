@@ -61,6 +61,8 @@ pub(super) struct StoreModel {
     /// The files that damage has hit, and whether it has hit more than the contents of parts.
     pub(super) damaged_files: BTreeMap<String, bool>,
     pub(super) has_read_errors: bool,
+    /// Some incarnation had settings that punch holes.
+    pub(super) has_punched: bool,
 }
 
 fn key(info: &PartInfo) -> PartKey {
@@ -74,6 +76,11 @@ impl StoreModel {
 
     pub(super) fn get(&self, part: PartId) -> Option<PartInfo> {
         self.parts().iter().find(|info| info.part == part).copied()
+    }
+
+    /// Whether an inventory had this incarnation, and the current one does not.
+    pub(super) fn was_deleted(&self, old: PartKey) -> bool {
+        self.contents.contains_key(&old) && self.get(old.0).is_none_or(|info| key(&info) != old)
     }
 
     /// The data of the puts of a part that may still take effect.

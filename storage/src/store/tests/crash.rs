@@ -1,6 +1,7 @@
 //! Cuts the power at every disk operation, and checks that acknowledged operations are durable.
 
-use super::workload::{Expected, config, formatted, run_round};
+use super::workload::{Expected, config, formatted, run_round, spinning_config};
+use crate::StoreConfig;
 use crate::testing::{Faults, MachineEnd};
 use mooseng_core::random::{Rng, stream};
 
@@ -9,7 +10,15 @@ const SEEDS: u64 = 100;
 /// Tries every crash point of a small workload, with several resulting disk states for each.
 #[test]
 fn a_crash_anywhere_loses_nothing_acknowledged() {
-    let config = config();
+    crash_anywhere(config());
+}
+
+#[test]
+fn a_crash_anywhere_loses_nothing_on_a_spinning_disk() {
+    crash_anywhere(spinning_config());
+}
+
+fn crash_anywhere(config: StoreConfig) {
     let baseline = formatted(1, &config);
     assert_eq!(
         run_round(&baseline, &Expected::default(), &config, 1, 20, Faults::default()),
@@ -46,7 +55,11 @@ fn repeated_crashes_lose_nothing_acknowledged() {
         config.needed_percent_max = *rng.pick(&[20, 50, 90]);
         let expected = Expected::default();
         let machine = formatted(seed, &config);
-        for _ in 0..6 {
+        for round in 0..6 {
+            // In odd seeds, the kind of the disk changes.
+            let StoreConfig { writes_zeros, punch_above_bytes, caches_tables, .. } =
+                if seed % 2 == 1 && round != 3 { spinning_config() } else { StoreConfig::default() };
+            config = StoreConfig { writes_zeros, punch_above_bytes, caches_tables, ..config };
             let faults = Faults {
                 crash_at: (rng.below(5) > 0).then(|| rng.below(300)),
                 fail_sync_at: (rng.below(4) == 0).then(|| rng.below(40)),

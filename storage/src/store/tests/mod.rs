@@ -6,4 +6,5 @@ mod damage;
 mod format;
 mod fuzz;
 mod regressions;
+mod spinning;
 mod workload;

@@ -25,7 +25,12 @@ pub(super) fn config() -> StoreConfig {
         needed_percent_max: 50,
         free_bytes_min: 0,
         files_open_max: 3,
+        ..StoreConfig::default()
     }
+}
+
+pub(super) fn spinning_config() -> StoreConfig {
+    StoreConfig { writes_zeros: false, punch_above_bytes: Some(600), caches_tables: true, ..config() }
 }
 
 pub(super) fn part(number: u64) -> PartId {
