@@ -15,6 +15,8 @@ impl SmallFile {
     pub(crate) const GENERATION: Self = Self::new(b"MOOSEGEN", "generation");
     /// A chunk server's copy of the revoked principals.
     pub const REVOCATIONS: Self = Self::new(b"MOOSEREV", "revocations");
+    /// How far a chunk server's scrub pass has come.
+    pub const SCRUB: Self = Self::new(b"MOOSESCR", "scrub");
     /// The records that replace a metadata server's journal at its next start.
     pub const NEXT_JOURNAL: Self = Self::new(b"MOOSENXT", "next-journal");
 

@@ -30,6 +30,8 @@ pub struct ChunkServerConfig {
     pub revoked: Option<rpc::Revoked>,
     /// How long to wait for a metadata server's reply before trying another.
     pub metadata_timeout: Duration,
+    /// The kind of disk that the server reports. `store` has the settings that follow from it.
+    pub is_spinning: bool,
     pub store: StoreConfig,
     pub channel: rpc::ChannelConfig,
     pub rpc: rpc::ServerConfig,
@@ -43,6 +45,8 @@ pub struct ChunkServerConfig {
     pub scrub_bytes_per_second: u64,
     pub scrub_pause: Duration,
     pub compact_pause: Duration,
+    /// How often a scrub pass saves its position.
+    pub scrub_save_interval: Duration,
     /// The pause between two checks that the disk answers and accepts new files; `None` disables them.
     pub write_check_pause: Option<Duration>,
     /// Max bytes that rebuilds on this server read per second.
@@ -70,6 +74,7 @@ impl ChunkServerConfig {
             members: MemberList::default(),
             revoked: None,
             metadata_timeout: Duration::from_millis(500),
+            is_spinning: false,
             store: StoreConfig::default(),
             channel: rpc::ChannelConfig::default(),
             rpc: rpc::ServerConfig::default(),
@@ -80,6 +85,7 @@ impl ChunkServerConfig {
             scrub_bytes_per_second: 16 << 20,
             scrub_pause: Duration::from_secs(3_600),
             compact_pause: Duration::from_secs(5),
+            scrub_save_interval: Duration::from_secs(600),
             write_check_pause: Some(Duration::from_secs(5)),
             repair_bytes_per_second: 100 << 20,
             repair_share_percent: Self::REPAIR_SHARE_PERCENT,

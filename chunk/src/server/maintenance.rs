@@ -1,4 +1,4 @@
-//! Background tasks: rate-limited scrubbing, segment compaction, expiry of idle uploads, and a check that the disk
+//! Background tasks: segment compaction, expiry of idle uploads, and a check that the disk
 //! is writable. None of them decides that a part is garbage. Every loop pauses between rounds, regardless of the
 //! configuration.
 
@@ -7,60 +7,13 @@ use super::{ChunkShared, is_fatal};
 use futures::future::join;
 use mooseng_core::env::{DiskError, DiskSpace, sleep};
 use mooseng_core::event::Event;
-use mooseng_core::{limit, plant, probe};
-use mooseng_storage::store::Health;
 use mooseng_storage::{StorageError, StoreError};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Parts per inventory page.
-const PAGE: usize = 256;
-/// Fixed cost of scrubbing a part, added to its length for rate limiting.
-const PART_COST_BYTES: u64 = 4096;
 /// Minimum pauses between rounds of any task, and between two segment compactions.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
+pub(super) const PAUSE_MIN: Duration = Duration::from_millis(100);
 const SEGMENT_PAUSE: Duration = Duration::from_millis(10);
-/// The minimum pause after a scrub pass grows by this much per part, up to `PARTS_PAUSE_MAX`.
-const PART_PAUSE: Duration = Duration::from_millis(5);
-const PARTS_PAUSE_MAX: Duration = Duration::from_secs(10);
-
-/// The pause after a scrub pass over `parts` parts.
-fn scrub_pause(pause: Duration, parts: usize) -> Duration {
-    let parts = u32::try_from(parts).unwrap_or(u32::MAX);
-    pause.max(PAUSE_MIN).max(PART_PAUSE.saturating_mul(parts).min(PARTS_PAUSE_MAX))
-}
-
-/// Verifies all parts in a loop. The store quarantines damaged parts and flags them in the inventory. It
-/// releases a quarantined part that verifies again, because the disk error may have been transient.
-pub(super) async fn scrub(server: Arc<ChunkShared>) {
-    loop {
-        let (mut after, mut parts) = (None, 0);
-        loop {
-            let (page, complete) = server.store.inventory(after, limit!(PAGE, 2));
-            parts += page.len();
-            for info in &page {
-                let cost = u64::from(info.length) + PART_COST_BYTES;
-                sleep(&server.env, server.scrub_rate.time_for(cost)).await;
-                match server.store.verify(info.part).await {
-                    Ok(Health::Bad) => {
-                        probe!("scrubbing found a bad part");
-                    }
-                    Ok(Health::Good | Health::Absent) => {}
-                    Err(error) if is_fatal(&error) => return,
-                    Err(_) => plant!("scrub-ends-at-a-transient-error", (), return),
-                }
-                server.scrubbed_bytes.fetch_add(u64::from(info.length), Ordering::Relaxed);
-            }
-            after = page.last().map(|info| info.part);
-            if complete {
-                break;
-            }
-        }
-        server.scrubs.fetch_add(1, Ordering::Relaxed);
-        sleep(&server.env, scrub_pause(server.config.scrub_pause, parts)).await;
-    }
-}
 
 /// Reclaims the space of deleted parts.
 pub(super) async fn compact(server: Arc<ChunkShared>) {
@@ -130,14 +83,5 @@ mod tests {
         let error = DiskError::Io { path: "a.part".into(), what: "input/output error".into() };
         assert!(!is_fatal(&StorageError::from(error).into()));
         assert!(is_fatal(&StorageError::Stopped { why: "a sync failed".into() }.into()));
-    }
-
-    #[test]
-    fn the_scrub_pause_grows_with_the_part_count() {
-        let millis = Duration::from_millis;
-        assert_eq!(scrub_pause(Duration::ZERO, 0), millis(100));
-        assert_eq!(scrub_pause(millis(1), 60), millis(300));
-        assert_eq!(scrub_pause(millis(500), 60), millis(500));
-        assert_eq!(scrub_pause(millis(1), usize::MAX), millis(10_000));
     }
 }

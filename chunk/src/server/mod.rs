@@ -12,6 +12,7 @@ mod repair;
 mod repair_gate;
 mod repair_share;
 mod revocations;
+mod scrub;
 mod service;
 mod stall;
 mod uploads;
@@ -67,6 +68,8 @@ struct ChunkShared {
     is_stalled: AtomicBool,
     scrubs: AtomicU64,
     scrubbed_bytes: AtomicU64,
+    /// When the last scrub pass ended, since 1970; 0 if none has.
+    scrub_ended_seconds: AtomicU64,
 }
 
 impl ChunkShared {
@@ -123,9 +126,10 @@ async fn start_and_serve(env: Env, mut config: ChunkServerConfig) -> Result<(), 
         is_stalled: AtomicBool::new(false),
         scrubs: AtomicU64::new(0),
         scrubbed_bytes: AtomicU64::new(0),
+        scrub_ended_seconds: AtomicU64::new(0),
     });
     env.spawn("announce", announce::announce(server.clone()));
-    env.spawn("scrub", maintenance::scrub(server.clone()));
+    env.spawn("scrub", scrub::run(server.clone()));
     env.spawn("compact", maintenance::compact(server.clone()));
     env.spawn("expire uploads", maintenance::expire_uploads(server.clone()));
     if let Some(pause) = server.config.write_check_pause {

@@ -359,6 +359,8 @@ impl Chunk for ChunkService {
             write_error: self.server.write_error().clone().unwrap_or_default(),
             scrubs: scrubs.load(Ordering::Relaxed),
             scrubbed_bytes: scrubbed_bytes.load(Ordering::Relaxed),
+            scrub_ended_seconds: self.server.scrub_ended_seconds.load(Ordering::Relaxed),
+            is_spinning: config.is_spinning,
             repair_bytes_per_second: self.server.repair_gate.rate.bytes_per_second(),
             scrub_bytes_per_second: self.server.scrub_rate.bytes_per_second(),
             client_share_percent: 100 - self.server.repair_gate.share().percent(),

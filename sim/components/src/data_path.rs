@@ -7,6 +7,7 @@ mod leader;
 mod peers;
 mod reads;
 mod rebuilds;
+mod scrubs;
 mod server;
 mod slices;
 mod source;
@@ -23,4 +24,5 @@ pub(super) const ALL: &[Component] = &[
     Component { name: "chunk-uploads", promise: Promise(3), machine, play: uploads::play },
     Component { name: "chunk-rebuilds", promise: Promise(9), machine, play: rebuilds::play },
     Component { name: "chunk-heartbeats", promise: Promise(9), machine, play: heartbeats::play },
+    Component { name: "chunk-scrubs", promise: Promise(9), machine, play: scrubs::play },
 ];
