@@ -234,7 +234,7 @@ impl Announcer {
             return DiskSpace { total: 0, free: 0 };
         };
         let free = if self.server.write_error().is_some() { 0 } else { free };
-        DiskSpace { total, free: free.saturating_sub(self.server.config.store.free_bytes_min) }
+        DiskSpace { total, free: free.saturating_sub(self.server.config.store.withheld_bytes()) }
     }
 
     fn client(&mut self, target: &Address) -> (ClusterClient, Instant) {

@@ -3,11 +3,13 @@
 
 mod cache;
 mod file;
+mod kind;
 mod path;
 
 pub(crate) use cache::CacheDisk;
 pub use cache::CacheLocation;
 pub use file::{RealExtent, RealFile};
+pub use kind::is_on_spinning_disk;
 
 use super::pool::ThreadPool;
 use crate::StartError;

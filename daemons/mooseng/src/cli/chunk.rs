@@ -19,7 +19,8 @@ use mooseng_chunk::{ChunkServerConfig, run as serve};
 use mooseng_core::env::Address;
 use mooseng_core::identity::Principal;
 use mooseng_core::setting::Setting;
-use mooseng_machine::{RealEnv, stderr};
+use mooseng_machine::{RealEnv, is_on_spinning_disk, stderr};
+use mooseng_storage::StoreConfig;
 use rustix::process::Signal;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -40,8 +41,19 @@ pub(super) static SECTION: Section = Section {
         ),
         key("rack", "NAME", Some("rack"), "Failure domain; servers that fail together share a name"),
         key("http", "HOST:PORT", None, "Serve /health, /ready and /metrics at this address"),
-        key("segment", "SIZE", Some("32MiB"), "Size of the preallocated segments that hold small parts"),
-        key("small", "SIZE", Some("256KiB"), "Parts up to this size are packed into segments"),
+        key("kind", "KIND", Some("auto"), "Kind of the disk: ssd, hdd, or auto to ask the kernel"),
+        key(
+            "segment",
+            "SIZE",
+            None,
+            "Size of the segments that hold small parts; by default 32MiB, on hdd 256MiB",
+        ),
+        key(
+            "small",
+            "SIZE",
+            None,
+            "Parts up to this size are packed into segments; by default 256KiB, on hdd 17MiB",
+        ),
         key(
             "scrub-rate",
             "SIZE",
@@ -114,6 +126,9 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         }
         let (server, address) = (config.server, &config.address);
         stderr::log(format_args!("chunk {server} starts at {address}, data directory {}", data.display()));
+        if config.is_spinning {
+            stderr::log(format_args!("chunk {server} uses the settings for a spinning disk"));
+        }
         tokio::spawn(members_file::keep(
             path,
             config.cluster,
@@ -123,6 +138,31 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         compaction::start(&env, &config, compaction as u32);
         data_directory::serve(&env, &data, serve(env.handle(), config)).await
     })
+}
+
+fn is_spinning(settings: &RoleSettings) -> Result<bool, CliError> {
+    match settings.get::<String>("kind")?.as_str() {
+        "auto" => Ok(is_on_spinning_disk(&settings.get::<PathBuf>("data")?)),
+        "hdd" => Ok(true),
+        "ssd" => Ok(false),
+        _ => Err(settings.invalid("kind", "is not a kind of disk", "ssd, hdd or auto").into()),
+    }
+}
+
+fn store_config(settings: &RoleSettings, is_spinning: bool) -> Result<StoreConfig, CliError> {
+    let usual = if is_spinning { StoreConfig::spinning() } else { StoreConfig::default() };
+    let ByteSize(segment) = settings.find("segment")?.unwrap_or(ByteSize(usual.segment_bytes));
+    if !segment.is_multiple_of(1 << 20) || !((1 << 20)..=(1 << 30)).contains(&segment) {
+        let form = "a multiple of 1MiB from 1MiB to 1GiB";
+        return Err(settings.invalid("segment", "is not supported", form).into());
+    }
+    let fitting = u64::from(usual.small_bytes_max).min(segment / 4);
+    let ByteSize(small) = settings.find("small")?.unwrap_or(ByteSize(fitting));
+    if !((4 << 10)..=segment / 2).contains(&small) {
+        let form = "a size from 4KiB to half a segment";
+        return Err(settings.invalid("small", "is out of range", form).into());
+    }
+    Ok(StoreConfig { segment_bytes: segment, small_bytes_max: small as u32, ..usual })
 }
 
 /// Also checks the keys that the server itself does not use.
@@ -138,17 +178,8 @@ fn server_config(settings: &RoleSettings) -> Result<ChunkServerConfig, CliError>
         return Err(settings.invalid("rack", "contains control characters", "a printable name").into());
     }
     let size = |name| settings.get(name).map(|ByteSize(bytes)| bytes);
-    let (segment, small) = (size("segment")?, size("small")?);
-    if !segment.is_multiple_of(1 << 20) || !((1 << 20)..=(1 << 30)).contains(&segment) {
-        let form = "a multiple of 1MiB from 1MiB to 1GiB";
-        return Err(settings.invalid("segment", "is not supported", form).into());
-    }
-    if !((4 << 10)..=segment / 2).contains(&small) {
-        let form = "a size from 4KiB to half a segment";
-        return Err(settings.invalid("small", "is out of range", form).into());
-    }
-    config.store.segment_bytes = segment;
-    config.store.small_bytes_max = u32::try_from(small).unwrap_or(u32::MAX);
+    config.is_spinning = is_spinning(settings)?;
+    config.store = store_config(settings, config.is_spinning)?;
     config.store.free_bytes_min = size("free-space")?;
     config.scrub_bytes_per_second = size("scrub-rate")?;
     if config.scrub_bytes_per_second == 0 {

@@ -50,16 +50,18 @@ impl Monitored for ChunkRole {
 
 type Getter = fn(&ChunkStatusReply) -> u64;
 
-const METRICS: [(&str, &str, Getter); 12] = [
+const METRICS: [(&str, &str, Getter); 14] = [
     ("disk_bytes", "gauge", |reply| reply.total),
     ("disk_free_bytes", "gauge", |reply| reply.free),
     ("disk_refuses_writes", "gauge", |reply| u64::from(!reply.write_error.is_empty())),
+    ("disk_spinning", "gauge", |reply| u64::from(reply.is_spinning)),
     ("parts", "gauge", |reply| reply.parts),
     ("part_bytes", "gauge", |reply| reply.bytes),
     ("damaged_parts", "gauge", |reply| reply.damaged),
     ("uploads", "gauge", |reply| reply.uploads),
     ("scrubs_total", "counter", |reply| reply.scrubs),
     ("scrubbed_bytes_total", "counter", |reply| reply.scrubbed_bytes),
+    ("last_scrub_timestamp_seconds", "gauge", |reply| reply.scrub_ended_seconds),
     ("repair_limit_bytes_per_second", "gauge", |reply| reply.repair_bytes_per_second),
     ("repair_share_percent", "gauge", |reply| 100_u64.saturating_sub(reply.client_share_percent.into())),
     ("scrub_limit_bytes_per_second", "gauge", |reply| reply.scrub_bytes_per_second),
