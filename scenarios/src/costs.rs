@@ -8,9 +8,9 @@ pub const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/costs.txt");
 const GROWTH_PERCENT_MAX: u64 = 5;
 const HEADER: &str = "\
 # What one operation of a mount costs all nodes together. `cargo sim costs --update` writes this table.
-# Frames, syncs and log entries must match it. Bytes and polls may exceed it by 5 %.
+# Frames, syncs, log entries and seeks must match it. Bytes and polls may exceed it by 5 %.
 #
-# frames    syncs  entries    bytes    polls  operation
+# frames    syncs  entries    seeks    bytes    polls  operation
 ";
 
 pub struct CostTable(Vec<(String, Cost)>);
@@ -55,6 +55,7 @@ fn differences(cost: &Cost, expected: &Cost) -> impl Iterator<Item = String> {
         exact("frames", cost.frames, expected.frames),
         exact("syncs", cost.syncs, expected.syncs),
         exact("log entries", cost.log_entries, expected.log_entries),
+        exact("seeks", cost.seeks, expected.seeks),
         bounded("bytes", cost.bytes, expected.bytes),
         bounded("polls", cost.polls, expected.polls),
     ];
@@ -64,8 +65,11 @@ fn differences(cost: &Cost, expected: &Cost) -> impl Iterator<Item = String> {
 impl fmt::Display for CostTable {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(HEADER)?;
-        for (name, Cost { frames, syncs, log_entries, bytes, polls }) in &self.0 {
-            writeln!(formatter, "{frames:8} {syncs:8} {log_entries:8} {bytes:8} {polls:8}  {name}")?;
+        for (name, Cost { frames, syncs, log_entries, seeks, bytes, polls }) in &self.0 {
+            writeln!(
+                formatter,
+                "{frames:8} {syncs:8} {log_entries:8} {seeks:8} {bytes:8} {polls:8}  {name}"
+            )?;
         }
         Ok(())
     }
@@ -86,6 +90,13 @@ impl FromStr for CostTable {
 fn parse_row(line: &str) -> Option<(String, Cost)> {
     let mut words = line.split_whitespace();
     let mut next = || words.next()?.parse().ok();
-    let cost = Cost { frames: next()?, syncs: next()?, log_entries: next()?, bytes: next()?, polls: next()? };
+    let cost = Cost {
+        frames: next()?,
+        syncs: next()?,
+        log_entries: next()?,
+        seeks: next()?,
+        bytes: next()?,
+        polls: next()?,
+    };
     Some((Vec::from_iter(words).join(" "), cost))
 }

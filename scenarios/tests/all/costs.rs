@@ -23,11 +23,11 @@ fn an_extra_sync_in_create_is_found() {
 #[test]
 fn only_bytes_and_polls_have_a_margin() {
     let table = |text: &str| text.parse::<CostTable>().unwrap();
-    let compare = |text| table(text).differences(&table("100 3 1 100 100 create"));
-    assert!(compare("100 3 1 105 50 create").is_empty());
+    let compare = |text| table(text).differences(&table("100 3 1 0 100 100 create"));
+    assert!(compare("100 3 1 0 105 50 create").is_empty());
     assert_eq!(
-        compare("99 3 1 100 106 create"),
+        compare("99 3 1 0 100 106 create"),
         ["create: 99 frames instead of 100", "create: 106 polls instead of 100"]
     );
-    assert_eq!(compare("100 3 1 100 100 mkdir"), ["create: not measured", "mkdir: not in the table"]);
+    assert_eq!(compare("100 3 1 0 100 100 mkdir"), ["create: not measured", "mkdir: not in the table"]);
 }

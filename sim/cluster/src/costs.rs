@@ -4,6 +4,7 @@
 //! does not change with the seed or with the order of random draws.
 
 mod operations;
+mod spinning;
 
 use crate::programs;
 use crate::servers::CLUSTER;
@@ -13,7 +14,7 @@ use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_meta_server::{FormatConfig, MetaServerConfig};
 use mooseng_meta_state::StateConfig;
-use mooseng_sim_machine::{MachineConfig, NodeConfig, Sim};
+use mooseng_sim_machine::{Control, MachineConfig, NodeConfig, Sim};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -30,6 +31,8 @@ pub struct Cost {
     pub syncs: u64,
     /// Each counts once, not once for each replica.
     pub log_entries: u64,
+    /// Of spinning disks.
+    pub seeks: u64,
     /// On the network.
     pub bytes: u64,
     /// How often a task ran.
@@ -37,12 +40,25 @@ pub struct Cost {
 }
 
 impl Cost {
+    fn so_far(control: &Control, log_entries: u64) -> Self {
+        let stats = control.stats();
+        Self {
+            frames: stats.frames,
+            syncs: stats.syncs,
+            log_entries,
+            seeks: stats.seeks,
+            bytes: stats.frame_bytes,
+            polls: stats.polls,
+        }
+    }
+
     /// Computes each field with a function that reads this field of other costs.
     fn by_field(compute: impl Fn(fn(&Self) -> u64) -> u64) -> Self {
         Self {
             frames: compute(|cost| cost.frames),
             syncs: compute(|cost| cost.syncs),
             log_entries: compute(|cost| cost.log_entries),
+            seeks: compute(|cost| cost.seeks),
             bytes: compute(|cost| cost.bytes),
             polls: compute(|cost| cost.polls),
         }
@@ -65,21 +81,12 @@ pub fn measure(seed: u64) -> Result<Vec<(String, Cost)>, String> {
     sim.boot_idle(client);
     sim.run_for(SET_UP);
     let control = sim.control().clone();
-    let totals = Box::new(move || {
-        let stats = control.stats();
-        let log_entries = applied.load(Ordering::Relaxed);
-        Cost {
-            frames: stats.frames,
-            syncs: stats.syncs,
-            log_entries,
-            bytes: stats.frame_bytes,
-            polls: stats.polls,
-        }
-    });
+    let totals = Box::new(move || Cost::so_far(&control, applied.load(Ordering::Relaxed)));
     let samples = sim.run(client, RUN_MAX, operations::sample_all(sim.env(client), totals));
     let samples =
         samples.ok_or("an operation hangs")?.map_err(|error| format!("an operation fails: {error:?}"))?;
-    Ok(samples.into_iter().map(|(name, samples)| (name, Cost::median(&samples))).collect())
+    let medians = samples.into_iter().map(|(name, samples)| (name, Cost::median(&samples)));
+    Ok(medians.chain(spinning::measure(seed)?).collect())
 }
 
 fn address(server: u64) -> Address {
