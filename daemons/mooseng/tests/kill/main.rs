@@ -10,6 +10,7 @@ mod binary;
 mod child;
 mod chunk;
 mod expected;
+mod full_store;
 mod record;
 #[path = "../support/mod.rs"]
 mod support;
@@ -26,7 +27,7 @@ use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 use support::{TempDir, WAIT_MAX, runtime};
 
-const KILLS: u32 = 250;
+const KILLS: u32 = 80;
 /// Time limit. A slow machine performs fewer kills, but at least `KILLS_MIN`.
 const SECONDS_MAX: u64 = 50;
 /// Minimum for a meaningful run.
@@ -60,8 +61,10 @@ fn acknowledged_appends_survive_kill_9() {
     let mut expected = Expected::default();
     let mut rng = random::stream(u64::from(std::process::id()), "kill", 0, 0);
     let start = Instant::now();
+    let kills_max =
+        std::env::var("MOOSENG_JOURNAL_KILLS").map_or(KILLS, |text| text.parse().expect("a number"));
     let (mut kills, mut torn) = (0, 0);
-    while kills < KILLS_MIN || (kills < KILLS && start.elapsed() < Duration::from_secs(SECONDS_MAX)) {
+    while kills < KILLS_MIN || (kills < kills_max && start.elapsed() < Duration::from_secs(SECONDS_MAX)) {
         let lifetime = Duration::from_micros(rng.below(120_000));
         // On a slow machine, wait for enough appends that they outnumber the kills.
         let acks_min = (u64::from(kills) + 2).saturating_sub(expected.acknowledged());

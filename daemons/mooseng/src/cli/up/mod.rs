@@ -439,7 +439,7 @@ impl Cluster {
         });
         let chunks = (0..).zip(&self.chunks).map(|(number, peer): (usize, &Peer)| {
             let rack = RACKS[number % RACKS.len()].to_owned();
-            let segment = CHUNK_SEGMENT.to_owned();
+            let segment = std::env::var("MOOSENG_CHUNK_SEGMENT").unwrap_or_else(|_| CHUNK_SEGMENT.to_owned());
             let flags = [
                 ("--metadata", self.addresses()),
                 ("--rack", rack),
