@@ -1,20 +1,22 @@
-//! Places a slice's parts by weighted rendezvous hashing. Each server gets a score from its id and the
-//! slice's, and the best scores win. When a server leaves, only its parts move. A new server takes parts from
-//! all others, in proportion to its weight.
+//! Places a slice's parts by weighted rendezvous hashing: it chooses a host, and then one of its disks.
 //!
-//! Failure domains take priority over scores: a part goes to a rack with the fewest parts of its slice, and among
-//! those racks to a host with the fewest. The caller supplies liveness and weights.
+//! For each slice, each disk has an exponentially distributed *wait* whose rate is its weight, and the shortest wait
+//! wins. So any set of disks shares the slices by weight. The shortest wait on a host has the sum of its weights as its
+//! rate. Placement draws that first, and looks at the disks only of the hosts that win.
+//!
+//! Failure domains take priority over waits: a part goes to a rack with the fewest parts of its slice, and among
+//! those racks to a host with the fewest. The caller filters by liveness and space, which changes no wait.
 
-use crate::class::StorageClass;
 use crate::id::{ServerId, SliceId};
 use crate::random::mix;
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
 /// A server with less free space gets no new parts from clients.
 pub const FREE_BYTES_MIN: u64 = 64 << 20;
 
-/// A server considered for placement.
+/// A disk considered for placement.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Candidate {
     pub server: ServerId,
@@ -24,7 +26,6 @@ pub struct Candidate {
     pub host: Arc<str>,
     /// Relative share of the data, e.g. capacity in bytes. 0 makes the server unusable.
     pub weight: u64,
-    pub usable: bool,
 }
 
 /// The host in an address of the form `HOST:PORT`. Servers that differ only in their ports fail together.
@@ -32,111 +33,135 @@ pub fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _port)| host)
 }
 
-/// The result of [`place`].
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Placement {
-    /// A server for each unplaced part, or `None` if no server is left.
-    pub servers: Vec<Option<ServerId>>,
-    /// Whether all parts, including those placed earlier, are in different racks.
-    pub racks_distinct: bool,
+/// The candidates by host. One serves all slices, until a disk, its place or its weight changes.
+#[derive(Debug, Default)]
+pub struct Placer {
+    hosts: Vec<HostDisks>,
+    locations: BTreeMap<ServerId, Location>,
 }
 
-impl Placement {
-    pub fn is_complete(&self) -> bool {
-        self.servers.iter().all(Option::is_some)
-    }
+/// A rack and a host. Each has the number of its first server.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct Location {
+    rack: ServerId,
+    host: ServerId,
 }
 
-/// Places the remaining parts of `slice`. `taken` lists the servers that already hold one. A server never
-/// gets two parts of a slice.
-pub fn place(slice: SliceId, class: StorageClass, candidates: &[Candidate], taken: &[ServerId]) -> Placement {
-    let wanted = usize::from(class.parts()).saturating_sub(taken.len());
-    let mut racks = Racks::new(slice, candidates, taken);
-    let servers = (0..wanted).map(|_| racks.take()).collect();
-    Placement { servers, racks_distinct: racks.distinct }
+/// The disks with one location and a weight above 0, sorted. There is at least one.
+#[derive(Debug)]
+struct HostDisks {
+    location: Location,
+    weight: u128,
+    disks: Vec<Candidate>,
 }
 
-struct Racks<'a> {
-    /// Available servers by rack and host, best last.
-    free: BTreeMap<(&'a str, &'a str), Vec<(PlacementScore, ServerId)>>,
-    /// How many parts each rack holds, and each host.
-    held: BTreeMap<&'a str, usize>,
-    held_by_host: BTreeMap<&'a str, usize>,
-    distinct: bool,
+/// A disk or a whole host that may get the next part. The least is the best.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Choice {
+    /// The parts in its rack and on its host.
+    crowding: (usize, usize),
+    wait: u128,
+    disk: Option<ServerId>,
+    host_index: usize,
 }
 
-impl<'a> Racks<'a> {
-    fn new(slice: SliceId, candidates: &'a [Candidate], taken: &[ServerId]) -> Self {
-        let (free, held, held_by_host) = Default::default();
-        let mut racks = Self { free, held, held_by_host, distinct: true };
-        let mut unique: Vec<&Candidate> = candidates.iter().collect();
-        unique.sort_by_key(|candidate| candidate.server);
-        unique.dedup_by_key(|candidate| candidate.server);
-        for candidate in unique {
-            let domain = (&*candidate.rack, &*candidate.host);
-            if taken.contains(&candidate.server) {
-                racks.hold(domain);
-            } else if candidate.usable && candidate.weight > 0 {
-                let score = PlacementScore::new(slice, candidate);
-                racks.free.entry(domain).or_default().push((score, candidate.server));
+impl Placer {
+    /// The order of the candidates does not matter, and neither do duplicates.
+    pub fn new(candidates: impl IntoIterator<Item = Candidate>) -> Self {
+        let unique = BTreeMap::from_iter(candidates.into_iter().map(|disk| (disk.server, disk)));
+        let mut rack_numbers = BTreeMap::new();
+        let mut host_numbers = BTreeMap::new();
+        let mut locations = BTreeMap::new();
+        let mut hosts = BTreeMap::new();
+        for (server, disk) in unique {
+            let location = Location {
+                rack: *rack_numbers.entry(disk.rack.clone()).or_insert(server),
+                host: *host_numbers.entry(disk.host.clone()).or_insert(server),
+            };
+            locations.insert(server, location);
+            if disk.weight > 0 {
+                let host =
+                    hosts.entry(location).or_insert(HostDisks { location, weight: 0, disks: Vec::new() });
+                host.weight += u128::from(disk.weight);
+                host.disks.push(disk);
             }
         }
-        for servers in racks.free.values_mut() {
-            servers.sort_by(|left, right| right.0.order(&left.0).then(right.1.cmp(&left.1)));
+        Self { hosts: hosts.into_values().collect(), locations }
+    }
+
+    /// Yields a usable server for each further part of `slice`, until none is left. `taken` lists the servers that
+    /// already hold one. A server never gets two parts of a slice.
+    pub fn place(
+        &self,
+        slice: SliceId,
+        taken: &[ServerId],
+        is_usable: impl Fn(&Candidate) -> bool,
+    ) -> impl Iterator<Item = ServerId> {
+        let held = Vec::from_iter(taken.iter().filter_map(|server| self.locations.get(server).copied()));
+        let mut choices = BinaryHeap::from_iter(self.hosts.iter().enumerate().map(|(host_index, host)| {
+            let wait = draw_wait(hash(slice, host.disks[0].server), host.weight);
+            Reverse(Choice { crowding: host.location.crowding(&held), wait, disk: None, host_index })
+        }));
+        std::iter::from_fn(move || {
+            loop {
+                let Reverse(best) = choices.pop()?;
+                let host = &self.hosts[best.host_index];
+                if best.disk.is_some() {
+                    self.count_part(host.location, &mut choices);
+                    return best.disk;
+                }
+                let delays = host.delays(slice, |disk| !taken.contains(&disk.server) && is_usable(disk));
+                choices.extend(delays.into_iter().map(|(server, delay)| {
+                    Reverse(Choice { wait: best.wait + delay, disk: Some(server), ..best })
+                }));
+            }
+        })
+    }
+
+    /// Adds a new part to the crowding of its neighbours.
+    fn count_part(&self, part: Location, choices: &mut BinaryHeap<Reverse<Choice>>) {
+        let mut all = std::mem::take(choices).into_vec();
+        for Reverse(choice) in &mut all {
+            let (in_rack, on_host) = self.hosts[choice.host_index].location.crowding(&[part]);
+            choice.crowding.0 += in_rack;
+            choice.crowding.1 += on_host;
         }
-        racks
-    }
-
-    fn hold(&mut self, (rack, host): (&'a str, &'a str)) {
-        *self.held_by_host.entry(host).or_default() += 1;
-        let held = self.held.entry(rack).or_default();
-        *held += 1;
-        self.distinct &= *held == 1;
-    }
-
-    /// The best server of the racks, and then the hosts, that hold the fewest parts.
-    fn take(&mut self) -> Option<ServerId> {
-        let held = |(rack, host): (&str, &str)| {
-            let in_rack = self.held.get(rack).copied().unwrap_or(0);
-            (in_rack, self.held_by_host.get(host).copied().unwrap_or(0))
-        };
-        let (domain, ..) = self
-            .free
-            .iter()
-            .filter_map(|(domain, servers)| servers.last().map(|best| (*domain, held(*domain), best)))
-            .min_by(|(_, left_held, left), (_, right_held, right)| {
-                (crate::plant!(
-                    "hosts-ranked-before-racks",
-                    left_held.cmp(right_held),
-                    (left_held.1, left_held.0).cmp(&(right_held.1, right_held.0))
-                ))
-                .then(left.0.order(&right.0))
-                .then(left.1.cmp(&right.1))
-            })?;
-        let (_, server) = self.free.get_mut(&domain)?.pop()?;
-        self.hold(domain);
-        Some(server)
+        *choices = all.into();
     }
 }
 
-/// A server's score for a slice: an exponentially distributed wait whose rate is the server's weight. The
-/// probability of having the shortest wait equals the server's share of the total weight.
-struct PlacementScore {
-    wait: u64,
-    weight: u64,
+impl Location {
+    /// How many of these parts are in the rack, and on the host.
+    fn crowding(self, parts: &[Location]) -> (usize, usize) {
+        let in_rack = parts.iter().filter(|part| part.rack == self.rack).count();
+        let on_host = parts.iter().filter(|part| part.host == self.host).count();
+        crate::plant!("hosts-ranked-before-racks", (in_rack, on_host), (on_host, in_rack))
+    }
 }
 
-impl PlacementScore {
-    fn new(slice: SliceId, candidate: &Candidate) -> Self {
-        let word = mix(mix(slice.raw()).wrapping_add(candidate.server.0.wrapping_mul(0x9e37_79b9_7f4a_7c15)));
-        Self { wait: negative_log2(mix(word)), weight: candidate.weight }
+impl HostDisks {
+    /// By how much the wait of each usable disk exceeds that of the host. The exponential distribution has no memory,
+    /// so these differences do not depend on the shortest wait, and can come from another draw.
+    fn delays(&self, slice: SliceId, is_usable: impl Fn(&Candidate) -> bool) -> Vec<(ServerId, u128)> {
+        if !self.disks.iter().any(&is_usable) {
+            return Vec::new();
+        }
+        let draw = |disk: &Candidate| draw_wait(mix(hash(slice, disk.server)), disk.weight.into());
+        let waits = Vec::from_iter(self.disks.iter().map(draw));
+        // Unusable disks count here, or their neighbours would get their share.
+        let shortest = waits.iter().copied().min().unwrap_or(0);
+        let usable = self.disks.iter().zip(waits).filter(|(disk, _)| is_usable(disk));
+        usable.map(|(disk, wait)| (disk.server, wait - shortest)).collect()
     }
+}
 
-    /// Compares `wait / weight` without dividing. Lower is better.
-    fn order(&self, other: &PlacementScore) -> std::cmp::Ordering {
-        let left = u128::from(self.wait) * u128::from(other.weight);
-        left.cmp(&(u128::from(other.wait) * u128::from(self.weight)))
-    }
+fn hash(slice: SliceId, server: ServerId) -> u64 {
+    mix(mix(mix(slice.raw()).wrapping_add(server.0.wrapping_mul(0x9e37_79b9_7f4a_7c15))))
+}
+
+/// An exponentially distributed number with the rate `weight`. It is at most 2^126, so two can be added.
+fn draw_wait(word: u64, weight: u128) -> u128 {
+    (u128::from(negative_log2(word)) << 88) / weight
 }
 
 /// `-log2((word + 1) / 2^64)` in fixed point with 32 fractional bits. Floating-point logarithms differ

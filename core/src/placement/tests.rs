@@ -1,15 +1,19 @@
 //! Placement tests: distinct servers, distinct racks where possible, shares by weight, and minimal movement.
 
 use super::*;
+use crate::class::StorageClass;
 use crate::id::Slot;
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 
 fn slice(number: u64) -> SliceId {
     SliceId::new(0, Slot::new(5).unwrap(), number).unwrap()
 }
 
-fn class(name: &str) -> StorageClass {
-    name.parse().unwrap()
+/// The servers of the parts beside those at `taken`.
+fn place(number: u64, class: &str, candidates: &[Candidate], taken: &[ServerId]) -> Vec<ServerId> {
+    let unplaced = usize::from(class.parse::<StorageClass>().unwrap().parts()) - taken.len();
+    Placer::new(candidates.to_vec()).place(slice(number), taken, |_| true).take(unplaced).collect()
 }
 
 /// `racks` racks with `each` servers of equal weight.
@@ -20,13 +24,12 @@ fn servers(racks: u64, each: u64) -> Vec<Candidate> {
             rack: format!("rack {}", index % racks).into(),
             host: format!("host {index}").into(),
             weight: 1 << 40,
-            usable: true,
         })
         .collect()
 }
 
 fn chosen(number: u64, name: &str, candidates: &[Candidate]) -> BTreeSet<ServerId> {
-    place(slice(number), class(name), candidates, &[]).servers.into_iter().flatten().collect()
+    place(number, name, candidates, &[]).into_iter().collect()
 }
 
 fn rack_of(candidates: &[Candidate], server: ServerId) -> &str {
@@ -39,30 +42,25 @@ fn parts_use_distinct_servers_and_spread_over_racks() {
         let candidates = servers(racks, each);
         for (name, parts) in [("copies=1", 1), ("copies=2", 2), ("ec=4+2", 6), ("ec=8+4", 12)] {
             for number in 1..50 {
-                let placed = place(slice(number), class(name), &candidates, &[]);
-                assert!(placed.is_complete());
-                let servers: BTreeSet<ServerId> = placed.servers.iter().copied().flatten().collect();
+                let servers = chosen(number, name, &candidates);
                 assert_eq!(servers.len(), parts);
                 let mut held: BTreeMap<&str, usize> = BTreeMap::new();
                 servers.iter().for_each(|one| *held.entry(rack_of(&candidates, *one)).or_default() += 1);
                 // As even as it can be: the fullest rack has no more than its share.
                 assert_eq!(held.values().max(), Some(&parts.div_ceil(racks as usize)));
-                assert_eq!(placed.racks_distinct, parts <= racks as usize);
             }
         }
     }
 }
 
 #[test]
-fn unplaceable_parts_are_reported() {
+fn unusable_servers_get_no_parts() {
     let mut candidates = servers(2, 2);
-    candidates[0].usable = false;
     candidates[1].weight = 0;
-    let placed = place(slice(1), class("copies=3"), &candidates, &[]);
-    assert_eq!(placed.servers.iter().flatten().count(), 2);
-    assert_eq!(placed.servers[2], None);
-    assert!(!placed.is_complete());
-    assert_eq!(place(slice(1), class("copies=2"), &[], &[]).servers, [None, None]);
+    let placer = Placer::new(candidates);
+    let placed = BTreeSet::from_iter(placer.place(slice(1), &[], |disk| disk.server != ServerId(1)));
+    assert_eq!(placed, BTreeSet::from([3, 4].map(ServerId)));
+    assert!(place(1, "copies=2", &[], &[]).is_empty());
 }
 
 #[test]
@@ -70,16 +68,11 @@ fn remaining_parts_avoid_used_racks() {
     let candidates = servers(6, 2);
     for number in 1..50 {
         let taken = [ServerId(1), ServerId(2)];
-        let placed = place(slice(number), class("ec=4+2"), &candidates, &taken);
-        assert_eq!(placed.servers.len(), 4);
-        assert!(placed.racks_distinct);
-        let racks: BTreeSet<&str> =
-            placed.servers.iter().flatten().map(|one| rack_of(&candidates, *one)).collect();
+        let placed = place(number, "ec=4+2", &candidates, &taken);
+        assert_eq!(placed.len(), 4);
+        let racks: BTreeSet<&str> = placed.iter().map(|one| rack_of(&candidates, *one)).collect();
         assert_eq!(racks.into_iter().collect::<Vec<_>>(), ["rack 2", "rack 3", "rack 4", "rack 5"]);
     }
-    // Servers 1 and 7 share a rack, which placing the other parts cannot fix.
-    let placed = place(slice(1), class("ec=4+2"), &candidates, &[ServerId(1), ServerId(7)]);
-    assert!(!placed.racks_distinct);
 }
 
 #[test]
@@ -88,12 +81,12 @@ fn candidate_order_and_duplicates_do_not_matter() {
     let mut others: Vec<Candidate> = candidates.iter().rev().cloned().collect();
     others.extend(candidates.clone());
     for number in 1..20 {
-        let place = |candidates: &[Candidate]| place(slice(number), class("ec=8+4"), candidates, &[]);
+        let place = |candidates: &[Candidate]| place(number, "ec=8+4", candidates, &[]);
         assert_eq!(place(&candidates), place(&others));
     }
 }
 
-/// When a server leaves or joins, no part moves between the other servers.
+/// When a host leaves or joins, no part moves between the other servers.
 #[test]
 fn at_most_one_part_of_a_slice_moves_when_a_server_comes_or_goes() {
     for (racks, each) in [(1, 9), (3, 3), (4, 5), (9, 1)] {
@@ -117,29 +110,66 @@ fn at_most_one_part_of_a_slice_moves_when_a_server_comes_or_goes() {
     }
 }
 
+/// Three hosts with one, two and three disks. A disk's weight follows its number.
+fn unequal_hosts() -> Placer {
+    Placer::new(servers(1, 6).into_iter().zip(["a", "b", "b", "c", "c", "c"]).map(|(disk, host)| Candidate {
+        host: host.into(),
+        weight: disk.server.0 << 40,
+        ..disk
+    }))
+}
+
+/// The last usable disk of a host does not inherit the share of the others.
 #[test]
-fn shares_follow_weights() {
-    let weights = [1, 2, 3, 4];
-    let mut candidates = servers(1, 4);
-    candidates.iter_mut().zip(weights).for_each(|(candidate, weight)| candidate.weight = weight << 40);
-    let mut held = [0u64; 4];
+fn shares_follow_the_weights_of_the_usable_disks() {
+    let placer = unequal_hosts();
     let slices = 20_000;
-    for number in 1..=slices {
-        let server = place(slice(number), class("copies=1"), &candidates, &[]).servers[0].unwrap();
-        held[server.0 as usize - 1] += 1;
-    }
-    for (held, weight) in held.into_iter().zip(weights) {
-        let expected = slices * weight / 10;
-        // Five standard deviations are below 350 here.
-        assert!(held.abs_diff(expected) < 350, "{held} slices of {slices} at weight {weight}");
+    for usable in [4, 6] {
+        let mut held = [0u64; 6];
+        for number in 1..=slices {
+            let server = placer.place(slice(number), &[], |disk| disk.server.0 <= usable).next().unwrap();
+            held[server.0 as usize - 1] += 1;
+        }
+        for (held, weight) in held.into_iter().zip(1..=usable) {
+            let expected = slices * weight / (1..=usable).sum::<u64>();
+            // Five standard deviations are below 350 here.
+            assert!(held.abs_diff(expected) < 350, "{held} slices of {slices} at weight {weight}");
+        }
     }
 }
 
-/// Placements are stored, but a changed hash would make rebalancing move everything.
+#[test]
+fn an_unusable_disk_changes_only_the_place_of_its_own_part() {
+    let placer = unequal_hosts();
+    for number in 1..200 {
+        let without =
+            |gone| BTreeSet::from_iter(placer.place(slice(number), &[], |disk| disk.server != gone).take(2));
+        let before = without(ServerId(0));
+        for gone in (1..=6).map(ServerId) {
+            assert!(before.difference(&without(gone)).all(|server| *server == gone));
+        }
+    }
+}
+
+#[test]
+fn only_the_disks_of_the_chosen_hosts_are_visited() {
+    let disks = servers(10, 480).into_iter();
+    let placer =
+        Placer::new(disks.map(|disk| Candidate { host: (disk.server.0 % 200).to_string().into(), ..disk }));
+    let visited = RefCell::new(BTreeSet::new());
+    let placed = placer.place(slice(1), &[], |disk| {
+        visited.borrow_mut().insert(disk.server);
+        true
+    });
+    assert_eq!(placed.take(11).count(), 11);
+    assert_eq!(visited.borrow().len(), 11 * 24);
+}
+
+/// All machines must rank alike, or a seed would not replay.
 #[test]
 fn ranking_is_pinned() {
-    let placed = place(slice(7), class("copies=6"), &servers(1, 6), &[]);
-    let order: Vec<u64> = placed.servers.into_iter().flatten().map(|server| server.0).collect();
+    let placed = place(7, "copies=6", &servers(1, 6), &[]);
+    let order: Vec<u64> = placed.into_iter().map(|server| server.0).collect();
     assert_eq!(order, PINNED);
 }
 

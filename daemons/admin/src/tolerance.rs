@@ -5,7 +5,7 @@ use crate::survey::Survey;
 use crate::words::count;
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{ServerId, SliceId};
-use mooseng_core::placement::{Candidate, host_of, place};
+use mooseng_core::placement::{Candidate, Placer, host_of};
 use mooseng_meta_state::{Dependence, FailureDomains, ServerPlace, Tolerance};
 use mooseng_net::proto::admin::LeaderReport;
 use mooseng_net::proto::cluster::{ChunkServerLiveness, ChunkServerStatus};
@@ -128,18 +128,16 @@ fn dependence(class: StorageClass, servers: &[ChunkServerStatus]) -> Option<Depe
         address: &status.address,
         rack: &status.rack,
     }));
-    let candidates = Vec::from_iter(servers.iter().map(|status| Candidate {
+    let staying =
+        servers.iter().filter(|status| !status.draining && status.liveness() != ChunkServerLiveness::Lost);
+    let placer = Placer::new(staying.map(|status| Candidate {
         server: ServerId(status.server),
         rack: status.rack.as_str().into(),
         host: host_of(&status.address).into(),
         weight: 1,
-        usable: !status.draining && status.liveness() != ChunkServerLiveness::Lost,
     }));
     let trials = (1..=TRIAL_SLICES).filter_map(SliceId::from_raw).map(|slice| {
-        domains.tolerance(
-            place(slice, class, &candidates, &[]).servers.into_iter().flatten(),
-            class.data().into(),
-        )
+        domains.tolerance(placer.place(slice, &[], |_| true).take(class.parts().into()), class.data().into())
     });
     domains.dependence(Tolerance::least(trials)?)
 }

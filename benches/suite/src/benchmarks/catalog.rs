@@ -64,6 +64,7 @@ pub(super) static CATALOG: &[Description] = &[
         micro::on_one_core(site, "deletion")
     }),
     criterion("journal", "Journal commits, beside bare syncs", |site| micro::on_all_cores(site, "journal")),
+    criterion("placement", "Placing a slice on 4,800 disks", |site| micro::on_one_core(site, "placement")),
 ];
 
 const fn mount(name: &'static str, summary: &'static str, prepare: Prepare) -> Description {

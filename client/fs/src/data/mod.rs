@@ -18,7 +18,7 @@ mod upload;
 pub use authorizer::Authorizer;
 pub use error::DataError;
 pub use mooseng_core::placement::FREE_BYTES_MIN;
-pub use table::ListedServer;
+pub use table::{ListedServer, ServerList};
 
 use crate::error::ClientError;
 use bytes::Bytes;
@@ -49,7 +49,7 @@ pub trait ServerSource: Send + Sync + 'static {
     fn chunk_servers(
         &self,
         lacks_space: bool,
-    ) -> impl Future<Output = Result<Vec<ListedServer>, ClientError>> + Send;
+    ) -> impl Future<Output = Result<ServerList, ClientError>> + Send;
 
     /// `None` if calls to chunk servers need no capabilities.
     fn authorizer(&self) -> Option<Arc<dyn Authorizer>> {
@@ -170,10 +170,9 @@ impl SliceStore {
             (parts, Some(digest))
         };
         let (parts, digest) = servers.env.compute(work, encode).await;
-        let candidates =
-            || servers.with_table(|table, now| (table.candidates(parts.len(), now), table.full()));
+        let targets = || servers.with_table(|table, now| table.targets(parts.len(), now));
         let deadline = servers.now() + servers.config.write_max;
-        let mut upload = SliceUpload::new(slice, class, candidates());
+        let mut upload = SliceUpload::new(slice, class, targets());
         let mut sends = FuturesUnordered::new();
         let mut rounds = 0;
         loop {
@@ -196,7 +195,7 @@ impl SliceStore {
                     rounds += 1;
                     servers.request_refresh();
                     sleep(&servers.env, servers.backoff(rounds)).await;
-                    upload.retry(candidates());
+                    upload.retry(targets());
                 }
             }
         }

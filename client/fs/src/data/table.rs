@@ -3,12 +3,25 @@
 
 use mooseng_core::env::Address;
 use mooseng_core::id::{ServerId, SliceId};
-use mooseng_core::placement::{Candidate, FREE_BYTES_MIN, host_of};
+use mooseng_core::placement::{Candidate, FREE_BYTES_MIN, Placer, host_of};
 use mooseng_core::random::mix;
 use mooseng_core::time::Instant;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+
+#[derive(Clone, Debug)]
+pub struct ServerList {
+    pub servers: Vec<ListedServer>,
+    /// The data in the trash, without redundancy. If this is set, a full server will soon have space.
+    pub reclaimable: Option<u64>,
+}
+
+impl From<Vec<ListedServer>> for ServerList {
+    fn from(servers: Vec<ListedServer>) -> Self {
+        Self { servers, reclaimable: None }
+    }
+}
 
 /// A chunk server as the metadata service sees it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -19,8 +32,6 @@ pub struct ListedServer {
     /// Disk capacity in bytes; 0 if not reported yet.
     pub total: u64,
     pub free: u64,
-    /// Its share of the data in the trash, without redundancy. If this is set, a full server will soon have space.
-    pub reclaimable: Option<u64>,
     /// Identifies the file system that `total` and `free` describe; 0: not shared with another server.
     pub disk: u64,
     pub alive: bool,
@@ -31,6 +42,23 @@ impl ListedServer {
     fn has_space(&self) -> bool {
         self.total == 0 || self.free >= FREE_BYTES_MIN
     }
+
+    fn fitness(&self, suspects: &BTreeSet<ServerId>) -> Fitness {
+        if !self.has_space() {
+            Fitness::Full
+        } else if !self.alive || suspects.contains(&self.server) {
+            Fitness::Unhealthy
+        } else if self.draining {
+            Fitness::Draining
+        } else {
+            Fitness::Staying
+        }
+    }
+
+    /// All that [`placer_for`] reads.
+    fn placement_key(&self) -> (ServerId, &Address, &str, u64) {
+        (self.server, &self.address, &self.rack, self.total)
+    }
 }
 
 /// How long a failed server is tried last. Doubles with each consecutive failure.
@@ -39,54 +67,101 @@ const SUSPECT_MAX: Duration = Duration::from_secs(16);
 /// Each sample has a weight of 1/`SMOOTHING` in the moving average of the latency.
 const SMOOTHING: u32 = 8;
 
+/// The consecutive failures of a server.
 #[derive(Clone, Debug, Default)]
-struct ServerHealth {
+struct Suspicion {
     failures: u32,
-    suspect_until: Instant,
-    /// Smoothed read latency; zero before the first read.
-    latency: Duration,
+    until: Instant,
+}
+
+type Servers = BTreeMap<ServerId, ListedServer>;
+
+/// The servers that may get parts in one round of an upload.
+#[derive(Clone)]
+pub(super) struct UploadTargets {
+    pub(super) servers: Arc<Servers>,
+    pub(super) placer: Arc<Placer>,
+    /// The number of full servers.
+    pub(super) full: usize,
+    suspects: BTreeSet<ServerId>,
+    worst: Fitness,
+}
+
+/// How well a server suits new parts, from best to worst.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Fitness {
+    Staying,
+    Draining,
+    Unhealthy,
+    Full,
+}
+
+impl UploadTargets {
+    pub(super) fn is_usable(&self, server: ServerId) -> bool {
+        self.servers.get(&server).is_some_and(|info| info.fitness(&self.suspects) <= self.worst)
+    }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct ServerTable {
-    servers: BTreeMap<ServerId, ListedServer>,
-    health: BTreeMap<ServerId, ServerHealth>,
+    reclaimable: Option<u64>,
+    servers: Arc<Servers>,
+    placer: Arc<Placer>,
+    /// The number of full servers.
+    full: usize,
+    suspicions: BTreeMap<ServerId, Suspicion>,
+    /// Smoothed read latencies.
+    latencies: BTreeMap<ServerId, Duration>,
+}
+
+fn placer_for(servers: &Servers) -> Placer {
+    // Unknown capacity counts as the largest.
+    let heaviest = servers.values().map(|info| info.total).max().unwrap_or(0).max(1);
+    Placer::new(servers.values().map(|info| Candidate {
+        server: info.server,
+        rack: info.rack.clone(),
+        host: host_of(info.address.as_str()).into(),
+        weight: if info.total == 0 { heaviest } else { info.total },
+    }))
 }
 
 impl ServerTable {
-    pub(super) fn update(&mut self, servers: Vec<ListedServer>) {
-        self.servers = servers.into_iter().map(|server| (server.server, server)).collect();
-        self.health.retain(|server, _| self.servers.contains_key(server));
+    pub(super) fn update(&mut self, ServerList { servers, reclaimable }: ServerList) {
+        self.reclaimable = reclaimable;
+        let servers: Servers = servers.into_iter().map(|server| (server.server, server)).collect();
+        let before = self.servers.values().map(ListedServer::placement_key);
+        if before.ne(servers.values().map(ListedServer::placement_key)) {
+            self.placer = Arc::new(placer_for(&servers));
+            self.suspicions.retain(|server, _| servers.contains_key(server));
+            self.latencies.retain(|server, _| servers.contains_key(server));
+        }
+        self.full = servers.values().filter(|info| !info.has_space()).count();
+        self.servers = Arc::new(servers);
     }
 
     pub(super) fn address(&self, server: ServerId) -> Option<&Address> {
         self.servers.get(&server).map(|info| &info.address)
     }
 
-    /// Placement candidates for `parts` parts. Draining servers, and then unhealthy ones, are usable only if there are
-    /// too few others.
-    pub(super) fn candidates(&self, parts: usize, now: Instant) -> Vec<Candidate> {
-        // Unknown capacity counts as the largest.
-        let heaviest = self.servers.values().map(|info| info.total).max().unwrap_or(0).max(1);
-        let candidate = |info: &ListedServer| Candidate {
-            server: info.server,
-            rack: info.rack.clone(),
-            host: host_of(info.address.as_str()).into(),
-            weight: if info.total == 0 { heaviest } else { info.total },
-            usable: info.alive && info.has_space() && !self.is_suspect(info.server, now),
+    /// The targets for `parts` parts. Draining servers, and then unhealthy ones, are usable only if there are too few
+    /// others.
+    pub(super) fn targets(&self, parts: usize, now: Instant) -> UploadTargets {
+        let suspects = BTreeSet::from_iter(
+            self.suspicions.keys().copied().filter(|server| self.is_suspect(*server, now)),
+        );
+        let suffices = |worst: &Fitness| {
+            self.servers.values().filter(|info| info.fitness(&suspects) <= *worst).take(parts).count()
+                == parts
         };
-        let mut candidates: Vec<Candidate> = self.servers.values().map(candidate).collect();
-        let usable =
-            || candidates.iter().zip(self.servers.values()).filter(|(candidate, _)| candidate.usable);
-        let (healthy, staying) = (usable().count(), usable().filter(|(_, info)| !info.draining).count());
-        for (candidate, info) in candidates.iter_mut().zip(self.servers.values()) {
-            if healthy < parts {
-                candidate.usable = info.has_space();
-            } else if info.draining && staying >= parts {
-                candidate.usable = false;
-            }
+        let worst =
+            [Fitness::Staying, Fitness::Draining].into_iter().find(suffices).unwrap_or(Fitness::Unhealthy);
+        UploadTargets {
+            servers: self.servers.clone(),
+            placer: self.placer.clone(),
+            full: self.full,
+            suspects,
+            worst,
         }
-        candidates
     }
 
     /// Are so many servers full that fewer than `parts` are left?
@@ -96,7 +171,7 @@ impl ServerTable {
     }
 
     pub(super) fn has_trash(&self) -> bool {
-        self.servers.values().any(|info| info.reclaimable.is_some())
+        self.reclaimable.is_some()
     }
 
     /// The bytes that each of the `count` emptiest servers can still take.
@@ -113,16 +188,11 @@ impl ServerTable {
             0 => u64::MAX,
             _ => {
                 let free = info.free.saturating_sub(FREE_BYTES_MIN) / sharing.get(&info.disk).unwrap_or(&1);
-                free.saturating_add(info.reclaimable.unwrap_or(0))
+                free.saturating_add(self.reclaimable.unwrap_or(0) / self.servers.len() as u64)
             }
         }));
         free.sort_unstable();
         free.get(free.len().saturating_sub(count)).copied().unwrap_or(u64::MAX)
-    }
-
-    /// The number of full servers.
-    pub(super) fn full(&self) -> usize {
-        self.servers.values().filter(|info| !info.has_space()).count()
     }
 
     /// The order in which to read a slice's parts: healthy servers first, then by same rack. `salt` breaks
@@ -148,12 +218,11 @@ impl ServerTable {
     }
 
     pub(super) fn succeeded(&mut self, server: ServerId, read: Option<Duration>) {
-        let health = self.health.entry(server).or_default();
-        health.failures = 0;
-        health.suspect_until = Instant::ZERO;
+        self.suspicions.remove(&server);
         if let Some(took) = read {
-            let latency = if health.latency.is_zero() { took } else { health.latency };
-            health.latency = latency - latency / SMOOTHING + took / SMOOTHING;
+            let smoothed = self.latencies.entry(server).or_default();
+            let latency = if smoothed.is_zero() { took } else { *smoothed };
+            *smoothed = latency - latency / SMOOTHING + took / SMOOTHING;
         }
     }
 
@@ -162,15 +231,15 @@ impl ServerTable {
         if !self.servers.contains_key(&server) {
             return;
         }
-        let health = self.health.entry(server).or_default();
-        let wait = (SUSPECT_MIN * (1 << health.failures.min(8))).min(SUSPECT_MAX);
-        health.failures = health.failures.saturating_add(1);
-        health.suspect_until = now + wait;
+        let suspicion = self.suspicions.entry(server).or_default();
+        let wait = (SUSPECT_MIN * (1 << suspicion.failures.min(8))).min(SUSPECT_MAX);
+        suspicion.failures = suspicion.failures.saturating_add(1);
+        suspicion.until = now + wait;
     }
 
     /// The delay before a hedged read: four times the average latency of the slowest of `servers`, clamped.
     pub(super) fn hedge_delay(&self, servers: &[ServerId], min: Duration, max: Duration) -> Duration {
-        let usual = servers.iter().filter_map(|server| self.health.get(server)).map(|entry| entry.latency);
+        let usual = servers.iter().filter_map(|server| self.latencies.get(server)).copied();
         (usual.max().unwrap_or_default() * 4).clamp(min, max)
     }
 
@@ -180,18 +249,17 @@ impl ServerTable {
     }
 
     fn is_suspect(&self, server: ServerId, now: Instant) -> bool {
-        self.health.get(&server).is_some_and(|health| now < health.suspect_until)
+        self.suspicions.get(&server).is_some_and(|suspicion| now < suspicion.until)
     }
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use mooseng_core::id::Slot;
 
-    fn server(number: u64) -> ListedServer {
+    pub(in crate::data) fn server(number: u64) -> ListedServer {
         ListedServer {
-            reclaimable: None,
             server: ServerId(number),
             address: Address::new(format!("chunk-{number}:9422")),
             rack: format!("rack {number}").into(),
@@ -205,13 +273,13 @@ mod tests {
 
     fn table() -> ServerTable {
         let mut table = ServerTable::default();
-        table.update((1..=4).map(server).collect());
+        table.update(Vec::from_iter((1..=4).map(server)).into());
         table
     }
 
     fn usable(table: &ServerTable, parts: usize, now: Instant) -> Vec<u64> {
-        let candidates = table.candidates(parts, now);
-        candidates.iter().filter(|entry| entry.usable).map(|entry| entry.server.0).collect()
+        let targets = table.targets(parts, now);
+        (1..=4).filter(|number| targets.is_usable(ServerId(*number))).collect()
     }
 
     fn at(millis: u64) -> Instant {
@@ -236,7 +304,7 @@ mod tests {
         let mut servers: Vec<ListedServer> = (1..=3).map(server).collect();
         servers[0].free = FREE_BYTES_MIN - 1;
         let mut table = ServerTable::default();
-        table.update(servers);
+        table.update(servers.into());
         assert_eq!(usable(&table, 3, at(0)), [2, 3]);
     }
 
@@ -245,7 +313,7 @@ mod tests {
         let mut servers: Vec<ListedServer> = (1..=4).map(server).collect();
         (servers[0].draining, servers[1].alive) = (true, false);
         let mut table = ServerTable::default();
-        table.update(servers);
+        table.update(servers.into());
         assert_eq!(usable(&table, 2, at(0)), [3, 4]);
         assert_eq!(usable(&table, 3, at(0)), [1, 3, 4]);
     }
@@ -256,10 +324,25 @@ mod tests {
         let mut servers: Vec<ListedServer> = (1..=3).map(server).collect();
         (servers[2].total, servers[2].free) = (0, 0);
         let mut table = ServerTable::default();
-        table.update(servers);
+        table.update(servers.into());
         assert_eq!(usable(&table, 3, at(0)), [1, 2, 3]);
-        let weights: Vec<u64> = table.candidates(3, at(0)).iter().map(|entry| entry.weight).collect();
-        assert_eq!(weights, [1 << 40; 3]);
+        let slice = SliceId::from_raw(1).unwrap();
+        assert_eq!(table.placer.place(slice, &[], |disk| disk.weight == 1 << 40).count(), 3);
+    }
+
+    #[test]
+    fn the_placer_is_built_again_only_if_its_inputs_change() {
+        let is_kept = |last| {
+            let mut table = table();
+            let before = table.placer.clone();
+            table.update(Vec::from_iter((1..=3).map(server).chain([last])).into());
+            Arc::ptr_eq(&before, &table.placer)
+        };
+        assert!(is_kept(ListedServer { free: 0, alive: false, draining: true, ..server(4) }));
+        assert!(!is_kept(ListedServer { server: ServerId(5), ..server(4) }));
+        assert!(!is_kept(ListedServer { address: server(1).address, ..server(4) }));
+        assert!(!is_kept(ListedServer { rack: server(1).rack, ..server(4) }));
+        assert!(!is_kept(ListedServer { total: 1, ..server(4) }));
     }
 
     #[test]
@@ -290,7 +373,7 @@ mod tests {
     fn a_server_is_not_suspected_for_the_time_before_it_was_listed() {
         let mut table = ServerTable::default();
         table.failed(ServerId(1), Instant::ZERO);
-        table.update(vec![server(1)]);
+        table.update(vec![server(1)].into());
         assert!(table.is_healthy(ServerId(1), Instant::ZERO));
     }
 }

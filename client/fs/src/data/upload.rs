@@ -2,9 +2,9 @@
 //! commit. Pure: results go in, placements come out.
 
 use super::error::DataError;
+use super::table::UploadTargets;
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{ServerId, SliceId};
-use mooseng_core::placement::{Candidate, place};
 use mooseng_core::{plant, probe};
 
 /// Why a server did not store a part.
@@ -36,35 +36,27 @@ enum PartPlacement {
 pub(super) struct SliceUpload {
     slice: SliceId,
     class: StorageClass,
-    candidates: Vec<Candidate>,
-    /// The number of servers skipped because they are full.
-    full: usize,
+    targets: UploadTargets,
     placements: Vec<PartPlacement>,
     failed: Vec<(ServerId, PutFailure)>,
 }
 
 impl SliceUpload {
-    pub(super) fn new(
-        slice: SliceId,
-        class: StorageClass,
-        (candidates, full): (Vec<Candidate>, usize),
-    ) -> Self {
+    pub(super) fn new(slice: SliceId, class: StorageClass, targets: UploadTargets) -> Self {
         let placements = vec![PartPlacement::Unplaced; usize::from(class.parts())];
-        Self { slice, class, candidates, full, placements, failed: Vec::new() }
+        Self { slice, class, targets, placements, failed: Vec::new() }
     }
 
     /// The parts to send now, and where to.
     pub(super) fn sends(&mut self) -> Vec<(u8, ServerId)> {
-        let failed = &self.failed;
-        let left: Vec<Candidate> = self
-            .candidates
-            .iter()
-            .filter(|candidate| failed.iter().all(|(server, _)| *server != candidate.server))
-            .cloned()
-            .collect();
+        if !self.placements.contains(&PartPlacement::Unplaced) {
+            return Vec::new();
+        }
         let taken: Vec<ServerId> = self.placements.iter().filter_map(|place| place.server()).collect();
-        let placed = place(self.slice, self.class, &left, &taken);
-        let mut servers = placed.servers.into_iter().flatten();
+        let mut servers = self.targets.placer.place(self.slice, &taken, |disk| {
+            self.targets.is_usable(disk.server)
+                && self.failed.iter().all(|(server, _)| *server != disk.server)
+        });
         let mut sends = Vec::new();
         for (index, place) in self.placements.iter_mut().enumerate() {
             if *place == PartPlacement::Unplaced {
@@ -117,14 +109,15 @@ impl SliceUpload {
     /// counts as lack of space only after the timeout.
     fn retry_or_fail(&self, stored: usize, needed: usize, timed_out: bool) -> UploadStatus {
         let count = |kind| self.failed.iter().filter(|(_, failure)| *failure == kind).count();
-        let (full, unavailable) = (self.full + count(PutFailure::Full), count(PutFailure::Unavailable));
+        let (full, unavailable) =
+            (self.targets.full + count(PutFailure::Full), count(PutFailure::Unavailable));
         if !timed_out && (full == 0 || unavailable > 0) {
             return UploadStatus::Retry;
         }
         let what = format!(
             "{stored} of {} parts are durable and {needed} are needed; of {} servers {full} are full and {unavailable} unavailable",
             self.placements.len(),
-            self.candidates.len(),
+            self.targets.servers.len(),
         );
         let slice = self.slice;
         let possible = stored + unavailable;
@@ -137,13 +130,13 @@ impl SliceUpload {
     }
 
     pub(super) fn has_met_full_servers(&self) -> bool {
-        self.full > 0 || self.failed.iter().any(|(_, failure)| *failure == PutFailure::Full)
+        self.targets.full > 0 || self.failed.iter().any(|(_, failure)| *failure == PutFailure::Full)
     }
 
-    /// Starts a new round with fresh candidates, including those that failed. Keeps the durable parts.
-    pub(super) fn retry(&mut self, (candidates, full): (Vec<Candidate>, usize)) {
+    /// Starts a new round with fresh targets, including those that failed. Keeps the durable parts.
+    pub(super) fn retry(&mut self, targets: UploadTargets) {
         plant!("upload-round-keeps-failed-servers", self.failed.clear(), ());
-        (self.candidates, self.full) = (candidates, full);
+        self.targets = targets;
     }
 }
 
@@ -159,19 +152,23 @@ impl PartPlacement {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::data::table::tests::server;
+    use crate::data::table::{ListedServer, ServerTable};
     use mooseng_core::id::Slot;
+    use mooseng_core::time::Instant;
     use std::collections::BTreeSet;
 
+    fn targets(servers: u64, free: u64) -> UploadTargets {
+        let mut table = ServerTable::default();
+        table.update(
+            Vec::from_iter((1..=servers).map(|number| ListedServer { free, ..server(number) })).into(),
+        );
+        table.targets(1, Instant::ZERO)
+    }
+
     fn upload(class: &str, servers: u64) -> SliceUpload {
-        let candidate = |server| Candidate {
-            server: ServerId(server),
-            rack: format!("rack {}", server % 3).into(),
-            host: format!("host {server}").into(),
-            weight: 1,
-            usable: true,
-        };
         let slice = SliceId::new(0, Slot::default(), 9).unwrap();
-        SliceUpload::new(slice, class.parse().unwrap(), ((1..=servers).map(candidate).collect(), 0))
+        SliceUpload::new(slice, class.parse().unwrap(), targets(servers, 1 << 30))
     }
 
     #[test]
@@ -204,8 +201,7 @@ mod tests {
         assert_eq!(upload.status(false), UploadStatus::Retry);
         assert!(matches!(upload.status(true), UploadStatus::Failed(DataError::TimedOut { .. })));
         // The next round finds a recovered server and does not resend the durable part.
-        let candidates = upload.candidates.clone();
-        upload.retry((candidates, 0));
+        upload.retry(upload.targets.clone());
         let [(index, server)] = upload.sends()[..] else { panic!("one part is to be sent") };
         assert_ne!(server, first[1].1);
         upload.stored(index, server);
@@ -253,10 +249,8 @@ mod tests {
     #[test]
     fn upload_fails_immediately_if_disks_are_known_to_be_full() {
         let mut upload = upload("copies=2", 2);
-        let mut candidates = upload.candidates.clone();
-        candidates.iter_mut().for_each(|candidate| candidate.usable = false);
         for (full, expected) in [(0, false), (2, true)] {
-            upload.retry((candidates.clone(), full));
+            upload.retry(targets(full, 0));
             assert_eq!(upload.sends(), []);
             let status = upload.status(false);
             assert_eq!(

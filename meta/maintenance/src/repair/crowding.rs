@@ -11,7 +11,6 @@ use mooseng_core::id::SliceId;
 use mooseng_core::placement::{Candidate, host_of};
 use mooseng_core::time::Instant;
 use mooseng_meta_state::{SliceSets, State};
-use std::collections::BTreeSet;
 
 #[derive(Default)]
 pub struct Crowding {
@@ -55,7 +54,6 @@ fn all_servers(state: &State) -> Candidates {
         rack: (*record.rack).into(),
         host: host_of(&record.address).into(),
         weight: 1,
-        usable: true,
     });
-    Candidates { servers: servers.collect(), last_resort: BTreeSet::new() }
+    Candidates { servers: servers.collect(), ..Candidates::default() }
 }

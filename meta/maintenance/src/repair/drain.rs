@@ -92,7 +92,7 @@ impl DrainCounter {
                 counts.without_server += 1;
             } else if allowed().next().is_none() {
                 counts.without_rack += 1;
-            } else if !allowed().any(|target| target.usable) {
+            } else if !allowed().any(|target| self.candidates.is_usable(target)) {
                 counts.without_space += 1;
             }
         }

@@ -252,13 +252,14 @@ impl View<'_> {
         let mut all = Candidates::default();
         for (server, record) in self.state.chunk_servers() {
             let space = self.registry.space(server);
-            let mut usable = self.liveness(server) == ServerLiveness::Alive && space.free >= FREE_BYTES_MIN;
-            if usable && self.state.server_mode(server).is_draining() {
+            if self.liveness(server) != ServerLiveness::Alive || space.free < FREE_BYTES_MIN {
+                all.unusable.insert(server);
+            } else if self.state.server_mode(server).is_draining() {
+                all.unusable.insert(server);
                 all.last_resort.insert(server);
-                usable = false;
             }
             let (rack, host) = ((*record.rack).into(), host_of(&record.address).into());
-            all.servers.push(Candidate { server, rack, host, weight: space.total, usable });
+            all.servers.push(Candidate { server, rack, host, weight: space.total });
         }
         all
     }

@@ -148,15 +148,19 @@ impl<'a> Planner<'a> {
     ) -> Vec<(u128, ServerId)> {
         let fuller = own.utilisation();
         let afterwards = utilisation(own.bytes.saturating_sub(bytes), own.total);
-        let targets = self.candidates.servers.iter().filter(|target| target.usable).filter_map(|target| {
-            let load = self.loads.get(&target.server).filter(|load| !load.gives && load.spare >= bytes)?;
-            let emptier = load.utilisation();
-            let is_allowed = self.exceeds(fuller, emptier)
-                && utilisation(load.bytes + bytes, load.total) <= afterwards
-                && !info.parts.contains(&Some(target.server))
-                && self.candidates.keeps_spread(info, source, target);
-            is_allowed.then_some((emptier, target.server))
-        });
+        let targets =
+            self.candidates.servers.iter().filter(|target| self.candidates.is_usable(target)).filter_map(
+                |target| {
+                    let load =
+                        self.loads.get(&target.server).filter(|load| !load.gives && load.spare >= bytes)?;
+                    let emptier = load.utilisation();
+                    let is_allowed = self.exceeds(fuller, emptier)
+                        && utilisation(load.bytes + bytes, load.total) <= afterwards
+                        && !info.parts.contains(&Some(target.server))
+                        && self.candidates.keeps_spread(info, source, target);
+                    is_allowed.then_some((emptier, target.server))
+                },
+            );
         targets.collect()
     }
 

@@ -3,21 +3,28 @@
 use super::Failures;
 use mooseng_core::id::ServerId;
 use mooseng_core::namespace::SliceInfo;
-use mooseng_core::placement::{Candidate, place};
+use mooseng_core::placement::{Candidate, Placer};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The registered servers as targets, sorted by id. A draining server is not usable.
+/// The registered servers as targets, sorted by id.
 #[derive(Default)]
 pub(super) struct Candidates {
     pub(super) servers: Vec<Candidate>,
+    /// Those that are not alive, are full or are draining.
+    pub(super) unusable: BTreeSet<ServerId>,
     /// The draining servers that would be usable otherwise.
     pub(super) last_resort: BTreeSet<ServerId>,
 }
 
 impl Candidates {
+    pub(super) fn is_usable(&self, candidate: &Candidate) -> bool {
+        !self.unusable.contains(&candidate.server)
+    }
+
     fn get(&self, server: ServerId) -> Option<&Candidate> {
         let at = self.servers.binary_search_by_key(&server, |candidate| candidate.server).ok()?;
         Some(&self.servers[at])
@@ -40,6 +47,8 @@ impl Candidates {
 
 pub(super) struct Targets<'a> {
     pub(super) candidates: Candidates,
+    /// Most batches place nothing.
+    placer: OnceCell<Placer>,
     /// The racks and the hosts in which a server is usable.
     racks: BTreeSet<Arc<str>>,
     hosts: BTreeSet<Arc<str>>,
@@ -53,9 +62,9 @@ impl<'a> Targets<'a> {
             candidates.servers.is_sorted_by_key(|candidate| candidate.server),
             "servers are sorted by id"
         );
-        let usable = candidates.servers.iter().filter(|candidate| candidate.usable);
+        let usable = candidates.servers.iter().filter(|candidate| candidates.is_usable(candidate));
         let (racks, hosts) = usable.map(|candidate| (candidate.rack.clone(), candidate.host.clone())).unzip();
-        Self { candidates, racks, hosts, failures, now }
+        Self { candidates, placer: OnceCell::new(), racks, hosts, failures, now }
     }
 
     /// Picks the target for a missing part: never a server that holds another part (`taken`), and one that
@@ -72,7 +81,7 @@ impl<'a> Targets<'a> {
             let usable = |candidate: &Candidate| {
                 let avoid = avoid || plant!("failed-target-is-no-last-resort", false, true);
                 let is_last_resort = self.candidates.last_resort.contains(&candidate.server) && may_drain;
-                (candidate.usable || is_last_resort)
+                (self.candidates.is_usable(candidate) || is_last_resort)
                     && !(avoid && self.failures.avoid(info.slice, candidate.server))
             };
             let placed =
@@ -135,7 +144,9 @@ impl<'a> Targets<'a> {
     ) -> Option<ServerId> {
         let assigned = info.parts.iter().copied().flatten();
         let taken: Vec<ServerId> = assigned.filter(|server| *server != source).collect();
-        let is_other = |target: &Candidate| target.usable && target.server != source && is_allowed(target);
+        let is_other = |target: &Candidate| {
+            self.candidates.is_usable(target) && target.server != source && is_allowed(target)
+        };
         let is_fresh = |target: &Candidate| !self.failures.avoid(info.slice, target.server);
         let is_due = |target: &Candidate| !self.failures.is_backing_off(info.slice, target.server, self.now);
         self.place(info, &taken, |target| is_other(target) && is_fresh(target))
@@ -153,11 +164,7 @@ impl<'a> Targets<'a> {
         taken: &[ServerId],
         usable: impl Fn(&Candidate) -> bool,
     ) -> Option<ServerId> {
-        let servers = self.candidates.servers.iter().filter_map(|candidate| {
-            let usable = usable(candidate);
-            (usable || taken.contains(&candidate.server)).then(|| Candidate { usable, ..candidate.clone() })
-        });
-        let placed = place(info.slice, info.class, &servers.collect::<Vec<_>>(), taken).servers;
-        placed.first().copied().flatten()
+        let placer = self.placer.get_or_init(|| Placer::new(self.candidates.servers.iter().cloned()));
+        placer.place(info.slice, taken, usable).next()
     }
 }

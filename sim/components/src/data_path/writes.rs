@@ -13,7 +13,7 @@ use mooseng_client::data::{DataError, ListedServer, SliceRange, SliceStore, Slic
 use mooseng_core::class::StorageClass;
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::namespace::Refusal;
-use mooseng_core::placement::{Candidate, host_of, place};
+use mooseng_core::placement::{Candidate, Placer, host_of};
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use mooseng_net::proto::chunk::PartOutcome;
@@ -265,12 +265,10 @@ impl WriteTrial {
             rack: listed.rack.clone(),
             host: host_of(listed.address.as_str()).into(),
             weight: if listed.total > 0 { listed.total } else { largest },
-            usable: usable.contains(&listed.server.0),
         });
-        place(slice.id, slice.class, &Vec::from_iter(candidates), &[])
-            .servers
-            .iter()
-            .flatten()
+        Placer::new(candidates)
+            .place(slice.id, &[], |disk| usable.contains(&disk.server.0))
+            .take(slice.class.parts().into())
             .map(|id| id.0)
             .collect()
     }

@@ -4,6 +4,7 @@ use super::passes::FailureHistory;
 use super::placement::best_score;
 use mooseng_core::id::{GroupId, PartId, ServerId, SliceId};
 use mooseng_core::namespace::SliceInfo;
+use mooseng_core::placement::{Candidate, Placer};
 use mooseng_core::setting::Drain;
 use mooseng_core::time::Instant;
 use mooseng_meta_maintenance::registry::Registry;
@@ -107,6 +108,18 @@ impl<'a> View<'a> {
     fn rack_and_host(self, server: ServerId) -> Option<(&'a str, &'a str)> {
         let record = self.state.chunk_server(server)?;
         Some((&record.rack, record.address.split(':').next()?))
+    }
+
+    fn placer(self) -> Placer {
+        Placer::new(self.servers().filter_map(|server| {
+            let (rack, host) = self.rack_and_host(server)?;
+            Some(Candidate {
+                server,
+                rack: rack.into(),
+                host: host.into(),
+                weight: self.registry.space(server).total,
+            })
+        }))
     }
 
     /// How many of the `holders` are in the server's rack, and on its host.
@@ -286,10 +299,7 @@ impl SliceRules<'_> {
         let ranked = Vec::from_iter(servers.filter_map(|server| Some((rank(server)?, server))));
         let (lowest, _) = ranked.iter().min()?;
         let tied = ranked.iter().filter(|(rank, _)| rank == lowest);
-        best_score(
-            self.info.slice,
-            tied.map(|(_, server)| (*server, self.view.registry.space(*server).total)),
-        )
+        best_score(&self.view.placer(), self.info.slice, &Vec::from_iter(tied.map(|(_, server)| *server)))
     }
 }
 
