@@ -183,10 +183,14 @@ export const addHost = () =>
   confirm({
     title: "Add a host",
     effect: "You get a command with which one computer joins the cluster.",
-    fields: check("chunks", "It runs only chunk servers, and does not get the master key"),
+    fields: menu("admits", "It runs a metadata server, and gets the master key", [
+      ["host", "If the cluster needs a voter or standby"],
+      ["with-metadata", "Yes, to add memory for metadata"],
+      ["chunks-only", "No, it runs only chunk servers"],
+    ]),
     verb: "Create token",
-    command: ({ chunks }) => `node token${chunks ? " --chunks-only" : ""}`,
-    call: ({ chunks }) => ["POST", "tokens", { admits: chunks ? "chunks-only" : "host" }],
+    command: ({ admits }) => `node token${admits === "host" ? "" : ` --${admits}`}`,
+    call: ({ admits }) => ["POST", "tokens", { admits }],
   });
 
 export const addUser = () =>

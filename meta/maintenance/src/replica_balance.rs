@@ -182,7 +182,11 @@ mod tests {
                 as u64
         };
         let candidate = |server, word: &str| Candidate {
-            memory: MetadataMemory { used: used(server), budget: if word.contains('s') { 5 } else { 0 } },
+            memory: MetadataMemory {
+                used: used(server),
+                budget: if word.contains('s') { 5 } else { 0 },
+                trash_max: None,
+            },
             rack: word[..1].into(),
             is_down: word.contains(['x', 'X']),
             is_dead: word.contains('X'),
@@ -229,6 +233,12 @@ mod tests {
         assert_eq!(balance("a a a a a a a a", groups()), [3; 8]);
         assert_eq!(balance("a a b b b c", groups())[5], 8);
         assert_eq!(balance("a a ax a", groups()), [8, 8, 8, 0]);
+    }
+
+    #[test]
+    fn replicas_spread_onto_32_servers() {
+        let groups = vec![group([1, 2, 3], [1, 2, 3], false); 32];
+        assert_eq!(balance(&["a"; 32].join(" "), groups), [3; 32]);
     }
 
     #[test]

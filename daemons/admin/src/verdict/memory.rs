@@ -3,9 +3,8 @@
 use super::Topic;
 use crate::survey::Survey;
 use crate::words::human_size;
+use mooseng_meta_state::hosts::METADATA_HOSTS_MAX;
 use mooseng_net::memory::MemoryLevel;
-
-const REMEDY: &str = "add memory or metadata hosts, or raise `metadata-budget`";
 
 pub(super) fn judge(topic: &mut Topic, survey: &Survey) {
     let replies = survey.servers.iter().filter_map(|server| server.status.as_ref().ok());
@@ -24,8 +23,11 @@ pub(super) fn judge(topic: &mut Topic, survey: &Survey) {
     let name = survey.host_of(server).map_or(format!("server {server}"), |host| host.name.clone());
     let history = survey.report().and_then(|report| report.history).unwrap_or_default();
     let removable = if history.snapshots > 0 { "files and snapshots" } else { "files" };
+    let may_add_host = survey.has_hosts() && survey.members().len() < METADATA_HOSTS_MAX;
+    let hosts = if may_add_host { "add hosts with `mooseng node token --with-metadata`, " } else { "" };
     let reason = format!(
-        "{name} has used {} % of its memory budget: {consequence}; remove {removable}, {REMEDY}",
+        "{name} has used {} % of its memory budget: {consequence}; remove {removable}, {hosts}add memory, \
+         or raise `metadata-budget`",
         memory.percent()
     );
     match memory.level() {

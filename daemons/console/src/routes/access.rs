@@ -13,7 +13,7 @@ use mooseng_net::proto::exports::{
     self as wire, ExportsClient, GrantExportRequest, ListExportsRequest, RevokeExportRequest,
 };
 use mooseng_net::proto::hosts::revoke_identity_request::Subject;
-use mooseng_net::proto::hosts::token_grant::Kind;
+use mooseng_net::proto::hosts::token_grant::{Kind, MetadataHosts};
 use mooseng_net::proto::hosts::{
     CreateTokenRequest, HostsClient, ListIdentitiesRequest, RevokeIdentityRequest, TokenGrant,
 };
@@ -130,6 +130,7 @@ fn admitted_by(kind: &Kind) -> String {
     match kind {
         Kind::Hosts(true) => "a new host".to_owned(),
         Kind::Hosts(false) => "a new host without metadata".to_owned(),
+        Kind::MetadataHosts(_) => "a new host with metadata".to_owned(),
         Kind::Replacement(host) => format!("the successor of host {host}"),
         Kind::Readmission(host) => format!("host {host}"),
         Kind::SignIn(principal) => format!("a sign-in of {principal}"),
@@ -161,7 +162,7 @@ async fn tokens(user: User) -> Result<Json<Vec<ListedToken>>> {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct NewToken {
-    /// `host`, `chunks-only`, `operator/NAME` or `reader/NAME`.
+    /// `host`, `with-metadata`, `chunks-only`, `operator/NAME` or `reader/NAME`.
     #[schema(example = "reader/anna")]
     admits: String,
 }
@@ -172,11 +173,12 @@ async fn create_token(user: User, Json(new): Json<NewToken>) -> Result<Json<Done
     let role = new.admits.parse::<Principal>().map(|principal| principal.role());
     let (kind, command) = match (new.admits.as_str(), role) {
         ("host", _) => (Kind::Hosts(true), "node join"),
+        ("with-metadata", _) => (Kind::MetadataHosts(MetadataHosts {}), "node join"),
         ("chunks-only", _) => (Kind::Hosts(false), "node join"),
         (_, Ok(Role::Operator | Role::Reader)) => (Kind::Client(new.admits), "credential fetch"),
         _ => {
             return Err(ConsoleError::Invalid(
-                "admits: use host, chunks-only, operator/NAME or reader/NAME".to_owned(),
+                "admits: use host, with-metadata, chunks-only, operator/NAME or reader/NAME".to_owned(),
             ));
         }
     };

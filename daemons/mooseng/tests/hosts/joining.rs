@@ -272,7 +272,9 @@ fn a_cluster_of_three_grows_and_refuses_mistakes() {
             .contains("only one metadata server would vote")
     );
 
-    let (mut fourth, revoked) = (Node::new(4), token_in(&nodes[1].run(&["node", "token"])));
+    let (mut fourth, revoked) =
+        (Node::new(4), token_in(&nodes[1].run(&["node", "token", "--with-metadata"])));
+    assert!(nodes[1].run(&["credential", "ls"]).contains("hosts, with metadata"));
     let token = token_in(&nodes[1].run(&["node", "token", "--chunks-only"]));
     let for_reader = token_in(&nodes[1].run(&["credential", "token", "reader/grafana"]));
     nodes[1].run(&["node", "token", "--revoke", &revoked]);

@@ -27,8 +27,9 @@ use mooseng_core::plant;
 use raft::eraftpb::ConfState;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Max replicas in a configuration. Raft groups have three or five voters.
-pub const MEMBERS_MAX: usize = 32;
+/// Max replicas in a configuration. Raft groups have three or five voters. The root group has up to 32 servers, and
+/// needs further replicas while some are replaced.
+pub const MEMBERS_MAX: usize = 40;
 pub const ADDRESS_BYTES_MAX: usize = 1024;
 
 const VOTER: u8 = 1;

@@ -1,6 +1,7 @@
 //! The commands that change hosts and tokens, their refusals, and their encoding. Requests and log records pass
 //! the same validation.
 
+use super::METADATA_HOSTS_MAX;
 use super::records::{AuthorityRecord, Grant, Joiner, USES_MAX};
 use crate::LOCATION_BYTES_MAX;
 use bytes::Bytes;
@@ -122,6 +123,11 @@ pub enum HostRefusal {
     AlreadyReplaced,
     #[error("host: is the last one with a metadata server; use `mooseng node replace`")]
     LastMetadataHost,
+    #[error(
+        "metadata: the cluster has its maximum of {METADATA_HOSTS_MAX} metadata servers; use an ordinary token, \
+         or `mooseng node replace`"
+    )]
+    TooManyMetadataHosts,
     #[error("disk: a retired disk had this name; choose another")]
     DiskRetired,
     #[error("host: still has chunk servers")]
@@ -177,6 +183,7 @@ impl From<&Grant> for TokenGrant {
     fn from(grant: &Grant) -> Self {
         let kind = match grant {
             Grant::Hosts { metadata } => token_grant::Kind::Hosts(*metadata),
+            Grant::MetadataHosts => token_grant::Kind::MetadataHosts(token_grant::MetadataHosts {}),
             Grant::Replacement(host) => token_grant::Kind::Replacement(host.0),
             Grant::Readmission(host) => token_grant::Kind::Readmission(host.0),
             Grant::Client(principal) => token_grant::Kind::Client(principal.to_string()),
@@ -194,6 +201,7 @@ impl TryFrom<CreateTokenCommand> for HostCommand {
     ) -> Result<Self, Malformed> {
         let grant = match convert::required("grant", grant.and_then(|grant| grant.kind))? {
             token_grant::Kind::Hosts(metadata) => Grant::Hosts { metadata },
+            token_grant::Kind::MetadataHosts(_) => Grant::MetadataHosts,
             token_grant::Kind::Replacement(host) => Grant::Replacement(ServerId(host)),
             token_grant::Kind::Readmission(host) => Grant::Readmission(ServerId(host)),
             token_grant::Kind::Client(principal) => Grant::Client(principal.parse().map_err(invalid)?),

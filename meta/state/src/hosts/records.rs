@@ -26,6 +26,8 @@ pub enum Grant {
     Hosts {
         metadata: bool,
     },
+    /// New hosts that all run a metadata server.
+    MetadataHosts,
     /// A new host in the place and role of this one.
     Replacement(ServerId),
     /// This host again, with its numbers.
@@ -130,6 +132,7 @@ impl StateRecord for TokenRecord {
         sink.bytes(hash);
         match &self.grant {
             Grant::Hosts { metadata } => sink.u8(u8::from(*metadata)),
+            Grant::MetadataHosts => sink.u8(6),
             Grant::Replacement(host) | Grant::Readmission(host) => {
                 sink.u8(if matches!(self.grant, Grant::Replacement(_)) { 2 } else { 3 });
                 sink.u64(host.0);
@@ -153,6 +156,7 @@ impl StateRecord for TokenRecord {
             3 => Grant::Readmission(ServerId(reader.count(field)?)),
             4 => Grant::Client(principal(reader, field)?),
             5 => Grant::SignIn(principal(reader, field)?),
+            6 => Grant::MetadataHosts,
             _ => return Err(field),
         };
         let (uses, expires) =

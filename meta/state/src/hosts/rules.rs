@@ -9,7 +9,8 @@ use crate::State;
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::time::WallTime;
-use mooseng_core::{plant, probe};
+use mooseng_core::{limit, plant, probe};
+use mooseng_meta_raft::members::MEMBERS_MAX;
 use std::time::Duration;
 
 const TOKENS_MAX: usize = 1_000;
@@ -24,7 +25,10 @@ const REVOKED_CLIENTS_MAX: usize = 2_048;
 /// New hosts run metadata servers until there are this many: five voters and two that stand by.
 const METADATA_HOSTS: usize = 7;
 /// The first host of a rack runs one until there are this many.
-const METADATA_HOSTS_MAX: usize = 9;
+const METADATA_HOSTS_WITH_RACKS: usize = 9;
+/// [`Grant::MetadataHosts`] admits further ones until there are this many. Each has a replica of the root group.
+pub const METADATA_HOSTS_MAX: usize = 32;
+const _: () = assert!(METADATA_HOSTS_MAX < MEMBERS_MAX, "a voter's successor joins before the voter leaves");
 /// The chunk server of a host's first disk has the host's number plus this.
 const FIRST_DISK_OFFSET: u64 = 100;
 const FIRST_NUMBERS: NextNumber = NextNumber { host: 1, disk: 1_001 };
@@ -106,6 +110,10 @@ fn check_client(principal: &Principal) -> Result<(), HostRefusal> {
 pub(super) fn check_grant(state: &State, grant: &Grant) -> Result<(), HostRefusal> {
     match grant {
         Grant::Hosts { .. } => Ok(()),
+        Grant::MetadataHosts => {
+            let count = state.member_hosts().filter(|(_, host)| host.metadata).count();
+            if count < METADATA_HOSTS_MAX { Ok(()) } else { Err(HostRefusal::TooManyMetadataHosts) }
+        }
         Grant::Replacement(host) => match state.host(*host).ok_or(HostRefusal::UnknownHost)?.successor {
             Some(successor) if member(state, successor).is_ok() => Err(HostRefusal::AlreadyReplaced),
             _ => Ok(()),
@@ -197,6 +205,15 @@ fn admit(
         (_, _, Some(number)) if is_retry || *grant == (Grant::Hosts { metadata: true }) => {
             admitted(state, number).map(|_| number)
         }
+        (Grant::MetadataHosts, _, Some(number)) if state.host(number).is_some_and(|host| host.metadata) => {
+            admitted(state, number).map(|_| number)
+        }
+        (Grant::MetadataHosts, Some(host), _) => {
+            check_grant(state, grant)?;
+            check_unique(state, host, None)?;
+            let metadata = plant!("metadata-token-is-ordinary", true, needs_metadata(state, host));
+            add_host(state, host, metadata, joiner)
+        }
         (Grant::Hosts { metadata }, Some(host), _) => {
             check_unique(state, host, None)?;
             let metadata = *metadata && needs_metadata(state, host);
@@ -222,7 +239,12 @@ fn check_unique(state: &State, host: &NewHost, replaced: Option<ServerId>) -> Re
 fn needs_metadata(state: &State, host: &NewHost) -> bool {
     let others = || state.member_hosts().filter(|(_, other)| other.metadata);
     let is_new_rack = others().all(|(_, other)| other.rack != host.rack);
-    others().count() < if is_new_rack { METADATA_HOSTS_MAX } else { METADATA_HOSTS }
+    others().count() < automatic_metadata_hosts(is_new_rack)
+}
+
+/// Up to how many metadata servers an ordinary token adds one.
+pub fn automatic_metadata_hosts(is_new_rack: bool) -> usize {
+    limit!(if is_new_rack { METADATA_HOSTS_WITH_RACKS } else { METADATA_HOSTS }, 3)
 }
 
 fn replace(

@@ -87,6 +87,46 @@ fn seven_hosts_and_the_first_of_two_more_racks_run_metadata_servers() {
 }
 
 #[test]
+fn a_metadata_token_admits_up_to_32_metadata_servers() {
+    let mut cluster = Cluster::new();
+    for hash in [[1; 32], [2; 32]] {
+        let grant = Grant::MetadataHosts;
+        cluster
+            .apply(HostCommand::CreateToken { hash, grant, uses: 40, lifetime: Duration::from_secs(1) })
+            .unwrap();
+    }
+    let join = |token: u8, number: u8| {
+        let host = NewHost {
+            name: format!("n{number}").into(),
+            rack: "a".into(),
+            address: "a".into(),
+            number: None,
+        };
+        HostCommand::UseToken { hash: [token; 32], joiner: [number; 16], host: Some(host) }
+    };
+    for number in 1..=32 {
+        assert_eq!(cluster.apply(join(1, number)), Ok(number.into()));
+    }
+    assert_eq!(cluster.state.roster().unwrap().servers.len(), 32);
+    assert_eq!(cluster.apply(join(1, 33)), Err(HostRefusal::TooManyMetadataHosts));
+    assert_eq!(cluster.state.valid_tokens(WallTime(0)).len(), 2, "the operator can still revoke them");
+    assert_eq!(
+        [1, 2].map(|token| cluster.apply(join(token, 32))),
+        [Ok(32); 2],
+        "an interrupted join goes on"
+    );
+
+    assert_eq!(cluster.join(Grant::Replacement(ServerId(1)), "n1", "a", None), Ok(33));
+    assert_eq!(cluster.add("chunks", "b"), Ok(34));
+    cluster.apply(HostCommand::Leave { host: ServerId(2) }).unwrap();
+    assert_eq!(cluster.apply(join(1, 35)), Ok(35));
+    assert_eq!(
+        [33, 34, 35].map(|host| cluster.state.host(ServerId(host)).unwrap().metadata),
+        [true, false, true]
+    );
+}
+
+#[test]
 fn a_token_admits_only_what_it_names() {
     let mut cluster = Cluster::new();
     let client = |name: &str| Grant::Client(name.parse().unwrap());

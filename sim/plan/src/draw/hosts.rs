@@ -43,6 +43,7 @@ impl Plan {
         if plan.workloads.disaster == Disaster::DeadVoters {
             plan.knobs.voter_dead_ms = 8_000;
         }
+        plan.knobs.small_limits_ppm = *rng.pick(&[0, 700_000]);
         plan
     }
 

@@ -26,6 +26,9 @@ pub(super) struct TokenOptions {
     /// The hosts run no metadata server, and do not get the master key
     #[arg(long)]
     chunks_only: bool,
+    /// Each host runs a metadata server, even if the cluster has enough voters; this adds memory for metadata
+    #[arg(long, conflicts_with_all = ["chunks_only", "node", "revoke"])]
+    with_metadata: bool,
     /// Admit this host again, after its certificates have expired or were lost
     #[arg(long = "for", value_name = "NODE", conflicts_with_all = ["uses", "chunks_only"])]
     node: Option<String>,
@@ -54,7 +57,12 @@ pub(super) async fn run(leader: &mut Leader, options: &TokenOptions) -> Result<(
         }
         None => {
             let place = if options.uses == 1 { "the new host" } else { "each new host" };
-            (Grant::Hosts { metadata: !options.chunks_only }, place.to_owned())
+            let grant = if options.with_metadata {
+                Grant::MetadataHosts
+            } else {
+                Grant::Hosts { metadata: !options.chunks_only }
+            };
+            (grant, place.to_owned())
         }
     };
     print_line(format_args!(

@@ -13,7 +13,7 @@ use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use mooseng_meta_server::{Founding, MetaServerError};
 use mooseng_meta_state::StateConfig;
-use mooseng_meta_state::hosts::{Grant, Stage};
+use mooseng_meta_state::hosts::{Grant, Stage, automatic_metadata_hosts};
 use mooseng_net::hosts::{Enrolment, LeaderError, Token};
 use mooseng_net::proto::drain::{DrainClient, DrainMode, SetDrainRequest};
 use mooseng_net::proto::hosts::{CreateTokenRequest, HostsClient, RemoveHostRequest};
@@ -32,12 +32,16 @@ impl HostsRun<'_, '_> {
         let count = self.cluster.plan.topology.servers as usize;
         // With an even count, the last host stores only chunks.
         let with_metadata = count - usize::from(count.is_multiple_of(2));
-        let token = self.found(with_metadata.max(2) as u32 - 1);
+        let automatic = with_metadata.min(automatic_metadata_hosts(false));
+        let token = self.found(automatic.max(2) as u32 - 1);
         self.add_groups(self.cluster.plan.topology.groups.div_ceil(2))?;
-        for _ in 1..with_metadata {
+        for _ in 1..automatic {
             let delay = Duration::from_millis(self.own.rng.below(400));
             self.pause(delay)?;
             self.start_next(&token);
+        }
+        if automatic < with_metadata {
+            self.add_metadata_hosts(with_metadata - automatic)?;
         }
         if with_metadata < count {
             let token = self.token(&Grant::Hosts { metadata: false }, HOUR)?;
@@ -47,6 +51,20 @@ impl HostsRun<'_, '_> {
         self.wait_for_voters()?;
         self.start_load();
         self.add_groups(self.cluster.plan.topology.groups)
+    }
+
+    /// Admits hosts to which an ordinary token would give no metadata server.
+    fn add_metadata_hosts(&mut self, count: usize) -> Checked {
+        self.wait_for_joins()?;
+        for _ in 0..count {
+            let token = self.token(&Grant::MetadataHosts, HOUR)?;
+            self.start_next(&token);
+        }
+        self.wait_for_joins()?;
+        let have_metadata = self.members().iter().all(Host::is_metadata_member);
+        self.ensure(have_metadata, "tokens", || {
+            "a token for metadata has admitted a host without them".into()
+        })
     }
 
     pub(super) fn change_hosts(&mut self) -> Checked {
@@ -66,7 +84,8 @@ impl HostsRun<'_, '_> {
         self.check_certificates()?;
         self.members().iter().for_each(|host| self.restart(host.meta));
         self.pause(SECOND)?;
-        self.wait_for_voters().map(drop)
+        self.wait_for_voters()?;
+        self.wait_for_spread_groups()
     }
 
     /// Does what `cluster init` does, and returns the token.

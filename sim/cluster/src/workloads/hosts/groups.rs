@@ -1,5 +1,6 @@
 //! With `--groups`, the operator adds groups: half of them to the first host alone. All must follow the root group.
 
+use super::host::Host;
 use super::{Checked, HostsRun, POLL_INTERVAL};
 use mooseng_core::id::GroupId;
 use mooseng_meta_raft::Members;
@@ -9,6 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+const MOVES_PER_GROUP_MAX: u64 = 10;
 
 impl HostsRun<'_, '_> {
     /// Adds the groups up to `last`.
@@ -41,6 +43,41 @@ impl HostsRun<'_, '_> {
             views.extend(view.filter(|view| view.applied >= applied).map(|view| (group, view)));
         }
         views
+    }
+
+    /// Replicas must keep moving until no metadata server has two more than another one in its rack.
+    pub(super) fn wait_for_spread_groups(&mut self) -> Checked {
+        // Other scenarios may pin groups, or fill the memory.
+        if self.own.groups < 3 || self.cluster.plan.story != "hosts" {
+            return Ok(());
+        }
+        let mut counts = Vec::new();
+        for _ in 0..MOVES_PER_GROUP_MAX * self.own.groups {
+            counts = self.wait(|run| match run.count_replicas()? {
+                same if same == counts => Err(format!("the replicas stay uneven: {same:?}")),
+                changed => Ok(changed),
+            })?;
+            if counts
+                .iter()
+                .all(|(rack, count)| counts.iter().all(|other| other.0 != *rack || other.1 < count + 2))
+            {
+                return Ok(());
+            }
+        }
+        self.ensure(false, "progress", || format!("the replicas never stop moving: {counts:?}"))
+    }
+
+    /// The rack of each metadata server, and in how many groups other than the root it votes.
+    fn count_replicas(&mut self) -> Result<Vec<(String, usize)>, String> {
+        let views = self.other_leaders();
+        let steady = views.values().filter(|view| !view.is_changing_voters);
+        let voters = Vec::from_iter(steady.map(|view| view.answer.members.voting_servers()));
+        if voters.len() as u64 != self.own.groups - 1 {
+            return Err("a group has no leader, or is changing its voters".into());
+        }
+        let count = |host: &Host| voters.iter().filter(|servers| servers.contains(&host.number())).count();
+        let hosts = self.members().into_iter().filter(Host::is_metadata_member);
+        Ok(hosts.map(|host| (host.description().rack, count(&host))).collect())
     }
 
     /// Fails unless all groups have as many voters as the root group, among its members, and no learners.
