@@ -113,14 +113,13 @@ fn judge_mode(topic: &mut Topic, report: &LeaderReport, chunk: &ChunkServerHealt
     }
 }
 
-/// The first advice for a host's server that does not run.
+/// The first advice for a server that does not run.
 fn check_disk(survey: &Survey, chunk: &ChunkServerHealth) -> String {
     let mut disks = survey.hosts.iter().flat_map(|host| &host.disks);
     match disks.find(|disk| disk.server == chunk.server) {
-        Some(disk) if !chunk.path.is_empty() => {
-            format!("check that disk {} is mounted for {}, and ", disk.name, chunk.path)
-        }
-        _ => String::new(),
+        _ if chunk.path.is_empty() => String::new(),
+        Some(disk) => format!("check that disk {} is mounted for {}, and ", disk.name, chunk.path),
+        None => "check that its disk is mounted, and ".to_owned(),
     }
 }
 
@@ -149,8 +148,10 @@ fn problem(survey: &Survey, report: &LeaderReport, chunk: &ChunkServerHealth) ->
         }
         (ChunkServerLiveness::Lost, _) => {
             let retire = format!("`mooseng node retire {}`", chunk.server);
+            let format_with = if unit.is_some() { "node add-disk DIRECTORY" } else { "chunk --create" };
             format!(
-                "is lost after {silence} of silence; {check}start it with {start}, or remove it with {retire}"
+                "is lost after {silence} of silence; {check}start it with {start}, or remove it with {retire}; \
+                 a new, empty disk needs `mooseng {format_with}`"
             )
         }
         (ChunkServerLiveness::Alive, Some(Err(error))) => {
@@ -255,7 +256,7 @@ pub(super) fn judge_incomplete(topic: &mut Topic, file: &IncompleteFile) {
             format!("missing parts hold up restarts and drains: {list} the files; {remedy}")
         }
         IncompleteFile::Nameless => {
-            "missing parts hold up restarts and drains, but no listed file has them; if that \
+            "missing parts can hold up restarts and drains, but no listed file has them; if that \
             lasts, purge the trash that `mooseng fsck` names, end the session that keeps a removed file open \
             (`mooseng session ls`), and take a new backup if you keep one"
                 .to_owned()

@@ -62,6 +62,50 @@ fn a_missing_disk_is_named_with_its_path() {
 }
 
 #[test]
+fn a_lost_server_gets_the_remedies_for_an_unmounted_and_an_empty_disk() {
+    let lose = |survey: &mut Survey| {
+        report(survey).chunk_servers[0].path = "/srv/b".into();
+        set_liveness(survey, ChunkServerLiveness::Lost);
+    };
+    check(Level::Warning, "check that its disk is mounted", lose);
+    check(Level::Warning, "empty disk needs `mooseng chunk --create`", lose);
+    check(Level::Warning, "empty disk needs `mooseng node add-disk DIRECTORY`", |survey| {
+        survey.hosts.push(host_with_disk(101));
+        lose(survey);
+    });
+}
+
+#[test]
+fn short_memory_names_the_token_for_metadata_hosts() {
+    check(Level::Warning, "`mooseng node token --with-metadata`", |survey| {
+        survey.hosts.push(host_with_disk(101));
+        let memory = status(survey, 1).memory.get_or_insert_default();
+        memory.used = 85;
+        memory.budget = 100;
+    });
+}
+
+#[test]
+fn from_100_disks_on_data_should_survive_two_failures() {
+    for (disks, class, level, phrase) in [
+        (99, "copies=2", Level::Healthy, "99 alive"),
+        (100, "copies=2", Level::Warning, "1.0 MiB in copies=2 survive only one failure"),
+        (100, "ec=4+1", Level::Warning, "in ec=4+1 survive only one failure, but among 100 disks"),
+        (100, "ec=4+2", Level::Healthy, "100 alive"),
+        (100, "copies=1", Level::Healthy, "100 alive"),
+    ] {
+        check(level, phrase, |survey| {
+            let first = report(survey).chunk_servers[0].clone();
+            let disk = |number| ChunkServerHealth { server: 100 + number, disk: number, ..first.clone() };
+            report(survey).chunk_servers = (1..=disks).map(disk).collect();
+            let mut count = SliceKindCount { slices: 1, bytes: 1 << 20, kind: None };
+            count.kind.get_or_insert_default().class = class.parse::<StorageClass>().unwrap().to_raw();
+            report(survey).slice_kinds.push(count);
+        });
+    }
+}
+
+#[test]
 fn a_lost_server_that_runs_is_not_to_be_retired() {
     check(Level::Warning, "but runs", |survey| {
         set_liveness(survey, ChunkServerLiveness::Lost);
