@@ -98,6 +98,9 @@ impl Role {
 }
 
 impl Identity {
+    /// The first bytes of the file.
+    pub const MAGIC: &[u8; 8] = IDENTITY.magic;
+
     /// Writes the identity file into `directory`. Refused if it already has one.
     pub async fn format(&self, env: &Env, directory: &str, role: Role) -> Result<(), StorageError> {
         let disk = env.disk();

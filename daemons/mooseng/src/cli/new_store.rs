@@ -22,13 +22,15 @@ pub(super) fn begin(data: &Path) -> Result<(), CliError> {
     check_empty(data)?;
     create_data_dir(data)?;
     let marker = File::options().write(true).create_new(true).mode(0o600).open(data.join(MARKER));
-    marker.and_then(|file| file.sync_all()).and_then(|()| sync(data)).map_err(failure_at(data))
+    marker.and_then(|file| file.sync_all()).map_err(failure_at(data))?;
+    sync(data)
 }
 
 /// Deletes an unfinished store, and nothing else.
 pub(super) fn discard(data: &Path) -> Result<(), CliError> {
     if data.join(MARKER).exists() {
         remove_store(data).map_err(failure_at(data))?;
+        sync(data)?;
     }
     finish(data)
 }
@@ -39,7 +41,8 @@ pub(super) fn finish(data: &Path) -> Result<(), CliError> {
     if !marker.exists() {
         return Ok(());
     }
-    fs::remove_file(marker).and_then(|()| sync(data)).map_err(failure_at(data))
+    fs::remove_file(marker).map_err(failure_at(data))?;
+    sync(data)
 }
 
 fn remove_store(data: &Path) -> io::Result<()> {
@@ -56,15 +59,16 @@ fn remove_store(data: &Path) -> io::Result<()> {
             fs::remove_dir_all(entry.path())?;
         }
     }
-    sync(data)
+    Ok(())
 }
 
 fn is_of_store(name: &str) -> bool {
     NAMES.contains(&name) || name.strip_prefix("group-").is_some_and(|number| number.parse::<u16>().is_ok())
 }
 
-fn sync(data: &Path) -> io::Result<()> {
-    File::open(data)?.sync_all()
+/// Makes a file, or the names in a directory, durable.
+pub(super) fn sync(path: &Path) -> Result<(), CliError> {
+    File::open(path).and_then(|file| file.sync_all()).map_err(failure_at(path))
 }
 
 #[cfg(test)]

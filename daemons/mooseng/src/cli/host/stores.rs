@@ -15,9 +15,6 @@ use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// The first bytes of a store's `identity`.
-const IDENTITY_MAGIC: [u8; 8] = *b"MOOSEIDN";
-
 /// Creates the stores that a joining host lacks. `asks` if they should exist.
 pub(in crate::cli) async fn create_missing(
     files: &HostFiles,
@@ -80,7 +77,7 @@ pub(in crate::cli) fn check_outside_stores(data: &Path) -> Result<(), CliError> 
         let mut magic = [0; 8];
         identity.is_file()
             && File::open(identity).and_then(|mut file| file.read_exact(&mut magic)).is_ok()
-            && magic == IDENTITY_MAGIC
+            && magic == *Identity::MAGIC
     };
     match real_path(data).ancestors().skip(1).find(is_store) {
         Some(store) => Err(CliError::Other(format!(

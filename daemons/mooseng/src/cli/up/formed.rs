@@ -5,8 +5,8 @@
 
 use super::super::failure::CliError;
 use crate::cli::host::check_empty;
-use crate::cli::new_store;
-use std::fs::{self, File};
+use crate::cli::new_store::{self, sync};
+use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
@@ -47,10 +47,6 @@ pub(super) fn finish(data: &Path) -> Result<(), CliError> {
     sync(data)?;
     fs::rename(data.join(FORMING), data.join(FORMED)).map_err(failure_at(data))?;
     sync(data)
-}
-
-fn sync(path: &Path) -> Result<(), CliError> {
-    File::open(path).and_then(|file| file.sync_all()).map_err(failure_at(path))
 }
 
 pub(super) fn failure_at(path: &Path) -> impl FnOnce(io::Error) -> CliError {
