@@ -201,7 +201,7 @@ impl FileStateMachine {
         let CommandKind::Mutate { op, .. } = kind else { return None };
         let is_refused =
             op.grows() && plant!("growth-taken-on-a-full-disk", self.group.is_short_of_space(), false);
-        let waits = op.grows() && (self.group.expects_leader_with_space() || self.is_disk_full_of_trash());
+        let waits = is_refused && self.expects_disk_space();
         (is_refused && !merging_volume(op).is_some_and(|volume| self.may_use_disk_reserve(volume)))
             .then_some(if waits { Denied::Overloaded } else { NO_SPACE })
     }

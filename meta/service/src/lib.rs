@@ -334,13 +334,14 @@ impl StateMachine for FileStateMachine {
             self.contacts.wake(self.group.now());
         }
         self.starvation.expire(self.group.now());
-        self.known_groups.memory().note_trash(self.group.now());
+        self.known_groups.memory().tick(self.group.now());
         self.known_groups.observe_size(&self.group.state);
         // Followers report too: the placement of directories reads the sizes of all groups on its own server.
         if self.group.ticks().is_multiple_of(self.group.config().housekeeping_ticks) {
             self.known_groups.observe(&self.group.state);
         }
         if self.group.leads() {
+            self.note_disk_shortage();
             self.tick_leases();
             self.tick_delegations();
             self.tick_lock_waits();
@@ -370,9 +371,6 @@ impl StateMachine for FileStateMachine {
             self.disable_idle_caching();
             self.maintain_delegations();
             self.collect_orphans();
-            self.known_groups
-                .memory()
-                .set_short_of_disk(self.group.state.group(), self.is_disk_full_of_trash());
             self.learn_owners();
             self.maintain_volumes();
         }

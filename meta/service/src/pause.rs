@@ -120,7 +120,7 @@ impl FileStateMachine {
                 Err(if self.expects_memory_from_trash() { Denied::Overloaded } else { NO_MEMORY })
             }
             BarrierStep::Check if self.group.is_short_of_space() => {
-                let waits = self.group.expects_leader_with_space() || self.is_disk_full_of_trash();
+                let waits = self.expects_disk_space();
                 Err(if waits { Denied::Overloaded } else { NO_DISK_SPACE })
             }
             BarrierStep::Check if self.is_saving_first() => busy("it is saving a large file for a snapshot"),

@@ -9,9 +9,16 @@ impl FileStateMachine {
             || self.known_groups.memory().counts_trash(self.group.now())
     }
 
-    /// A trash of under a tenth of the state stays: something else has filled the disk.
-    pub(crate) fn is_disk_full_of_trash(&self) -> bool {
-        let state = &self.group.state;
-        self.group.is_short_of_space() && state.trash_memory() > state.memory() / 10
+    /// If the disk is full: will a handover or a purge end that?
+    pub(crate) fn expects_disk_space(&self) -> bool {
+        self.group.expects_leader_with_space()
+            || self.known_groups.memory().expects_disk_space(self.group.now())
+    }
+
+    /// The trash stays if a handover is enough.
+    pub(crate) fn note_disk_shortage(&self) {
+        if self.group.is_short_of_space() && !self.group.expects_leader_with_space() {
+            self.known_groups.memory().note_disk_shortage(self.group.now());
+        }
     }
 }

@@ -141,7 +141,40 @@ fn a_writer_waits_for_the_trash_if_the_disks_fill_up_at_once() {
             assert_eq!(user.write(&files, "new").await, Ok(()));
             assert!(!user.is_in_trash("old").await);
             user.wait(4).await;
+            let start = user.env.clock().now();
             assert!(matches!(user.write(&files, "surplus").await, Err(FileError::NoSpace { .. })));
+            let wait = user.env.clock().now().since(start);
+            assert!(wait < Duration::from_secs(12), "{wait:?}");
+        },
+    );
+}
+
+#[test]
+fn full_metadata_disks_refuse_nothing_before_even_a_small_trash_is_gone() {
+    run(
+        |_| {},
+        |user| async move {
+            for number in 0..60 {
+                user.create(&number.to_string()).await.unwrap();
+            }
+            user.wait(5).await;
+            user.unlink("0").await;
+            let fill = |server: u64, for_ms| {
+                let node = format!("meta-{server}");
+                user.control.apply(&Fault::DiskFull { node, free_bytes: 32 << 20, for_ms }).unwrap();
+            };
+            for server in 1..=3 {
+                fill(server, Some(5_000));
+                user.wait(8).await;
+            }
+            assert!(user.is_in_trash("0").await, "a handover is enough");
+            (1..=3).for_each(|server| fill(server, Some(12_000)));
+            user.wait(4).await;
+            user.create("new").await.unwrap();
+            assert!(!user.is_in_trash("0").await);
+            (1..=3).for_each(|server| fill(server, None));
+            user.wait(4).await;
+            assert!(matches!(user.create("surplus").await, Err(ClientError::NoSpace { .. })));
         },
     );
 }

@@ -95,8 +95,9 @@ impl FileStateMachine {
             return Some(Denied::Overloaded);
         }
         if self.lacks_space_for(step.volume, command) {
-            let waits = (forwards_growth(command) && self.group.expects_leader_with_space())
-                || (self.memory_level() == MemoryLevel::Full && self.expects_memory_from_trash());
+            let waits =
+                (forwards_growth(command) && self.group.is_short_of_space() && self.expects_disk_space())
+                    || (self.memory_level() == MemoryLevel::Full && self.expects_memory_from_trash());
             return Some(if waits { Denied::Overloaded } else { NO_SPACE });
         }
         let inline = new_inline_memory(command);

@@ -98,11 +98,7 @@ impl FileStateMachine {
 
     fn admit_prepare(&mut self, prepare: &Prepare) -> Result<ChangeInfo, Obstacle> {
         if prepare.new_inode.is_some() && self.group.is_short_of_space() {
-            return Err(if self.group.expects_leader_with_space() {
-                Obstacle::Busy
-            } else {
-                Obstacle::NoSpace
-            });
+            return Err(if self.expects_disk_space() { Obstacle::Busy } else { Obstacle::NoSpace });
         }
         if prepare.new_inode.is_some() && self.memory_level() >= MemoryLevel::NearlyFull {
             // The coordinator has memory left, and then keeps the new directory.
