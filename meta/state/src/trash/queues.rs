@@ -6,7 +6,7 @@ use super::{RemovedName, TrashedInode};
 use crate::store::by_slot::Summand;
 use crate::store::tree::Tree;
 use crate::{EntryKey, State, fields};
-use mooseng_core::id::{InodeId, Slot};
+use mooseng_core::id::{IdKind, InodeId, Slot};
 use mooseng_core::time::WallTime;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -15,6 +15,10 @@ use std::collections::BinaryHeap;
 const RECORD_MEMORY: u64 = 140;
 const INODE_MEMORY: u64 = 110;
 const SLICE_MEMORY: u64 = 120;
+/// The same for a trashed inode alone, an extended attribute without its bytes, and an ACL.
+const TRASHED_MEMORY: u64 = 80;
+const XATTR_MEMORY: usize = 40;
+const ACL_MEMORY: usize = 80;
 const SLICE_BYTES: u64 = 4 << 20;
 
 /// Each owner has two queues, so a purge for disk space leaves names and directories alone.
@@ -43,6 +47,8 @@ pub struct TrashTotal {
     /// The hidden files, and their data without holes and redundancy.
     pub files: u64,
     pub bytes: u64,
+    /// The memory of removed directories, extended attributes, ACLs and the targets of symlinks.
+    pub extra_memory: u64,
 }
 
 fields!(struct TrashQueue { owner, has_data });
@@ -51,31 +57,36 @@ fields!(enum TrashKey {
     2 => Inode { inode, directory },
 });
 fields!(struct TrashItem { expiry, record });
-fields!(struct TrashTotal { records, files, bytes });
+fields!(struct TrashTotal { records, files, bytes, extra_memory });
 
 impl TrashTotal {
     /// A rough estimate, to compare owners.
     pub fn memory(self) -> u64 {
-        self.records * RECORD_MEMORY + self.files * INODE_MEMORY + self.bytes / SLICE_BYTES * SLICE_MEMORY
+        self.records * RECORD_MEMORY
+            + self.files * INODE_MEMORY
+            + self.bytes / SLICE_BYTES * SLICE_MEMORY
+            + self.extra_memory
     }
 }
 
 impl Summand for TrashTotal {
     fn plus(self, other: Self) -> Self {
-        let Self { records, files, bytes } = self;
+        let Self { records, files, bytes, extra_memory } = self;
         Self {
             records: records.plus(other.records),
             files: files.plus(other.files),
             bytes: bytes.plus(other.bytes),
+            extra_memory: extra_memory.plus(other.extra_memory),
         }
     }
 
     fn minus(self, other: Self) -> Self {
-        let Self { records, files, bytes } = self;
+        let Self { records, files, bytes, extra_memory } = self;
         Self {
             records: records.minus(other.records),
             files: files.minus(other.files),
             bytes: bytes.minus(other.bytes),
+            extra_memory: extra_memory.minus(other.extra_memory),
         }
     }
 }
@@ -95,7 +106,7 @@ impl Queued {
             slot: directory.slot(),
             queue: TrashQueue { owner: name.owner, has_data: false },
             item: TrashItem { expiry: name.expiry, record: TrashKey::Name { directory, cookie } },
-            total: TrashTotal { records: 1, files: 0, bytes: 0 },
+            total: TrashTotal { records: 1, ..TrashTotal::default() },
         }
     }
 
@@ -105,7 +116,12 @@ impl Queued {
             slot: inode.slot(),
             queue: TrashQueue { owner: trashed.owner, has_data: bytes > 0 },
             item: TrashItem { expiry: trashed.expiry, record: TrashKey::Inode { inode, directory } },
-            total: TrashTotal { records: 1, files: trashed.bytes.is_some().into(), bytes },
+            total: TrashTotal {
+                records: 1,
+                files: trashed.bytes.is_some().into(),
+                bytes,
+                extra_memory: trashed.extra_memory.into(),
+            },
         }
     }
 }
@@ -139,11 +155,22 @@ impl State {
 
     /// Estimates the part of [`Self::memory`] that a purge of everything would free.
     pub fn trash_memory(&self) -> u64 {
-        let TrashTotal { files, bytes, .. } = self.trash_total();
-        let tables =
-            self.removed_names.summary() + self.trashed_inodes.summary() + self.trash_queues.summary();
+        let TrashTotal { files, bytes, extra_memory, .. } = self.trash_total();
+        let tables = self.removed_names.summary() + self.trash_queues.summary();
+        let inodes = self.trashed_inodes.len() as u64 * TRASHED_MEMORY + files * INODE_MEMORY;
         let slices = (files + bytes / SLICE_BYTES).min(self.live.len() as u64);
-        tables.bytes as u64 + files * INODE_MEMORY + slices * SLICE_MEMORY
+        tables.bytes as u64 + inodes + slices * SLICE_MEMORY + extra_memory
+    }
+
+    /// All replicas get the same result, unlike from a summary.
+    pub(super) fn extra_memory(&self, inode: InodeId) -> u32 {
+        let Some(record) = self.inodes.get(&inode) else { return 0 };
+        let xattrs =
+            self.xattrs_of(inode).map(|(key, xattr)| key.name().len() + xattr.0.len() + XATTR_MEMORY);
+        let attributes = xattrs.sum::<usize>() + record.acls.kinds().count() * ACL_MEMORY;
+        let target = self.targets.get(&inode).map_or(0, |target| target.len());
+        let bytes = attributes as u64 + if record.is_directory() { INODE_MEMORY } else { target };
+        u32::try_from(bytes + bytes / 4).unwrap_or(u32::MAX)
     }
 
     pub fn expired_trash(&self, now: WallTime) -> impl Iterator<Item = TrashItem> {
@@ -172,6 +199,17 @@ impl State {
             heads.extend(walks[position].next().map(|next| Reverse((next, position))));
             Some(item)
         })
+    }
+
+    /// The removed directory that the item names or keeps.
+    pub fn trashed_directory(&self, item: TrashItem) -> Option<InodeId> {
+        let inode = match item.record {
+            TrashKey::Name { directory, cookie } => {
+                self.removed_names.get(&EntryKey { directory, cookie })?.entry.inode()
+            }
+            TrashKey::Inode { inode, .. } => inode,
+        };
+        (inode.kind() == IdKind::Directory).then_some(inode)
     }
 
     /// What the item adds to [`TrashTotal::bytes`].

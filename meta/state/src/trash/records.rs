@@ -28,17 +28,25 @@ pub struct RemovedName {
     /// The millisecond of the removal, or a later one: no two names with the same hash share it.
     pub time: WallTime,
     pub expiry: WallTime,
+    /// A rename in this region has given the name to another file.
+    pub is_replaced: bool,
 }
 
 /// Keeps an inode for its removed names in one directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct TrashedInode {
+    /// When it last lost a name there.
+    pub(super) removed: WallTime,
     pub(super) expiry: WallTime,
     pub(super) owner: u32,
-    /// The version at which a regular file lost one of several names, or 0. All its records have the same.
+    /// The version at which a regular file lost one of several names, or 0.
     pub(super) version: u64,
+    /// The hash of its extended attributes at that version.
+    pub(super) xattrs_hash: u32,
     /// The data of a hidden file. Only its first record counts them.
     pub(super) bytes: Option<u64>,
+    /// An estimate of the memory that a removed directory, or the attributes and target of that hidden file, take.
+    pub(super) extra_memory: u32,
     pub(super) directory: Option<Box<RemovedDirectory>>,
 }
 
@@ -50,7 +58,7 @@ pub(super) struct RemovedDirectory {
     pub(super) xattrs: Vec<Keyed<Xattr>>,
 }
 
-fields!(struct TrashedInode { expiry, owner, version, bytes, directory });
+fields!(struct TrashedInode { removed, expiry, owner, version, bytes, extra_memory, xattrs_hash, directory });
 fields!(struct RemovedDirectory { inode, acls, xattrs });
 keyed_records! { 214 => TrashedInode: (InodeId, InodeId), }
 
@@ -67,12 +75,13 @@ impl StateRecord for RemovedName {
         self.entry.put(key, sink);
         (self.owner, self.user).write(sink);
         (self.time, self.expiry).write(sink);
+        self.is_replaced.write(sink);
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<(EntryKey, Self), &'static str> {
         let (key, entry) = EntryRecord::take(reader)?;
         let (owner, user) = Field::read(reader)?;
         let (time, expiry) = Field::read(reader)?;
-        Ok((key, Self { entry, owner, user, time, expiry }))
+        Ok((key, Self { entry, owner, user, time, expiry, is_replaced: Field::read(reader)? }))
     }
 }

@@ -20,41 +20,65 @@ pub(crate) struct RemovedEntry<'a> {
     pub(crate) record: &'a Inode,
     pub(crate) user: u32,
     pub(crate) time: WallTime,
+    pub(crate) is_replaced: bool,
 }
 
 impl State {
-    /// Puts a name into the trash, unless it skips that. Returns the expiry for [`Self::trash_inode`].
-    pub(crate) fn trash_name(&mut self, removed: &RemovedEntry<'_>) -> Option<WallTime> {
-        let RemovedEntry { directory, name, inode, record, user, time } = *removed;
+    /// The record for [`Self::trash_name`], unless the name skips the trash.
+    pub(crate) fn removed_name(&self, removed: &RemovedEntry<'_>) -> Option<RemovedName> {
+        let RemovedEntry { name, inode, record, user, time, is_replaced, .. } = *removed;
         let expiry = self.expiry_of(removed)?;
-        let cookies = bucket(name.as_bytes());
+        let entry = EntryRecord::new(name, inode, record.kind);
+        let time = WallTime(time.0 - time.0 % MILLISECOND);
+        Some(RemovedName { entry, owner: record.uid, user, time, expiry, is_replaced })
+    }
+
+    /// Adds it as the newest of its name, if a cookie is left. Returns the expiry for [`Self::trash_inode`].
+    pub(crate) fn trash_name(&mut self, directory: InodeId, mut name: RemovedName) -> Option<WallTime> {
+        let expiry = name.expiry;
+        let cookies = bucket(name.entry.name());
         let mut cookie = *cookies.end();
-        let mut time = WallTime(time.0 - time.0 % MILLISECOND);
         if let Some((newest_cookie, newest)) = self.removed_in(directory, cookies.clone()).next() {
             probe!("the trash has several files of one name");
             cookie = Some(newest_cookie - 1).filter(|cookie| cookies.contains(cookie))?;
-            time = time.max(WallTime(newest.time.0.saturating_add(MILLISECOND)));
+            name.time = name.time.max(WallTime(newest.time.0.saturating_add(MILLISECOND)));
         }
-        let entry = EntryRecord::new(name, inode, record.kind);
-        let name = RemovedName { entry, owner: record.uid, user, time, expiry };
         self.put_removed_name(EntryKey { directory, cookie }, name);
-        if self.inodes.get(&directory).is_some_and(|parent| parent.trash_expiry() < expiry) {
-            self.inodes.change(&directory, |parent| parent.set_trash_expiry(expiry));
-        }
+        self.keep_for_trash(directory, expiry);
         Some(expiry)
+    }
+
+    /// If the directory is removed, it stays in the trash at least until `expiry`.
+    pub(crate) fn keep_for_trash(&mut self, directory: InodeId, expiry: WallTime) {
+        if self.directory(directory).is_ok_and(|record| record.trash_expiry() < expiry) {
+            self.inodes.change(&directory, |record| record.set_trash_expiry(expiry));
+        }
     }
 
     fn expiry_of(&self, removed: &RemovedEntry<'_>) -> Option<WallTime> {
         let RemovedEntry { directory, inode, record, time, .. } = *removed;
         let mut expiry = time;
+        let mut may_have_trash = false;
         if record.is_directory() && plant!("directory-expires-before-its-trash", true, false) {
             expiry = expiry.max(record.trash_expiry());
+            // `time` is that of one clock. Only a purge may decide that the trash in it has expired.
+            may_have_trash = record.trash_expiry().0 > 0 && !self.has_empty_trash(inode);
         }
-        if record.age_seconds(time) >= self.config.trash_age_min {
+        if record.age_seconds(time) >= self.config.trash_age_min || self.is_last_save(removed) {
             let Retention(seconds) = self.retention(directory)?;
             expiry = expiry.max(WallTime(time.0.saturating_add(i64::from(seconds) * SECOND)));
         }
-        (expiry > time && !volumes::is_root(inode) && !self.is_in_cache(inode)).then_some(expiry)
+        let is_needed = expiry > time || may_have_trash;
+        (is_needed && !volumes::is_root(inode) && !self.is_in_cache(inode)).then_some(expiry)
+    }
+
+    /// Would a restore bring back a file that this one has replaced? That keeps at most one young file for each old one.
+    fn is_last_save(&self, removed: &RemovedEntry<'_>) -> bool {
+        let name = removed.name.as_bytes();
+        let newest = || self.removed_in(removed.directory, bucket(name)).next();
+        !removed.is_replaced
+            && !self.removed_names.is_empty()
+            && newest().is_some_and(|(_, newest)| newest.is_replaced && newest.entry.name() == name)
     }
 
     fn is_in_cache(&self, inode: InodeId) -> bool {
@@ -71,17 +95,16 @@ impl State {
         time: WallTime,
     ) {
         let Some(record) = self.inodes.get(&inode) else { return };
-        let version = match self.first_trashed(inode) {
-            Some((_, earlier)) => earlier.version,
-            None if record.kind == FileKind::Regular && record.links > 1 => record.version(),
-            None => 0,
-        };
+        let version = if record.kind == FileKind::Regular && record.links > 1 { record.version() } else { 0 };
         let earlier = self.trashed_inodes.get(&(inode, directory));
         let trashed = TrashedInode {
+            removed: time,
             expiry: earlier.map_or(expiry, |earlier| earlier.expiry.max(expiry)),
             owner: record.uid,
             version,
+            xattrs_hash: if version == 0 { 0 } else { self.xattrs_hash(inode) },
             bytes: None,
+            extra_memory: if record.is_directory() { self.extra_memory(inode) } else { 0 },
             directory: record
                 .is_directory()
                 .then(|| self.removed_directory(inode, record.clone(), directory, time)),
@@ -122,7 +145,8 @@ impl State {
 
     pub(super) fn count_hidden(&mut self, file: InodeId, bytes: Option<u64>) {
         if let Some((directory, trashed)) = self.first_trashed(file) {
-            self.put_trashed(file, directory, TrashedInode { bytes, ..trashed.clone() });
+            let extra_memory = if bytes.is_some() { self.extra_memory(file) } else { 0 };
+            self.put_trashed(file, directory, TrashedInode { bytes, extra_memory, ..trashed.clone() });
         }
     }
 
@@ -131,5 +155,6 @@ impl State {
         while let Some(directory) = self.removed_from(inode) {
             self.take_trashed(inode, directory);
         }
+        self.forget_move(inode);
     }
 }

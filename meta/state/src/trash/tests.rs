@@ -5,7 +5,7 @@ use crate::apply::apply;
 use crate::command::{Command, CommandKind, Reply};
 use crate::fixtures::{create, name, overwrite, with_file};
 use crate::{State, check};
-use mooseng_core::history::Retention;
+use mooseng_core::history::{Retention, TRASH_GAPS_XATTR, TrashGaps};
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{
     Answer, Caller, Op, Outcome, Query, Refusal, RenameMode, XattrMode, XattrName,
@@ -117,7 +117,7 @@ fn a_closed_file_is_only_in_the_trash_until_it_expires() {
     }
     group.expire_at(DAY + 9);
     assert_eq!(query(&group.state, &Caller::ROOT, &map), Ok(before));
-    assert_eq!(group.state.trash_total(), TrashTotal { records: 2, files: 1, bytes: 100 });
+    assert_eq!(group.state.trash_total(), TrashTotal { records: 2, files: 1, bytes: 100, extra_memory: 0 });
     assert_eq!((group.state.inodes_count(), group.state.totals(ROOT).bytes), (1, 0));
     let purged = group.expire_at(DAY + 10);
     assert_eq!(
@@ -133,19 +133,21 @@ fn a_closed_file_is_only_in_the_trash_until_it_expires() {
 }
 
 #[test]
-fn a_trash_reports_the_early_purge_that_may_have_taken_from_it() {
+fn a_trash_reports_why_it_may_lack_files() {
     let (mut group, _) = Group::new();
     let untouched = group.mkdir(ROOT, "untouched", 0o755);
-    let ask = |group: &Group, inode| {
-        let name = XattrName::new("security.mooseng.early-purge").unwrap();
-        query(&group.state, &user(7), &Query::GetXattr { inode, name })
-    };
     group.run(unlink(ROOT, "file"));
-    assert_eq!(ask(&group, ROOT), Err(Refusal::NoAttribute));
-    let items = group.state.expired_trash(WallTime(i64::MAX)).collect();
-    group.apply(CommandKind::PurgeTrash { items, reason: PurgeReason::Memory });
-    assert_eq!(ask(&group, ROOT), Ok(Answer::Value((10 * SECOND).to_le_bytes().to_vec().into())));
-    assert_eq!(ask(&group, untouched), Err(Refusal::NoAttribute));
+    group.run(Op::SetRetention { directory: ROOT, retention: Retention::OFF });
+    let ask = |uid, inode| {
+        let name = XattrName::new(TRASH_GAPS_XATTR).unwrap();
+        query(&group.state, &user(uid), &Query::GetXattr { inode, name })
+    };
+    for (uid, hidden_at) in [(0, None), (99, Some(WallTime(10 * SECOND)))] {
+        let Ok(Answer::Value(value)) = ask(uid, ROOT) else { panic!("no gaps for {uid}") };
+        let purge_times = WallTime((10 - DAY) * SECOND)..WallTime((10 + DAY) * SECOND);
+        assert_eq!(TrashGaps::decode(&value), Some(TrashGaps { purge_times, hidden_at }));
+    }
+    assert_eq!(ask(0, untouched), Err(Refusal::NoAttribute));
 }
 
 #[test]
@@ -242,6 +244,20 @@ fn a_directory_stays_with_its_attributes_as_long_as_its_trash() {
 }
 
 #[test]
+fn a_directory_stays_for_its_trash_if_the_clock_of_its_removal_is_ahead() {
+    let (mut group, _) = Group::new();
+    let directory = group.mkdir(ROOT, "directory", 0o755);
+    create(&mut group.state, directory, "old");
+    group.run(unlink(directory, "old"));
+    group.run(Op::SetRetention { directory: ROOT, retention: Retention::OFF });
+    group.second = 2 * DAY;
+    group.run(Op::Rmdir { parent: ROOT, name: name("directory") });
+    assert_eq!([ROOT, directory].map(|directory| group.list(0, directory)), [["directory"], ["old"]]);
+    group.expire_at(2 * DAY);
+    assert_eq!(group.state.trash_total().records, 0);
+}
+
+#[test]
 fn each_removed_hard_link_keeps_its_file() {
     let (mut group, inode) = Group::new();
     let directories = ["a", "b"].map(|text| group.mkdir(ROOT, text, 0o755));
@@ -250,9 +266,9 @@ fn each_removed_hard_link_keeps_its_file() {
         group.run(Op::Link { inode, parent, name: name("link") });
         group.run(unlink(parent, "link"));
     }
-    assert!(!group.state.is_changed_since_removal(inode));
+    assert!(!group.state.is_changed_since_any_removal(inode));
     overwrite(&mut group.state, inode);
-    assert!(group.state.is_changed_since_removal(inode));
+    assert!(group.state.is_changed_since_any_removal(inode));
     group.run(Op::SetRetention { directory: ROOT, retention: Retention::OFF });
     group.run(unlink(ROOT, "file"));
     group.collect();
@@ -265,4 +281,61 @@ fn each_removed_hard_link_keeps_its_file() {
         group.run(Op::PurgeTrash { directory, after: 0, last: u64::MAX, inodes: Vec::new() });
     }
     assert_eq!((group.state.attr(inode), group.state.trash_total().records), (None, 0));
+}
+
+#[test]
+fn the_estimates_of_memory_include_attributes() {
+    let (mut group, file) = Group::new();
+    for inode in [file, group.mkdir(ROOT, "directory", 0o755)] {
+        let name = XattrName::new("user.a").unwrap();
+        group.run(Op::SetXattr { inode, name, value: vec![1; 30_000].into(), mode: XattrMode::Set });
+    }
+    group.second = 20;
+    group.run(unlink(ROOT, "file"));
+    group.run(Op::Rmdir { parent: ROOT, name: name("directory") });
+    group.collect();
+    let before = group.state.clone();
+    group.expire_at(2 * DAY);
+    let freed = before.memory() - group.state.memory();
+    for estimate in [before.trash_memory(), before.trash_total().memory()] {
+        assert!(estimate.abs_diff(freed) < freed / 20, "{estimate} of {freed}");
+    }
+}
+
+#[test]
+fn the_last_save_of_an_old_file_stays_although_it_is_young() {
+    let (mut group, _) = Group::new();
+    let make = |text| Op::Create { parent: ROOT, name: name(text), mode: 0o644, umasked: 0, uid: 0, gid: 0 };
+    let [_, last] = [(); 2].map(|()| {
+        let inode = inode_of(group.run(make("new")));
+        group.run(Op::Rename {
+            source_parent: ROOT,
+            source_name: name("new"),
+            target_parent: ROOT,
+            target_name: name("file"),
+            mode: RenameMode::Replace,
+        });
+        inode
+    });
+    group.run(unlink(ROOT, "file"));
+    group.run(make("file"));
+    group.run(unlink(ROOT, "file"));
+    assert_eq!((group.list(0, ROOT).len(), group.lookup(0, ROOT, "file")), (2, Ok(last)));
+}
+
+#[test]
+fn a_later_attribute_is_a_change_since_the_removal() {
+    let (mut group, inode) = Group::new();
+    let set = |value: &'static str| Op::SetXattr {
+        inode,
+        name: XattrName::new("user.a").unwrap(),
+        value: value.into(),
+        mode: XattrMode::Set,
+    };
+    group.run(set("public"));
+    group.run(Op::Link { inode, parent: ROOT, name: name("link") });
+    group.run(unlink(ROOT, "link"));
+    assert!(!group.state.is_changed_since_removal(inode, ROOT));
+    group.run(set("secret"));
+    assert!(group.state.is_changed_since_removal(inode, ROOT));
 }
