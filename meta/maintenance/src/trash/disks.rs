@@ -19,12 +19,20 @@ const REPORT_AGE_MAX: Duration = Duration::from_secs(60);
 const PURGE_REPORTED_FOR: Duration = Duration::from_secs(2);
 /// A waiting writer repeats its demand within this time, and heartbeats show the full disks.
 const DEMAND_LIFETIME: Duration = Duration::from_secs(5);
+/// Heartbeats show the space of deleted parts within this time.
+const DELETION_REPORTED_WITHIN: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct GroupTrash {
     pub bytes: u64,
     /// Those of the owner with the most.
     pub owner_bytes: u64,
+    pub is_deleting: bool,
+}
+
+/// Does the group have data whose space will return without a further purge?
+pub fn is_deleting(state: &State) -> bool {
+    state.garbage_count() > 0 || state.has_cuts() || state.has_returns() || state.has_dropped_records()
 }
 
 impl GroupTrash {
@@ -33,7 +41,11 @@ impl GroupTrash {
         let age = state.early_purge().map(|last| Duration::from_nanos(last.time.0.abs_diff(now.0)));
         let has_purged = age.is_some_and(|age| age < PURGE_REPORTED_FOR);
         let owner_bytes = state.trash_by_owner().map(|(_, total)| total.bytes).max().unwrap_or(0);
-        Self { bytes: state.trash_total().bytes.max(u64::from(has_purged)), owner_bytes }
+        Self {
+            bytes: state.trash_total().bytes.max(u64::from(has_purged)),
+            owner_bytes,
+            is_deleting: is_deleting(state),
+        }
     }
 }
 
@@ -48,6 +60,9 @@ pub struct DiskPressure {
     demanded: Option<(Instant, Instant)>,
     /// The most that the trash has had within one delay, and when.
     peak: Option<(u64, Instant)>,
+    /// The free space of all servers, and the time by which it shows all that was purged.
+    free: u64,
+    freed_by: Instant,
     reclaimable: Option<u64>,
 }
 
@@ -78,7 +93,8 @@ impl DiskPressure {
         if bytes > 0 && !is_off && self.peak.is_none_or(|(peak, at)| bytes >= peak || now >= at + delay) {
             self.peak = Some((bytes, now));
         }
-        self.peak.take_if(|(_, at)| now >= *at + 3 * delay);
+        self.follow_deletion(servers, bytes, delay, now);
+        self.peak.take_if(|(_, at)| now >= self.freed_by.min(*at + 3 * delay));
         // A disk may also refuse parts while it reports free space.
         let is_in_vain = wanted == 0
             && self.demanded.is_some_and(|(first, last)| {
@@ -92,6 +108,18 @@ impl DiskPressure {
         } else if self.owner_bytes_max.is_none() || now >= self.fell_at + delay {
             self.lower_limit(wanted, bytes);
             self.fell_at = now;
+        }
+    }
+
+    /// A store frees the space of small parts later, so rising free space counts as a deletion.
+    fn follow_deletion(&mut self, servers: &[ServerSpace], bytes: u64, delay: Duration, now: Instant) {
+        let free = servers.iter().fold(0, |sum, space| space.free.saturating_add(sum));
+        let has_risen = std::mem::replace(&mut self.free, free) < free;
+        if bytes > 0 {
+            self.freed_by = self.freed_by.max(now + delay);
+        }
+        if bytes > 0 || has_risen || self.groups.values().any(|(trash, _)| trash.is_deleting) {
+            self.freed_by = self.freed_by.max(now + DELETION_REPORTED_WITHIN);
         }
     }
 

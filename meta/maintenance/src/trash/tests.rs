@@ -30,7 +30,7 @@ fn the_owner_with_the_most_gives_way() {
     };
     assert_eq!(left_after(for_disks(&state, 400, 9)), [(2, 100), (8, 400)]);
     assert_eq!(left_after(for_disks(&state, 250, 9)), [(2, 100), (6, 200)]);
-    assert_eq!(left_after(for_memory(&state, 9)), [(2, 100), (7, 400)]);
+    assert_eq!(left_after(for_memory(&state, 9).next().unwrap().items(|_| true)), [(2, 100), (7, 400)]);
 }
 
 /// One user has all the trash. `free` is what each disk of 10,000 bytes can still take.
@@ -40,7 +40,11 @@ fn limit(pressure: &mut DiskPressure, second: u64, bytes: u64, free: [i64; 3]) -
         free: disks::RESERVE_BYTES.saturating_add_signed(free),
         disk: 0,
     });
-    pressure.report(GroupId(2), GroupTrash { bytes, owner_bytes: bytes }, at_second(second));
+    pressure.report(
+        GroupId(2),
+        GroupTrash { bytes, owner_bytes: bytes, is_deleting: false },
+        at_second(second),
+    );
     pressure.update(&servers, 2, Duration::from_secs(10), at_second(second));
     pressure.owner_bytes_max
 }
@@ -78,10 +82,19 @@ fn no_writer_waits_for_ever() {
 }
 
 #[test]
-fn a_writer_waits_for_what_was_removed_on_full_disks() {
-    let pressure = &mut DiskPressure::default();
-    for (second, bytes, waits) in [(0, 0, false), (1, 1, true), (20, 0, true), (31, 0, false)] {
-        assert_eq!(limit(pressure, second, bytes, [-1; 3]), Some(0));
-        assert_eq!(pressure.reclaimable().is_some(), waits);
+fn a_writer_waits_for_what_was_removed_on_full_disks_until_that_is_deleted() {
+    for (deleted_at, rises_until, ends_at) in [(0, 0, 11), (15, 0, 19), (0, 20, 25), (99, 0, 31)] {
+        let pressure = &mut DiskPressure::default();
+        for second in 0..40 {
+            let other = GroupTrash { is_deleting: second < deleted_at, ..GroupTrash::default() };
+            pressure.report(GroupId(3), other, at_second(second));
+            let free = second.min(rises_until) as i64 - 99;
+            assert_eq!(limit(pressure, second, u64::from(second == 1), [free; 3]), Some(0));
+            assert_eq!(
+                pressure.reclaimable().is_some(),
+                (1..ends_at).contains(&second),
+                "{second} of {ends_at}"
+            );
+        }
     }
 }

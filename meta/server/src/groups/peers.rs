@@ -9,7 +9,7 @@ use mooseng_core::env::{Address, sleep};
 use mooseng_core::id::{GroupId, InodeId, ServerId};
 use mooseng_core::plant;
 use mooseng_core::slot_table::Ownership;
-use mooseng_meta_maintenance::trash::GroupTrash;
+use mooseng_meta_maintenance::trash::{GroupTrash, is_deleting};
 use mooseng_meta_raft::quiescence::Presence;
 use mooseng_meta_state::quota::Restrictions;
 use mooseng_meta_state::{GROUPS_MAX, State};
@@ -120,6 +120,7 @@ impl MetaServer {
                 weight: Some(self.weigh(state)),
                 trash_bytes: GroupTrash::of(state, self.env.clock().wall()).bytes,
                 trash_owner_bytes: GroupTrash::of(state, self.env.clock().wall()).owner_bytes,
+                is_deleting: is_deleting(state),
                 awaited_sessions: self.known_groups.reports().awaited(state.group()),
             });
             let reports = GroupReports {
@@ -140,7 +141,11 @@ impl MetaServer {
         for report in reports.groups.into_iter().take(REPORTS_MAX) {
             let group = report.survey.as_ref().map(|survey| convert::group(survey.group));
             if let Some(group) = group.filter(|group| *group <= self.known_groups.last()) {
-                let trash = GroupTrash { bytes: report.trash_bytes, owner_bytes: report.trash_owner_bytes };
+                let trash = GroupTrash {
+                    bytes: report.trash_bytes,
+                    owner_bytes: report.trash_owner_bytes,
+                    is_deleting: report.is_deleting,
+                };
                 self.with_registry(|registry| registry.trash.report(group, trash, self.env.clock().now()));
             }
             self.known_groups.add_report(report);
