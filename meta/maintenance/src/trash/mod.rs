@@ -2,11 +2,13 @@
 //! build does not push out another's documents.
 
 mod disks;
+mod memory;
 
 #[cfg(test)]
 mod tests;
 
-pub use disks::{DiskPressure, GroupTrash};
+pub use disks::{DiskPressure, GroupTrash, is_deleting};
+pub use memory::{Candidates, for_memory};
 
 use mooseng_meta_state::State;
 use mooseng_meta_state::trash::{TrashItem, TrashQueue};
@@ -27,13 +29,4 @@ pub fn for_disks(state: &State, owner_bytes_max: u64, items_max: usize) -> Vec<T
         }
     }
     items
-}
-
-/// The oldest records of the owner with the most: an eighth of them, so that a small trash does not go at once.
-pub fn for_memory(state: &State, items_max: usize) -> Vec<TrashItem> {
-    let Some((owner, total)) = state.trash_by_owner().max_by_key(|(_, total)| total.memory()) else {
-        return Vec::new();
-    };
-    let queues = [false, true].map(|has_data| TrashQueue { owner, has_data });
-    state.oldest_trash(&queues).take(items_max.min(total.records.div_ceil(8) as usize)).collect()
 }

@@ -127,6 +127,7 @@ impl MetaServer {
                 question,
                 Question::Climb(_)
                     | Question::ClimbViews(_)
+                    | Question::FindEmptyTrash(_)
                     | Question::Locate(_)
                     | Question::ListLockWaits(_)
             )
@@ -143,9 +144,15 @@ impl MetaServer {
                 (reply.quota_directories, reply.slots) =
                     (crate::admin::quota_page(&state, request)?, owned_slots(&state))
             }
-            Question::Climb(question) => reply.climb = across_groups::climb(&state, question)?.to_bytes(),
+            Question::Climb(question) => reply.climb = across_groups::climb(&state, question)?,
             Question::ClimbViews(question) => {
                 reply.climb = crate::views::entering::advance(&state, &question)?.to_bytes()
+            }
+            Question::FindEmptyTrash(question) => {
+                reply.empty_trash = question.directories;
+                reply.empty_trash.retain(|raw| {
+                    convert::inode("directory", *raw).is_ok_and(|id| state.has_empty_trash(id))
+                });
             }
             Question::Locate(question) => reply.located = describe_slices(&state, &question),
             Question::LookUp(question) => reply.inode = across_groups::look_up(&state, &question)?,

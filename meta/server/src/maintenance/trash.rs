@@ -1,14 +1,18 @@
 //! The task that purges the trash: what has expired, and more if memory or disks are short.
 
 use super::{BUSY_PAUSE, MaintenanceRound};
+use futures::future::join_all;
 use mooseng_core::env::sleep;
 use mooseng_core::extent::EXTENT_BYTES;
-use mooseng_core::id::GroupId;
+use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::{limit, plant, probe};
-use mooseng_meta_maintenance::trash::{GroupTrash, for_disks, for_memory};
+use mooseng_meta_maintenance::trash::{Candidates, GroupTrash, for_disks, for_memory};
 use mooseng_meta_raft::handle::GroupView;
 use mooseng_meta_state::command::CommandKind;
 use mooseng_meta_state::trash::{PURGE_ITEMS_MAX, PurgeReason, TrashItem};
+use mooseng_net::proto::groups::TrashQuestion;
+use mooseng_net::proto::groups::ask_leader_request::Question;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// Upper bound on an item's share of a log entry.
@@ -79,7 +83,38 @@ impl MaintenanceRound<'_> {
             return true;
         }
         self.lacks_memory(view)
-            && self.propose_purge(for_memory(&self.state, items_max), PurgeReason::Memory).await
+            && self.propose_purge(self.choose_for_memory(items_max).await, PurgeReason::Memory).await
+    }
+
+    async fn choose_for_memory(&self, items_max: usize) -> Vec<TrashItem> {
+        for candidates in for_memory(&self.state, items_max) {
+            let empty = self.find_empty_trash(&candidates).await;
+            let items =
+                candidates.items(|id| plant!("directory-purged-before-its-trash", empty.contains(&id), true));
+            if !items.is_empty() {
+                return items;
+            }
+        }
+        // Only directories are left, and writers may wait for their memory.
+        for_memory(&self.state, items_max).next().map(|largest| largest.items(|_| true)).unwrap_or_default()
+    }
+
+    /// Leaves out the directories of a group that does not answer.
+    async fn find_empty_trash(&self, candidates: &Candidates) -> BTreeSet<InodeId> {
+        let mut questions = BTreeMap::<GroupId, TrashQuestion>::new();
+        for directory in candidates.directories().filter(|directory| !self.state.owns(*directory)) {
+            questions.entry(self.state.owner_of(directory)).or_default().directories.push(directory.raw());
+        }
+        let mut calls = Vec::new();
+        for (group, question) in questions {
+            calls.push(self.server.ask_group(group, Question::FindEmptyTrash(question)));
+        }
+        let replies = join_all(calls).await;
+        let remote =
+            replies.into_iter().flatten().flat_map(|reply| reply.empty_trash).filter_map(InodeId::from_raw);
+        remote
+            .chain(candidates.directories().filter(|directory| self.state.has_empty_trash(*directory)))
+            .collect()
     }
 
     async fn propose_purge(&self, items: Vec<TrashItem>, reason: PurgeReason) -> bool {

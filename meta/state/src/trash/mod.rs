@@ -13,24 +13,30 @@ mod query;
 mod queues;
 mod records;
 mod removal;
+mod union;
 
 #[cfg(test)]
 mod tests;
 
 pub use purge::{EarlyPurge, PURGE_ITEMS_MAX, PurgeReason};
 pub(crate) use purge::{purge, purge_in};
-pub use query::query;
+pub use query::{query, query_since};
 pub use queues::{TrashItem, TrashKey, TrashQueue, TrashTotal};
 pub use records::RemovedName;
 pub(crate) use records::TrashedInode;
 pub(crate) use removal::RemovedEntry;
 
 use crate::apply::{ApplyContext, update};
+use crate::store::summary::Summary;
 use crate::{Inode, State};
 use mooseng_core::history::Retention;
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Attr, Op, Outcome, Refusal, Shape, Subject};
 use mooseng_core::time::WallTime;
+use std::cell::LazyCell;
+
+/// Max removals of one file that one request compares with it.
+const COMPARED_MAX: usize = 256;
 
 /// The trash that the directory has keeps its expiry. No time changes, because no program sees the retention.
 pub(crate) fn set_retention(
@@ -65,13 +71,29 @@ impl State {
             && self.inodes.get(&inode).is_some_and(Inode::is_hidden)
     }
 
+    /// The next inode in the trash, and whether only the trash needs its extents.
+    pub fn trashed_after(&self, last: InodeId) -> Option<(InodeId, bool)> {
+        let mut inodes =
+            self.trashed_inodes.iter_from(&(last, InodeId::default())).map(|((inode, _), _)| *inode);
+        let inode = inodes.find(|inode| *inode != last)?;
+        // A cut can show one extent as two.
+        let is_whole = self.cuts_in(inode, 0, u64::MAX).next().is_none();
+        Some((inode, self.is_hidden(inode) && !self.has_past(inode) && is_whole))
+    }
+
     /// Like [`Self::attr`], without hidden files.
     pub fn live_attr(&self, inode: InodeId) -> Option<Attr> {
         self.attr(inode).filter(|attr| attr.links > 0 || !self.is_hidden(inode))
     }
 
-    pub fn is_in_trash_of(&self, inode: InodeId, directory: InodeId) -> bool {
-        self.trashed_inodes.contains(&(inode, directory))
+    /// False for a directory of another group.
+    pub fn has_empty_trash(&self, directory: InodeId) -> bool {
+        self.owns(directory) && self.removed_in(directory, 0..=u64::MAX).next().is_none()
+    }
+
+    /// When the inode last entered this directory's trash, if it is there.
+    pub fn removal_time(&self, inode: InodeId, directory: InodeId) -> Option<WallTime> {
+        self.trashed_inodes.get(&(inode, directory)).map(|trashed| trashed.removed)
     }
 
     /// Is a name of this inode in the trash? A file may still have other names.
@@ -84,10 +106,27 @@ impl State {
         self.first_trashed(inode).map(|(directory, _)| directory)
     }
 
-    /// Has the file been written through another name, after one of its names went into the trash?
-    pub fn is_changed_since_removal(&self, file: InodeId) -> bool {
-        let version = self.first_trashed(file).map_or(0, |(_, trashed)| trashed.version);
-        version != 0 && self.inodes.get(&file).is_some_and(|record| !record.has_contents_of(version))
+    /// May the file have changed after any of its removals? It says yes rather than visit many records.
+    pub fn is_changed_since_any_removal(&self, file: InodeId) -> bool {
+        let records = self.trashed_inodes.iter_from(&(file, InodeId::default()));
+        let mut records = records.map_while(|((inode, _), trashed)| (*inode == file).then_some(trashed));
+        self.is_changed_since(file, records.by_ref().take(COMPARED_MAX)) || records.next().is_some()
+    }
+
+    /// Have its data or extended attributes changed through another name, after its last removal from this directory?
+    pub fn is_changed_since_removal(&self, file: InodeId, directory: InodeId) -> bool {
+        self.is_changed_since(file, self.trashed_inodes.get(&(file, directory)).into_iter())
+    }
+
+    fn is_changed_since<'a>(&self, file: InodeId, removals: impl Iterator<Item = &'a TrashedInode>) -> bool {
+        let Some(record) = self.inodes.get(&file) else { return false };
+        let hash = LazyCell::new(|| self.xattrs_hash(file));
+        let mut linked = removals.filter(|trashed| trashed.version != 0);
+        linked.any(|trashed| !record.has_contents_of(trashed.version) || trashed.xattrs_hash != *hash)
+    }
+
+    fn xattrs_hash(&self, file: InodeId) -> u32 {
+        self.xattrs_of(file).map(|(key, xattr)| Summary::of(key, xattr)).sum::<Summary>().hash as u32
     }
 
     /// Each removed name with its directory.

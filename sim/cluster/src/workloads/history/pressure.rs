@@ -8,8 +8,9 @@ use crate::ClusterRun;
 use futures::FutureExt;
 use mooseng_client::mount::{FsError, NewFile, WriteMode};
 use mooseng_core::env::{Env, sleep};
+use mooseng_core::history::View;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Op, Refusal, XattrMode, XattrName};
+use mooseng_core::namespace::{Op, Query, Refusal, XattrMode, XattrName};
 use mooseng_core::placement::FREE_BYTES_MIN;
 use mooseng_core::probe;
 use mooseng_sim_machine::{Fault, lock};
@@ -83,10 +84,17 @@ async fn exhaust(env: Env, scene: Arc<Scene>) -> Turn {
     let mut client = Client::open(&env, &scene, config).await?;
     let directory = client.ensure_directory(InodeId::ROOT, "ballast").await?;
     client.change(Op::SetRetention { directory, retention: LONG }).await?;
+    let shared = match scene.workloads.pressure {
+        Pressure::Memory => Some(client.remove_shared_directory(directory).await?),
+        _ => None,
+    };
     // Only the trash grows.
     for number in 0..FILES_MAX {
         client.add_ballast(directory, number, "while only the trash has files").await?;
         client.change(unlink(directory, &number.to_string())).await?;
+    }
+    if let Some(shared) = shared {
+        client.check_early_purge(directory, shared).await?;
     }
     for number in 0..SNAPSHOT_FILES {
         client.add_ballast(directory, number, "beside a full trash").await?;
@@ -117,6 +125,35 @@ async fn exhaust(env: Env, scene: Arc<Scene>) -> Turn {
 }
 
 impl Client {
+    /// Removes two directories that root owns. One has the only file of another user; returns that one.
+    async fn remove_shared_directory(&self, top: InodeId) -> Turn<InodeId> {
+        self.ensure_directory(top, "empty").await?;
+        let parent = self.ensure_directory(top, "shared").await?;
+        self.change(Op::Create { parent, name: name("file"), mode: 0o644, umasked: 0, uid: 7, gid: 7 })
+            .await?;
+        self.change(unlink(parent, "file")).await?;
+        for text in ["shared", "empty"] {
+            self.change(Op::Rmdir { parent: top, name: name(text) }).await?;
+        }
+        Ok(parent)
+    }
+
+    /// Root's trash has given way, but the other user can still reach that file.
+    async fn check_early_purge(&self, top: InodeId, shared: InodeId) -> Turn {
+        sleep(&self.env, FREEING_MAX / 3).await;
+        for (parent, text, stays) in [(top, "shared", true), (shared, "file", true), (top, "empty", false)] {
+            let found = self.ask(View::Trash, Query::Lookup { parent, name: name(text) }).await;
+            require(GIVES_WAY, found.is_ok() == stays, || {
+                format!("after an early purge, {text} is {found:?}")
+            })?;
+        }
+        let files: u64 = self.past().states.all().map(|state| state.trash_total().files).sum();
+        let files_max = 1 + BUDGET_BYTES / 10 / ATTRIBUTE_BYTES as u64;
+        require(GIVES_WAY, files <= files_max, || {
+            format!("{files} files in the trash take over a tenth of the memory")
+        })
+    }
+
     async fn add_ballast(&self, directory: InodeId, number: u32, when: &str) -> Turn {
         require(GIVES_WAY, self.try_ballast(directory, number).await?, || {
             format!("file {number} gets ENOSPC {when}")
