@@ -63,8 +63,11 @@ impl Volume<'_> {
                 edited.entry(*inode).or_default().is_new = true;
             }
             TreeEdit::Link { inode, place } => {
-                let is_new = self.share_again(*inode, edited)?.is_new;
-                self.link(*inode, place, is_new)?;
+                let linked = self.share_again(*inode, edited)?;
+                self.link(*inode, place, linked.is_new)?;
+                if linked.unlinked_from != Some(place.directory) {
+                    self.note_move(*inode, linked);
+                }
                 edited.entry(*inode).or_default().links_gained += 1;
                 edited.entry(place.directory).or_default();
             }
@@ -109,13 +112,42 @@ impl Volume<'_> {
             TreeEdit::Alias { directory, into } => {
                 self.require_unused(*directory)?;
                 match into {
-                    Some(into) => self.set(Table::Aliases, &[directory.raw()], into),
+                    Some(into) => {
+                        self.set(Table::Aliases, &[directory.raw()], into);
+                        self.unite_trash(*directory, *into);
+                    }
                     None => self.remove(Table::Aliases, &[directory.raw()]),
                 }
-                edited.entry(*directory).or_default();
+                let united = edited.entry(*directory).or_default();
+                if let Some(into) = *into {
+                    self.note_union(*directory, into, united);
+                }
             }
         }
         Ok(())
+    }
+
+    /// If `target` gets trash from another place, it counts as moved, too.
+    fn note_union(&mut self, source: InodeId, target: InodeId, united: &Edited) {
+        let is_from_elsewhere = united.unlinked_from != self.state.recorded_parent(target)
+            || self.state.last_moves.contains(&source);
+        if is_from_elsewhere && !self.state.has_empty_trash(source) && self.view().is_inside(target) {
+            self.note_move(target, &Edited::default());
+        }
+        self.note_move(source, united);
+    }
+
+    /// If these edits do not show where a directory comes from, it may have been anywhere in the volume.
+    fn note_move(&mut self, id: InodeId, edited: &Edited) {
+        let has_past = || {
+            self.state.has_past(id)
+                || !self.state.has_empty_trash(id)
+                || (self.state.snapshot_numbers(Some(self.id)).is_saving()
+                    && self.view().previous(id).is_some())
+        };
+        if id.kind() == IdKind::Directory && (!edited.is_new || has_past()) {
+            self.state.note_move(id, edited.unlinked_from.unwrap_or(self.id.root()), self.time);
+        }
     }
 
     /// Takes back what this region alone has done to an orphan.
@@ -158,7 +190,7 @@ impl Volume<'_> {
     }
 
     fn create(&mut self, id: InodeId, node: &Node) -> Result<(), VolumeError> {
-        self.drop_from_trash(id);
+        let hidden = self.drop_from_trash(id, node.kind);
         require(
             self.view().is_inside(id) && !self.state.inodes.contains(&id),
             "a new inode has an unusable id",
@@ -181,6 +213,11 @@ impl Volume<'_> {
         match view.previous(id) {
             Some(previous) => record.set_retention(previous.retention),
             None => record.set_birth(self.time),
+        }
+        if let Some(hidden) = hidden {
+            record.set_size(hidden.size());
+            record.set_covered(hidden.covered());
+            self.steps.push_back(Step::Resize { file: id, size: 0 });
         }
         self.skip_past(id);
         self.state.inodes.insert(id, record);

@@ -70,6 +70,10 @@ pub(super) enum Step {
     Prune(PruneStep),
     /// Saves all of a file that snapshots need. Other steps do that for the range that they replace.
     Save(InodeId),
+    MoveTrash {
+        source: InodeId,
+        target: InodeId,
+    },
 }
 
 fields!(enum Step {
@@ -88,6 +92,7 @@ fields!(enum Step {
     13 => OldCopy(step),
     14 => Prune(step),
     15 => Save(file),
+    16 => MoveTrash { source, target },
 });
 
 impl Step {
@@ -170,6 +175,12 @@ impl Volume<'_> {
         match step {
             _ if !self.save_for(&step) => return Ok(vec![step]),
             Step::Save(_) => {}
+            Step::MoveTrash { source, target } => {
+                // The rest of a long merge runs first, and may have united the target, too.
+                let target = self.state.alias_of(target).unwrap_or(target);
+                let has_moved = source != target && self.state.move_removed_name(source, target);
+                return Ok(Vec::from_iter(has_moved.then_some(step)));
+            }
             Step::Write { file, version } => {
                 let size = self.view().size_of(file)?;
                 return self.begin_write(file, version, size);

@@ -1,10 +1,12 @@
 //! Fills this region's trash with what a merge removes.
 
 use super::Volume;
-use crate::data;
+use super::queue::Step;
+use crate::Inode;
 use crate::trash::RemovedEntry;
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::probe;
+use mooseng_core::namespace::FileKind;
+use mooseng_core::{plant, probe};
 use mooseng_volume::{Place, TreeEdit};
 use std::collections::BTreeMap;
 
@@ -48,26 +50,52 @@ impl<'a> Removals<'a> {
 impl Volume<'_> {
     pub(super) fn trash(&mut self, inode: InodeId, place: &Place) {
         let Place { directory, ref name } = *place;
-        let Ok(record) = self.view().inode(inode).cloned() else { return };
-        let removed =
-            RemovedEntry { directory, name, inode, record: &record, user: record.uid, time: self.time };
+        let Ok(record) = self.view().inode(inode) else { return };
+        let removed = RemovedEntry {
+            directory,
+            name,
+            inode,
+            record,
+            user: record.uid,
+            time: self.time,
+            is_replaced: false,
+        };
         if self.view().inode(directory).is_ok_and(|parent| parent.is_directory())
-            && let Some(expiry) = self.state.trash_name(&removed)
+            && let Some(name) = self.state.removed_name(&removed)
+            && let Some(expiry) = self.state.trash_name(directory, name)
         {
             probe!("a merge fills the trash");
             self.state.trash_inode(inode, directory, expiry, self.time);
         }
     }
 
-    /// Frees the id of an inode that a merge creates again.
-    pub(super) fn drop_from_trash(&mut self, id: InodeId) {
-        if !self.view().is_inside(id) || self.view().inode(id).is_ok() {
-            return;
+    /// No path leads to `source` any more, so its trash moves.
+    pub(super) fn unite_trash(&mut self, source: InodeId, target: InodeId) {
+        let Ok(expiry) = self.state.directory(source).map(|record| record.trash_expiry()) else { return };
+        let is_valid =
+            source != target && self.view().inode(target).is_ok_and(|record| record.is_directory());
+        if is_valid && !self.state.has_empty_trash(source) && plant!("union-leaves-trash-behind", true, false)
+        {
+            self.state.keep_for_trash(target, expiry);
+            self.steps.push_back(Step::MoveTrash { source, target });
         }
-        if self.state.inodes.contains(&id) {
-            data::drop_extents(self.state, id);
+    }
+
+    /// Frees the id of an inode that a merge creates again. Returns a hidden file whose extents are left. The new one
+    /// takes them over, because snapshots may need more of them than one entry can save.
+    pub(super) fn drop_from_trash(&mut self, id: InodeId, kind: FileKind) -> Option<Inode> {
+        if !self.view().is_inside(id) || self.view().inode(id).is_ok() {
+            return None;
+        }
+        let hidden = self.state.inodes.get(&id).cloned();
+        if let Some(hidden) = &hidden {
+            // Only a forged change gives a file with data another kind. Its id stays in use.
+            if hidden.covered() > 0 && kind != FileKind::Regular {
+                return None;
+            }
             self.remove_inode(id);
         }
         self.state.take_out_of_trash(id);
+        hidden.filter(|hidden| hidden.covered() > 0)
     }
 }

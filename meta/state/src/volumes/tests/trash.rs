@@ -1,6 +1,7 @@
 //! Each full member has a trash of its own.
 
 use super::*;
+use mooseng_core::namespace::Query;
 
 fn pair_with_trash(other: u8) -> (Region, Region, InodeId) {
     let (mut first, mut second, file) = pair(Mode::Convergent, other);
@@ -45,4 +46,25 @@ fn what_a_merge_brings_back_leaves_the_trash() {
     second.create(directory, "new", b"new");
     first.sync(&mut second);
     assert_eq!((first.read(file), first.state.trashed_inodes().count()), (b"Original".to_vec(), 0));
+}
+
+#[test]
+fn a_united_directory_has_the_trash_of_both() {
+    let (mut first, mut second, _) = pair_with_trash(1);
+    first.run(&mkdir(root(), "d")).unwrap();
+    second.run(&mkdir(root(), "d")).unwrap();
+    let younger = second.find(root(), "d");
+    let mut newest_first = Vec::new();
+    for _ in 0..5 {
+        second.create(younger, "a", b"bytes");
+        newest_first.insert(0, second.find(younger, "a"));
+        second.run(&Op::Unlink { parent: younger, name: name("a") }).unwrap();
+    }
+    first.sync(&mut second);
+    let directory = second.find(root(), "d");
+    assert_ne!(directory, younger);
+    let listing = Query::ReadDir { directory, cookie: 0, limit: 9 };
+    let listed = crate::trash::query(&second.state, &Caller::ROOT, &listing);
+    let Ok(Answer::Entries { entries, .. }) = listed else { panic!("{listed:?}") };
+    assert_eq!(Vec::from_iter(entries.iter().map(|entry| entry.inode)), newest_first);
 }

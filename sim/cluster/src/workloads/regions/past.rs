@@ -36,6 +36,15 @@ fn is_whole(state: &State, volume: VolumeId) -> bool {
         && !state.is_unfilled(volume)
 }
 
+/// No path leads to a directory that a merge has united with another one.
+fn check_unions(state: &State, volume: VolumeId) -> Judged {
+    let mut names = state.removed_names().filter(|(directory, _)| directory.volume() == Some(volume));
+    match names.find(|(directory, _)| state.alias_of(*directory).is_some()) {
+        Some(name) if is_whole(state, volume) => Err((REGIONAL_PAST, format!("a union hides {name:?}"))),
+        _ => Ok(()),
+    }
+}
+
 impl Past {
     /// Follows one entry of a group. Returns the snapshot in a volume that it commits.
     pub(super) fn follow(
@@ -51,6 +60,7 @@ impl Past {
         self.follow_purges(command, after)?;
         if let Some((volume, _)) = after.last_changes().first() {
             self.follow_removals(*volume, before, after)?;
+            check_unions(after, *volume)?;
         }
         if let CommandKind::Volume(step) = &command.kind
             && before.snapshot_numbers(Some(step.volume)) != after.snapshot_numbers(Some(step.volume))
