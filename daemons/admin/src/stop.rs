@@ -52,6 +52,7 @@ impl Stop {
             servers: self.chunk_servers.clone(),
             absent: absent.map(|chunk| chunk.server).collect(),
             of_backups: false,
+            with_trash: false,
         }
     }
 

@@ -9,12 +9,14 @@ mod sum;
 #[cfg(test)]
 mod tests;
 mod tolerance;
+mod trash_scan;
 mod walk;
 
 pub use kinds::KindCounts;
 pub use stop::StopCheck;
 pub use sum::sum;
 pub use tolerance::ToleranceTracker;
+pub use trash_scan::TrashScan;
 pub use walk::{FoundFiles, TreePosition, find_files};
 
 use crate::batch::{Batch, suspects};
@@ -133,6 +135,16 @@ impl HealthView {
         let away = self.intact(info).filter(|server| self.away.contains(server)).count();
         let cannot_wait = away > 0 && usable + silent - away == needed;
         (info.parts.len() - usable - silent).max(usize::from(cannot_wait))
+    }
+
+    /// Is the slice lost, or are there too few servers to complete it?
+    pub fn is_beyond_repair(&self, info: &SliceInfo) -> bool {
+        match self.health(info) {
+            SliceHealth::UnderReplicated | SliceHealth::AtRisk => {
+                self.parts_to_rebuild(info) + self.usable(info).count() > self.alive
+            }
+            health => health == SliceHealth::Lost,
+        }
     }
 
     /// `None` for an inline slice.

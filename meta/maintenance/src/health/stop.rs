@@ -1,6 +1,6 @@
 //! Looks for slices that could not be read if some chunk servers stopped. Pure.
 
-use super::HealthView;
+use super::{HealthView, TrashScan};
 use crate::batch::{Batch, suspects};
 use mooseng_core::id::{ServerId, SliceId};
 use mooseng_core::namespace::SliceInfo;
@@ -20,6 +20,8 @@ pub struct StopCheck {
     is_covered: bool,
     of_backups: bool,
     from: Option<SliceId>,
+    /// `None` if the trash counts like other files. It advances only once a slice would become unreadable.
+    trash: Option<TrashScan>,
 }
 
 impl StopCheck {
@@ -38,7 +40,8 @@ impl StopCheck {
         let of_backups = request.of_backups;
         // The tolerance is that of files.
         let is_covered = is_covered && !of_backups;
-        Self { state, view, stopping, down, is_covered, of_backups, from: None }
+        let trash = (!request.with_trash).then(TrashScan::default);
+        Self { state, view, stopping, down, is_covered, of_backups, from: None, trash }
     }
 
     /// Visits up to `slices_max` slices. At the first that would become unreadable, or at the end, returns their classes.
@@ -47,9 +50,19 @@ impl StopCheck {
             if self.is_covered { !self.view.is_alive(server) } else { self.stopping.contains(&server) }
         };
         let ids = suspects(&self.state, &self.view.registry, self.from, is_suspect);
-        let Batch { slices, next } = Batch::new(&self.state, ids, slices_max);
-        let harmed = slices.iter().filter(|info| self.becomes_unreadable(info));
-        let classes = BTreeSet::from_iter(harmed.map(|info| info.class.to_raw()));
+        let Batch { mut slices, next } = Batch::new(&self.state, ids, slices_max);
+        slices.retain(|info| self.becomes_unreadable(info));
+        if !slices.is_empty()
+            && let Some(mut trash) = self.trash.take()
+        {
+            let has_finished = trash.advance(&self.state, |info| self.becomes_unreadable(info), slices_max);
+            slices.retain(|info| !trash.has_found(info.slice));
+            self.trash = Some(trash);
+            if !has_finished && !slices.is_empty() {
+                return None;
+            }
+        }
+        let classes = BTreeSet::from_iter(slices.iter().map(|info| info.class.to_raw()));
         self.from = next;
         (next.is_none() || !classes.is_empty()).then_some(classes)
     }

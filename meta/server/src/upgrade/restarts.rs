@@ -8,7 +8,7 @@ use mooseng_core::event::Event;
 use mooseng_core::id::ServerId;
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
-use mooseng_meta_maintenance::health::{HealthCounter, HealthPass, HealthView};
+use mooseng_meta_maintenance::health::{HealthCounter, HealthCounts, HealthPass, HealthView, TrashScan};
 use mooseng_meta_maintenance::upgrade::{BuildSurvey, RestartStep, check_slices, name};
 use mooseng_meta_raft::handle::Input;
 use mooseng_meta_raft::inbox::Lane;
@@ -105,19 +105,40 @@ impl MetaServer {
         check_slices(&pass, &survey)
     }
 
-    /// Counts all slices of one group.
+    /// Counts all slices of one group. It reports none if only the trash lacks parts, and repair cannot change that.
     pub(crate) async fn count_slices(&self, state: State) -> Result<HealthPass, String> {
         let registry = self.tables(state.group()).with_registry(|registry| registry.clone());
         let now = self.env.clock().now();
         let view = HealthView::new(&state, registry, now).ok_or("a chunk server has sent no heartbeat")?;
         let bytes = state.live.len().min(BATCH_SLICES) * SLICE_BYTES;
         let (input, mut counter) = (Arc::new((state, view)), HealthCounter::default());
-        loop {
+        let mut pass = loop {
             let input = input.clone();
             let count = move || (counter.advance(&input.0, &input.1, BATCH_SLICES), counter);
             match self.env.compute(bytes, count).await {
-                (Some(pass), _) => return Ok(pass),
+                (Some(pass), _) => break pass,
                 (None, unfinished) => counter = unfinished,
+            }
+        };
+        let beyond_repair = pass.counts.lost + pass.counts.short_of_servers;
+        if beyond_repair > 0
+            && beyond_repair == pass.counts.incomplete()
+            && beyond_repair == self.count_trash_beyond_repair(input).await
+        {
+            pass.counts = HealthCounts::default();
+        }
+        Ok(pass)
+    }
+
+    async fn count_trash_beyond_repair(&self, input: Arc<(State, HealthView)>) -> u64 {
+        let mut scan = TrashScan::default();
+        loop {
+            let input = input.clone();
+            let step =
+                move || (scan.advance(&input.0, |info| input.1.is_beyond_repair(info), BATCH_SLICES), scan);
+            match self.env.compute(BATCH_SLICES * SLICE_BYTES, step).await {
+                (true, finished) => return finished.count(),
+                (false, unfinished) => scan = unfinished,
             }
         }
     }

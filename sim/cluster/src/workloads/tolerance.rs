@@ -105,10 +105,23 @@ async fn ask(env: Env, leader: u32, stops: Vec<Vec<u64>>) -> Option<Survival> {
 fn model(states: &[State], racks: &Racks, stops: &[Vec<u64>]) -> Survival {
     // The running servers of each slice, and how many of them it needs.
     let mut slices = BTreeSet::new();
+    // A stop ignores the slices that only the trash needs.
+    let mut guarded = BTreeSet::new();
+    let used = BTreeSet::from_iter(states.iter().flat_map(|state| {
+        state.extents().filter_map(|(file, extent)| {
+            let is_trash =
+                state.is_hidden(file) && !state.has_past(file) && file.slot() == extent.slice.slot();
+            (!is_trash).then_some(extent.slice)
+        })
+    }));
     for state in states {
         for info in state.slices_from(None).filter(|info| !info.is_inline() && !state.is_held(info.slice)) {
             let running = info.parts.iter().flatten().copied().filter(|server| racks.contains_key(server));
-            slices.insert((BTreeSet::from_iter(running), usize::from(info.class.data())));
+            let slice = (BTreeSet::from_iter(running), usize::from(info.class.data()));
+            if used.contains(&info.slice) {
+                guarded.insert(slice.clone());
+            }
+            slices.insert(slice);
         }
     }
     let of_hosts = slices.iter().map(|(servers, needed)| survived(&Vec::from_iter(servers), *needed)).min();
@@ -116,7 +129,7 @@ fn model(states: &[State], racks: &Racks, stops: &[Vec<u64>]) -> Survival {
         survived(&Vec::from_iter(servers.iter().map(|server| &racks[server])), *needed)
     });
     let may_stop = |stop: &Vec<u64>| {
-        slices.iter().all(|(servers, needed)| {
+        guarded.iter().all(|(servers, needed)| {
             servers.len() < *needed
                 || servers.iter().filter(|server| !stop.contains(&server.0)).count() >= *needed
         })

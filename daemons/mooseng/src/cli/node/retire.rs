@@ -66,7 +66,8 @@ async fn effect_of_force(leader: &mut Leader, survey: &Survey, server: u64) -> R
             "Chunk server {server} is not registered. This removes it FOR GOOD, with any data on its disk."
         ));
     };
-    let request = Stop { chunk_servers: vec![server], ..Stop::default() }.request(survey);
+    let stop = Stop { chunk_servers: vec![server], ..Stop::default() };
+    let request = CheckStopRequest { with_trash: true, ..stop.request(survey) };
     let check = call(leader, async |client, deadline| client.check_stop(&request, deadline).await).await;
     let loss = match (check, report.slices) {
         (Ok(reply), _) if !reply.classes.is_empty() => {

@@ -1,13 +1,14 @@
 //! Tests the tolerance of the data, and the check before a stop.
 
 use super::ToleranceTracker;
-use crate::health::{HealthCounter, HealthView, StopCheck};
+use crate::health::{HealthCounter, HealthView, StopCheck, TrashScan};
 use crate::repair::tests::Cluster;
 use mooseng_core::class::StorageClass;
-use mooseng_core::id::ServerId;
-use mooseng_meta_state::ChunkServerRecord;
+use mooseng_core::id::{InodeId, ServerId, SessionId};
+use mooseng_core::namespace::{FileExtent, Op};
 use mooseng_meta_state::command::CommandKind;
-use mooseng_meta_state::fixtures::apply_next;
+use mooseng_meta_state::fixtures::{apply_next, create, mutate, name, overwrite, share};
+use mooseng_meta_state::{ChunkServerRecord, State, StateConfig};
 use mooseng_net::proto::admin::DataTolerance;
 use mooseng_net::proto::drain::CheckStopRequest;
 
@@ -100,7 +101,8 @@ fn silent_servers_lower_the_tolerance() {
 /// Whether the servers may stop, and in how many steps of one slice the check finds that.
 fn may_stop(cluster: &Cluster, servers: &[u64], absent: &[u64]) -> (bool, usize) {
     let complete = ToleranceTracker::default().advance(&cluster.state, &view(cluster), 99);
-    let request = CheckStopRequest { servers: servers.to_vec(), absent: absent.to_vec(), of_backups: false };
+    let request =
+        CheckStopRequest { servers: servers.to_vec(), absent: absent.to_vec(), ..Default::default() };
     let mut check = StopCheck::new(cluster.state.clone(), view(cluster), &request, complete);
     (1..99).find_map(|steps| Some((check.advance(1)?.is_empty(), steps))).unwrap()
 }
@@ -116,4 +118,33 @@ fn a_stop_is_judged_by_the_parts_that_would_remain() {
     assert!(may_stop(&cluster, &[2], &[1, 3]).0, "it adds no harm");
     cluster.wait(3, &[1, 2, 4, 5, 6]);
     assert!(!may_stop(&cluster, &[1], &[]).0 && may_stop(&cluster, &[3], &[]).0);
+}
+
+#[test]
+fn data_that_only_the_trash_needs_hold_up_no_stop_and_no_restart() {
+    let mut cluster = three_hosts();
+    let mut state = State::new(StateConfig { trash_age_min: 0, ..StateConfig::default() });
+    state.chunk_servers = cluster.state.chunk_servers.clone();
+    apply_next(&mut state, CommandKind::OpenSession { nonce: [1; 16], caches: false });
+    let [file, clone] = ["file", "clone"].map(|text| create(&mut state, InodeId::ROOT, text));
+    let slice = overwrite(&mut state, file);
+    for offset in [0, 500] {
+        share(&mut state, clone, &FileExtent { offset, length: 100, slice, slice_offset: 0 });
+    }
+    cluster.state = state;
+    for (text, inode, is_last) in [("file", file, false), ("clone", clone, true)] {
+        mutate(&mut cluster.state, SessionId(1), Op::Unlink { parent: InodeId::ROOT, name: name(text) })
+            .unwrap();
+        assert!(!may_stop(&cluster, &[1, 2], &[]).0, "it may be open");
+        apply_next(&mut cluster.state, CommandKind::Collect { orphans: vec![inode] });
+        assert_eq!(may_stop(&cluster, &[1, 2], &[]).0, is_last);
+    }
+    // Repair can complete it, lacks a server, or has no source.
+    for (alive, count) in [(&[2, 3][..], 0), (&[2], 1), (&[3, 4], 1)] {
+        cluster.wait(99, alive);
+        let view = view(&cluster);
+        let mut scan = TrashScan::default();
+        assert!(scan.advance(&cluster.state, |info| view.is_beyond_repair(info), 99));
+        assert_eq!(scan.count(), count);
+    }
 }
