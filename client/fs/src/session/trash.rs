@@ -3,8 +3,9 @@
 use crate::Session;
 use crate::error::ClientError;
 use futures::stream::{self, StreamExt, TryStreamExt};
+use mooseng_core::history::older_name;
 use mooseng_core::id::{InodeId, Slot};
-use mooseng_core::namespace::{Answer, DirEntry, FileKind, Op, Outcome, Query, Refusal};
+use mooseng_core::namespace::{Answer, DirEntry, FileKind, Name, Op, Outcome, Query, Refusal};
 use std::collections::{BTreeMap, BTreeSet};
 
 const PAGE_ENTRIES: u32 = 256;
@@ -15,9 +16,48 @@ enum PurgeStep {
     Purge { directory: InodeId, after: u64, last: u64, entries: Vec<DirEntry> },
 }
 
+impl PurgeStep {
+    fn of_one(directory: InodeId, entry: DirEntry) -> Self {
+        Self::Purge {
+            directory,
+            after: entry.cookie.saturating_sub(1),
+            last: entry.cookie,
+            entries: vec![entry],
+        }
+    }
+}
+
+fn has_name(entry: &DirEntry, name: &Name) -> bool {
+    entry.name == *name || older_name(entry.name.as_bytes()).is_some_and(|(stem, _)| stem == name.as_bytes())
+}
+
 impl Session {
     /// Purges the trash of a live directory, with all that is in its removed directories. Returns the number of names.
     pub async fn purge_trash(&self, top: InodeId) -> Result<Result<u64, Refusal>, ClientError> {
+        self.purge_below(top, None).await
+    }
+
+    /// Purges all that a directory has lost under one name, or one `NAME@TIME`.
+    pub async fn purge_name(
+        &self,
+        directory: InodeId,
+        name: &Name,
+    ) -> Result<Result<u64, Refusal>, ClientError> {
+        let mut total = 0;
+        // An older file of a very long name shows that name only once it is the newest.
+        loop {
+            match self.purge_below(directory, Some(name)).await? {
+                Ok(count @ 1..) => total += count,
+                last => return Ok(last.map(|_| total)),
+            }
+        }
+    }
+
+    async fn purge_below(
+        &self,
+        top: InodeId,
+        only: Option<&Name>,
+    ) -> Result<Result<u64, Refusal>, ClientError> {
         let mut steps = vec![PurgeStep::List { directory: top, after: 0 }];
         let mut visited = BTreeSet::from([top]);
         let mut count = 0;
@@ -35,14 +75,22 @@ impl Session {
                         last = entry.cookie;
                         steps.push(PurgeStep::List { directory, after: last });
                     }
-                    entries.retain(|entry| entry.inode != InodeId::UNUSED);
+                    let only = if directory == top { only } else { None };
+                    entries.retain(|entry| {
+                        entry.inode != InodeId::UNUSED && only.is_none_or(|name| has_name(entry, name))
+                    });
                     let below = entries
                         .iter()
                         .filter(|entry| entry.kind == FileKind::Directory && visited.insert(entry.inode));
                     let below = Vec::from_iter(
                         below.map(|entry| PurgeStep::List { directory: entry.inode, after: 0 }),
                     );
-                    steps.push(PurgeStep::Purge { directory, after, last, entries });
+                    match only {
+                        None => steps.push(PurgeStep::Purge { directory, after, last, entries }),
+                        Some(_) => {
+                            steps.extend(entries.into_iter().map(|entry| PurgeStep::of_one(directory, entry)))
+                        }
+                    }
                     steps.extend(below);
                 }
                 PurgeStep::Purge { directory, after, last, entries } => {

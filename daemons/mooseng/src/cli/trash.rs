@@ -22,7 +22,7 @@ enum TrashCommand {
     ///
     /// Files that are in the trash already keep their time of expiry.
     Set(retention::RetentionChange),
-    /// Delete the trash of a directory and of all below it for good
+    /// Delete a removed file or tree for good, or all the trash in and below a directory
     Purge(retention::TrashPurge),
 }
 

@@ -36,13 +36,14 @@ fn wait_for_figure(mounted: &Mounted, subject: &str, field: &str, expected: u64)
 fn operators_manage_the_trash_and_snapshots() {
     let Some(mounted) = Mounted::start("operators_manage_the_trash_and_snapshots") else { return };
     mounted.shell(
-        "mkdir -p home/anna/src other db
+        "mkdir -p home/anna/src other db one/tree; touch one/key one/1 one/2 one/keys one/tree/a one/tree/b
          for file in home/anna/src/a other/b db/table db/old; do head -c 8192 /dev/urandom >$file; done; sync .",
     );
     ok(&mounted, "snapshot create MOUNT/db monday");
     wrong_input_gets_one_line(&mounted);
     std::thread::sleep(FILE_AGE);
     a_purge_stays_in_its_tree(&mounted);
+    one_name_is_purged_alone(&mounted);
     snapshots_are_compared_and_outlive_their_directory(&mounted);
     a_schedule_leaves_its_snapshots(&mounted);
     mounted.stop();
@@ -52,7 +53,7 @@ fn wrong_input_gets_one_line(mounted: &Mounted) {
     for (line, code, phrase) in [
         ("trash set /home 7", 2, "retention: `7` has no unit"),
         ("trash set /db/table 7d", 1, "/db/table: not a directory"),
-        ("trash purge /typo", 1, "specify the directory"),
+        ("trash purge /typo", 1, "/typo: not in the trash"),
         ("trash ls /typo", 1, "/typo: no such"),
         ("snapshot create /db a/b", 2, "without `/`"),
         ("snapshot create /db monday", 1, "name: "),
@@ -68,6 +69,15 @@ fn wrong_input_gets_one_line(mounted: &Mounted) {
             "{line}: {error}"
         );
     }
+}
+
+fn one_name_is_purged_alone(mounted: &Mounted) {
+    mounted.shell("cd one; mv 1 key; mv 2 key; rm -r keys tree; sync .");
+    for (path, names) in [("/one/key", "2 names"), ("MOUNT/one/tree/a", "1 name"), ("/one/tree", "2 names")] {
+        assert_eq!(ok(mounted, &format!("trash purge {path} --yes")), format!("purged {names}\n"));
+    }
+    assert_eq!(column(mounted, "trash ls /one", "name"), json!(["keys"]));
+    mounted.shell("test -f one/key");
 }
 
 fn a_purge_stays_in_its_tree(mounted: &Mounted) {

@@ -42,7 +42,7 @@ pub(super) struct RetentionChange {
 
 #[derive(Args)]
 pub(super) struct TrashPurge {
-    /// A directory that exists
+    /// The path that a removed file or tree had, or a directory that exists
     path: NsPath,
     #[command(flatten)]
     consent: Consent,
@@ -110,19 +110,33 @@ impl TrashPurge {
     pub(super) fn run(self, matches: &ArgMatches) -> Result<(), CliError> {
         let Self { path, consent } = self;
         with_namespace(ClientSettings::read(matches)?, async |namespace| {
-            let directory = namespace.find_directory(&path).await.map_err(|error| match error {
-                CliError::Refused { refusal: Refusal::NotFound | Refusal::NotDirectory, .. } => {
-                    CliError::Other(format!(
-                        "{error}; specify the directory from which the files were removed"
-                    ))
+            let names = match namespace.find_directory(&path).await {
+                Ok(directory) => {
+                    let effect =
+                        format!("This deletes the trash of all users in {path} and below it, for good.");
+                    consent.ask_on_terminal(&effect).await?;
+                    walk(namespace, &path, directory, TrashTask::Purge).await?
                 }
-                other => other,
-            })?;
-            let effect = format!("This deletes the trash of all users in {path} and below it, for good.");
-            consent.ask_on_terminal(&effect).await?;
-            let names = walk(namespace, &path, directory, TrashTask::Purge).await?;
+                Err(CliError::Refused { refusal: Refusal::NotFound | Refusal::NotDirectory, .. }) => {
+                    let effect = format!(
+                        "This deletes all removed files and trees that were called {path}, for good."
+                    );
+                    consent.ask_on_terminal(&effect).await?;
+                    purge_name(namespace, &path).await?
+                }
+                Err(other) => return Err(other),
+            };
             print_line(format_args!("purged {}", count(names, "name")))
         })
+    }
+}
+
+async fn purge_name(namespace: &Namespace, path: &NsPath) -> Result<u64, CliError> {
+    let (parent, name) = path.split_last().ok_or_else(|| refused(path, Refusal::NotFound))?;
+    let directory = super::listing::find(namespace, &parent).await?;
+    match namespace.session.purge_name(directory, &name).await?.map_err(|refusal| refused(path, refusal))? {
+        0 => Err(CliError::Other(format!("{path}: not in the trash; see `mooseng trash ls {parent}`"))),
+        names => Ok(names),
     }
 }
 
