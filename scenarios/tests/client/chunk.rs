@@ -3,7 +3,7 @@
 use crate::cluster::add_idle_node;
 use bytes::Bytes;
 use mooseng_client::ClientError;
-use mooseng_client::data::{ListedServer, ServerSource, SliceStore, SliceStoreConfig};
+use mooseng_client::data::{ListedServer, ServerList, ServerSource, SliceStore, SliceStoreConfig};
 use mooseng_core::checksum;
 use mooseng_core::env::{Address, Body, Env};
 use mooseng_core::id::{PartId, ServerId, SliceId};
@@ -182,7 +182,6 @@ pub(crate) fn listing(number: u64) -> ListedServer {
     let (address, rack) =
         (Address::new(format!("chunk-{number}:9422")), format!("rack {}", number % 3).into());
     ListedServer {
-        reclaimable: None,
         server: ServerId(number),
         address,
         rack,
@@ -195,8 +194,8 @@ pub(crate) fn listing(number: u64) -> ListedServer {
 }
 
 impl ServerSource for FixedServers {
-    fn chunk_servers(&self, _: bool) -> impl Future<Output = Result<Vec<ListedServer>, ClientError>> + Send {
-        std::future::ready(Ok(self.0.clone()))
+    fn chunk_servers(&self, _: bool) -> impl Future<Output = Result<ServerList, ClientError>> + Send {
+        std::future::ready(Ok(self.0.clone().into()))
     }
 }
 

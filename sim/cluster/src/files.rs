@@ -2,7 +2,7 @@
 //! to the oracles. Metadata requests use the client's session, so they enter the history.
 
 use super::client::{Client, StepError, StepRunner};
-use mooseng_client::data::{ListedServer, ServerSource, SliceStore, SliceStoreConfig};
+use mooseng_client::data::{ServerList, ServerSource, SliceStore, SliceStoreConfig};
 use mooseng_client::file::{
     CommitLimits, Delegation, FileConfig, FileError, FileService, OpenFile, PendingAnswer,
 };
@@ -121,7 +121,7 @@ impl FileService for SessionProxy {
 }
 
 impl ServerSource for SessionProxy {
-    async fn chunk_servers(&self, lacks_space: bool) -> Result<Vec<ListedServer>, ClientError> {
+    async fn chunk_servers(&self, lacks_space: bool) -> Result<ServerList, ClientError> {
         ServerSource::chunk_servers(&self.runner().await?.session, lacks_space).await
     }
 }

@@ -1,6 +1,6 @@
 //! Fetches the list of chunk servers from the metadata service through a session.
 
-use super::{Authorizer, ListedServer, ServerSource};
+use super::{Authorizer, ListedServer, ServerList, ServerSource};
 use crate::Session;
 use crate::error::ClientError;
 use futures::future::BoxFuture;
@@ -13,9 +13,9 @@ use mooseng_net::proto::cluster::{
 use std::sync::Arc;
 
 impl ServerSource for Session {
-    async fn chunk_servers(&self, lacks_space: bool) -> Result<Vec<ListedServer>, ClientError> {
+    async fn chunk_servers(&self, lacks_space: bool) -> Result<ServerList, ClientError> {
         let reply = self.ask_chunk_servers(ChunkServersRequest { lacks_space }).await?;
-        Ok(addressable(reply))
+        Ok(ServerList { reclaimable: reply.reclaimable_bytes, servers: addressable(reply) })
     }
 
     fn authorizer(&self) -> Option<Arc<dyn Authorizer>> {
@@ -35,13 +35,7 @@ impl Authorizer for Session {
 
 /// The servers in the reply that have an id and an address.
 pub(crate) fn addressable(reply: ChunkServersReply) -> Vec<ListedServer> {
-    let reclaimable = reply.reclaimable_bytes.map(|bytes| bytes / reply.servers.len().max(1) as u64);
-    reply
-        .servers
-        .into_iter()
-        .filter_map(chunk_server)
-        .map(|server| ListedServer { reclaimable, ..server })
-        .collect()
+    reply.servers.into_iter().filter_map(chunk_server).collect()
 }
 
 /// `None` if the server has no id or no address.
@@ -54,7 +48,6 @@ fn chunk_server(status: ChunkServerStatus) -> Option<ListedServer> {
         total: status.total,
         free: status.free,
         disk: status.disk,
-        reclaimable: None,
         alive,
         draining: status.draining,
     })

@@ -4,7 +4,7 @@
 use super::batch::ReadBatch;
 use super::encode::Encoded;
 use super::fetch::{PartData, PartRead, ReadFailure};
-use super::table::{ListedServer, ServerTable};
+use super::table::{ServerList, ServerTable};
 use super::upload::PutFailure;
 use super::{Authorizer, SliceStoreConfig};
 use bytes::Bytes;
@@ -81,7 +81,7 @@ impl ServerChannels {
         }
     }
 
-    pub(super) fn update(&self, servers: Vec<ListedServer>) {
+    pub(super) fn update(&self, servers: ServerList) {
         let mut inner = self.lock();
         inner.table.update(servers);
         let ServersState { table, channels, .. } = &mut *inner;

@@ -1,7 +1,7 @@
 //! Connects open files to the metadata service through the mount's current session.
 
 use super::sessions::MountSessions;
-use crate::data::{Authorizer, ListedServer, ServerSource};
+use crate::data::{Authorizer, ServerList, ServerSource};
 use crate::error::ClientError;
 use crate::file::{Delegation, FileService, PendingAnswer, Size};
 use crate::write_behind::Opens;
@@ -14,7 +14,7 @@ use mooseng_core::plant;
 use std::sync::Arc;
 
 impl ServerSource for Arc<MountSessions> {
-    async fn chunk_servers(&self, lacks_space: bool) -> Result<Vec<ListedServer>, ClientError> {
+    async fn chunk_servers(&self, lacks_space: bool) -> Result<ServerList, ClientError> {
         ServerSource::chunk_servers(&self.current().await?, lacks_space).await
     }
 

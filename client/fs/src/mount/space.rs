@@ -8,6 +8,7 @@ use crate::write_behind::WriteBehindStats;
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{Answer, Caller, LimitUse, Query};
+use mooseng_core::placement::FREE_BYTES_MIN;
 use std::collections::BTreeMap;
 
 /// Capacity of the live chunk servers in file bytes, that is, excluding redundancy.
@@ -15,6 +16,15 @@ use std::collections::BTreeMap;
 pub struct FsSpace {
     pub total: u64,
     pub free: u64,
+}
+
+/// What copies from the trash into one directory may take.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RestoreSpace {
+    /// Files from outside volumes need no space.
+    pub shares_data: bool,
+    /// After more bytes, a trash that has only their sources gives way.
+    pub bytes_max: u64,
 }
 
 /// Inodes in use, and an estimate of how many more fit.
@@ -49,6 +59,28 @@ impl Mount {
         let cluster = (space(&server_source::addressable(reply), class), inodes);
         let [bytes, inodes] = self.tightest_limits(inode).await?;
         Ok(within_quota(cluster, bytes, inodes))
+    }
+
+    /// The trash leaves a reserve free on each disk. It also leaves a tenth of the disk, or its own size if that is less.
+    pub async fn restore_space(&self, directory: InodeId) -> Result<RestoreSpace, FsError> {
+        let class = self.query_attr(&Caller::ROOT, &Query::GetAttr { inode: directory }).await?.class;
+        let mut servers = server_source::addressable(self.sessions.server_statuses().await?);
+        for server in &mut servers {
+            server.free = server.free.saturating_sub(2 * FREE_BYTES_MIN);
+        }
+        let FsSpace { total, free } = space(&servers, class);
+        let parts = u64::from(class.parts());
+        let of_small_trash = free / (parts + disks(&servers).len() as u64 * u64::from(class.data())) * parts;
+        Ok(RestoreSpace {
+            shares_data: directory.volume().is_none()
+                && self.export().is_none_or(|export| export.shows_everything()),
+            // A new leader knows no disks yet.
+            bytes_max: if total == 0 {
+                u64::MAX
+            } else {
+                free.saturating_sub(total / 10).max(of_small_trash)
+            },
+        })
     }
 
     /// The tightest quotas on bytes and on inodes at `inode`.
@@ -160,17 +192,7 @@ mod tests {
 
     fn server(number: u64, disk: u64, total: u64, free: u64) -> ListedServer {
         let (server, address) = (ServerId(number), Address::new("c:1"));
-        ListedServer {
-            server,
-            address,
-            rack: "a".into(),
-            total,
-            free,
-            reclaimable: None,
-            disk,
-            alive: true,
-            draining: false,
-        }
+        ListedServer { server, address, rack: "a".into(), total, free, disk, alive: true, draining: false }
     }
 
     #[test]

@@ -4,7 +4,7 @@ use super::driver::{Driver, ms};
 use super::peers::Peers;
 use futures::future::{BoxFuture, pending, ready};
 use mooseng_client::ClientError;
-use mooseng_client::data::{Authorizer, ListedServer, ServerSource, SliceStoreConfig};
+use mooseng_client::data::{Authorizer, ListedServer, ServerList, ServerSource, SliceStoreConfig};
 use mooseng_core::capability::PartAccess;
 use mooseng_core::id::ServerId;
 use mooseng_net::rpc::backoff::BackoffConfig;
@@ -38,7 +38,6 @@ impl ModelSource {
     pub(super) fn new(driver: &mut Driver, peers: &Peers) -> Self {
         peers.lock().epoch = driver.pick(&[0, 1]);
         let describe = |server| ListedServer {
-            reclaimable: None,
             server: ServerId(server),
             address: peers.address(server),
             rack: driver.pick(&["", "near", "far"]).into(),
@@ -78,7 +77,7 @@ impl ModelSource {
 }
 
 impl ServerSource for ModelSource {
-    async fn chunk_servers(&self, _: bool) -> Result<Vec<ListedServer>, ClientError> {
+    async fn chunk_servers(&self, _: bool) -> Result<ServerList, ClientError> {
         let mut state = self.lock();
         state.requests += 1;
         if state.failures > 0 {
@@ -86,7 +85,7 @@ impl ServerSource for ModelSource {
             return Err(ClientError::TimedOut { last: String::new() });
         }
         state.delivered = state.listed.clone();
-        Ok(state.listed.clone())
+        Ok(state.listed.clone().into())
     }
 
     fn authorizer(&self) -> Option<Arc<dyn Authorizer>> {

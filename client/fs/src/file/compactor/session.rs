@@ -1,7 +1,7 @@
 //! The compaction worker's interface to the leader, over a session that reopens when lost.
 
 use super::super::service::{Delegation, FileService, PendingAnswer};
-use crate::data::{Authorizer, ListedServer, ServerSource};
+use crate::data::{Authorizer, ServerList, ServerSource};
 use crate::session::ProofStore;
 use crate::{ClientError, Session, SessionConfig};
 use futures::future::BoxFuture;
@@ -80,7 +80,7 @@ impl WorkerSession {
 }
 
 impl ServerSource for WorkerSession {
-    async fn chunk_servers(&self, lacks_space: bool) -> Result<Vec<ListedServer>, ClientError> {
+    async fn chunk_servers(&self, lacks_space: bool) -> Result<ServerList, ClientError> {
         ServerSource::chunk_servers(&self.current().await?, lacks_space).await
     }
 
