@@ -11,7 +11,7 @@ use mooseng_core::namespace::Op;
 use mooseng_core::probe;
 use mooseng_core::time::Instant;
 use mooseng_meta_raft::handle::Denied;
-use mooseng_meta_state::apply::waits_for_deletion;
+use mooseng_meta_state::apply::request_has_to_wait;
 use mooseng_meta_state::command::CommandKind;
 use mooseng_meta_state::data::file_to_cut;
 use mooseng_meta_state::data::map_memory::{added_max, fits_limit, used};
@@ -149,7 +149,8 @@ impl FileStateMachine {
     /// The file whose cuts must be deleted, or whose data saved, before this change can run.
     fn awaited_file(&self, kind: &CommandKind) -> Option<InodeId> {
         let CommandKind::Mutate { session, sequence, op, .. } = kind else { return None };
-        let waits = waits_for_deletion(&self.group.state, self.config.deleted_max, (*session, *sequence), op);
+        let waits =
+            request_has_to_wait(&self.group.state, self.config.deleted_max, (*session, *sequence), op);
         op.inodes()[0].filter(|_| waits)
     }
 

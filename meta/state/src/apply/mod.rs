@@ -146,7 +146,7 @@ fn mutate(
     (op, caller, plan): (&Op, &Caller, Option<&Plan>),
 ) -> Reply {
     let (Command { time, region, deleted_max, .. }, session) = (command, request.session);
-    if waits_for_deletion(state, *deleted_max, (session, request.sequence), op) {
+    if request_has_to_wait(state, *deleted_max, (session, request.sequence), op) {
         return Reply::HasToWait;
     }
     let ctx = ApplyContext {
@@ -162,7 +162,7 @@ fn mutate(
 }
 
 /// Must this request wait until cuts are deleted or old data saved? A retry of an executed request never waits.
-pub fn waits_for_deletion(
+pub fn request_has_to_wait(
     state: &State,
     cuts_max: u32,
     (session, sequence): (SessionId, u64),

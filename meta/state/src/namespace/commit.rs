@@ -49,19 +49,21 @@ impl State {
         }
         let trashed = change.removed().and_then(|(entry, inode)| {
             let record = match holder(inode) {
-                Some((_, fact)) => fact.inode.as_ref()?.record.clone(),
-                None => self.inodes.get(&inode)?.clone(),
+                Some((_, fact)) => &fact.inode.as_ref()?.record,
+                None => self.inodes.get(&inode)?,
             };
             let directory = entry.key.directory;
             let removed = RemovedEntry {
                 directory,
                 name: entry.name,
                 inode,
-                record: &record,
+                record,
                 user: ctx.caller.uid,
                 time,
+                is_replaced: entry.new.is_some(),
             };
-            Some((inode, Edit::Trash { inode, directory, expiry: self.trash_name(&removed)? }))
+            let name = self.removed_name(&removed)?;
+            Some((inode, Edit::Trash { inode, directory, expiry: self.trash_name(directory, name)? }))
         });
         let mut remote: BTreeMap<IntentId, Vec<Edit>> = BTreeMap::new();
         let mut emit = |inode, edit| match holder(inode) {
