@@ -1,4 +1,4 @@
-"""A cluster of four groups with a mount, its faults, and PostgreSQL on it."""
+"""A cluster of four groups with a mount, its faults, PostgreSQL on it, and MooseFS beside it."""
 import contextlib
 import json
 import math
@@ -41,11 +41,13 @@ def check_equal(source, target):
 
 
 class Cluster(contextlib.ExitStack):
-    def start(self, *options, chunk_mib=None):
+    def start(self, *options, chunk_mib=None, shared_mib=None):
         """Returns the mount point."""
         self.root = Path(self.enter_context(tempfile.TemporaryDirectory(dir="/var/tmp")))
         # The trash gives way on a full disk, and that of the computer may be full.
         self.tmpfs(self.root, 16_000)
+        if shared_mib:
+            self.tmpfs(self.root / "data", shared_mib)
         for server in range(101, 104) if chunk_mib else ():
             self.tmpfs(self.root / f"data/chunk-{server}", chunk_mib)
         self.up = self.spawn("up", "--data", self.root / "data", "--chunks", "3", "--groups", "4", "--mount", "none", *options)
@@ -127,6 +129,39 @@ class Cluster(contextlib.ExitStack):
         yield
         faults.finish()
         wait_until("the groups are healthy", healthy_groups)
+
+
+def mount_moosefs(cluster):
+    """Starts MooseFS beside a cluster, as `benches/suite/src/targets/moosefs.rs` does. Returns the mount point."""
+    top, master = cluster.root / "moosefs", "10.99.7.1"
+
+    def spawn(*command):
+        cluster.callback(cluster.enter_context(subprocess.Popen(command, stdout=sys.stderr)).kill)
+
+    def start_server(program, address, **settings):
+        run("ip", "address", "add", f"{address}/32", "dev", "lo")
+        settings |= {"WORKING_USER": "root", "WORKING_GROUP": "root", "NICE_LEVEL": 0, "DATA_PATH": top / address}
+        (top / address / "settings").write_text("".join(f"{key} = {value}\n" for key, value in settings.items()))
+        spawn(program, "-f", "-c", top / address / "settings", "start")
+
+    (top / master).mkdir(parents=True)
+    (top / master / "metadata.mfs").write_text("MFSM NEW")
+    (top / "exports").write_text("* / rw,alldirs,admin,maproot=0:0\n")
+    # The cluster has the default ports.
+    start_server("mfsmaster", master, MATOCL_LISTEN_PORT=9521, EXPORTS_FILENAME=top / "exports", TOPOLOGY_FILENAME="/dev/null")
+    wait_until("the master listens", lambda: run("ss", "-Hlt", "sport = :9521"))
+    for address in "10.99.7.2", "10.99.7.3", "10.99.7.4":
+        disk, disks = top / address / "disk", top / address / "disks"
+        disk.mkdir(parents=True)
+        disks.write_text(f"{disk}\n")
+        hosts = {"MASTER_HOST": master, "BIND_HOST": address, "CSSERV_LISTEN_HOST": address}
+        start_server("mfschunkserver", address, HDD_CONF_FILENAME=disks, **hosts)
+    point = top / "mount"
+    point.mkdir()
+    spawn("mfsmount", "-f", "-H", master, "-P", "9521", "-o", "mfsnice=0", point)
+    wait_until("all chunk servers have registered", lambda: shutil.disk_usage(point).total > 2 * shutil.disk_usage(top).total)
+    cluster.callback(run, "umount", "--lazy", point)
+    return point
 
 
 class Postgres:
