@@ -350,7 +350,7 @@ fn the_bytes_of_a_small_image_are_pinned() {
 }
 
 const PINNED: [&str; 26] = [
-    "6d6e672d696d670c00000000140300000263312b003700000002000000000000",
+    "6d6e672d696d670d000000001403000086f402e7003700000002000000000000",
     "00e803000000000000e8fd00000001000000000000a086010000000000000400",
     "000010000080510100050000000b000000000000000900000000000000030000",
     "0000000000e90300000000000001010000000000000102ed0102000000000000",
@@ -381,7 +381,7 @@ const PINNED: [&str; 26] = [
 #[test]
 fn an_image_has_the_format_of_its_level() {
     let mut state = populated(60);
-    for (level, format) in [(Level::OLDEST, 12), (Level::TEST, 13), (Level::OLDEST, 13)] {
+    for (level, format) in [(Level::OLDEST, 13), (Level::TEST, 14), (Level::OLDEST, 14)] {
         let before = state.level();
         apply_next(&mut state, CommandKind::RaiseLevel { level });
         let chunks: Vec<Bytes> = image(&state).collect();
