@@ -2,23 +2,25 @@
 
 use crate::cluster::{add_chunk_servers, add_idle_node, add_metadata_groups, metadata_addresses};
 use mooseng_client::SessionConfig;
+use mooseng_client::copier::{Copier, Files, MountFiles};
 use mooseng_client::data::{SliceStore, SliceStoreConfig};
 use mooseng_client::file::compactor::{self, CompactorConfig, WorkerSession};
 use mooseng_client::mount::{AccessMode, FsError, Mount, MountConfig, NewFile, Seek, WriteMode};
 use mooseng_client::write_behind::WriteBehind;
 use mooseng_core::env::{Env, sleep};
-use mooseng_core::export::{Export, ExportRule};
+use mooseng_core::export::{Export, ExportRule, Operation, Operations};
 use mooseng_core::history::{Snapshot, SnapshotNumber, View};
 use mooseng_core::id::{InodeId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::{
-    Access, Answer, AttrChange, Caller, Name, Op, Query, Refusal, RenameMode, SliceInfo,
+    Access, Answer, AttrChange, Caller, InodeFlags, Name, Op, Query, Refusal, RenameMode, SliceInfo,
 };
 use mooseng_net::history::{SnapshotClient, SnapshotRoot};
 use mooseng_net::hosts::LeaderRoute;
 use mooseng_net::proto::exports::{ExportsClient, GrantExportRequest};
 use mooseng_net::rpc::ChannelConfig;
-use mooseng_sim_machine::{MachineConfig, Sim, Simulated};
+use mooseng_sim_machine::{Control, Fault, MachineConfig, Sim, Simulated};
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 const ROOT: &Caller = &Caller::ROOT;
@@ -31,6 +33,7 @@ const BYTES: usize = 100_000;
 
 struct Cluster {
     env: Env,
+    control: Control,
     mount: Mount,
 }
 
@@ -53,12 +56,13 @@ fn run<F: Future<Output = ()> + Send>(story: impl FnOnce(Cluster) -> F + Send + 
     let node = add_idle_node(&mut sim, "client");
     sim.run_for(Duration::from_secs(3));
     let env = sim.env(node);
+    let control = sim.control().clone();
     let story = async move {
         let worker = env.acting_as(Principal::chunk(ServerId(1)));
         let session = WorkerSession::new(&worker, SessionConfig::new(metadata_addresses()));
         let store = SliceStore::new(&worker, SliceStoreConfig::default(), session.clone());
         env.spawn("worker", compactor::run(worker, CompactorConfig::default(), store, session));
-        Box::pin(story(Cluster { mount: mount(&env).await, env })).await
+        Box::pin(story(Cluster { mount: mount(&env).await, env, control })).await
     };
     sim.run(node, Duration::from_secs(200), story).expect("in time");
 }
@@ -133,9 +137,15 @@ impl Cluster {
     }
 
     async fn export(&self, path: &'static str, history: bool) -> Mount {
-        let rule = ExportRule { history, ..ExportRule::default() };
-        let request =
-            &GrantExportRequest { name: history.to_string(), path: path.into(), rule: Some(rule.into()) };
+        self.export_with(path, ExportRule { history, ..ExportRule::default() }).await
+    }
+
+    async fn export_with(&self, path: &'static str, rule: ExportRule) -> Mount {
+        let request = &GrantExportRequest {
+            name: rule.history.to_string(),
+            path: path.into(),
+            rule: Some(rule.into()),
+        };
         let grant =
             |channel, end| async move { ExportsClient::new(channel).grant_export(request, end).await };
         let export = Export::try_from(self.route().call(grant).await.unwrap().export.unwrap()).unwrap();
@@ -245,6 +255,133 @@ fn the_trash_shows_queued_removals_but_no_name_without_its_inode() {
 }
 
 #[test]
+fn a_restore_reports_the_early_purge_of_another_group() {
+    run(async |cluster: Cluster| {
+        let home = cluster.mkdir(InodeId::ROOT, "home", 0o755).await;
+        cluster.mkdir(InodeId::ROOT, "untouched", 0o755).await;
+        cluster.write(InodeId::ROOT, "far", 0, &vec![1; BYTES]).await;
+        cluster.move_to(InodeId::ROOT, "far", home).await;
+        cluster.wait(6).await;
+        cluster.change(Op::Unlink { parent: home, name: name("far") }).await;
+        for server in 1..=6 {
+            let node = format!("chunk-{server}");
+            cluster.control.apply(&Fault::DiskFull { node, free_bytes: 1 << 20, for_ms: None }).unwrap();
+        }
+        cluster.wait(20).await;
+        let files = MountFiles::new(&cluster.mount, Caller::ROOT);
+        for (text, warns) in [("home", true), ("untouched", false)] {
+            let top = files.at(View::Live, InodeId::ROOT).await.unwrap();
+            let report = Box::pin(Copier::new(&files, 1).restore(top, &[name(text)], None, None)).await;
+            assert_eq!((report.copied, report.early_purge.is_some()), (0, warns), "{text}: {report:?}");
+        }
+    });
+}
+
+#[test]
+fn a_failed_restore_keeps_its_tree_after_an_early_purge() {
+    run(async |cluster: Cluster| {
+        let home = cluster.mkdir(InodeId::ROOT, "home", 0o777).await;
+        let tree = cluster.mkdir(home, "tree", 0o777).await;
+        cluster.write(tree, "file", 0, &vec![1; BYTES]).await;
+        let rule = ExportRule { writable: true, history: true, ..ExportRule::default() };
+        let export = cluster.export_with("/home", rule).await;
+        cluster.wait(6).await;
+        export.change(USER, &Op::Unlink { parent: tree, name: name("file") }).await.unwrap();
+        export.change(USER, &Op::Rmdir { parent: home, name: name("tree") }).await.unwrap();
+        let files = MountFiles::new(&export, USER.clone());
+        let top = files.at(View::Live, home).await.unwrap();
+        let list = async || cluster.mount.list_view(ROOT, View::Live, home, 0, 9).await.unwrap().entries;
+        // The restore pauses once it has made its tree.
+        let mut restore = Box::pin(Copier::new(&files, 1).restore(top, &[], None, None));
+        while list().await.is_empty() {
+            assert!(restore.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+            cluster.wait(1).await;
+        }
+        let unfinished = list().await[0].0.inode;
+        cluster.mkdir(home, "tree", 0o777).await;
+        for server in 1..=6 {
+            let node = format!("chunk-{server}");
+            cluster.control.apply(&Fault::DiskFull { node, free_bytes: 1 << 20, for_ms: None }).unwrap();
+        }
+        cluster.wait(20).await;
+        let report = restore.await;
+        assert_eq!((report.is_complete(), report.kept.len()), (false, 1), "{report:?}");
+        let kept = cluster.mount.lookup(ROOT, home, report.kept[0][0].clone()).await.unwrap();
+        assert_eq!(kept.inode, unfinished);
+    });
+}
+
+#[test]
+fn a_restore_that_would_push_its_source_out_does_not_begin() {
+    run(async |cluster: Cluster| {
+        let home = cluster.mkdir(InodeId::ROOT, "home", 0o777).await;
+        cluster.write(home, "file", 0, &vec![1; 1 << 20]).await;
+        let rule = ExportRule { writable: true, history: true, ..ExportRule::default() };
+        let export = cluster.export_with("/home", rule).await;
+        cluster.wait(6).await;
+        export.change(USER, &Op::Unlink { parent: home, name: name("file") }).await.unwrap();
+        for server in 1..=6 {
+            let node = format!("chunk-{server}");
+            // The reserves of the store (64 MiB) and of the trash (128 MiB), the file, and a little.
+            let free_bytes = (193 << 20) + 150_000;
+            cluster.control.apply(&Fault::DiskFull { node, free_bytes, for_ms: None }).unwrap();
+        }
+        cluster.wait(5).await;
+        for (mount, fits) in [(&export, false), (&cluster.mount, true)] {
+            let files = MountFiles::new(mount, USER.clone());
+            let top = files.at(View::Live, home).await.unwrap();
+            let report = Box::pin(Copier::new(&files, 1).restore(top, &[], None, None)).await;
+            assert_eq!((report.copied == 1, report.is_complete()), (fits, fits), "{report:?}");
+        }
+    });
+}
+
+#[test]
+fn the_clone_of_a_file_needs_no_listing() {
+    run(async |cluster: Cluster| {
+        let home = cluster.mkdir(InodeId::ROOT, "home", 0o777).await;
+        cluster.write(home, "file", 0, b"data").await;
+        let denied = Operations::those([(true, Operation::Readdir)]);
+        let mount = cluster
+            .export_with("/home", ExportRule { writable: true, denied, ..ExportRule::default() })
+            .await;
+        let files = MountFiles::new(&mount, USER.clone());
+        let parent = files.at(View::Live, home).await.unwrap();
+        let source = files.find(&parent, &name("file")).await.unwrap();
+        let report = Box::pin(Copier::new(&files, 1).clone_tree(source, parent, name("copy"))).await;
+        assert!(report.is_complete(), "{report:?}");
+    });
+}
+
+#[test]
+fn a_repeat_gives_a_copy_its_flags_after_a_kill_at_any_call() {
+    run(async |cluster: Cluster| {
+        let mount = &cluster.mount;
+        let flags = InodeFlags::IMMUTABLE;
+        let directory = cluster.mkdir(InodeId::ROOT, "directory", 0o755).await;
+        for inode in [directory, cluster.write(InodeId::ROOT, "file", 0, b"data").await] {
+            cluster.change(Op::SetFlags { inode, flags }).await;
+            for calls in 0..100 {
+                let parent = cluster.mkdir(InodeId::ROOT, &format!("{}-{calls}", inode.raw()), 0o755).await;
+                let mut reports = Vec::new();
+                for calls_max in [calls, u64::MAX] {
+                    let files = MountFiles::new(mount, Caller::ROOT).killed_after(calls_max);
+                    let source = files.at(View::Live, inode).await.unwrap();
+                    let target = files.at(View::Live, parent).await.unwrap();
+                    let copier = Copier::new(&files, calls_max);
+                    reports.push(Box::pin(copier.clone_tree(source, target, name("copy"))).await);
+                }
+                assert_eq!(mount.lookup(ROOT, parent, name("copy")).await.unwrap().flags, flags, "{calls}");
+                assert_eq!(mount.list_view(ROOT, View::Live, parent, 0, 9).await.unwrap().entries.len(), 1);
+                if reports[0].is_complete() {
+                    break;
+                }
+            }
+        }
+    });
+}
+
+#[test]
 fn an_export_reads_a_file_that_has_left_without_its_later_bytes() {
     run(async |cluster: Cluster| {
         let home = cluster.mkdir(InodeId::ROOT, "home", 0o755).await;
@@ -267,6 +404,21 @@ fn an_export_reads_a_file_that_has_left_without_its_later_bytes() {
 }
 
 #[test]
+fn an_export_sees_the_link_that_was_removed_after_the_last_write() {
+    run(async |cluster: Cluster| {
+        let home = cluster.mkdir(InodeId::ROOT, "home", 0o777).await;
+        let export = cluster.export("/home", true).await;
+        let inode = cluster.write(home, "file", 0, b"old").await;
+        cluster.change(Op::Link { inode, parent: InodeId::ROOT, name: name("link") }).await;
+        cluster.wait(6).await;
+        cluster.change(Op::Unlink { parent: InodeId::ROOT, name: name("link") }).await;
+        cluster.write(home, "file", 0, b"new").await;
+        cluster.mount.change(USER, &Op::Unlink { parent: home, name: name("file") }).await.unwrap();
+        assert_eq!(read(&export, USER, View::Trash, home, "file").await.unwrap(), b"new");
+    });
+}
+
+#[test]
 fn a_tag_in_the_trash_ends_with_its_removed_name() {
     run(async |cluster: Cluster| {
         let home = cluster.mkdir(InodeId::ROOT, "home", 0o777).await;
@@ -279,9 +431,71 @@ fn a_tag_in_the_trash_ends_with_its_removed_name() {
 
         cluster.write(InodeId::ROOT, "file", 0, b"secret").await;
         assert_eq!(read(&export, USER, View::Trash, home, "link").await, Err(Refusal::NotFound.into()));
+        assert_eq!(
+            read(&cluster.mount, USER, View::Trash, home, "link").await,
+            Err(Refusal::AccessDenied.into())
+        );
         cluster.change(Op::PurgeTrash { directory: home, after: 0, last: 0, inodes: vec![inode] }).await;
         cluster.change(Op::Unlink { parent: InodeId::ROOT, name: name("file") }).await;
         assert_eq!(read(&cluster.mount, ROOT, View::Trash, InodeId::ROOT, "file").await.unwrap(), b"secret");
+        assert_eq!(export.open_view(USER, View::Trash, inode, Access::READ).await.err(), Some(STALE));
+    });
+}
+
+#[test]
+fn an_export_sees_only_the_past_from_after_a_directory_has_entered_it() {
+    run(async |cluster: Cluster| {
+        let home = cluster.mkdir(InodeId::ROOT, "home", 0o755).await;
+        let export = cluster.export("/home", true).await;
+        let outer = cluster.mkdir(InodeId::ROOT, "outer", 0o755).await;
+        let inner = cluster.mkdir(outer, "inner", 0o777).await;
+        for text in ["before", "after"] {
+            cluster.write(inner, text, 0, b"data").await;
+        }
+        cluster.wait(6).await;
+        for (text, source, moved) in [("before", InodeId::ROOT, "outer"), ("after", outer, "inner")] {
+            cluster.snapshot(inner, text).await;
+            cluster.mount.change(USER, &Op::Unlink { parent: inner, name: name(text) }).await.unwrap();
+            cluster.wait(1).await;
+            cluster.move_to(source, moved, home).await;
+            cluster.wait(1).await;
+        }
+        assert_eq!(snapshot_names(&export, USER, inner).await, [name("after")]);
+        for is_removed in [false, true] {
+            if is_removed {
+                cluster.chmod(home, 0o777).await;
+                cluster.mount.change(USER, &Op::Rmdir { parent: home, name: name("inner") }).await.unwrap();
+                cluster.wait(2).await;
+                export.list_view(USER, View::Trash, home, 0, 9).await.unwrap();
+            }
+            assert_eq!(read(&export, USER, View::Trash, inner, "after").await.unwrap(), b"data");
+            assert_eq!(
+                read(&export, USER, View::Trash, inner, "before").await,
+                Err(Refusal::NotFound.into())
+            );
+        }
+    });
+}
+
+#[test]
+fn an_old_tag_does_not_show_what_its_directory_loses_outside_the_export() {
+    run(async |cluster: Cluster| {
+        let home = cluster.mkdir(InodeId::ROOT, "home", 0o755).await;
+        let export = cluster.export("/home", true).await;
+        let parent = cluster.mkdir(home, "work", 0o777).await;
+        let inode = cluster.write(parent, "file", 0, b"public").await;
+        cluster.change(Op::Link { inode, parent, name: name("link") }).await;
+        cluster.wait(6).await;
+        cluster.mount.change(USER, &Op::Unlink { parent, name: name("link") }).await.unwrap();
+        assert_eq!(read(&export, USER, View::Trash, parent, "link").await.unwrap(), b"public");
+
+        cluster.change(Op::PurgeTrash { directory: parent, after: 0, last: 0, inodes: vec![inode] }).await;
+        cluster.move_to(home, "work", InodeId::ROOT).await;
+        cluster.write(parent, "file", 0, b"secret").await;
+        cluster.change(Op::Unlink { parent, name: name("file") }).await;
+        cluster.wait(2).await;
+        assert_eq!(export.open_view(USER, View::Trash, inode, Access::READ).await.err(), Some(STALE));
+        cluster.move_to(InodeId::ROOT, "work", home).await;
         assert_eq!(export.open_view(USER, View::Trash, inode, Access::READ).await.err(), Some(STALE));
     });
 }

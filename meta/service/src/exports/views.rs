@@ -11,8 +11,11 @@ use mooseng_core::export::{Export, ExportRule};
 use mooseng_core::history::{Snapshot, View};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, FileExtent, Outcome, Query, Refusal};
+use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
-use mooseng_meta_state::{State, views};
+use mooseng_meta_state::exports::reach::Undecided;
+use mooseng_meta_state::exports::residence::Residence;
+use mooseng_meta_state::{State, trash, views};
 use mooseng_net::proto::exports::Proofs;
 use std::collections::BTreeSet;
 
@@ -34,6 +37,8 @@ pub struct ViewQuery {
     pub snapshot: Option<Snapshot>,
     /// An ascent has shown that the caller reaches the queried directory.
     pub is_entered: bool,
+    /// The gate sets this: the caller sees only the names that were removed later.
+    pub removed_since: Option<WallTime>,
 }
 
 pub struct ViewAnswer {
@@ -82,9 +87,12 @@ impl ViewQuery {
         }
         let gate = gate.filter(|gate| !gate.export.is_some_and(Export::shows_everything));
         let inode = self.query.inode();
+        if gate.is_none() && self.reads_later_change(state) {
+            return Ok(ViewAnswer::of(Err(Refusal::AccessDenied)));
+        }
         let mut answer = ViewAnswer::of(self.run(state, &self.query));
         answer.shown.extend(self.is_entered.then_some(inode));
-        let is_withheld = |inode| gate.is_some_and(|gate| gate.withholds(self.view, inode));
+        let is_withheld = |file| gate.is_some_and(|gate| gate.withholds(self.view, file, inode));
         match (&self.query, &mut answer.outcome) {
             (
                 Query::Lookup { .. },
@@ -122,6 +130,16 @@ impl ViewQuery {
         Ok(answer)
     }
 
+    /// Without a tag, it is unknown which removed link the caller has used. So a change after any of them counts.
+    fn reads_later_change(&self, state: &State) -> bool {
+        let file = self.query.inode();
+        self.view == View::Trash
+            && matches!(self.query, Query::Map { .. } | Query::GetXattr { .. } | Query::ListXattr { .. })
+            && !self.caller.is_root()
+            && state.attr(file).is_some_and(|attr| attr.uid != self.caller.uid)
+            && state.is_changed_since_any_removal(file)
+    }
+
     fn run(&self, state: &State, query: &Query) -> Outcome {
         match &self.snapshot {
             Some(snapshot) if snapshot.root.volume() != query.inode().volume() => {
@@ -142,7 +160,10 @@ impl ViewQuery {
             }
             _ => {}
         }
-        views::query(state, self.view, &self.caller, query)
+        match self.removed_since {
+            Some(since) => trash::query_since(state, &self.caller, query, since),
+            None => views::query(state, self.view, &self.caller, query),
+        }
     }
 
     /// The attributes of those inodes that this group has in the view.
@@ -176,7 +197,28 @@ impl Gate<'_> {
         asked.siblings.retain(|inode| self.reach_past(asked.view, *inode).is_ok());
         // The query goes on without a sibling.
         self.requester.take_undecided();
-        if asked.is_entered { Ok(()) } else { self.reach_past(asked.view, asked.query.inode()) }
+        let inode = asked.query.inode();
+        if !asked.is_entered {
+            self.reach_past(asked.view, inode)?;
+        }
+        let shows_names = matches!(asked.query, Query::Lookup { .. } | Query::ReadDir { .. });
+        if asked.view == View::Trash && shows_names && !self.export.is_some_and(Export::shows_everything) {
+            asked.removed_since = Some(self.inside_since(inode)?);
+        }
+        Ok(())
+    }
+
+    /// Since when a live or removed directory has been in the export. The end of time, if it is not there.
+    fn inside_since(&self, directory: InodeId) -> Result<WallTime, Refusal> {
+        if let Some(since) = self.requester.verdicts().residences.get(&directory) {
+            return Ok(since.time);
+        }
+        let residence = Residence::of(directory).advance(self.state, self.export.ok_or(Refusal::Stale)?);
+        if residence.at.is_some() {
+            return self.requester.leave_undecided(Undecided::Residence(directory));
+        }
+        self.requester.verdicts().residences.insert(directory, residence.since);
+        Ok(residence.since.time)
     }
 
     /// May a mount name this inode in the trash or in a snapshot?
@@ -197,14 +239,20 @@ impl Gate<'_> {
         let key = self.state.keys().ok_or(Refusal::Stale)?.tag_key;
         let directory =
             TrashTag::new(&key, self.requester.id, inode).directory(*tag).ok_or(Refusal::Stale)?;
-        let is_shown = self.state.is_in_trash_of(inode, directory) && !self.withholds(view, inode);
+        // The inode may have entered that trash again, after the directory has left the export.
+        let removed = self.state.removal_time(inode, directory).ok_or(Refusal::Stale)?;
+        let is_shown = !self.withholds(view, inode, directory) && removed > self.inside_since(directory)?;
         if is_shown { Ok(()) } else { Err(Refusal::Stale) }
     }
 
     /// A removed name must not show what was written later through another link.
-    fn withholds(&self, view: View, inode: InodeId) -> bool {
+    fn withholds(&self, view: View, inode: InodeId, directory: InodeId) -> bool {
         view == View::Trash
-            && plant!("trash-shows-later-writes", self.state.is_changed_since_removal(inode), false)
+            && plant!(
+                "trash-shows-later-writes",
+                self.state.is_changed_since_removal(inode, directory),
+                false
+            )
     }
 
     /// Ends a map before the first slice that has bytes which the export may not read.
