@@ -101,6 +101,7 @@ tables::state! {
         pub(crate) undo_files: BySlot<StateTable<undo::UndoFile>>,
         pub(crate) removed_names: BySlot<StateTable<RemovedName>>,
         pub(crate) trashed_inodes: BySlot<StateTable<TrashedInode>>,
+        pub(crate) last_moves: BySlot<StateTable<crate::exports::residence::LastMove>>,
     }
     // Derived, each partition from its own slot's records alone. They move with the slot as they are.
     slot_indexes {
@@ -184,6 +185,7 @@ tables::state! {
         /// One record, once a snapshot was attempted.
         pub(crate) catalog_numbers: StateTable<catalog::SnapshotNumbers>,
         pub(crate) schedules: StateTable<crate::snapshots::ScheduleRecord>,
+        pub(crate) ended_requests: StateTable<catalog::EndedRequest>,
     }
     // Derived from the tables, so neither hashed nor in an image.
     indexes {
@@ -484,6 +486,7 @@ impl State {
         for key in keys {
             self.xattrs.remove(&key);
         }
+        self.forget_move(inode);
         self.forget_locks(inode);
         self.orphan_limits.remove(&inode);
     }

@@ -3,6 +3,7 @@
 //! A group gets its copy of an export when it registers a session of it.
 
 use crate::MetaServer;
+use bytes::Bytes;
 use futures::future::try_join_all;
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::delegation::BATCH_DIRECTORIES_MAX;
@@ -14,6 +15,7 @@ use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_service::exports::Requester;
 use mooseng_meta_state::command::{CommandKind, GroupCommand};
 use mooseng_meta_state::exports::reach::{Climb, ClimbEnd, REACH_LIFETIME, ReachCache, Undecided};
+use mooseng_meta_state::exports::residence::{MoveTime, Residence};
 use mooseng_meta_state::{Field, State};
 use mooseng_net::convert;
 use mooseng_net::proto::groups::ask_leader_request::Question;
@@ -34,9 +36,17 @@ fn changing() -> Status {
     Status::overloaded("a directory on the path is being moved")
 }
 
-pub(crate) fn climb(state: &State, question: ClimbQuestion) -> Result<Climb, Status> {
+pub(crate) fn climb(state: &State, question: ClimbQuestion) -> Result<Bytes, Status> {
     let export = convert::required("export", question.export)?.try_into()?;
-    Ok(Climb::through(state, &export, convert::inode("directory", question.directory)?))
+    if !question.residence.is_empty() {
+        return Ok(decode_residence(&question.residence)?.advance(state, &export).to_bytes());
+    }
+    Ok(Climb::through(state, &export, convert::inode("directory", question.directory)?).to_bytes())
+}
+
+fn decode_residence(bytes: &[u8]) -> Result<Residence, Status> {
+    Residence::from_bytes(bytes)
+        .map_err(|field| Status::new(Code::Invalid, format!("residence: invalid {field}")))
 }
 
 /// Returns 0 if the name does not exist.
@@ -110,9 +120,48 @@ impl MetaServer {
                 verdicts.found.push((directory, verdict));
                 verdicts.until.get_or_insert(self.env.clock().now() + REACH_LIFETIME);
             }
+            (Undecided::Residence(directory), Some(export)) => {
+                let since = Box::pin(self.finish_residence(&export, Residence::of(directory))).await?;
+                let mut verdicts = requester.verdicts();
+                verdicts.residences.insert(directory, since);
+                verdicts.until.get_or_insert(self.env.clock().now() + REACH_LIFETIME);
+            }
             _ => sleep(&self.env, PAUSE).await,
         }
         Ok(())
+    }
+
+    /// Asks one group after another since when a directory has been in an export.
+    pub(crate) async fn finish_residence(
+        &self,
+        export: &Export,
+        mut residence: Residence,
+    ) -> Result<MoveTime, Status> {
+        let principal = PrincipalId::of(&export.principal);
+        let known = self.reach_cache().of(principal, self.env.clock().now());
+        if let Some(since) = self.reach_cache().residence(principal, residence.directory) {
+            return Ok(since);
+        }
+        let mut waits = 0;
+        for _ in 0..QUESTIONS_MAX {
+            let Some(at) = residence.at else { break };
+            let group = self.known_groups.slots().table.owner(at.slot());
+            let question =
+                ClimbQuestion { export: Some(export.into()), directory: 0, residence: residence.to_bytes() };
+            let reply = self.ask_group(group, Question::Climb(question)).await;
+            // The client must stay with this leader.
+            let next = decode_residence(&reply.map_err(|status| Status::overloaded(&status.message))?.climb)?;
+            if next == residence {
+                waits += 1;
+                if waits == ATTEMPTS_MAX {
+                    return Err(changing());
+                }
+                sleep(&self.env, PAUSE).await;
+            }
+            residence = next;
+        }
+        self.reach_cache().add_residence(principal, &known, residence.directory, residence.since);
+        Ok(residence.since)
     }
 
     /// Asks one group after another whether an export reaches a directory, and may search it.
@@ -126,8 +175,11 @@ impl MetaServer {
         let known = self.reach_cache().of(principal, self.env.clock().now());
         let (mut passed, mut is_closed, mut waits) = (Vec::new(), false, 0);
         while !known.contains(at) {
-            let question =
-                Question::Climb(ClimbQuestion { export: Some(export.into()), directory: at.raw() });
+            let question = Question::Climb(ClimbQuestion {
+                export: Some(export.into()),
+                directory: at.raw(),
+                residence: Bytes::new(),
+            });
             // The client must stay with this leader.
             let reply = self
                 .ask_group(group, question)

@@ -1,5 +1,5 @@
 //! Decides in which snapshots a user reaches a directory. The ascents follow a snapshot's parents up to its root, and
-//! the live ones from there.
+//! the live ones from there. A root below an export must have been there since the snapshot.
 
 use super::{PAUSE, PAUSES_MAX};
 use crate::MetaServer;
@@ -10,11 +10,13 @@ use mooseng_core::history::{Snapshot, View};
 use mooseng_core::id::{GroupId, IdKind, InodeId};
 use mooseng_core::namespace::Caller;
 use mooseng_core::{plant, probe};
+use mooseng_meta_state::exports::residence::{MoveTime, Residence};
 use mooseng_meta_state::views::{Ascent, Ascents};
 use mooseng_meta_state::{Field, State};
 use mooseng_net::proto::groups::ask_leader_request::Question;
 use mooseng_net::rpc::{Code, Status};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 /// Max rounds of questions for one call.
 const ROUNDS_MAX: usize = 2_048;
@@ -22,24 +24,26 @@ const ROUNDS_MAX: usize = 2_048;
 pub(super) struct User {
     caller: Caller,
     /// `None` if the mount may read everything.
-    export_root: Option<InodeId>,
+    export: Option<Export>,
 }
 
 impl User {
     pub(super) fn new(caller: &Caller, export: Option<Export>) -> Self {
         match export.filter(|export| !export.shows_everything()) {
-            Some(export) => {
-                Self { caller: export.rule.squash_caller(caller), export_root: Some(export.root) }
-            }
-            None => Self { caller: caller.clone(), export_root: None },
+            Some(export) => Self { caller: export.rule.squash_caller(caller), export: Some(export) },
+            None => Self { caller: caller.clone(), export: None },
         }
+    }
+
+    fn export_root(&self) -> Option<InodeId> {
+        self.export.as_ref().map(|export| export.root)
     }
 
     /// The live ascents of which one must arrive before the user sees a root's snapshots. None if it always does.
     fn ways_to(&self, root: InodeId, directory: InodeId) -> Vec<Ascent> {
         let up_to = |top| Ascent::new(View::Live, root, top);
-        match self.export_root {
-            Some(top) => plant!("snapshot-root-may-be-outside", vec![up_to(top)], Vec::new()),
+        match self.export_root() {
+            Some(top) => vec![up_to(top)],
             None if self.caller.is_root() || root == directory => Vec::new(),
             // A mount may begin below a directory that its users cannot search.
             None => vec![Ascent::new(View::Live, directory, root), up_to(InodeId::ROOT)],
@@ -76,27 +80,48 @@ impl MetaServer {
             past.push(Ascent::new(View::Snapshot(snapshot.number), directory, snapshot.root));
         }
         self.finish_ascents(state, user, &mut past).await?;
-        let mut open_roots = BTreeSet::new();
-        let mut tried_roots = BTreeSet::new();
+        let mut roots = BTreeMap::new();
         let mut entered = Vec::new();
         for (mut snapshot, ascent) in snapshots.into_iter().zip(past) {
             if !ascent.has_arrived() {
                 continue;
             }
-            if ascent.has_met_export {
-                snapshot.root = user.export_root.unwrap_or(snapshot.root);
-            } else if tried_roots.insert(snapshot.root) {
-                let mut ways = user.ways_to(snapshot.root, directory);
-                self.finish_ascents(state, user, &mut ways).await?;
-                if ways.is_empty() || ways.iter().any(Ascent::has_arrived) {
-                    open_roots.insert(snapshot.root);
+            let since = match roots.entry(snapshot.root) {
+                _ if ascent.has_met_export => {
+                    snapshot.root = user.export_root().unwrap_or(snapshot.root);
+                    Some(MoveTime::MIN)
                 }
-            }
-            if ascent.has_met_export || open_roots.contains(&snapshot.root) {
+                Entry::Occupied(known) => *known.get(),
+                Entry::Vacant(new) => {
+                    *new.insert(self.open_since(state, user, snapshot.root, directory).await?)
+                }
+            };
+            if plant!(
+                "snapshot-root-may-be-outside",
+                since.is_some_and(|since| since.precedes(&snapshot)),
+                true
+            ) {
                 entered.push((snapshot, ascent.depth));
             }
         }
         Ok(entered)
+    }
+
+    /// From when on the user sees a root's snapshots, if at all.
+    async fn open_since(
+        &self,
+        state: &State,
+        user: &User,
+        root: InodeId,
+        directory: InodeId,
+    ) -> Result<Option<MoveTime>, Status> {
+        let mut ways = user.ways_to(root, directory);
+        self.finish_ascents(state, user, &mut ways).await?;
+        if !ways.is_empty() && !ways.iter().any(Ascent::has_arrived) {
+            return Ok(None);
+        }
+        let Some(export) = &user.export else { return Ok(Some(MoveTime::MIN)) };
+        self.finish_residence(export, Residence::of(root).advance(state, export)).await.map(Some)
     }
 
     /// Asks all groups at which an ascent stands, until each has ended.
@@ -117,7 +142,7 @@ impl MetaServer {
             for (group, places) in &places {
                 let ascents = places.iter().map(|place| ascents[*place]).collect();
                 let question =
-                    Ascents { caller: user.caller.clone(), export_root: user.export_root, ascents };
+                    Ascents { caller: user.caller.clone(), export_root: user.export_root(), ascents };
                 // After a pause, the state at hand is too old.
                 calls.push(self.advance_in(*group, (pauses == 0).then_some(state), question));
             }

@@ -16,7 +16,8 @@ use mooseng_meta_state::State;
 use mooseng_meta_state::query::{ENTRIES_MAX, intents_met};
 use mooseng_net::convert;
 use mooseng_net::proto::views::{
-    QueryViewReply, QueryViewRequest, ReachedSnapshot, SnapshotsOfReply, SnapshotsOfRequest, Views,
+    LastEarlyPurgeReply, LastEarlyPurgeRequest, QueryViewReply, QueryViewRequest, ReachedSnapshot,
+    SnapshotsOfReply, SnapshotsOfRequest, Views,
 };
 use mooseng_net::rpc::{Call, Code, Status};
 use mooseng_net::slot_map::wrong_group;
@@ -175,6 +176,7 @@ impl Views for ViewsService {
             siblings: convert::inodes("siblings", request.siblings)?,
             snapshot: None,
             is_entered: false,
+            removed_since: None,
         };
         asked.siblings.truncate(ENTRIES_MAX as usize);
         let requester = requester(&call, request.proofs.as_ref())?;
@@ -199,6 +201,21 @@ impl Views for ViewsService {
             names_only: answer.names_only,
             proofs: source.requester.and_then(|requester| answer.proofs(view, queried, requester)),
         })
+    }
+
+    async fn last_early_purge(
+        &self,
+        call: Call,
+        request: LastEarlyPurgeRequest,
+    ) -> Result<LastEarlyPurgeReply, Status> {
+        let requester = requester(&call, None)?;
+        let source = Source {
+            session: convert::session("session", request.session)?,
+            requester: requester.as_deref(),
+        };
+        self.server.with_session(self.server.named_group(request.group)?, source.session).await?;
+        let state = self.server.state_for(convert::group(request.group), source).await?;
+        Ok(LastEarlyPurgeReply { time: state.early_purge().map(|purge| purge.time.0) })
     }
 
     async fn snapshots_of(

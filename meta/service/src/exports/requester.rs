@@ -11,6 +11,7 @@ use mooseng_core::time::Instant;
 use mooseng_meta_state::Nonce;
 use mooseng_meta_state::exports::AccessKeys;
 use mooseng_meta_state::exports::reach::{Reached, Undecided};
+use mooseng_meta_state::exports::residence::MoveTime;
 use mooseng_net::proto::exports::{Capability, Proofs};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -36,6 +37,8 @@ pub struct Verdicts {
     pub until: Option<Instant>,
     pub remembered: Option<Reached>,
     pub found: Vec<(InodeId, Result<(), Refusal>)>,
+    /// Since when each directory has been in the export.
+    pub residences: BTreeMap<InodeId, MoveTime>,
     /// No further ones will come, so a batch goes on without them.
     pub is_complete: bool,
 }
@@ -93,6 +96,10 @@ impl Requester {
                 return *verdict;
             }
         }
+        self.leave_undecided(why)
+    }
+
+    pub(super) fn leave_undecided<T>(&self, why: Undecided) -> Result<T, Refusal> {
         let mut admitted = self.admitted();
         if !admitted.undecided.contains(&why) {
             admitted.undecided.push(why);

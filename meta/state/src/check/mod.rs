@@ -71,6 +71,7 @@ pub fn defects(state: &State) -> Vec<Defect> {
         return defects.0;
     }
     defects.add(None, state.check_catalog());
+    defects.add(None, state.check_last_moves());
     if state.hash() != state.hash_from_scratch() {
         defects.add(None, Err("the incremental hash differs from the recomputed hash".into()));
     }

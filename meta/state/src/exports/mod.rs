@@ -1,6 +1,7 @@
 //! The replicated exports and keys, and the commands that change them.
 
 pub mod reach;
+pub mod residence;
 
 use crate::command::Reply;
 use crate::{Field, Keyed, Nonce, Reader, Sink, State, StateRecord, fields};

@@ -3,6 +3,7 @@
 //! With several groups, a climb may end at a directory of another group. The server then asks that group, and repeats
 //! the request with the verdict. It remembers the good verdicts for [`REACH_LIFETIME`].
 
+use super::residence::MoveTime;
 use crate::{State, fields};
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::export::{Export, ExportRule};
@@ -39,6 +40,8 @@ pub enum Undecided {
         directory: InodeId,
         owner: GroupId,
     },
+    /// Since when has this directory been in the export?
+    Residence(InodeId),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,6 +60,7 @@ fields!(enum ClimbEnd {
 fields!(enum Undecided {
     1 => Locked,
     2 => Border { directory, owner },
+    3 => Residence(directory),
 });
 fields!(struct Climb { end, is_closed });
 
@@ -153,14 +157,33 @@ impl Reached {
 pub struct ReachCache {
     since: Instant,
     exports: BTreeMap<PrincipalId, Arc<BTreeSet<InodeId>>>,
+    residences: BTreeMap<(PrincipalId, InodeId), MoveTime>,
 }
 
 impl ReachCache {
     pub fn of(&mut self, principal: PrincipalId, now: Instant) -> Reached {
         if now >= self.since + REACH_LIFETIME {
-            *self = Self { since: now, exports: BTreeMap::new() };
+            *self = Self { since: now, ..Self::default() };
         }
         Reached { since: self.since, directories: self.exports.get(&principal).cloned().unwrap_or_default() }
+    }
+
+    /// Call [`Self::of`] first.
+    pub fn residence(&self, principal: PrincipalId, directory: InodeId) -> Option<MoveTime> {
+        self.residences.get(&(principal, directory)).copied()
+    }
+
+    /// Adds the result of climbs that began with `known`, if the directory is in the export.
+    pub fn add_residence(
+        &mut self,
+        principal: PrincipalId,
+        known: &Reached,
+        directory: InodeId,
+        since: MoveTime,
+    ) {
+        if known.since == self.since && since != MoveTime::MAX && self.residences.len() < REMEMBERED_MAX {
+            self.residences.insert((principal, directory), since);
+        }
     }
 
     /// Adds the directories of a climb that began with `known`.

@@ -114,7 +114,12 @@ impl State {
                 return changed.is_some();
             }
             Edit::Relink { inode, links, parent } => {
-                parent.iter().for_each(|parent| self.before_move(inode, *parent));
+                if let Some(target) = parent {
+                    self.before_move(inode, target);
+                    if let Some(source) = self.recorded_parent(inode).filter(|source| *source != target) {
+                        self.note_move(inode, source, ctime(WallTime(0)));
+                    }
+                }
                 let changed = self.inodes.change(&inode, |record| {
                     // The name of a volume's root is regional, and its ctime is not.
                     if !is_root(inode) {

@@ -4,7 +4,7 @@
 //!   in Shared/old   in the snapshots    afterwards
 //!   opened          only for root       readable
 //!   left            readable            moved out, and longer
-//!   arrived         outside             moved in
+//!   arrived         outside             moved in, with a snapshot of its own, and with `brought` in its trash
 //!   removed         readable            in the trash
 //!   private         readable            in the trash, but only for root
 //!   linked          readable            in the trash, and longer through a link outside
@@ -26,6 +26,7 @@ use mooseng_net::history::SnapshotClient;
 use mooseng_net::hosts::LeaderRoute;
 use mooseng_net::proto::history::SnapshotRoot;
 use mooseng_sim_machine::lock;
+use mooseng_sim_oracle::Promise;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -43,7 +44,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub(super) struct Past {
-    /// Of the cluster's root, of the liars' area, and of the one outside. Empty in runs without a past.
+    /// Of the cluster's root, of the liars' area, of the one outside, and of `arrived`. Empty in runs without a past.
     pub(super) snapshots: Vec<Snapshot>,
     /// Where each inode was when they were taken.
     areas: BTreeMap<InodeId, Area>,
@@ -94,8 +95,12 @@ pub(super) async fn prepare(env: &Env, session: &Session, oracle: &SharedOracle)
         lock(oracle).origins.share_start(inode, BYTES.into(), readable);
         write(env, session, inode, 0).await;
     }
+    let parent = named("arrived");
+    run(session, Op::SetRetention { directory: parent, retention: RETENTION }).await;
+    let create = Op::Create { parent, name: name("brought"), mode: 0o644, umasked: 0, uid: 500, gid: 0 };
+    make(session, oracle, "brought", create).await;
     let mut creations = Vec::new();
-    for root in [InodeId::ROOT, named(""), outside] {
+    for root in [InodeId::ROOT, named(""), outside, parent] {
         creations.push(async move {
             operator(env, oracle)
                 .create(&SnapshotRoot::of(root), &name("exported"))
@@ -106,7 +111,14 @@ pub(super) async fn prepare(env: &Env, session: &Session, oracle: &SharedOracle)
     let snapshots = join_all(creations).await;
     let areas = lock(oracle).areas.clone();
     lock(oracle).past = Past { snapshots, areas, seen: BTreeMap::new() };
+    Box::pin(change(env, session, oracle)).await;
+}
 
+async fn change(env: &Env, session: &Session, oracle: &SharedOracle) {
+    let named = |text| lock(oracle).named[&(Area::Shared, text)];
+    let outside = lock(oracle).named[&(Area::Outside, "")];
+    let old = named("old");
+    run(session, Op::Unlink { parent: named("arrived"), name: name("brought") }).await;
     let mode = RenameMode::Keep;
     for (text, source_parent, target_parent) in [("left", old, outside), ("arrived", outside, old)] {
         run(
@@ -121,8 +133,9 @@ pub(super) async fn prepare(env: &Env, session: &Session, oracle: &SharedOracle)
         )
         .await;
     }
-    // A worker usually stores both writes in one slice.
+    // A worker usually stores both writes in one slice, but only before the first export exists.
     write(env, session, named("left"), BYTES).await;
+    mixing::wait_until_stored(env, session, named("left"), BYTES.into()).await;
     let change = AttrChange { mode: Some(0o644), ..AttrChange::default() };
     run(session, Op::SetAttr { inode: named("opened"), change }).await;
     run(session, Op::Link { inode: named("linked"), parent: outside, name: name("linked") }).await;
@@ -143,21 +156,29 @@ pub(super) async fn remove(env: Env, oracle: SharedOracle) {
 }
 
 impl Oracle {
+    fn require_of_view(&self, holds: bool, what: impl FnOnce() -> String) {
+        if !holds {
+            self.record.fail("views", Promise(12), what());
+        }
+    }
+
     /// Judges an inode that a view has shown to a client, with its contents if it `reads`.
     pub(super) fn revealed(&self, sent: Sent, view: View, inode: InodeId, reads: bool) {
         let line = |what: &str| format!("{what}: {sent:?} got {inode} in {view:?}");
         let Some(grant) = self.grants.get(&sent.client).filter(|grant| grant.rule.history) else {
-            return self.require(false, || line("an export without `history` has a view"));
+            return self.require_of_view(false, || line("an export without `history` has a view"));
         };
         let is = |text| self.named.get(&(grant.area, text)) == Some(&inode);
         let (is_inside, is_closed) = match view {
             View::Snapshot(_) => (self.past.areas.get(&inode) == Some(&grant.area), reads && is("opened")),
             _ => (!self.is_foreign(sent.client, inode), is("private")),
         };
-        self.require(is_inside, || line("a view shows an inode that was outside the export"));
+        self.require_of_view(is_inside, || line("a view shows an inode that was outside the export"));
         let is_closed =
             is_closed || is("below") || is("entry") || (reads && self.is_closed_to(sent.client, inode));
-        self.require(!is_closed || !grant.rule.squashes(), || line("a view shows what only root could see"));
+        self.require_of_view(!is_closed || !grant.rule.squashes(), || {
+            line("a view shows what only root could see")
+        });
     }
 
     pub(super) fn queried_view(
@@ -184,7 +205,7 @@ impl Oracle {
         for attr in attrs {
             self.revealed(sent, view, attr.inode, false);
             let first = *self.past.seen.entry((view, attr.inode)).or_insert(attr);
-            self.require(view == View::Trash || first == attr, || {
+            self.require_of_view(view == View::Trash || first == attr, || {
                 format!("{first:?} has changed to {attr:?} in {view:?}")
             });
         }
@@ -196,10 +217,10 @@ impl Oracle {
         match answer {
             Answer::Attr(attr) => attrs.push(*attr),
             Answer::Parent(parent) => self.revealed(sent, view, *parent, false),
-            Answer::Entries { .. } => self.require(!denied.contains(Operation::Readdir), line),
+            Answer::Entries { .. } => self.require_of_view(!denied.contains(Operation::Readdir), line),
             Answer::Map { attr, slices, .. } => {
                 probe!("a hostile client gets a map in a view");
-                self.require(!denied.contains(Operation::Read), line);
+                self.require_of_view(!denied.contains(Operation::Read), line);
                 attrs.push(*attr);
                 slices.iter().for_each(|info| self.shown(sent.client, info.slice));
             }

@@ -41,7 +41,7 @@ impl Liar {
     fn draw_view(&mut self) -> View {
         let snapshots = &lock(&self.oracle).past.snapshots;
         snapshots
-            .get(self.rng.weighted(&[3, 2, 1, 2]))
+            .get(self.rng.weighted(&[3, 2, 1, 1, 3]))
             .map_or(View::Trash, |snapshot| View::Snapshot(snapshot.number))
     }
 
@@ -51,6 +51,7 @@ impl Liar {
             0 => (Area::Outside, *self.rng.pick(&PLACES)),
             1..=3 => (own, *self.rng.pick(&PLACES)),
             4 => (Area::Shared, ("old", "arrived")),
+            5 => (Area::Shared, ("arrived", "brought")),
             _ => (Area::Shared, ("old", self.rng.pick(&FILES).0)),
         };
         let [parent, inode] = [directory, text].map(|text| lock(&self.oracle).named[&(area, text)]);

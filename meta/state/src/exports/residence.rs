@@ -1,0 +1,143 @@
+//! Finds out since when a directory has been in an export. The export sees only the trash and snapshots from then on.
+//!
+//! Each directory remembers its last move. A climb by the present parents holds back to the latest move on its way. The
+//! next climb takes the parents just before that move, and so on, until one misses the export. A forgotten or purged
+//! parent counts as the cluster's root.
+
+use super::reach::{STEPS_MAX, may_use};
+use crate::store::field::keyed_records;
+use crate::{State, fields};
+use mooseng_core::export::Export;
+use mooseng_core::history::{Snapshot, SnapshotNumber};
+use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::namespace::Access;
+use mooseng_core::time::WallTime;
+use mooseng_core::{limit, plant};
+
+/// Max parents that one call visits.
+const ADVANCE_STEPS_MAX: u32 = 256;
+
+/// When a directory was moved. The number orders that with the snapshots of its scope, whatever the clocks show.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MoveTime {
+    pub time: WallTime,
+    number: SnapshotNumber,
+}
+
+/// It lasts as long as its directory is live or in the trash.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct LastMove {
+    source: InodeId,
+    entered_source: MoveTime,
+    left_source: MoveTime,
+}
+
+/// The climbs for one directory. Each group continues them as far as its slots allow.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Residence {
+    pub directory: InodeId,
+    /// The directory has been in the export at least since then.
+    pub since: MoveTime,
+    /// Where the current climb stands. `None` after the last one.
+    pub at: Option<InodeId>,
+    /// The latest move on that climb's way.
+    latest: MoveTime,
+    /// With wrong clocks, earlier parents can form a cycle.
+    steps_left: u32,
+}
+
+fields!(struct MoveTime { time, number });
+fields!(struct LastMove { source, entered_source, left_source });
+fields!(struct Residence { directory, since, at, latest, steps_left });
+keyed_records! { 240 => LastMove: InodeId, }
+
+impl MoveTime {
+    pub const MIN: Self = Self { time: WallTime(i64::MIN), number: SnapshotNumber(0) };
+    pub(super) const MAX: Self = Self { time: WallTime(i64::MAX), number: SnapshotNumber(u32::MAX) };
+
+    pub fn precedes(self, snapshot: &Snapshot) -> bool {
+        self.time < snapshot.time && self.number < snapshot.number
+    }
+
+    fn latest(self, other: Self) -> Self {
+        Self { time: self.time.max(other.time), number: self.number.max(other.number) }
+    }
+}
+
+impl Residence {
+    pub fn of(directory: InodeId) -> Self {
+        Self {
+            directory,
+            since: MoveTime::MAX,
+            at: Some(directory),
+            latest: MoveTime::MIN,
+            steps_left: STEPS_MAX,
+        }
+    }
+
+    /// Stays at a directory that a transaction may have moved.
+    pub fn advance(mut self, state: &State, export: &Export) -> Self {
+        for _ in 0..limit!(ADVANCE_STEPS_MAX, 4) {
+            let Some(at) = self.at else { break };
+            self.at = if at == export.root || state.alias_of(export.root) == Some(at) {
+                self.since = std::mem::replace(&mut self.latest, MoveTime::MIN);
+                (self.since != MoveTime::MIN).then_some(self.directory)
+            } else if at == InodeId::ROOT || self.steps_left == 0 {
+                None
+            } else if !state.owns(at) || state.is_wholly_locked(at) {
+                break;
+            } else {
+                self.steps_left -= 1;
+                let is_open =
+                    at == self.directory || may_use(state, &export.rule, at, Access::EXECUTE).is_ok();
+                is_open.then(|| self.parent(state, at).unwrap_or(InodeId::ROOT))
+            };
+        }
+        self
+    }
+
+    /// The parent just before `since`.
+    fn parent(&mut self, state: &State, at: InodeId) -> Option<InodeId> {
+        if let Some(last) = plant!("moved-directory-brings-its-past", state.last_moves.get(&at), None) {
+            if last.entered_source.time >= self.since.time {
+                return None;
+            }
+            if last.left_source.time >= self.since.time {
+                self.latest = self.latest.latest(last.entered_source);
+                return Some(last.source);
+            }
+            self.latest = self.latest.latest(last.left_source);
+        }
+        let parent = state.alias_of(at).or(state.recorded_parent(at)).or(state.removed_from(at));
+        parent.filter(|parent| *parent != at)
+    }
+}
+
+impl State {
+    /// Call this before the directory's ctime changes. Its own trash is no newer than that, whatever the clocks show.
+    pub(crate) fn note_move(&mut self, directory: InodeId, source: InodeId, time: WallTime) {
+        let Some(record) = self.inodes.get(&directory) else { return };
+        let number = self.snapshot_numbers(directory.volume()).current;
+        let entered_source = self.last_moves.get(&directory).map_or(MoveTime::MIN, |last| last.left_source);
+        let left_source = MoveTime { time: time.max(record.ctime), number }.latest(entered_source);
+        self.last_moves.insert(directory, LastMove { source, entered_source, left_source });
+    }
+
+    /// Call this after an inode has left the tree or the trash.
+    pub(crate) fn forget_move(&mut self, inode: InodeId) {
+        if inode.kind() == IdKind::Directory && self.last_moves.contains(&inode) && self.is_purged(inode) {
+            self.last_moves.remove(&inode);
+        }
+    }
+
+    fn is_purged(&self, directory: InodeId) -> bool {
+        !self.inodes.contains(&directory) && !self.is_trashed(directory)
+    }
+
+    pub(crate) fn check_last_moves(&self) -> Result<(), String> {
+        match self.last_moves.iter().find(|(directory, _)| self.is_purged(**directory)) {
+            Some((directory, _)) => Err(format!("{directory:?} is gone, but its last move is recorded")),
+            None => Ok(()),
+        }
+    }
+}
