@@ -10,6 +10,7 @@ use crate::proto::history::{
 };
 use crate::rpc::{CallError, Code};
 use bytes::Bytes;
+use mooseng_core::calendar::utc;
 use mooseng_core::codec::Field;
 use mooseng_core::env::sleep;
 use mooseng_core::history::{Snapshot, SnapshotNumber};
@@ -83,13 +84,21 @@ impl SnapshotClient {
 
     /// Takes one snapshot, also if the leader changes meanwhile.
     pub async fn create(&mut self, root: &SnapshotRoot, name: &Name) -> Result<Snapshot, SnapshotError> {
+        let nonce = self.route.rng.word();
+        self.create_once(root, name, nonce).await
+    }
+
+    /// All calls with one nonce take at most one snapshot.
+    pub async fn create_once(
+        &mut self,
+        root: &SnapshotRoot,
+        name: &Name,
+        nonce: u64,
+    ) -> Result<Snapshot, SnapshotError> {
         let env = self.route.env.clone();
         let end = env.clock().now() + self.route.timeout + CREATE_WAIT;
-        let request = &CreateSnapshotRequest {
-            root: Some(root.clone()),
-            name: name.clone().into_bytes(),
-            nonce: self.route.rng.word(),
-        };
+        let request =
+            &CreateSnapshotRequest { root: Some(root.clone()), name: name.clone().into_bytes(), nonce };
         loop {
             let reply =
                 self.call(|client, deadline| async move { client.create_snapshot(request, deadline).await });
@@ -109,24 +118,46 @@ impl SnapshotClient {
 
     /// Prefers a snapshot of the directory that has the path now, and then the newest that was taken under it.
     pub async fn find(&mut self, root: &SnapshotRoot, name: &Name) -> Result<Snapshot, SnapshotError> {
+        Ok(self.find_two(root, name).await?.0)
+    }
+
+    /// Refuses a name that several directories at the path have used. Otherwise a repeated removal would take the next.
+    pub async fn find_only(&mut self, root: &SnapshotRoot, name: &Name) -> Result<Snapshot, SnapshotError> {
+        let (best, other) = self.find_two(root, name).await?;
+        let Some(other) = other else { return Ok(best) };
+        let [best, other] =
+            [best, other].map(|one| format!("{:?} (taken at {})", one.numbered_name(), utc(one.time)));
+        let line = format!("name: several directories at this path have had it; use {best} or {other}");
+        Err(SnapshotError::Refused(SnapshotRefusal::Invalid, line))
+    }
+
+    /// The two best snapshots that have this name, or have it as their [`Snapshot::numbered_name`].
+    async fn find_two(
+        &mut self,
+        root: &SnapshotRoot,
+        name: &Name,
+    ) -> Result<(Snapshot, Option<Snapshot>), SnapshotError> {
         let request = ListSnapshotsRequest {
             root: Some(root.clone()),
-            name: name.clone().into_bytes(),
+            name: if name.as_bytes().contains(&b'@') { Bytes::new() } else { name.clone().into_bytes() },
             ..ListSnapshotsRequest::default()
         };
         let (listed, directory) = self.list_pages(request).await?;
-        let snapshots = listed.into_iter().map(|listed| listed.snapshot);
-        snapshots.max_by_key(|snapshot| (snapshot.root.raw() == directory, snapshot.number)).ok_or_else(
-            || {
-                let line = format!("name: the directory has no snapshot {name:?}; see `mooseng snapshot ls`");
-                SnapshotError::Refused(SnapshotRefusal::NoSnapshot, line)
-            },
-        )
+        let mut found = Vec::from_iter(listed.into_iter().map(|listed| listed.snapshot));
+        found.retain(|snapshot| snapshot.name == *name || snapshot.numbered_name() == *name);
+        found.sort_by_key(|snapshot| {
+            (snapshot.name == *name, snapshot.root.raw() == directory, snapshot.number)
+        });
+        let Some(best) = found.pop() else {
+            let line = format!("name: the directory has no snapshot {name:?}; see `mooseng snapshot ls`");
+            return Err(SnapshotError::Refused(SnapshotRefusal::NoSnapshot, line));
+        };
+        Ok((best, found.pop()))
     }
 
-    /// Removes the snapshot that [`Self::find`] returns.
+    /// Removes the snapshot that [`Self::find_only`] returns.
     pub async fn remove(&mut self, root: &SnapshotRoot, name: &Name) -> Result<Snapshot, SnapshotError> {
-        let snapshot = self.find(root, name).await?;
+        let snapshot = self.find_only(root, name).await?;
         self.remove_found(&snapshot).await?;
         Ok(snapshot)
     }

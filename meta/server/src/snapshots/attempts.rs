@@ -53,6 +53,7 @@ pub(super) fn known_result(
 ) -> Option<Result<Snapshot, Failure>> {
     Some(match catalog.obstacle(request)? {
         Obstacle::Taken(number) => Ok(catalog.get(number)?),
+        Obstacle::Removed => Err(Failure::Removed),
         Obstacle::NameTaken => Err(Failure::NameTaken),
         Obstacle::RootFull => Err(Failure::RootFull),
         Obstacle::ClusterFull => Err(Failure::ClusterFull),

@@ -28,6 +28,8 @@ pub(crate) enum Failure {
     RootFull,
     #[error("the cluster has {} snapshots; remove some with `mooseng snapshot rm`", SNAPSHOTS_MAX)]
     ClusterFull,
+    #[error("the snapshot was taken, and has been removed since; a new request needs another nonce")]
+    Removed,
 }
 
 fields!(enum Failure {
@@ -38,6 +40,7 @@ fields!(enum Failure {
     5 => NameTaken,
     6 => RootFull,
     7 => ClusterFull,
+    8 => Removed,
 });
 
 impl Failure {
@@ -47,6 +50,7 @@ impl Failure {
             Self::NoSpace(_) => SnapshotRefusal::NoSpace,
             Self::Invalid(_) => SnapshotRefusal::Invalid,
             Self::NoDirectory => SnapshotRefusal::NoDirectory,
+            Self::Removed => SnapshotRefusal::NoSnapshot,
             Self::NameTaken => SnapshotRefusal::NameTaken,
             Self::RootFull | Self::ClusterFull => SnapshotRefusal::TooMany,
         }

@@ -7,11 +7,14 @@ use bytes::Bytes;
 use mooseng_core::history::{Snapshot, SnapshotNumber};
 use mooseng_core::id::{GroupId, InodeId, VolumeId};
 use mooseng_core::namespace::Name;
+use mooseng_core::plant;
 use mooseng_core::time::WallTime;
 use std::cmp::Reverse;
 
 pub const ROOT_SNAPSHOTS_MAX: usize = 1_024;
 pub const SNAPSHOTS_MAX: usize = 65_536;
+/// How many requests of removed snapshots the catalog remembers.
+pub(super) const ENDED_REQUESTS_MAX: usize = 256;
 
 /// What an operator or a schedule asks for.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -31,6 +34,13 @@ pub struct SnapshotRecord {
     pub time: WallTime,
 }
 
+/// A request whose snapshot an operator has removed. A late copy of it must not take another. The keys count up.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct EndedRequest {
+    name: Name,
+    nonce: u64,
+}
+
 /// The numbers above `decided`, up to `last`, belong to the attempt that is under way.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct SnapshotNumbers {
@@ -40,11 +50,13 @@ pub(crate) struct SnapshotNumbers {
 
 fields!(struct SnapshotRequest { root, name, path, is_scheduled, nonce });
 fields!(struct SnapshotRecord { request, time });
+fields!(struct EndedRequest { name, nonce });
 fields!(struct SnapshotNumbers { decided, last });
 
 keyed_records! {
     223 => SnapshotRecord: SnapshotNumber,
     224 => SnapshotNumbers: (),
+    241 => EndedRequest: u32,
 }
 
 pub(crate) type SnapshotsByRoot = Tree<(InodeId, Reverse<SnapshotNumber>), ()>;
@@ -70,6 +82,8 @@ pub enum SnapshotStatus {
 pub enum Obstacle {
     /// An earlier copy of the request has made this one.
     Taken(SnapshotNumber),
+    /// The same, but that snapshot is removed.
+    Removed,
     NameTaken,
     RootFull,
     ClusterFull,
@@ -82,6 +96,7 @@ pub struct Catalog {
     by_root: SnapshotsByRoot,
     by_name: SnapshotsByName,
     pub(super) schedules: StateTable<super::ScheduleRecord>,
+    ended: StateTable<EndedRequest>,
     numbers: SnapshotNumbers,
 }
 
@@ -149,6 +164,11 @@ impl Catalog {
     }
 
     pub fn obstacle(&self, request: &SnapshotRequest) -> Option<Obstacle> {
+        let is_ended =
+            self.ended.iter().any(|(_, ended)| ended.nonce == request.nonce && ended.name == request.name);
+        if plant!("late-request-retakes-snapshot", is_ended, false) {
+            return Some(Obstacle::Removed);
+        }
         if let Some(number) = self.named(request.root, &request.name) {
             let is_retry = self.record(number).is_some_and(|record| record.request.nonce == request.nonce);
             return Some(if is_retry { Obstacle::Taken(number) } else { Obstacle::NameTaken });
@@ -168,6 +188,7 @@ impl State {
             by_root: self.snapshots_by_root.clone(),
             by_name: self.snapshots_by_name.clone(),
             schedules: self.schedules.clone(),
+            ended: self.ended_requests.clone(),
             numbers: self.catalog_numbers(),
         }
     }
@@ -190,6 +211,21 @@ impl State {
         let Some(SnapshotRecord { request, .. }) = self.snapshots.remove(&number) else { return };
         self.snapshots_by_root.remove(&(request.root, Reverse(number)));
         self.snapshots_by_name.remove(&(request.root, request.name));
+    }
+
+    /// An operator's removal.
+    pub(super) fn end_snapshot(&mut self, number: SnapshotNumber) {
+        let Some(SnapshotRecord { request, .. }) = self.snapshots.get(&number).cloned() else { return };
+        self.remove_snapshot(number);
+        if request.nonce == 0 || request.is_scheduled {
+            return;
+        }
+        let first = self.ended_requests.first().map_or(0, |(key, _)| *key);
+        let next = first.saturating_add(self.ended_requests.len() as u32);
+        self.ended_requests.insert(next, EndedRequest { name: request.name, nonce: request.nonce });
+        if self.ended_requests.len() > ENDED_REQUESTS_MAX {
+            self.ended_requests.remove(&first);
+        }
     }
 
     /// Ends the attempt that is under way. Later ones take numbers above `highest`.

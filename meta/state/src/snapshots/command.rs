@@ -60,7 +60,7 @@ impl State {
             SnapshotCommand::Commit { number, ref record } => return self.commit_snapshot(number, record),
             SnapshotCommand::Decide(last) if last == numbers.last => self.decide_snapshot_numbers(last),
             SnapshotCommand::Begin { .. } | SnapshotCommand::Decide(_) => return Err(Refusal::Conflict),
-            SnapshotCommand::Remove(number) => self.remove_snapshot(number),
+            SnapshotCommand::Remove(number) => self.end_snapshot(number),
             SnapshotCommand::Schedule { root, ref record } => {
                 return self.set_schedule(root, record.as_deref());
             }
@@ -85,7 +85,9 @@ impl State {
         }
         let obstacle = self.catalog().obstacle(&record.request);
         match obstacle {
-            Some(Obstacle::Taken(_) | Obstacle::NameTaken) => return Err(Refusal::Exists),
+            Some(Obstacle::Taken(_) | Obstacle::Removed | Obstacle::NameTaken) => {
+                return Err(Refusal::Exists);
+            }
             Some(Obstacle::RootFull | Obstacle::ClusterFull) => return Err(Refusal::NoSpace),
             None if self.is_needless(record) => return Err(Refusal::Conflict),
             None => self.add_snapshot(number, record.clone()),

@@ -67,3 +67,24 @@ fn a_removal_frees_a_place_at_either_limit() {
         assert_eq!(commit(state, count + 1, record(1, "more")), Reply::Done);
     }
 }
+
+#[test]
+fn a_late_request_does_not_retake_a_removed_snapshot() {
+    let state = &mut State::new(StateConfig::default());
+    let last = catalog::ENDED_REQUESTS_MAX as u32 + 2;
+    let with_nonce = |nonce: u32| {
+        let mut record = record(1, "nightly");
+        record.request.nonce = nonce.into();
+        record
+    };
+    begin(state, 0, last + 1);
+    for number in 1..=last {
+        assert_eq!(commit(state, number, with_nonce(number)), Reply::Done);
+        apply_next(state, SnapshotCommand::Remove(SnapshotNumber(number)).into());
+    }
+    *state = restore(image(state)).unwrap();
+    assert_eq!(state.ended_requests.len(), catalog::ENDED_REQUESTS_MAX);
+    for nonce in [3, last] {
+        assert_eq!(commit(state, last + 1, with_nonce(nonce)), Reply::Refused(Refusal::Exists));
+    }
+}

@@ -25,7 +25,7 @@ pub(super) struct SnapshotCreation {
 pub(super) struct SnapshotRemoval {
     /// The directory, or the path that `snapshot ls` shows
     path: NsPath,
-    /// The snapshot
+    /// The snapshot, as NAME or NAME@NUMBER
     #[arg(value_parser = name_parser())]
     name: Name,
     #[command(flatten)]
@@ -55,7 +55,7 @@ impl SnapshotCreation {
 impl SnapshotRemoval {
     pub(super) fn run(self, matches: &ArgMatches) -> Result<(), CliError> {
         with_client(matches, async |client| {
-            let snapshot = client.find(&root_at(&self.path), &self.name).await?;
+            let snapshot = client.find_only(&root_at(&self.path), &self.name).await?;
             let subject = format!("the snapshot {} of {}", path_text(self.name.as_bytes()), self.path);
             let effect = format!("This removes {subject}, taken at {}, for good.", utc(snapshot.time));
             self.consent.ask_on_terminal(&effect).await?;

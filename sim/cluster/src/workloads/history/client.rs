@@ -209,7 +209,19 @@ impl Client {
         self.scene.check_states();
         self.scene.trace(|| format!("removes {snapshot:?}"));
         self.past().snapshots.on_removal_call(snapshot);
+        let nonce = self
+            .past()
+            .states
+            .all()
+            .find_map(|state| Some(state.catalog().record(snapshot.number)?.request.nonce));
         self.snapshots.remove_found(snapshot).await?;
+        if let Some(nonce) = nonce
+            && !snapshot.is_scheduled
+        {
+            let late =
+                self.snapshots.create_once(&SnapshotRoot::of(snapshot.root), &snapshot.name, nonce).await;
+            require(SWEPT, late.is_err(), || format!("a late copy of its request retakes {snapshot:?}"))?;
+        }
         require(SWEPT, !self.exists(snapshot), || format!("{snapshot:?} outlasts its removal"))
     }
 
