@@ -119,6 +119,7 @@ struct MetaServer {
     placing: futures::lock::Mutex<()>,
     slot_loads: Mutex<SlotLoads>,
     snapshot_queue: Mutex<snapshots::SnapshotQueue>,
+    open_diffs: Mutex<snapshots::OpenDiffs>,
     /// How many closed groups each session has left.
     groups_left: Mutex<BTreeMap<SessionId, u64>>,
     couriers: groups::Couriers,
@@ -192,6 +193,7 @@ async fn start_and_serve(env: Env, config: MetaServerConfig) -> Result<(), MetaS
         placing: futures::lock::Mutex::new(()),
         slot_loads: Mutex::default(),
         snapshot_queue: Mutex::default(),
+        open_diffs: Mutex::default(),
         groups_left: Mutex::default(),
         couriers: groups::Couriers::default(),
         admission: admission.clone(),

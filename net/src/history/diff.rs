@@ -4,6 +4,7 @@
 use super::client::{SnapshotClient, SnapshotError};
 use super::question::{Listing, PastAnswer, PastEntry, PastQuestion, QUESTIONS_MAX};
 use crate::convert::Malformed;
+use crate::proto::history::{ChangedRange, PathChange};
 use mooseng_core::history::{Snapshot, SnapshotNumber};
 use mooseng_core::id::{InodeId, SLOTS, Slot};
 use mooseng_core::namespace::{FileKind, Name};
@@ -53,10 +54,25 @@ impl Difference {
     }
 }
 
+impl From<&Difference> for PathChange {
+    fn from(difference: &Difference) -> Self {
+        let ranges = difference.ranges.iter();
+        let ranges = ranges
+            .map(|range| ChangedRange { offset: range.start, length: range.end.saturating_sub(range.start) });
+        Self {
+            change: difference.kind.sign().to_string(),
+            path: difference.path_bytes().into(),
+            kind: crate::proto::namespace::FileKind::from(difference.file_kind).into(),
+            inode: difference.inode.raw(),
+            ranges: ranges.collect(),
+        }
+    }
+}
+
 /// A diff in progress. All additions follow all removals, and a new directory precedes its contents.
 pub struct Diff<'a> {
     client: &'a mut SnapshotClient,
-    walk: Walk,
+    walk: DiffWalk,
 }
 
 impl<'a> Diff<'a> {
@@ -65,37 +81,25 @@ impl<'a> Diff<'a> {
         first: &Snapshot,
         second: &Snapshot,
     ) -> Result<Self, SnapshotError> {
-        let mut diff = Self { client, walk: Walk::new(first, second) };
-        while !diff.walk.tasks.is_empty() {
-            diff.step().await?;
-        }
-        diff.walk.descend(second.root);
+        let mut diff = Self { client, walk: DiffWalk::new(first, second) };
+        diff.step().await?;
         Ok(diff)
     }
 
     /// The next differences, sorted by path. `None` at the end.
     pub async fn next_page(&mut self) -> Result<Option<Vec<Difference>>, SnapshotError> {
         while self.walk.found.is_empty() {
-            if self.walk.tasks.is_empty() && self.walk.additions.is_empty() {
+            if self.walk.is_finished() {
                 return Ok(None);
             }
             self.step().await?;
         }
-        self.walk.found.sort_by(|one, other| one.path.cmp(&other.path));
         Ok(Some(std::mem::take(&mut self.walk.found)))
     }
 
     async fn step(&mut self) -> Result<(), SnapshotError> {
-        let tasks = self.walk.take_tasks();
-        let questions = Vec::from_iter(tasks.iter().map(|task| task.question.clone()));
-        let answers = self.client.read_past([self.walk.first, self.walk.second], questions).await?;
-        for (task, answer) in tasks.into_iter().zip(answers) {
-            match answer {
-                Some(answer) => self.walk.on_answer(task, answer)?,
-                None => self.walk.push(task),
-            }
-        }
-        Ok(())
+        let answers = self.client.read_past(self.walk.numbers(), self.walk.questions()).await?;
+        Ok(self.walk.on_answers(answers)?)
     }
 }
 
@@ -106,8 +110,10 @@ struct Task {
 }
 
 /// The pure part of a diff.
-struct Walk {
+pub struct DiffWalk {
     root: InodeId,
+    /// `None` once the descent has begun.
+    second_root: Option<InodeId>,
     first: SnapshotNumber,
     second: SnapshotNumber,
     changed: BTreeSet<InodeId>,
@@ -118,17 +124,21 @@ struct Walk {
     tasks: Vec<Task>,
     /// The listings of the second snapshot. They wait for all other tasks.
     additions: Vec<Task>,
-    found: Vec<Difference>,
+    /// The tasks whose answers come next.
+    asked: Vec<Task>,
+    /// Sorted by path. The driver takes them before it asks again.
+    pub found: Vec<Difference>,
 }
 
 fn at_root(kind: DifferenceKind, inode: InodeId) -> Difference {
     Difference { kind, path: Vec::new(), inode, file_kind: FileKind::Directory, ranges: Vec::new() }
 }
 
-impl Walk {
-    fn new(first: &Snapshot, second: &Snapshot) -> Self {
+impl DiffWalk {
+    pub fn new(first: &Snapshot, second: &Snapshot) -> Self {
         let mut walk = Self {
             root: first.root,
+            second_root: Some(second.root),
             first: first.number,
             second: second.number,
             changed: BTreeSet::new(),
@@ -136,6 +146,7 @@ impl Walk {
             children: BTreeMap::new(),
             tasks: Vec::new(),
             additions: Vec::new(),
+            asked: Vec::new(),
             found: Vec::new(),
         };
         let slots = match first.root.volume() {
@@ -146,7 +157,33 @@ impl Walk {
         for slot in slots {
             walk.search(PastQuestion::Changed { slot, old: walk.older(), new: walk.newer(), cursor: None });
         }
+        walk.choose_tasks();
         walk
+    }
+
+    pub fn numbers(&self) -> [SnapshotNumber; 2] {
+        [self.first, self.second]
+    }
+
+    pub fn is_finished(&self) -> bool {
+        self.asked.is_empty()
+    }
+
+    pub fn questions(&self) -> Vec<PastQuestion> {
+        self.asked.iter().map(|task| task.question.clone()).collect()
+    }
+
+    /// Takes an optional answer for each of [`Self::questions`].
+    pub fn on_answers(&mut self, answers: Vec<Option<PastAnswer>>) -> Result<(), Malformed> {
+        for (task, answer) in std::mem::take(&mut self.asked).into_iter().zip(answers) {
+            match answer {
+                Some(answer) => self.on_answer(task, answer)?,
+                None => self.push(task),
+            }
+        }
+        self.choose_tasks();
+        self.found.sort_by(|one, other| one.path.cmp(&other.path));
+        Ok(())
     }
 
     fn older(&self) -> SnapshotNumber {
@@ -168,7 +205,10 @@ impl Walk {
         self.push(Task { question, subject: at_root(DifferenceKind::Modified, self.root) });
     }
 
-    fn take_tasks(&mut self) -> Vec<Task> {
+    fn choose_tasks(&mut self) {
+        if let Some(second_root) = self.second_root.take_if(|_| self.tasks.is_empty()) {
+            self.descend(second_root);
+        }
         let stack = if self.tasks.is_empty() { &mut self.additions } else { &mut self.tasks };
         let mut weight = 0;
         let fitting = stack.iter().rev().take_while(|task| {
@@ -176,7 +216,7 @@ impl Walk {
             weight <= QUESTIONS_MAX
         });
         let rest = stack.len() - fitting.count();
-        stack.split_off(rest)
+        self.asked = stack.split_off(rest);
     }
 
     fn climb(&mut self, inode: InodeId) {

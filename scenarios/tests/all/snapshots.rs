@@ -15,6 +15,7 @@ use mooseng_meta_state::command::{CommandKind, GroupCommand};
 use mooseng_meta_state::snapshots::SnapshotCommand;
 use mooseng_net::history::{Difference, SnapshotClient, SnapshotError, SnapshotRefusal, SnapshotRoot};
 use mooseng_net::hosts::LeaderRoute;
+use mooseng_net::proto::history::{DiffSnapshotsRequest, HistoryClient, PathChange};
 use mooseng_net::proto::slot_moves::{MoveSlotsRequest, SlotMovesClient};
 use mooseng_net::rpc::ChannelConfig;
 use mooseng_sim_machine::Fault;
@@ -36,6 +37,24 @@ fn operator(env: &Env) -> SnapshotClient {
 
 async fn take(env: Env, path: &str, text: &str) -> Result<Snapshot, SnapshotError> {
     operator(&env).create(&SnapshotRoot::at(path), &file_name(text)).await
+}
+
+/// As a client of gRPC does.
+async fn diff_at_leader(env: Env, mut request: DiffSnapshotsRequest) -> Vec<PathChange> {
+    let mut route = route(&env);
+    let mut changes = Vec::new();
+    loop {
+        let call = move |channel, end| async move {
+            HistoryClient::new(channel).diff_snapshots(&request, end).await
+        };
+        let page = route.call(call).await.expect("a page");
+        assert!(request.page_token == 0 || route.call(call).await.is_err(), "a token must not skip a page");
+        changes.extend(page.changes);
+        request.page_token = page.next_page_token;
+        if request.page_token == 0 {
+            return changes;
+        }
+    }
 }
 
 fn refusal(result: Result<Snapshot, SnapshotError>) -> SnapshotRefusal {
@@ -104,8 +123,9 @@ impl Cluster {
         self.run(|env| take(env, path, text))
     }
 
-    fn remove(&mut self, path: &'static str, text: &'static str) -> Result<Snapshot, SnapshotError> {
-        self.run(|env| async move { operator(&env).remove(&SnapshotRoot::at(path), &file_name(text)).await })
+    fn remove(&mut self, path: &'static str, text: &str) -> Result<Snapshot, SnapshotError> {
+        let name = file_name(text);
+        self.run(|env| async move { operator(&env).remove(&SnapshotRoot::at(path), &name).await })
     }
 
     fn list(&mut self, path: &'static str) -> Vec<Snapshot> {
@@ -115,7 +135,10 @@ impl Cluster {
 
     fn diff(&mut self, pair: [&Snapshot; 2]) -> Result<String, SnapshotError> {
         let [first, second] = pair.map(Snapshot::clone);
+        let request = DiffSnapshotsRequest { first: first.number.0, second: second.number.0, page_token: 0 };
         let all = self.run(|env| async move { operator(&env).whole_diff(&first, &second).await })?;
+        let paged = self.run(|env| diff_at_leader(env, request));
+        assert!(paged.len() == all.len() && all.iter().all(|one| paged.contains(&one.into())), "{paged:?}");
         let line = |one: &Difference| {
             let ranges = String::from_iter(one.ranges.iter().map(|range| format!(":{range:?}")));
             format!("{}{}{ranges}", one.kind.sign(), one.path_bytes().escape_ascii())
@@ -161,7 +184,10 @@ fn a_snapshot_is_listed_and_removed_after_its_root_has_moved_or_gone() {
 
     cluster.mkdir(InodeId::ROOT, "old", 1);
     let namesake = cluster.take("/old", "c");
-    assert_eq!(cluster.remove("/old", "c"), namesake);
+    assert_eq!(refusal(cluster.remove("/old", "c")), SnapshotRefusal::Invalid);
+    let numbered = format!("c@{}", namesake.as_ref().expect("a snapshot").number.0);
+    assert_eq!(cluster.remove("/old", &numbered), namesake);
+    assert_eq!(refusal(cluster.remove("/old", &numbered)), SnapshotRefusal::NoSnapshot);
     assert_eq!(cluster.remove("/old", "c"), taken[2]);
 }
 
@@ -268,4 +294,45 @@ fn a_pause_yields_to_a_backup_and_its_barrier_then_fails() {
         });
         ended.expect("in time").is_err()
     });
+}
+
+#[test]
+fn an_rmdir_across_groups_outlasts_abandoned_barriers() {
+    let mut cluster = Cluster::start();
+    let other = cluster.mkdir(InodeId::ROOT, "other", 2);
+    for (number, parent, group, pauses) in
+        [(1, InodeId::ROOT, 2, true), (2, other, 1, true), (3, other, 1, false)]
+    {
+        cluster.mkdir(parent, "far", group);
+        let begun = cluster.testbed.call(cluster.leader(1), move |handle| async move {
+            let number = SnapshotNumber(number);
+            handle.barrier(BarrierStep::Drain(number)).await.expect("no intent");
+            if pauses {
+                handle.propose(SnapshotCommand::Barrier(number).into()).await.expect("a leader");
+            }
+        });
+        begun.expect("in time");
+        let began = cluster.run(|env| async move { env.clock().now() });
+        cluster.change(Op::Rmdir { parent, name: file_name("far") }).expect("rmdir");
+        let took = cluster.run(|env| async move { env.clock().now().since(began) });
+        assert!((500..2_500).contains(&took.as_millis()), "{took:?}");
+    }
+}
+
+#[test]
+fn a_schedule_reports_that_another_directory_has_its_path() {
+    let mut cluster = Cluster::start();
+    cluster.mkdir(InodeId::ROOT, "old", 2);
+    let root = SnapshotRoot::at("/old");
+    let keep = "30d=1".parse().ok();
+    cluster
+        .run(|env| async move { operator(&env).set_schedule(&root, keep.as_ref()).await })
+        .expect("a leader");
+    cluster.testbed.wait(3);
+    let fails =
+        |env: Env| async move { operator(&env).schedules(None).await.expect("a list")[0].failure.is_some() };
+    assert!(!cluster.run(fails));
+    cluster.rename((InodeId::ROOT, "old"), (InodeId::ROOT, "moved"));
+    cluster.mkdir(InodeId::ROOT, "old", 1);
+    assert!(cluster.run(fails));
 }

@@ -16,11 +16,12 @@ use mooseng_meta_maintenance::snapshots::ANSWER_BYTES_MAX;
 use mooseng_meta_state::snapshots::{Catalog, SnapshotCommand, SnapshotRequest};
 use mooseng_meta_state::{Field, State};
 use mooseng_net::convert;
-use mooseng_net::history::question::{PastQuestion, QUESTIONS_MAX};
+use mooseng_net::history::question::{PastAnswer, PastQuestion, QUESTIONS_MAX};
 use mooseng_net::proto::history::{
-    CreateSnapshotReply, CreateSnapshotRequest, History, ListSchedulesReply, ListSchedulesRequest,
-    ListSnapshotsReply, ListSnapshotsRequest, ReadPastReply, ReadPastRequest, RemoveSnapshotReply,
-    RemoveSnapshotRequest, SetScheduleReply, SetScheduleRequest, SnapshotInfo, SnapshotRoot,
+    CreateSnapshotReply, CreateSnapshotRequest, DiffSnapshotsReply, DiffSnapshotsRequest, History,
+    ListSchedulesReply, ListSchedulesRequest, ListSnapshotsReply, ListSnapshotsRequest, ReadPastReply,
+    ReadPastRequest, RemoveSnapshotReply, RemoveSnapshotRequest, SetScheduleReply, SetScheduleRequest,
+    SnapshotInfo, SnapshotRoot,
 };
 use mooseng_net::rpc::{Call, Code, Status};
 use std::collections::{BTreeMap, BTreeSet};
@@ -67,10 +68,13 @@ fn info(Snapshot { number, root, name, time, is_scheduled }: Snapshot, path: Byt
 }
 
 /// The snapshot that an earlier copy of the request has taken. Its path may lead elsewhere by now.
-fn taken_before(catalog: &Catalog, name: &Name, nonce: u64) -> Option<SnapshotInfo> {
-    let mut records = catalog.after(SnapshotNumber(0));
-    let (number, record) =
-        records.find(|(_, record)| record.request.nonce == nonce && record.request.name == *name)?;
+fn taken_before(catalog: &Catalog, root: &SnapshotRoot, name: &Name, nonce: u64) -> Option<SnapshotInfo> {
+    let has_root = |taken: &SnapshotRequest| match root.inode {
+        0 => nonce != 0 && parse_path(&root.path).is_ok_and(|(path, _)| path == taken.path),
+        inode => inode == taken.root.raw(),
+    };
+    let is_same = |taken: &SnapshotRequest| taken.nonce == nonce && taken.name == *name && has_root(taken);
+    let (number, record) = catalog.after(SnapshotNumber(0)).find(|(_, record)| is_same(&record.request))?;
     Some(info(record.snapshot(number), record.request.path.clone()))
 }
 
@@ -131,6 +135,28 @@ impl MetaServer {
         }
         Ok(Some((directory, path)))
     }
+
+    /// Answers at least one question. `None` if one of the snapshots is gone, so that answers may be incomplete.
+    pub(super) async fn read_past(
+        &self,
+        questions: &[PastQuestion],
+        snapshots: &[u32],
+    ) -> Result<Option<Vec<Option<PastAnswer>>>, Status> {
+        let mut failed = BTreeMap::new();
+        let answers = self.ask_about_past(questions, &mut failed).await;
+        if let Some((_, failure)) = failed.pop_first() {
+            return Err(Status::new(Code::Unavailable, failure.to_string()));
+        }
+        if answers.iter().all(Option::is_none) {
+            return Err(Status::overloaded("slots are moving between groups"));
+        }
+        // The sweep drops no record of a snapshot that still exists after the answers.
+        let catalog = self.confirmed(GroupId::ROOT).await?.2.catalog();
+        Ok(snapshots
+            .iter()
+            .all(|number| catalog.record(SnapshotNumber(*number)).is_some())
+            .then_some(answers))
+    }
 }
 
 impl HistoryService {
@@ -166,7 +192,7 @@ impl History for HistoryService {
         let nonce = plant!("retried-snapshot-is-refused", nonce, call.deadline.as_nanos());
         let (_, _, state) = server.confirmed(GroupId::ROOT).await?;
         let catalog = state.catalog();
-        if let Some(info) = taken_before(&catalog, &name, nonce) {
+        if let Some(info) = taken_before(&catalog, &root, &name, nonce) {
             return Ok(creation_reply(Ok(info)));
         }
         let (root, path) = match server.resolve_root(&state, &root).await {
@@ -244,23 +270,23 @@ impl History for HistoryService {
             return Err(invalid(format!("questions: send 1 to {QUESTIONS_MAX} valid ones")));
         }
         self.server.leading().await?;
-        let mut failed = BTreeMap::new();
-        let mut answers = self.server.ask_about_past(&questions, &mut failed).await;
-        if let Some((_, failure)) = failed.pop_first() {
-            return Err(Status::new(Code::Unavailable, failure.to_string()));
-        }
-        if answers.iter().all(Option::is_none) {
-            return Err(Status::overloaded("slots are moving between groups"));
-        }
+        let Some(mut answers) = self.server.read_past(&questions, &request.snapshots).await? else {
+            return Ok(ReadPastReply { answers: Bytes::new(), removed: true });
+        };
         let mut bytes = 0;
         for answer in &mut answers {
             answer.take_if(|_| bytes > ANSWER_BYTES_MAX);
             bytes += answer.to_bytes().len();
         }
-        // The sweep drops no record of a snapshot that still exists after the answers.
-        let catalog = self.server.confirmed(GroupId::ROOT).await?.2.catalog();
-        let removed =
-            request.snapshots.iter().any(|number| catalog.record(SnapshotNumber(*number)).is_none());
-        Ok(ReadPastReply { answers: answers.to_bytes(), removed })
+        Ok(ReadPastReply { answers: answers.to_bytes(), removed: false })
+    }
+
+    async fn diff_snapshots(
+        &self,
+        call: Call,
+        request: DiffSnapshotsRequest,
+    ) -> Result<DiffSnapshotsReply, Status> {
+        let end = self.server.env.clock().now() + self.wait_max(&call);
+        Box::pin(self.server.diff_page(request, end)).await
     }
 }
