@@ -76,7 +76,9 @@ const list = (snapshots, ...first) => [
 ];
 
 const missed = ({ missed, path, due_ms, failure }) =>
-  missed && notice("warning", `a snapshot of ${path} has been due since ${dateTime(due_ms)}${failure ? `: ${failure}` : ""}`);
+  missed
+    ? notice("warning", `a snapshot of ${path} has been due since ${dateTime(due_ms)}${failure ? `: ${failure}` : ""}`)
+    : Boolean(failure) && notice("warning", `the schedule of ${path}: ${failure}`);
 
 function changes(path, snapshots) {
   const names = snapshots.map(({ name }) => [name, name]).toReversed();

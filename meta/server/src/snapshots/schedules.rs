@@ -5,6 +5,7 @@ use super::service::parse_path;
 use crate::MetaServer;
 use bytes::Bytes;
 use futures::future::join_all;
+use mooseng_core::env::timeout;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::limit;
 use mooseng_core::schedule::Schedule;
@@ -23,6 +24,10 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 const PAGE_SCHEDULES_MAX: usize = 32;
+const ROOT_REMOVED: &str = "its directory was removed; set the schedule again, or end it";
+const ROOT_ELSEWHERE: &str = "its directory is no longer at this path; set the schedule again, or end it";
+/// Max time for which a list waits for the groups of the roots.
+const ROOTS_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// The schedules that are due, by their roots.
 pub(crate) type ScheduledAttempts = BTreeMap<InodeId, LastAttempt>;
@@ -126,9 +131,30 @@ impl MetaServer {
             Some(root) => Some(self.select_schedules(&state, root).await?.scheduled),
             None => None,
         };
-        let catalog = state.catalog();
+        let mut reply = self.schedules_page(&state.catalog(), request.after, wanted);
+        let _ = timeout(&self.env, ROOTS_WAIT_MAX, Box::pin(self.check_paths(&state, &mut reply.schedules)))
+            .await;
+        Ok(reply)
+    }
+
+    /// Otherwise a new directory at a schedule's path would seem to get snapshots.
+    async fn check_paths(&self, state: &State, schedules: &mut [ScheduleInfo]) {
+        for info in schedules {
+            let found = self.resolve_root(state, &SnapshotRoot::at(&info.path)).await;
+            if found.is_ok_and(|found| found.is_none_or(|(directory, _)| directory.raw() != info.root)) {
+                info.failure.get_or_insert_with(|| ROOT_ELSEWHERE.to_owned());
+            }
+        }
+    }
+
+    fn schedules_page(
+        &self,
+        catalog: &Catalog,
+        after: u64,
+        wanted: Option<Vec<InodeId>>,
+    ) -> ListSchedulesReply {
         let mut rest = catalog.schedules().filter(|(root, _)| {
-            root.raw() > request.after && wanted.as_ref().is_none_or(|wanted| wanted.contains(root))
+            root.raw() > after && wanted.as_ref().is_none_or(|wanted| wanted.contains(root))
         });
         let page = rest.by_ref().take(limit!(PAGE_SCHEDULES_MAX, 1)).map(|(root, record)| ScheduleInfo {
             root: root.raw(),
@@ -138,15 +164,13 @@ impl MetaServer {
             missed: catalog.is_missed(root, self.env.clock().wall()),
             failure: self.scheduled_attempts().get(&root).and_then(|last| last.failure.as_ref()).map(
                 |failure| match failure {
-                    Failure::NoDirectory => {
-                        "its directory was removed; set the schedule again, or end it".to_owned()
-                    }
+                    Failure::NoDirectory => ROOT_REMOVED.to_owned(),
                     failure => failure.to_string(),
                 },
             ),
         });
         let schedules = page.collect();
-        Ok(ListSchedulesReply { schedules, more: rest.next().is_some() })
+        ListSchedulesReply { schedules, more: rest.next().is_some() }
     }
 }
 

@@ -70,7 +70,7 @@ fn row(listed: &ListedSchedule) -> [String; 4] {
     let state = match (listed.is_missed, &listed.failure) {
         (true, Some(failure)) => format!("missed: {failure}"),
         (true, None) => "missed".to_owned(),
-        (false, Some(failure)) => format!("retrying: {failure}"),
+        (false, Some(failure)) => format!("warning: {failure}"),
         (false, None) => "on time".to_owned(),
     };
     [path_text(&listed.path), listed.schedule.to_string(), utc(listed.due), state]
