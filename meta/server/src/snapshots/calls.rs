@@ -9,7 +9,7 @@ use futures::future::{BoxFuture, join_all};
 use mooseng_core::env::{sleep, timeout};
 use mooseng_core::fields;
 use mooseng_core::history::SnapshotNumber;
-use mooseng_core::id::{GroupId, InodeId};
+use mooseng_core::id::{GroupId, InodeId, VolumeId};
 use mooseng_meta_maintenance::snapshots::{ANSWER_BYTES_MAX, answer_all};
 use mooseng_meta_raft::handle::Denied;
 use mooseng_meta_service::{BarrierStep, FileServiceHandle};
@@ -51,6 +51,8 @@ pub(super) enum GroupCall {
         questions: Vec<PastQuestion>,
         bytes_max: u32,
     },
+    /// Returns whether the catalog has a snapshot or a schedule in the volume.
+    HasRootIn(VolumeId),
 }
 
 /// What a group had at a barrier.
@@ -74,6 +76,7 @@ fields!(enum GroupCall {
     6 => RaiseVolume { number, root },
     7 => CountBytes(numbers),
     8 => ReadPast { questions, bytes_max },
+    9 => HasRootIn(volume),
 });
 fields!(struct Share { slots, roots });
 fields!(enum GroupReply {
@@ -118,6 +121,12 @@ impl MetaServer {
             GroupReply::Value(bytes) => Ok(T::from_bytes(&bytes).map_err(malformed)?),
             GroupReply::Failed(failure) => Err(failure.in_group(group)),
         }
+    }
+
+    /// Schedules count, too.
+    pub(crate) async fn has_snapshots_in(&self, volume: VolumeId) -> Result<bool, Status> {
+        let reply = self.call_about_snapshots(GroupId::ROOT, GroupCall::HasRootIn(volume)).await;
+        reply.map_err(|failure| Status::overloaded(&failure.to_string()))
     }
 
     fn reach_leader(&self, group: GroupId, call: Bytes) -> BoxFuture<'_, Result<Bytes, Status>> {
@@ -166,6 +175,9 @@ impl MetaServer {
             GroupCall::Abort(number) => handle.barrier(BarrierStep::End(number)).await?,
             GroupCall::RaiseVolume { number, root } => {
                 return Ok(self.raise_volume_number(group, root, number).await?.to_bytes());
+            }
+            GroupCall::HasRootIn(volume) => {
+                return Ok(self.confirmed(group).await?.2.catalog().has_root_in(volume).to_bytes());
             }
             GroupCall::CountBytes(numbers) => {
                 let (_, state) = handle.copy().await?;

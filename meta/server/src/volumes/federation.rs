@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// A gateway reports four times within this time.
 const REPORT_LIFETIME: Duration = Duration::from_secs(1);
-const HAS_SNAPSHOTS: &str = "this region has snapshots or schedules in the volume; find them with \
+pub(super) const HAS_SNAPSHOTS: &str = "this region has snapshots or schedules in the volume; find them with \
                              `mooseng snapshot ls` and `mooseng snapshot schedule`, and remove them first";
 
 #[derive(Default)]

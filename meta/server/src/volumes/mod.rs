@@ -183,6 +183,11 @@ impl CalledVolume<'_> {
             return Err(Status::new(Code::Denied, "command: this role may not propose it"));
         }
         let handle = self.server.with_session((self.group, self.handle.clone()), session).await?;
+        if matches!(command, VolumeCommand::Member(MemberCommand::SetPhase(Phase::Dropped)))
+            && Box::pin(self.server.has_snapshots_in(self.volume)).await?
+        {
+            return Ok(VolumeReply::Failed(VolumeError::Refused(federation::HAS_SNAPSHOTS.to_owned())));
+        }
         self.server.slot_loads().count(self.volume.slot(), SlotUse::Change);
         let mut step = VolumeStep { volume: self.volume, session, recalled: BTreeSet::new(), command };
         for _ in 0..PROPOSALS_MAX {

@@ -285,6 +285,12 @@ impl Volume<'_> {
         if let MemberCommand::SetPhase(Phase::Loading { .. } | Phase::Filling) = command {
             return Err(VolumeError::Refused("only an image starts this phase".into()));
         }
+        // The sweep ends the numbers once the catalog has no snapshot of the volume, and can get none.
+        if matches!(command, MemberCommand::SetPhase(Phase::Dropped))
+            && self.state.snapshot_numbers(Some(self.id)).is_saving()
+        {
+            return Err(VolumeError::Busy);
+        }
         let time = self.time;
         let before = member.vector.clone();
         member.execute(self, time, command)?;

@@ -5,6 +5,7 @@ use super::region::Region;
 use super::users::ROOT;
 use super::{Judged, Regions, Volume, WAIT_MAX, eventually};
 use crate::ClusterRun;
+use mooseng_client::Session;
 use mooseng_client::mount::{FsError, Mount};
 use mooseng_core::env::{Env, sleep, timeout};
 use mooseng_core::history::{Snapshot, View};
@@ -24,6 +25,7 @@ use mooseng_sim_oracle::past::image::Image;
 use mooseng_sim_oracle::past::origins::Origins;
 use mooseng_sim_regions::model::is_directory;
 use mooseng_sim_regions::name;
+use mooseng_volume::{MemberCommand, Phase, VolumeCommand, VolumeError, VolumeReply, VolumeRequest};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -175,6 +177,18 @@ async fn read_all(region: Arc<Region>, env: Env, snapshots: Vec<Snapshot>) -> Re
     Ok(())
 }
 
+/// The servers must not rely on the check of the operator's program.
+async fn require_refused_drop(region: Arc<Region>, env: Env, volume: VolumeId) -> Result<(), String> {
+    let session = Session::open(&env, region.session.clone()).await.map_err(|error| error.to_string())?;
+    let command = VolumeCommand::Member(MemberCommand::SetPhase(Phase::Dropped));
+    let reply = session.call_volume(volume, &VolumeRequest::Command(command)).await;
+    let _ = session.close().await;
+    match reply {
+        Ok(VolumeReply::Failed(VolumeError::Refused(_))) => Ok(()),
+        other => Err(format!("the drop of a volume with snapshots gives {other:?}")),
+    }
+}
+
 fn leftover(state: &State) -> Option<&'static str> {
     let leftovers = [
         ("an undo record", state.all_undo_records().next().is_some()),
@@ -240,11 +254,18 @@ impl Regions {
         volume: VolumeId,
     ) -> Judged {
         if self.observer.snapshots(region.site).iter().any(|snapshot| snapshot.root.volume() == Some(volume))
-            && region
+        {
+            if region
                 .operate(run, move |operator| async move { operator.remove_volume(volume).await })
                 .is_ok()
-        {
-            return Err((REGIONAL_PAST, format!("{} removes {volume:?}, which has snapshots", region.site)));
+            {
+                return Err((
+                    REGIONAL_PAST,
+                    format!("{} removes {volume:?}, which has snapshots", region.site),
+                ));
+            }
+            let task = require_refused_drop(region.clone(), run.sim.env(region.client), volume);
+            region.finish(run, REGIONAL_PAST, task)?;
         }
         self.end_past(run, region)
     }
