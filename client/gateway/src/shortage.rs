@@ -50,7 +50,9 @@ impl Relief {
         // An old but whole copy is worth more than one with gaps that it cannot fill.
         let written = lag.bytes.saturating_sub(peer.backlog_bytes);
         let missing = written.saturating_sub(next.removed_bytes).min(next.bytes);
-        let fits = next.bytes.saturating_add(missing) <= size.bytes.saturating_add(own.held_bytes);
+        // A member with gaps takes no snapshot, so its schedule would never remove those that hold the space.
+        let freed = own.held_bytes.saturating_sub(size.snapshot_bytes);
+        let fits = next.bytes.saturating_add(missing) <= size.bytes.saturating_add(freed);
         if !fits || own.held_bytes.max(peer.held_bytes) == 0 {
             return;
         }
@@ -87,8 +89,9 @@ mod tests {
     /// The member has 100 bytes. The home has 9 more changes, of which 5 are safe.
     fn deferred(mode: Mode, added: u64, overwritten: u64, removed_bytes: u64) -> u64 {
         let [mut home, mut own] = [0, 1].map(|number| status(mode, number));
-        own.size = Some(TreeSize { names: 1, bytes: 100, removed_bytes: 0 });
-        home.size = Some(TreeSize { names: 1, bytes: 100 + added - removed_bytes, removed_bytes });
+        own.size = Some(TreeSize { names: 1, bytes: 100, removed_bytes: 0, snapshot_bytes: 0 });
+        home.size =
+            Some(TreeSize { names: 1, bytes: 100 + added - removed_bytes, removed_bytes, snapshot_bytes: 0 });
         home.held_bytes = overwritten + removed_bytes;
         home.lags.insert(member(1), Lag { changes: 9, bytes: added + overwritten, oldest: None });
         home.progress.vector.advance(ChangeId { member: MemberId::HOME, number: 9 });
@@ -96,6 +99,21 @@ mod tests {
         let mut relief = Relief::default();
         relief.add_peer(&own, &home);
         relief.deferrable.get(MemberId::HOME)
+    }
+
+    #[test]
+    fn removed_files_make_no_space_while_snapshots_have_them() {
+        for (snapshot_bytes, deferred) in [(100, 0), (0, 1)] {
+            let [mut peer, mut own] = [0, 1].map(|number| status(Mode::Convergent, number));
+            own.size = Some(TreeSize { names: 0, bytes: 0, removed_bytes: 100, snapshot_bytes });
+            own.held_bytes = 100;
+            peer.size = Some(TreeSize { names: 1, bytes: 10, removed_bytes: 100, snapshot_bytes: 0 });
+            peer.lags.insert(member(1), Lag { changes: 1, bytes: 10, oldest: None });
+            peer.progress.vector.advance(ChangeId { member: member(0), number: 1 });
+            let mut relief = Relief::default();
+            relief.add_peer(&own, &peer);
+            assert_eq!(relief.deferrable.get(member(0)), deferred);
+        }
     }
 
     #[test]

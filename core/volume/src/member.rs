@@ -181,9 +181,11 @@ pub struct TreeSize {
     pub names: u64,
     pub bytes: u64,
     pub removed_bytes: u64,
+    /// About this many of those are also in the region's snapshots.
+    pub snapshot_bytes: u64,
 }
 
-fields!(struct TreeSize { names, bytes, removed_bytes });
+fields!(struct TreeSize { names, bytes, removed_bytes, snapshot_bytes });
 
 /// `bytes` includes payloads.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]

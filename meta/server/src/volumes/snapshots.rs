@@ -41,7 +41,9 @@ impl MetaServer {
                 }
                 Reply::Volume(Err(_)) if self.env.clock().now() < end => sleep(&self.env, RETRY_PAUSE).await,
                 Reply::Volume(Err(_)) => {
-                    return Err(Status::overloaded("the volume still merges changes or fetches their data"));
+                    return Err(Status::overloaded(
+                        "the volume still merges changes or fetches their data; on full disks, remove old snapshots",
+                    ));
                 }
                 other => return Err(crate::namespace::refused(&other)),
             }

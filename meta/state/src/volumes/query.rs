@@ -81,6 +81,7 @@ impl View<'_> {
                     names: totals.files.saturating_add(totals.directories),
                     bytes: self.state.inodes.weight_of(self.id.slot()),
                     removed_bytes: self.number(Number::RemovedBytes),
+                    snapshot_bytes: self.removed_bytes_in_snapshots(),
                 });
                 VolumeReply::Status(Box::new(status))
             }

@@ -2,17 +2,38 @@
 //!
 //! A snapshot has no remote bytes: other regions keep no old version for it.
 
-use super::Volume;
 use super::clear::ClearStep;
 use super::queue::Step;
-use super::records::Number;
+use super::records::{Number, Table};
 use super::space::{ALL_BYTES, Space};
+use super::{View, Volume};
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::InodeId;
 use mooseng_core::{plant, probe};
 use mooseng_meta_regions::Member;
-use mooseng_volume::{Phase, VolumeError};
+use mooseng_volume::{ChangeId, Phase, VolumeError};
 use std::ops::Range;
+
+/// Max removed files that an estimate examines.
+const SAMPLED_FILES_MAX: usize = 128;
+
+impl View<'_> {
+    /// Estimates the part of [`Number::RemovedBytes`] that no merge can free.
+    pub(super) fn removed_bytes_in_snapshots(self) -> u64 {
+        if !self.state.has_undo_records(self.id.slot()) {
+            return 0;
+        }
+        let mut sampled = 0;
+        let mut kept = 0;
+        for (file, (_, bytes)) in self.scan::<(ChangeId, u64)>(Table::Pins, &[], 0).take(SAMPLED_FILES_MAX) {
+            sampled += u128::from(bytes);
+            if InodeId::from_raw(file).is_some_and(|file| self.state.has_past(file)) {
+                kept += u128::from(bytes);
+            }
+        }
+        (u128::from(self.number(Number::RemovedBytes)).saturating_mul(kept) / sampled.max(1)) as u64
+    }
+}
 
 impl Step {
     /// The bytes of a file that the step may replace.
