@@ -4,6 +4,7 @@ use crate::calendar::{parse_utc, utc};
 use crate::id::InodeId;
 use crate::namespace::Name;
 use crate::time::WallTime;
+use std::ops::Range;
 
 /// The unlisted name in each directory that leads to its views.
 pub const VIEWS_NAME: &str = ".mooseng";
@@ -86,6 +87,31 @@ pub fn name_at(name: &[u8], removed: WallTime) -> Vec<u8> {
 pub fn older_name(name: &[u8]) -> Option<(&[u8], WallTime)> {
     let (stem, suffix) = name.split_at(name.len().checked_sub(TIME_SUFFIX_BYTES)?);
     Some((stem, parse_utc(str::from_utf8(suffix).ok()?.strip_prefix('@')?)?))
+}
+
+/// An unlisted attribute of each trash, whose value is its [`TrashGaps`].
+pub const TRASH_GAPS_XATTR: &str = "security.mooseng.trash-gaps";
+
+/// Why a user's view of one trash may lack files.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TrashGaps {
+    /// An early purge at these times, in any group, may have taken what it would have had at its last removal.
+    pub purge_times: Range<WallTime>,
+    /// The last removal of a name that only other users see.
+    pub hidden_at: Option<WallTime>,
+}
+
+impl TrashGaps {
+    /// Two or three times, little-endian.
+    pub fn encode(&self) -> Vec<u8> {
+        let times = [self.purge_times.start, self.purge_times.end].into_iter().chain(self.hidden_at);
+        times.flat_map(|time| time.0.to_le_bytes()).collect()
+    }
+
+    pub fn decode(value: &[u8]) -> Option<Self> {
+        let mut times = value.as_chunks().0.iter().map(|bytes| WallTime(i64::from_le_bytes(*bytes)));
+        Some(Self { purge_times: times.next()?..times.next()?, hidden_at: times.next() })
+    }
 }
 
 /// How many seconds a directory keeps removed names in its trash.

@@ -4,14 +4,14 @@
 //! that very inode, even if it is a symbolic link.
 
 use crate::convert::{kind_of, permissions};
-use crate::details::{self, CLASS_XATTR, DETAILS_XATTR, Details};
+use crate::details::{self, CLASS_XATTR, DETAILS_XATTR, Details, PURGE_XATTR, SPACE_XATTR};
 use crate::errno::from_system;
 use crate::views::{SNAPSHOTS, TRASH};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use mooseng_client::copier::{Attribute, Entry, Files, Found, NewInode, Status};
-use mooseng_client::mount::FsError;
+use mooseng_client::mount::{FsError, RestoreSpace};
 use mooseng_core::history::{VIEWS_NAME, View};
 use mooseng_core::namespace::{
     FileKind, InodeFlags, Name, Refusal, Target, XATTR_VALUE_BYTES_MAX, XattrName,
@@ -43,8 +43,11 @@ pub struct SystemFiles {
 
 pub struct SystemNode {
     descriptor: OwnedFd,
-    device: u64,
+    device: Device,
 }
+
+/// The numbers of a device and of its mount. A bind mount differs only in the second, which Linux has since 5.8.
+type Device = [u64; 2];
 
 pub type SystemFile = Found<SystemNode>;
 
@@ -67,9 +70,8 @@ fn pin(directory: impl AsFd, name: &[u8]) -> io::Result<OwnedFd> {
     fs::openat(directory, name, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())
 }
 
-/// Also returns the device.
-fn status_of(descriptor: &OwnedFd) -> io::Result<(Status, u64)> {
-    let stat = fs::statx(descriptor, "", AtFlags::EMPTY_PATH, StatxFlags::BASIC_STATS)?;
+fn status_of(descriptor: &OwnedFd) -> io::Result<(Status, Device)> {
+    let stat = fs::statx(descriptor, "", AtFlags::EMPTY_PATH, StatxFlags::BASIC_STATS | StatxFlags::MNT_ID)?;
     let time = |time: StatxTimestamp| {
         WallTime(time.tv_sec.saturating_mul(NANOS).saturating_add(time.tv_nsec.into()))
     };
@@ -78,6 +80,7 @@ fn status_of(descriptor: &OwnedFd) -> io::Result<(Status, u64)> {
         inode: stat.stx_ino,
         version: 0,
         volume: None,
+        group: None,
         kind: kind_of(stat.stx_mode.into()).ok_or(Errno::INVAL)?,
         mode: permissions(stat.stx_mode.into()),
         links: stat.stx_nlink,
@@ -98,7 +101,7 @@ fn status_of(descriptor: &OwnedFd) -> io::Result<(Status, u64)> {
         Err(Errno::OPNOTSUPP | Errno::NODATA) => status,
         read => read.and_then(|_| details::decode(words, status).ok_or(Errno::INVAL))?,
     };
-    Ok((status, fs::makedev(stat.stx_dev_major, stat.stx_dev_minor)))
+    Ok((status, [fs::makedev(stat.stx_dev_major, stat.stx_dev_minor), stat.stx_mnt_id]))
 }
 
 fn found(descriptor: io::Result<OwnedFd>) -> Result<SystemFile, FsError> {
@@ -323,6 +326,19 @@ impl Files for SystemFiles {
         view(directory, &[TRASH.as_bytes()])
     }
 
+    async fn last_early_purge(&self, live: &SystemNode) -> Result<Option<WallTime>, FsError> {
+        let mut time = [0_u8; 8];
+        let length = fs::getxattr(live.path(), PURGE_XATTR, &mut time).map_err(from_system)?;
+        Ok((length > 0).then_some(WallTime(i64::from_le_bytes(time))))
+    }
+
+    async fn restore_space(&self, directory: &SystemNode) -> Result<RestoreSpace, FsError> {
+        let mut words = [[0_u8; 8]; 2];
+        fs::getxattr(directory.path(), SPACE_XATTR, words.as_flattened_mut()).map_err(from_system)?;
+        let [shares_data, bytes_max] = words.map(u64::from_le_bytes);
+        Ok(RestoreSpace { shares_data: shares_data != 0, bytes_max })
+    }
+
     async fn status(&self, node: &SystemNode) -> Result<Status, FsError> {
         Ok(status_of(&node.descriptor).map_err(from_system)?.0)
     }
@@ -341,6 +357,13 @@ impl Files for SystemFiles {
 
     async fn xattr(&self, node: &SystemNode, name: &XattrName) -> Result<Bytes, FsError> {
         xattr(&node.path(), name).map_err(from_system)
+    }
+
+    async fn next_data(&self, file: &SystemNode, offset: u64) -> Result<Option<u64>, FsError> {
+        match file.reader(OFlags::empty()).and_then(|file| fs::seek(file, SeekFrom::Data(offset))) {
+            Err(Errno::NXIO) => Ok(None),
+            found => found.map(Some).map_err(from_system),
+        }
     }
 
     async fn read(&self, file: &SystemNode, offset: u64, length: usize) -> Result<Bytes, FsError> {

@@ -4,7 +4,7 @@
 use super::adapter::{Adapter, MountRef, reply_empty, reply_xattr};
 use super::cache_control::CACHE_XATTR_PREFIX;
 use super::convert::xattr_mode;
-use super::details::{self, CLASS_XATTR, DETAILS_XATTR};
+use super::details::{self, CLASS_XATTR, DETAILS_XATTR, PURGE_XATTR, SPACE_XATTR};
 use super::privilege::Checked;
 use super::process::{Capability, Process};
 use super::sync::SYNC_XATTR;
@@ -54,9 +54,26 @@ impl Adapter {
         if self.is_view(number) {
             return self.get_view_xattr(request, number, name, size, reply);
         }
+        if name == PURGE_XATTR && self.mount.has_views() {
+            let work = |mount: MountRef, _| async move {
+                Ok(Bytes::from_iter(
+                    mount.last_early_purge().await?.iter().flat_map(|time| time.0.to_le_bytes()),
+                ))
+            };
+            return self.serve(request, work, move |result| reply_xattr(reply, size, result));
+        }
+        if name == SPACE_XATTR {
+            let work = move |mount: MountRef, _| async move {
+                let space = mount.restore_space(mount.inode(number)?).await?;
+                let words = [space.shares_data.into(), space.bytes_max];
+                Ok(Bytes::copy_from_slice(words.map(u64::to_le_bytes).as_flattened()))
+            };
+            return self.serve(request, work, move |result| reply_xattr(reply, size, result));
+        }
         if name == DETAILS_XATTR {
             let work = move |mount: MountRef, caller| async move {
-                Ok(details::encode(View::Live, &mount.getattr(&caller, mount.inode(number)?).await?))
+                let attr = mount.getattr(&caller, mount.inode(number)?).await?;
+                Ok(details::encode(View::Live, &attr, mount.group_of(attr.inode)))
             };
             return self.serve(request, work, move |result| reply_xattr(reply, size, result));
         }

@@ -96,11 +96,31 @@ impl<F: Files> Copier<'_, F> {
         Ok(first == second && self.access_acl(one).await? == self.access_acl(other).await?)
     }
 
+    /// May further users than its owner list or search `new`, who could not do so in `old`?
+    pub(super) async fn admits_more(
+        &self,
+        new: &Found<F::Node>,
+        old: &Found<F::Node>,
+    ) -> Result<bool, FsError> {
+        const LIST_AND_SEARCH: u16 = 0o055;
+        let [new_bits, old_bits] = [new, old].map(|found| found.status.mode & LIST_AND_SEARCH);
+        if new_bits == 0 || old_bits == LIST_AND_SEARCH {
+            return Ok(false);
+        }
+        Ok(new_bits & !old_bits != 0
+            || new.status.gid != old.status.gid
+            || self.access_acl(new).await? != self.access_acl(old).await?)
+    }
+
     pub(super) async fn access_acl(&self, found: &Found<F::Node>) -> Result<Option<Bytes>, FsError> {
         Ok(self.xattrs(&found.node, &found.status).await?.remove(&XattrName::from(AclKind::Access)))
     }
 
-    async fn xattrs(&self, node: &F::Node, status: &Status) -> Result<BTreeMap<XattrName, Bytes>, FsError> {
+    pub(super) async fn xattrs(
+        &self,
+        node: &F::Node,
+        status: &Status,
+    ) -> Result<BTreeMap<XattrName, Bytes>, FsError> {
         if !status.may_have_xattrs {
             return Ok(BTreeMap::new());
         }

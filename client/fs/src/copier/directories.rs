@@ -2,7 +2,7 @@
 
 use super::plan::Folder;
 use super::temporary::{self, UNFINISHED_MODE};
-use super::{Attribute, Copier, Entry, Files, Found, NewInode, Task, unless};
+use super::{Attribute, Copier, Entry, Files, Found, NewInode, Task, locked, unless};
 use crate::mount::FsError;
 use mooseng_core::namespace::{InodeFlags, Name, Refusal};
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,6 +12,7 @@ const PRIVATE_MODE: u16 = 0o700;
 #[derive(Clone, Copy)]
 enum Step {
     Prepare,
+    MoveBack,
     Finish,
     Publish,
     Discard,
@@ -26,15 +27,17 @@ fn levels<N>(plan: &[Folder<N>]) -> Vec<Vec<&Folder<N>>> {
 impl<F: Files> Copier<'_, F> {
     pub(super) async fn prepare_directories(&self, plan: &[Folder<F::Node>]) {
         self.opened.store(0, Relaxed);
-        for level in levels(plan) {
+        for mut level in levels(plan) {
             self.take_step(plan, &level, Step::Prepare).await;
             let mut obsolete = Vec::new();
-            for folder in level {
+            for &folder in &level {
                 obsolete.extend(folder.work.obsolete.iter().map(|name| (folder, name)));
             }
             let removals =
                 self.all(obsolete.into_iter().map(|(folder, name)| self.remove_obsolete(folder, name)));
             removals.await;
+            level.retain(|folder| !folder.work.moves.is_empty());
+            self.take_step(plan, &level, Step::MoveBack).await;
         }
     }
 
@@ -74,6 +77,7 @@ impl<F: Files> Copier<'_, F> {
             _ if self.has_stopped() => return,
             Step::Prepare if folder.is_new => self.make(plan, folder).await,
             Step::Prepare => self.reuse(folder).await,
+            Step::MoveBack => self.move_back(folder).await,
             Step::Finish => self.finish(plan, folder).await,
             Step::Publish => self.publish(parent, folder).await,
         };
@@ -124,6 +128,7 @@ impl<F: Files> Copier<'_, F> {
 
     async fn make_private(&self, directory: &Found<F::Node>, mode: u16) -> Result<(), FsError> {
         let user = self.files.user();
+        self.report().has_closed = self.task == Task::Rollback;
         if directory.status.uid != user {
             // An export may squash this user.
             let owner = Attribute::Owner { uid: Some(user), gid: None };
@@ -134,7 +139,7 @@ impl<F: Files> Copier<'_, F> {
         self.files.set(&directory.node, Attribute::Mode(mode)).await
     }
 
-    async fn make_writable(&self, directory: &Found<F::Node>) -> Result<(), FsError> {
+    pub(super) async fn make_writable(&self, directory: &Found<F::Node>) -> Result<(), FsError> {
         if directory.status.flags != InodeFlags::NONE {
             self.files.set(&directory.node, Attribute::Flags(InodeFlags::NONE)).await?;
         }
@@ -170,24 +175,31 @@ impl<F: Files> Copier<'_, F> {
     async fn publish(&self, parent: &Folder<F::Node>, folder: &Folder<F::Node>) -> Result<(), FsError> {
         let Some((above, name)) = parent.target.get().zip(folder.path.last()) else { return Ok(()) };
         let Some((target, model)) = folder.target.get().zip(folder.origin.model()) else { return Ok(()) };
-        let directory = self.open(target).await?;
+        let inode = self.open(target).await?.status.inode;
         let above = self.open(above).await?;
-        self.files.rename(&above.node, &self.temporary_name(name), name, false).await?;
-        self.copy_flags(&model.status, &directory.node).await
+        let reminder = self.remind(&above, name, inode, model.status.flags).await?;
+        let renamed = self.files.rename(&above.node, &self.temporary_name(name), name, false).await;
+        if let Some(reminder) = reminder {
+            self.follow_reminder(parent, &reminder).await;
+        }
+        renamed
     }
 
-    /// Removes a tree that has not got its final name.
+    /// Removes a tree that has not got its final name, unless it may have the last copy of a file.
     async fn discard(&self, parent: &Folder<F::Node>, folder: &Folder<F::Node>) -> Result<(), FsError> {
         let Some((above, name)) = parent.target.get().zip(folder.path.last()) else { return Ok(()) };
         let Some(target) = folder.target.get() else { return Ok(()) };
         let above = self.open(above).await?;
         let name = self.temporary_name(name);
-        match unless(Refusal::NotFound, self.files.find(&above, &name).await)? {
-            Some(left) if left.status.inode == target.status.inode => {
-                self.remove_tree(&above, name, left).await
-            }
-            _ => Ok(()),
+        let left = unless(Refusal::NotFound, self.files.find(&above, &name).await)?;
+        let Some(left) = left.filter(|left| left.status.inode == target.status.inode) else { return Ok(()) };
+        if self.last_early_purge().await? <= self.known_purge {
+            return self.remove_tree(&above, name, left).await;
         }
+        let kept = Name::new(format!("partly-restored-{}", left.status.inode))?;
+        self.files.rename(&above.node, &name, &kept, false).await?;
+        self.report().kept.push(parent.path.iter().cloned().chain([kept]).collect());
+        Ok(())
     }
 
     async fn remove_obsolete(&self, folder: &Folder<F::Node>, name: &Name) {
@@ -226,6 +238,7 @@ impl<F: Files> Copier<'_, F> {
                 break;
             }
             let Some(entry) = entries.pop() else {
+                locked(&self.removed_directories).insert(directory.status.inode);
                 drop(directory);
                 let above = open.last().map_or(parent, |(_, _, above)| above);
                 self.files.remove(&above.node, &name, true).await?;

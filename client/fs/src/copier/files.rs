@@ -1,12 +1,12 @@
 //! What the copier needs of a file system. No call takes a path or follows a symbolic link, so another user cannot
 //! redirect it.
 
-use crate::mount::FsError;
+use crate::mount::{FsError, RestoreSpace};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use mooseng_core::class::StorageClass;
 use mooseng_core::history::View;
-use mooseng_core::id::VolumeId;
+use mooseng_core::id::{GroupId, VolumeId};
 use mooseng_core::namespace::{AclSummary, Attr, FileKind, InodeFlags, Name, Target, XattrName};
 use mooseng_core::time::WallTime;
 
@@ -28,12 +28,17 @@ pub trait Files: Sync {
     /// Finds a real entry, so never the way to the views.
     fn find(&self, directory: &Found<Self::Node>, name: &Name) -> impl Call<Found<Self::Node>>;
     fn trash(&self, directory: &Found<Self::Node>) -> impl Call<Found<Self::Node>>;
+    /// Asks the cluster of a live inode.
+    fn last_early_purge(&self, live: &Self::Node) -> impl Call<Option<WallTime>>;
+    fn restore_space(&self, directory: &Self::Node) -> impl Call<RestoreSpace>;
     fn status(&self, node: &Self::Node) -> impl Call<Status>;
     fn list(&self, directory: &Self::Node) -> impl Call<Vec<Entry>>;
     fn read_link(&self, link: &Self::Node) -> impl Call<Target>;
     /// Includes the ACLs.
     fn xattrs(&self, node: &Self::Node) -> impl Call<Vec<(XattrName, Bytes)>>;
     fn xattr(&self, node: &Self::Node, name: &XattrName) -> impl Call<Bytes>;
+    /// The first offset from `offset` on that is in no hole.
+    fn next_data(&self, file: &Self::Node, offset: u64) -> impl Call<Option<u64>>;
     fn read(&self, file: &Self::Node, offset: u64, length: usize) -> impl Call<Bytes>;
 
     /// Fails if the name exists. Except for a regular file, the result is whatever has the name just afterwards.
@@ -69,6 +74,8 @@ pub struct Status {
     pub inode: u64,
     pub version: u64,
     pub volume: Option<VolumeId>,
+    /// Only a hint for the order of the work.
+    pub group: Option<GroupId>,
     pub kind: FileKind,
     pub mode: u16,
     pub links: u32,
@@ -94,6 +101,7 @@ impl Status {
             inode: attr.inode.raw(),
             version: attr.version,
             volume: attr.inode.volume(),
+            group: None,
             kind: attr.kind,
             mode: attr.mode,
             links: attr.links,

@@ -1,8 +1,9 @@
 //! Copies all of a plan but its directories. One worker gets all names of a file, so hard links need no lock.
 
+use super::flags::Reminder;
 use super::place::Recent;
 use super::plan::{Folder, SourceFile};
-use super::{Copier, Files, Found, NewInode, Status, Task, unless};
+use super::{Copier, Files, Found, NewInode, Status, Task, interrupted, unless};
 use crate::mount::FsError;
 use mooseng_core::namespace::{FileKind, InodeFlags, Name, Refusal};
 use mooseng_core::{plant, probe};
@@ -10,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Max files that a worker takes at once. The kernel lets only one thread create names in a directory.
-const BATCH_FILES_MAX: usize = 64;
+const BATCH_FILES_MAX: usize = 16;
 const COMPARED_BYTES: usize = 1 << 20;
 
 /// A name of the target.
@@ -37,6 +38,8 @@ struct Worker<N> {
     source: Option<Recent<N>>,
     target: Option<Recent<N>>,
     original: Option<Original<N>>,
+    /// That of the last name.
+    reminder: Option<Reminder>,
 }
 
 /// The names of each file, in the order of the plan.
@@ -68,7 +71,12 @@ fn present<N>(plan: &[Folder<N>]) -> Present<'_, N> {
 
 impl<F: Files> Copier<'_, F> {
     pub(super) async fn copy_leaves(&self, plan: &[Folder<F::Node>]) {
-        let files = by_file(plan);
+        let mut files = by_file(plan);
+        // Workers in one group share its commits and its read barriers.
+        files.sort_by_key(|names| {
+            let Leaf { at, source } = &names[0];
+            (at.folder.target.get().map(|target| target.status.group), source.place.status.group)
+        });
         let present = present(plan);
         let batch = (files.len() / (4 * F::WORKERS)).clamp(1, BATCH_FILES_MAX);
         let copies = self.all(files.chunks(batch).map(|batch| self.copy_batch(batch, &present)));
@@ -76,19 +84,26 @@ impl<F: Files> Copier<'_, F> {
     }
 
     async fn copy_batch(&self, files: &[Vec<Leaf<'_, F::Node>>], present: &Present<'_, F::Node>) {
-        let mut worker = Worker { source: None, target: None, original: None };
+        let mut worker = Worker { source: None, target: None, original: None, reminder: None };
         for names in files {
+            let mut reminders = Vec::new();
             for leaf in names {
                 if self.has_stopped() {
                     return;
                 }
                 let result = self.copy_leaf(leaf, names.len() > 1, present, &mut worker).await;
                 self.check_name(&leaf.at, result);
+                reminders.extend(worker.reminder.take().map(|reminder| (leaf.at.folder, reminder)));
             }
             // Flags forbid further links.
-            if let Some(Original { source, copy }) = worker.original.take() {
+            if let Some(Original { source, copy }) = worker.original.take()
+                && reminders.is_empty()
+            {
                 let result = self.copy_flags(&source, &copy.node).await;
                 self.check_name(&names[0].at, result);
+            }
+            for (folder, reminder) in reminders {
+                self.follow_reminder(folder, &reminder).await;
             }
         }
     }
@@ -139,7 +154,7 @@ impl<F: Files> Copier<'_, F> {
                     (copy.status.inode == inode).then_some(Original { source: source.status, copy });
             }
         }
-        if !is_final && let Err(error) = self.rename(&directory, &name, at.name).await {
+        if !is_final && let Err(error) = self.rename(&directory, &name, at.name, worker).await {
             self.give_up(at, &directory, &name, error).await;
             return Ok(());
         }
@@ -162,7 +177,16 @@ impl<F: Files> Copier<'_, F> {
         self.fail(&at.folder.path, Some(at.name), is_fatal, error);
     }
 
-    async fn rename(&self, directory: &Found<F::Node>, from: &Name, to: &Name) -> Result<(), FsError> {
+    async fn rename(
+        &self,
+        directory: &Found<F::Node>,
+        from: &Name,
+        to: &Name,
+        worker: &mut Worker<F::Node>,
+    ) -> Result<(), FsError> {
+        if let Some(Original { source, copy }) = &worker.original {
+            worker.reminder = self.remind(directory, to, copy.status.inode, source.flags).await?;
+        }
         let replaces = self.task == Task::Rollback;
         match self.files.rename(&directory.node, from, to, replaces).await {
             Err(FsError::Refused(Refusal::NotPermitted)) if replaces => {
@@ -260,6 +284,30 @@ impl<F: Files> Copier<'_, F> {
         Ok(None)
     }
 
+    /// Is a live file as a snapshot has it? If only its links have changed, a copy would part it from those outside.
+    pub(super) async fn may_stay(
+        &self,
+        old: &Found<F::Node>,
+        live: &Found<F::Node>,
+    ) -> Result<bool, FsError> {
+        if old.status.inode != live.status.inode {
+            return Ok(false);
+        }
+        if plant!("rollback-keeps-changed-file", old.status.is_unchanged(&live.status), true) {
+            return Ok(true);
+        }
+        let [then, now] = [old.status, live.status]
+            .map(|status| (status.uid, status.gid, status.class, status.flags, status.blocks));
+        let is_equal = async {
+            Ok(self.is_copy(old, live).await?
+                && self.xattrs(&old.node, &old.status).await?
+                    == self.xattrs(&live.node, &live.status).await?)
+        };
+        Ok(live.status.links > 1
+            && then == now
+            && unless(Refusal::AccessDenied, is_equal.await)? == Some(true))
+    }
+
     async fn is_copy(&self, source: &Found<F::Node>, copy: &Found<F::Node>) -> Result<bool, FsError> {
         let user = self.files.user();
         let has_owner = (copy.status.uid, copy.status.gid) == (source.status.uid, source.status.gid)
@@ -273,7 +321,15 @@ impl<F: Files> Copier<'_, F> {
         if source.status.kind == FileKind::Symlink {
             return Ok(self.files.read_link(&source.node).await? == self.files.read_link(&copy.node).await?);
         }
-        for offset in (0..source.status.size).step_by(COMPARED_BYTES) {
+        let mut compared = 0;
+        while compared < source.status.size {
+            if self.has_stopped() {
+                return Err(interrupted());
+            }
+            let in_source = self.files.next_data(&source.node, compared).await?;
+            let in_copy = self.files.next_data(&copy.node, compared).await?;
+            let Some(offset) = in_source.into_iter().chain(in_copy).min() else { break };
+            compared = offset + COMPARED_BYTES as u64;
             let wanted = self.files.read(&source.node, offset, COMPARED_BYTES).await?;
             if wanted != self.files.read(&copy.node, offset, COMPARED_BYTES).await? {
                 return Ok(false);

@@ -5,10 +5,13 @@
 mod attributes;
 mod directories;
 mod files;
+mod flags;
 mod leaves;
 mod mount_files;
+mod moves;
 mod place;
 mod plan;
+mod space;
 mod temporary;
 
 pub use files::{Attribute, Call, Entry, Files, Found, NewInode, Status};
@@ -23,11 +26,10 @@ use mooseng_core::namespace::{Name, Refusal};
 use mooseng_core::time::WallTime;
 use place::Place;
 use plan::{Folder, Offer, Origin, SourceFile};
+use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-/// An unlisted attribute of a trash: the time of an early purge that may have taken from it, little-endian.
-pub const EARLY_PURGE_XATTR: &str = "security.mooseng.early-purge";
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 #[derive(Clone, Debug, Default)]
 pub struct Report {
@@ -39,6 +41,16 @@ pub struct Report {
     pub other_owners: u64,
     /// The last early purge that may have taken files which this restore would have copied.
     pub early_purge: Option<WallTime>,
+    /// A group has not said whether it has purged early.
+    pub is_purge_unknown: bool,
+    /// The directories whose trash has names that only other users see.
+    pub partly_hidden: Vec<Vec<Name>>,
+    /// The directories that a rollback has removed in another place, and copied.
+    pub replaced: Vec<Vec<Name>>,
+    /// The unfinished trees that stay, because an early purge may have taken their sources meanwhile.
+    pub kept: Vec<Vec<Name>>,
+    /// A rollback has closed directories to other users until its end.
+    pub has_closed: bool,
     /// What it has left out.
     pub failures: Vec<Failure>,
     /// Why it has stopped early. It has then tried to remove its unfinished trees, which the counts include.
@@ -81,19 +93,36 @@ impl Task {
 }
 
 /// One run.
-pub struct Copier<'a, F> {
+pub struct Copier<'a, F: Files> {
     files: &'a F,
     run: u64,
     task: Task,
     /// Counts the directories that have asked to stay open.
     opened: AtomicUsize,
+    /// When an early purge may have taken from each trash that the plan has read.
+    purge_times: Mutex<Vec<Range<WallTime>>>,
+    /// The live directory from which a restore reads.
+    restored: Option<Arc<Place<F::Node>>>,
+    /// The last early purge before a restore began to copy.
+    known_purge: Option<WallTime>,
+    removed_directories: Mutex<BTreeSet<u64>>,
     report: Mutex<Report>,
 }
 
 impl<'a, F: Files> Copier<'a, F> {
     /// `run` is random. It keeps the temporary names of two runs apart.
     pub fn new(files: &'a F, run: u64) -> Self {
-        Self { files, run, task: Task::Rollback, opened: AtomicUsize::new(0), report: Mutex::default() }
+        Self {
+            files,
+            run,
+            task: Task::Rollback,
+            opened: AtomicUsize::new(0),
+            purge_times: Mutex::default(),
+            restored: None,
+            known_purge: None,
+            removed_directories: Mutex::default(),
+            report: Mutex::default(),
+        }
     }
 
     /// Copies a file or a tree of any view to a new name.
@@ -121,9 +150,10 @@ impl<'a, F: Files> Copier<'a, F> {
     ) -> Report {
         self.task = Task::Restore { since };
         let top = Place::top(top);
+        self.restored = Some(top.clone());
         let origin = Origin { sources: Vec::new(), live: Some(top.clone()) };
         let plan = match to {
-            None => self.plan(vec![Folder::top(origin, top)], 0, path).await,
+            None => self.plan(vec![Folder::top(origin, top.clone())], 0, path).await,
             Some((parent, name)) => {
                 let offer = self.offer_at(origin, path).await;
                 match self.check(&[], Some(&name), offer).flatten() {
@@ -132,7 +162,28 @@ impl<'a, F: Files> Copier<'a, F> {
                 }
             }
         };
+        self.check_space(&plan).await;
+        let has_trash = !locked(&self.purge_times).is_empty();
+        if has_trash && self.note_early_purge(since).await.is_err() {
+            self.report().is_purge_unknown = true;
+        }
         self.execute(plan).await
+    }
+
+    /// `None` unless this is a restore.
+    async fn last_early_purge(&self) -> Result<Option<WallTime>, FsError> {
+        let Some(top) = &self.restored else { return Ok(None) };
+        self.files.last_early_purge(&self.open(top).await?.node).await
+    }
+
+    /// Call this after the planning. A later purge makes a copy fail.
+    async fn note_early_purge(&mut self, since: Option<WallTime>) -> Result<(), FsError> {
+        let last = self.last_early_purge().await?;
+        self.known_purge = last;
+        let purge_times = locked(&self.purge_times);
+        self.report().early_purge =
+            last.filter(|last| Some(*last) >= since && purge_times.iter().any(|times| times.contains(last)));
+        Ok(())
     }
 
     /// Makes a live directory equal to one of a snapshot. Unchanged files and the volumes below it stay as they are.
@@ -146,6 +197,18 @@ impl<'a, F: Files> Copier<'a, F> {
         self.prepare_directories(&plan).await;
         self.copy_leaves(&plan).await;
         self.finish_directories(&plan).await;
+        let removed = std::mem::take(&mut *locked(&self.removed_directories));
+        for folder in &plan {
+            for reminder in &folder.work.reminders {
+                if !self.has_stopped() {
+                    self.follow_reminder(folder, reminder).await;
+                    self.report().copied += 1;
+                }
+            }
+            if folder.origin.model().is_some_and(|model| removed.contains(&model.status.inode)) {
+                self.report().replaced.push(folder.path.clone());
+            }
+        }
         std::mem::take(&mut *self.report())
     }
 
@@ -166,8 +229,7 @@ impl<'a, F: Files> Copier<'a, F> {
     fn has_stopped(&self) -> bool {
         let mut report = self.report();
         if self.files.is_interrupted() {
-            let error = FsError::Io { what: "interrupted".to_owned() };
-            report.fatal.get_or_insert(Failure { path: Vec::new(), error });
+            report.fatal.get_or_insert(Failure { path: Vec::new(), error: interrupted() });
         }
         report.fatal.is_some()
     }
@@ -220,6 +282,10 @@ impl<T: Send> Queue<'_, T> {
         results.sort_by_key(|(index, _)| *index);
         results.into_iter().map(|(_, result)| result).collect()
     }
+}
+
+fn interrupted() -> FsError {
+    FsError::Io { what: "interrupted".to_owned() }
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

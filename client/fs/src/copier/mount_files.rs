@@ -2,7 +2,8 @@
 
 use super::{Attribute, Entry, Files, Found, NewInode, Status};
 use crate::mount::{
-    AccessMode, FsError, HandleId, Mount, Reserve, Seek, ViewFile, WriteMode, unexpected_reply,
+    AccessMode, FsError, HandleId, Mount, Reserve, RestoreSpace, Seek, ViewFile, WriteMode, seek_by_maps,
+    unexpected_reply,
 };
 use bytes::Bytes;
 use futures::FutureExt;
@@ -13,6 +14,7 @@ use mooseng_core::namespace::{
     Access, Answer, Attr, AttrChange, Caller, FileKind, Name, NewTime, Op, Query, Refusal, RenameMode,
     Target, XattrMode, XattrName,
 };
+use mooseng_core::time::WallTime;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 const PAGE_ENTRIES: u32 = 256;
@@ -171,6 +173,14 @@ impl Files for MountFiles<'_> {
         self.query_found(View::Trash, Query::GetAttr { inode: directory.node.inode }).await
     }
 
+    async fn last_early_purge(&self, _: &MountNode) -> Result<Option<WallTime>, FsError> {
+        self.call()?.last_early_purge().boxed().await
+    }
+
+    async fn restore_space(&self, directory: &MountNode) -> Result<RestoreSpace, FsError> {
+        self.call()?.restore_space(directory.inode).boxed().await
+    }
+
     async fn status(&self, node: &MountNode) -> Result<Status, FsError> {
         Ok(self.query_found(node.view, Query::GetAttr { inode: node.inode }).await?.status)
     }
@@ -221,6 +231,11 @@ impl Files for MountFiles<'_> {
             Answer::Value(value) => Ok(value),
             other => Err(unexpected_reply(&other)),
         }
+    }
+
+    async fn next_data(&self, file: &MountNode, offset: u64) -> Result<Option<u64>, FsError> {
+        let map = |query| self.query(file.view, query);
+        seek_by_maps(file.inode, offset, Seek::Data, map).boxed().await
     }
 
     async fn read(&self, file: &MountNode, offset: u64, length: usize) -> Result<Bytes, FsError> {

@@ -1,13 +1,14 @@
 //! Reads the sources and the target, and decides what to copy and to remove. Changes nothing.
 
+use super::flags::Reminder;
+use super::moves::Move;
 use super::place::Place;
 use super::temporary::{self, UNFINISHED_MODE, is_temporary};
-use super::{Copier, EARLY_PURGE_XATTR, Entry, Files, Found, Task, unless};
+use super::{Copier, Entry, Files, Found, Task, locked};
 use crate::mount::FsError;
-use mooseng_core::history::{View, name_stem, older_name};
+use mooseng_core::history::{TRASH_GAPS_XATTR, TrashGaps, View, name_stem, older_name};
 use mooseng_core::namespace::{Name, Refusal, XattrName};
-use mooseng_core::time::WallTime;
-use mooseng_core::{plant, probe};
+use mooseng_core::probe;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
@@ -39,7 +40,10 @@ pub(super) struct Work<N> {
     pub(super) obsolete: Vec<Name>,
     /// The files that stay, by the numbers of the source files that they may stand for.
     pub(super) present: Vec<(u64, Name)>,
-    children: Vec<Folder<N>>,
+    pub(super) moves: Vec<Move>,
+    /// Those of earlier runs.
+    pub(super) reminders: Vec<Reminder>,
+    pub(super) children: Vec<Folder<N>>,
 }
 
 pub(super) struct SourceFile<N> {
@@ -55,7 +59,7 @@ pub(super) struct Offer<N> {
     pub(super) origin: Origin<N>,
 }
 
-type Offers<N> = BTreeMap<Name, Offer<N>>;
+pub(super) type Offers<N> = BTreeMap<Name, Offer<N>>;
 
 impl<N> Offer<N> {
     pub(super) fn new() -> Self {
@@ -72,7 +76,14 @@ impl<N> Origin<N> {
 
 impl<N> Work<N> {
     fn new() -> Self {
-        Self { leaves: Vec::new(), obsolete: Vec::new(), present: Vec::new(), children: Vec::new() }
+        Self {
+            leaves: Vec::new(),
+            obsolete: Vec::new(),
+            present: Vec::new(),
+            moves: Vec::new(),
+            reminders: Vec::new(),
+            children: Vec::new(),
+        }
     }
 }
 
@@ -81,7 +92,7 @@ impl<N> Folder<N> {
         Self::new(Vec::new(), origin, Some(target))
     }
 
-    fn child(&self, name: Name, origin: Origin<N>, target: Option<Arc<Place<N>>>) -> Self {
+    pub(super) fn child(&self, name: Name, origin: Origin<N>, target: Option<Arc<Place<N>>>) -> Self {
         Self::new(self.path.iter().cloned().chain([name]).collect(), origin, target)
     }
 
@@ -109,6 +120,7 @@ fn mark_changes<N>(plan: &mut [Folder<N>], task: Task, way: usize) {
     for index in (0..plan.len()).rev() {
         let folder = &mut plan[index];
         folder.changes |= !folder.work.leaves.is_empty() || !folder.work.obsolete.is_empty();
+        folder.changes |= !folder.work.moves.is_empty();
         folder.changes |= folder.is_new && !folder.origin.sources.is_empty() && folder.path.len() >= way;
         folder.changes |= task == Task::Rollback && folder.differs();
         if folder.is_new && folder.changes {
@@ -160,9 +172,9 @@ impl<F: Files> Copier<'_, F> {
     ) -> Vec<Folder<F::Node>> {
         let top = Folder::top(Offer::new().origin, Place::top(parent));
         let work = self.compare(&top, Offers::from([(name.clone(), offer)]), Some(&name)).await;
-        let Some(work) = self.check(&[], Some(&name), work) else { return Vec::new() };
-        let may_merge = matches!(self.task, Task::Restore { .. });
-        if work.leaves.is_empty() && !work.children.iter().any(|child| child.is_new || may_merge) {
+        let Some(mut work) = self.check(&[], Some(&name), work) else { return Vec::new() };
+        work.children.retain(|child| child.is_new || matches!(self.task, Task::Restore { .. }));
+        if work.leaves.is_empty() && work.children.is_empty() && work.reminders.is_empty() {
             self.fail(&[], Some(&name), true, Refusal::Exists.into());
         }
         let mut plan = vec![top];
@@ -276,14 +288,10 @@ impl<F: Files> Copier<'_, F> {
                     continue;
                 }
                 if is_directory {
-                    let place = self.place(source, Some(&name), found);
                     let origin = &mut offers.entry(name.clone()).or_insert_with(Offer::new).origin;
-                    // Another user may have taken the name, to get the files that the directory has hidden.
-                    let owners = [place.status.uid, self.files.user()];
-                    if origin.model().is_none_or(|newer| owners.contains(&newer.status.uid)) {
-                        origin.sources.push(place);
-                    } else {
-                        self.fail(path, Some(&name), false, Refusal::Exists.into());
+                    match self.check_merge(&found, origin).await {
+                        Ok(()) => origin.sources.push(self.place(source, Some(&name), found)),
+                        Err(error) => self.fail(path, Some(&name), false, error),
                     }
                     continue;
                 }
@@ -292,14 +300,30 @@ impl<F: Files> Copier<'_, F> {
             offers.insert(name, Offer { file: Some(file), ..Offer::new() });
         }
         if directory.status.view == View::Trash && (only.is_none() || offers.is_empty()) {
-            let time = match self.files.xattr(&directory.node, &XattrName::new(EARLY_PURGE_XATTR)?).await {
+            let gaps = match self.files.xattr(&directory.node, &XattrName::new(TRASH_GAPS_XATTR)?).await {
                 Err(FsError::Refused(_)) => None,
-                value => value?.first_chunk().map(|bytes| WallTime(i64::from_le_bytes(*bytes))),
+                value => TrashGaps::decode(&value?),
             };
-            if time >= since {
-                let mut report = self.report();
-                report.early_purge = report.early_purge.max(time);
+            let Some(TrashGaps { purge_times, hidden_at }) = gaps else { return Ok(()) };
+            locked(&self.purge_times).push(purge_times);
+            if only.is_none() && hidden_at > since {
+                self.report().partly_hidden.push(path.to_vec());
             }
+        }
+        Ok(())
+    }
+
+    /// Fails if the files of a removed directory may not enter the newer one of its name.
+    async fn check_merge(&self, removed: &Found<F::Node>, origin: &Origin<F::Node>) -> Result<(), FsError> {
+        let Some(newer) = origin.model() else { return Ok(()) };
+        // Another user may have taken the name, to get the files that the directory has hidden.
+        if ![removed.status.uid, self.files.user()].contains(&newer.status.uid) {
+            return Err(Refusal::Exists.into());
+        }
+        let newer = self.open(newer).await?;
+        if self.admits_more(&newer, removed).await? {
+            let what = "admits other users than the removed directory did; run `chmod 700` on it or move it away, and repeat the command";
+            return Err(FsError::Io { what: what.to_owned() });
         }
         Ok(())
     }
@@ -314,7 +338,13 @@ impl<F: Files> Copier<'_, F> {
         if let Some(target) = folder.target.get() {
             let directory = self.open(target).await?;
             let mut recent = None;
-            for entry in self.entries(&directory, only).await? {
+            let mut entries = self.entries(&directory, only).await?;
+            if self.task == Task::Rollback {
+                entries = self.plan_moves(folder, &directory, entries, &mut offers, &mut work).await?;
+            } else {
+                work.reminders = self.find_reminders(&directory, &entries, only.is_none()).await?;
+            }
+            for entry in entries {
                 let name = entry.name;
                 if self.task != Task::Rollback && !entry.is_directory {
                     let removed = offers.remove(&name).and_then(|offer| offer.file);
@@ -337,11 +367,8 @@ impl<F: Files> Copier<'_, F> {
                     if let Some(file) = &offer.file
                         && !found.status.is_directory()
                     {
-                        let old = self.open_source(file, &mut recent).await?.status;
-                        let is_same = old.inode == found.status.inode;
-                        if is_same
-                            && plant!("rollback-keeps-changed-file", old.is_unchanged(&found.status), true)
-                        {
+                        let old = self.open_source(file, &mut recent).await?;
+                        if self.may_stay(&old, &found).await? {
                             work.present.push((file.number, name));
                             continue;
                         }
@@ -376,9 +403,11 @@ impl<F: Files> Copier<'_, F> {
             owners.insert(temporary::purpose(user, name), offer.origin.model().map(|model| model.status.uid));
         }
         let mut leftovers = Vec::new();
-        for entry in
-            unless(Refusal::AccessDenied, self.files.list(&directory.node).await)?.unwrap_or_default()
-        {
+        let entries = match self.files.list(&directory.node).await {
+            Err(FsError::Refused(Refusal::AccessDenied | Refusal::NotPermitted)) => Vec::new(),
+            entries => entries?,
+        };
+        for entry in entries {
             let Some(owner) = temporary::purpose_of(&entry.name).and_then(|purpose| owners.get(&purpose))
             else {
                 continue;

@@ -38,8 +38,9 @@ pub use error::FsError;
 pub use files::{AccessMode, NewFile, NewOwner, OpenResult};
 pub use handles::HandleId;
 pub use listing::ListEntry;
+pub(crate) use ranges::seek_by_maps;
 pub use ranges::{Reserve, Seek};
-pub use space::{FsSpace, Inodes, MountStats};
+pub use space::{FsSpace, Inodes, MountStats, RestoreSpace};
 pub use views::ViewFile;
 
 use crate::cache::{Cache, CacheConfig, LeaseGeneration};

@@ -167,7 +167,7 @@ impl Mount {
 }
 
 /// Seeks in a file whose queries `map` answers.
-pub(super) async fn seek_by_maps<F: Future<Output = Result<Answer, FsError>>>(
+pub(crate) async fn seek_by_maps<F: Future<Output = Result<Answer, FsError>>>(
     inode: InodeId,
     from: u64,
     whence: Seek,

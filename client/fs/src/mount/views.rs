@@ -6,17 +6,22 @@ use super::{FsError, HandleId, Mount, WriteMode, attr, unexpected_reply};
 use crate::ViewPage;
 use crate::file::{Delegation, FileService, OpenFile, PendingAnswer, RangeMap};
 use bytes::Bytes;
+use mooseng_core::env::timeout;
 use mooseng_core::extent::INLINE_BYTES_MAX;
 use mooseng_core::history::{Snapshot, View};
-use mooseng_core::id::InodeId;
+use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, FileExtent, Name, Op, Query, Refusal};
 use mooseng_core::probe;
+use mooseng_core::time::WallTime;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// An open fetches the map of this many bytes.
 const FIRST_MAP_BYTES: u64 = 4 << 20;
 /// Max bytes that one call copies by reading and writing.
 const COPIED_BYTES_MAX: u64 = 1 << 20;
+/// A restore waits this long for a group that has none of its files.
+const ALL_GROUPS_WAIT: Duration = Duration::from_secs(5);
 
 /// A regular file in the trash or in a snapshot. No server knows that it is open, so it turns stale when its view ends.
 pub struct ViewFile {
@@ -136,6 +141,18 @@ impl Mount {
             .sessions
             .retry(|session| async move { session.find_snapshot(caller, directory, name).await })
             .await??)
+    }
+
+    /// The group that owns an inode in all views, as far as this mount knows.
+    pub fn group_of(&self, inode: InodeId) -> GroupId {
+        self.sessions.slots.owner_of(inode)
+    }
+
+    /// When any group has last purged trash before its expiry.
+    pub async fn last_early_purge(&self) -> Result<Option<WallTime>, FsError> {
+        let asked = self.sessions.retry(|session| async move { session.last_early_purge().await });
+        let silent = |_| FsError::TimedOut { last: "a group does not answer".to_owned() };
+        Ok(timeout(&self.env, ALL_GROUPS_WAIT, asked).await.map_err(silent)??)
     }
 
     /// The trash must have all that this mount has removed.

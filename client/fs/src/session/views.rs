@@ -11,7 +11,7 @@ use mooseng_core::namespace::{Access, Answer, Attr, Caller, DirEntry, Name, Quer
 use mooseng_core::probe;
 use mooseng_core::time::WallTime;
 use mooseng_net::convert::{self, put_group, write_caller};
-use mooseng_net::proto::views::{QueryViewRequest, SnapshotsOfRequest, ViewsClient};
+use mooseng_net::proto::views::{LastEarlyPurgeRequest, QueryViewRequest, SnapshotsOfRequest, ViewsClient};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -121,6 +121,21 @@ impl Session {
             Ok(_) => Err(malformed("a listing has no entries")),
             Err(refusal) => Ok(Err(refusal)),
         }
+    }
+
+    /// The last early purge of any group. A name and its inode may be in different ones, and their slots may have moved.
+    pub(crate) async fn last_early_purge(&self) -> Result<Option<WallTime>, ClientError> {
+        let map = self.slots().map();
+        let mut groups = BTreeSet::from_iter(map.slots.counts().into_keys());
+        groups.extend(map.servers.keys().filter(|group| !map.closed.contains(group)));
+        let mut calls = Vec::new();
+        for group in groups {
+            let request = LastEarlyPurgeRequest { session: self.shared.id.0, group: put_group(group) };
+            calls.push(self.shared.call_at(Target::Group(group), move |client, deadline, _| async move {
+                ViewsClient::new(client.channel().clone()).last_early_purge(&request, deadline).await
+            }));
+        }
+        Ok(try_join_all(calls).await?.into_iter().filter_map(|timed| timed.reply.time).max().map(WallTime))
     }
 
     /// The snapshots in which the caller could reach the directory, oldest first, under distinct names.

@@ -8,9 +8,8 @@ use crate::details::{self, DETAILS_XATTR};
 use crate::xattrs::xattr_name;
 use bytes::Bytes;
 use fuser::{AccessFlags, INodeNo, ReplyAttr, ReplyData, ReplyEmpty, ReplyIoctl, ReplyXattr, Request};
-use mooseng_client::copier::EARLY_PURGE_XATTR;
 use mooseng_client::mount::FsError;
-use mooseng_core::history::View;
+use mooseng_core::history::{TRASH_GAPS_XATTR, View};
 use mooseng_core::namespace::{Access, AclSummary, Answer, Attr, Caller, Query, Refusal};
 use std::ffi::OsStr;
 
@@ -109,15 +108,15 @@ impl Adapter {
         reply: ReplyXattr,
     ) {
         let name = (name != DETAILS_XATTR).then(|| xattr_name(name));
-        let work = move |mount, caller, known: Known| {
+        let work = move |mount: MountRef, caller, known: Known| {
             let name = name.clone();
             async move {
                 let attr = last_sent(&mount, &caller, known).await?;
                 let Some(name) = name.transpose()? else {
                     let view = if let Role::Inode(view) = known.node.role { view } else { View::Trash };
-                    return Ok(details::encode(view, &attr));
+                    return Ok(details::encode(view, &attr, mount.group_of(attr.inode)));
                 };
-                let may_exist = attr.may_have_xattrs || name.as_bytes() == EARLY_PURGE_XATTR.as_bytes();
+                let may_exist = attr.may_have_xattrs || name.as_bytes() == TRASH_GAPS_XATTR.as_bytes();
                 if !name.acl_kind().map_or(may_exist, |kind| attr.acls.has(kind)) {
                     return Err(Refusal::NoAttribute.into());
                 }

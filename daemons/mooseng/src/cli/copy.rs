@@ -10,7 +10,8 @@ use super::output::{count, escaped, long_duration};
 use super::process::{raise_open_files_limit, runtime, stop_signal};
 use mooseng_client::copier::{Copier, Failure, Report};
 use mooseng_client::mount::FsError;
-use mooseng_core::namespace::Refusal;
+use mooseng_core::history::VIEWS_NAME;
+use mooseng_core::namespace::{Name, Refusal};
 use mooseng_fuse::SystemFiles;
 use mooseng_machine::stderr;
 use rustix::fs::Mode;
@@ -18,7 +19,7 @@ use rustix::rand::{GetRandomFlags, getrandom};
 use std::ffi::OsStr;
 use std::fmt::Display;
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
@@ -52,11 +53,17 @@ fn run_copier(base: &Path, work: impl FnOnce(Copier<'_, SystemFiles>) -> Report)
 }
 
 fn judge(base: &Path, report: Report) -> Result<Report, CliError> {
-    let line = |failure: &Failure| {
-        let mut path = base.to_owned();
-        path.extend(failure.path.iter().map(|name| OsStr::from_bytes(name.as_bytes())));
-        failed(&path, &failure.error)
-    };
+    let line = |failure: &Failure| failed(&below(base, &failure.path), &failure.error);
+    if let Some(paths) = first_of(base, &report.replaced) {
+        stderr::log(format_args!(
+            "warning: {paths}: had moved to another directory, and is now a copy; set its quota, retention, schedule and exports again"
+        ));
+    }
+    if let Some(paths) = first_of(base, &report.kept) {
+        stderr::log(format_args!(
+            "warning: {paths}: may have the last copies of files, because the cluster has purged trash meanwhile"
+        ));
+    }
     for failure in &report.failures {
         stderr::log_error(line(failure));
     }
@@ -66,10 +73,21 @@ fn judge(base: &Path, report: Report) -> Result<Report, CliError> {
                 "raise the quota or remove files, and repeat the command"
             }
             FsError::Refused(Refusal::NoSpace) => "free some, and repeat the command",
+            FsError::NoSpace { .. } => "free some, or restore to another file system with --to",
             FsError::Refused(Refusal::Exists | Refusal::ReadOnly) => "choose another target",
             _ => "repeat the command to finish",
         };
-        return Err(CliError::Other(format!("{}; {remedy}", line(failure))));
+        let closed =
+            if report.has_closed { "; until then, other users cannot enter some directories" } else { "" };
+        return Err(CliError::Other(format!("{}; {remedy}{closed}", line(failure))));
+    }
+    if let Some(paths) = first_of(base, &report.partly_hidden) {
+        stderr::log(format_args!(
+            "warning: {paths}: may lack removed files of other users; root can restore those"
+        ));
+    }
+    if report.is_purge_unknown {
+        stderr::log("warning: a group does not say whether it has purged trash early; see `mooseng status`");
     }
     if let Some(time) = report.early_purge {
         let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
@@ -91,12 +109,28 @@ fn judge(base: &Path, report: Report) -> Result<Report, CliError> {
     Err(CliError::Reported { exit_code: 1 })
 }
 
+fn below(base: &Path, names: &[Name]) -> PathBuf {
+    let mut path = base.to_owned();
+    path.extend(names.iter().map(|name| OsStr::from_bytes(name.as_bytes())));
+    path
+}
+
+/// Names the first path, and counts the others.
+fn first_of(base: &Path, paths: &[Vec<Name>]) -> Option<String> {
+    let (first, others) = paths.split_first()?;
+    let first = escaped(&below(base, first).display().to_string());
+    Some(if others.is_empty() { first } else { format!("{first} (and {} more)", others.len()) })
+}
+
 fn failed(path: &Path, error: &FsError) -> CliError {
     match error {
         FsError::Unsupported => problem(
             path,
-            "shows no trash and no snapshots; it needs a mount whose export has `history`, and no real entry `.mooseng`",
+            "shows no trash and no snapshots; it needs a mount whose export has `history`, and no real entry `.mooseng` (rename that)",
         ),
+        FsError::Refused(Refusal::Exists) if path.ends_with(VIEWS_NAME) => {
+            problem(path, "this mount reserves the name; copy that entry to another name by hand")
+        }
         FsError::Refused(Refusal::CrossesVolumes) => problem(path, "another file system is mounted here"),
         FsError::Refused(Refusal::ReadOnly) => problem(path, "is read-only"),
         FsError::Refused(Refusal::Stale) => {

@@ -9,6 +9,7 @@ import signal
 import stat
 import subprocess
 import sys
+import tempfile
 import time
 from pathlib import Path
 
@@ -29,18 +30,18 @@ def start(words, user=0):
     return subprocess.Popen(command, user=user, group=user, extra_groups=[], **pipes)
 
 
-def run(words, user=0, refusal=None):
+def run(words, user=0, refusal=None, warning=""):
     process = start(words, user)
     output, errors = process.communicate()
     if refusal:
         assert process.returncode == 1 and errors.count("\n") == 1 and refusal in errors, (words, errors)
     else:
-        assert process.returncode == 0, (words, errors)
+        assert process.returncode == 0 and warning in errors, (words, errors)
     return output
 
 
-def operate(words, refusal=None):
-    return run(f"{words} --metadata {sys.argv[2]}", refusal=refusal)
+def operate(words, **expected):
+    return run(f"{words} --metadata {sys.argv[2]}", **expected)
 
 
 def fails(code, call, *arguments):
@@ -83,8 +84,12 @@ def views():
     changes += [(os.rename, file, "out"), (os.rename, "number", file), (os.link, file, "out")]
     changes += [(os.link, "number", SNAPSHOT / "in"), (os.setxattr, file, "user.a", b""), (os.mkdir, ".mooseng/trash/new")]
     changes += [(os.rmdir, SNAPSHOT), (os.rmdir, ".mooseng"), (os.rename, ".mooseng", "out")]
+    changes += [(os.rename, "shared/real", "shared/.mooseng")]
     for change in changes:
         fails(errno.EROFS, *change)
+    # It is set-uid, but no program.
+    fails(errno.ENOEXEC, subprocess.run, [file])
+    fails(errno.EACCES, lambda: subprocess.run([file], user=BEN))
     with open(SNAPSHOT / "tree/sparse", "rb") as sparse:
         fails(errno.EROFS, fcntl.ioctl, sparse, 0x40086602, b"\x10" + bytes(7))
         fails(errno.EACCES, mmap.mmap, sparse.fileno(), 1)
@@ -139,15 +144,50 @@ def restores():
     check_equal(TREE, ORIGINAL)
 
 
+def uncertain_restores():
+    shell("cd odd; rm -r huge keys twice kind team; mkdir -m 755 keys; mv empty twice; rmdir twice; touch kind")
+    run("trash restore odd/keys", refusal="chmod 700")
+    shell("test ! -e odd/keys/file; chmod 700 odd/keys")
+    run("trash restore odd/keys")
+    run("trash restore odd/twice", warning="trash/twice@")
+    run(f"trash restore {next(Path('odd/.mooseng/trash').glob('twice@*'))} --to odd/first")
+    run("trash restore odd/kind/file", refusal="is no directory now")
+    run("trash restore odd/team", ANNA, warning="other users")
+    run("trash restore odd/huge/a")
+    read_bytes = lambda: int(Path("/proc/self/io").read_text().split()[1])
+    before = read_bytes()
+    run("trash restore odd/huge")
+    assert read_bytes() - before < 64 << 20, "it has compared the holes"
+    shell("test -e odd/keys/file; test -e odd/first/file; test odd/huge/a -ef odd/huge/b")
+
+
+def benchmark():
+    """This `tar` gives the benchmark's directory a file that is old enough for the trash."""
+    with tempfile.TemporaryDirectory() as local:
+        move = f"mv {os.getcwd()}/bench/old {os.getcwd()}/bench/mooseng-bench-*/ 2>/dev/null"
+        Path(local, "tar").write_text(f'#!/bin/sh\n{move}\nexec {shutil.which("tar")} "$@"\n')
+        Path(local, "tar").chmod(0o755)
+        shell(f"PATH={local}:$PATH '{sys.argv[1]}' bench run untar ./bench --profile smoke --database {local}/results")
+    assert os.listdir("bench") == os.listdir("bench/.mooseng/trash") == []
+
+
 def rollback():
-    kept = os.stat("home/kept").st_ino
+    inodes = "cd home; stat -c %i kept left right renamed"
+    kept = shell(inodes)
+    shell("cd home; mv left x; mv right left; mv x right; mv renamed y; mkdir renamed; mv moved y; ln kept ..")
+    run("clone home/left --snapshot one left")
+    assert os.listdir("left") == ["inner"]
     shell("""cd home; cp -p edited time; echo new >edited; touch -r time edited; chattr +i time; cd tree
              rm -r a sparse; ln -s ../../shared a; mkdir -p sparse/d; setfacl -b many; chown 0 many""")
     operate("snapshot rollback --yes home two", refusal="no snapshot")
-    saved = operate("snapshot rollback --yes home one").split()[2]
+    saved = operate("snapshot rollback --yes home one", warning="home/moved: had moved").split()[2]
     check_equal("home", image(SNAPSHOT))
-    assert os.stat("home/kept").st_ino == kept and os.path.exists("shared/found")
+    assert shell(inodes) == kept and os.path.exists("shared/found")
     assert (SNAPSHOT.with_name(saved) / "edited").read_text() == "new\n"
+    os.mkdir("home/bound")
+    bound = f"mount --bind left home/bound; ! {sys.argv[1]} snapshot rollback --yes home one --metadata {sys.argv[2]} 2>&1"
+    assert "is mounted here" in shell(f"unshare --mount sh -ec '{bound}'") and os.listdir("left") == ["inner"]
+    os.rmdir("home/bound")
     run(f"clone home/time --snapshot {saved} flagged")
     fails(errno.EPERM, os.unlink, "flagged")
     operate(f"snapshot rm --yes /home {saved}")
@@ -161,10 +201,13 @@ def rollback():
 shell(f"mkdir -m 1777 shared; mkdir home small shared/real; chown {ANNA} home; setfacl -dm u:7:r shared")
 operate("quota set /small --bytes 100KiB")
 SETUP = """mkdir -m 700 shared/private; echo secret | tee shared/secret >shared/private/file
-    cd home; echo old | tee kept >edited; mkdir -p tree/a/b tree/many tree/empty; cd tree
+    cd home; echo old | tee kept >edited; mkdir -p tree/a/b tree/many tree/empty left/inner right renamed moved; cd tree
     seq 50000 >large; chmod 4755 large; ln large a/b/link; ln -s .. up; mkfifo pipe; seq 40 | split -l 1 - many/
     truncate -s 1M sparse; echo data >>sparse; truncate -s 2M sparse; setfacl -m u:9:rx,d:g:9:r many; chmod 555 a"""
 shell(SETUP, ANNA)
+shell(f"""mkdir bench; touch bench/old; mkdir -m 777 odd; cd odd; mkdir -m 700 keys twice kind team empty huge
+          truncate -s 256M huge/a; echo end >>huge/a; ln huge/a huge/b
+          touch keys/file twice/file kind/file team/file; chown {ANNA} team""")
 os.setxattr(TREE / "large", "user.note", b"kept")
 os.setxattr(TREE / "empty", "system.mooseng.class", b"copies=1")
 shell("stat -c %i home/tree/large >number; sync .")
@@ -176,4 +219,6 @@ views()
 clones()
 time.sleep(max(0, OLD_ENOUGH - time.monotonic()))
 restores()
+uncertain_restores()
+benchmark()
 rollback()

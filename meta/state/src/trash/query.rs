@@ -4,23 +4,28 @@ use super::RemovedName;
 use super::records::bucket;
 use crate::query::{ENTRIES_MAX, query_tables};
 use crate::{EntryKey, State};
-use mooseng_core::history::{name_at, name_stem, older_name};
+use mooseng_core::history::{TRASH_GAPS_XATTR, TrashGaps, name_at, name_stem, older_name};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Access, Answer, Caller, DirEntry, FileKind, Name, Outcome, Query, Refusal};
 use mooseng_core::time::WallTime;
 use mooseng_core::{limit, plant};
 use std::cmp::Ordering;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 /// Max records that one page of a listing visits.
 pub(super) const PAGE_RECORDS_MAX: usize = 1_024;
 /// Behind this many newer records that the caller cannot see, a file shows only as `NAME@TIME`.
 const NEWER_MAX: usize = 64;
-/// An unlisted attribute of each trash, for the copier: the time of [`early_purge_in`], little-endian.
-const EARLY_PURGE_XATTR: &[u8] = b"security.mooseng.early-purge";
+/// In a trash with more names, some count as those of other users.
+const EXAMINED_MAX: usize = 65_536;
 
 pub fn query(state: &State, caller: &Caller, query: &Query) -> Outcome {
-    let listing = Listing { state, caller, directory: query.inode() };
+    query_since(state, caller, query, WallTime(i64::MIN))
+}
+
+/// Shows only the names that were removed after `since`.
+pub fn query_since(state: &State, caller: &Caller, query: &Query, since: WallTime) -> Outcome {
+    let listing = Listing { state, caller, directory: query.inode(), since };
     match query {
         Query::Lookup { name, .. } => {
             listing.require(Access::READ)?;
@@ -36,24 +41,25 @@ pub fn query(state: &State, caller: &Caller, query: &Query) -> Outcome {
             listing.require(Access::READ)?;
             listing.page(*cookie, *limit)
         }
-        Query::GetXattr { inode, name } if name.as_bytes() == EARLY_PURGE_XATTR => {
+        Query::GetXattr { inode, name } if name.as_bytes() == TRASH_GAPS_XATTR.as_bytes() => {
             listing.require(Access::READ)?;
-            let time = early_purge_in(state, *inode).ok_or(Refusal::NoAttribute)?;
-            Ok(Answer::Value(time.0.to_le_bytes().to_vec().into()))
+            let purge_times = purge_times(state, *inode).ok_or(Refusal::NoAttribute)?;
+            Ok(Answer::Value(TrashGaps { purge_times, hidden_at: listing.hidden_at() }.encode().into()))
         }
         Query::GetLock { .. } | Query::Usage { .. } | Query::Space { .. } => Err(Refusal::Unsupported),
         _ => query_inode(state, caller, query),
     }
 }
 
-/// The group's last early purge, if it may have taken what this trash would have had at its last removal.
-fn early_purge_in(state: &State, directory: InodeId) -> Option<WallTime> {
-    let time = state.early_purge()?.time;
+/// See [`TrashGaps::purge_times`]. `None` if the directory has never had trash.
+fn purge_times(state: &State, directory: InodeId) -> Option<Range<WallTime>> {
     let removed = state.first_trashed(directory).and_then(|(_, trashed)| trashed.directory.as_ref());
     let record = removed.map(|removed| &removed.inode.record).or(state.inodes.get(&directory))?;
-    let retention = i64::from(record.retention().0) * 1_000_000_000;
-    let expiry = record.trash_expiry().0;
-    (expiry.saturating_sub(2 * retention)..expiry).contains(&time.0).then_some(time)
+    let expiry = Some(record.trash_expiry()).filter(|expiry| expiry.0 > 0)?;
+    // The retention may have been longer at the last removal.
+    let retention =
+        (i64::from(record.retention().0) * 1_000_000_000).max(expiry.0.saturating_sub(record.ctime.0));
+    Some(WallTime(expiry.0.saturating_sub(retention.saturating_mul(2)))..expiry)
 }
 
 fn query_inode(state: &State, caller: &Caller, query: &Query) -> Outcome {
@@ -76,6 +82,7 @@ struct Listing<'a> {
     state: &'a State,
     caller: &'a Caller,
     directory: InodeId,
+    since: WallTime,
 }
 
 impl Listing<'_> {
@@ -91,7 +98,19 @@ impl Listing<'_> {
         let inode = name.entry.inode();
         let is_own = self.caller.is_root() || [name.owner, name.user].contains(&self.caller.uid);
         plant!("trash-shows-other-users", is_own, true)
+            && name.time > self.since
             && (!self.state.owns(inode) || self.state.trashed_inodes.contains(&(inode, self.directory)))
+    }
+
+    fn hidden_at(&self) -> Option<WallTime> {
+        if self.caller.is_root() {
+            return None;
+        }
+        let of_root = Listing { caller: &Caller::ROOT, ..*self };
+        let mut names = self.state.removed_in(self.directory, 0..=u64::MAX).map(|(_, name)| name);
+        let hidden =
+            names.by_ref().take(EXAMINED_MAX).filter(|name| !self.shows(name) && of_root.shows(name));
+        hidden.map(|name| name.time).max().max(names.next().map(|_| WallTime(i64::MAX)))
     }
 
     fn newest(&self, name: &[u8]) -> Option<&RemovedName> {

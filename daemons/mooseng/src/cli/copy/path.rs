@@ -80,7 +80,8 @@ impl LocalPath {
         Ok((Self(point), names))
     }
 
-    /// Opens it as a snapshot has it. The deepest directory that has one of this name decides, even from the trash.
+    /// Opens it as a snapshot has it. The deepest directory that has one of this name chooses it, even from the trash.
+    /// The highest one from which the path leads anywhere finds the inode, because those below may have other names now.
     pub(super) fn in_snapshot(&self, snapshot: &str) -> Result<SystemFile, CliError> {
         let missing =
             || problem(&self.0, format!("is in no snapshot `{snapshot}`; see `mooseng snapshot ls`"));
@@ -107,18 +108,39 @@ async fn find_in_snapshot(top: SystemFile, names: &[Name], snapshot: &Name) -> R
             }
         }
     }
+    let mut nearest = None;
+    let mut result = Err(FsError::Unsupported);
     for (depth, directory) in directories.into_iter().rev() {
-        let mut found = match SystemFiles::snapshot(&directory, snapshot) {
-            Err(FsError::Refused(Refusal::NotFound | Refusal::Stale)) => continue,
-            found => found?,
+        let past = match SystemFiles::snapshot(&directory, snapshot) {
+            Err(FsError::Unsupported) => continue,
+            Err(FsError::Refused(refusal))
+                if result.is_ok() || matches!(refusal, Refusal::NotFound | Refusal::Stale) =>
+            {
+                result = result.or(Err(Refusal::NotFound.into()));
+                continue;
+            }
+            past => past?,
         };
-        for name in &names[depth..] {
-            found = files.find(&found, name).await?;
+        let view = (past.status.view, past.status.volume);
+        if nearest.is_some_and(|nearest| nearest != view) {
+            continue;
         }
-        // A snapshot shows a volume below its root as empty.
-        if found.status.volume == directory.status.volume {
-            return Ok(found);
+        match descend(past, &names[depth..]).await {
+            // A snapshot shows a volume below its root as empty.
+            Ok(found) if found.status.volume == directory.status.volume => result = Ok(found),
+            Ok(_) | Err(FsError::Refused(Refusal::NotFound | Refusal::NotDirectory)) => {
+                result = result.or(Err(Refusal::NotFound.into()));
+            }
+            Err(error) => return Err(error),
         }
+        nearest = Some(view);
     }
-    Err(Refusal::NotFound.into())
+    result
+}
+
+async fn descend(mut found: SystemFile, names: &[Name]) -> Result<SystemFile, FsError> {
+    for name in names {
+        found = SystemFiles::default().find(&found, name).await?;
+    }
+    Ok(found)
 }

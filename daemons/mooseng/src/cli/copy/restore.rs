@@ -1,16 +1,17 @@
 //! `mooseng trash restore`: copies removed files back.
 
 use super::path::LocalPath;
-use super::{failed, problem, run_copier};
+use super::{below, failed, problem, run_copier};
 use crate::cli::failure::CliError;
 use crate::cli::output::{count, escaped, print_line};
 use crate::settings::FromText;
 use clap::Args;
 use mooseng_client::copier::Files;
-use mooseng_core::history::{VIEWS_NAME, View};
+use mooseng_core::history::{VIEWS_NAME, View, name_stem, older_name};
 use mooseng_core::time::WallTime;
 use mooseng_fuse::SystemFiles;
-use std::path::PathBuf;
+use mooseng_machine::stderr;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 #[derive(Args)]
@@ -48,12 +49,21 @@ impl RestoreOptions {
         let report =
             run_copier(&base.0, |copier| SystemFiles::run(copier.restore(top, &names, self.since, to)))?;
         let target = self.to.as_ref().unwrap_or(&path.0);
+        if let Some(older) = older_directory(&path, self.since) {
+            stderr::log(problem(&older, "is an older directory of this name; restore that path with --to"));
+        }
         if report.copied > 0 {
             return print_line(escaped(&format!(
                 "restored {} to {}",
                 count(report.copied, "name"),
                 target.display()
             )));
+        }
+        let is_file = |above: &&Path| SystemFiles::at(above).is_ok_and(|found| !found.status.is_directory());
+        if self.to.is_none()
+            && let Some(file) = path.0.ancestors().skip(1).find(is_file)
+        {
+            return Err(problem(file, "is no directory now; move it away, or restore with --to"));
         }
         match LocalPath::new(target)?.open() {
             Ok(found) if found.status.is_directory() => {
@@ -71,6 +81,20 @@ impl RestoreOptions {
             }
         }
     }
+}
+
+/// The newest directory that the trash shows as `NAME@TIME`. A restore of `NAME` leaves it out.
+fn older_directory(path: &LocalPath, since: Option<WallTime>) -> Option<PathBuf> {
+    let files = SystemFiles::default();
+    let (parent, name) = path.split().ok()?;
+    let trash = SystemFiles::run(files.trash(&parent.open().ok()?)).ok()?;
+    SystemFiles::run(files.find(&trash, &name)).ok().filter(|newest| newest.status.is_directory())?;
+    let is_meant =
+        |(stem, time): (&[u8], WallTime)| stem == name_stem(name.as_bytes()) && Some(time) >= since;
+    let mut entries = SystemFiles::run(files.list(&trash.node)).ok()?.into_iter();
+    let older = entries
+        .find(|entry| entry.is_directory && older_name(entry.name.as_bytes()).is_some_and(is_meant))?;
+    Some(below(&parent.0.join(".mooseng/trash"), &[older.name]))
 }
 
 /// Takes `DIRECTORY/.mooseng/trash/NAME` for `DIRECTORY/NAME`.
