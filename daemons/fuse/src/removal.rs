@@ -9,7 +9,7 @@ use super::kernel::Kernel;
 use super::page_drops::PendingDrop;
 use super::privilege::Checked;
 use super::process::Process;
-use fuser::{INodeNo, ReplyEmpty, ReplyEntry, Request};
+use fuser::{Errno, INodeNo, ReplyEmpty, ReplyEntry, Request};
 use futures::future::join;
 use mooseng_client::Hold;
 use mooseng_client::mount::FsError;
@@ -80,6 +80,9 @@ impl Adapter {
             && let [Some(source), Some(target)] = entries(op)
         {
             self.kernel.renames.end(Process::of(request));
+            if target.1.as_bytes() == VIEWS_NAME.as_bytes() && self.mount.has_views() {
+                return reply.error(Errno::EROFS);
+            }
             self.kernel.before_rename(&source, &target, exchanges(op));
         }
         let paths = self.paths.clone();

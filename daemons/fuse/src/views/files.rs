@@ -6,8 +6,26 @@ use crate::tracing::count_read;
 use fuser::{Errno, FileHandle, FopenFlags, INodeNo, ReplyData, ReplyEmpty, ReplyOpen, Request};
 use mooseng_client::mount::{AccessMode, FsError, ViewFile};
 use mooseng_core::history::View;
-use mooseng_core::namespace::{Access, Refusal};
+use mooseng_core::namespace::{Access, Attr, Caller, Query, Refusal, SET_GID, SET_UID, XattrName};
 use std::sync::Arc;
+
+/// Root may have removed such a program because of a flaw, and cannot change it in a view.
+async fn gives_privileges(
+    mount: &MountRef,
+    caller: &Caller,
+    view: View,
+    attr: Attr,
+) -> Result<bool, FsError> {
+    let is_set_id = attr.mode & (SET_UID | SET_GID) != 0;
+    if is_set_id || !attr.may_have_xattrs {
+        return Ok(is_set_id);
+    }
+    let query = Query::GetXattr { inode: attr.inode, name: XattrName::file_capabilities() };
+    match Box::pin(mount.query_view(caller, view, &query)).await {
+        Err(FsError::Refused(Refusal::NoAttribute)) => Ok(false),
+        found => found.map(|_| true),
+    }
+}
 
 impl Adapter {
     pub(crate) fn open_view_file(
@@ -20,10 +38,15 @@ impl Adapter {
         if mode.write {
             return reply.error(Errno::EROFS);
         }
+        let is_root = request.uid() == Some(Caller::ROOT.uid);
         let access = if mode.execute { Access::EXECUTE } else { Access::READ };
         let work = move |mount: MountRef, caller, known: Known| async move {
             let Role::Inode(view) = known.node.role else { return Err(Refusal::IsDirectory.into()) };
-            Ok((view, mount.open_view(&caller, view, known.node.inode, access).await?))
+            let file = mount.open_view(&caller, view, known.node.inode, access).await?;
+            if mode.execute && !is_root && gives_privileges(&mount, &caller, view, file.attr()).await? {
+                return Err(Refusal::AccessDenied.into());
+            }
+            Ok((view, file))
         };
         let kernel = self.kernel.clone();
         self.serve_view(request, number, work, move |result| {
