@@ -1,8 +1,10 @@
 //! A new directory that is deleted on drop. The suite deletes nothing outside such directories.
 
-use super::is_root;
+use super::{command, is_root};
 use crate::error::Context;
+use crate::targets::write_behind_at;
 use crate::{Error, Result};
+use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, Permissions};
 use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
@@ -75,8 +77,29 @@ impl Drop for Scratch {
     fn drop(&mut self) {
         if let Err(error) = fs::remove_dir_all(&self.0) {
             mooseng_machine::stderr::log(format_args!("{}: {error}; delete it by hand", self.0.display()));
+        } else if let Some((parent, name)) = self.0.parent().zip(self.0.file_name())
+            && may_be_in_trash(parent, name)
+            && !purge(parent, name)
+        {
+            mooseng_machine::stderr::log(format_args!(
+                "{}: may stay in the trash; an operator frees its space with `mooseng trash purge`",
+                self.0.display()
+            ));
         }
     }
+}
+
+/// A mount of MooseNG has a trash even if it shows none.
+fn may_be_in_trash(parent: &Path, name: &OsStr) -> bool {
+    let trash = parent.join(".mooseng/trash");
+    write_behind_at(parent).is_some() && (!trash.exists() || trash.join(name).exists())
+}
+
+/// Needs an operator's credential. A relative path selects the cluster of the mount.
+fn purge(parent: &Path, name: &OsStr) -> bool {
+    let Ok(binary) = std::env::current_exe() else { return false };
+    let output = command(binary).args(["trash", "purge", "--yes"]).arg(name).current_dir(parent).output();
+    output.is_ok_and(|output| output.status.success())
 }
 
 #[cfg(test)]

@@ -97,7 +97,7 @@ impl System {
 }
 
 /// `None` unless the path is in a mount of MooseNG.
-fn write_behind_at(path: &Path) -> Option<&'static str> {
+pub(crate) fn write_behind_at(path: &Path) -> Option<&'static str> {
     let mut value = [0_u8; 3];
     let length = rustix::fs::getxattr(path, "system.mooseng.write-behind", &mut value).ok()?;
     ["on", "off"].into_iter().find(|mode| mode.as_bytes() == &value[..length])
