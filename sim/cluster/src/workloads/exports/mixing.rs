@@ -60,12 +60,17 @@ pub(super) async fn prepare(env: &Env, session: &Session, oracle: &SharedOracle)
         write(session, *inode, 0, area.byte()).await.expect("a calm cluster");
     }
     for (inode, _) in notes {
-        let map = Query::Map { inode, offset: 0, length: 1 };
-        while let Ok(Answer::Map { slices, .. }) = session.query(&map).await.expect("a calm cluster").outcome
-            && slices[0].is_inline()
-        {
-            sleep(env, PAUSE).await;
-        }
+        wait_until_stored(env, session, inode, 0).await;
+    }
+}
+
+/// Waits until a worker has stored the inline slice at this offset.
+pub(super) async fn wait_until_stored(env: &Env, session: &Session, inode: InodeId, offset: u64) {
+    let map = Query::Map { inode, offset, length: 1 };
+    while let Ok(Answer::Map { slices, .. }) = session.query(&map).await.expect("a calm cluster").outcome
+        && slices[0].is_inline()
+    {
+        sleep(env, PAUSE).await;
     }
 }
 

@@ -67,7 +67,7 @@ pub(super) struct Sent {
 }
 
 pub(super) struct Oracle {
-    record: Arc<RunRecord>,
+    pub(super) record: Arc<RunRecord>,
     pub(super) roster: Roster,
     pub(super) grants: BTreeMap<Client, Grant>,
     pub(super) areas: BTreeMap<InodeId, Area>,

@@ -48,7 +48,7 @@ pub(super) async fn prepare(env: Env, oracle: SharedOracle, variant: u64) -> Tre
         inodes.extend(built.into_iter().filter(|_| matches!(area, Area::Outside | Area::ReadOnly)));
     }
     mixing::prepare(&env, &session, &oracle).await;
-    let history = variant >> 63 == 1;
+    let history = variant >> 63 == 0;
     if history {
         Box::pin(past::prepare(&env, &session, &oracle)).await;
     }
