@@ -117,7 +117,8 @@ impl fmt::Display for Tally {
         writeln!(f, "fault kinds never injected {:>12}   {}", faults.len(), faults.join(", "))?;
         writeln!(f, "probes reached             {:>12}", self.probes.len())?;
         writeln!(f, "probes never reached       {:>12}   {}", probes.len(), probes.join("; "))?;
-        let elsewhere = crate::probes::PROBES_ELSEWHERE;
+        let mut elsewhere = crate::probes::PROBES_ELSEWHERE.to_vec();
+        elsewhere.retain(|(probe, _)| !self.probes.contains_key(*probe));
         writeln!(f, "probes left to other tests {:>12}", elsewhere.len())?;
         for (probe, why) in elsewhere {
             writeln!(f, "  {probe}: {why}")?;

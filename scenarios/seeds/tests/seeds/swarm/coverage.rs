@@ -1,4 +1,4 @@
-//! The rare cases that a long sweep of each scenario must reach. A short sweep would reach them only by luck.
+//! The cases that a sweep of each scenario must reach. A short sweep would reach the rare ones only by luck.
 
 use mooseng_scenarios::probes::{CLUSTER_PROBES, MOUNT_PROBES};
 use mooseng_scenarios::source::swarm_probes;
@@ -11,7 +11,7 @@ const WRITE_BEHIND_PROBES: [&str; 4] = [
     "a forger's honest batch takes effect",
 ];
 
-const REGION_PROBES: [&str; 8] = [
+const REGION_PROBES: [&str; 9] = [
     "slots are released",
     "local changes are committed",
     "a restored voter refuses a deposed home",
@@ -19,20 +19,52 @@ const REGION_PROBES: [&str; 8] = [
     "all followers lose the source of their resync",
     "a snapshot in a volume is compared with the model",
     "a file in the trash of a volume is compared with the model",
+    "a merge fills the trash",
     "a schedule removes a snapshot",
 ];
 
-const HISTORY_PROBES: [&str; 4] = [
+const HISTORY_PROBES: [&str; 12] = [
+    "a write waits until old data are saved",
+    "a range is copied from a view",
+    "bytes are copied from a view",
+    "the copier links to a file that was there",
+    "the copier finds an unfinished copy",
+    "a listing of a view asks for attributes",
+    "trash is purged for disk space",
+    "a listing of a snapshot skips many newer names",
     "a file is read in the trash",
     "a snapshot outlives its metadata servers",
     "the removal of a snapshot ends a shortage",
     "slots are released",
 ];
 
+/// The probes that the sweep lacks, although even a short one must reach them.
+pub(super) fn missing_common(scenario: &str, tally: &Tally) -> Vec<&'static str> {
+    let mut missing = match scenario {
+        "swarm" | "cluster" | "races" | "slots" => vec!["a diff is checked"],
+        "mounts" => vec!["local changes are committed"],
+        "write-behind" => vec!["local changes are committed", "a diff is checked"],
+        "backup" => vec!["a snapshot outlives its metadata servers"],
+        "exports" => vec!["a hostile client gets a map in a view"],
+        "regions" => vec!["a snapshot in a volume is compared with the model"],
+        "history" => vec!["a clone, a restore and a rollback are checked"],
+        "combined" => vec![
+            "a host is removed",
+            "a mount works until its export is revoked",
+            "a slice is held for a backup",
+            "slots are released",
+        ],
+        _ => Vec::new(),
+    };
+    missing.retain(|probe| !tally.probes.contains_key(*probe));
+    missing
+}
+
 /// The probes, faults and amounts of work that the sweep lacks.
 pub(super) fn missing(scenario: &str, tally: &Tally) -> Vec<&'static str> {
     let mut missing = probes(scenario);
     missing.retain(|probe| !tally.probes.contains_key(*probe));
+    missing.extend(missing_common(scenario, tally));
     if ["swarm", "cluster"].contains(&scenario) {
         missing.extend(tally.faults_missing());
     }
@@ -102,7 +134,8 @@ fn probes(scenario: &str) -> Vec<&'static str> {
         ],
         "replicas" => vec!["a server deletes the replica of a moved group", "a quiescent replica wakes"],
         "group-backup" => vec!["slots are released", "a slice is held for a backup"],
-        "group-exports" => vec!["slots are released"],
+        "exports" => vec!["a slice of a snapshot may have later bytes"],
+        "group-exports" => vec!["slots are released", "an ascent goes on in another group"],
         "history" => HISTORY_PROBES.to_vec(),
         "write-behind" => WRITE_BEHIND_PROBES.to_vec(),
         "slots" => vec![
