@@ -10,12 +10,15 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Whether this build contains planted bugs, probes and shrinkable limits.
 pub const ENABLED: bool = cfg!(planted);
 
+/// Names by their address and length, which compare faster than their text.
+type Places = BTreeMap<(usize, usize), &'static str>;
+
 thread_local! {
     static ACTIVE: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
     /// Set once this thread has used `ACTIVE` or `PLACES`. Most threads never do.
     static IN_USE: Cell<bool> = const { Cell::new(false) };
     static REACHED: Cell<u64> = const { Cell::new(0) };
-    static PLACES: RefCell<Option<BTreeSet<&'static str>>> = const { RefCell::new(None) };
+    static PLACES: RefCell<Option<Places>> = const { RefCell::new(None) };
     static PROBES: RefCell<BTreeMap<&'static str, u64>> = const { RefCell::new(BTreeMap::new()) };
     static NEW_PROBES: RefCell<Vec<&'static str>> = const { RefCell::new(Vec::new()) };
 }
@@ -43,8 +46,8 @@ pub fn reached() -> u64 {
 /// Runs `test`, and returns the names of the planted bugs whose places it reached, active or not.
 pub fn with_places<T>(test: impl FnOnce() -> T) -> (T, BTreeSet<&'static str>) {
     IN_USE.set(true);
-    PLACES.set(Some(BTreeSet::new()));
-    (test(), PLACES.take().expect("calls are not nested"))
+    PLACES.set(Some(Places::new()));
+    (test(), PLACES.take().expect("calls are not nested").into_values().collect())
 }
 
 /// Whether this bug is active. If so, counts a hit.
@@ -55,7 +58,8 @@ pub fn active(name: &'static str) -> bool {
 
 #[cold]
 fn reach(name: &'static str) -> bool {
-    PLACES.with_borrow_mut(|places| places.as_mut().map(|places| places.insert(name)));
+    let key = (name.as_ptr().addr(), name.len());
+    PLACES.with_borrow_mut(|places| places.as_mut().map(|places| places.insert(key, name)));
     let active = ACTIVE.with_borrow(|active| active.iter().any(|active| active == name));
     if active {
         REACHED.set(REACHED.get() + 1);

@@ -1,6 +1,9 @@
 //! Client tests in the simulator, against fake servers with injectable faults and against the real servers.
 #![allow(clippy::unwrap_used, reason = "this is a test")]
 
+// Its allocator is faster.
+use mooseng_scenarios as _;
+
 mod access_times;
 mod busy_files;
 mod chunk;

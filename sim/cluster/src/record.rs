@@ -210,7 +210,9 @@ impl RunRecord {
     }
 
     pub(super) fn measured(&self, node: NodeName, loads: &[Load]) {
-        for Load { what, value, limit } in loads.iter().copied() {
+        // Each fact passes through all oracles, and only the worst load matters.
+        let worst = loads.iter().max_by_key(|load| load.value.saturating_sub(load.limit));
+        if let Some(&Load { what, value, limit }) = worst {
             self.report(Fact::Measured { node, what, value, limit });
         }
     }

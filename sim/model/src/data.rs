@@ -92,8 +92,14 @@ fn topmost(layers: &[Layer], from: u64, to: u64) -> Vec<Run> {
         boundaries.filter(|at| (from..to).contains(at)).chain([from, to]).collect();
     boundaries.sort_unstable();
     boundaries.dedup();
-    joined(boundaries.windows(2).filter_map(|pair| {
-        let top = layers.iter().rev().find(|layer| layer.from <= pair[0] && pair[1] <= layer.to)?;
+    let mut tops = vec![None; boundaries.len() - 1];
+    for layer in layers {
+        let first = boundaries.partition_point(|at| *at < layer.from);
+        let end = boundaries[1..].partition_point(|at| *at <= layer.to);
+        tops[first.min(end)..end].fill(Some(layer));
+    }
+    joined(boundaries.windows(2).zip(tops).filter_map(|(pair, top)| {
+        let top = top?;
         let (slice, start) = top.source?;
         Some((pair[0], pair[1], slice, start + (pair[0] - top.from)))
     }))

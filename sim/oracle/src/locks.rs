@@ -149,6 +149,8 @@ impl Oracle for FileLocks {
         }
         let mut locks = LockModel::default();
         let mut waits: Vec<Wait> = self.waits.values().cloned().collect();
+        // A wait that ends before the healing cannot be overdue.
+        waits.retain(|wait| wait.to.is_none() || wait.to > self.healed);
         let mut now = Instant::ZERO;
         let overdue = |oracle: &Self, what| Err(oracle.violation(end.at, what));
         if let Some(what) = self.update_waits(&mut waits, &locks, now) {
