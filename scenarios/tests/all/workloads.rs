@@ -15,7 +15,8 @@ const PROBES: [&str; 4] = [
 ];
 
 #[test]
-fn one_seed_combines_hosts_exports_a_backup_and_slot_moves() {
+#[ignore = "`.ci/long rare_bugs` runs it"]
+fn long_search_finds_one_seed_with_hosts_exports_a_backup_and_slot_moves() {
     let does_all = |seed| {
         let report = run(&draw("combined", seed), &RunOptions::default());
         assert_eq!(report.failure, None, "cargo sim replay combined --seed {seed}");

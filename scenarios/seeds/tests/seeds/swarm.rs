@@ -15,22 +15,22 @@ use std::ops::Range;
 
 /// Each scenario of whole clusters, with its seeds in `cargo test` and in `.ci/long`. A new one shares these budgets.
 const SEEDS: &[(&str, u64, u64)] = &[
-    ("swarm", 500, 5_000),
-    ("cluster", 100, 2_000),
-    ("mounts", 100, 1_550),
-    ("races", 100, 1_400),
-    ("stripes", 40, 150),
-    ("failover", 100, 100),
-    ("flaps", 40, 100),
-    ("attacks", 20, 100),
+    ("swarm", 200, 5_000),
+    ("cluster", 40, 2_000),
+    ("mounts", 40, 1_550),
+    ("races", 40, 1_400),
+    ("stripes", 20, 150),
+    ("failover", 24, 100),
+    ("flaps", 12, 100),
+    ("attacks", 8, 100),
     ("stalls", 1, 2),
-    ("hung-disks", 20, 60),
-    ("impairments", 20, 100),
+    ("hung-disks", 12, 60),
+    ("impairments", 12, 100),
     ("full-disks", 20, 60),
-    ("minority", 60, 300),
-    ("recovery", 200, 500),
-    ("idle", 400, 500),
-    ("repairs", 30, 200),
+    ("minority", 24, 300),
+    ("recovery", 100, 500),
+    ("idle", 200, 500),
+    ("repairs", 16, 200),
     ("outages", 80, 300),
     ("drains", 30, 220),
     ("exports", 6, 50),
@@ -39,9 +39,9 @@ const SEEDS: &[(&str, u64, u64)] = &[
     ("history", 16, 400),
     ("recover", 10, 90),
     ("backup", 10, 60),
-    ("group-backup", 6, 16),
+    ("group-backup", 3, 16),
     ("upgrades", 10, 60),
-    ("probes", 40, 300),
+    ("probes", 20, 300),
     ("hosts", 12, 160),
     ("preemption", 16, 100),
     ("evictions", 16, 100),
@@ -56,13 +56,27 @@ const SEEDS: &[(&str, u64, u64)] = &[
     ("operators", 8, 8),
     ("slots", 11, 66),
     ("regions", 40, 10_000),
-    ("large-regions", 4, 100),
+    ("large-regions", 1, 100),
     ("beyond", 10, 50),
     ("cluster-beyond", 20, 150),
     ("mixed", 6, 48),
     ("combined", 1, 4),
 ];
 const COMPONENT_SEEDS: u64 = 200;
+/// A seed of these takes over 50 ms, so `cargo test` runs a quarter as many.
+const SLOW_COMPONENTS: &[&str] = &[
+    "cached-reads",
+    "group-outage",
+    "lock-calls",
+    "lost-session",
+    "maintenance-loop",
+    "raft-servers",
+    "session-calls",
+    "volume-ring",
+];
+/// While a common probe is missing, a short sweep without findings goes on, up to three times its length and this many
+/// more seeds.
+const COMMON_EXTRA_SEEDS: u64 = 10;
 /// While a rare case is missing, a long sweep without findings goes on in steps of this many seeds, up to three times
 /// its length and four more steps.
 const EXTRA_SEEDS: u64 = 50;
@@ -96,14 +110,6 @@ fn passes(scenario: &str, tally: &Tally) -> bool {
     let is_as_expected = match scenario {
         // A lost leader is replaced within a second.
         "failover" => !tally.failovers_ms.is_empty() && percentile(&tally.failovers_ms, 99) < 1_000.0,
-        "write-behind" => tally.probes.contains_key("local changes are committed"),
-        "history" => tally.probes.contains_key("a clone, a restore and a rollback are checked"),
-        "swarm" | "cluster" | "races" if tally.seeds >= 100 => {
-            tally.operations > 0 && tally.probes.contains_key("a diff is checked")
-        }
-        "mounts" if tally.seeds >= 100 => {
-            tally.operations > 0 && tally.probes.contains_key("local changes are committed")
-        }
         // Disk stalls cause no election after the first.
         "stalls" => {
             tally.elections == tally.seeds
@@ -144,12 +150,29 @@ fn every_scenario_has_seeds() {
 
 #[test]
 fn clusters_violate_no_guarantee() {
-    assert_pass(Variation::default(), 0, SEEDS.iter().map(|(scenario, count, _)| (*scenario, *count)));
+    let mut failed = Vec::new();
+    // The many short seeds come last, so that no core idles at the end.
+    for (scenario, count, _) in SEEDS.iter().rev() {
+        let mut tally = sweep(scenario, Variation::default(), 0..*count, Tally::default());
+        for seed in *count..3 * count + COMMON_EXTRA_SEEDS {
+            if tally.findings.is_empty() && !coverage::missing_common(scenario, &tally).is_empty() {
+                tally = sweep(scenario, Variation::default(), seed..seed + 1, tally);
+            }
+        }
+        let missing = coverage::missing_common(scenario, &tally);
+        missing.iter().for_each(|probe| println!("{scenario} lacks: {probe}"));
+        if !passes(scenario, &tally) || !missing.is_empty() {
+            failed.push(scenario);
+        }
+    }
+    assert!(failed.is_empty(), "failed: {failed:?}");
 }
 
 #[test]
 fn components_match_their_models() {
-    assert_pass(Variation::default(), 0, component_seeds());
+    let counts = component_seeds()
+        .map(|(name, count)| (name, if SLOW_COMPONENTS.contains(&name) { count / 4 } else { count }));
+    assert_pass(Variation::default(), 0, counts);
 }
 
 #[test]
