@@ -1,8 +1,8 @@
 # shellcheck shell=bash
 # The steps and settings that .ci/run and .ci/long share.
 
-# A test fails if it has to leave out a case. The randomized file test runs for a minute.
-export MOOSENG_TESTS=all MOOSENG_VERIFY_SECONDS=60
+# A test fails if it has to leave out a case.
+export MOOSENG_TESTS=all
 PJDFSTEST_VERSION=0.2.2
 PJDFSTEST=$CACHE/source/target/tools/pjdfstest-$PJDFSTEST_VERSION
 

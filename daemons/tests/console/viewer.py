@@ -9,6 +9,8 @@ WEB = Path(__file__).parents[2] / "console/web"
 AXE = Path(sys.prefix) / "node_modules/axe-core/axe.min.js"
 WAIT_MS_MAX = 120_000
 LOOKS = [("dark", 360), ("light", 360), ("dark", 1440), ("light", 1440)]
+# axe-core is slow. Without `--long`, it sees each theme and each width once.
+SAMPLE_LOOKS = [LOOKS[0], LOOKS[-1]]
 # The grid and the labels are grey, and the marks of events lie below the plot.
 EMPTY_CHARTS = """() => [...document.querySelectorAll("canvas")].filter((canvas) => {
     const { data } = canvas.getContext("2d").getImageData(0, 0, canvas.width, canvas.height - 23);
@@ -83,7 +85,8 @@ class Viewer:
             page.emulate_media(color_scheme=theme)
             page.evaluate("dispatchEvent(new Event('redraw')); scrollTo(0, 0)")
             expect(page.locator("[aria-busy]")).to_have_count(0)
-            found = page.evaluate(VIOLATIONS)
+            is_sample = looks == LOOKS and not self.options.long
+            found = [] if is_sample and (theme, width) not in SAMPLE_LOOKS else page.evaluate(VIOLATIONS)
             if page.evaluate("document.documentElement.scrollWidth > innerWidth"):
                 found.append("the page scrolls sideways")
             found += [word for word in ("NaN", "undefined", "[object") if word in page.inner_text("body")]

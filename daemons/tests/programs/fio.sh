@@ -1,14 +1,19 @@
 #!/usr/bin/env bash
 # fio.sh DIRECTORY: I/O patterns of ordinary programs, each verified by checksum.
-# FIO_BLOCKS makes all files that many blocks long. With FIO_KEEP, they stay.
+# FIO_BLOCKS makes all files that many blocks long, and FIO_DIVISOR divides the sizes in MiB. With FIO_KEEP, they stay.
 # Needs: fio:fio
 set -u
 dir=${1:?usage: fio.sh DIRECTORY}
 failures=0
 
 pattern() {
-    local name=$1 output status size
+    local name=$1 output status size option
     shift
+    for option; do
+        [[ $option =~ ^(--size|--io_size)=([0-9]+)m$ ]] &&
+            option=${BASH_REMATCH[1]}=$((BASH_REMATCH[2] / ${FIO_DIVISOR:-1}))m
+        set -- "${@:2}" "$option"
+    done
     if [[ ${FIO_BLOCKS:-} && $* =~ --bs=([0-9]+)([km]?) ]]; then
         size=$((FIO_BLOCKS * BASH_REMATCH[1]))${BASH_REMATCH[2]}
         set -- "$@" --size="$size" --io_size="$size"

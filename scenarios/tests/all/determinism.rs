@@ -2,10 +2,21 @@
 
 use mooseng_sim_cluster::run::{RunOptions, run};
 use mooseng_sim_plan::{Plan, Weights};
+use std::ops::Range;
 
 #[test]
 fn a_seed_and_its_serialized_plan_run_identically() {
-    for plan in (0..20).flat_map(|seed| [Plan::swarm(seed), Plan::draw(seed, &Weights::mounts())]) {
+    compare_with_serialized_plans(0..3);
+}
+
+#[test]
+#[ignore = "`.ci/long rare_bugs` runs it"]
+fn long_search_finds_no_serialized_plan_that_runs_differently() {
+    compare_with_serialized_plans(3..20);
+}
+
+fn compare_with_serialized_plans(seeds: Range<u64>) {
+    for plan in seeds.flat_map(|seed| [Plan::swarm(seed), Plan::draw(seed, &Weights::mounts())]) {
         let name = format!("{} {}", plan.story, plan.seed);
         let again = Plan::from_text(&plan.to_text()).expect("a serialized plan parses");
         let [first, second] = [&plan, &again].map(|plan| run(plan, &RunOptions::default()));

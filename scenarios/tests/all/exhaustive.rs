@@ -5,11 +5,26 @@ use mooseng_sim_components::exhaustive::{Groups, Workload, store, workloads};
 
 #[test]
 fn crashes_of_every_single_operation_are_survived() {
+    let crashes = crash_single_operations(37);
+    assert!(crashes > 70, "{crashes}");
+}
+
+#[test]
+#[ignore = "`.ci/long rare_bugs` runs it"]
+fn long_search_crashes_every_single_operation_at_every_point() {
+    let crashes = crash_single_operations(1);
+    assert!(crashes > 2_700, "{crashes}");
+}
+
+fn crash_single_operations(stride: u64) -> u64 {
     let mut crashes = 0;
     for (number, workload) in (0..).zip(workloads(Groups::One, 1)) {
-        crashes += workload.check(number, 9).unwrap().expect("one operation is never skipped");
+        crashes += workload
+            .check(7 * number, stride)
+            .expect("every crash is survived")
+            .expect("one operation is never skipped");
     }
-    assert!(crashes > 300, "{crashes}");
+    crashes
 }
 
 #[test]

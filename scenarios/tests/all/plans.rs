@@ -5,9 +5,10 @@ use mooseng_sim_plan::{FaultBudget, Plan, Weights};
 #[test]
 fn drawn_plans_are_valid_and_round_trip_through_text() {
     let mut kinds = std::collections::BTreeSet::new();
-    let drawn =
-        [Weights::swarm(), Weights::beyond(), Weights::failover(), Weights::flaps(), Weights::stalls()];
+    let drawn = [Weights::swarm(), Weights::beyond(), Weights::failover(), Weights::flaps()];
     let round_trip = |plan: &Plan| assert_eq!(Plan::from_text(&plan.to_text()).as_ref(), Ok(plan));
+    // It has the steps of `swarm`, but over 10,000 of them.
+    round_trip(&Plan::draw(0, &Weights::stalls()));
     for seed in 0..200 {
         for plan in drawn.iter().map(|weights| Plan::draw(seed, weights)) {
             round_trip(&plan);

@@ -63,7 +63,17 @@ fn an_idle_reader_does_not_slow_the_writer() {
 
 #[test]
 fn busy_readers_see_each_write_and_do_not_starve_the_writer() {
-    for seed in 0..4 {
+    write_beside_busy_readers(1);
+}
+
+#[test]
+#[ignore = "`.ci/long rare_bugs` runs it"]
+fn long_search_finds_no_busy_reader_that_misses_a_write() {
+    write_beside_busy_readers(4);
+}
+
+fn write_beside_busy_readers(seeds: u64) {
+    for seed in 0..seeds {
         let mut world = MountWorld::with_timeout(seed, 4, WITHOUT_LIMIT);
         let writer = world.open(0, "log");
         let (written, seen) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
