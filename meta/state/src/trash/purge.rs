@@ -105,7 +105,9 @@ impl State {
     }
 
     fn purge_inode(&mut self, inode: InodeId, directory: InodeId) -> Option<InodeId> {
-        let bytes = self.take_trashed(inode, directory)?.bytes?;
+        let trashed = self.take_trashed(inode, directory)?;
+        self.forget_move(inode);
+        let bytes = trashed.bytes?;
         if self.is_trashed(inode) || plant!("purged-file-stays", false, true) {
             self.count_hidden(inode, Some(bytes));
             return None;
