@@ -3,7 +3,7 @@
 
 Each case starts its own cluster with `mooseng up`, and prints `ok` or `FAIL` with what it saw.
 The exit status is the number of failures. In the environment, WRITE_BEHIND=off runs the cases without write-behind,
-and PORT names the first of 20 free ports.
+and PORT names the first of 20 free ports. MOOSENG_SNAPSHOTS=1 takes a snapshot every 10 s.
 """
 import concurrent.futures
 import contextlib
@@ -60,6 +60,8 @@ class Cluster:
             reason = log.read_text()[-200:]
             self.__exit__()
             raise RuntimeError(f"no cluster: {reason}")
+        if os.environ.get("MOOSENG_SNAPSHOTS"):
+            self.run("snapshot", "schedule", "/", "--keep", "10s=3")
         return self
 
     def __exit__(self, *_):

@@ -2,7 +2,7 @@
 """regions.py MOOSENG [CASE...]: regions keep their promises when a resource runs out, or two features meet. Run as root.
 
 Each case starts its own three regions with `mooseng up`, on a tmpfs, and prints `ok` or `FAIL` with what it saw.
-The exit status is the number of failures.
+The exit status is the number of failures. MOOSENG_SNAPSHOTS=1 takes snapshots every 10 s.
 """
 import errno
 import fcntl
@@ -86,6 +86,10 @@ class Regions:
             reason = log.read_text()[-200:]
             self.__exit__()
             raise RuntimeError(f"not ready: {reason}")
+        if os.environ.get("MOOSENG_SNAPSHOTS"):
+            for region in "r1", "r2", "r3":
+                self.run("snapshot schedule / --keep 10s=3", region)
+                self.run("snapshot schedule /shared --keep 10s=3", region)
         return self
 
     def __exit__(self, *_):
