@@ -1,5 +1,5 @@
 //! Finds the slices that only the trash needs. The state has no index for that, so it counts the references of hidden
-//! files. A slice that is lent to another slot counts as needed. Pure.
+//! files. A slice that another slot references counts as needed. Pure.
 
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::SliceInfo;

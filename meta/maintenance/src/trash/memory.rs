@@ -1,5 +1,5 @@
-//! Chooses the records that go for lack of memory. A removed directory is the only way to the trash in it, which may have
-//! another owner or group. So it stays while other records can go.
+//! Chooses what to purge for lack of memory. A removed directory is the only way to the trash in it, which may have
+//! another owner or group. So the leader purges other records first.
 
 use mooseng_core::id::InodeId;
 use mooseng_meta_state::State;
@@ -44,7 +44,7 @@ impl Candidates {
         self.records.iter().filter_map(|(_, directory)| *directory)
     }
 
-    /// The records to purge. `is_empty` says whether the trash of a directory is.
+    /// The records to purge. `is_empty` says whether a directory has no trash.
     pub fn items(&self, is_empty: impl Fn(InodeId) -> bool) -> Vec<TrashItem> {
         let (free, needed): (Vec<&_>, Vec<&_>) =
             self.records.iter().partition(|(_, directory)| directory.is_none_or(&is_empty));
