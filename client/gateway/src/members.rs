@@ -145,6 +145,7 @@ pub(crate) mod tests {
                 lacks_data: false,
                 free_bytes: None,
                 is_metadata_full: false,
+                expects_metadata_space: false,
                 acknowledged: BTreeMap::new(),
             },
             mode,

@@ -1,7 +1,7 @@
 //! One region's replica of a volume.
 
 use crate::{ByteRange, Change, Epoch, MemberId, Position, Vector};
-use mooseng_core::class::StorageClass;
+use mooseng_core::class::FileClass;
 use mooseng_core::fields;
 use mooseng_core::id::{RegionId, VolumeId};
 use mooseng_core::time::Stamp;
@@ -111,7 +111,7 @@ pub struct NewMember {
     pub settings: Settings,
     pub limits: LocalLimits,
     /// Of its root, and so of the files of its first image.
-    pub class: StorageClass,
+    pub class: FileClass,
     pub is_first: bool,
 }
 
@@ -138,11 +138,13 @@ pub struct Progress {
     pub free_bytes: Option<u64>,
     /// In `strong`, its group lacks memory or disk space for more metadata.
     pub is_metadata_full: bool,
+    /// A purge of its trash, or another leader, may soon end that.
+    pub expects_metadata_space: bool,
 }
 
 fields!(struct Progress {
     volume, member, phase, vector, hashes, position, promised, safe, acknowledged, lacks_data, free_bytes,
-    is_metadata_full
+    is_metadata_full, expects_metadata_space
 });
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -65,16 +65,19 @@ def mount_tmpfs(path, size):
 
 
 class Regions:
-    def __init__(self, *options, small_disks=None, disk_mib=200):
-        """`small_disks` names a region whose chunk servers have `disk_mib` each."""
+    def __init__(self, *options, small_disks=None, shared_disk=None, disk_mib=200):
+        """`small_disks` names a region whose chunk servers have `disk_mib` each, and `shared_disk` one that has it in all."""
         self.folder = Path(tempfile.mkdtemp(prefix="regions.", dir=os.environ.get("TMPDIR", "/var/tmp")))
         self.port = 22300 + 10 * random.randrange(10) + 100 * random.randrange(4)
         self.options = options
         self.small_disks = small_disks
+        self.shared_disk = shared_disk
         self.disk_mib = disk_mib
 
     def __enter__(self):
         mount_tmpfs(self.folder, "4g")
+        if self.shared_disk:
+            mount_tmpfs(self.folder / self.shared_disk, f"{self.disk_mib}m")
         for server in (101, 102) if self.small_disks else ():
             mount_tmpfs(self.folder / self.small_disks / f"chunk-{server}", f"{self.disk_mib}m")
         log = self.folder / "up.log"
@@ -224,6 +227,28 @@ def full_voter_blocks_no_removal():
         removes = ends(30, "find", pair, "-type", "f", "-delete")
         writes = removes and wait_for(lambda: add("again"), 60)
         return 0 < count < 40 and writes, f"{count} files fit; `rm` ends: {removes}; writes resume: {writes}"
+
+
+def trash_of_full_voter_gives_way():
+    """A strong volume waits while its other voter purges the trash that fills its metadata disk."""
+    with Regions(shared_disk="r2", disk_mib=1_000) as regions:
+        regions.run("volume create /pair --mode strong --regions r1,r2")
+        wait_for(lambda: regions.run("volume join /pair", "r2", check=False).returncode == 0, 30)
+        regions.sync("/pair")
+        write(regions.path("r2", "old"), os.urandom(100 * MIB))
+        time.sleep(6)
+        regions.path("r2", "old").unlink()
+        space = os.statvfs(regions.folder / "r2")
+        ends(30, "fallocate", "-l", str(space.f_bavail * space.f_frsize - 8 * MIB), regions.folder / "r2/other")
+        errors, states = set(), []
+
+        def has_recovered():
+            states.append("growth refused" in regions.run("status", "r2", check=False).stdout)
+            errors.add(refusal(os.mkdir, regions.path("r1", f"pair/{len(states)}")))
+            return any(states) and not states[-1]
+
+        recovers = wait_for(has_recovered, 90)
+        return recovers and errors == {None}, f"was full: {any(states)}; recovers: {recovers}; `mkdir` gave {errors}"
 
 
 def full_home_refuses():
@@ -534,7 +559,7 @@ CASES = [home_lost_in_resync, full_region_frees_space, full_memory_heals, blip_s
          private_conflict_copy, removed_files_count_as_held, huge_change, one_link_down, open_file_in_cache,
          truncation_without_cut, union_pause, equal_files, removal_by_a_stranger, full_voter_blocks_no_removal,
          full_resync_frees_space, full_home_refuses, holes_and_links_block_no_freeing, sparse_removal_keeps_copy,
-         equal_sparse_files]
+         equal_sparse_files, trash_of_full_voter_gives_way]
 
 if __name__ == "__main__":
     by_name = {case.__name__: case for case in CASES}

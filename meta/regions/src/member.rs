@@ -249,6 +249,7 @@ impl Member {
             lacks_data: false,
             free_bytes: None,
             is_metadata_full: false,
+            expects_metadata_space: false,
             acknowledged: if takes_part(&self.phase) { acknowledged.collect() } else { BTreeMap::new() },
         }
     }

@@ -153,6 +153,8 @@ impl FileStateMachine {
         progress.lacks_data = self.group.state.is_unfilled(volume) || self.needs_removed_data(volume);
         progress.free_bytes = self.volumes.led.get(&volume).and_then(|led| led.free_bytes);
         progress.is_metadata_full = self.safety(volume).is_some() && self.is_metadata_full();
+        progress.expects_metadata_space =
+            progress.is_metadata_full && self.group.is_short_of_space() && self.expects_disk_space();
     }
 
     fn answer_volume_query(&self, volume: VolumeId, query: &VolumeQuery) -> VolumeReply {

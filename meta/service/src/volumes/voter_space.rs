@@ -112,19 +112,21 @@ impl FileStateMachine {
             return None;
         }
         let now = self.group.now();
-        let takes = |peer: &Progress, earlier: u64| {
-            !peer.is_metadata_full && peer.free_bytes.is_none_or(|free| bytes <= free.saturating_sub(earlier))
+        let fits = |peer: &Progress, earlier: u64| {
+            peer.free_bytes.is_none_or(|free| bytes <= free.saturating_sub(earlier))
         };
         let in_flight: u64 = self.changes_in_flight().map(|change| change.payload).sum();
         let earlier =
             |peer: &Progress| led.voter_space.unreported_bytes(peer.member, now).saturating_add(in_flight);
-        if safety.hears_majority_with(now, |peer| takes(peer, earlier(peer))) {
+        if safety.hears_majority_with(now, |peer| !peer.is_metadata_full && fits(peer, earlier(peer))) {
             return None;
         }
         // An earlier attempt may still succeed.
         let is_retry = kind.request().is_some()
             && self.changes_in_flight().any(|change| change.request == kind.request());
-        let waits = is_retry || safety.hears_majority_with(now, |peer| takes(peer, 0));
+        let may_take =
+            |peer: &Progress| (!peer.is_metadata_full || peer.expects_metadata_space) && fits(peer, 0);
+        let waits = is_retry || safety.hears_majority_with(now, may_take);
         Some(if waits { Denied::Overloaded } else { VOTERS_FULL })
     }
 }

@@ -20,6 +20,7 @@ fn member(id: VolumeId) -> MemberStatus {
         lacks_data: false,
         free_bytes: None,
         is_metadata_full: false,
+        expects_metadata_space: false,
         acknowledged: Default::default(),
     };
     MemberStatus {
