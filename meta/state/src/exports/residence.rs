@@ -30,6 +30,8 @@ pub(crate) struct LastMove {
     source: InodeId,
     entered_source: MoveTime,
     left_source: MoveTime,
+    /// When a merge last united it with a directory that had trash. An export of it has never had those files.
+    united: MoveTime,
 }
 
 /// The climbs for one directory. Each group continues them as far as its slots allow.
@@ -47,7 +49,7 @@ pub struct Residence {
 }
 
 fields!(struct MoveTime { time, number });
-fields!(struct LastMove { source, entered_source, left_source });
+fields!(struct LastMove { source, entered_source, left_source, united });
 fields!(struct Residence { directory, since, at, latest, steps_left });
 keyed_records! { 240 => LastMove: InodeId, }
 
@@ -80,8 +82,10 @@ impl Residence {
         for _ in 0..limit!(ADVANCE_STEPS_MAX, 4) {
             let Some(at) = self.at else { break };
             self.at = if at == export.root || state.alias_of(export.root) == Some(at) {
-                self.since = std::mem::replace(&mut self.latest, MoveTime::MIN);
-                (self.since != MoveTime::MIN).then_some(self.directory)
+                let united = [at, export.root].map(|root| state.last_move(root).united);
+                let united = united[0].latest(united[1]);
+                self.since = std::mem::replace(&mut self.latest, MoveTime::MIN).latest(united);
+                (self.since.time > united.time).then_some(self.directory)
             } else if at == InodeId::ROOT || self.steps_left == 0 {
                 None
             } else if !state.owns(at) || state.is_wholly_locked(at) {
@@ -118,9 +122,26 @@ impl State {
     pub(crate) fn note_move(&mut self, directory: InodeId, source: InodeId, time: WallTime) {
         let Some(record) = self.inodes.get(&directory) else { return };
         let number = self.snapshot_numbers(directory.volume()).current;
-        let entered_source = self.last_moves.get(&directory).map_or(MoveTime::MIN, |last| last.left_source);
+        let LastMove { left_source: entered_source, united, .. } = self.last_move(directory);
         let left_source = MoveTime { time: time.max(record.ctime), number }.latest(entered_source);
-        self.last_moves.insert(directory, LastMove { source, entered_source, left_source });
+        self.last_moves.insert(directory, LastMove { source, entered_source, left_source, united });
+    }
+
+    /// Call this before the trash of either directory moves to the other.
+    pub(crate) fn note_foreign_trash(&mut self, directory: InodeId, other: InodeId, time: WallTime) {
+        let Some(record) = self.inodes.get(&other) else { return };
+        if self.directory(directory).is_ok() && !self.has_empty_trash(other) {
+            let last = self.last_move(directory);
+            let united = MoveTime { time: time.max(record.ctime), ..MoveTime::MIN }.latest(last.united);
+            self.last_moves.insert(directory, LastMove { united, ..last });
+        }
+    }
+
+    fn last_move(&self, directory: InodeId) -> LastMove {
+        let never = MoveTime::MIN;
+        let none =
+            LastMove { source: InodeId::ROOT, entered_source: never, left_source: never, united: never };
+        self.last_moves.get(&directory).copied().unwrap_or(none)
     }
 
     /// Call this after an inode has left the tree or the trash.

@@ -121,6 +121,7 @@ impl Volume<'_> {
                 let united = edited.entry(*directory).or_default();
                 if let Some(into) = *into {
                     self.note_union(*directory, into, united);
+                    self.note_foreign_trash([*directory, into], edited);
                 }
             }
         }
@@ -135,6 +136,15 @@ impl Volume<'_> {
             self.note_move(target, &Edited::default());
         }
         self.note_move(source, united);
+    }
+
+    /// A new directory is the root of no export.
+    fn note_foreign_trash(&mut self, [source, target]: [InodeId; 2], edited: &EditedInodes) {
+        for (one, other) in [(source, target), (target, source)] {
+            if self.view().is_inside(one) && !edited.get(&one).is_some_and(|edits| edits.is_new) {
+                self.state.note_foreign_trash(one, other, self.time);
+            }
+        }
     }
 
     /// If these edits do not show where a directory comes from, it may have been anywhere in the volume.
@@ -172,7 +182,7 @@ impl Volume<'_> {
                 true => record.contents_changed(record.ctime),
                 false => record.changed(record.ctime),
             });
-        let Some(record) = changed.cloned() else { return Ok(()) };
+        let Some(record) = changed else { return Ok(()) };
         if is_unplaced(id, &record) && !is_root(id) {
             let is_alias = self.state.alias_of(id).is_some() && self.state.is_empty(id);
             return require(is_alias || self.state.is_merging(self.id), "a directory is left without a name");

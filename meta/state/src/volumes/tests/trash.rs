@@ -1,7 +1,10 @@
 //! Each full member has a trash of its own.
 
 use super::*;
+use crate::exports::residence::{MoveTime, Residence};
+use mooseng_core::export::{Export, ExportRule};
 use mooseng_core::namespace::Query;
+use mooseng_core::plant::with_bug;
 
 fn pair_with_trash(other: u8) -> (Region, Region, InodeId) {
     let (mut first, mut second, file) = pair(Mode::Convergent, other);
@@ -49,7 +52,39 @@ fn what_a_merge_brings_back_leaves_the_trash() {
 }
 
 #[test]
+fn a_union_brings_no_trash_into_an_export() {
+    for names in [["home", "other"], ["other", "home"]] {
+        let (mut first, mut second, _) = pair_with_trash(1);
+        for text in names {
+            let region = if text == "home" { &mut second } else { &mut first };
+            region.run(&mkdir(root(), text)).unwrap();
+        }
+        second.pull(&first);
+        let [home, other] = ["home", "other"].map(|text| second.find(root(), text));
+        second.create(other, "secret", b"bytes");
+        second.run(&Op::Unlink { parent: other, name: name("secret") }).unwrap();
+        first.run(&rename(root(), "other", root(), "home")).unwrap();
+        first.sync(&mut second);
+
+        let principal = "mount/anna.5f1c09ab".parse().unwrap();
+        let export = Export { principal, root: home, path: "/".into(), rule: ExportRule::default() };
+        let parent = second.find(root(), "home");
+        let secret = Query::Lookup { parent, name: name("secret") };
+        let is_shown = |since: MoveTime| {
+            crate::trash::query_since(&second.state, &Caller::ROOT, &secret, since.time).is_ok()
+        };
+        let since = Residence::of(parent).advance(&second.state, &export).since;
+        assert_eq!([MoveTime::MIN, since].map(is_shown), [true, false]);
+    }
+}
+
+#[test]
 fn a_united_directory_has_the_trash_of_both() {
+    assert!(union_keeps_trash());
+    assert!(!with_bug("union-leaves-trash-behind", union_keeps_trash));
+}
+
+fn union_keeps_trash() -> bool {
     let (mut first, mut second, _) = pair_with_trash(1);
     first.run(&mkdir(root(), "d")).unwrap();
     second.run(&mkdir(root(), "d")).unwrap();
@@ -66,5 +101,5 @@ fn a_united_directory_has_the_trash_of_both() {
     let listing = Query::ReadDir { directory, cookie: 0, limit: 9 };
     let listed = crate::trash::query(&second.state, &Caller::ROOT, &listing);
     let Ok(Answer::Entries { entries, .. }) = listed else { panic!("{listed:?}") };
-    assert_eq!(Vec::from_iter(entries.iter().map(|entry| entry.inode)), newest_first);
+    entries.iter().map(|entry| entry.inode).eq(newest_first)
 }
