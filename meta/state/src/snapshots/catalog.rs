@@ -173,10 +173,12 @@ impl Catalog {
             let is_retry = self.record(number).is_some_and(|record| record.request.nonce == request.nonce);
             return Some(if is_retry { Obstacle::Taken(number) } else { Obstacle::NameTaken });
         }
-        if self.numbers_of(request.root, self.last()).count() >= ROOT_SNAPSHOTS_MAX {
-            return Some(Obstacle::RootFull);
-        }
-        (self.count() >= SNAPSHOTS_MAX).then_some(Obstacle::ClusterFull)
+        let limit = if self.numbers_of(request.root, self.last()).count() >= ROOT_SNAPSHOTS_MAX {
+            Some(Obstacle::RootFull)
+        } else {
+            (self.count() >= SNAPSHOTS_MAX).then_some(Obstacle::ClusterFull)
+        };
+        limit.filter(|_| !self.replaces_another(request))
     }
 }
 

@@ -4,6 +4,7 @@ use super::{Catalog, SnapshotRecord, SnapshotRequest};
 use crate::store::field::keyed_records;
 use crate::{State, fields};
 use bytes::Bytes;
+use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::{InodeId, VolumeId};
 use mooseng_core::namespace::Refusal;
 use mooseng_core::probe;
@@ -20,7 +21,7 @@ pub struct ScheduleRecord {
     pub schedule: Schedule,
     /// The path under which it was set.
     pub path: Bytes,
-    /// When the next snapshot is expected. Only reports use this.
+    /// When the next snapshot is expected.
     pub due: WallTime,
 }
 
@@ -57,8 +58,12 @@ impl Catalog {
             && self.is_due(root, now)
     }
 
-    pub fn missed_schedules(&self, now: WallTime) -> usize {
-        self.schedules().filter(|(root, _)| self.is_missed(*root, now)).count()
+    /// Will its schedule remove an older snapshot for this one? Then no limit stops it.
+    pub(super) fn replaces_another(&self, request: &SnapshotRequest) -> bool {
+        let Some(record) = self.schedules.get(&request.root) else { return false };
+        let next = SnapshotRecord { request: request.clone(), time: record.due };
+        let snapshots = self.of_root(request.root).chain([next.snapshot(SnapshotNumber(u32::MAX))]);
+        request.is_scheduled && !record.schedule.surplus(&Vec::from_iter(snapshots)).is_empty()
     }
 
     /// Is the root of any snapshot or schedule in this volume?
@@ -118,8 +123,7 @@ mod tests {
     use super::*;
     use crate::StateConfig;
     use crate::image::{image, restore};
-    use crate::snapshots::SnapshotCommand;
-    use mooseng_core::history::SnapshotNumber;
+    use crate::snapshots::{ROOT_SNAPSHOTS_MAX, SnapshotCommand};
 
     fn at(minutes: i64) -> WallTime {
         WallTime(minutes * 60_000_000_000)
@@ -143,19 +147,39 @@ mod tests {
     }
 
     #[test]
+    fn a_schedule_rotates_at_the_limit_but_does_not_grow() {
+        let mut state = State::new(StateConfig::default());
+        set(&mut state, "1h=1", at(0));
+        for minute in 1..ROOT_SNAPSHOTS_MAX as i64 {
+            let mut manual = due(&state, at(-minute));
+            manual.request.is_scheduled = false;
+            commit(&mut state, manual).unwrap();
+        }
+        for time in [0, 60] {
+            let record = due(&state, at(time));
+            commit(&mut state, record).unwrap();
+            assert_eq!(state.catalog().count(), ROOT_SNAPSHOTS_MAX);
+        }
+        set(&mut state, "1h=2", at(70));
+        let record = due(&state, at(120));
+        assert_eq!(commit(&mut state, record), Err(Refusal::NoSpace));
+    }
+
+    #[test]
     fn a_schedule_reports_a_late_snapshot_and_prunes_only_after_a_success() {
         let mut state = State::new(StateConfig::default());
-        let missed =
-            |state: &State, times: [i64; 2]| times.map(|time| state.catalog().missed_schedules(at(time)));
+        let missed = |state: &State, times: [i64; 2]| {
+            times.map(|time| state.catalog().is_missed(InodeId::ROOT, at(time)))
+        };
         set(&mut state, "1h=3", at(10));
-        assert_eq!(missed(&state, [11, 12]), [0, 1]);
+        assert_eq!(missed(&state, [11, 12]), [false, true]);
         for time in [12, 60] {
             let record = due(&state, at(time));
             commit(&mut state, record).unwrap();
         }
         set(&mut state, "1h=1", at(70));
         assert_eq!(state.catalog().count(), 2);
-        assert_eq!(missed(&state, [121, 122]), [0, 1]);
+        assert_eq!(missed(&state, [121, 122]), [false, true]);
 
         let [first, second, third] = [122, 123, 180].map(|time| due(&state, at(time)));
         commit(&mut state, first).unwrap();
