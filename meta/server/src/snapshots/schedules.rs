@@ -26,10 +26,10 @@ use std::time::Duration;
 const PAGE_SCHEDULES_MAX: usize = 32;
 const ROOT_REMOVED: &str = "its directory was removed; set the schedule again, or end it";
 const ROOT_ELSEWHERE: &str = "its directory is no longer at this path; set the schedule again, or end it";
-/// Max time for which a list waits for the groups of the roots.
+/// Max time for which a check of paths waits for the groups of the roots.
 const ROOTS_WAIT_MAX: Duration = Duration::from_millis(500);
 
-/// The schedules that are due, by their roots.
+/// The schedules that are due or displaced, by their roots.
 pub(crate) type ScheduledAttempts = BTreeMap<InodeId, LastAttempt>;
 
 #[derive(Default)]
@@ -37,6 +37,8 @@ pub(crate) struct LastAttempt {
     failure: Option<Failure>,
     /// [`Instant::MAX`] while an attempt runs.
     retry_at: Instant,
+    /// Another directory had the path, and got no snapshot.
+    is_displaced: bool,
 }
 
 /// Each attempt may pause all groups, so a hopeless one is rare. Only a merge brings a directory back.
@@ -49,10 +51,17 @@ fn retry_pause(failure: &Failure) -> Duration {
 }
 
 async fn attempt(server: Arc<MetaServer>, request: SnapshotRequest) {
-    let root = request.root;
+    let (root, path) = (request.root, SnapshotRoot::at(&request.path));
     let failure = server.take_snapshot(request).await.err();
     let retry_at = server.env.clock().now() + failure.as_ref().map(retry_pause).unwrap_or_default();
-    server.scheduled_attempts().insert(root, LastAttempt { failure, retry_at });
+    let found = timeout(&server.env, ROOTS_WAIT_MAX, Box::pin(server.directory_at(&path))).await;
+    let mut attempts = server.scheduled_attempts();
+    let last = attempts.entry(root).or_default();
+    let is_displaced = match found {
+        Ok(Ok(found)) => found.is_some_and(|directory| directory != root),
+        _ => last.is_displaced,
+    };
+    *last = LastAttempt { failure, retry_at, is_displaced };
 }
 
 /// What a request names: the directory that has its path now, and the schedules that were set under that path.
@@ -66,12 +75,27 @@ impl MetaServer {
         self.scheduled_attempts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    async fn directory_at(&self, path: &SnapshotRoot) -> Result<Option<InodeId>, Status> {
+        let (_, _, state) = self.confirmed(GroupId::ROOT).await?;
+        Ok(self.resolve_root(&state, path).await?.map(|(directory, _)| directory))
+    }
+
+    pub(crate) fn missed_schedules(&self, catalog: &Catalog) -> usize {
+        let now = self.env.clock().wall();
+        let attempts = self.scheduled_attempts();
+        let is_displaced = |root| attempts.get(&root).is_some_and(|last| last.is_displaced);
+        catalog.schedules().filter(|(root, _)| catalog.is_missed(*root, now) || is_displaced(*root)).count()
+    }
+
     /// Requests the snapshots that are due. They share a barrier.
     pub(super) fn follow_schedules(self: &Arc<Self>, catalog: &Catalog) {
         let due = catalog.due_requests(self.env.clock().wall());
         let due = BTreeMap::from_iter(due.map(|request| (request.root, request)));
         let mut attempts = self.scheduled_attempts();
-        attempts.retain(|root, _| due.contains_key(root));
+        attempts.retain(|root, last| {
+            due.contains_key(root)
+                || last.is_displaced && catalog.schedules().any(|(other, _)| other == *root)
+        });
         let mut started = Vec::new();
         for (root, request) in due {
             let last = attempts.entry(root).or_default();
