@@ -21,8 +21,8 @@ const TOKEN_LIFETIME: Duration = Duration::from_secs(60);
 const PAGE_BYTES: usize = 256 << 10;
 const ITEM_BYTES: usize = 32;
 
-/// By the token of their next page.
-pub(crate) type OpenDiffs = BTreeMap<u64, DiffWalk>;
+/// By the token of their next page, with its expiry.
+pub(crate) type OpenDiffs = BTreeMap<u64, (DiffWalk, Instant)>;
 
 fn no_snapshot() -> Status {
     Status::new(Code::Invalid, "first, second: name the numbers of two snapshots that `ListSnapshots` shows")
@@ -85,8 +85,8 @@ impl MetaServer {
         let mut open = self.open_diffs();
         if request.page_token != 0 {
             let line = "page_token: it is used or expired, or the leader has changed; begin again with 0";
-            let walk = open.remove(&request.page_token).filter(|walk| walk.numbers() == numbers);
-            return walk.ok_or_else(|| Status::new(Code::Invalid, line));
+            let walk = open.remove(&request.page_token).filter(|(walk, _)| walk.numbers() == numbers);
+            return walk.map(|(walk, _)| walk).ok_or_else(|| Status::new(Code::Invalid, line));
         }
         if open.len() >= OPEN_DIFFS_MAX {
             return Err(Status::overloaded("too many diffs are unfinished"));
@@ -95,11 +95,12 @@ impl MetaServer {
     }
 
     fn keep_diff(self: &Arc<Self>, token: u64, walk: DiffWalk) {
-        self.open_diffs().insert(token, walk);
+        let expiry = self.env.clock().now() + TOKEN_LIFETIME;
+        self.open_diffs().insert(token, (walk, expiry));
         let server = self.clone();
         self.env.spawn("unfinished diff", async move {
             sleep(&server.env, TOKEN_LIFETIME).await;
-            server.open_diffs().remove(&token);
+            server.open_diffs().retain(|_, (_, other)| *other > expiry);
         });
     }
 }
