@@ -6,6 +6,7 @@ mod gate;
 pub use gate::PERMIT_WINDOW;
 
 use crate::diagnostics::Diagnostics;
+use crate::proto::cluster::{DiskReport, DiskState};
 use crate::proto::level::Levels;
 use crate::proto::upgrade::{
     AskRestartRequest, DescribeProcessRequest, PermitRestartReply, PermitRestartRequest, ProcessReport,
@@ -21,6 +22,10 @@ use mooseng_core::time::Instant;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+/// Max disks of one chunk server.
+pub const DISKS_MAX: usize = 128;
+/// Max length of the reason that a chunk server reports for a failed disk.
+pub const FAULT_BYTES_MAX: usize = 512;
 /// How often a server repeats its request. A new leader knows nothing of earlier ones.
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -144,6 +149,12 @@ impl Restart {
             join_all(servers().await.into_iter().map(ask)).await;
             env.clock().sleep_until(deadline).await;
         }
+    }
+}
+
+impl DiskReport {
+    pub fn is_serving(&self) -> bool {
+        self.condition.as_ref().is_some_and(|condition| condition.state() == DiskState::Serving)
     }
 }
 

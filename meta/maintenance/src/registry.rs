@@ -5,13 +5,19 @@
 //! Pure: the time is an argument.
 
 use crate::batch::SliceIds;
+use crate::buckets::BucketRegistry;
 use crate::trash::DiskPressure;
+use mooseng_core::class::Classes;
 use mooseng_core::id::{GroupId, PartId, ServerId, SliceId, Slot};
+use mooseng_core::label::Label;
+use mooseng_core::placement::spare_bytes_min;
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::{Maintenance, ServerMode, SliceSets, State};
+use mooseng_net::proto::cluster::{DiskCondition, DiskState};
 use mooseng_net::proto::groups::DamageReceipt;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Max damaged parts tracked, for repairable and unrepairable slices each. Reads and scrubs find the rest
@@ -19,6 +25,8 @@ use std::time::Duration;
 const DAMAGED_MAX: usize = 65_536;
 /// Max damaged parts that wait for the leader of one other group. Its inventory scan finds the rest.
 const RELAYED_MAX: usize = 4_096;
+/// A disk that has been silent for this long is lost, even if it is being opened.
+const OPENING_MAX: Duration = Duration::from_secs(30 * 60);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RegistryConfig {
@@ -100,6 +108,8 @@ pub struct Registry {
     /// When this leader started to receive heartbeats.
     started: Instant,
     heartbeats: BTreeMap<ServerId, Heartbeat>,
+    /// In the root group: the last report on each disk, and its time.
+    conditions: BTreeMap<ServerId, (Instant, DiskCondition)>,
     /// Damaged parts, each with the server incarnation in which the damage was found.
     damaged: BTreeMap<(PartId, ServerId), u64>,
     /// Damaged parts of slices that have too few healthy parts, unless a lost server returns. They have their
@@ -119,6 +129,10 @@ pub struct Registry {
     /// How often a group has asked without a receipt, and so lacked the older reports.
     fresh_starts: u64,
     pub trash: DiskPressure,
+    pub buckets: BucketRegistry,
+    /// The root group's definitions. A new leader of another group has none until its first report.
+    pub classes: Arc<Classes>,
+    classes_hash: Option<u128>,
 }
 
 impl Registry {
@@ -156,6 +170,17 @@ impl Registry {
         self.heartbeats.insert(server, Heartbeat { at: now, space, incarnation });
     }
 
+    /// Records what a chunk server reports of a disk, which need not serve.
+    pub fn record_condition(&mut self, server: ServerId, condition: DiskCondition, now: Instant) {
+        self.conditions.insert(server, (now, condition));
+    }
+
+    /// `None` without a recent report.
+    pub fn condition(&self, server: ServerId, now: Instant) -> Option<&DiskCondition> {
+        let (at, condition) = self.conditions.get(&server)?;
+        (now.since(*at) < self.config.silent_after).then_some(condition)
+    }
+
     pub fn heartbeat(&self, server: ServerId) -> Option<Heartbeat> {
         self.heartbeats.get(&server).copied()
     }
@@ -171,7 +196,7 @@ impl Registry {
 
     /// False if the server may have registered after the adopted report.
     pub fn knows(&self, server: ServerId) -> bool {
-        self.adopted.as_ref().is_none_or(|report| report.silences.contains_key(&server))
+        server.is_bucket() || self.adopted.as_ref().is_none_or(|report| report.silences.contains_key(&server))
     }
 
     /// Keeps the report of a damaged part for the group that owns its slot.
@@ -317,15 +342,28 @@ impl Registry {
         self.beyond_repair.retain(|(part, server), _| !is_stale(*part, *server));
     }
 
-    /// The time since the server's last heartbeat, or else since the start of this leader's term.
+    /// The time since the server's last heartbeat, or else since the start of this leader's term. While a disk is
+    /// being opened, this stops short of `lost_after`.
     pub fn silence(&self, server: ServerId, now: Instant) -> Duration {
         let Some(report) = &self.adopted else {
-            return now.since(self.heartbeats.get(&server).map_or(self.started, |latest| latest.at));
+            let silence = now.since(self.heartbeats.get(&server).map_or(self.started, |latest| latest.at));
+            let is_opening =
+                || self.condition(server, now).is_some_and(|disk| disk.state() == DiskState::Opening);
+            if (self.config.lost_after..OPENING_MAX).contains(&silence) && is_opening() {
+                return self.config.silent_after;
+            }
+            return silence;
         };
         report.silences.get(&server).copied().unwrap_or(Duration::ZERO)
     }
 
     pub fn liveness(&self, server: ServerId, now: Instant) -> ServerLiveness {
+        if server.is_bucket() {
+            return self
+                .buckets
+                .server_of(server, now)
+                .map_or(ServerLiveness::Silent, |_| ServerLiveness::Alive);
+        }
         let silence = self.silence(server, now);
         if silence >= self.config.lost_after {
             ServerLiveness::Lost
@@ -380,6 +418,32 @@ impl Registry {
         due.collect()
     }
 
+    /// Keeps [`Self::classes`] current in the root group.
+    pub fn observe_classes(&mut self, state: &State) {
+        let hash = state.classes_hash();
+        if state.group() == GroupId::ROOT && self.classes_hash.replace(hash) != Some(hash) {
+            self.classes = Arc::new(state.classes());
+        }
+    }
+
+    /// Can so many disks of the pool take parts that could also stay where they are?
+    pub fn pool_has_space(&self, state: &State, pool: Option<Label>, parts: u8, now: Instant) -> bool {
+        let suitable = state.chunk_servers().filter(|(server, record)| {
+            record.is_in(pool)
+                && self.has_spare_space(*server)
+                && self.liveness(*server, now) == ServerLiveness::Alive
+                && !state.server_mode(*server).is_draining()
+        });
+        suitable.take(parts.into()).count() == usize::from(parts)
+    }
+
+    pub(crate) fn has_spare_space(&self, server: ServerId) -> bool {
+        let space = self.space(server);
+        space.free >= spare_bytes_min(space.total)
+    }
+
+    /// Groups other than the root know the exact free space only during a rebalance. Otherwise a disk with space to
+    /// spare counts as empty there.
     pub fn space(&self, server: ServerId) -> ServerSpace {
         self.heartbeats.get(&server).map_or(ServerSpace::default(), |latest| latest.space)
     }
@@ -489,5 +553,22 @@ mod tests {
             !registry.is_taken(server, 1, at_second(111)) && registry.is_taken(server, 2, at_second(111))
         );
         assert!(!registry.is_taken(server, 2, at_second(113)), "the old incarnation timed out");
+    }
+
+    #[test]
+    fn an_opening_disk_is_not_lost_for_half_an_hour() {
+        let mut registry = Registry::new(RegistryConfig::default());
+        let disk = ServerId(101);
+        for (state, seconds, expected) in [
+            (DiskState::Opening, 100, ServerLiveness::Silent),
+            (DiskState::Stalled, 200, ServerLiveness::Lost),
+            (DiskState::Opening, 1_799, ServerLiveness::Silent),
+            (DiskState::Opening, 1_800, ServerLiveness::Lost),
+        ] {
+            let now = Instant::ZERO + Duration::from_secs(seconds);
+            registry.record_condition(disk, DiskCondition { state: state.into(), ..Default::default() }, now);
+            assert_eq!(registry.liveness(disk, now), expected, "{state:?} after {seconds} s");
+            assert_eq!(registry.liveness(disk, now + Duration::from_secs(3)), ServerLiveness::Lost);
+        }
     }
 }

@@ -4,7 +4,7 @@ use super::replicas::HostedReplica;
 use crate::{MetaServer, is_wildcard};
 use mooseng_core::env::{Address, Body};
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
-use mooseng_core::identity::{Principal, Role};
+use mooseng_core::identity::Principal;
 use mooseng_meta_raft::disk_space::SpaceLevel;
 use mooseng_meta_raft::handle::{GroupView, Input, MemberRequest};
 use mooseng_meta_raft::inbox::Lane;
@@ -200,7 +200,7 @@ impl Cluster for ClusterService {
         // Only a cluster of hosts has a master key.
         if !self.server.config.master_keys.is_empty() || is_wildcard(&address) {
             self.server.leading_group(GroupId(request.group), handle.clone()).await?;
-            self.server.connect_back(Role::Meta, server, &address).await?;
+            self.server.connect_back(server, None, &address).await?;
         }
         let replica = allocate_replica(&handle, server, nonce).await?;
         let newcomer = Newcomer { replica, server, address, auto_promote: true };
@@ -236,7 +236,7 @@ impl Cluster for ClusterService {
         call: Call,
         request: RegisterChunkServerRequest,
     ) -> Result<RegisterChunkServerReply, Status> {
-        call.require(&Principal::chunk(ServerId(request.server)))?;
+        call.require(&Principal::chunk(ServerId(request.process)))?;
         self.server.register_chunk_server(request).await
     }
 
@@ -245,7 +245,7 @@ impl Cluster for ClusterService {
         call: Call,
         request: ChunkHeartbeatRequest,
     ) -> Result<ChunkHeartbeatReply, Status> {
-        call.require(&Principal::chunk(ServerId(request.server)))?;
+        call.require(&Principal::chunk(ServerId(request.process)))?;
         self.server.chunk_heartbeat(request).await
     }
 
@@ -254,7 +254,7 @@ impl Cluster for ClusterService {
         call: Call,
         request: ChunkServersRequest,
     ) -> Result<ChunkServersReply, Status> {
-        self.server.chunk_servers(&call, request.lacks_space).await
+        self.server.chunk_servers(&call, request).await
     }
 
     async fn next_job(&self, call: Call, request: NextJobRequest) -> Result<(NextJobReply, Body), Status> {

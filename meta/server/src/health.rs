@@ -1,14 +1,15 @@
 //! The leader's report on servers and data, and its search for files whose data are in danger. Each group judges its
 //! own slices, and the root group's leader combines the results.
 
-use super::chunk_servers::wire_liveness;
 use super::groups::cover_all_slots;
+use super::keys::key_report;
 use super::maintenance::MaintenanceProgress;
 use crate::MetaServer;
 use mooseng_core::id::{GroupId, InodeId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::SliceInfo;
 use mooseng_core::time::Instant;
+use mooseng_meta_maintenance::disk_lists::wire_liveness;
 use mooseng_meta_maintenance::health::{self, HealthPass, HealthView, SliceHealth, StopCheck};
 use mooseng_meta_maintenance::registry::{Registry, ServerSpace};
 use mooseng_meta_maintenance::repair::{RepairSpeed, awaited_server};
@@ -37,7 +38,7 @@ pub(super) const RECORDS_MAX: usize = 20_000;
 const RECORD_BYTES: usize = 48;
 
 impl MetaServer {
-    pub(super) async fn leader_health(&self) -> Result<HealthReply, Status> {
+    pub(super) async fn leader_health(&self, request: HealthRequest) -> Result<HealthReply, Status> {
         let (handle, group, state) = self.confirmed(GroupId::ROOT).await?;
         let members = members(&group, Some(self.env.clock().now()));
         let is_rotating = state.rotation_stage() != RotationStage::Idle;
@@ -45,12 +46,23 @@ impl MetaServer {
         let mut own = self.report_data(state.clone()).await;
         (own.server, own.term) = (self.identity.server.0, group.answer.term);
         (own.changing_voters, own.rotation) = (group.is_changing_voters, rotation);
+        own.classes = mooseng_net::classes::put_classes(&state.classes());
+        own.owner_quotas = state.owner_caps().count() as u64;
+        own.owners_over_limit = state.owners_over_limit() as u64;
         own.lost_and_found = handle.lost_and_found().await.unwrap_or_default();
-        let replies = self.ask_each(Question::Health(HealthRequest {})).await;
+        own.workers_label = state.workers_label().map(|label| label.to_string()).unwrap_or_default();
+        if request.brief {
+            own.chunk_servers.iter_mut().for_each(health::clear_parts);
+        }
+        let replies = self.ask_each(Question::Health(request)).await;
+        if state.key_changes() > 0 {
+            own.keys = Some(key_report(&state, &Vec::from_iter(replies.iter().flat_map(|(_, reply)| reply))));
+        }
         let has_all_slots = cover_all_slots(&state, replies.iter().flat_map(|(_, reply)| reply));
         let others =
             replies.into_iter().map(|(group, reply)| (group, reply.ok().and_then(|reply| reply.health)));
-        Ok(HealthReply { members, report: Some(health::sum(own, others, has_all_slots)) })
+        let locked_keys = self.keyring().locked() as u32;
+        Ok(HealthReply { members, locked_keys, report: Some(health::sum(own, others, has_all_slots)) })
     }
 
     /// Reports the chunk servers and the data of one group, and counts one batch of its slices.
@@ -61,10 +73,13 @@ impl MetaServer {
             registry.clone()
         });
         let progress = tables.with_progress(|progress| *progress);
+        let rewrites_stalled_ms = tables.stages().report.stalled.as_millis() as u64;
         let mut report = LeaderReport {
             chunk_servers: chunk_servers(&state, &registry, now),
+            buckets: registry.buckets.health(&state, now),
             garbage: state.garbage_count() as u64,
             repaired: progress.repaired,
+            misplaced: tables.misplaced().clone(),
             bytes: state.usage().stored,
             bytes_dead: state.usage().dead,
             backup: Some(crate::backup::service::report(&state, self.env.clock().wall())),
@@ -74,6 +89,8 @@ impl MetaServer {
                 .collect(),
             rebalance: rebalance_report(&state, &registry, &progress, now),
             history: Some(self.history_report(&state)),
+            formats: self.format_usage(&state),
+            rewrites_stalled_ms,
             root_class: state.attr(InodeId::ROOT).map(|root| root.class.to_raw()),
             ..LeaderReport::default()
         };
@@ -111,7 +128,7 @@ impl MetaServer {
             snapshots: catalog.count() as u64,
             snapshot_bytes: needed.map(|(_, _, total)| total.bytes).fold(0, u64::saturating_add),
             schedules: catalog.schedules().count() as u64,
-            schedules_missed: catalog.missed_schedules(now) as u64,
+            schedules_missed: self.missed_schedules(&catalog) as u64,
             sweep_lag_ms: self.sweep_lag(state.group()).as_millis() as u64,
         }
     }
@@ -254,8 +271,12 @@ fn chunk_servers(state: &State, registry: &Registry, now: Instant) -> Vec<ChunkS
             total,
             free,
             disk,
+            condition: registry.condition(server, now).cloned(),
             parts_expected: 0,
             part_bytes: state.part_bytes(server),
+            process: record.process.0,
+            kind: record.kind as u32,
+            labels: record.labels.to_string(),
             draining: mode.is_draining(),
             drain: None,
             maintenance_ms_left: maintenance_left.map(|left| left.as_millis() as u64),
@@ -265,6 +286,9 @@ fn chunk_servers(state: &State, registry: &Registry, now: Instant) -> Vec<ChunkS
 }
 
 fn add_counts(report: &mut LeaderReport, pass: HealthPass, speed: RepairSpeed, now: Instant) {
+    for bucket in &mut report.buckets {
+        bucket.damaged = pass.damaged.get(&ServerId(bucket.bucket)).copied().unwrap_or(0);
+    }
     let HealthPass { counts, kinds, parts, rebuilds, drains, begun, held_unreadable, .. } = pass;
     report.slice_kinds = kinds.into_sorted();
     report.backup.iter_mut().for_each(|backup| backup.held_unreadable = held_unreadable);

@@ -81,7 +81,7 @@ async fn enrol(
     })
 }
 
-/// Gets the number and the credential of a disk's chunk server. The caller must act under its host's credential.
+/// Gets a disk's number, and a credential for the host's chunk server. The caller must act as its host.
 pub async fn add_disk(leader: &mut LeaderRoute, name: &str) -> Result<(ServerId, Credential), LeaderError> {
     let (key, signing) = leader.env.authority().create_key()?;
     let request = &AddDiskRequest { name: name.to_owned(), request: signing.0 };

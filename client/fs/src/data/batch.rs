@@ -4,6 +4,7 @@
 //! other servers, decodes parity and reports damage.
 
 use super::SliceRange;
+use super::table::ServerTable;
 use bytes::Bytes;
 use mooseng_core::checksum::{decode_checksums, leaves};
 use mooseng_core::class::LEAF_BYTES;
@@ -14,6 +15,9 @@ use mooseng_core::id::{PartId, ServerId};
 use mooseng_net::proto::chunk::{ReadManyReply, ReadManyRequest, ReadPartRequest};
 use std::collections::BTreeMap;
 use std::ops::Range;
+
+/// Each range costs a spinning disk a seek or two.
+const SPINNING_RANGES_MAX: usize = 8;
 
 /// The reads of one call.
 pub(super) struct ReadBatch {
@@ -33,7 +37,11 @@ struct BatchedRead {
 }
 
 /// Plans batches of two or more ranges. `parts` lists the parts of a slice on healthy servers, the best first.
-pub(super) fn plan(ranges: &[SliceRange<'_>], parts: impl Fn(&SliceInfo) -> Vec<u8>) -> Vec<ReadBatch> {
+pub(super) fn plan(
+    ranges: &[SliceRange<'_>],
+    table: &ServerTable,
+    parts: impl Fn(&SliceInfo) -> Vec<u8>,
+) -> Vec<ReadBatch> {
     let mut by_server: BTreeMap<ServerId, Vec<BatchedRead>> = BTreeMap::new();
     for (index, range) in ranges.iter().enumerate().filter(|(_, range)| super::is_stored(range.info)) {
         if let Some((server, read)) = BatchedRead::plan(index, range, &parts(range.info)) {
@@ -42,7 +50,8 @@ pub(super) fn plan(ranges: &[SliceRange<'_>], parts: impl Fn(&SliceInfo) -> Vec<
     }
     let mut batches = Vec::new();
     for (server, reads) in by_server {
-        let calls = reads.chunks(READ_MANY_RANGES_MAX).filter(|reads| reads.len() > 1);
+        let ranges_max = if table.is_slow(server) { SPINNING_RANGES_MAX } else { READ_MANY_RANGES_MAX };
+        let calls = reads.chunks(ranges_max).filter(|reads| reads.len() > 1);
         batches.extend(calls.map(|reads| ReadBatch { server, reads: reads.to_vec() }));
     }
     batches
@@ -61,7 +70,7 @@ impl BatchedRead {
         let end = wanted.end.next_multiple_of(LEAF_BYTES).min(layout.part_bytes(part));
         let leaves = offset / LEAF_BYTES * LEAF_BYTES..end;
         let is_short = leaves.end - leaves.start <= READ_MANY_RANGE_BYTES_MAX;
-        let part = PartId { slice: info.slice, index: part };
+        let part = PartId { slice: info.stored_id(), index: part };
         is_short.then_some((server, Self { index, part, content: info.content_id(), leaves, wanted }))
     }
 
@@ -74,6 +83,7 @@ impl BatchedRead {
 impl ReadBatch {
     pub(super) fn request(&self, capability: impl Fn(PartId) -> u64) -> ReadManyRequest {
         let range = |BatchedRead { part, leaves, .. }: &BatchedRead| ReadPartRequest {
+            server: self.server.0,
             slice: part.slice.raw(),
             index: u32::from(part.index),
             offset: leaves.start,

@@ -1,4 +1,4 @@
-//! RPCs to chunk servers, over one channel per server. Translates replies into the types of [`super::fetch`]
+//! RPCs to chunk servers, over one channel per process. Translates replies into the types of [`super::fetch`]
 //! and [`super::upload`].
 
 use super::batch::ReadBatch;
@@ -14,7 +14,7 @@ use mooseng_core::capability::{PartAccess, PartRight};
 use mooseng_core::checksum::{decode_checksums, encode_checksums};
 use mooseng_core::class::LEAF_BYTES;
 use mooseng_core::cross_checksum::ContentId;
-use mooseng_core::env::{Body, Env};
+use mooseng_core::env::{Address, Body, Env};
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::namespace::Refusal;
 use mooseng_core::random::Rng;
@@ -23,7 +23,7 @@ use mooseng_core::{limit, plant, probe};
 use mooseng_net::proto::chunk::{
     ChunkClient, PartOutcome, PutPartReply, PutPartRequest, ReadPartReply, ReadPartRequest, ReportBadRequest,
 };
-use mooseng_net::rpc::{CallError, Channel};
+use mooseng_net::rpc::{CallError, Channel, Code};
 use rand_chacha::ChaCha8Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
@@ -52,7 +52,7 @@ pub(super) struct ServerChannels {
 
 struct ServersState {
     table: ServerTable,
-    channels: BTreeMap<ServerId, Channel>,
+    channels: BTreeMap<(ServerId, Address), Channel>,
     reported: BTreeSet<PartId>,
     /// When a read of each part first failed with a lost connection.
     lost: BTreeMap<PartId, Instant>,
@@ -85,7 +85,10 @@ impl ServerChannels {
         let mut inner = self.lock();
         inner.table.update(servers);
         let ServersState { table, channels, .. } = &mut *inner;
-        channels.retain(|server, channel| table.address(*server) == Some(channel.address()));
+        let processes = table.processes();
+        channels.retain(|(process, address), _| {
+            processes.contains(&(*process, address)) || table.buckets.has_server(*process, address)
+        });
     }
 
     /// Requests a refresh of the server table without waiting for it.
@@ -103,6 +106,11 @@ impl ServerChannels {
 
     pub(super) fn now(&self) -> Instant {
         self.env.clock().now()
+    }
+
+    /// The end of a call to a server, where flash gets the time `usual`.
+    fn deadline(&self, server: ServerId, usual: Duration) -> Instant {
+        self.with_table(|table, now| now + table.timeout(server, usual))
     }
 
     /// Sends a part and returns when it is durable there.
@@ -139,12 +147,23 @@ impl ServerChannels {
         encoded: &Encoded,
         capability: u64,
     ) -> Result<PartOutcome, CallError> {
-        let client = self.client(server)?;
+        let (process, client) = self.route(server, encoded.part)?;
+        let result = self.put_pieces(&client, server, encoded, capability).await;
+        result.inspect_err(|error| self.on_error(server, process, error))
+    }
+
+    async fn put_pieces(
+        &self,
+        client: &ChunkClient,
+        server: ServerId,
+        encoded: &Encoded,
+        capability: u64,
+    ) -> Result<PartOutcome, CallError> {
         let step = self.config.put_bytes_max;
         let last = encoded.bytes.len().saturating_sub(1) / step * step;
         let puts: Vec<_> = (0..last)
             .step_by(step)
-            .map(|start| self.put_piece(&client, (server, capability), encoded, start, false))
+            .map(|start| self.put_piece(client, (server, capability), encoded, start, false))
             .collect();
         let mut responses = stream::iter(puts).buffer_unordered(limit!(PUTS_MAX, 1));
         while let Some(response) = responses.next().await {
@@ -153,7 +172,7 @@ impl ServerChannels {
                 return Ok(outcome);
             }
         }
-        Ok(self.put_piece(&client, (server, capability), encoded, last, true).await?.outcome())
+        Ok(self.put_piece(client, (server, capability), encoded, last, true).await?.outcome())
     }
 
     async fn put_piece(
@@ -180,7 +199,7 @@ impl ServerChannels {
         };
         let body =
             if start == end { Body::Empty } else { Body::Checksummed(encoded.bytes.slice(start..end)) };
-        client.put(&request, body, self.now() + self.config.put_timeout).await
+        client.put(&request, body, self.deadline(server, self.config.put_timeout)).await
     }
 
     /// Reads a range of a part. Returns the request with its result.
@@ -213,7 +232,7 @@ impl ServerChannels {
         let Ok(client) = self.client(batch.server) else { return Vec::new() };
         // The ordinary reads that follow avoid a slow server, so it gets no more time than before a hedged read.
         let request = batch.request(|part| self.known_capability(to_read(part, batch.server)));
-        match client.read_many(&request, self.now() + self.config.hedge_max).await {
+        match client.read_many(&request, self.deadline(batch.server, self.config.hedge_max)).await {
             Ok((reply, body)) => {
                 self.lock().table.succeeded(batch.server, None);
                 probe!("several ranges are read in one call");
@@ -231,13 +250,16 @@ impl ServerChannels {
 
     async fn get_once(&self, read: &PartRead, capability: u64) -> Result<(ReadPartReply, Bytes), CallError> {
         let request = ReadPartRequest {
+            server: read.server.0,
             slice: read.part.slice.raw(),
             index: u32::from(read.part.index),
             offset: read.offset,
             length: read.length,
             capability,
         };
-        self.client(read.server)?.read(&request, self.now() + self.config.read_timeout).await
+        let (process, client) = self.route(read.server, read.part)?;
+        let result = client.read(&request, self.deadline(read.server, self.config.read_timeout)).await;
+        result.inspect_err(|error| self.on_error(read.server, process, error))
     }
 
     /// Did an earlier read of the part lose its connection, too? A server that cannot read a sector sends the
@@ -266,11 +288,16 @@ impl ServerChannels {
         let servers = self.clone();
         self.env.spawn("report a bad part", async move {
             let capability = servers.known_capability(to_read(part, server));
-            let request =
-                ReportBadRequest { slice: part.slice.raw(), index: u32::from(part.index), leaf, capability };
-            let deadline = servers.now() + servers.config.put_timeout;
-            let delivered = match servers.client(server) {
-                Ok(client) => client.report_bad(&request, deadline).await.is_ok(),
+            let request = ReportBadRequest {
+                server: server.0,
+                slice: part.slice.raw(),
+                index: u32::from(part.index),
+                leaf,
+                capability,
+            };
+            let deadline = servers.deadline(server, servers.config.put_timeout);
+            let delivered = match servers.route(server, part) {
+                Ok((_, client)) => client.report_bad(&request, deadline).await.is_ok(),
                 Err(_) => false,
             };
             if !delivered {
@@ -279,16 +306,39 @@ impl ServerChannels {
         });
     }
 
+    /// The client for calls about a part. For a bucket, it also returns the chunk server that it has chosen.
+    fn route(&self, server: ServerId, part: PartId) -> Result<(Option<ServerId>, ChunkClient), CallError> {
+        if !server.is_bucket() {
+            return Ok((None, self.client(server)?));
+        }
+        let chosen = self.with_table(|table, now| table.buckets.server_for(server, part.slice, now));
+        let (process, address) =
+            chosen.ok_or_else(|| CallError::Unreachable("no chunk server serves its bucket".to_owned()))?;
+        let connect = || Channel::new(&self.env, address.clone(), self.config.channel.only(process));
+        let channel = self.lock().channels.entry((process, address.clone())).or_insert_with(connect).clone();
+        Ok((Some(process), ChunkClient::new(channel)))
+    }
+
+    /// Lets the next call to a bucket try another chunk server, unless only a capability has expired.
+    fn on_error(&self, bucket: ServerId, process: Option<ServerId>, error: &CallError) {
+        if let Some(process) = process
+            && !matches!(error, CallError::Status(status) if status.code == Code::Denied)
+        {
+            let now = self.now();
+            self.lock().table.buckets.failed(bucket, process, now);
+        }
+    }
+
     fn client(&self, server: ServerId) -> Result<ChunkClient, CallError> {
         let mut inner = self.lock();
         let ServersState { table, channels, .. } = &mut *inner;
-        let Some(address) = table.address(server).cloned() else {
+        let Some((process, address)) = table.process(server) else {
             drop(inner);
             self.request_refresh();
             return Err(CallError::Unreachable(format!("{server} is not a known chunk server")));
         };
-        let connect = || Channel::new(&self.env, address, self.config.channel.only(server));
-        Ok(ChunkClient::new(channels.entry(server).or_insert_with(connect).clone()))
+        let connect = || Channel::new(&self.env, address.clone(), self.config.channel.only(process));
+        Ok(ChunkClient::new(channels.entry((process, address.clone())).or_insert_with(connect).clone()))
     }
 
     fn lock(&self) -> MutexGuard<'_, ServersState> {

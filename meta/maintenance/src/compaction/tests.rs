@@ -103,7 +103,10 @@ fn finished_job_can_be_planned_again() {
     let next = |planner: &mut Planner, seconds| planner.next(&files.state, at_second(seconds), WRITTEN);
     planner.lead(3);
     let job = next(&mut planner, 1).unwrap();
-    assert_eq!((job.number, job.slices[0].slice, job.class), (3 << 32 | 1, slice, StorageClass::default()));
+    assert_eq!(
+        (job.number, job.slices[0].slice, job.target.format.redundancy),
+        (3 << 32 | 1, slice, StorageClass::default())
+    );
     assert_eq!(next(&mut planner, 2), None);
     planner.finished(job.number);
     assert_eq!(next(&mut planner, 3).unwrap().extents, job.extents);
@@ -229,7 +232,11 @@ fn slices_follow_the_storage_class_of_their_file_when_there_are_enough_servers()
     files.state.inodes.change(&file(1), |record| record.set_class("copies=3".parse().unwrap()));
     assert_eq!(all(&mut Planner::new(SMALL), &files.state, at_second(1)), []);
     for server in 1..=3 {
-        let record = mooseng_meta_state::ChunkServerRecord { address: "c:1".into(), rack: "".into() };
+        let record = mooseng_meta_state::ChunkServerRecord {
+            address: "c:1".into(),
+            rack: "".into(),
+            ..Default::default()
+        };
         files.state.chunk_servers.insert(ServerId(server), record);
     }
     let expected = [(file(1), vec![extent(slice, 0, 100, 0)])];
@@ -304,7 +311,11 @@ fn an_unchanged_file_is_visited_again_when_it_is_idle_or_servers_join() {
     let mut next = |files: &Files| planner.next(&files.state, at_second(602), later).map(|job| job.inode);
     assert_eq!([next(&files), next(&files)], [Some(file(1)), None]);
     for server in 1..=3 {
-        let record = mooseng_meta_state::ChunkServerRecord { address: "c:1".into(), rack: "".into() };
+        let record = mooseng_meta_state::ChunkServerRecord {
+            address: "c:1".into(),
+            rack: "".into(),
+            ..Default::default()
+        };
         files.state.chunk_servers.insert(ServerId(server), record);
     }
     assert_eq!(next(&files), Some(file(2)));

@@ -1,6 +1,7 @@
 //! Tests which parts are rebuilt, where, and in which order.
 
 mod modes;
+mod pools;
 mod rebalance;
 
 use super::{
@@ -32,9 +33,10 @@ impl Cluster {
         registry.lead(1, now);
         for server in 1..=6 {
             let (address, rack) = (format!("c{server}:1").into(), format!("r{}", server % 3).into());
-            state
-                .chunk_servers
-                .insert(ServerId(server), mooseng_meta_state::ChunkServerRecord { address, rack });
+            state.chunk_servers.insert(
+                ServerId(server),
+                mooseng_meta_state::ChunkServerRecord { address, rack, ..Default::default() },
+            );
         }
         let mut cluster = Self { state, registry, now, failures: Failures::default() };
         cluster.heartbeats(&[1, 2, 3, 4, 5, 6]);

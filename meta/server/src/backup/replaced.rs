@@ -113,9 +113,16 @@ async fn ask_members(server: &MetaServer, replica: ReplicaId, members: &Members,
 async fn ask_chunk_servers(server: &MetaServer, deadline: Instant) {
     let Some((_, state)) = server.copy_root().await else { return };
     let mut asks = FuturesUnordered::new();
-    for (number, record) in state.chunk_servers().take(ASKED_MAX) {
-        let client = ChunkClient::new(server.channels.to_server(&Address::new(&*record.address), number));
-        asks.push(async move { (number, client.status(&ChunkStatusRequest {}, deadline).await) });
+    // One disk of each chunk server comes first, because the witnesses must be on several hosts.
+    let mut processes = BTreeSet::new();
+    let (first, further): (Vec<_>, Vec<_>) =
+        state.chunk_servers().partition(|(_, disk)| processes.insert(disk.process));
+    for (number, record) in first.into_iter().chain(further).take(ASKED_MAX) {
+        let client =
+            ChunkClient::new(server.channels.to_server(&Address::new(&*record.address), record.process));
+        asks.push(async move {
+            (number, client.status(&ChunkStatusRequest { server: number.0 }, deadline).await)
+        });
     }
     let mut witnesses = Vec::new();
     while let Some((number, reply)) = asks.next().await {
@@ -135,8 +142,10 @@ async fn ask_chunk_servers(server: &MetaServer, deadline: Instant) {
 
 /// A chunk server without a host counts as one of its own.
 fn are_enough(state: &State, witnesses: &[ServerId]) -> bool {
-    let host =
-        |server: &ServerId| state.host_of(&Principal::chunk(*server)).map_or(*server, |(host, _)| host);
+    let host = |disk: &ServerId| {
+        let process = state.chunk_server(*disk).map_or(*disk, |record| record.process);
+        state.host_of(&Principal::chunk(process)).map_or(process, |(host, _)| host)
+    };
     witnesses.iter().map(host).collect::<BTreeSet<_>>().len() >= WITNESS_HOSTS_MIN
 }
 

@@ -219,9 +219,20 @@ impl Backup for BackupService {
             reply.slices.push(convert::put_slice_info(&info));
             reply.held.extend(state.is_held(slice).then_some(raw));
         }
+        let now = self.server.env.clock().now();
+        for (bucket, listed) in
+            self.server.tables(group).with_registry(|registry| registry.buckets.listed(now))
+        {
+            reply.servers.extend(listed.choose(now.as_nanos(), |_| ()).map(|(process, address)| {
+                ServerAddress { server: bucket.0, address: address.to_string(), process: process.0 }
+            }));
+        }
         for server in servers {
-            let address = state.chunk_server(server).map(|record| record.address.to_string());
-            reply.servers.extend(address.map(|address| ServerAddress { server: server.0, address }));
+            reply.servers.extend(state.chunk_server(server).map(|record| ServerAddress {
+                server: server.0,
+                address: record.address.to_string(),
+                process: record.process.0,
+            }));
         }
         Ok(reply)
     }

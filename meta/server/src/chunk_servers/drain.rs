@@ -8,6 +8,7 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use mooseng_core::env::Address;
 use mooseng_core::id::{GroupId, PartId, ServerId, SliceId};
 use mooseng_core::identity::Principal;
+use mooseng_core::label::Labels;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::setting::Drain;
 use mooseng_core::time::Instant;
@@ -21,7 +22,8 @@ use mooseng_net::proto::chunk::{ChunkClient, InventoryRequest};
 use mooseng_net::proto::cluster::DamagedPart;
 use mooseng_net::proto::drain::{
     self, CheckStopReply, CheckStopRequest, FindDamageReply, FindDamageRequest, RetireChunkServerReply,
-    RetireChunkServerRequest, SetDrainReply, SetDrainRequest, SetMaintenanceReply, SetMaintenanceRequest,
+    RetireChunkServerRequest, SetDrainReply, SetDrainRequest, SetLabelsReply, SetLabelsRequest,
+    SetMaintenanceReply, SetMaintenanceRequest,
 };
 use mooseng_net::proto::groups::ask_leader_request::Question;
 use mooseng_net::rpc::{Call, Code, Status};
@@ -179,14 +181,15 @@ impl MetaServer {
     ) -> usize {
         let config = &self.config.maintenance;
         let list = |server: ServerId, after: Option<PartId>, last: PartId| async move {
-            let address = Address::new(&*state.chunk_server(server)?.address);
+            let record = state.chunk_server(server)?;
+            let address = Address::new(&*record.address);
             let request = InventoryRequest {
                 after: after.map(name),
                 slot: None,
                 limit: config.inventory_max,
                 server: server.0,
             };
-            let client = ChunkClient::new(self.channels.to_server(&address, server));
+            let client = ChunkClient::new(self.channels.to_server(&address, record.process));
             let reply = client
                 .inventory(&request, end.min(self.env.clock().now() + config.call_timeout))
                 .await
@@ -243,6 +246,19 @@ impl drain::Drain for DrainService {
         let server = ServerId(convert::count("server", request.server)?);
         self.server.change_mode(server, ModeChange::Drain(convert::drain("mode", request.mode)?)).await?;
         Ok(SetDrainReply {})
+    }
+
+    async fn set_labels(&self, _: Call, request: SetLabelsRequest) -> Result<SetLabelsReply, Status> {
+        let server = ServerId(convert::count("server", request.server)?);
+        let invalid = |why: String| Status::new(Code::Invalid, format!("labels: {why}"));
+        let labels = request.labels.parse::<Labels>().map_err(|error| invalid(error.to_string()))?;
+        if let Some(label) = labels.iter().find(|label| label.is_automatic()) {
+            return Err(invalid(format!(
+                "`{label}` follows the kind of a disk; set `kind` in its settings, or choose another label"
+            )));
+        }
+        self.server.change_mode(server, ModeChange::Label(labels)).await?;
+        Ok(SetLabelsReply {})
     }
 
     async fn set_maintenance(

@@ -60,20 +60,20 @@ pub(super) fn no_export(call: &Call) -> Status {
 
 impl MetaServer {
     /// The keys for a heartbeat's reply. Heartbeats also drive the rotation, because only chunk servers need it.
-    pub(super) fn server_keys(
-        &self,
-        handle: &FileServiceHandle,
-        state: &State,
-        server: ServerId,
-    ) -> ServerKeys {
-        self.rotate_keys_if_due(handle, state);
+    pub(super) fn disk_keys(&self, state: &State, server: ServerId) -> Vec<Bytes> {
         // Until the first keys are committed, an unused one makes the server refuse every capability.
         let unused = || self.config.key_epoch.map(|_| [self.random_key(); 3]);
         let keys = state.keys().map(|keys| keys.epoch_keys).or_else(unused).into_iter().flatten();
+        keys.map(|key| Bytes::copy_from_slice(&key.for_server(server).0)).collect()
+    }
+
+    /// What holds for the keys of all disks, without the keys.
+    pub(super) fn common_keys(&self, handle: &FileServiceHandle, state: &State) -> ServerKeys {
+        self.rotate_keys_if_due(handle, state);
         let revoked = state.revoked_principals();
         let lifetime = self.config.key_epoch.map_or(Duration::MAX, |epoch| epoch.saturating_mul(2));
         ServerKeys {
-            keys: keys.map(|key| Bytes::copy_from_slice(&key.for_server(server).0)).collect(),
+            keys: Vec::new(),
             revoked: revoked.map(|principal| principal.0).collect(),
             lifetime_ms: u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX),
             index: state.applied(),

@@ -50,8 +50,8 @@ pub struct FsckReport {
     pub parts: u64,
     /// The slices behind the findings.
     pub damaged: Vec<DamagedSlice>,
-    /// The damaged parts that the cluster has replaced during the check.
-    repaired: Vec<(PartId, ServerId)>,
+    /// The damaged parts that the cluster has replaced during the check, each with the first ID of its slice.
+    repaired: Vec<(PartId, ServerId, SliceId)>,
     pub findings: Findings,
 }
 
@@ -159,7 +159,9 @@ async fn check_parts(
         let state = &groups.next(leader).await?;
         if state.group() == GroupId::ROOT {
             addresses.extend(
-                state.chunk_servers().map(|(server, record)| (server, Address::new(&*record.address))),
+                state
+                    .chunk_servers()
+                    .map(|(server, record)| (server, (Address::new(&*record.address), record.process))),
             );
         }
         if state.group() == GroupId::ROOT && groups.rounds == 1 {
@@ -177,7 +179,8 @@ async fn check_parts(
 struct PartCheck<'a> {
     leader: &'a mut LeaderClient,
     state: &'a State,
-    addresses: &'a mut BTreeMap<ServerId, Address>,
+    /// The address and the number of each disk's chunk server.
+    addresses: &'a mut BTreeMap<ServerId, (Address, ServerId)>,
     table: Mutex<PartTable>,
     /// The servers that did not answer. They are not asked again.
     silent: &'a Mutex<BTreeSet<ServerId>>,
@@ -190,6 +193,11 @@ type Located = (SliceInfo, bool);
 
 impl PartCheck<'_> {
     async fn run(&mut self, verify: bool, report: &mut FsckReport) -> Result<(), BackupError> {
+        // An image does not say who serves a bucket. The leader does, along with the location of any slice.
+        let state = self.state;
+        let bucket = state.servers_with_parts().find(|server| server.is_bucket());
+        let object = bucket.and_then(|bucket| state.slices_on(bucket, None).next());
+        self.locate(object.as_slice()).await?;
         let listings: Vec<_> = self.addresses.keys().map(|server| self.list(*server, verify)).collect();
         stream::iter(listings).buffer_unordered(SERVERS_MAX).count().await;
         let suspects = self.table().suspects(self.state);
@@ -199,9 +207,10 @@ impl PartCheck<'_> {
         }
         let is_checked = |slice: SliceId| self.slots.contains(&slice.slot());
         let table = self.table();
+        let repaired = table.repaired(&damaged).into_iter().filter(|(part, _)| is_checked(part.slice));
         report
             .repaired
-            .extend(table.repaired(&damaged).into_iter().filter(|(part, _)| is_checked(part.slice)));
+            .extend(repaired.map(|(part, server)| (part, server, self.state.first_id(part.slice))));
         report.damaged.extend(damaged.into_iter().filter(|slice| is_checked(slice.info.slice)));
         for (_, parts) in table.intact().filter(|(slice, _)| is_checked(*slice)) {
             report.slices += 1;
@@ -219,8 +228,8 @@ impl PartCheck<'_> {
     }
 
     fn client(&self, server: ServerId) -> Option<ChunkClient> {
-        let address = self.addresses.get(&server).filter(|_| !self.silent().contains(&server))?;
-        Some(ChunkClient::new(self.leader.channels.to_server(address, server)))
+        let (address, process) = self.addresses.get(&server).filter(|_| !self.silent().contains(&server))?;
+        Some(ChunkClient::new(self.leader.channels.to_server(address, *process)))
     }
 
     /// Enters a server's inventory into the table. Each page begins at a slice of the table, which skips other slots.
@@ -259,8 +268,13 @@ impl PartCheck<'_> {
     /// Has a server read a part.
     async fn verify(&self, info: &SliceInfo, part: PartId, server: ServerId) -> Option<PartFault> {
         let Some(client) = self.client(server) else { return Some(PartFault::Unreachable(server)) };
-        let request =
-            ReportBadRequest { slice: part.slice.raw(), index: part.index.into(), leaf: 0, capability: 0 };
+        let request = ReportBadRequest {
+            server: server.0,
+            slice: part.slice.raw(),
+            index: part.index.into(),
+            leaf: 0,
+            capability: 0,
+        };
         let reply = self.leader.repeat(|deadline| client.report_bad(&request, deadline)).await;
         let fault =
             reply.map_or(Some(PartFault::Unreachable(server)), |reply| PartFault::of(&reply, info, server));
@@ -305,8 +319,10 @@ impl PartCheck<'_> {
         if reply.slices.len() < slices.len() {
             probe!("a slice is deleted during fsck");
         }
-        let servers =
-            reply.servers.into_iter().map(|known| (ServerId(known.server), Address::new(known.address)));
+        let servers = reply
+            .servers
+            .into_iter()
+            .map(|known| (ServerId(known.server), (Address::new(known.address), ServerId(known.process))));
         self.addresses.extend(servers);
         let mut located = BTreeMap::new();
         for info in reply.slices {
@@ -333,6 +349,6 @@ impl PartCheck<'_> {
             };
             faults.extend(fault.map(|fault| (index, fault)));
         }
-        DamagedSlice { info, is_held, faults }
+        DamagedSlice { first_id: self.state.first_id(info.slice), info, is_held, faults }
     }
 }

@@ -3,7 +3,7 @@
 use crate::{MetaServer, is_wildcard};
 use mooseng_core::env::{Address, sleep, timeout};
 use mooseng_core::id::{GroupId, ServerId};
-use mooseng_core::identity::{Principal, Role};
+use mooseng_core::identity::Principal;
 use mooseng_meta_raft::handle::Input;
 use mooseng_meta_raft::members::ADDRESS_BYTES_MAX;
 use mooseng_net::proto::chunk::{ChunkClient, ChunkStatusRequest};
@@ -56,7 +56,7 @@ impl MetaServer {
         if call.require(&Principal::meta(server)).is_ok()
             && address.as_str().len() <= ADDRESS_BYTES_MAX
             && let Ok(handle) = self.replicas.serving(GroupId(announcement.group))
-            && self.connect_back(Role::Meta, server, &address).await.is_ok()
+            && self.connect_back(server, None, &address).await.is_ok()
         {
             handle.notify(Input::Announced { server, address });
             self.record_announced_path(server, announcement.path).await;
@@ -86,11 +86,11 @@ impl MetaServer {
         Box::pin(self.commit_hosts(command.try_into()?)).await.map(drop)
     }
 
-    /// Refuses an address at which this server does not reach that one.
+    /// Refuses an address at which this server does not reach that one. A chunk server must answer for its `disk`.
     pub(crate) async fn connect_back(
         &self,
-        role: Role,
         server: ServerId,
+        disk: Option<ServerId>,
         address: &Address,
     ) -> Result<(), Status> {
         let refuse = |why: String| {
@@ -102,9 +102,12 @@ impl MetaServer {
         }
         let channel = self.channels.to_server(address, server);
         let deadline = self.env.clock().now() + CONNECT_BACK_TIMEOUT;
-        let reached = match role {
-            Role::Chunk => ChunkClient::new(channel).status(&ChunkStatusRequest {}, deadline).await.map(drop),
-            _ => HostsClient::new(channel).wall_clock(&WallClockRequest {}, deadline).await.map(drop),
+        let reached = match disk {
+            Some(disk) => ChunkClient::new(channel)
+                .status(&ChunkStatusRequest { server: disk.0 }, deadline)
+                .await
+                .map(drop),
+            None => HostsClient::new(channel).wall_clock(&WallClockRequest {}, deadline).await.map(drop),
         };
         match reached {
             Ok(()) => Ok(()),

@@ -189,7 +189,7 @@ impl Hosts for HostsService {
         if host.metadata {
             reply.meta_certificate = signer.sign(Principal::meta(number), request.meta_request)?;
             reply.master_key = Bytes::copy_from_slice(&signer.master_key().0);
-            reply.stored_master_keys = server.authority.master_keys().iter().flat_map(|key| key.0).collect();
+            reply.stored_master_keys = server.master_keys().iter().flat_map(|key| key.0).collect();
         }
         Ok(reply)
     }
@@ -208,7 +208,8 @@ impl Hosts for HostsService {
             hosts_command::Kind::AddDisk(AddDiskCommand { host: host.0, name: request.name }).try_into()?;
         let signer = self.server.signer(&view, &state).await?;
         let server = self.server.commit_hosts(command).await?;
-        let certificate = signer.sign(Principal::chunk(server), request.request)?;
+        let certificate =
+            signer.sign(Principal::chunk(mooseng_meta_state::hosts::chunk_process(host)), request.request)?;
         let other_authority = state.authorities().unwrap_or_default().other;
         Ok(AddDiskReply {
             server: server.0,
@@ -262,7 +263,7 @@ impl Hosts for HostsService {
         _: Call,
         request: SaveMasterKeyRequest,
     ) -> Result<SaveMasterKeyReply, Status> {
-        self.server.save_master_key(request.steps).await.map(|()| SaveMasterKeyReply {})
+        self.server.save_master_key(request.steps, request.forget).await.map(|()| SaveMasterKeyReply {})
     }
 
     async fn create_token(&self, _: Call, request: CreateTokenRequest) -> Result<CreateTokenReply, Status> {

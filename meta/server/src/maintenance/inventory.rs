@@ -23,9 +23,11 @@ pub(crate) fn listed_parts(state: &State, reply: &InventoryReply) -> Vec<ListedP
     let parts = reply.parts.iter().take(PARTS_MAX).filter_map(|entry| {
         let slice = convert::slice("inventory.slice", entry.slice).ok()?;
         let part = PartId { slice, index: convert::part_index("inventory.index", entry.index).ok()? };
+        // The listing of a bucket has no content IDs.
+        let is_object = state.live.get(&slice).is_some_and(|live| live.format().in_bucket);
         let damaged = entry.damaged
             || inventory::has_wrong_length(state, part, entry.length)
-            || inventory::has_wrong_content(state, part, &entry.content_id);
+            || (!is_object && inventory::has_wrong_content(state, part, &entry.content_id));
         Some(ListedPart { part, damaged })
     });
     parts.collect()
@@ -52,7 +54,7 @@ async fn compare(
                 server: server.0,
                 slot: Some(slot.get().into()),
             };
-            let reply = round.client(server)?.inventory(&request, round.deadline()).await.ok()?;
+            let reply = round.client(server)?.inventory(&request, round.deadline(server)).await.ok()?;
             let parts = listed_parts(&round.state, &reply);
             let page = InventoryPage { server, slot, after, parts, complete: reply.complete };
             let next = round.handle_page(page, reply.mark?.incarnation, effort).await;
@@ -88,7 +90,7 @@ impl MaintenanceRound<'_> {
     async fn slots_to_list(&self, server: ServerId) -> Option<BTreeSet<Slot>> {
         let request =
             SummarizeRequest::new(server, self.state.owned_slots(), self.state.parts_digest(server));
-        let reply = self.client(server)?.summarize(&request, self.deadline()).await.ok()?;
+        let reply = self.client(server)?.summarize(&request, self.deadline(server)).await.ok()?;
         let mut slots = self.tables.with_registry(|registry| registry.faulty_slots(server));
         if !reply.agrees {
             slots.extend(inventory::differing_slots(&self.state, server, &reply.digests()));
@@ -97,7 +99,7 @@ impl MaintenanceRound<'_> {
     }
 
     /// Acts on the findings of a page. Returns the part after which the slot's list continues.
-    async fn handle_page(
+    pub(super) async fn handle_page(
         &self,
         page: InventoryPage,
         incarnation: u64,
@@ -149,12 +151,13 @@ impl MaintenanceRound<'_> {
     /// Asks a server to read and verify a part.
     pub(super) async fn verify_part(&self, part: PartId, server: ServerId) -> Option<PartOutcome> {
         let request = ReportBadRequest {
+            server: server.0,
             slice: part.slice.raw(),
             index: u32::from(part.index),
             leaf: 0,
             capability: 0,
         };
-        let deadline = self.deadline();
+        let deadline = self.deadline(server);
         let reply = self.client(server)?.report_bad(&request, deadline).await.ok()?;
         Some(match reply.outcome() {
             PartOutcome::Done if inventory::has_wrong_content(&self.state, part, &reply.content_id) => {

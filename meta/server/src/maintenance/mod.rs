@@ -4,17 +4,20 @@
 
 mod adopt;
 mod backup;
+mod buckets;
 mod garbage;
 mod health;
 mod inventory;
 mod leadership;
 mod rebuild;
 mod repair;
+mod stages;
 mod strays;
 mod trash;
 mod volumes;
 
 pub(super) use inventory::listed_parts;
+pub(super) use stages::StageTable;
 
 use super::chunk_servers::leads;
 use super::tables::LeaderTables;
@@ -40,6 +43,8 @@ const BUSY_PAUSE: Duration = Duration::from_millis(10);
 const INLINE_SLICES_MAX: usize = 1_000;
 /// The size of a slice's record, which determines the cost of a batch.
 const SLICE_BYTES: usize = 40;
+/// A call for a bucket makes several requests to its object store.
+const BUCKET_TIMEOUT_FACTOR: u32 = 4;
 
 /// The limits of one round.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -52,6 +57,8 @@ pub struct MaintenanceConfig {
     pub grace: Duration,
     /// Max parts listed per call.
     pub inventory_max: u32,
+    /// Max time between two listings of a bucket.
+    pub listing_rest_max: Duration,
     /// Max slices counted or compared with an inventory per round.
     pub slices_max: usize,
     /// Max slices whose repair is planned per round.
@@ -75,6 +82,7 @@ impl Default for MaintenanceConfig {
             garbage_max: 1_024,
             grace: Duration::from_secs(10),
             inventory_max: PARTS_MAX as u32,
+            listing_rest_max: Duration::from_secs(7 * 24 * 3_600),
             slices_max: 20_000,
             repair_slices_max: 20_000,
             repair_time: Duration::from_secs(2),
@@ -102,6 +110,8 @@ pub(super) struct MaintenanceProgress {
     pub(super) rebalanced_bytes: u64,
     /// The server that keeps failing the moves of the rebalance.
     pub(super) failing_target: Option<ServerId>,
+    /// All workers should ask the group for jobs until then.
+    pub(super) backlog_until: Instant,
 }
 
 /// What the loop carries from one round of a term to the next.
@@ -128,6 +138,7 @@ pub(super) async fn run(server: Arc<MetaServer>, group: GroupId) {
         let term = view.answer.term;
         if cursor.take_if(|cursor| !leads(&view) || cursor.leadership.term != term).is_some() {
             tables.with_progress(|progress| *progress = MaintenanceProgress::default());
+            *tables.stages() = StageTable::default();
             *tables.tolerance.lock().unwrap_or_else(PoisonError::into_inner) = Default::default();
         }
         if !leads(&view) {
@@ -143,6 +154,7 @@ pub(super) async fn run(server: Arc<MetaServer>, group: GroupId) {
         let round = leadership.round_on(Arc::new(state));
         round.forget_stale_damage(health);
         round.start_inventories();
+        round.start_listings();
         round.start_repair();
         server.maintain_snapshots(round.handle, &round.state, term);
         if round.state.may_delete_parts() {
@@ -152,6 +164,7 @@ pub(super) async fn run(server: Arc<MetaServer>, group: GroupId) {
         if group == GroupId::ROOT {
             round.limit_trash();
         }
+        round.start_stages(&view);
         round.start_purge(view);
         round.count(health, lost).await;
         round.repair_across_regions(lost).await;
@@ -193,16 +206,27 @@ impl MaintenanceRound<'_> {
         self.server.env.compute(slices * SLICE_BYTES, move || job(&state)).await
     }
 
+    fn server_of_bucket(&self, bucket: ServerId) -> Option<(ServerId, Address)> {
+        self.tables.with_registry(|registry| registry.buckets.server_of(bucket, self.now()))
+    }
+
     fn is_alive(&self, server: ServerId) -> bool {
+        if server.is_bucket() {
+            return self.server_of_bucket(server).is_some();
+        }
         self.state.chunk_server(server).is_some()
             && self.tables.with_registry(|registry| registry.liveness(server, self.now()))
                 == ServerLiveness::Alive
     }
 
     fn client(&self, server: ServerId) -> Option<ChunkClient> {
+        if server.is_bucket() {
+            let (process, address) = self.server_of_bucket(server)?;
+            return Some(ChunkClient::new(self.server.channels.to_server(&address, process)));
+        }
         let record = self.state.chunk_server(server)?;
         Some(ChunkClient::new(
-            self.server.channels.to_server(&Address::new(record.address.to_string()), server),
+            self.server.channels.to_server(&Address::new(record.address.to_string()), record.process),
         ))
     }
 
@@ -241,10 +265,11 @@ impl MaintenanceRound<'_> {
         let parts = parts.iter().map(|part| name(*part)).collect();
         let request =
             DeletePartsRequest { server: server.0, parts, mark, generation: self.state.generation() };
-        client.delete(&request, self.deadline()).await.is_ok()
+        client.delete(&request, self.deadline(server)).await.is_ok()
     }
 
-    fn deadline(&self) -> Instant {
-        self.now() + self.server.config.maintenance.call_timeout
+    fn deadline(&self, server: ServerId) -> Instant {
+        let factor = if server.is_bucket() { BUCKET_TIMEOUT_FACTOR } else { 1 };
+        self.now() + self.server.config.maintenance.call_timeout * factor
     }
 }

@@ -44,15 +44,15 @@ impl MaintenanceRound<'_> {
 
     async fn rebuild_and_commit(&self, order: &Order, urgency: u32, wait_ms_max: u32) -> Option<bool> {
         let Some(client) = self.client(order.target) else { return Some(false) };
-        let address =
-            |server: ServerId| self.state.chunk_server(server).map(|record| record.address.to_string());
-        let target = PrincipalId::of(&Principal::chunk(order.target));
+        let process = self.state.chunk_server(order.target).map_or(order.target, |record| record.process);
+        let target = PrincipalId::of(&Principal::chunk(process));
         let source = |(index, server): &(u8, ServerId)| {
             let access = PartAccess { slice: order.slice.slice, server: *server, right: PartRight::Read };
             let capability = self.state.keys().map_or(0, |keys| keys.capability(target, access));
-            address(*server).map(|address| PartSource {
+            self.state.chunk_server(*server).map(|record| PartSource {
                 index: u32::from(*index),
-                address,
+                address: record.address.to_string(),
+                process: record.process.0,
                 server: server.0,
                 capability,
             })
@@ -99,7 +99,7 @@ impl MaintenanceRound<'_> {
         self.tables.with_progress(|progress| {
             match order.reason {
                 Reason::Missing | Reason::Damaged | Reason::Crowded => progress.repaired += 1,
-                Reason::Draining => {}
+                Reason::Draining | Reason::Misplaced => {}
                 Reason::Rebalance => {
                     progress.rebalanced_parts += 1;
                     progress.rebalanced_bytes += repair::part_bytes(&order.slice);

@@ -104,6 +104,7 @@ impl<'a> Gate<'a> {
             Op::Batch(batch) => self.batch(batch)?,
             Op::Compact { .. }
             | Op::StoreInline { .. }
+            | Op::Rewrite { .. }
             | Op::SetQuota { .. }
             | Op::SetRetention { .. }
             | Op::PurgeTrash { .. } => {
@@ -210,6 +211,7 @@ impl<'a> Gate<'a> {
                 replaced.iter().try_for_each(|extent| has_slice(extent.slice))
             }
             Op::StoreInline { places, .. } => places.iter().try_for_each(|place| has_slice(place.inline)),
+            Op::Rewrite { old, .. } => has_slice(*old),
             _ => Err(Refusal::NotPermitted),
         }
     }
@@ -348,7 +350,8 @@ impl<'a> Gate<'a> {
 
     pub(super) fn has_tag(&self, tagged: Tagged) -> Result<(), Refusal> {
         // Tags do not expire, and a retired chunk server keeps its credential.
-        if self.requester.server.is_some_and(|server| self.state.server_mode(server).is_retired) {
+        let is_retired = |server| self.state.server_mode(server).is_retired && !self.state.has_disks(server);
+        if self.requester.server.is_some_and(is_retired) {
             return Err(Refusal::Stale);
         }
         // A cluster without keys has no exports, and has given its workers no tags.

@@ -4,6 +4,7 @@ use crate::command::Reply;
 use crate::{ChunkServerRecord, LOCATION_BYTES_MAX, State};
 use mooseng_core::id::{ServerId, SliceId};
 use mooseng_core::identity::Principal;
+use mooseng_core::label::DiskKind;
 use mooseng_core::level::Level;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::{plant, probe};
@@ -17,22 +18,31 @@ pub(super) fn raise_level(state: &mut State, level: Level) -> Reply {
     Reply::Done
 }
 
-/// Registers a chunk server, or updates its address and rack.
-pub(super) fn register(state: &mut State, server: ServerId, address: &str, rack: &str) -> Reply {
+/// Registers a disk, or updates its record. Its labels stay.
+pub(super) fn register(
+    state: &mut State,
+    server: ServerId,
+    process: ServerId,
+    kind: DiskKind,
+    address: &str,
+    rack: &str,
+) -> Reply {
     if server == ServerId(0) || address.is_empty() || address.len().max(rack.len()) > LOCATION_BYTES_MAX {
         return Reply::Refused(Refusal::Invalid);
     }
     if state.server_mode(server).is_retired {
         return Reply::Refused(Refusal::ServerRetired);
     }
-    if state.is_revoked(&Principal::chunk(server)) {
+    if state.is_revoked(&Principal::chunk(server)) || state.is_revoked(&Principal::chunk(process)) {
         return Reply::Refused(Refusal::ServerRetired);
     }
     if state.chunk_servers.get(&server).is_none() && state.chunk_servers.len() >= SERVERS_MAX {
         return Reply::Refused(Refusal::NoSpace);
     }
     let rack = plant!("rack-name-truncated", rack, rack.get(..4).unwrap_or(rack));
-    state.chunk_servers.insert(server, ChunkServerRecord { address: address.into(), rack: rack.into() });
+    let labels = state.chunk_server(server).map(|known| known.labels).unwrap_or_default();
+    let record = ChunkServerRecord { process, kind, labels, address: address.into(), rack: rack.into() };
+    state.chunk_servers.insert(server, record);
     Reply::Done
 }
 
@@ -60,6 +70,9 @@ pub(super) fn move_part(
         return Reply::Refused(Refusal::Conflict);
     };
     let Some(current) = live.servers.get(index) else { return Reply::Refused(Refusal::Invalid) };
+    if live.format().in_bucket || target.is_some_and(ServerId::is_bucket) {
+        return Reply::Refused(Refusal::Invalid);
+    }
     if current != source || target.is_some_and(|target| live.servers.holds(target)) {
         probe!("a part move fails its compare-and-swap");
         plant!("move-part-without-compare", return Reply::Refused(Refusal::Conflict), ());

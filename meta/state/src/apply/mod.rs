@@ -63,6 +63,7 @@ pub fn apply_in_term(state: &mut State, (index, term): (u64, u64), command: &Com
     state.scalars.applied = index;
     state.scalars.stamp = state.scalars.stamp.max(command.stamp);
     state.deletable = command.deleted_max;
+    state.command_time = command.time;
     state.last_changes = None;
     state.last_batch = None;
     state.begin_saving();
@@ -79,6 +80,7 @@ fn dispatch(state: &mut State, (index, term): (u64, u64), command: &Command) -> 
         kind if kind.level() > state.level() => Reply::Refused(Refusal::Unsupported),
         CommandKind::Noop => Reply::Done,
         CommandKind::Undo(command) => crate::undo::apply(state, command),
+        CommandKind::Keys(step) => state.apply_keys(command.time, step),
         CommandKind::Volume(step) => volumes::apply(state, command.time, step),
         CommandKind::Federation(step) => state.apply_federation(command.time, step),
         CommandKind::Export(command) => crate::exports::apply(state, command),
@@ -124,11 +126,12 @@ fn dispatch(state: &mut State, (index, term): (u64, u64), command: &Command) -> 
             state.delete_hidden();
             Reply::Done
         }
-        CommandKind::RegisterServer { server, address, rack } => {
-            maintenance::register(state, *server, address, rack)
+        CommandKind::RegisterServer { server, process, kind, address, rack } => {
+            maintenance::register(state, *server, *process, *kind, address, rack)
         }
         CommandKind::ServerMode { server, change } => set_mode::change(state, *server, *change),
         CommandKind::SetSetting { setting, value } => state.apply_setting(*setting, *value),
+        CommandKind::Classes(step) => state.apply_classes(step),
         CommandKind::Rebalance(change) => state.apply_rebalance(*change),
         CommandKind::ForgetSlices { slices } => maintenance::forget(state, slices),
         CommandKind::MovePart { slice, index, source, target } => {
@@ -196,6 +199,7 @@ pub fn execute(state: &mut State, ctx: &ApplyContext<'_>, op: &Op) -> Outcome {
             data::compact(state, ctx, *inode, replaced, (slices, extents))
         }
         Op::StoreInline { slice, places } => data::store_inline(state, ctx, slice, places),
+        Op::Rewrite { old, slice } => data::rewrite::rewrite(state, ctx, *old, slice),
         Op::Punch { inode, offset, length } => data::punch(state, ctx, *inode, *offset, *length),
         Op::Lengthen { inode, size } => data::lengthen(state, ctx, *inode, *size),
         Op::CopyRange { .. } => data::copy_range(state, ctx, op, None),

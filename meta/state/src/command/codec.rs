@@ -5,6 +5,7 @@ use super::{Command, CommandKind, ModeChange, RebalanceChange};
 use crate::Field;
 use bytes::Bytes;
 use mooseng_core::id::{InodeId, ServerId, SessionId};
+use mooseng_core::label::DiskKind;
 use mooseng_core::level::Level;
 use mooseng_core::namespace::Op;
 use mooseng_core::setting::Setting;
@@ -17,7 +18,7 @@ use mooseng_net::proto::log as proto;
 use prost::Message;
 
 /// Each level has one format. The numbers up to this one belong to development builds, and are refused.
-const FORMAT_OFFSET: u32 = 14;
+const FORMAT_OFFSET: u32 = 15;
 
 fn format_of(level: Level) -> u32 {
     FORMAT_OFFSET + u32::from(level.get())
@@ -120,6 +121,16 @@ fn decode_mutate(mutate: proto::MutateCommand) -> Result<CommandKind, Malformed>
     })
 }
 
+fn decode_registration(register: proto::RegisterServerCommand) -> Result<CommandKind, Malformed> {
+    Ok(CommandKind::RegisterServer {
+        server: ServerId(count("register_server.server", register.server)?),
+        process: ServerId(register.process),
+        kind: required("register_server.kind", DiskKind::from_raw(register.kind))?,
+        address: register.address.into(),
+        rack: register.rack.into(),
+    })
+}
+
 fn encode_open(nonce: &[u8]) -> proto::OpenSessionCommand {
     proto::OpenSessionCommand { nonce: Bytes::copy_from_slice(nonce) }
 }
@@ -128,6 +139,7 @@ fn raw_ids(sessions: &[SessionId]) -> Vec<u64> {
     sessions.iter().map(|session| session.0).collect()
 }
 
+#[expect(clippy::too_many_lines, reason = "lists every command kind")]
 fn encode_kind(kind: &CommandKind) -> proto::command_record::Kind {
     use proto::command_record::Kind;
     match kind {
@@ -137,6 +149,8 @@ fn encode_kind(kind: &CommandKind) -> proto::command_record::Kind {
         CommandKind::Backup(command) => Kind::Backup(command.into()),
         CommandKind::Groups(command) => Kind::Groups(command.to_bytes()),
         CommandKind::Undo(command) => Kind::Undo(command.to_bytes()),
+        CommandKind::Keys(command) => Kind::Keys(command.to_bytes()),
+        CommandKind::Classes(command) => Kind::Classes(command.to_bytes()),
         CommandKind::Volume(step) => Kind::Volume(step.to_bytes()),
         CommandKind::PurgeTrash { items, reason } => Kind::PurgeTrash((*reason, items.clone()).to_bytes()),
         CommandKind::Federation(command) => Kind::Federation(command.to_bytes()),
@@ -178,9 +192,14 @@ fn encode_kind(kind: &CommandKind) -> proto::command_record::Kind {
         CommandKind::DeleteCut { first } => {
             Kind::DeleteCut(proto::DeleteCutCommand { first: first.map_or(0, InodeId::raw) })
         }
-        CommandKind::RegisterServer { server, address, rack } => {
-            let (address, rack) = (address.to_string(), rack.to_string());
-            Kind::RegisterServer(proto::RegisterServerCommand { server: server.0, address, rack })
+        CommandKind::RegisterServer { server, process, kind, address, rack } => {
+            Kind::RegisterServer(proto::RegisterServerCommand {
+                server: server.0,
+                process: process.0,
+                kind: *kind as u32,
+                address: address.to_string(),
+                rack: rack.to_string(),
+            })
         }
         CommandKind::ServerMode { server, change } => Kind::ServerMode(change.encode(*server)),
         CommandKind::SetSetting { setting, value } => {
@@ -231,6 +250,8 @@ fn decode_kind(kind: proto::command_record::Kind) -> Result<CommandKind, Malform
         Kind::Mutate(mutate) => decode_mutate(mutate)?,
         Kind::Groups(bytes) => CommandKind::Groups(field("groups", &bytes)?),
         Kind::Undo(bytes) => CommandKind::Undo(field("undo", &bytes)?),
+        Kind::Keys(bytes) => CommandKind::Keys(field("keys", &bytes)?),
+        Kind::Classes(bytes) => CommandKind::Classes(field("classes", &bytes)?),
         Kind::Volume(bytes) => CommandKind::Volume(field("volume", &bytes)?),
         Kind::PurgeTrash(bytes) => {
             field("purge_trash", &bytes).map(|(reason, items)| CommandKind::PurgeTrash { items, reason })?
@@ -247,11 +268,7 @@ fn decode_kind(kind: proto::command_record::Kind) -> Result<CommandKind, Malform
         Kind::DeleteCut(proto::DeleteCutCommand { first }) => {
             CommandKind::DeleteCut { first: Some(convert::inode("delete_cut.first", first)?) }
         }
-        Kind::RegisterServer(register) => CommandKind::RegisterServer {
-            server: ServerId(count("register_server.server", register.server)?),
-            address: register.address.into(),
-            rack: register.rack.into(),
-        },
+        Kind::RegisterServer(register) => decode_registration(register)?,
         Kind::ServerMode(command) => {
             let (server, change) = ModeChange::decode(command)?;
             CommandKind::ServerMode { server, change }

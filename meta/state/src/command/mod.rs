@@ -10,17 +10,20 @@ mod tests;
 pub use crate::backup::command::BackupCommand;
 pub use crate::chunk_servers::mode_command::ModeChange;
 pub use crate::chunk_servers::rebalance_command::RebalanceChange;
+pub use crate::classes::ClassCommand;
 pub use crate::groups::command::{GroupCommand, Plan, Prepare, Resolution};
 pub use crate::slots::command::SlotCommand;
 pub use codec::DecodeError;
 
 use crate::exports::ExportCommand;
 use crate::hosts::{HostCommand, HostRefusal};
+use crate::keys::KeyCommand;
 use crate::trash::{PurgeReason, TrashItem};
 use crate::undo::UndoCommand;
 use crate::volumes::VolumeStep;
 use crate::{Departure, Evidence, Nonce};
 use mooseng_core::id::{InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot};
+use mooseng_core::label::DiskKind;
 use mooseng_core::level::Level;
 use mooseng_core::namespace::{Caller, Op, Outcome, Refusal};
 use mooseng_core::setting::Setting;
@@ -50,6 +53,8 @@ pub enum CommandKind {
     Groups(GroupCommand),
     Volume(Box<VolumeStep>),
     Undo(UndoCommand),
+    Keys(KeyCommand),
+    Classes(ClassCommand),
     Federation(Box<FederationCommand>),
     /// Raises the format level, unless it is that high already.
     RaiseLevel {
@@ -109,9 +114,11 @@ pub enum CommandKind {
         nonce: Nonce,
     },
     Hosts(HostCommand),
-    /// Records a chunk server's address and rack.
+    /// Records a disk, and where its chunk server is.
     RegisterServer {
         server: ServerId,
+        process: ServerId,
+        kind: DiskKind,
         address: Box<str>,
         rack: Box<str>,
     },

@@ -25,7 +25,9 @@ pub(crate) use records::{
 };
 pub(crate) use rotation::RotationRecord;
 pub use rotation::RotationStage;
-pub use rules::{METADATA_HOSTS_MAX, add_disk, add_host, after_new_group, automatic_metadata_hosts, execute};
+pub use rules::{
+    METADATA_HOSTS_MAX, add_disk, add_host, after_new_group, automatic_metadata_hosts, chunk_process, execute,
+};
 
 use crate::State;
 use mooseng_core::env::Authority;

@@ -158,9 +158,10 @@ fn untrusting_regions(state: &State) -> Vec<Principal> {
 /// The principals that must report. A host's own credential needs a server that renews it.
 fn required(state: &State) -> impl Iterator<Item = Principal> + '_ {
     let hosts = state.hosts().filter(|(_, host)| host.stage != Stage::Removed).flat_map(|(number, host)| {
-        let chunks = host.chunk_servers().filter(|server| !state.server_mode(*server).is_retired);
+        let has_disks = host.chunk_servers().any(|disk| !state.server_mode(disk).is_retired);
+        let chunk = has_disks.then(|| Principal::chunk(super::chunk_process(number)));
         let meta = host.metadata.then(|| Principal::meta(number));
-        let mut principals: Vec<_> = chunks.map(Principal::chunk).chain(meta).collect();
+        let mut principals: Vec<_> = chunk.into_iter().chain(meta).collect();
         if !principals.is_empty() {
             principals.push(host.principal(number));
         }

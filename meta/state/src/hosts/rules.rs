@@ -29,9 +29,14 @@ const METADATA_HOSTS_WITH_RACKS: usize = 9;
 /// [`Grant::MetadataHosts`] admits further ones until there are this many. Each has a replica of the root group.
 pub const METADATA_HOSTS_MAX: usize = 32;
 const _: () = assert!(METADATA_HOSTS_MAX < MEMBERS_MAX, "a voter's successor joins before the voter leaves");
-/// The chunk server of a host's first disk has the host's number plus this.
+/// A host's first disk has the host's number plus this.
 const FIRST_DISK_OFFSET: u64 = 100;
 const FIRST_NUMBERS: NextNumber = NextNumber { host: 1, disk: 1_001 };
+
+/// The number of a host's chunk server. It is that of the first disk, and stays when that is retired.
+pub fn chunk_process(host: ServerId) -> ServerId {
+    ServerId(host.0.saturating_add(FIRST_DISK_OFFSET))
+}
 
 /// Returns the number of the host or chunk server that the command admits, or 0.
 pub fn execute(state: &mut State, time: WallTime, command: &HostCommand) -> Result<ServerId, HostRefusal> {
@@ -330,7 +335,7 @@ pub fn add_disk(state: &mut State, host: ServerId, name: &str) -> Result<ServerI
     {
         return Err(HostRefusal::TooMany("128 disks on a host, or 20,000 in all"));
     }
-    let mut number = host.0 + FIRST_DISK_OFFSET;
+    let mut number = chunk_process(host).0;
     if count > 0 {
         let next = next_numbers(state);
         number = next.disk;

@@ -75,6 +75,18 @@ fn hosts_and_disks_never_share_a_number() {
 }
 
 #[test]
+fn a_chunk_server_serves_only_the_disks_of_its_host() {
+    let mut cluster = Cluster::new();
+    for name in ["n1", "n2"] {
+        let host = cluster.add(name, "a").unwrap();
+        cluster.disk(host, "a").unwrap();
+        cluster.disk(host, "b").unwrap();
+    }
+    let served = (1..2_000).filter(|disk| cluster.state.may_serve(ServerId(102), ServerId(*disk)));
+    assert_eq!(served.collect::<Vec<_>>(), [102, 1_002]);
+}
+
+#[test]
 fn seven_hosts_and_the_first_of_two_more_racks_run_metadata_servers() {
     let mut cluster = Cluster::new();
     for (number, rack) in "aaaaaaaabbcd".chars().enumerate() {

@@ -77,7 +77,7 @@ fn data(seed: u64) -> Vec<CommandKind> {
     let slice = |counter| SliceId::new(2, parent.slot(), counter).unwrap();
     let class = StorageClass::new(30, 34 - 2, false).unwrap();
     let mut ops = vec![
-        Op::SetClass { inode: parent, class },
+        Op::SetClass { inode: parent, class: class.into() },
         Op::Create {
             parent,
             name: Name::new(&b"data"[..]).unwrap(),
@@ -130,7 +130,13 @@ fn data(seed: u64) -> Vec<CommandKind> {
         })
         .collect();
     let (address, rack) = ("chunk-1:9422".into(), "left".into());
-    kinds.push(CommandKind::RegisterServer { server: ServerId(1), address, rack });
+    kinds.push(CommandKind::RegisterServer {
+        server: ServerId(1),
+        process: ServerId(1),
+        kind: Default::default(),
+        address,
+        rack,
+    });
     kinds
 }
 
@@ -306,7 +312,13 @@ fn written_twice() -> Vec<CommandKind> {
     };
     let mut kinds: Vec<CommandKind> = (2..).zip(ops).map(mutate).collect();
     let (address, rack) = ("h:1".into(), "r".into());
-    kinds.push(CommandKind::RegisterServer { server: ServerId(6), address, rack });
+    kinds.push(CommandKind::RegisterServer {
+        server: ServerId(6),
+        process: ServerId(6),
+        kind: Default::default(),
+        address,
+        rack,
+    });
     // Add an orphan and an extended attribute.
     let (parent, name) = (InodeId::ROOT, Name::new(&b"g"[..]).unwrap());
     let create = Op::Create { parent, name: name.clone(), mode: 0o600, umasked: 0, uid: 0, gid: 0 };
@@ -381,7 +393,7 @@ const PINNED: [&str; 26] = [
 #[test]
 fn an_image_has_the_format_of_its_level() {
     let mut state = populated(60);
-    for (level, format) in [(Level::OLDEST, 13), (Level::TEST, 14), (Level::OLDEST, 14)] {
+    for (level, format) in [(Level::OLDEST, 14), (Level::TEST, 15), (Level::OLDEST, 15)] {
         let before = state.level();
         apply_next(&mut state, CommandKind::RaiseLevel { level });
         let chunks: Vec<Bytes> = image(&state).collect();

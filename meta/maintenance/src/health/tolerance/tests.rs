@@ -15,8 +15,11 @@ use mooseng_net::proto::drain::CheckStopRequest;
 /// Each letter is the host, or the rack, of one server.
 fn arrange(cluster: &mut Cluster, hosts: &str, racks: &str) {
     for (server, (host, rack)) in (1..).zip(hosts.chars().zip(racks.chars())) {
-        let record =
-            ChunkServerRecord { address: format!("{host}:{server}").into(), rack: rack.to_string().into() };
+        let record = ChunkServerRecord {
+            address: format!("{host}:{server}").into(),
+            rack: rack.to_string().into(),
+            ..Default::default()
+        };
         cluster.state.chunk_servers.insert(ServerId(server), record);
     }
 }

@@ -189,7 +189,10 @@ fn parts_that_share_a_host_move_apart_and_stay_apart() {
     let mut cluster = Cluster::new();
     for server in ALL {
         let address = format!("10.0.0.{}:{server}", server / 4).into();
-        cluster.state.chunk_servers.insert(ServerId(server), ChunkServerRecord { address, rack: "".into() });
+        cluster
+            .state
+            .chunk_servers
+            .insert(ServerId(server), ChunkServerRecord { address, rack: "".into(), ..Default::default() });
     }
     let slice = cluster.slice(1, "copies=2", &[1, 2]);
     cluster.slice(2, "copies=3", &[1, 2, 4]);

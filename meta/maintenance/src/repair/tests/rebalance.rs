@@ -4,6 +4,7 @@ use super::Cluster;
 use crate::registry::ServerSpace;
 use crate::repair::{RebalancePass, RepairPlan, plan_rebalance};
 use mooseng_core::id::ServerId;
+use mooseng_core::label::DiskKind;
 use mooseng_core::namespace::Refusal;
 use mooseng_meta_state::command::{CommandKind, RebalanceChange, Reply};
 use mooseng_meta_state::fixtures::apply_next;
@@ -80,7 +81,10 @@ fn parts_do_not_move_onto_one_host() {
     let mut cluster = Cluster::new();
     for server in 1..=6 {
         let address = format!("10.0.0.{}:{server}", u64::from(server > 1)).into();
-        cluster.state.chunk_servers.insert(ServerId(server), ChunkServerRecord { address, rack: "".into() });
+        cluster
+            .state
+            .chunk_servers
+            .insert(ServerId(server), ChunkServerRecord { address, rack: "".into(), ..Default::default() });
     }
     (1..=20).for_each(|counter| _ = cluster.slice(counter, "copies=2", &[1, 2]));
     assert_eq!(cluster.rebalance(&[]).1, RebalancePhase::Blocked);
@@ -124,4 +128,16 @@ fn a_late_finish_ends_no_later_rebalance() {
         assert_eq!(cluster.change_rebalance(finish), Reply::Refused(Refusal::Conflict));
         assert_eq!(restore(image(&cluster.state)).unwrap().rebalance(), cluster.state.rebalance());
     }
+}
+
+#[test]
+fn only_disks_with_equal_labels_are_compared() {
+    let mut cluster = half_empty();
+    cluster.label(&[1, 4]);
+    for server in [5, 6].map(ServerId) {
+        let record = cluster.state.chunk_server(server).unwrap().clone();
+        cluster.state.chunk_servers.insert(server, ChunkServerRecord { kind: DiskKind::Spinning, ..record });
+    }
+    assert_eq!(cluster.rebalance(&[]).1, RebalancePhase::Balanced);
+    assert!(matches!(cluster.parts(), [60..=62, 120, 120, 58..=60, 0, 0]), "{:?}", cluster.parts());
 }

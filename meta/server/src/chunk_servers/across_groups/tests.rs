@@ -5,10 +5,11 @@ use mooseng_core::class::StorageClass;
 use mooseng_core::env::Address;
 use mooseng_core::id::ReplicaId;
 use mooseng_core::id::{SliceId, Slot};
+use mooseng_core::label::Label;
 use mooseng_core::namespace::{Refusal, SliceInfo};
 use mooseng_core::setting::Drain;
 use mooseng_core::slot_table::Ownership;
-use mooseng_meta_maintenance::registry::{RegistryConfig, ServerLiveness};
+use mooseng_meta_maintenance::registry::ServerLiveness;
 use mooseng_meta_state::LayoutCommand;
 use mooseng_meta_state::StateConfig;
 use mooseng_meta_state::fixtures::{apply_next, at_second};
@@ -37,14 +38,20 @@ impl Leader {
     }
 
     fn report_since(&mut self, receipt: Option<DamageReceipt>, second: u64) -> ListHeartbeatsReply {
-        describe(&self.0, &mut self.1, ListHeartbeatsRequest { group: GROUP.0, receipt }, at_second(second))
+        let request = ListHeartbeatsRequest {
+            group: GROUP.0,
+            receipt,
+            known: Some(Default::default()),
+            ..Default::default()
+        };
+        describe(&self.0, &mut self.1, &mut ListedDisks::default(), request, at_second(second))
     }
 
     fn follow(&mut self, root: &ListHeartbeatsReply) {
-        for command in differences(&self.0, root) {
+        for command in differences(&self.0, root, &lists_in(root)) {
             apply_next(&mut self.0, command);
         }
-        adopt(&self.0, &mut self.1, root, at_second(0));
+        adopt(&self.0, &mut self.1, root, &lists_in(root), at_second(0));
     }
 
     /// Adds a slice with one part, on this server.
@@ -55,13 +62,23 @@ impl Leader {
     }
 }
 
+fn lists_in(reply: &ListHeartbeatsReply) -> DiskLists {
+    DiskLists::default().updated(reply.lists.as_ref()).unwrap()
+}
+
 /// The first two servers are registered. At second 100, only the first has sent a heartbeat.
 fn leaders() -> (Leader, Leader) {
     let (mut root, mut group) = (Leader::of(GroupId::ROOT), Leader::of(GROUP));
     for server in SERVERS.into_iter().take(2) {
         apply_next(
             &mut root.0,
-            CommandKind::RegisterServer { server, address: "a:1".into(), rack: "".into() },
+            CommandKind::RegisterServer {
+                server,
+                process: server,
+                kind: Default::default(),
+                address: "a:1".into(),
+                rack: "".into(),
+            },
         );
     }
     root.1.record_heartbeat(SERVERS[0], 7, ServerSpace::default(), at_second(100));
@@ -82,6 +99,50 @@ fn liveness_changes_only_with_a_report_that_knows_the_server() {
 }
 
 #[test]
+fn a_group_gets_only_the_lists_that_have_changed() {
+    let (mut root, group) = leaders();
+    let mut disks = ListedDisks::default();
+    let mut lists = DiskLists::default();
+    let mut second = 100;
+    let mut sent_after = |root: &mut Leader, incarnation, total, free| {
+        second += 1;
+        root.1.record_heartbeat(
+            SERVERS[0],
+            incarnation,
+            ServerSpace { total, free, disk: 0 },
+            at_second(second),
+        );
+        let request = request_of(&group.0, &group.1, &lists);
+        let reply = describe(&root.0, &mut root.1, &mut disks, request, at_second(second));
+        lists = lists.clone().updated(reply.lists.as_ref()).unwrap();
+        let sent = reply.lists.unwrap();
+        [sent.table.len(), sent.exceptions.len(), sent.incarnations.len(), reply.free.len()]
+            .map(|size| size.min(1))
+    };
+    assert_eq!(sent_after(&mut root, 7, 1 << 40, 1 << 39), [1, 1, 1, 0]);
+    assert_eq!(sent_after(&mut root, 7, (1 << 40) - 9, 1 << 38), [0; 4]);
+    assert_eq!(sent_after(&mut root, 7, 1 << 40, 9), [0, 1, 0, 0]);
+    assert_eq!(sent_after(&mut root, 8, 1 << 40, 5), [0, 0, 1, 0]);
+    root.change(ModeChange::Label("fast".parse().unwrap()));
+    apply_next(&mut root.0, CommandKind::Rebalance(RebalanceChange::Start { threshold_percent: 5 }));
+    assert_eq!(sent_after(&mut root, 8, 1 << 40, 5), [1, 0, 0, 1]);
+}
+
+#[test]
+fn a_group_copies_the_labels_and_the_limit_on_workers() {
+    let (mut root, mut group) = leaders();
+    let label: Label = "trusted".parse().unwrap();
+    root.change(ModeChange::Label(label.into()));
+    for value in [Some(label.to_raw()), None] {
+        apply_next(&mut root.0, CommandKind::SetSetting { setting: Setting::WorkersLabel, value });
+        group.follow(&root.report(100));
+        let restored = restore(image(&group.0)).unwrap();
+        assert!(restored.admits_worker(SERVERS[0]));
+        assert_eq!(restored.admits_worker(SERVERS[1]), value.is_none());
+    }
+}
+
+#[test]
 fn damage_reaches_the_group_of_its_slot() {
     let (mut root, mut group) = leaders();
     let part = group.store(SERVERS[0]);
@@ -89,7 +150,7 @@ fn damage_reaches_the_group_of_its_slot() {
     root.1.relay_damage(GROUP, part, SERVERS[0]);
     let _lost = root.report_since(group.1.receipt(&group.0), 100);
     group.follow(&root.report_since(group.1.receipt(&group.0), 100));
-    assert!(root.report_since(group.1.receipt(&group.0), 100).servers[0].damaged.is_empty());
+    assert!(root.report_since(group.1.receipt(&group.0), 100).damaged.is_empty());
     assert_eq!([0, 1].map(|index| group.1.is_damaged(PartId { index, ..part }, SERVERS[0])), [true, false]);
 }
 
@@ -141,7 +202,7 @@ fn a_server_in_maintenance_is_not_lost_until_the_group_has_logged_that() {
     root.change(ModeChange::Maintain { duration_ms: 900_000 });
     let report = root.report(200);
     let liveness = |group: &mut Leader| {
-        adopt(&group.0, &mut group.1, &report, at_second(200));
+        adopt(&group.0, &mut group.1, &report, &lists_in(&report), at_second(200));
         group.1.liveness(SERVERS[0], at_second(200))
     };
     assert_eq!(liveness(&mut group), ServerLiveness::Silent);

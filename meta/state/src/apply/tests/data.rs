@@ -412,12 +412,12 @@ fn a_long_map_is_paginated() {
 #[test]
 fn only_new_inodes_inherit_a_storage_class() {
     let mut shard = Shard::new(StateConfig::default());
-    let class: StorageClass = "ec=4+2,strict".parse().unwrap();
+    let class = "ec=4+2,strict".parse().unwrap();
     let early = shard.file("early");
     assert_eq!(attr(shard.run(4, Op::SetClass { inode: ROOT, class })).class, class);
     let late = shard.file("late");
     let class_of = |shard: &Shard, inode| shard.state.attr(inode).unwrap().class;
-    assert_eq!((class_of(&shard, early), class_of(&shard, late)), (StorageClass::default(), class));
+    assert_eq!((class_of(&shard, early), class_of(&shard, late)), (StorageClass::default().into(), class));
     let mkdir = Op::Mkdir { parent: ROOT, name: named("d"), mode: 0o755, umasked: 0, uid: 1, gid: 1 };
     assert_eq!(attr(shard.run(4, mkdir)).class, class);
     let set = attr(shard.run(5, Op::SetClass { inode: early, class }));
@@ -447,6 +447,8 @@ fn chunk_servers_register_and_retire() {
     let mut shard = Shard::new(StateConfig::default());
     let register = |server, address: &str, rack: &str| CommandKind::RegisterServer {
         server: ServerId(server),
+        process: ServerId(server),
+        kind: Default::default(),
         address: address.into(),
         rack: rack.into(),
     };

@@ -21,8 +21,13 @@ impl Shard {
     }
 
     fn register(&mut self, server: u64) -> Reply {
-        let kind =
-            CommandKind::RegisterServer { server: ServerId(server), address: "a:1".into(), rack: "".into() };
+        let kind = CommandKind::RegisterServer {
+            server: ServerId(server),
+            process: ServerId(server),
+            kind: Default::default(),
+            address: "a:1".into(),
+            rack: "".into(),
+        };
         self.apply(1, kind).reply
     }
 
