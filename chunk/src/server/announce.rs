@@ -1,19 +1,22 @@
-//! Registers with the metadata leader and sends it heartbeats with the free space. [`crate::presence`]
-//! chooses the message and [`Route`] the recipient.
+//! Registers each disk with the metadata leader, and sends it one heartbeat for all. A [`DiskReporter`] supplies each
+//! disk's part, and [`Route`] chooses the recipient.
 
-use super::revocations::StoredRevocations;
-use super::{ChunkShared, stall};
-use crate::presence::{Announcement, Presence};
-use mooseng_core::env::{Address, DiskSpace, sleep};
+use super::disk_reporter::DiskReporter;
+use super::disks::{DiskPhase, Disks};
+use super::lock;
+use crate::presence::Presence;
+use futures::channel::oneshot;
+use futures::future::{OptionFuture, join, join_all};
+use mooseng_core::env::{Address, sleep, timeout};
 use mooseng_core::event::Event;
+use mooseng_core::id::ServerId;
+use mooseng_core::plant;
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
-use mooseng_core::{limit, plant, probe};
-use mooseng_net::convert::DAMAGED_MAX;
 use mooseng_net::proto::cluster::{
-    ChunkHeartbeatRequest, ChunkSettings, ClusterClient, DamagedPart, RegisterChunkServerRequest,
+    ChunkHeartbeatReply, ChunkHeartbeatRequest, ClusterClient, DiskReport, DiskState,
+    RegisterChunkServerRequest,
 };
-use mooseng_net::proto::exports::ServerKeys;
 use mooseng_net::rpc::backoff::{RetryBudget, RetryConfig};
 use mooseng_net::rpc::route::{Miss, Route};
 use mooseng_net::rpc::{CallError, Channel, REMOVED};
@@ -28,10 +31,16 @@ const INTERVAL_MIN: Duration = Duration::from_millis(10);
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// Failures are logged only after this long, which is longer than an election.
 const WARN_AFTER: Duration = Duration::from_secs(3);
+/// Disks that open within this time are never reported as opening.
+const START_MAX: Duration = Duration::from_secs(1);
+const START_POLL_PAUSE: Duration = Duration::from_millis(20);
 
 struct Announcer {
-    server: Arc<ChunkShared>,
-    presence: Presence,
+    disks: Arc<Disks>,
+    /// One for each open disk.
+    reporters: BTreeMap<ServerId, DiskReporter>,
+    /// The time between heartbeats that the leader has last asked for.
+    interval: Duration,
     route: Route,
     channels: BTreeMap<Address, Channel>,
     budget: RetryBudget,
@@ -43,30 +52,30 @@ struct Announcer {
     /// The length of the last list of revoked principals in this generation. The server may know more: those that
     /// were revoked after a backup that has been restored.
     revoked_count: u64,
-    revocations: StoredRevocations,
 }
 
-pub(super) async fn announce(server: Arc<ChunkShared>) {
-    if server.config.metadata.is_empty() {
-        return server.keys().update(&ServerKeys::default(), Instant::ZERO);
+pub(super) async fn announce(disks: Arc<Disks>, listening: oneshot::Receiver<()>) {
+    let env = disks.env.clone();
+    let config = &disks.config;
+    if config.metadata.is_empty()
+        || timeout(&env, START_MAX, has_started(&disks, listening)).await == Ok(false)
+    {
+        return;
     }
-    let env = server.env.clone();
-    let mut rng = env.rng("announce", server.config.server.0);
-    let mut route = Route::new(server.config.metadata.clone(), rng.word());
-    route.learn(&server.config.members);
-    let budget = RetryBudget::new(RetryConfig::default());
-    let (presence, channels) = (Presence::default(), BTreeMap::new());
+    let mut rng = env.rng("announce", config.server.0);
+    let mut route = Route::new(config.metadata.clone(), rng.word());
+    route.learn(&config.members);
     let mut announcer = Announcer {
-        server,
-        presence,
+        interval: config.metadata_timeout,
+        disks,
+        reporters: BTreeMap::new(),
         route,
-        channels,
-        budget,
+        channels: BTreeMap::new(),
+        budget: RetryBudget::new(RetryConfig::default()),
         rng,
         rejection: None,
         failing: None,
         revoked_count: 0,
-        revocations: StoredRevocations::load(&env).await,
     };
     loop {
         let wait = announcer.send_next().await;
@@ -75,26 +84,169 @@ pub(super) async fn announce(server: Arc<ChunkShared>) {
     }
 }
 
+/// Waits until no disk is opening. Returns false if the server cannot start.
+async fn has_started(disks: &Disks, listening: oneshot::Receiver<()>) -> bool {
+    let listens = listening.await.is_ok();
+    while listens && disks.phases().values().any(|phase| phase.state() == DiskState::Opening) {
+        sleep(&disks.env, START_POLL_PAUSE).await;
+    }
+    listens
+}
+
 impl Announcer {
-    /// Sends the next message and returns the delay until the one after it.
+    /// Sends the messages of one round, and returns the delay until the next.
     async fn send_next(&mut self) -> Duration {
-        if self.server.is_stalled.load(Ordering::Relaxed) {
-            return stall::POLL_PAUSE;
-        }
+        let phases = self.disks.phases();
+        self.track(&phases);
+        self.disks.buckets.follow(&self.disks.env, &self.disks.config, &self.disks.generation);
+        let waited = self.measure().await;
         let target = self.route.current().clone();
-        let result = match self.presence.next() {
-            Announcement::Register => self.register(&target).await,
-            Announcement::Heartbeat { reported } => self.heartbeat(&target, reported).await,
-        };
-        match result {
-            Ok(heartbeat_ms) => {
+        match self.send(&target, &phases).await {
+            Ok(are_known) => {
                 self.route.hit();
                 self.budget.tried();
                 (self.rejection, self.failing) = (None, None);
-                Duration::from_millis(heartbeat_ms).clamp(INTERVAL_MIN, INTERVAL_MAX)
+                if are_known { self.interval.saturating_sub(waited) } else { INTERVAL_MIN }
             }
             Err(error) => self.on_failure(&target, &error),
         }
+    }
+
+    /// Keeps one reporter for each open disk.
+    fn track(&mut self, phases: &BTreeMap<ServerId, DiskPhase>) {
+        self.reporters.retain(|server, reporter| {
+            matches!(phases.get(server), Some(DiskPhase::Open(disk)) if Arc::ptr_eq(disk, &reporter.disk))
+        });
+        for (server, phase) in phases {
+            let DiskPhase::Open(disk) = phase else { continue };
+            self.reporters.entry(*server).or_insert_with(|| {
+                // The disk has yet to store the whole list.
+                self.revoked_count = 0;
+                DiskReporter::new(disk.clone())
+            });
+        }
+    }
+
+    /// Lets the disks measure their space. Returns how long it has waited in vain for a slow one.
+    async fn measure(&mut self) -> Duration {
+        let wait = if self.disks.are_several() { self.interval / 4 } else { self.interval };
+        let wait = plant!("heartbeat-waits-for-a-hung-disk", wait, INTERVAL_MAX);
+        let mut measurements = Vec::new();
+        for reporter in self.reporters.values_mut() {
+            measurements.push(reporter.measure());
+        }
+        timeout(&self.disks.env, wait, join_all(measurements)).await.map_or(wait, |_| Duration::ZERO)
+    }
+
+    fn requests(
+        &mut self,
+        phases: &BTreeMap<ServerId, DiskPhase>,
+    ) -> (Vec<RegisterChunkServerRequest>, ChunkHeartbeatRequest) {
+        let process = self.disks.config.server.0;
+        let now = self.disks.env.clock().now();
+        let mut registrations = Vec::new();
+        let mut disks = Vec::new();
+        for (server, phase) in phases {
+            let condition = phase.condition();
+            let report = match self.reporters.get_mut(server) {
+                Some(reporter) if condition.state() == DiskState::Serving => {
+                    registrations.extend(reporter.registration(process, now));
+                    reporter.report()
+                }
+                _ => Some(DiskReport { server: server.0, ..DiskReport::default() }),
+            };
+            disks.extend(report.map(|report| DiskReport { condition: Some(condition), ..report }));
+        }
+        let generation = self.disks.generation.load(Ordering::Relaxed);
+        let earlier = |reporter: &DiskReporter| lock(&reporter.disk.revocations).earlier_than(generation);
+        let heartbeat = ChunkHeartbeatRequest {
+            process,
+            disks,
+            buckets: self.disks.buckets.reports(now),
+            generation,
+            revoked_count: self.revoked_count,
+            earlier_revocations: self.reporters.values().find_map(earlier),
+        };
+        (registrations, heartbeat)
+    }
+
+    /// Fails if no call has succeeded. Returns false if a disk must register again.
+    async fn send(
+        &mut self,
+        target: &Address,
+        phases: &BTreeMap<ServerId, DiskPhase>,
+    ) -> Result<bool, CallError> {
+        let (registrations, heartbeat) = self.requests(phases);
+        let (client, deadline) = self.client(target);
+        let sent_at = self.disks.env.clock().now();
+        let mut calls = Vec::new();
+        for request in &registrations {
+            calls.push(client.register_chunk_server(request, deadline));
+        }
+        // A registration counts as a heartbeat of its disk.
+        let is_needed = phases.is_empty() || registrations.len() < phases.len();
+        let beating = OptionFuture::from(is_needed.then(|| client.chunk_heartbeat(&heartbeat, deadline)));
+        let (reply, registered) = join(beating, join_all(calls)).await;
+        let is_heard = matches!(reply, Some(Ok(_))) || registered.iter().any(Result::is_ok);
+        for (request, result) in registrations.iter().zip(registered) {
+            if let Ok(reply) = &result {
+                self.on_reply(reply.level, &reply.members, reply.heartbeat_ms);
+            }
+            let Some(reporter) = self.reporters.get_mut(&ServerId(request.server)) else { continue };
+            match result {
+                Ok(reply) => reporter.on_registered(reply, sent_at),
+                Err(error) if !is_heard => return Err(error),
+                Err(error) if Miss::of(&error).is_none() => reporter.on_refused(error.to_string(), sent_at),
+                Err(_) => {}
+            }
+        }
+        match reply {
+            Some(reply) => Ok(self.on_heartbeat_reply(&heartbeat, &reply?, sent_at)),
+            None => Ok(true),
+        }
+    }
+
+    /// Returns false if a disk must register again.
+    fn on_heartbeat_reply(
+        &mut self,
+        request: &ChunkHeartbeatRequest,
+        reply: &ChunkHeartbeatReply,
+        sent_at: Instant,
+    ) -> bool {
+        self.on_reply(reply.level, &reply.members, reply.heartbeat_ms);
+        if !reply.revoked.is_empty() {
+            self.revoked_count = reply.revoked.len() as u64;
+        }
+        let revoked = reply.revoked.iter().filter_map(|principal| principal.parse().ok());
+        plant!("chunk-server-admits-removed-host", self.disks.revoked.extend(revoked), drop(revoked));
+        self.disks.buckets.on_reported(reply, sent_at);
+        let mut are_known = true;
+        for report in request.disks.iter().filter(|report| report.is_serving()) {
+            if let Some(reporter) = self.reporters.get_mut(&ServerId(report.server)) {
+                are_known &= reporter.on_reported(report, reply, sent_at);
+            }
+        }
+        self.disks.generation.fetch_max(reply.generation, Ordering::Relaxed);
+        if request.generation < reply.generation {
+            let line = format!("the metadata were restored; following generation {}", reply.generation);
+            self.disks.env.note(Event::Note(line));
+            // The new group counts its terms anew, and may know this server at an old address.
+            self.reporters.values_mut().for_each(|reporter| reporter.presence = Presence::default());
+            self.revoked_count = 0;
+        }
+        self.reporters.values_mut().for_each(|reporter| reporter.save(request, reply));
+        are_known
+    }
+
+    /// Takes what every reply of the leader has.
+    fn on_reply(&mut self, level: u32, members: &[String], heartbeat_ms: u64) {
+        let Disks { env, config, .. } = &*self.disks;
+        if let Err(why) = config.process.check_cluster(level) {
+            env.halt(why);
+        }
+        config.members.set(members);
+        self.route.learn(&config.members);
+        self.interval = Duration::from_millis(heartbeat_ms).clamp(INTERVAL_MIN, INTERVAL_MAX);
     }
 
     fn on_failure(&mut self, target: &Address, error: &CallError) -> Duration {
@@ -107,7 +259,7 @@ impl Announcer {
                 format!("{target} rejected this chunk server: {error}")
             };
             if self.rejection.as_ref() != Some(&rejection) {
-                self.server.env.note(Event::Note(rejection.clone()));
+                self.disks.env.note(Event::Note(rejection.clone()));
                 self.rejection = Some(rejection);
             }
             self.route.miss(target, Miss::Silent, &mut self.rng);
@@ -119,126 +271,18 @@ impl Announcer {
 
     /// Logs one warning once calls have been failing for `WARN_AFTER`.
     fn warn_once(&mut self, target: &Address, error: &CallError) {
-        let now = self.server.env.clock().now();
+        let now = self.disks.env.clock().now();
         let (since, warned) = self.failing.get_or_insert((now, false));
         if !*warned && now.since(*since) >= WARN_AFTER {
             *warned = true;
-            let server = self.server.config.server;
+            let server = self.disks.config.server;
             let line = format!("{server}: cannot reach the metadata leader; {target}: {error}");
-            self.server.env.note(Event::Note(line));
+            self.disks.env.note(Event::Note(line));
         }
-    }
-
-    async fn register(&mut self, target: &Address) -> Result<u64, CallError> {
-        let DiskSpace { total, free } = self.space().await;
-        let config = &self.server.config;
-        let request = RegisterChunkServerRequest {
-            server: config.server.0,
-            address: config.address.to_string(),
-            rack: config.rack.clone(),
-            total,
-            free,
-            incarnation: self.server.incarnation,
-            disk: config.disk,
-            path: config.process.data_path.clone(),
-            generation: self.server.generation.get(),
-            levels: Some(config.process.levels.into()),
-        };
-        let (client, deadline) = self.client(target);
-        let sent_at = self.server.env.clock().now();
-        let reply = client.register_chunk_server(&request, deadline).await?;
-        self.check_level(reply.level);
-        self.server.keys().update(&reply.keys.unwrap_or_default(), sent_at);
-        self.follow(reply.settings.unwrap_or_default());
-        self.learn_members(&reply.members);
-        probe!("chunk server registered");
-        self.presence.registered(reply.term);
-        Ok(reply.heartbeat_ms)
-    }
-
-    async fn heartbeat(&mut self, target: &Address, reported: u64) -> Result<u64, CallError> {
-        let DiskSpace { total, free } = self.space().await;
-        let found = self.server.store.quarantined_since(reported, limit!(DAMAGED_MAX, 1));
-        let reported = found.last().map_or(reported, |(number, _)| *number);
-        let name = |part: &mooseng_core::id::PartId| DamagedPart {
-            slice: part.slice.raw(),
-            index: u32::from(part.index),
-        };
-        let damaged = found.iter().map(|(_, part)| name(part)).collect();
-        let (server, incarnation) = (self.server.config.server.0, self.server.incarnation);
-        let (disk, generation) = (self.server.config.disk, self.server.generation.get());
-        let request = ChunkHeartbeatRequest {
-            revoked_count: self.revoked_count,
-            earlier_revocations: self.revocations.earlier_than(generation),
-            server,
-            total,
-            free,
-            damaged,
-            incarnation,
-            disk,
-            generation,
-        };
-        let (client, deadline) = self.client(target);
-        let sent_at = self.server.env.clock().now();
-        let reply = client.chunk_heartbeat(&request, deadline).await?;
-        self.check_level(reply.level);
-        if reply.known {
-            self.server.keys().update(&reply.keys.clone().unwrap_or_default(), sent_at);
-            plant!("setting-needs-a-restart", self.follow(reply.settings.unwrap_or_default()), ());
-        }
-        if !reply.known {
-            probe!("chunk server is unknown to the leader");
-        }
-        if !reply.revoked.is_empty() {
-            self.revoked_count = reply.revoked.len() as u64;
-        }
-        let revoked = reply.revoked.iter().filter_map(|principal| principal.parse().ok());
-        plant!("chunk-server-admits-removed-host", self.server.revoked.extend(revoked), drop(revoked));
-        self.learn_members(&reply.members);
-        self.presence.on_heartbeat_reply(reply.term, reply.known, reported);
-        if found.is_empty() {
-            self.presence.on_all_reported(reply.damage_round);
-        }
-        self.revocations.update(&self.server.env, generation, &reply).await;
-        if self.server.generation.follow(&self.server.env, reply.generation).await {
-            // The new group counts its terms anew, and may know this server at an old address.
-            self.presence = Presence::default();
-            self.revoked_count = 0;
-        }
-        Ok(if reply.known { reply.heartbeat_ms } else { 0 })
-    }
-
-    fn learn_members(&mut self, members: &[String]) {
-        self.server.config.members.set(members);
-        self.route.learn(&self.server.config.members);
-    }
-
-    fn follow(&self, settings: ChunkSettings) {
-        let changes = [
-            self.server.repair_gate.rate.follow(settings.repair_bytes_per_second),
-            self.server.repair_gate.share().follow(settings.repair_share_percent),
-            self.server.scrub_rate.follow(settings.scrub_bytes_per_second),
-        ];
-        changes.into_iter().flatten().for_each(|line| self.server.env.note(Event::Note(line)));
-    }
-
-    fn check_level(&self, level: u32) {
-        if let Err(why) = self.server.config.process.check_cluster(level) {
-            self.server.env.halt(why);
-        }
-    }
-
-    /// The space available for parts. Zero if the disk cannot be queried, or refuses writes.
-    async fn space(&self) -> DiskSpace {
-        let Ok(DiskSpace { total, free }) = self.server.store.space().await else {
-            return DiskSpace { total: 0, free: 0 };
-        };
-        let free = if self.server.write_error().is_some() { 0 } else { free };
-        DiskSpace { total, free: free.saturating_sub(self.server.config.store.withheld_bytes()) }
     }
 
     fn client(&mut self, target: &Address) -> (ClusterClient, Instant) {
-        let ChunkShared { env, config, .. } = &*self.server;
+        let Disks { env, config, .. } = &*self.disks;
         let channel = self.channels.entry(target.clone());
         let channel = channel.or_insert_with(|| Channel::new(env, target.clone(), config.channel)).clone();
         (ClusterClient::new(channel), env.clock().now() + config.metadata_timeout)

@@ -1,5 +1,7 @@
 //! Chunk server settings. The daemon and the simulator share the defaults.
 
+use super::DiskList;
+use crate::BucketList;
 use mooseng_core::env::Address;
 use mooseng_core::id::{ClusterId, ServerId};
 use mooseng_net::process::ProcessConfig;
@@ -14,7 +16,11 @@ pub struct ChunkServerConfig {
     /// The cluster that this server belongs to. If `None` and the data directory is empty, the server asks
     /// the metadata servers.
     pub cluster: Option<ClusterId>,
+    /// The number in the server's certificate.
     pub server: ServerId,
+    /// The disks of a host, which fail and return one by one. Each brings its own `disk`, `is_spinning` and `store`.
+    /// With `None`, the machine's disk is the only one, has the number `server`, and stops the process if it fails.
+    pub disks: Option<DiskList>,
     /// The address to listen on and to advertise.
     pub address: Address,
     /// Failure domain: servers in one rack may fail together.
@@ -33,10 +39,11 @@ pub struct ChunkServerConfig {
     /// The kind of disk that the server reports. `store` has the settings that follow from it.
     pub is_spinning: bool,
     pub store: StoreConfig,
+    pub buckets: BucketList,
     pub channel: rpc::ChannelConfig,
     pub rpc: rpc::ServerConfig,
     pub process: ProcessConfig,
-    /// Max concurrent uploads, and max bytes that they buffer in memory in total.
+    /// Max concurrent uploads, and max bytes that they buffer in memory, for each disk.
     pub uploads_max: usize,
     pub upload_bytes_max: usize,
     /// An upload that is idle for this long is discarded.
@@ -67,6 +74,7 @@ impl ChunkServerConfig {
         Self {
             cluster: None,
             server,
+            disks: None,
             address,
             rack: String::new(),
             disk: 0,
@@ -76,6 +84,7 @@ impl ChunkServerConfig {
             metadata_timeout: Duration::from_millis(500),
             is_spinning: false,
             store: StoreConfig::default(),
+            buckets: BucketList::default(),
             channel: rpc::ChannelConfig::default(),
             rpc: rpc::ServerConfig::default(),
             process: ProcessConfig::default(),
@@ -98,6 +107,9 @@ impl ChunkServerConfig {
     pub fn check(&self) -> Result<(), String> {
         if self.server == ServerId(0) {
             return Err("server: 0 is not a valid ID; number servers from 1".into());
+        }
+        if self.disks.is_some() && self.cluster.is_none() {
+            return Err("cluster: required for a list of disks; set the cluster's ID".into());
         }
         if self.address.as_str().is_empty() {
             return Err("address: must not be empty; use host:port".into());

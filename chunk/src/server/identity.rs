@@ -14,11 +14,11 @@ impl From<StorageError> for ChunkServerError {
     }
 }
 
-/// Reads the data directory's identity, or creates it if absent. Refuses another server's directory.
-pub(super) async fn load_or_create(
+/// Reads the data directory's identity, if it has one. Refuses another server's directory.
+pub(super) async fn load(
     env: &Env,
     config: &ChunkServerConfig,
-) -> Result<Identity, ChunkServerError> {
+) -> Result<Option<Identity>, ChunkServerError> {
     match Identity::read(env, "", Role::Chunks).await {
         Ok(identity) if identity.server != config.server => Err(ChunkServerError(format!(
             "identity: the data directory belongs to {}, not to {}; point each server at its own",
@@ -30,24 +30,32 @@ pub(super) async fn load_or_create(
                 identity.cluster
             )))
         }
-        Ok(identity) => Ok(identity),
-        Err(StorageError::Absent { .. }) => {
-            let cluster = match config.cluster {
-                Some(cluster) => cluster,
-                None if config.metadata.is_empty() => {
-                    return Err(ChunkServerError(
-                        "metadata: required when the data directory is empty; list the metadata servers"
-                            .into(),
-                    ));
-                }
-                None => ask_cluster(env, config).await,
-            };
-            let identity = Identity { cluster, server: config.server };
-            identity.format(env, "", Role::Chunks).await?;
-            Ok(identity)
-        }
+        Ok(identity) => Ok(Some(identity)),
+        Err(StorageError::Absent { .. }) => Ok(None),
         Err(error) => Err(error.into()),
     }
+}
+
+/// Like [`load`], but formats an empty directory. The owner of the process has checked that it may.
+pub(super) async fn load_or_create(
+    env: &Env,
+    config: &ChunkServerConfig,
+) -> Result<Identity, ChunkServerError> {
+    if let Some(identity) = load(env, config).await? {
+        return Ok(identity);
+    }
+    let cluster = match config.cluster {
+        Some(cluster) => cluster,
+        None if config.metadata.is_empty() => {
+            return Err(ChunkServerError(
+                "metadata: required when the data directory is empty; list the metadata servers".into(),
+            ));
+        }
+        None => ask_cluster(env, config).await,
+    };
+    let identity = Identity { cluster, server: config.server };
+    identity.format(env, "", Role::Chunks).await?;
+    Ok(identity)
 }
 
 async fn ask_cluster(env: &Env, config: &ChunkServerConfig) -> ClusterId {
@@ -63,8 +71,12 @@ async fn ask_cluster(env: &Env, config: &ChunkServerConfig) -> ClusterId {
 
 /// Opens the store, creating it if absent. If an earlier store was lost, the inventory shows that its parts
 /// are missing.
-pub(super) async fn open_store(env: &Env, config: &ChunkServerConfig) -> Result<Store, ChunkServerError> {
-    match Store::open(env, STORE, config.store.clone()).await {
+pub(super) async fn open_store(
+    env: &Env,
+    config: &ChunkServerConfig,
+    progress: &(dyn Fn(u32) + Sync),
+) -> Result<Store, ChunkServerError> {
+    match Store::open_with_progress(env, STORE, config.store.clone(), progress).await {
         Ok((store, _)) => Ok(store),
         Err(StorageError::Absent { .. }) => {
             env.note(Event::Info(format!("{} has no chunk store yet: creating one", config.server)));

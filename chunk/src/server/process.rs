@@ -1,21 +1,30 @@
 //! The `Process` service, through which the leader learns this server's build and permits its restart.
 
-use super::ChunkShared;
-use super::service::ChunkService;
+use super::disks::{DiskPhase, Disks};
+use super::router::DiskRouter;
 use mooseng_net::proto::upgrade::{
-    DescribeProcessRequest, PermitRestartReply, PermitRestartRequest, Process, ProcessReport,
+    DescribeProcessRequest, PermitRestartReply, PermitRestartRequest, Process, ProcessDisk, ProcessReport,
 };
 use mooseng_net::rpc::{Call, Channels, Status};
 
-impl Process for ChunkService {
+impl Process for DiskRouter {
     async fn describe_process(
         &self,
         _: Call,
         request: DescribeProcessRequest,
     ) -> Result<ProcessReport, Status> {
-        let ChunkShared { env, config, store, incarnation, .. } = &*self.server;
-        let report = config.process.describe(request, env.clock().now())?;
-        Ok(ProcessReport { incarnation: *incarnation, parts: store.usage().parts, ..report })
+        let Disks { env, config, incarnation, .. } = &*self.disks;
+        let mut report = config.process.describe(request, env.clock().now())?;
+        report.incarnation = *incarnation;
+        for (server, phase) in self.disks.phases() {
+            let mut parts = 0;
+            if let DiskPhase::Open(disk) = &phase {
+                report.incarnation ^= disk.incarnation;
+                parts = disk.store.usage().parts;
+            }
+            report.disks.push(ProcessDisk { server: server.0, state: phase.state().into(), parts });
+        }
+        Ok(report)
     }
 
     async fn permit_restart(
@@ -23,13 +32,13 @@ impl Process for ChunkService {
         _: Call,
         request: PermitRestartRequest,
     ) -> Result<PermitRestartReply, Status> {
-        Ok(self.server.config.process.restart.on_permit(request, self.server.env.clock().now()))
+        Ok(self.disks.config.process.restart.on_permit(request, self.disks.env.clock().now()))
     }
 }
 
 /// Asks for permission whenever this server wants to restart. Never returns.
-pub(super) async fn ask_for_restart(server: &ChunkShared) {
-    let ChunkShared { env, config, .. } = server;
+pub(super) async fn ask_for_restart(disks: &Disks) {
+    let Disks { env, config, .. } = disks;
     let servers = || async {
         let mut servers = [config.members.get(), config.metadata.clone()].concat();
         servers.sort();

@@ -14,7 +14,8 @@ use mooseng_core::env::Address;
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::{plant, probe};
 use mooseng_net::proto::chunk::{
-    ChunkClient, PartOutcome, ReadPartRequest, RebuildPartReply, RebuildPartRequest, ReportBadRequest,
+    ChunkClient, PartOutcome, PartSource, ReadPartRequest, RebuildPartReply, RebuildPartRequest,
+    ReportBadRequest,
 };
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code, Status};
 use mooseng_storage::store::{Health, Sealed};
@@ -30,8 +31,7 @@ pub(super) struct RebuildJob {
     class: StorageClass,
     content: ContentId,
     rebuild: Rebuild,
-    /// The address and the number of each source, and the capability to read it.
-    addresses: BTreeMap<u8, (Address, Option<ServerId>, u64)>,
+    addresses: BTreeMap<u8, PartSource>,
 }
 
 impl RebuildJob {
@@ -51,10 +51,7 @@ impl RebuildJob {
             if let Ok(index) = u8::try_from(source.index)
                 && (1..=ADDRESS_BYTES_MAX).contains(&source.address.len())
             {
-                let server = (source.server != 0).then_some(ServerId(source.server));
-                addresses
-                    .entry(index)
-                    .or_insert_with(|| (Address::new(source.address.as_str()), server, source.capability));
+                addresses.entry(index).or_insert_with(|| source.clone());
             }
         }
         let sources: Vec<u8> = addresses.keys().copied().collect();
@@ -178,13 +175,16 @@ impl RebuildJob {
             return Ok(Vec::new());
         }
         let source = PartId { slice: self.part.slice, index };
-        let &(ref address, holder, capability) = self.addresses.get(&index).ok_or(SourceFault::Unreadable)?;
+        let from = self.addresses.get(&index).ok_or(SourceFault::Unreadable)?;
+        let address = &Address::new(from.address.as_str());
+        let holder = (from.process != 0).then_some(ServerId(from.process));
         let request = ReadPartRequest {
+            server: from.server,
             slice: source.slice.raw(),
             index: u32::from(index),
             offset,
             length,
-            capability,
+            capability: from.capability,
         };
         let deadline = server.env.clock().now() + server.config.source_timeout;
 
@@ -203,7 +203,7 @@ impl RebuildJob {
         let (reply, bytes) = match result {
             Ok(reply) => reply,
             Err(CallError::Lost(_)) => {
-                report(server, client, source, capability);
+                report(server, client, &request);
                 return Err(SourceFault::Unreadable);
             }
             Err(_) => return Err(SourceFault::Unreadable),
@@ -238,9 +238,14 @@ impl RebuildJob {
 
 /// Asks a source to verify its part. A server that hits an unreadable sector sends the reply header and then
 /// closes the connection. The call runs in the background because the source may be waiting for this server.
-fn report(server: &ChunkShared, source: ChunkClient, part: PartId, capability: u64) {
-    let request =
-        ReportBadRequest { slice: part.slice.raw(), index: u32::from(part.index), leaf: 0, capability };
+fn report(server: &ChunkShared, source: ChunkClient, read: &ReadPartRequest) {
+    let request = ReportBadRequest {
+        server: read.server,
+        slice: read.slice,
+        index: read.index,
+        leaf: 0,
+        capability: read.capability,
+    };
     let deadline = server.env.clock().now() + server.config.source_timeout;
     server.env.spawn("report a lost source", async move {
         // If it does not arrive, the next repair reports it again.

@@ -1,13 +1,15 @@
 //! Stores the list of revoked principals for the metadata servers. A restore takes them back to an older list, and the
 //! first heartbeats then bring this one.
 
+use super::lock;
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
-use mooseng_net::proto::cluster::{ChunkHeartbeatReply, Revocations};
+use mooseng_net::proto::cluster::{ChunkHeartbeatReply, ChunkHeartbeatRequest, Revocations};
 use mooseng_net::rpc::REVOKED_EXPORTS_MAX;
 use mooseng_storage::SmallFile;
 use prost::Message;
 use std::collections::BTreeSet;
+use std::sync::Mutex;
 
 pub(super) struct StoredRevocations {
     list: Option<Revocations>,
@@ -27,18 +29,31 @@ impl StoredRevocations {
         self.list.as_ref().filter(|list| list.generation < generation).cloned()
     }
 
-    /// Takes the reply to a heartbeat for `generation`. A later generation has not seen the stored list yet, and must
-    /// not replace it. If the disk is full, the next call stores the list.
-    pub(super) async fn update(&mut self, env: &Env, generation: u64, reply: &ChunkHeartbeatReply) {
-        if reply.generation == generation {
+    /// Takes the reply to a heartbeat. A later generation that has not seen the stored list must not replace it.
+    pub(super) fn update(&mut self, request: &ChunkHeartbeatRequest, reply: &ChunkHeartbeatReply) {
+        let earlier = self.earlier_than(request.generation);
+        if reply.generation == request.generation
+            && (earlier.is_none() || earlier == request.earlier_revocations)
+        {
             self.replace_principals(reply);
             self.add_exports(reply);
         }
-        if self.is_dirty
-            && let Some(list) = &self.list
-        {
-            self.is_dirty = SmallFile::REVOCATIONS.write(env, &list.encode_to_vec()).await.is_err();
+    }
+
+    pub(super) fn is_saved(&self) -> bool {
+        !self.is_dirty
+    }
+
+    /// If the disk is full, the next call stores the list.
+    pub(super) async fn save(env: &Env, stored: &Mutex<Self>) {
+        let Some(bytes) = lock(stored).take_unsaved() else { return };
+        if SmallFile::REVOCATIONS.write(env, &bytes).await.is_err() {
+            lock(stored).is_dirty = true;
         }
+    }
+
+    fn take_unsaved(&mut self) -> Option<Vec<u8>> {
+        if std::mem::take(&mut self.is_dirty) { self.list.as_ref().map(Message::encode_to_vec) } else { None }
     }
 
     fn replace_principals(&mut self, reply: &ChunkHeartbeatReply) {

@@ -1,4 +1,4 @@
-//! RPC handlers for clients, metadata servers and other chunk servers.
+//! The RPC handlers of one disk, for clients, metadata servers and other chunk servers.
 
 use super::ChunkShared;
 use super::content::ContentCheck;
@@ -28,27 +28,24 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+#[derive(Clone)]
 pub(super) struct ChunkService {
     pub(super) server: Arc<ChunkShared>,
+    /// Other disks use the same connections. A frame must then not wait for this disk, or end at a bad sector.
+    pub(super) has_neighbours: bool,
 }
 
-impl Clone for ChunkService {
-    fn clone(&self) -> Self {
-        Self { server: self.server.clone() }
-    }
-}
-
-fn invalid(line: impl Into<String>) -> Status {
+pub(crate) fn invalid(line: impl Into<String>) -> Status {
     Status::new(Code::Invalid, line)
 }
 
-fn part(slice: u64, index: u32) -> Result<PartId, Status> {
+pub(crate) fn part(slice: u64, index: u32) -> Result<PartId, Status> {
     let slice = SliceId::from_raw(slice).ok_or_else(|| invalid("slice: invalid slice ID"))?;
     let index = u8::try_from(index).map_err(|_| invalid("index: must be at most 255"))?;
     Ok(PartId { slice, index })
 }
 
-fn part_to_read(range: &ReadPartRequest) -> Result<PartId, Status> {
+pub(crate) fn part_to_read(range: &ReadPartRequest) -> Result<PartId, Status> {
     if !range.offset.is_multiple_of(LEAF_BYTES) {
         return Err(invalid("offset: must be a multiple of 4096"));
     }
@@ -56,7 +53,7 @@ fn part_to_read(range: &ReadPartRequest) -> Result<PartId, Status> {
 }
 
 /// Maps a store error to the part's outcome, or to a status if the whole call must fail.
-pub(super) fn outcome_of(error: StoreError) -> Result<PartOutcome, Status> {
+pub(crate) fn outcome_of(error: StoreError) -> Result<PartOutcome, Status> {
     match error {
         StoreError::NoSpace => Ok(PartOutcome::NoSpace),
         StoreError::Absent => Ok(PartOutcome::Absent),
@@ -104,15 +101,6 @@ impl ChunkService {
     /// Reports the rest of the call as time of the disk.
     fn wait_for_disk(&self) {
         Trace::current().enter(Stage::Disk, &self.server.env);
-    }
-
-    /// Rejects requests meant for another server, such as the previous owner of this address.
-    fn check_target(&self, server: u64) -> Result<(), Status> {
-        let own = self.server.config.server.0;
-        if server == own {
-            return Ok(());
-        }
-        Err(Status::new(Code::NotHere, format!("server: this is server {own}, not server {server}")))
     }
 
     fn rebuild_mark(&self) -> RebuildMark {
@@ -183,7 +171,6 @@ impl ChunkService {
 
 impl Chunk for ChunkService {
     async fn put(&self, call: Call, request: PutPartRequest, body: Bytes) -> Result<PutPartReply, Status> {
-        self.check_target(request.server)?;
         let part = part(request.slice, request.index)?;
         // The leader ignores parts with a higher index in an inventory, so it would never delete them.
         part_index("index", request.index)?;
@@ -212,7 +199,13 @@ impl Chunk for ChunkService {
         let protects_clients = self.record_use(&call);
         self.wait_for_disk();
         let length = request.length.min(FRAME_BODY_BYTES_MAX as u32);
-        match self.server.store.read(part, request.offset, length).await {
+        let store = &self.server.store;
+        let read = if self.has_neighbours {
+            store.read_into_memory(part, request.offset, length).await
+        } else {
+            store.read(part, request.offset, length).await
+        };
+        match read {
             Ok(range) => {
                 let reply = ReadPartReply {
                     outcome: PartOutcome::Done.into(),
@@ -254,7 +247,6 @@ impl Chunk for ChunkService {
     }
 
     async fn delete(&self, _: Call, request: DeletePartsRequest) -> Result<DeletePartsReply, Status> {
-        self.check_target(request.server)?;
         if request.generation < self.server.generation.get() {
             return Err(invalid("generation: a restore has replaced the caller's group"));
         }
@@ -278,9 +270,6 @@ impl Chunk for ChunkService {
     }
 
     async fn inventory(&self, _: Call, request: InventoryRequest) -> Result<InventoryReply, Status> {
-        if request.server != 0 {
-            self.check_target(request.server)?;
-        }
         let after = request.after.map(|after| part(after.slice, after.index)).transpose()?;
         let limit = match request.limit as usize {
             0 => PARTS_MAX,
@@ -305,7 +294,6 @@ impl Chunk for ChunkService {
     }
 
     async fn summarize(&self, _: Call, request: SummarizeRequest) -> Result<SummarizeReply, Status> {
-        self.check_target(request.server)?;
         Ok(request.reply(&self.server.store.digests(), self.rebuild_mark()))
     }
 
@@ -329,7 +317,6 @@ impl Chunk for ChunkService {
     }
 
     async fn rebuild(&self, _: Call, request: RebuildPartRequest) -> Result<RebuildPartReply, Status> {
-        self.check_target(request.server)?;
         let part = part(request.slice, request.index)?;
         let job = RebuildJob::parse(&request, part)?;
         let RebuildPartRequest { slice_length, urgency, wait_ms_max, .. } = request;

@@ -1,4 +1,4 @@
-//! Detects a disk that hangs. The server then sends no heartbeats, so the leader treats it as silent and later as
+//! Detects a disk that hangs. Heartbeats then report that, so the leader treats it as silent and later as
 //! lost. It refuses no request: a client without other servers keeps waiting for this one.
 
 use super::ChunkShared;
@@ -13,7 +13,7 @@ use std::time::Duration;
 const STALL_TICKS: u64 = 10;
 const TICK: Duration = Duration::from_secs(1);
 /// The pause between two checks whether a wait for the disk is over.
-pub(super) const POLL_PAUSE: Duration = Duration::from_millis(100);
+const POLL_PAUSE: Duration = Duration::from_millis(100);
 
 /// Runs a disk operation, and reports a stall while neither it nor any sync ends. Only one may run at a time.
 pub(super) async fn watch<T>(server: &ChunkShared, operation: impl Future<Output = T>) -> T {

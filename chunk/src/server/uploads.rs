@@ -4,6 +4,7 @@
 use super::ChunkServerConfig;
 use super::content::ContentCheck;
 use crate::incoming::{ReceivedRuns, RunKind};
+use crate::shares::upload_share;
 use bytes::{Bytes, BytesMut};
 use futures::lock::Mutex as AsyncMutex;
 use mooseng_core::env::Env;
@@ -28,6 +29,8 @@ pub(super) struct Uploads {
     small_bytes_max: usize,
     uploads_max: usize,
     bytes_max: usize,
+    /// How many disks the process has.
+    disks: Arc<AtomicUsize>,
     /// Bytes buffered in memory by all uploads.
     bytes: Arc<AtomicUsize>,
     parts: Mutex<BTreeMap<PartId, UploadSlot>>,
@@ -64,12 +67,13 @@ impl UploadState {
 }
 
 impl Uploads {
-    pub(super) fn new(store: Store, config: &ChunkServerConfig) -> Self {
+    pub(super) fn new(store: Store, config: &ChunkServerConfig, disks: Arc<AtomicUsize>) -> Self {
         Self {
             store,
             small_bytes_max: config.store.small_bytes_max as usize,
             uploads_max: config.uploads_max,
             bytes_max: config.upload_bytes_max,
+            disks,
             bytes: Arc::default(),
             parts: Mutex::default(),
         }
@@ -153,7 +157,8 @@ impl Uploads {
     /// Takes memory for a run, if there is any. A full buffer must not refuse puts: it may hold only unfinished
     /// uploads, which need those puts to finish.
     fn reserve(&self, bytes: usize) -> bool {
-        let fits = self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes <= self.bytes_max || bytes == 0;
+        let share = upload_share(self.bytes_max, self.disks.load(Ordering::Relaxed));
+        let fits = self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes <= share || bytes == 0;
         if !fits {
             self.bytes.fetch_sub(plant!("refused-upload-keeps-its-bytes", bytes, 0), Ordering::Relaxed);
         }

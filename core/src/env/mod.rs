@@ -4,6 +4,7 @@
 //! `Env` is not a type parameter, so the logic is compiled once for all machines.
 
 mod authority;
+mod bucket;
 mod disk;
 mod machine;
 mod net;
@@ -13,6 +14,7 @@ pub mod contract;
 
 pub use async_trait::async_trait;
 pub use authority::Authority;
+pub use bucket::{Bucket, BucketError, ObjectPage, ObjectRange};
 pub use disk::{Disk, DiskError, DiskSpace, Extent, File, OpenMode};
 pub use machine::{Clock, Job, JobOutput, Machine};
 pub use net::{
@@ -41,6 +43,11 @@ impl Env {
     /// A handle whose operations and calls are measured.
     pub fn recording(self, recorder: Arc<Recorder>) -> Self {
         Self { recorder: Some(recorder), ..self }
+    }
+
+    /// A handle on another machine, with the same measurements.
+    pub fn with_machine(&self, machine: Arc<dyn Machine>) -> Self {
+        Self { machine, ..self.clone() }
     }
 
     pub fn recorder(&self) -> Option<&Recorder> {

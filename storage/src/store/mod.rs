@@ -163,7 +163,17 @@ impl Store {
         directory: &str,
         config: StoreConfig,
     ) -> Result<(Self, OpenedStore), StorageError> {
-        opening::open(env, directory, config).await
+        opening::open(env, directory, config, &|_| ()).await
+    }
+
+    /// Like [`Self::open`], and reports which percentage of the segments is read.
+    pub async fn open_with_progress(
+        env: &Env,
+        directory: &str,
+        config: StoreConfig,
+        progress: &(dyn Fn(u32) + Sync),
+    ) -> Result<(Self, OpenedStore), StorageError> {
+        opening::open(env, directory, config, progress).await
     }
 
     /// Stores a whole part and returns once it is durable. Idempotent: repeating the put with the same data

@@ -59,9 +59,10 @@ pub(super) async fn open(
     env: &Env,
     directory: &str,
     config: StoreConfig,
+    progress: &(dyn Fn(u32) + Sync),
 ) -> Result<(Store, OpenedStore), StorageError> {
     config.check()?;
-    let mut opening = StoreOpening::new(env, directory, config);
+    let mut opening = StoreOpening::new(env, directory, config, progress);
     opening.list().await?;
     let large = opening.list_large().await?;
     // The listed directory entries may not be durable yet.
@@ -86,6 +87,8 @@ struct StoreOpening<'a> {
     env: &'a Env,
     directory: &'a str,
     config: StoreConfig,
+    progress: &'a (dyn Fn(u32) + Sync),
+    tables_read: usize,
     sequences: BTreeSet<u32>,
     tables: BTreeSet<u32>,
     store: Option<[u8; 16]>,
@@ -99,11 +102,18 @@ struct StoreOpening<'a> {
 }
 
 impl<'a> StoreOpening<'a> {
-    fn new(env: &'a Env, directory: &'a str, config: StoreConfig) -> Self {
+    fn new(
+        env: &'a Env,
+        directory: &'a str,
+        config: StoreConfig,
+        progress: &'a (dyn Fn(u32) + Sync),
+    ) -> Self {
         Self {
             env,
             directory,
             config,
+            progress,
+            tables_read: 0,
             sequences: BTreeSet::new(),
             tables: BTreeSet::new(),
             store: None,
@@ -255,6 +265,8 @@ impl<'a> StoreOpening<'a> {
         self.check_store_id(name, table.store)?;
         self.replay.add(table.sequence, &table.records);
         self.replay.index.add_table(table.sequence);
+        self.tables_read += 1;
+        (self.progress)((self.tables_read * 100 / self.sequences.len().max(1)) as u32);
         Ok(())
     }
 

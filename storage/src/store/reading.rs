@@ -53,13 +53,33 @@ impl Store {
     /// Reads the leaves that a range touches. `offset` must be leaf-aligned. Readers verify each leaf, so a
     /// damaged part is served too, if any leaf of the range is intact.
     pub async fn read(&self, part: PartId, offset: u32, length: u32) -> Result<PartRange, StoreError> {
+        self.read_range(part, offset, length, false).await
+    }
+
+    /// Like [`Self::read`], but returns no extent. So sending the data cannot wait for the disk, or fail because of it.
+    pub async fn read_into_memory(
+        &self,
+        part: PartId,
+        offset: u32,
+        length: u32,
+    ) -> Result<PartRange, StoreError> {
+        self.read_range(part, offset, length, true).await
+    }
+
+    async fn read_range(
+        &self,
+        part: PartId,
+        offset: u32,
+        length: u32,
+        copies: bool,
+    ) -> Result<PartRange, StoreError> {
         let open = self.find(part).await?;
         let (end, sums) = open.sums_of_range(offset, length).await?;
         let data = if sums.is_empty() {
             Body::Empty
         } else if open.entry.damaged {
             Body::Bytes(open.read_leaves(offset / LEAF_BYTES, &sums).await?)
-        } else if self.shared.config.punches(open.entry.length) {
+        } else if copies || self.shared.config.punches(open.entry.length) {
             // The bytes of an extent must never change.
             match open.data(offset, end - offset).await {
                 Err(StoreError::Damaged) => Body::Bytes(open.read_leaves(offset / LEAF_BYTES, &sums).await?),
