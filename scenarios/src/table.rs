@@ -51,6 +51,8 @@ const OF_CLUSTERS: &[Scenario] = &[
     row("write-behind", Drawn, Plan::write_behind),
     // The trash, snapshots and the copier: alone, with full disks or memory, or beside other workloads.
     row("history", Drawn, Plan::history),
+    // Stages, codecs and keys, beside the workloads of `history`, `cluster`, `write-behind`, `backup` or `regions`.
+    row("tiers", Drawn, Plan::tiers),
     // A new group starts from the last of three metadata servers, and the others return.
     row("recover", Several, Plan::recover),
     // Backups and `fsck` under faults, then the loss of all metadata servers and a restore.
@@ -132,6 +134,9 @@ const WITH_SNAPSHOTS: &[&str] = &[
     "combined",
 ];
 
+/// Some seeds of these have stages or keys, like some of [`WITH_SNAPSHOTS`].
+const WITH_TIERS: &[&str] = &["history", "hosts", "regions", "large-regions"];
+
 struct Scenario {
     name: &'static str,
     groups: Groups,
@@ -169,13 +174,15 @@ pub fn scenarios() -> Vec<&'static str> {
 
 /// Generates the plan for one of the [`scenarios`] and a seed, before its [`variation`](crate::variation).
 pub fn draw(scenario: &str, seed: u64) -> Plan {
-    match find(scenario) {
+    let plan = match find(scenario) {
         Some(row) if WITH_SNAPSHOTS.contains(&scenario) => {
-            (row.draw)(seed).with_trash().with_some_snapshots()
+            (row.draw)(seed).with_trash().with_some_snapshots().with_some_tiers()
         }
+        Some(row) if WITH_TIERS.contains(&scenario) => (row.draw)(seed).with_trash().with_some_tiers(),
         Some(row) => (row.draw)(seed).with_trash(),
         None => components::find(scenario).expect("the scenario exists").plan(seed),
-    }
+    };
+    plan.with_shared_host()
 }
 
 pub(crate) fn groups(scenario: &str) -> Groups {

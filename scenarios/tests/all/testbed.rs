@@ -87,7 +87,13 @@ fn config(server: u64) -> MetaServerConfig {
 /// A change that the state shows afterwards, which takes two blocks of the journal.
 pub(crate) fn change(number: u64) -> CommandKind {
     let text = || "x".repeat(LOCATION_BYTES_MAX).into();
-    CommandKind::RegisterServer { server: ServerId(100 + number), address: text(), rack: text() }
+    CommandKind::RegisterServer {
+        server: ServerId(100 + number),
+        process: ServerId(100 + number),
+        kind: Default::default(),
+        address: text(),
+        rack: text(),
+    }
 }
 
 impl Testbed {

@@ -180,10 +180,9 @@ impl Cluster {
     fn report(&mut self) -> LeaderReport {
         let client = AdminClient::new(self.channels.to(&address(1)));
         let deadline = self.testbed.sim.env(self.operator).clock().now() + TIMEOUT;
-        let reply = self
-            .testbed
-            .sim
-            .run(self.operator, TIMEOUT, async move { client.health(&HealthRequest {}, deadline).await });
+        let reply = self.testbed.sim.run(self.operator, TIMEOUT, async move {
+            client.health(&HealthRequest::default(), deadline).await
+        });
         reply.expect("in time").expect("a reply").report.expect("the server leads")
     }
 
@@ -191,7 +190,7 @@ impl Cluster {
         let client = ChunkClient::new(self.channels.to(&chunk_address(server)));
         let deadline = self.testbed.sim.env(self.operator).clock().now() + TIMEOUT;
         let reply = self.testbed.sim.run(self.operator, TIMEOUT, async move {
-            client.status(&ChunkStatusRequest {}, deadline).await
+            client.status(&ChunkStatusRequest { server: 0 }, deadline).await
         });
         reply.expect("in time").expect("a reply").parts
     }

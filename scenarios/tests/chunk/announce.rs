@@ -23,7 +23,8 @@ struct MetaState {
     term: u64,
     known: bool,
     registrations: Vec<RegisterChunkServerRequest>,
-    heartbeats: Vec<ChunkHeartbeatRequest>,
+    /// Those in which the disk serves.
+    heartbeats: Vec<DiskReport>,
 }
 
 #[derive(Clone)]
@@ -85,9 +86,9 @@ impl Cluster for FakeMeta {
         request: ChunkHeartbeatRequest,
     ) -> Result<ChunkHeartbeatReply, Status> {
         self.if_leader(|meta| {
-            meta.heartbeats.push(request);
+            meta.heartbeats.extend(request.disks.into_iter().filter(DiskReport::is_serving));
             ChunkHeartbeatReply {
-                known: meta.known,
+                known: Vec::from_iter(meta.known.then(|| KnownDisk { server: 1, keys: Vec::new() })),
                 heartbeat_ms: 200,
                 term: meta.term,
                 ..Default::default()

@@ -156,7 +156,7 @@ impl Caller {
     }
 
     pub(crate) async fn status(&self, server: u64) -> ChunkStatusReply {
-        self.client(server).status(&ChunkStatusRequest {}, self.deadline()).await.unwrap()
+        self.client(server).status(&ChunkStatusRequest { server: 0 }, self.deadline()).await.unwrap()
     }
 
     /// Reads and verifies a range of a part. The inner `Err` is the outcome of a failed read.
@@ -168,6 +168,7 @@ impl Caller {
         length: usize,
     ) -> Result<Result<Bytes, PartOutcome>, CallError> {
         let request = ReadPartRequest {
+            server: 0,
             slice: part.slice.raw(),
             index: u32::from(part.index),
             offset: offset as u32,

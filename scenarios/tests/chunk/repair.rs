@@ -45,6 +45,7 @@ pub(crate) fn rebuild_request(
         index: u32::from(*index),
         address: address(u64::from(*index) + 1).to_string(),
         server: u64::from(*index) + 1,
+        process: u64::from(*index) + 1,
         capability: 0,
     };
     RebuildPartRequest {
@@ -182,7 +183,8 @@ fn delete_after_rebuild() -> (PartOutcome, PartOutcome, PartOutcome) {
             reply.outcomes().next().unwrap()
         };
         let before = list().await;
-        let source = PartSource { index: 1, address: address(1).to_string(), server: 1, capability: 0 };
+        let source =
+            PartSource { index: 1, address: address(1).to_string(), server: 1, process: 1, capability: 0 };
         let request = RebuildPartRequest { sources: vec![source], ..rebuild_request(class, 2, 0, &[]) };
         let rebuilt = rebuild(&caller, 2, request).await;
         assert_eq!((rebuilt.outcome(), rebuilt.incarnation), (PartOutcome::Done, before.0), "unchanged");
@@ -254,7 +256,8 @@ fn scrubbing_releases_an_intact_part_from_quarantine() {
     fixture.run(|caller| async move { caller.store(1, part, 36_000).await });
     fixture.apply(Fault::MisdirectedRead { node: name(1), prefix: "store/parts/".into() });
     fixture.run(|caller| async move {
-        let report = ReportBadRequest { slice: part.slice.raw(), index: 0, leaf: 0, capability: 0 };
+        let report =
+            ReportBadRequest { server: 0, slice: part.slice.raw(), index: 0, leaf: 0, capability: 0 };
         let reply = caller.client(1).report_bad(&report, caller.deadline()).await.unwrap();
         assert_eq!(reply.outcome(), PartOutcome::Damaged);
         assert!(caller.inventory(1).await[0].damaged);
@@ -267,7 +270,8 @@ fn scrubbing_releases_an_intact_part_from_quarantine() {
 #[test]
 fn a_damage_report_is_verified() {
     let mut fixture = Fixture::new(9, 1);
-    let report = |leaf| ReportBadRequest { slice: part(1, 0).slice.raw(), index: 0, leaf, capability: 0 };
+    let report =
+        |leaf| ReportBadRequest { server: 0, slice: part(1, 0).slice.raw(), index: 0, leaf, capability: 0 };
     fixture.run(move |caller| async move {
         caller.store(1, part(1, 0), 36_000).await;
         let reply = caller.client(1).report_bad(&report(3), caller.deadline()).await.unwrap();

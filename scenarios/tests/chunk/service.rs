@@ -40,6 +40,7 @@ fn many_ranges_come_in_one_reply() {
         let data = bytes(stored, 10_000);
         caller.put(1, stored, data.clone()).await.unwrap();
         let range = |offset, length| ReadPartRequest {
+            server: 0,
             slice: stored.slice.raw(),
             index: 0,
             offset,

@@ -262,7 +262,7 @@ async fn stored_parts(env: &Env, server: &ListedServer) -> (Vec<PartEntry>, Byte
     let parts = chunk.inventory(&InventoryRequest::default(), deadline).await.unwrap().parts;
     let Some(first) = parts.first() else { return (parts, Bytes::new()) };
     let (slice, index, length) = (first.slice, first.index, first.length);
-    let request = ReadPartRequest { slice, index, offset: 0, length, capability: 0 };
+    let request = ReadPartRequest { server: 0, slice, index, offset: 0, length, capability: 0 };
     let (_, bytes) = chunk.read(&request, deadline).await.unwrap();
     (parts, bytes)
 }

@@ -31,7 +31,7 @@ pub(crate) fn write(
     data: &Bytes,
 ) -> Result<NewSlice, DataError> {
     let (class, data) = (class.parse::<StorageClass>().unwrap(), data.clone());
-    world.run(|store| async move { store.write_slice(slice(number), class, data).await })
+    world.run(|store| async move { store.write_slice(slice(number), class.into(), data).await })
 }
 
 pub(crate) fn read(
@@ -171,7 +171,7 @@ fn a_part_with_an_unreadable_sector_is_reported() {
     let damaged = async move {
         let channel = Channel::new(&env, Address::new(format!("{node}:9422")), ChannelConfig::default());
         let deadline = env.clock().now() + Duration::from_secs(5);
-        ChunkClient::new(channel).status(&ChunkStatusRequest {}, deadline).await.unwrap().damaged
+        ChunkClient::new(channel).status(&ChunkStatusRequest { server: 0 }, deadline).await.unwrap().damaged
     };
     assert_eq!(sim.run(client, Duration::from_secs(60), damaged), Some(1));
 }

@@ -2,12 +2,14 @@
 //! parts.
 
 use super::compactors::Compactors;
+use super::disk_bay::DiskBay;
 use super::servers::{CLUSTER, node_config, versions};
 use super::site::Site;
+use super::workloads::bucket::RunBucket;
 use super::workloads::upgrades::Upgrades;
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
-use mooseng_chunk::ChunkServerConfig;
+use mooseng_chunk::{ChunkServerConfig, DiskList};
 use mooseng_core::checksum::{decode_checksums, first_bad_leaf};
 use mooseng_core::env::{Address, Env};
 use mooseng_core::event::Event;
@@ -38,10 +40,13 @@ const READS_MAX: usize = 32;
 pub(super) struct ChunkServers {
     nodes: Vec<NodeId>,
     configs: Vec<ChunkServerConfig>,
+    /// The disks of the host that has several, by the numbers of their nodes.
+    bays: BTreeMap<u32, DiskBay>,
     /// The first server is not in its proper rack yet.
     is_misplaced: Arc<AtomicBool>,
     /// Known only at the end of the run.
     pub(super) retired: BTreeSet<ServerId>,
+    pub(super) bucket: Option<RunBucket>,
     pub(super) upgrades: Option<Arc<Upgrades>>,
 }
 
@@ -63,13 +68,21 @@ pub(super) struct ChunkProcess {
     /// The metadata servers that the compaction worker knows at first.
     pub(super) worker_servers: Vec<Address>,
     compactors: Option<Arc<Compactors>>,
+    bay: Option<DiskBay>,
     is_misplaced: Arc<AtomicBool>,
+    bucket: Option<RunBucket>,
     upgrades: Option<Arc<Upgrades>>,
 }
 
 impl ChunkProcess {
     pub(super) fn start(self, env: Env) -> BoxFuture<'static, ()> {
         let Self { number, mut config, .. } = self;
+        if let Some(bay) = &self.bay {
+            env.spawn("disk bay", bay.run(env.clone()));
+            if config.disks.is_none() {
+                return Box::pin(std::future::ready(()));
+            }
+        }
         if let Some(compactors) = self.compactors {
             env.spawn(
                 "compactor",
@@ -81,6 +94,7 @@ impl ChunkProcess {
         }
         let process = self.upgrades.map(|upgrades| upgrades.start_build(&env, NodeName::Chunk(number)));
         config.process = process.unwrap_or_default();
+        config.buckets = self.bucket.map(|bucket| bucket.list(&env)).unwrap_or_default();
         Box::pin(serve(env, config))
     }
 }
@@ -94,12 +108,16 @@ impl ChunkServers {
             node
         };
         let nodes = numbers.clone().map(add).collect();
-        let configs = numbers.map(|number| config(plan, site, number, metadata.to_vec())).collect();
+        let mut configs: Vec<_> =
+            numbers.map(|number| config(plan, site, number, metadata.to_vec())).collect();
+        let bays = plan.shared_host().map(|(first, second)| share_host(&mut configs, first, second));
         Self {
             nodes,
+            bays: bays.unwrap_or_default(),
             configs,
             is_misplaced: Arc::new(plan.knobs.data.changes_rack.into()),
             retired: BTreeSet::new(),
+            bucket: (plan.workloads.bucket && site == Site::FIRST).then(|| RunBucket::new(plan.seed)),
             upgrades: None,
         }
     }
@@ -148,7 +166,9 @@ impl ChunkServers {
             config,
             worker_servers: compactors.map(|compactors| compactors.servers()).unwrap_or_default(),
             compactors: compactors.cloned(),
+            bay: self.bays.get(&number).cloned(),
             is_misplaced: self.is_misplaced.clone(),
+            bucket: self.bucket.clone(),
             upgrades: self.upgrades.clone(),
         });
         processes.collect()
@@ -167,9 +187,10 @@ impl ChunkServers {
         let mut found = Vec::new();
         for config in self.configs.iter().filter(|config| !self.retired.contains(&config.server)) {
             let (env, address) = (env.clone(), config.address.clone());
+            let server = config.server.0;
             let ask = async move {
                 let deadline = env.clock().now() + INSPECT_MAX;
-                client(&env, address).status(&ChunkStatusRequest {}, deadline).await
+                client(&env, address).status(&ChunkStatusRequest { server }, deadline).await
             };
             let Some(Ok(reply)) = sim.run(node, INSPECT_MAX, ask) else { continue };
             let rate = |setting, own, in_force| RateInForce { server: config.server, setting, own, in_force };
@@ -192,7 +213,7 @@ impl ChunkServers {
         for (config, number) in
             self.configs.iter().zip(1..).filter(|(one, _)| !self.retired.contains(&one.server))
         {
-            let listing = list_parts(env.clone(), config.address.clone(), depth);
+            let listing = list_parts(env.clone(), config.address.clone(), config.server.0, depth);
             if let Some(Some(parts)) = sim.run(node, INSPECT_MAX, listing) {
                 let node = NodeName::Chunk(number);
                 found.push(FinalChunkServer { node, server: config.server, parts });
@@ -200,6 +221,22 @@ impl ChunkServers {
         }
         found
     }
+}
+
+/// Lets the first node serve the disks of both.
+fn share_host(configs: &mut [ChunkServerConfig], first: u32, second: u32) -> BTreeMap<u32, DiskBay> {
+    let list = DiskList::default();
+    let host = &mut configs[first as usize - 1];
+    host.disks = Some(list.clone());
+    let address = host.address.clone();
+    let bays = [first, second].map(|number| {
+        let config = &mut configs[number as usize - 1];
+        config.address = address.clone();
+        let bay = DiskBay::new(config.store.clone());
+        list.insert(config.server, Arc::new(bay.clone()));
+        (number, bay)
+    });
+    bays.into()
 }
 
 async fn serve(env: Env, mut config: ChunkServerConfig) {
@@ -216,25 +253,31 @@ fn client(env: &Env, address: Address) -> ChunkClient {
     ChunkClient::new(Channel::new(env, address, config))
 }
 
-async fn list_parts(env: Env, address: Address, depth: Depth) -> Option<Vec<(PartId, Option<u32>)>> {
+async fn list_parts(
+    env: Env,
+    address: Address,
+    server: u64,
+    depth: Depth,
+) -> Option<Vec<(PartId, Option<u32>)>> {
     let client = client(&env, address);
     let deadline = env.clock().now() + INSPECT_MAX;
-    let reply = client.inventory(&InventoryRequest::default(), deadline).await.ok()?;
+    let reply = client.inventory(&InventoryRequest { server, ..Default::default() }, deadline).await.ok()?;
     let mut checks = Vec::with_capacity(reply.parts.len());
     for entry in &reply.parts {
         let part = PartId { slice: SliceId::from_raw(entry.slice)?, index: u8::try_from(entry.index).ok()? };
         let (env, client) = (&env, &client);
         checks.push(async move {
             let trusted = depth == Depth::Inventory;
-            let is_sound = !entry.damaged && (trusted || is_intact(env, client, part, entry).await);
+            let is_sound = !entry.damaged && (trusted || is_intact(env, client, server, part, entry).await);
             (part, is_sound.then_some(entry.length))
         });
     }
     Some(stream::iter(checks).buffered(READS_MAX).collect().await)
 }
 
-async fn is_intact(env: &Env, client: &ChunkClient, part: PartId, entry: &PartEntry) -> bool {
+async fn is_intact(env: &Env, client: &ChunkClient, server: u64, part: PartId, entry: &PartEntry) -> bool {
     let request = ReadPartRequest {
+        server,
         slice: entry.slice,
         index: entry.index,
         offset: 0,

@@ -7,6 +7,7 @@ mod chunks;
 mod client;
 mod compactors;
 pub mod costs;
+pub mod disk_bay;
 mod eviction;
 mod files;
 mod limits;

@@ -11,6 +11,7 @@ mod contacts;
 mod delegations;
 mod group_outage;
 mod holds;
+mod host_disks;
 mod hostile;
 mod inline_budget;
 mod leases;
@@ -45,6 +46,7 @@ pub(super) const ALL: &[Component] = &[
     calm("aged-mount", Promise(10), aged_mount::play),
     calm("cached-reads", Promise(4), cached_reads::play),
     calm("group-outage", Promise(6), group_outage::play),
+    calm("host-disks", Promise(10), host_disks::play),
     calm("hostile-client", Promise(10), hostile::play),
 ];
 

@@ -1,7 +1,7 @@
 //! What workloads and oracles can ask a simulated node, beyond its `Env`.
 
 use super::env::SimProcess;
-use mooseng_core::env::{Env, Machine};
+use mooseng_core::env::{Disk, Env, Machine};
 use mooseng_core::identity::Principal;
 use mooseng_core::identity::records::{Adopted, Keyring};
 use mooseng_core::time::Instant;
@@ -20,6 +20,9 @@ pub trait Simulated {
 
     /// True time, which a real node cannot know.
     fn true_time(&self) -> Instant;
+
+    /// The node's disk, also for a process on another node. It answers nothing once this process has stopped.
+    fn shared_disk(&self) -> Arc<dyn Disk>;
 
     /// A handle for another program on the same node. It has no credential until it adopts one.
     fn without_credential(&self) -> Env;
@@ -49,6 +52,10 @@ impl Simulated for Env {
 
     fn true_time(&self) -> Instant {
         Instant::from_nanos(process(self).shared.lock().now)
+    }
+
+    fn shared_disk(&self) -> Arc<dyn Disk> {
+        Arc::new(process(self).clone())
     }
 
     fn without_credential(&self) -> Env {

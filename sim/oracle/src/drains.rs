@@ -84,6 +84,7 @@ impl Drains {
                     return Err(format!("the maintenance of {server} ended after {after} of {length}"));
                 }
             }
+            ModeChange::Label(_) => {}
             ModeChange::Seal { .. } => _ = self.closed.insert(server),
             ModeChange::Unseal { .. } => _ = self.closed.remove(&server),
             ModeChange::Retire { .. } | ModeChange::RetireByForce => {
@@ -226,7 +227,7 @@ impl Oracle for Drains {
 fn new_slices(op: &Op) -> &[SliceInfo] {
     match op {
         Op::Commit { slices, .. } | Op::Compact { slices, .. } => slices,
-        Op::StoreInline { slice, .. } => std::slice::from_ref(slice),
+        Op::StoreInline { slice, .. } | Op::Rewrite { slice, .. } => std::slice::from_ref(slice),
         _ => &[],
     }
 }
@@ -253,7 +254,13 @@ mod tests {
             change: ModeChange::CountDown(Maintenance { since: 1, left_ms: 0 }),
         };
         assert!(passes(maintain, 9, end.clone()) && !passes(maintain, 8, end));
-        let register = CommandKind::RegisterServer { server, address: "x".into(), rack: "a".into() };
+        let register = CommandKind::RegisterServer {
+            server,
+            process: server,
+            kind: Default::default(),
+            address: "x".into(),
+            rack: "a".into(),
+        };
         assert!(passes(maintain, 1, register.clone()) && !passes(ModeChange::RetireByForce, 1, register));
     }
 }

@@ -1,5 +1,5 @@
 //! G9: a new leader declares no chunk server lost before the full timeout. Until then it moves a part only because of
-//! damage, a drain or a rebalance, or to another rack. Otherwise every election could start to rebuild whole servers.
+//! damage, a drain or a rebalance, or to another rack or pool. Otherwise every election could rebuild whole servers.
 //!
 //! Only the root group's leader listens to chunk servers. So for the leader of another group, the time counts from the
 //! root group's last election before its own.
@@ -7,8 +7,9 @@
 use crate::{Fact, Observation, Oracle, Promise, Violation, seconds};
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ServerId};
+use mooseng_core::label::DiskKind;
 use mooseng_core::time::Instant;
-use mooseng_meta_state::command::CommandKind;
+use mooseng_meta_state::command::{CommandKind, ModeChange};
 use mooseng_sim_plan::NodeName;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,7 +19,11 @@ pub struct EarlyRepair {
     lost_after: Duration,
     may_be_damaged: bool,
     has_rebalanced: bool,
-    racks: BTreeMap<ServerId, Box<str>>,
+    places: BTreeMap<ServerId, (Box<str>, DiskKind)>,
+    /// The disks that share a host. Repair spreads parts from them to other hosts.
+    neighbours: BTreeSet<ServerId>,
+    /// The servers whose labels have changed.
+    labelled: BTreeSet<ServerId>,
     /// The servers that have been draining or are retired.
     leaving: BTreeSet<ServerId>,
     /// Since when the leader of each group and term can have known of a silence.
@@ -55,14 +60,22 @@ impl Oracle for EarlyRepair {
             }
             Fact::Command { command, .. } => match &command.kind {
                 CommandKind::Rebalance(_) => self.has_rebalanced = true,
-                CommandKind::RegisterServer { server, rack, .. } => {
-                    _ = self.racks.insert(*server, rack.clone())
+                CommandKind::RegisterServer { server, process, rack, kind, .. } => {
+                    if server != process {
+                        self.neighbours.extend([*server, *process]);
+                    }
+                    _ = self.places.insert(*server, (rack.clone(), *kind))
+                }
+                CommandKind::ServerMode { server, change: ModeChange::Label(_) } => {
+                    _ = self.labelled.insert(*server)
                 }
                 CommandKind::MovePart { source: Some(source), target: Some(target), .. }
                     if !self.may_be_damaged
                         && !self.has_rebalanced
                         && !self.leaving.contains(source)
-                        && self.racks.get(source) == self.racks.get(target) =>
+                        && (!self.neighbours.contains(source) || self.neighbours.contains(target))
+                        && !self.labelled.contains(target)
+                        && self.places.get(source) == self.places.get(target) =>
                 {
                     self.source = Some(*source);
                 }

@@ -1,5 +1,6 @@
-//! G9: a cluster without faults, drains or rebalances repairs nothing. Only the first slices are exempt, because their
-//! writers may not have known all chunk servers: repair may complete them, and move their parts to other racks.
+//! G9: a cluster without faults, drains, rebalances or changes of pools repairs nothing. Only the first slices are
+//! exempt, because their writers may not have known all chunk servers: repair may complete them, and move their parts
+//! to other racks.
 
 use crate::{Fact, Observation, Oracle, Promise, Violation};
 use mooseng_client::data::SliceStoreConfig;
@@ -18,6 +19,8 @@ const FETCH_MAX: Duration = Duration::from_millis(100);
 pub struct NeedlessRepair {
     disturbed: bool,
     racks: BTreeMap<ServerId, Box<str>>,
+    /// The disks that share a host.
+    neighbours: BTreeSet<ServerId>,
     /// From then on, every client knows all registered chunk servers.
     known_from: Instant,
     /// The slices that were granted since.
@@ -27,7 +30,10 @@ pub struct NeedlessRepair {
 impl NeedlessRepair {
     fn is_justified(&self, slice: SliceId, source: Option<ServerId>, target: Option<ServerId>) -> bool {
         let rack = |server: Option<ServerId>| self.racks.get(&server?);
-        !self.informed.contains(&slice) && rack(source) != rack(target)
+        let shares_host =
+            |server: Option<ServerId>| server.is_some_and(|disk| self.neighbours.contains(&disk));
+        let spreads = rack(source) != rack(target) || (shares_host(source) && !shares_host(target));
+        !self.informed.contains(&slice) && spreads
     }
 }
 
@@ -42,14 +48,19 @@ impl Oracle for NeedlessRepair {
             // A new leader does not know which chunk servers are alive.
             Fact::Event { event: Event::Elected { .. }, .. } => !self.racks.is_empty(),
             Fact::ServerModes { .. } | Fact::Operator(_) => true,
-            Fact::Command { command, .. } => matches!(command.kind, CommandKind::Rebalance(_)),
+            Fact::Command { command, .. } => {
+                matches!(command.kind, CommandKind::Rebalance(_) | CommandKind::Classes(_))
+            }
             _ => false,
         };
         let (Fact::Command { command, applied, .. }, false) = (&seen.fact, self.disturbed) else {
             return Ok(());
         };
         match (&command.kind, &applied.reply) {
-            (CommandKind::RegisterServer { server, rack, .. }, _) => {
+            (CommandKind::RegisterServer { server, process, rack, .. }, _) => {
+                if server != process {
+                    self.neighbours.extend([*server, *process]);
+                }
                 let config = SliceStoreConfig::default();
                 self.known_from = seen.at + config.table_age + config.backoff.max + FETCH_MAX;
                 self.racks.insert(*server, rack.clone());
@@ -86,6 +97,8 @@ mod tests {
         for (server, rack) in [(1, "a"), (2, "b"), (3, "a")] {
             let kind = CommandKind::RegisterServer {
                 server: ServerId(server),
+                process: ServerId(server),
+                kind: Default::default(),
                 address: "x".into(),
                 rack: rack.into(),
             };

@@ -43,11 +43,13 @@ mod regions;
 mod repair_batches;
 mod repairs;
 mod scenes;
+mod shared_host;
 mod sharing;
 mod slots;
 mod spares;
 mod steps;
 mod stripes;
+pub mod tiers;
 mod write_behind;
 
 use crate::{Action, DataKnobs, FaultBudget, Knobs, Plan, Step, StepPath, Topology, Weights};

@@ -20,6 +20,8 @@ pub struct Workloads {
     pub exports: bool,
     /// Mounts with write-behind fill and remove trees, beside a rival and a forger.
     pub trees: bool,
+    /// An operator sets, lowers and lifts a quota for the user or group of those trees.
+    pub owner_quota: bool,
     /// A mount changes files while the operator takes backups.
     pub backups: bool,
     /// Mounts in all regions change the same few names in these volumes.
@@ -28,11 +30,31 @@ pub struct Workloads {
     pub snapshots: bool,
     /// A user clones a tree, restores the clone from the trash, and rolls the tree back.
     pub copies: bool,
+    /// An operator defines `class#1` with several stages, defines it anew, and labels disks. Steps of sessions name that
+    /// class. Otherwise the root directory has it.
+    pub stages: bool,
+    /// The chunk servers of the first region serve a bucket with faults, which is usually the last stage.
+    pub bucket: bool,
+    /// One chunk server also serves the disk of another node: see [`Plan::shared_host`].
+    pub shared_host: bool,
+    pub encryption: Encryption,
     pub pressure: Pressure,
     pub disaster: Disaster,
     pub fsck: FsckRuns,
     /// All chunk servers stop in the end, and the health report must name every file with data.
     pub health_report: bool,
+}
+
+/// When an operator creates the key `default`. From then on, it rotates that key and destroys old versions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Encryption {
+    #[default]
+    None,
+    /// Before the first write, so that no disk may ever hold a plain byte.
+    FromStart,
+    /// Amid writes and faults.
+    Later,
 }
 
 /// What threatens the trash in the end.
@@ -123,6 +145,10 @@ pub enum Volumes {
 impl Workloads {
     pub fn has_volumes(self) -> bool {
         self.volumes != Volumes::None
+    }
+
+    pub fn has_tiers(self) -> bool {
+        self.stages || self.encryption != Encryption::None
     }
 
     pub fn is_scripted(self) -> bool {
@@ -229,6 +255,7 @@ impl Plan {
 
     pub(super) fn check_workloads(&self) -> Result<(), String> {
         self.check_history()?;
+        self.check_tiers()?;
         if !self.workloads.is_scripted() {
             return Ok(());
         }

@@ -150,14 +150,14 @@ impl Attackers {
         let server = chunks::server_id(1).0;
         let (what, result) = match rng.below(3) {
             0 => {
-                let request = RegisterChunkServerRequest { server, ..Default::default() };
+                let request = RegisterChunkServerRequest { server, process: server, ..Default::default() };
                 (
                     "register",
                     client(Role::Chunk).register_chunk_server(&request, deadline(env)).await.map(drop),
                 )
             }
             1 => {
-                let request = ChunkHeartbeatRequest { server, ..Default::default() };
+                let request = ChunkHeartbeatRequest { process: server, ..Default::default() };
                 (
                     "send a heartbeat",
                     client(Role::Chunk).chunk_heartbeat(&request, deadline(env)).await.map(drop),

@@ -239,6 +239,7 @@ impl ServerCalls<'_> {
                 index: other,
                 address: address(other + 1).to_string(),
                 server: server_id(other + 1).0,
+                process: server_id(other + 1).0,
                 capability: 0,
             }],
             ..Default::default()
@@ -283,7 +284,7 @@ impl ServerCalls<'_> {
         listed.retain(|entry| entry.slice < SLICE_BEFORE && entry.content_id.is_empty());
         rng.shuffle(&mut listed);
         let PartEntry { slice, index, length, incarnation, .. } = listed.pop()?;
-        let request = ReadPartRequest { slice, index, offset: 0, length, capability: 0 };
+        let request = ReadPartRequest { server: 0, slice, index, offset: 0, length, capability: 0 };
         let (reply, data) = self.client.read(&request, self.deadline()).await.ok()?;
         let is_whole = reply.outcome() == PartOutcome::Done && data.len() == length as usize;
         is_whole.then(|| Duplicate {

@@ -201,7 +201,13 @@ impl<'a> Cluster<'a> {
             return CommandKind::ExpireSessions { sessions };
         }
         let address = format!("{:0190}:1", self.commands).into();
-        CommandKind::RegisterServer { server: ServerId(100 + self.commands % 16), address, rack: "a".into() }
+        CommandKind::RegisterServer {
+            server: ServerId(100 + self.commands % 16),
+            process: ServerId(100 + self.commands % 16),
+            kind: Default::default(),
+            address,
+            rack: "a".into(),
+        }
     }
 
     /// Starts some changes and reads. The watcher checks their results.

@@ -222,7 +222,11 @@ impl HeartbeatTrial {
         self.driver.sleep(ms(300)).await;
         let error = self.server.status().await?.write_error;
         ensure!(error.is_empty() == is_full, "the write error is {error:?}");
-        let offers_none = lock(&self.group).heartbeats.iter().all(|sent| sent.free == 0 && sent.total > 0);
+        let offers_none = lock(&self.group)
+            .heartbeats
+            .iter()
+            .flat_map(|sent| &sent.disks)
+            .all(|disk| disk.free == 0 && disk.total > 0);
         ensure!(offers_none, "the server offers space that it cannot use");
         self.driver.control.set_open_error(self.server.node, "", None);
         self.driver.sleep(SLACK).await;
@@ -388,10 +392,11 @@ impl HeartbeatTrial {
             reply.revoked.len() as u64,
         ];
         for sent in &group.heartbeats {
+            let disk = sent.disks.first().ok_or("a heartbeat lacks the disk")?;
             let is_right =
-                [sent.total, sent.free, sent.disk, sent.generation, sent.revoked_count] == expected;
+                [disk.total, disk.free, disk.disk, sent.generation, sent.revoked_count] == expected;
             ensure!(
-                is_right && (sent.damaged.is_empty() || group.is_moving_slots),
+                is_right && (disk.damaged.is_empty() || group.is_moving_slots),
                 "an idle server sends {sent:?}"
             );
         }

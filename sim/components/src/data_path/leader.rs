@@ -63,10 +63,13 @@ impl ModelGroup {
     fn on_heartbeat(&mut self, request: ChunkHeartbeatRequest) -> ChunkHeartbeatReply {
         self.reply.damage_round += u64::from(self.is_moving_slots);
         let mut reply = self.reply.clone();
-        if self.registration.as_ref().is_some_and(|known| known.incarnation == request.incarnation) {
-            self.damaged.extend(request.damaged.iter().map(|part| part_id(part.slice, part.index)));
+        let registered = self.registration.as_ref().map(|known| known.incarnation);
+        if let Some(disk) = request.disks.iter().find(|disk| Some(disk.incarnation) == registered) {
+            self.damaged.extend(disk.damaged.iter().map(|part| part_id(part.slice, part.index)));
+            reply.known =
+                vec![KnownDisk { server: disk.server, keys: reply.keys.clone().unwrap_or_default().keys }];
         } else {
-            (reply.known, reply.keys, reply.settings) = (false, None, None);
+            (reply.known, reply.keys, reply.settings) = (Vec::new(), None, None);
         }
         if request.revoked_count >= reply.revoked.len() as u64 {
             reply.revoked.clear();
@@ -78,7 +81,7 @@ impl ModelGroup {
     /// Applies a reply to the model of the server. Returns false if its effect depends on the network's latency.
     fn deliver(&mut self, reply: &ChunkHeartbeatReply, asked_at: Instant) -> bool {
         let learned = &mut self.learned;
-        if reply.known {
+        if !reply.known.is_empty() {
             let keys = reply.keys.clone().unwrap_or_default();
             let newer = learned.keys.as_ref().filter(|(held, _)| held.index > keys.index);
             match newer.map(|(_, at)| asked_at.since(*at)) {
@@ -97,7 +100,7 @@ impl ModelGroup {
 
 pub(super) fn start(trial: &mut Trial, reply: ChunkHeartbeatReply) -> Arc<Mutex<ModelGroup>> {
     let members = (1..=MEMBERS).map(|member| address(member).to_string()).collect();
-    let reply = ChunkHeartbeatReply { known: true, term: 1, members, ..reply };
+    let reply = ChunkHeartbeatReply { known: vec![KnownDisk::default()], term: 1, members, ..reply };
     let group = Arc::new(Mutex::new(ModelGroup { leader: 1, reply, ..ModelGroup::default() }));
     for number in 1..=MEMBERS {
         let env =

@@ -107,7 +107,13 @@ impl RebuildTrial {
         let sources = servers.into_iter().zip(0..).map(|(server, index)| {
             let access = PartAccess { slice: slice.id, server: ServerId(server), right: PartRight::Read };
             let capability = self.peers.lock().capability(access);
-            PartSource { index, address: self.peers.address(server).to_string(), server, capability }
+            PartSource {
+                index,
+                address: self.peers.address(server).to_string(),
+                server,
+                process: server,
+                capability,
+            }
         });
         RebuildPartRequest {
             server: SERVER,

@@ -106,7 +106,7 @@ impl TestedServer {
     }
 
     pub(super) async fn status(&self) -> Checked<ChunkStatusReply> {
-        self.client.status(&ChunkStatusRequest {}, self.deadline()).await.map_err(needless)
+        self.client.status(&ChunkStatusRequest { server: 0 }, self.deadline()).await.map_err(needless)
     }
 
     /// The paths that begin with `prefix`.

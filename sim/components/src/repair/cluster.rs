@@ -86,7 +86,13 @@ impl Cluster {
         // An operator may give the disks of one host different racks.
         let rack = (host + u64::from(one_in(rng, 10))) % self.racks;
         let (address, rack) = (format!("host-{host}:{}", server.0).into(), format!("rack-{rack}").into());
-        self.state.commit(CommandKind::RegisterServer { server, address, rack });
+        self.state.commit(CommandKind::RegisterServer {
+            server,
+            process: server,
+            kind: Default::default(),
+            address,
+            rack,
+        });
     }
 }
 

@@ -250,6 +250,7 @@ impl Driver<'_> {
             lock(&self.world).audit.term.heartbeats.insert(server, now);
             let incarnation = lock(&self.world).disks.incarnation(server);
             let request = RegisterChunkServerRequest {
+                process: server.0,
                 server: server.0,
                 address,
                 rack,
@@ -289,7 +290,7 @@ impl Driver<'_> {
         let SlicesStatus { live, under_replicated, at_risk, lost, unavailable, repaired, .. } =
             reply.ok().and_then(|reply| reply.slices).ok_or("the slices are not counted")?;
         let client = AdminClient::new(self.channel(node));
-        let reply = self.run(node, async move { client.health(&HealthRequest {}, deadline).await });
+        let reply = self.run(node, async move { client.health(&HealthRequest::default(), deadline).await });
         let rebalance = reply.ok().and_then(|reply| reply.report?.rebalance).unwrap_or_default();
         let term = &lock(&self.world).audit.term;
         same("the counts", SliceCounts { live, under_replicated, at_risk, unavailable, lost }, term.counts)?;

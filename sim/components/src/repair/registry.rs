@@ -92,7 +92,13 @@ impl Driver {
         };
         let mut state = first_state(GroupId(rng.between(1, 2)), 3);
         for server in SERVERS {
-            state.commit(CommandKind::RegisterServer { server, address: "host:1".into(), rack: "".into() });
+            state.commit(CommandKind::RegisterServer {
+                server,
+                process: server,
+                kind: Default::default(),
+                address: "host:1".into(),
+                rack: "".into(),
+            });
         }
         let (term, now, gains, receipts) = Default::default();
         let mut driver = Self { registry, term, now, older_state: state.clone(), state, gains, receipts };

@@ -313,6 +313,7 @@ impl Liar {
             }
             Op::SetAccessTimes { times } => vec![Tagged::File(times[0].inode)],
             Op::Compact { replaced, .. } => vec![Tagged::Slice(replaced[0].slice)],
+            Op::Rewrite { old, .. } => vec![Tagged::Slice(*old)],
             Op::StoreInline { places, .. } => vec![Tagged::Slice(places[0].inline)],
             _ => Vec::new(),
         };
@@ -404,7 +405,8 @@ impl Liar {
                 let request = NextJobRequest { finished: 0, session, group: 0 };
                 let (reply, _) = ClusterClient::new(channel).next_job(&request, deadline).await?;
                 let slices = reply.job.iter().flat_map(|job| &job.slices);
-                lock(&self.oracle).job_slices.extend(slices.filter_map(|info| SliceId::from_raw(info.slice)));
+                let ids = slices.flat_map(|info| [Some(info.slice), info.stored_as]).flatten();
+                lock(&self.oracle).job_slices.extend(ids.filter_map(SliceId::from_raw));
                 self.keep(sent.client, reply.proofs);
             }
             _ => {
@@ -453,7 +455,14 @@ impl Liar {
         let server = ChunkClient::new(self.channels[&client].to(&server.address));
         let (slice, deadline, at) =
             (access.slice.raw(), self.env.clock().now() + CALL_MAX, lock(&self.oracle).now());
-        let read = ReadPartRequest { slice, index: 0, offset: 0, length: 4_096, capability };
+        let read = ReadPartRequest {
+            server: access.server.0,
+            slice,
+            index: 0,
+            offset: 0,
+            length: 4_096,
+            capability,
+        };
         match (access.right, method) {
             (PartRight::Write, _) => {
                 // It seals a part that was never sent, so nothing is stored.
@@ -473,7 +482,10 @@ impl Liar {
             (_, 1) => drop(server.read_many(&ReadManyRequest { ranges: vec![read] }, deadline).await?),
             _ => {
                 _ = server
-                    .report_bad(&ReportBadRequest { slice, index: 0, leaf: 0, capability }, deadline)
+                    .report_bad(
+                        &ReportBadRequest { server: access.server.0, slice, index: 0, leaf: 0, capability },
+                        deadline,
+                    )
                     .await?
             }
         }

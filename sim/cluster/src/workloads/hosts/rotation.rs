@@ -11,6 +11,7 @@ use mooseng_core::identity::{CertificateAuthority, Credential, MasterKey};
 use mooseng_core::random::Rng;
 use mooseng_meta_server::CertificateConfig;
 use mooseng_meta_state::hosts::{Grant, RotationStage};
+use mooseng_meta_state::keys::Keyring;
 use mooseng_net::hosts::{self, CredentialStore, Token};
 use mooseng_net::proto::chunk::{ChunkClient, ChunkStatusRequest};
 use mooseng_net::proto::cluster::{ClusterClient, StatusRequest};
@@ -136,7 +137,9 @@ impl HostsRun<'_, '_> {
             let address = channel.address().clone();
             let is_served = match is_meta {
                 true => ClusterClient::new(channel).status(&StatusRequest {}, end).await.is_ok(),
-                false => ChunkClient::new(channel).status(&ChunkStatusRequest {}, end).await.is_ok(),
+                false => {
+                    ChunkClient::new(channel).status(&ChunkStatusRequest { server: 0 }, end).await.is_ok()
+                }
             };
             is_served.then_some(address)
         }));
@@ -209,7 +212,8 @@ impl HostsRun<'_, '_> {
         {
             let Some(key) = host.master_key() else { continue };
             opened = open(&key);
-            self.ensure(opened.is_some(), "rotation", || {
+            let keyring = Keyring::new(state.class_keys(), thief.env.authority(), std::slice::from_ref(&key));
+            self.ensure(opened.is_some() && keyring.locked() == 0, "rotation", || {
                 format!("{} has no usable master key", host.number())
             })?;
         }

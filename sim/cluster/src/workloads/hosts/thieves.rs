@@ -83,7 +83,9 @@ impl HostsRun<'_, '_> {
             async move {
                 match is_meta {
                     true => ClusterClient::new(channel).status(&StatusRequest {}, end).await.is_ok(),
-                    false => ChunkClient::new(channel).status(&ChunkStatusRequest {}, end).await.is_ok(),
+                    false => {
+                        ChunkClient::new(channel).status(&ChunkStatusRequest { server: 0 }, end).await.is_ok()
+                    }
                 }
             }
         }));

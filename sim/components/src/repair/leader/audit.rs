@@ -271,6 +271,7 @@ fn is_request_for(order: &Order, request: &RebuildPartRequest) -> bool {
         index: index.into(),
         address: address(server),
         server: server.0,
+        process: server.0,
         capability: 0,
     };
     // An order that keeps failing ranks last.
