@@ -1,6 +1,7 @@
 //! Collects the replies of all servers. One address is enough: a metadata server names the others, and the leader
 //! names the chunk servers.
 
+use crate::part_counts::PartCounts;
 use crate::regions::Regions;
 use futures::future::join_all;
 use mooseng_core::env::Address;
@@ -20,6 +21,7 @@ use mooseng_net::proto::hosts::{HostStage, HostStatus, HostsClient, ListHostsReq
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Channels, Code, Status};
 use mooseng_net::telemetry::list_consoles;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 /// Asks the configured servers, the members that they name, and the members that only the leader knows.
@@ -54,6 +56,8 @@ pub struct Survey {
     pub regions: Regions,
     /// The cluster has hosts, and the leader knows no console.
     pub lacks_console: bool,
+    /// When the survey ended, in seconds since 1970.
+    pub time_seconds: u64,
 }
 
 /// The result of a short search for a file that lacks parts.
@@ -79,20 +83,25 @@ impl MetaReplies {
     }
 
     /// Also returns when the last reply arrived.
-    async fn fetch(surveyor: &Surveyor, address: Address, deadline: Instant) -> (Self, Instant) {
+    async fn fetch(
+        surveyor: &Surveyor,
+        address: Address,
+        request: HealthRequest,
+        deadline: Instant,
+    ) -> (Self, Instant) {
         let env = &surveyor.env;
         let channel = surveyor.channels.to(&address);
         let (cluster, admin) = (ClusterClient::new(channel.clone()), AdminClient::new(channel));
         // An overloaded server runs only one call per connection.
         let status = cluster.status(&StatusRequest {}, deadline).await;
-        let health = admin.health(&HealthRequest {}, deadline).await;
+        let health = admin.health(&request, deadline).await;
         let mut replies = Self { address, status, health };
         // Each call counts one batch of slices.
         while surveyor.is_thorough
             && replies.report().is_some_and(|report| report.counting)
             && env.clock().now() < deadline
         {
-            let Ok(health) = admin.health(&HealthRequest {}, deadline).await else { break };
+            let Ok(health) = admin.health(&request, deadline).await else { break };
             replies.health = Ok(health);
         }
         (replies, env.clock().now())
@@ -114,13 +123,18 @@ pub struct Surveyor {
     timeout: Duration,
     /// It makes the leader finish its count of slices, and search for an incomplete file.
     is_thorough: bool,
+    parts: Mutex<PartCounts>,
 }
 
 impl Surveyor {
     /// One that is cheap enough to repeat each second.
     pub fn light(env: &RealEnv, timeout: Duration) -> Self {
         let channels = Channels::new(env.handle(), ChannelConfig::default());
-        Self { env: env.clone(), channels, timeout, is_thorough: false }
+        Self { env: env.clone(), channels, timeout, is_thorough: false, parts: Mutex::default() }
+    }
+
+    fn parts(&self) -> MutexGuard<'_, PartCounts> {
+        self.parts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn leader_channel(&self, survey: &Survey) -> Option<Channel> {
@@ -135,10 +149,14 @@ impl Surveyor {
     ) -> Option<(u64, Result<ChunkStatusReply, CallError>)> {
         let ask = async |timeout| {
             let channel =
-                self.channels.to_server(&Address::new(chunk.address.as_str()), ServerId(chunk.server));
-            ChunkClient::new(channel).status(&ChunkStatusRequest {}, self.env.clock().now() + timeout).await
+                self.channels.to_server(&Address::new(chunk.address.as_str()), ServerId(chunk.process));
+            ChunkClient::new(channel)
+                .status(&ChunkStatusRequest { server: chunk.server }, self.env.clock().now() + timeout)
+                .await
         };
         match chunk.liveness() {
+            // The leader knows why it would not answer.
+            _ if crate::disks::trouble(chunk).is_some() => None,
             ChunkServerLiveness::Alive => Some((chunk.server, ask(self.timeout).await)),
             ChunkServerLiveness::Silent | ChunkServerLiveness::Lost => {
                 Some((chunk.server, Ok(ask(LOST_TIMEOUT).await.ok()?)))
@@ -151,9 +169,11 @@ impl Surveyor {
         let env = &self.env;
         let deadline = || env.clock().now() + self.timeout;
         let (mut survey, mut addresses) = (Survey::default(), servers.to_vec());
+        let request = HealthRequest { brief: self.parts().are_valid(env.clock().now()) };
         let mut arrivals = Vec::new();
         for _ in 0..ROUNDS {
-            let replies = addresses.into_iter().map(|address| MetaReplies::fetch(self, address, deadline()));
+            let replies =
+                addresses.into_iter().map(|address| MetaReplies::fetch(self, address, request, deadline()));
             for (replies, arrived) in join_all(replies).await {
                 survey.servers.push(replies);
                 arrivals.push(arrived);
@@ -164,6 +184,11 @@ impl Surveyor {
         let chunks = survey.report().into_iter().flat_map(|report| &report.chunk_servers);
         let replies = join_all(Vec::from_iter(chunks.map(|chunk| self.ask_chunk_server(chunk)))).await;
         survey.chunks = replies.into_iter().flatten().collect();
+        if request.brief {
+            self.parts().fill_in(&mut survey);
+        } else {
+            self.parts().keep(&survey, env.clock().now());
+        }
         let hosts = survey.fetch_hosts(self, deadline()).await;
         survey.lacks_hosts = hosts.is_none();
         (survey.local_hosts, survey.hosts) = hosts
@@ -181,6 +206,7 @@ impl Surveyor {
             replies.age_by(env.clock().now().since(arrived));
         }
         survey.forget_removed();
+        survey.time_seconds = u64::try_from(env.clock().wall().0 / 1_000_000_000).unwrap_or(0);
         survey
     }
 }

@@ -5,6 +5,7 @@ use crate::survey::Survey;
 use crate::words::count;
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{ServerId, SliceId};
+use mooseng_core::label::Label;
 use mooseng_core::placement::{Candidate, Placer, host_of};
 use mooseng_meta_state::{Dependence, FailureDomains, ServerPlace, Tolerance};
 use mooseng_net::proto::admin::LeaderReport;
@@ -68,7 +69,7 @@ fn alternatives(mut words: Vec<String>) -> Option<String> {
     Some(if words.is_empty() { last } else { format!("{} or {last}", words.join(", ")) })
 }
 
-pub(crate) fn class_names(classes: &[u32]) -> Vec<String> {
+pub fn class_names(classes: &[u32]) -> Vec<String> {
     classes.iter().filter_map(|raw| StorageClass::from_raw(*raw)).map(|class| class.to_string()).collect()
 }
 
@@ -92,15 +93,38 @@ pub fn check_class(
     servers: &[ChunkServerStatus],
     is_forced: bool,
 ) -> Result<(), String> {
+    check_in_pool(class, None, servers, is_forced).map_err(|why| format!("class: {why}"))
+}
+
+/// Like [`check_class`], for the disks with one label.
+pub(crate) fn check_in_pool(
+    class: StorageClass,
+    pool: Option<Label>,
+    servers: &[ChunkServerStatus],
+    is_forced: bool,
+) -> Result<(), String> {
     let parts = usize::from(class.parts());
-    let total = servers.len();
+    let total = servers.iter().filter(|status| status.pools().any(|other| other == pool)).count();
+    if let Some(label) = pool
+        && parts > total
+    {
+        return Err(match total {
+            0 => format!(
+                "no disk has the label {label}; see `mooseng node ls --disks` and `mooseng node label`"
+            ),
+            _ => format!(
+                "{class} has {parts} parts on separate disks, but pool {label} has {}; use fewer parts, or add disks",
+                count(total as u64, "disk")
+            ),
+        });
+    }
     if parts > total {
         return Err(format!(
-            "class: {class} has {parts} parts on separate servers, but there are {total} chunk servers; \
+            "{class} has {parts} parts on separate servers, but there are {total} chunk servers; \
              use a class with at most {total} parts, or add servers"
         ));
     }
-    let domain = match dependence(class, servers) {
+    let domain = match dependence(class, pool, servers) {
         Some(Dependence::Host) if !is_forced => "host",
         Some(Dependence::Rack) if !is_forced => "rack",
         _ => return Ok(()),
@@ -110,18 +134,19 @@ pub fn check_class(
         .rev()
         .filter_map(|data| StorageClass::new(data, class.parts() - data, class.strict()));
     let remedy =
-        match others.chain(StorageClass::copies(2)).find(|other| dependence(*other, servers).is_none()) {
+        match others.chain(StorageClass::copies(2)).find(|other| dependence(*other, pool, servers).is_none())
+        {
             Some(other) => format!("use a class such as {other}"),
             None => format!("add a {domain}"),
         };
     Err(format!(
-        "class: on these servers, the loss of one {domain} would make {class} unreadable; {remedy}, or accept that \
+        "on these servers, the loss of one {domain} would make {class} unreadable; {remedy}, or accept that \
          with --force"
     ))
 }
 
 /// Places slices on the servers that stay, as a mount would.
-fn dependence(class: StorageClass, servers: &[ChunkServerStatus]) -> Option<Dependence> {
+fn dependence(class: StorageClass, pool: Option<Label>, servers: &[ChunkServerStatus]) -> Option<Dependence> {
     let domains = FailureDomains::new(servers.iter().map(|status| ServerPlace {
         server: ServerId(status.server),
         disk: status.disk,
@@ -130,6 +155,7 @@ fn dependence(class: StorageClass, servers: &[ChunkServerStatus]) -> Option<Depe
     }));
     let staying =
         servers.iter().filter(|status| !status.draining && status.liveness() != ChunkServerLiveness::Lost);
+    let staying = staying.filter(|status| status.pools().any(|other| other == pool));
     let placer = Placer::new(staying.map(|status| Candidate {
         server: ServerId(status.server),
         rack: status.rack.as_str().into(),

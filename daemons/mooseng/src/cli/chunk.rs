@@ -1,11 +1,14 @@
 //! `mooseng chunk`: a chunk server.
 
+mod buckets;
 mod compaction;
+mod disks;
 mod health;
 
 use super::credential::{self, CREDENTIAL, HOST_CREDENTIAL};
 use super::data_directory;
 use super::failure::CliError;
+use super::host::{configured_kind, failure_at};
 use super::members_file::{self, MEMBERS_FILE};
 use super::meta::HOST;
 use super::process::{exit_with_parent, host_name, listen, parent_argument, raise_open_files_limit};
@@ -14,22 +17,33 @@ use super::restart::run_server;
 use super::settings;
 use crate::settings::{ByteSize, Percent, RoleSettings, Section, SettingKey, key};
 use clap::{ArgMatches, Command};
+use disks::{DiskDefaults, DiskWatcher, STORE_NAMES};
 use mooseng_api::{http, report};
-use mooseng_chunk::{ChunkServerConfig, run as serve};
+use mooseng_chunk::{ChunkServerConfig, DiskList, run as serve};
 use mooseng_core::env::Address;
 use mooseng_core::identity::Principal;
 use mooseng_core::setting::Setting;
-use mooseng_machine::{RealEnv, is_on_spinning_disk, stderr};
+use mooseng_machine::{HostDisks, RealEnv, is_on_spinning_disk, stderr};
 use mooseng_storage::StoreConfig;
 use rustix::process::Signal;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+
+/// Max bytes of the requests that clients, and again servers, have in flight to all disks of a host.
+const HOST_REQUEST_BYTES_MAX: usize = 1 << 30;
 
 pub(super) static SECTION: Section = Section {
     name: "chunk",
     keys: &[
         key("data", "DIRECTORY", None, "Data directory; must not be shared with another server"),
+        key(
+            "disks",
+            "DIRECTORY",
+            None,
+            "Instead of data: the files that `node add-disk` writes, one for each disk",
+        ),
+        key("buckets", "DIRECTORY", None, "The files that `node add-bucket` writes, one for each bucket"),
         key("server", "NUMBER", None, "Server ID, unique within the cluster"),
         key("listen", "HOST:PORT", None, "Address to listen on and to advertise to the cluster"),
         SettingKey { default: None, ..credential::METADATA },
@@ -98,54 +112,102 @@ pub(super) fn command() -> Command {
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let settings = settings(&SECTION, matches)?;
-    let data: PathBuf = settings.get("data")?;
+    let data = own_data(&settings)?;
     let mut config = server_config(&settings)?;
     let compaction: u64 = settings.get("compaction")?;
     exit_with_parent(matches, Signal::KILL)?;
-    data_directory::check(&data, matches)?;
+    match &data {
+        Some(data) => data_directory::check(data, matches)?,
+        None if matches.get_flag(data_directory::CREATE) => {
+            return Err(CliError::Usage(
+                "--create: needs data; a host uses `mooseng node add-disk`".to_owned(),
+            ));
+        }
+        None => {}
+    }
     raise_open_files_limit();
-    config.process.data_path = data_directory::reported_path(&data);
+    config.process.data_path = data.as_deref().map(data_directory::reported_path).unwrap_or_default();
     config.process.host = settings.find(HOST.name)?.unwrap_or_else(host_name);
     config.process.levels = super::upgrade::own_levels();
-    run_server(config.process.restart.clone(), async {
+    let locks = Arc::new(HostDisks::default());
+    let result = run_server(config.process.restart.clone(), async {
         let reloader = Reloader::new(&settings, |settings| server_config(settings).map(drop))?;
-        let env = RealEnv::start(&data)?;
-        env.halt_on_removal(&data, &["identity", "store"]);
+        let env = match &data {
+            Some(data) => RealEnv::start(data).inspect(|env| env.halt_on_removal(data, &STORE_NAMES))?,
+            None => RealEnv::without_disk()?,
+        };
+        if let Some(list) = &config.disks {
+            watch_disks(&settings, list.clone(), locks.clone())?;
+        }
+        if let Some(directory) = settings.find("buckets")? {
+            tokio::spawn(buckets::watch(directory, config.cluster, config.buckets.clone()));
+        }
         reloader.start(&env);
-        let path = members_file::configured(&settings)?.unwrap_or_else(|| data.join("metadata-servers"));
+        let path = match &data {
+            Some(data) => {
+                members_file::configured(&settings)?.unwrap_or_else(|| data.join("metadata-servers"))
+            }
+            None => settings.get(MEMBERS_FILE.name)?,
+        };
         config.members = members_file::load(&path).map(|(_, members)| members).unwrap_or_default();
         let servers = (&config.metadata[..], &config.members);
         credential::adopt_for_server(&env, &settings, &Principal::chunk(config.server), servers)?;
         config.disk = env.file_system();
-        let role = Arc::new(health::ChunkRole::new(&env, &config.address));
+        let role = Arc::new(health::ChunkRole::new(&env, &config));
         config.process.diagnostics = super::report::diagnostics(&SECTION, &settings, role.clone());
         report::start(&env, role.clone(), config.process.host.clone(), &config.metadata, &config.members);
         if let Some(listener) = listen(&settings, "http").await? {
             let revoked = config.revoked.get_or_insert_default().clone();
             tokio::spawn(http::serve(listener, env.clone(), role, revoked));
         }
-        let (server, address) = (config.server, &config.address);
-        stderr::log(format_args!("chunk {server} starts at {address}, data directory {}", data.display()));
-        if config.is_spinning {
-            stderr::log(format_args!("chunk {server} uses the settings for a spinning disk"));
-        }
+        log_start(&config, data.as_deref());
         tokio::spawn(members_file::keep(
-            path,
+            path.clone(),
             config.cluster,
             config.members.clone(),
             config.metadata.clone(),
         ));
         compaction::start(&env, &config, compaction as u32);
-        data_directory::serve(&env, &data, serve(env.handle(), config)).await
-    })
+        let server = serve(env.handle(), config);
+        match &data {
+            Some(data) => data_directory::serve(&env, data, server).await,
+            None => {
+                data_directory::serve_with_marker(&env, path.with_file_name("chunk-running"), server).await
+            }
+        }
+    });
+    locks.release_all();
+    result
 }
 
-fn is_spinning(settings: &RoleSettings) -> Result<bool, CliError> {
-    match settings.get::<String>("kind")?.as_str() {
-        "auto" => Ok(is_on_spinning_disk(&settings.get::<PathBuf>("data")?)),
-        "hdd" => Ok(true),
-        "ssd" => Ok(false),
-        _ => Err(settings.invalid("kind", "is not a kind of disk", "ssd, hdd or auto").into()),
+/// The only data directory. `None` for the server of a host, which has a list of disks.
+fn own_data(settings: &RoleSettings) -> Result<Option<PathBuf>, CliError> {
+    match (settings.text("disks"), settings.text("data")) {
+        (None, _) => Ok(Some(settings.get("data")?)),
+        (Some(_), None) => Ok(None),
+        (Some(_), Some(_)) => {
+            Err(settings.invalid("data", "conflicts with disks", "only one of them").into())
+        }
+    }
+}
+
+fn watch_disks(settings: &RoleSettings, list: DiskList, locks: Arc<HostDisks>) -> Result<(), CliError> {
+    let directory: PathBuf = settings.get("disks")?;
+    let defaults = DiskDefaults {
+        locks,
+        is_spinning: configured_kind(settings)?,
+        flash: store_config(settings, false)?,
+        spinning: store_config(settings, true)?,
+    };
+    DiskWatcher::start(directory.clone(), defaults, list).map_err(failure_at(&directory))
+}
+
+fn log_start(config: &ChunkServerConfig, data: Option<&Path>) {
+    let ChunkServerConfig { server, address, .. } = config;
+    let place = data.map(|data| format!(", data directory {}", data.display())).unwrap_or_default();
+    stderr::log(format_args!("chunk {server} starts at {address}{place}"));
+    if config.is_spinning {
+        stderr::log(format_args!("chunk {server} uses the settings for a spinning disk"));
     }
 }
 
@@ -162,7 +224,8 @@ fn store_config(settings: &RoleSettings, is_spinning: bool) -> Result<StoreConfi
         let form = "a size from 4KiB to half a segment";
         return Err(settings.invalid("small", "is out of range", form).into());
     }
-    Ok(StoreConfig { segment_bytes: segment, small_bytes_max: small as u32, ..usual })
+    let ByteSize(free_bytes_min) = settings.get("free-space")?;
+    Ok(StoreConfig { segment_bytes: segment, free_bytes_min, small_bytes_max: small as u32, ..usual })
 }
 
 /// Also checks the keys that the server itself does not use.
@@ -178,9 +241,18 @@ fn server_config(settings: &RoleSettings) -> Result<ChunkServerConfig, CliError>
         return Err(settings.invalid("rack", "contains control characters", "a printable name").into());
     }
     let size = |name| settings.get(name).map(|ByteSize(bytes)| bytes);
-    config.is_spinning = is_spinning(settings)?;
+    let data = own_data(settings)?;
+    config.is_spinning =
+        configured_kind(settings)?.unwrap_or_else(|| data.as_deref().is_some_and(is_on_spinning_disk));
+    if data.is_none() {
+        config.cluster = Some(settings.get("cluster")?);
+        config.disks = Some(DiskList::default());
+        for capacity in [&mut config.rpc.clients, &mut config.rpc.control] {
+            capacity.connection_calls_max = config.channel.calls_max;
+            capacity.bytes_max = HOST_REQUEST_BYTES_MAX;
+        }
+    }
     config.store = store_config(settings, config.is_spinning)?;
-    config.store.free_bytes_min = size("free-space")?;
     config.scrub_bytes_per_second = size("scrub-rate")?;
     if config.scrub_bytes_per_second == 0 {
         return Err(settings.invalid("scrub-rate", "would disable scrubbing", "1KiB or more").into());
@@ -200,7 +272,6 @@ fn server_config(settings: &RoleSettings) -> Result<ChunkServerConfig, CliError>
     if settings.get::<u64>("compaction")? > 100 {
         return Err(settings.invalid("compaction", "is out of range", "a number from 0 to 100").into());
     }
-    settings.get::<PathBuf>("data")?;
     settings.find::<Address>("http")?;
     reload::log_level(settings)?;
     Ok(config)

@@ -14,7 +14,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-const CREATE: &str = "create";
+pub(super) const CREATE: &str = "create";
 /// Exists while a server runs, and after it has crashed.
 const RUNNING: &str = "running";
 
@@ -73,7 +73,15 @@ pub(super) async fn serve<X: Display>(
     data: &Path,
     server: impl Future<Output = Result<(), X>>,
 ) -> Result<(), CliError> {
-    let path = data.join(RUNNING);
+    serve_with_marker(env, data.join(RUNNING), server).await
+}
+
+/// Like [`serve`], with the file that shows a crash at `path`.
+pub(super) async fn serve_with_marker<X: Display>(
+    env: &RealEnv,
+    path: PathBuf,
+    server: impl Future<Output = Result<(), X>>,
+) -> Result<(), CliError> {
     let has_crashed = path.exists();
     // A server must also start on a full disk.
     let _ = File::options().create(true).append(true).mode(0o600).open(&path);

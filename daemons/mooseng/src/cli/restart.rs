@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::task::spawn_blocking;
 
-/// Max time for the tasks to close their sockets. Executing closes them, too, but only after every disk write has ended.
+/// Max time for the tasks to close their sockets. `exec` and `exit` do that only after every disk write has ended.
 const CLOSING_MAX: Duration = Duration::from_millis(100);
 
 /// Runs the main task of a server. Does not return if a restart succeeds.
@@ -33,11 +33,10 @@ pub(super) fn run_server(
             Either::Right(_) => Ok(true),
         }
     });
-    if !matches!(is_permitted, Ok(true)) {
-        runtime.shutdown_background();
-        return is_permitted.map(drop);
-    }
     runtime.shutdown_timeout(CLOSING_MAX);
+    if !is_permitted? {
+        return Ok(());
+    }
     flush_log();
     stderr::log(format_args!("restarting as {}", program.display()));
     let error = Command::new(&program).args(std::env::args_os().skip(1)).exec();

@@ -155,6 +155,11 @@ impl RoleSettings {
             .with_file(flags.get_one::<String>("config").map(Path::new), sections)
     }
 
+    /// Reads a file that has only this section, without flags or variables.
+    pub fn of_file(section: &'static Section, path: &Path) -> Result<Self, SettingsError> {
+        Self { section, values: BTreeMap::new(), file: None }.with_file(Some(path), &[section])
+    }
+
     /// Keeps the values of flags and variables, and takes all others from this file or from the defaults.
     pub fn with_file(
         mut self,

@@ -46,7 +46,7 @@ const RIGHTS: [(Role, &str); 7] = [
     ),
     (
         Role::Operator,
-        "Metadata. Views. Admin. Drain. Support. Layout. SlotMoves.MoveSlots SlotMoves.Balance \
+        "Metadata. Views. Admin. Drain. Keys. Support. Layout. SlotMoves.MoveSlots SlotMoves.Balance \
          Cluster.Status Cluster.ChunkServers Cluster.RemoveReplica Cluster.TransferLeader Chunk.Put \
          Chunk.Read Chunk.ReadMany Chunk.ReportBad Chunk.Status Chunk.Inventory Hosts.Join Hosts.Renew Hosts.AddDisk \
          Hosts.CheckAuthorities Hosts.RotateAuthority Hosts.RotationStatus Hosts.ListIdentities \
@@ -58,13 +58,13 @@ const RIGHTS: [(Role, &str); 7] = [
         Role::Reader,
         "Cluster.Status Cluster.ChunkServers Admin.Health Admin.ListSessions Chunk.Status Hosts.Join Hosts.Renew \
          Hosts.AddDisk Hosts.ListHosts Hosts.CheckAuthorities Hosts.RotationStatus Upgrade.UpgradeStatus \
-         Admin.ListSettings Consoles.ListConsoles Consoles.CreateSignIn Volumes.DescribeRegion",
+         Admin.ListSettings Admin.ListClasses Consoles.ListConsoles Consoles.CreateSignIn Volumes.DescribeRegion",
     ),
     (
         Role::Console,
         "Cluster.Status Cluster.ChunkServers Admin.Health Admin.ListSessions Admin.ListSettings Chunk.Status \
          Hosts.Join Hosts.ListHosts Hosts.RotationStatus Upgrade.UpgradeStatus Consoles.ListConsoles \
-         Consoles.AnnounceConsole Consoles.RedeemSignIn Volumes.DescribeRegion",
+         Admin.ListClasses Consoles.AnnounceConsole Consoles.RedeemSignIn Volumes.DescribeRegion",
     ),
 ];
 
@@ -148,12 +148,12 @@ pub(super) async fn no_server_acts_for_another(cluster: &Cluster) {
         (
             "chunk/102",
             &cluster_methods::REGISTER_CHUNK_SERVER,
-            RegisterChunkServerRequest { server: 101, ..Default::default() }.encode_to_vec(),
+            RegisterChunkServerRequest { server: 101, process: 101, ..Default::default() }.encode_to_vec(),
         ),
         (
             "chunk/102",
             &cluster_methods::CHUNK_HEARTBEAT,
-            ChunkHeartbeatRequest { server: 101, ..Default::default() }.encode_to_vec(),
+            ChunkHeartbeatRequest { process: 101, ..Default::default() }.encode_to_vec(),
         ),
         (
             "meta/3",

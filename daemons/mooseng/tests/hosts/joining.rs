@@ -120,7 +120,7 @@ impl Node {
     }
 
     fn start(&mut self) {
-        for (role, file) in [("meta", "node.toml"), ("chunk", "disks/data.toml")] {
+        for (role, file) in [("meta", "node.toml"), ("chunk", "chunk.toml")] {
             self.spawn(&[role, "--config", self.file(file).to_str().expect("UTF-8")]);
         }
     }
@@ -294,18 +294,7 @@ fn a_cluster_of_three_grows_and_refuses_mistakes() {
     fs::remove_file(fourth.root.path().join("var")).expect("rm");
     assert_eq!(fourth.join(&token, "a"), "joined as node4: chunk server 104");
     assert!(!fourth.file("master.key").exists() && !fourth.output(&["ns", "ls", "/"]).status.success());
-    let disk = format!("{}/second", fourth.root.as_str());
-    let mut add = fourth.command(&["node", "add-disk", &disk, "--root", fourth.root.as_str()]);
-    assert!(failure(add.output().expect("the binary starts")).1.contains("not confirmed"));
-    add.arg("--yes");
-    assert_eq!(fourth.complete(add), "disk second of node4 is chunk server 1001");
-    // Without `--wait`, nothing starts this disk's server.
-    let unused = format!("{}/unused", fourth.root.as_str());
-    fourth.run(&["node", "add-disk", &unused, "--yes", "--root", fourth.root.as_str()]);
-    fourth.expect(1, &["server 1002 of node4 has never registered", "`mooseng node retire 1002 --force`"]);
-    assert!(failure(nodes[0].output(&["node", "retire", "1002"])).1.contains("use --force"));
-    nodes[0].run(&["node", "retire", "1002", "--force", "--yes"]);
-    fourth.expect(0, &["3 of 3 voters", "5 of 5 alive"]);
+    disks_are_added_and_retired(&mut fourth, &nodes[0]);
 
     let laptop = Node::new(5);
     laptop.run(&["credential", "fetch", &for_reader]);
@@ -322,7 +311,7 @@ fn a_cluster_of_three_grows_and_refuses_mistakes() {
     for name in ["operator.pem", "meta-3.pem", "chunk-103.pem"] {
         fs::remove_file(third.file(name)).expect("rm");
     }
-    for path in ["node.toml", "disks/data.toml"].map(|name| third.file(name)) {
+    for path in ["node.toml", "chunk.toml"].map(|name| third.file(name)) {
         let text = fs::read_to_string(&path).expect("read");
         let listen = |address: &str| format!("listen = \"{address}:");
         fs::write(&path, text.replace(&listen(&third.address), &listen(&address))).expect("write");
@@ -331,6 +320,42 @@ fn a_cluster_of_three_grows_and_refuses_mistakes() {
     assert_eq!(nodes[2].join(&token, "c"), "joined as node3: metadata server 3, chunk server 103");
     wait_for("the new address is committed", || nodes[0].hosts(), |hosts| hosts[2]["address"] == *address);
     nodes[1].expect(0, &["3 of 3 voters", "5 of 5 alive"]);
+}
+
+fn disks_are_added_and_retired(fourth: &mut Node, admin: &Node) {
+    let disk = format!("{}/second", fourth.root.as_str());
+    let mut add = fourth.command(&["node", "add-disk", &disk, "--root", fourth.root.as_str()]);
+    assert!(failure(add.output().expect("the binary starts")).1.contains("not confirmed"));
+    add.arg("--yes");
+    assert_eq!(fourth.complete(add), "disk second of node4 has number 1001");
+    assert_eq!(fourth.servers.len(), 1, "the running server takes the disk");
+    a_missing_disk_fails_alone_and_returns(fourth, &disk);
+    // The server never sees this disk.
+    fourth.servers.clear();
+    let unused = format!("{}/unused", fourth.root.as_str());
+    fourth.run(&["node", "add-disk", &unused, "--yes", "--root", fourth.root.as_str()]);
+    fs::remove_file(fourth.file("disks/unused.toml")).expect("rm");
+    fourth.spawn(&["chunk", "--config", fourth.file("chunk.toml").to_str().expect("UTF-8")]);
+    fourth.expect(1, &["1002 of node4 has never registered", "`mooseng node retire 1002 --force`"]);
+    assert!(failure(admin.output(&["node", "retire", "1002"])).1.contains("use --force"));
+    admin.run(&["node", "retire", "1002", "--force", "--yes"]);
+    fourth.expect(0, &["3 of 3 voters", "5 of 5 alive"]);
+}
+
+fn a_missing_disk_fails_alone_and_returns(node: &Node, disk: &str) {
+    let states = || {
+        let disks: Vec<Value> =
+            serde_json::from_str(&node.run(&["node", "ls", "--disks", "--json"])).expect("JSON");
+        let own = disks.iter().filter(|disk| disk["host"] == *node.name);
+        Vec::from_iter(own.map(|disk| disk["state"].clone()))
+    };
+    let moved = format!("{disk}.moved");
+    fs::rename(disk, &moved).expect("mv");
+    fs::create_dir(disk).expect("mkdir");
+    wait_for("only the missing disk fails", states, |states| *states == ["alive", "failed"]);
+    fs::rename(&moved, disk).expect("nothing was written to the empty directory");
+    node.run(&["node", "add-disk", disk, "--root", node.root.as_str()]);
+    wait_for("the disk returns", states, |states| *states == ["alive", "alive"]);
 }
 
 fn wrong_directories_are_refused(node: &Node, token: &str) {

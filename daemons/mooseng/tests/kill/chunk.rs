@@ -111,8 +111,14 @@ impl Caller {
     /// Reads a part, retrying until the server replies. Returns the outcome, and the data if they are intact.
     async fn try_read(&self, number: u64) -> (PartOutcome, Option<Bytes>) {
         let (part, deadline) = (part(number), self.deadline());
-        let request =
-            ReadPartRequest { slice: part.slice.raw(), index: 0, offset: 0, length: 1 << 20, capability: 0 };
+        let request = ReadPartRequest {
+            server: 0,
+            slice: part.slice.raw(),
+            index: 0,
+            offset: 0,
+            length: 1 << 20,
+            capability: 0,
+        };
         loop {
             if let Ok((reply, data)) = self.client.read(&request, deadline).await {
                 let intact = reply.outcome() == PartOutcome::Done

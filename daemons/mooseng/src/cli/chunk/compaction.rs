@@ -28,6 +28,9 @@ async fn work(env: RealEnv, server: ChunkServerConfig, busy_permille_max: u32) {
     // A new chunk server first asks for the cluster ID. Without it, the worker would accept any cluster.
     let (mut failures, mut pause) = (0_u32, IDENTITY_PAUSE);
     let cluster = loop {
+        if let (Some(_), Some(cluster)) = (&server.disks, server.cluster) {
+            break cluster;
+        }
         match Identity::read(&env, "", Role::Chunks).await {
             Ok(identity) => break identity.cluster,
             Err(StorageError::Absent { .. }) => {}

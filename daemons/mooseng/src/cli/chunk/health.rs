@@ -2,9 +2,9 @@
 //! clients see.
 
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all, select_ok};
 use mooseng_api::http::{Labels, Metrics, Monitored};
-use mooseng_core::env::Address;
+use mooseng_chunk::{ChunkServerConfig, DiskList};
 use mooseng_machine::RealEnv;
 use mooseng_net::proto::chunk::{ChunkClient, ChunkStatusReply, ChunkStatusRequest};
 use mooseng_net::proto::telemetry::ProcessRole;
@@ -16,16 +16,22 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct ChunkRole {
     env: RealEnv,
     client: ChunkClient,
+    disks: Option<DiskList>,
 }
 
 impl ChunkRole {
-    pub(super) fn new(env: &RealEnv, address: &Address) -> Self {
-        let channel = Channel::new(env, address.clone(), ChannelConfig::default());
-        Self { env: env.clone(), client: ChunkClient::new(channel) }
+    pub(super) fn new(env: &RealEnv, config: &ChunkServerConfig) -> Self {
+        let channel = Channel::new(env, config.address.clone(), ChannelConfig::default());
+        Self { env: env.clone(), client: ChunkClient::new(channel), disks: config.disks.clone() }
     }
 
-    async fn status(&self) -> Result<ChunkStatusReply, CallError> {
-        self.client.status(&ChunkStatusRequest {}, self.env.clock().now() + STATUS_TIMEOUT).await
+    /// 0 stands for the data directory of a server without a list.
+    fn numbers(&self) -> Vec<u64> {
+        self.disks.as_ref().map_or(vec![0], |list| list.numbers().iter().map(|disk| disk.0).collect())
+    }
+
+    async fn status(&self, server: u64) -> Result<ChunkStatusReply, CallError> {
+        self.client.status(&ChunkStatusRequest { server }, self.env.clock().now() + STATUS_TIMEOUT).await
     }
 }
 
@@ -34,17 +40,27 @@ impl Monitored for ChunkRole {
         ProcessRole::Chunk
     }
 
-    /// Ready once the server has opened its store and responds.
+    /// Ready once the server has opened a store and responds.
     fn ready(&self) -> BoxFuture<'_, Result<(), String>> {
         async {
-            let status = self.status().await;
+            let calls = Vec::from_iter(self.numbers().into_iter().map(|disk| self.status(disk).boxed()));
+            if calls.is_empty() {
+                return Err("the server has no disk".to_owned());
+            }
+            let status = select_ok(calls).await;
             status.map(|_| ()).map_err(|error| format!("the server is not responding: {error}"))
         }
         .boxed()
     }
 
     fn metrics(&self) -> BoxFuture<'_, Metrics> {
-        async { metrics(self.status().await.as_ref().ok()) }.boxed()
+        let ask = move |disk| self.status(disk).map(move |reply| (disk, reply.ok()));
+        join_all(self.numbers().into_iter().map(ask)).map(|disks| metrics(&disks)).boxed()
+    }
+
+    /// The consoles learn of a host's disks from the leader.
+    fn local_metrics(&self) -> BoxFuture<'_, Metrics> {
+        if self.disks.is_some() { async { Metrics::default() }.boxed() } else { self.metrics() }
     }
 }
 
@@ -67,11 +83,14 @@ const METRICS: [(&str, &str, Getter); 14] = [
     ("scrub_limit_bytes_per_second", "gauge", |reply| reply.scrub_bytes_per_second),
 ];
 
-fn metrics(reply: Option<&ChunkStatusReply>) -> Metrics {
+fn metrics(disks: &[(u64, Option<ChunkStatusReply>)]) -> Metrics {
     let mut metrics = Metrics::default();
-    metrics.gauge("mooseng_chunk_up", [u64::from(reply.is_some())]);
+    metrics.gauge("mooseng_chunk_up", [u64::from(disks.iter().any(|(_, reply)| reply.is_some()))]);
+    let labels = |disk: u64| Labels::from_iter((disk != 0).then(|| ("disk", disk.to_string())));
+    let answers = disks.iter().map(|(disk, reply)| (labels(*disk), u64::from(reply.is_some())));
+    metrics.add("mooseng_chunk_disk_up", "gauge", answers);
     for (name, kind, get) in METRICS {
-        let values = reply.map(|reply| (Labels::new(), get(reply)));
+        let values = disks.iter().filter_map(|(disk, reply)| Some((labels(*disk), get(reply.as_ref()?))));
         metrics.add(&format!("mooseng_chunk_{name}"), kind, values);
     }
     metrics
@@ -84,10 +103,14 @@ mod tests {
     #[test]
     fn metrics_are_exported() {
         let reply = ChunkStatusReply { parts: 7, damaged: 2, ..ChunkStatusReply::default() };
-        let text = metrics(Some(&reply)).into_text();
+        let text = metrics(&[(0, Some(reply.clone()))]).into_text();
         for line in ["mooseng_chunk_up 1", "mooseng_chunk_parts 7", "mooseng_chunk_damaged_parts 2"] {
             assert!(text.lines().any(|other| other == line), "{line} is not in\n{text}");
         }
-        assert!(metrics(None).into_text().contains("mooseng_chunk_up 0\n"));
+        let text = metrics(&[(101, None), (1_001, Some(reply))]).into_text();
+        for line in [r#"mooseng_chunk_disk_up{disk="101"} 0"#, r#"mooseng_chunk_parts{disk="1001"} 7"#] {
+            assert!(text.contains(line), "{line} is not in\n{text}");
+        }
+        assert!(metrics(&[(0, None)]).into_text().contains("mooseng_chunk_up 0\n"));
     }
 }

@@ -11,7 +11,7 @@ use mooseng_core::identity::Principal;
 use mooseng_machine::RealEnv;
 use mooseng_meta_server::{CertificateConfig, Founding};
 use mooseng_meta_state::StateConfig;
-use mooseng_meta_state::hosts::NewHost;
+use mooseng_meta_state::hosts::{NewHost, chunk_process};
 use mooseng_net::hosts::Enrolment;
 use mooseng_storage::JournalConfig;
 
@@ -23,6 +23,9 @@ pub(super) struct InitOptions {
     /// How many hosts may join with the printed token
     #[arg(long, value_name = "NUMBER", default_value_t = 10, value_parser = value_parser!(u32).range(1..=1_000))]
     uses: u32,
+    /// Store file data without encryption; `mooseng key create default` turns it on later
+    #[arg(long)]
+    no_encryption: bool,
     #[command(flatten)]
     host: HostOptions,
 }
@@ -34,7 +37,7 @@ pub(super) fn run(options: &InitOptions) -> Result<(), CliError> {
     let _lock = files.lock()?;
     if let Some(plan) = plan.filter(|_| !files.is_member()) {
         // The end of this runtime releases the data directory for the server.
-        run_without_credential(async |env| found(&env, &files, &plan, options.uses).await)?;
+        run_without_credential(async |env| found(&env, &files, &plan, options).await)?;
     }
     run_without_credential(async |env| {
         let config = files.load()?;
@@ -55,7 +58,7 @@ pub(super) fn run(options: &InitOptions) -> Result<(), CliError> {
         ))?;
         let key = files.master_key();
         print_line(format_args!(
-            "back up {} now: without it, the cluster's CA cannot be restored",
+            "back up {} now: without it, the cluster and its data cannot be restored",
             key.display()
         ))?;
         host::start(&env, &files, &config, options.host.wait).await?;
@@ -64,7 +67,12 @@ pub(super) fn run(options: &InitOptions) -> Result<(), CliError> {
     })
 }
 
-async fn found(env: &RealEnv, files: &HostFiles, plan: &HostPlan, uses: u32) -> Result<(), CliError> {
+async fn found(
+    env: &RealEnv,
+    files: &HostFiles,
+    plan: &HostPlan,
+    options: &InitOptions,
+) -> Result<(), CliError> {
     let data = &plan.meta_data;
     if files.read(FOUNDING).is_some() {
         new_store::discard(data)?;
@@ -75,15 +83,18 @@ async fn found(env: &RealEnv, files: &HostFiles, plan: &HostPlan, uses: u32) -> 
     files.write(FOUNDING, "")?;
     new_store::begin(data)?;
     let mut founding = Founding::new(env, StateConfig::default(), CertificateConfig::default())?;
+    if !options.no_encryption {
+        founding.encrypt()?;
+    }
     let description =
         NewHost::try_from(plan.description(0)).map_err(|error| CliError::Usage(error.to_string()))?;
     let (number, principal) = founding.add_host(&description, Some(plan.meta_address()))?;
     let mut disks = Vec::new();
     for disk in &plan.disks {
         let server = founding.add_disk(number, &disk.name)?;
-        disks.push((server, founding.issue(Principal::chunk(server))?));
+        disks.push((server, founding.issue(Principal::chunk(chunk_process(number)))?));
     }
-    let token = founding.add_token(uses, TOKEN_LIFETIME)?;
+    let token = founding.add_token(options.uses, TOKEN_LIFETIME)?;
     founding.write(RealEnv::start(data)?.handle(), number, JournalConfig::default()).await?;
     host::sync_ancestors(data)?;
     let enrolment = Enrolment {

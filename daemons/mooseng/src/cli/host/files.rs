@@ -2,7 +2,9 @@
 //!
 //! ```text
 //!   node.toml          the host, its metadata server, its console and its clients
-//!   disks/NAME.toml    one chunk server
+//!   chunk.toml         its chunk server
+//!   disks/NAME.toml    one disk of that server
+//!   buckets/LABEL.toml one of its buckets, with the secret
 //!   master.key         only with a metadata server
 //!   operator.pem       the host's own credential; reader.pem without a metadata server
 //!   meta-N.pem, chunk-N.pem
@@ -11,15 +13,17 @@
 //!
 //! `node.toml` is written last. Until then no server can have run, so a command may start over.
 
+use super::disk_file::{DiskFile, disk_files};
 use super::options::{DiskPlan, HostPlan, with_port};
 use crate::cli::failure::CliError;
-use crate::cli::process::create_data_dir;
+use crate::cli::process::{create_data_dir, create_dir};
 use crate::cli::{credential, master_keys};
 use crate::credentials::{self, LocalAuthority, write_secret};
 use crate::settings::{Section, key};
 use mooseng_core::env::Address;
 use mooseng_core::id::{ClusterId, ServerId};
 use mooseng_core::identity::{Credential, Principal};
+use mooseng_meta_state::hosts::chunk_process;
 use mooseng_net::hosts::Enrolment;
 use mooseng_storage::Identity;
 use std::fs::{self, File, Permissions};
@@ -29,6 +33,7 @@ use std::path::{Path, PathBuf};
 use toml::{Table, Value};
 
 const NODE: &str = "node.toml";
+const CHUNK: &str = "chunk.toml";
 const STARTING: &str = "starting";
 const DATA: &str = "/var/lib/mooseng";
 
@@ -120,11 +125,12 @@ impl HostConfig {
         Identity { cluster: self.cluster, server }
     }
 
-    /// Lists the servers. `last` precedes the chunk servers.
+    /// Lists the servers. `last` precedes the chunk server.
     pub(in crate::cli) fn servers(&self, last: &str) -> String {
-        let numbers: Vec<_> = self.disks.iter().map(|(_, server)| server.0.to_string()).collect();
-        let plural = if numbers.len() == 1 { "" } else { "s" };
-        let chunks = (!numbers.is_empty()).then(|| format!("chunk server{plural} {}", numbers.join(", ")));
+        let disks =
+            if self.disks.len() > 1 { format!(" with {} disks", self.disks.len()) } else { String::new() };
+        let process = chunk_process(self.number).0;
+        let chunks = (!self.disks.is_empty()).then(|| format!("chunk server {process}{disks}"));
         let metadata = self.has_metadata.then(|| format!("metadata server {}", self.number.0));
         let all: Vec<_> = metadata.into_iter().chain(chunks).collect();
         if all.is_empty() { "no servers".to_owned() } else { all.join(last) }
@@ -162,6 +168,19 @@ impl HostFiles {
 
     pub(in crate::cli) fn node_settings(&self) -> PathBuf {
         self.path(NODE)
+    }
+
+    pub(in crate::cli) fn chunk_settings(&self) -> PathBuf {
+        self.path(CHUNK)
+    }
+
+    /// The host and the port at which the chunk server listens, if there is one.
+    pub(in crate::cli) fn chunk_address(&self) -> Option<(String, u16)> {
+        let read = |table: &Table| {
+            let (host, port) = text(table, "chunk", "listen")?.rsplit_once(':')?;
+            Some((host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?))
+        };
+        parse(&self.chunk_settings(), read).ok()
     }
 
     pub(in crate::cli) fn disk_settings(&self, name: &str) -> PathBuf {
@@ -255,17 +274,10 @@ impl HostFiles {
                 disks: Vec::new(),
             })
         })?;
-        for path in fs::read_dir(self.path("disks")).into_iter().flatten().flatten().map(|entry| entry.path())
-        {
-            let Some(name) = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".toml")) else {
-                continue;
-            };
-            config.disks.push(parse(&path, |table| {
-                let port = text(table, "chunk", "listen")?.rsplit_once(':')?.1.parse().ok()?;
-                let disk =
-                    DiskPlan { name: name.to_owned(), data: text(table, "chunk", "data")?.into(), port };
-                Some((disk, number(table, "chunk", "server")?))
-            })?);
+        for path in disk_files(&self.path("disks")).unwrap_or_default() {
+            let name = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+            let DiskFile { server, data, .. } = DiskFile::read(&path)?;
+            config.disks.push((DiskPlan { name, data }, server));
         }
         config.disks.sort_by_key(|(_, server)| *server);
         Ok(config)
@@ -299,9 +311,13 @@ impl HostFiles {
 
     pub(in crate::cli) fn save_chunk_credential(
         &self,
-        (server, credential): &(ServerId, Credential),
+        config: &HostConfig,
+        credential: &Credential,
     ) -> Result<(), CliError> {
-        Ok(credentials::save(&self.server_credential(&Principal::chunk(*server)), credential)?)
+        Ok(credentials::save(
+            &self.server_credential(&Principal::chunk(chunk_process(config.number))),
+            credential,
+        )?)
     }
 
     /// The keys that all servers of a host have.
@@ -315,26 +331,46 @@ impl HostFiles {
         ]
     }
 
+    /// A running chunk server finds the new file.
     pub(in crate::cli) fn install_disk(
         &self,
-        config: &HostConfig,
         disk: &DiskPlan,
-        chunk: &(ServerId, Credential),
+        server: ServerId,
+        kind: Option<&str>,
     ) -> Result<(), CliError> {
         create_data_dir(&disk.data)?;
         sync_ancestors(&disk.data)?;
-        self.save_chunk_credential(chunk)?;
+        let mut entries = vec![("server", Value::from(server.0 as i64)), ("data", path_value(&disk.data))];
+        entries.extend(kind.map(|kind| ("kind", Value::from(kind))));
+        publish(&self.disk_settings(&disk.name), &section("disk", &entries))
+    }
+
+    /// Stores the chunk server's credential, and writes its settings unless it has some.
+    pub(in crate::cli) fn install_chunk_server(
+        &self,
+        config: &HostConfig,
+        port: u16,
+        credential: &Credential,
+    ) -> Result<(), CliError> {
+        self.save_chunk_credential(config, credential)?;
+        if self.chunk_settings().exists() {
+            return Ok(());
+        }
+        // The server notes there that it runs.
+        create_dir(&self.data, 0o755)?;
+        let process = chunk_process(config.number);
         let own: [(&str, Value); 5] = [
-            ("server", (chunk.0.0 as i64).into()),
-            ("data", path_value(&disk.data)),
-            ("listen", with_port(&config.address, disk.port).as_str().into()),
+            ("server", (process.0 as i64).into()),
+            ("disks", path_value(&self.path("disks"))),
+            ("listen", with_port(&config.address, port).as_str().into()),
             ("rack", config.rack.as_str().into()),
             ("metadata", config.members_value()),
         ];
-        let mut entries = [own, self.server_keys(config, &Principal::chunk(chunk.0))].concat();
+        let mut entries = [own, self.server_keys(config, &Principal::chunk(process))].concat();
+        entries.push(("buckets", path_value(&self.path("buckets"))));
         // Only the metadata server may renew an operator's credential.
         entries.retain(|(name, _)| !(config.has_metadata && *name == "host-credential"));
-        publish(&self.disk_settings(&disk.name), &section("chunk", &entries))
+        publish(&self.chunk_settings(), &section("chunk", &entries))
     }
 
     /// Writes all files of a new host. `chunks` has an entry for each disk of the plan.
@@ -355,12 +391,16 @@ impl HostFiles {
             HostConfig { cluster, number, name, rack, address, has_metadata, members, disks: Vec::new() };
         // An earlier attempt may have had other disks, and an earlier cluster other members.
         let _ = fs::remove_dir_all(self.path("disks"));
+        self.remove(CHUNK)?;
         let _ = fs::remove_file(self.members_file());
         self.save_credentials(enrolment)?;
         plan.disks
             .iter()
             .zip(chunks)
-            .try_for_each(|(disk, chunk)| self.install_disk(&config, disk, chunk))?;
+            .try_for_each(|(disk, (server, _))| self.install_disk(disk, *server, None))?;
+        if let Some((_, credential)) = chunks.last() {
+            self.install_chunk_server(&config, plan.chunk_port, credential)?;
+        }
         if has_metadata {
             create_data_dir(&plan.meta_data)?;
             sync_ancestors(&plan.meta_data)?;

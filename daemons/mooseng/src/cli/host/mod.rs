@@ -1,13 +1,19 @@
 //! What `cluster init` and `node join` do to this computer: they write its settings and credentials, and start its
 //! servers.
 
+mod bucket_file;
+mod disk_file;
 mod files;
 mod options;
 mod services;
 pub(super) mod stores;
 
+pub(super) use bucket_file::BucketFile;
+pub(super) use disk_file::{DiskFile, configured_kind, disk_files};
 pub(super) use files::{HostConfig, HostFiles, SECTION, default_settings, failure_at, sync_ancestors};
-pub(super) use options::{DiskPlan, HostOptions, HostPlan, check_empty, check_port, check_usable};
+pub(super) use options::{
+    CHUNK_PORT, DiskPlan, HostOptions, HostPlan, check_empty, check_port, check_usable,
+};
 pub(super) use services::{leader, restart, start, start_servers, uses_systemd, wait_for_mount};
 
 use super::failure::CliError;

@@ -11,6 +11,7 @@ use clap::{Args, ValueHint, value_parser};
 use mooseng_core::env::Address;
 use mooseng_machine::describe_listen_error;
 use mooseng_meta_state::hosts::{NewHost, check_name};
+use mooseng_net::process::DISKS_MAX;
 use mooseng_net::proto::hosts::JoiningHost;
 use std::collections::BTreeSet;
 use std::fs::{self, DirEntry};
@@ -18,7 +19,7 @@ use std::net::{IpAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 
 const META_PORT: u16 = 9421;
-const CHUNK_PORT: u16 = 9431;
+pub(in crate::cli) const CHUNK_PORT: u16 = 9431;
 const DEFAULT_DISK: &str = "data";
 /// Reserved for documentation, so only the default route leads there. Nothing is sent.
 const ELSEWHERE: &str = "192.0.2.1:9";
@@ -39,7 +40,7 @@ pub(in crate::cli) struct HostOptions {
     /// Port of the metadata server
     #[arg(long, value_name = "NUMBER", default_value_t = META_PORT, value_parser = value_parser!(u16).range(1..))]
     port: u16,
-    /// First of the chunk servers' consecutive ports
+    /// Port of the chunk server
     #[arg(long, value_name = "NUMBER", default_value_t = CHUNK_PORT, value_parser = value_parser!(u16).range(1..))]
     chunk_port: u16,
     /// Data directory of the metadata server [default: /var/lib/mooseng/meta]
@@ -68,6 +69,7 @@ pub(in crate::cli) struct HostPlan {
     pub(in crate::cli) rack: String,
     pub(in crate::cli) address: String,
     port: u16,
+    pub(super) chunk_port: u16,
     pub(in crate::cli) meta_data: PathBuf,
     pub(in crate::cli) disks: Vec<DiskPlan>,
     /// The directories that flags have named without `--yes`.
@@ -77,7 +79,6 @@ pub(in crate::cli) struct HostPlan {
 pub(in crate::cli) struct DiskPlan {
     pub(in crate::cli) name: String,
     pub(in crate::cli) data: PathBuf,
-    pub(in crate::cli) port: u16,
 }
 
 pub(super) fn with_port(host: &str, port: u16) -> Address {
@@ -86,14 +87,33 @@ pub(super) fn with_port(host: &str, port: u16) -> Address {
 
 impl DiskPlan {
     /// Parses `[NAME=]DIRECTORY`. The default name is the last component of the path.
-    pub(in crate::cli) fn parse(text: &str, port: u16) -> Result<Self, CliError> {
+    pub(in crate::cli) fn parse(text: &str) -> Result<Self, CliError> {
         let named = text.split_once('=').filter(|(name, _)| !name.contains('/'));
         let path = Path::new(named.map_or(text, |(_, path)| path));
         let data = std::path::absolute(path).map_err(|error| CliError::Usage(format!("disk: {error}")))?;
         let name = named.map(|(name, _)| name).or(data.file_name().and_then(|name| name.to_str()));
         let name = check_name(name.unwrap_or_default());
         let name = name.map_err(|error| CliError::Usage(format!("disk: {error}; write NAME=DIRECTORY")))?;
-        Ok(Self { name: name.into(), data, port })
+        Ok(Self { name: name.into(), data })
+    }
+
+    /// Refuses too many disks, a repeated name or directory, and a directory inside another.
+    pub(in crate::cli) fn check_apart(disks: &[Self], meta_data: Option<&PathBuf>) -> Result<(), CliError> {
+        if disks.len() > DISKS_MAX {
+            return Err(CliError::Usage(format!("disk: too many; give a host at most {DISKS_MAX}")));
+        }
+        let names: BTreeSet<_> = disks.iter().map(|disk| &disk.name).collect();
+        let paths: BTreeSet<_> = disks.iter().map(|disk| &disk.data).chain(meta_data).collect();
+        if names.len() != disks.len() || paths.len() != disks.len() + usize::from(meta_data.is_some()) {
+            let line = "disk: each needs its own name and directory; write NAME=DIRECTORY";
+            return Err(CliError::Usage(line.to_owned()));
+        }
+        let is_nested = |data: &Path| paths.iter().any(|other| *other != data && data.starts_with(other));
+        if let Some(inner) = paths.iter().find(|data| is_nested(data)) {
+            let why = "is inside the directory of another server; give them directories side by side";
+            return Err(CliError::Usage(format!("{}: {why}", inner.display())));
+        }
+        Ok(())
     }
 }
 
@@ -118,21 +138,21 @@ impl HostOptions {
         let saved = || config.disks.iter().map(|(disk, _)| disk);
         let mut has_other_disks = self.no_disk && !config.disks.is_empty();
         for text in &self.disk {
-            let given = DiskPlan::parse(text, self.chunk_port)?;
+            let given = DiskPlan::parse(text)?;
             has_other_disks |= !saved().any(|disk| disk.name == given.name && disk.data == given.data);
         }
         let has_other_port = self.chunk_port != CHUNK_PORT
-            && saved().next().is_some_and(|first| first.port != self.chunk_port);
-        let (node, disks) = (files.node_settings(), files.disk_settings("*"));
-        let both = format!("{} and {}", node.display(), disks.display());
-        let (node, disks) = (node.display().to_string(), disks.display().to_string());
+            && files.chunk_address().is_some_and(|(_, port)| port != self.chunk_port);
+        let paths = [files.node_settings(), files.chunk_settings(), files.disk_settings("*")];
+        let [node, chunk, disks] = paths.map(|path| path.display().to_string());
+        let both = format!("{node} and {chunk}");
         let checks = [
             ("rack", differs(self.rack.as_deref(), &config.rack), &both),
             ("address", differs(address, &config.address), &both),
             ("meta-data", meta_data.is_some_and(|(given, old)| given != old), &node),
             ("port", listen.is_some_and(|old| !old.ends_with(&format!(":{}", self.port))), &node),
             ("disk", has_other_disks, &disks),
-            ("chunk-port", has_other_port, &disks),
+            ("chunk-port", has_other_port, &chunk),
         ];
         match checks.into_iter().find(|(_, is_changed, _)| *is_changed) {
             Some((flag, _, paths)) => Err(CliError::Other(format!(
@@ -172,14 +192,14 @@ impl HostOptions {
         let default =
             [format!("{DEFAULT_DISK}={}", files.data.join(format!("chunk-{DEFAULT_DISK}")).display())];
         let texts = if self.disk.is_empty() && !self.no_disk { &default[..] } else { &self.disk };
-        let disks =
-            texts.iter().zip(self.chunk_port..=u16::MAX).map(|(text, port)| DiskPlan::parse(text, port));
+        let disks = texts.iter().map(|text| DiskPlan::parse(text));
         let meta_data = self.meta_data.clone().unwrap_or_else(|| files.data.join("meta"));
         let mut plan = HostPlan {
             rack: self.rack.clone().unwrap_or_else(|| name.clone()),
             name,
             address,
             port: self.port,
+            chunk_port: self.chunk_port,
             meta_data: std::path::absolute(&meta_data).map_err(failure_at(&meta_data))?,
             disks: disks.collect::<Result<_, _>>()?,
             unconfirmed: Vec::new(),
@@ -190,20 +210,11 @@ impl HostOptions {
         }
         check_name(&plan.name).map_err(|error| CliError::Usage(format!("{error}; set it with --name")))?;
         NewHost::try_from(plan.description(0)).map_err(|error| CliError::Usage(error.to_string()))?;
-        let names: BTreeSet<_> = plan.disks.iter().map(|disk| &disk.name).collect();
-        let paths: BTreeSet<_> = plan.disks.iter().map(|disk| &disk.data).chain([&plan.meta_data]).collect();
-        let ports: BTreeSet<_> = plan.disks.iter().map(|disk| disk.port).chain([plan.port]).collect();
-        if [names.len() + 1, paths.len(), ports.len()] != [texts.len() + 1; 3] {
-            return Err(CliError::Usage(
-                "disk: each server needs its own name, directory and port".to_owned(),
-            ));
+        if plan.port == plan.chunk_port && !plan.disks.is_empty() {
+            return Err(CliError::Usage("chunk-port: is the metadata server's; choose another".to_owned()));
         }
-        let is_nested = |data: &Path| paths.iter().any(|other| *other != data && data.starts_with(other));
-        if let Some(inner) = paths.iter().find(|data| is_nested(data)) {
-            let why = "is inside the directory of another server; give them directories side by side";
-            return Err(CliError::Usage(format!("{}: {why}", inner.display())));
-        }
-        paths.into_iter().try_for_each(|data| check_usable(files, data))?;
+        DiskPlan::check_apart(&plan.disks, Some(&plan.meta_data))?;
+        plan.directories().try_for_each(|data| check_usable(files, data))?;
         Ok(plan)
     }
 }
@@ -222,17 +233,22 @@ impl HostPlan {
         with_port(&self.address, self.port)
     }
 
+    fn directories(&self) -> impl Iterator<Item = &PathBuf> {
+        self.disks.iter().map(|disk| &disk.data).chain([&self.meta_data])
+    }
+
     /// Checks that the servers will be able to start, before a token is used. Asks if a disk seems to be missing.
     pub(in crate::cli) fn check_free(&self, keeps_data: bool) -> Result<(), CliError> {
-        let servers =
-            self.disks.iter().map(|disk| (&disk.data, disk.port)).chain([(&self.meta_data, self.port)]);
-        for (data, port) in servers {
+        for data in self.directories() {
             if !keeps_data || !has_store(data)? {
                 check_empty(data)?;
                 stores::check_outside_stores(data)?;
             }
-            check_port(&self.address, port)?;
         }
+        if !self.disks.is_empty() {
+            check_port(&self.address, self.chunk_port)?;
+        }
+        check_port(&self.address, self.port)?;
         // A host that keeps its data gets another question for each missing store.
         if !keeps_data {
             self.unconfirmed.iter().try_for_each(|data| stores::confirm_place(data))?;

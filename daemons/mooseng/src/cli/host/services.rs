@@ -6,7 +6,7 @@ use crate::cli::client::ClientSettings;
 use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
 use crate::cli::node::hosts::leader_health;
-use crate::cli::output::print_line;
+use crate::cli::output::{escaped, print_line};
 use crate::cli::{credential, members_file};
 use mooseng_admin::verdict::CONSOLE_HOSTS;
 use mooseng_core::env::sleep;
@@ -40,19 +40,19 @@ pub(in crate::cli) fn uses_systemd(files: &HostFiles) -> bool {
     files.is_installed && Path::new("/run/systemd/system").exists()
 }
 
-/// The processes that `node.toml` describes.
+/// The processes that the host's files describe.
 fn roles(files: &HostFiles, config: &HostConfig) -> Vec<&'static str> {
     config
         .has_metadata
         .then_some("meta")
         .into_iter()
         .chain(files.has_console().then_some("console"))
+        .chain(files.chunk_settings().exists().then_some("chunk"))
         .collect()
 }
 
-fn systemctl(arguments: &[&str], config: &HostConfig, roles: &[&str]) -> Result<(), CliError> {
-    let chunks = config.disks.iter().map(|(disk, _)| format!("mooseng-chunk@{}", disk.name));
-    let units: Vec<_> = roles.iter().map(|role| format!("mooseng-{role}")).chain(chunks).collect();
+fn systemctl(arguments: &[&str], roles: &[&str]) -> Result<(), CliError> {
+    let units: Vec<_> = roles.iter().map(|role| format!("mooseng-{role}")).collect();
     if units.is_empty() {
         return Ok(());
     }
@@ -68,7 +68,7 @@ fn systemctl(arguments: &[&str], config: &HostConfig, roles: &[&str]) -> Result<
 /// Makes running servers use new credentials now, instead of within a minute.
 pub(in crate::cli) fn restart(files: &HostFiles, config: &HostConfig) -> Result<(), CliError> {
     if uses_systemd(files) {
-        return systemctl(&["try-restart"], config, &roles(files, config));
+        return systemctl(&["try-restart"], &roles(files, config));
     }
     mooseng_machine::stderr::log(format_args!("if this host's servers are running, restart them"));
     Ok(())
@@ -105,18 +105,14 @@ pub(in crate::cli) async fn start_servers(
     waits: bool,
 ) -> Result<bool, CliError> {
     if uses_systemd(files) {
-        for (disk, _) in config.disks.iter().filter(|(disk, _)| disk.data.exists()) {
-            wait_for_mount(&format!("mooseng-chunk@{}", disk.name), &disk.data)?;
-        }
         if let Some(data) = files.meta_data().filter(|data| data.exists()) {
             wait_for_mount("mooseng-meta", &data)?;
         }
-        systemctl(&["enable", "--now"], config, roles)?;
-    } else {
+        systemctl(&["enable", "--now"], roles)?;
+    } else if !roles.is_empty() {
         print_line("systemd does not run these servers; start each of them:")?;
-        let own = roles.iter().map(|role| (*role, files.node_settings()));
-        let chunks = config.disks.iter().map(|(disk, _)| ("chunk", files.disk_settings(&disk.name)));
-        for (role, path) in own.chain(chunks) {
+        for role in roles {
+            let path = if *role == "chunk" { files.chunk_settings() } else { files.node_settings() };
             print_line(format_args!("  mooseng {role} --config {}", path.display()))?;
         }
         if !waits {
@@ -148,5 +144,10 @@ fn find_missing(config: &HostConfig, health: &HealthReply) -> Option<String> {
         chunks().any(|chunk| chunk.server == server && chunk.liveness() == ChunkServerLiveness::Alive)
     };
     let (_, missing) = config.disks.iter().find(|(_, server)| !is_alive(server.0))?;
-    Some(format!("chunk server {} has not registered", missing.0))
+    let condition =
+        chunks().find(|chunk| chunk.server == missing.0).and_then(|chunk| chunk.condition.as_ref());
+    Some(match condition.filter(|condition| !condition.fault.is_empty()) {
+        Some(condition) => format!("disk {} has failed: {}", missing.0, escaped(&condition.fault)),
+        None => format!("disk {} has not registered", missing.0),
+    })
 }

@@ -1,28 +1,31 @@
-//! `mooseng node add-disk`: gives this host another chunk server, or one of its servers an empty store.
+//! `mooseng node add-disk`: gives this host's chunk server more disks, or replaces a lost store. Nothing restarts.
 
 use super::hosts::leader_health;
 use crate::cli::client::run_without_credential;
 use crate::cli::failure::CliError;
 use crate::cli::host::{
-    self, DiskPlan, HostConfig, HostFiles, check_empty, check_port, check_usable, stores,
+    self, CHUNK_PORT, DiskFile, DiskPlan, HostConfig, HostFiles, check_empty, check_port, check_usable,
+    stores,
 };
 use crate::cli::output::print_line;
 use clap::{Args, ValueHint, value_parser};
 use mooseng_core::env::Address;
+use mooseng_core::id::ServerId;
 use mooseng_net::hosts::{LeaderError, LeaderRoute, add_disk};
 use mooseng_net::rpc::ChannelConfig;
 use mooseng_storage::Role;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-const PORT_FIRST: u16 = 9431;
-
 #[derive(Args)]
 pub(super) struct AddDiskOptions {
-    /// An empty directory on the disk. The default name is its last component
-    #[arg(value_name = "[NAME=]DIRECTORY", value_hint = ValueHint::DirPath)]
-    disk: String,
-    /// Port of its chunk server [default: the next one]
+    /// An empty directory on each disk. The default name is its last component
+    #[arg(required = true, value_name = "[NAME=]DIRECTORY", value_hint = ValueHint::DirPath)]
+    disks: Vec<String>,
+    /// Kind of these disks [default: what the kernel reports]
+    #[arg(long, value_name = "KIND", value_parser = ["ssd", "hdd"])]
+    kind: Option<String>,
+    /// Port of the chunk server, if this host has none yet [default: 9431]
     #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u16).range(1..))]
     port: Option<u16>,
     /// As for `node join`
@@ -44,58 +47,106 @@ pub(super) fn run(options: &AddDiskOptions, timeout: Duration) -> Result<(), Cli
         ));
     }
     let (_lock, mut config) = (files.lock()?, files.load()?);
-    let next = config.disks.iter().map(|(disk, _)| disk.port.saturating_add(1)).max().unwrap_or(PORT_FIRST);
-    let mut disk = DiskPlan::parse(&options.disk, options.port.unwrap_or(next))?;
-    check_usable(&files, &disk.data)?;
-    if files.meta_data().as_ref() == Some(&disk.data) {
+    let disks = options.disks.iter().map(|text| parse(&config, text)).collect::<Result<Vec<_>, _>>()?;
+    disks.iter().try_for_each(|disk| check_usable(&files, &disk.data))?;
+    if let [disk] = &disks[..]
+        && files.meta_data().as_ref() == Some(&disk.data)
+    {
         return add_metadata_disk(&files, config, &disk.data, options);
     }
-    if !options.disk.contains('=')
+    DiskPlan::check_apart(&disks, files.meta_data().as_ref())?;
+    let (port, is_running) = chunk_port(&files, &config, options.port)?;
+    let numbers =
+        disks.iter().map(|disk| check(&files, &config, disk, options)).collect::<Result<Vec<_>, _>>()?;
+    config.disks.clear();
+    run_without_credential(async |env| {
+        let health = leader_health(&mut host::leader(&env, &files, &config)?).await?;
+        let members = health.members.iter().map(|member| Address::new(member.address.as_str())).collect();
+        let mut leader = LeaderRoute::new(&env, members, ChannelConfig::default(), timeout);
+        for (disk, existing) in disks.into_iter().zip(numbers) {
+            // For a known name, the leader repeats the number, or refuses it if the disk is retired.
+            let (number, credential) = match add_disk(&mut leader, &disk.name).await {
+                Err(LeaderError::Refused(status))
+                    if existing.is_some() && status.message.contains("retired") =>
+                {
+                    let steps = replacement_steps(&files, &disk.name);
+                    return Err(CliError::Other(format!("disk: {} is retired; {steps}", disk.name)));
+                }
+                result => result?,
+            };
+            if !is_running {
+                files.install_chunk_server(&config, port, &credential)?;
+            }
+            let server = existing.unwrap_or(number);
+            let kind = options.kind.as_deref().or_else(|| saved_kind(&files, &disk));
+            if existing.is_none() {
+                files.install_disk(&disk, server, kind)?;
+            }
+            let asks = existing.is_some() && !options.yes;
+            stores::create_if_missing(&disk.data, config.identity(server), Role::Chunks, asks).await?;
+            if existing.is_some() {
+                // A new file makes the server open a failed disk at once.
+                files.install_disk(&disk, server, kind)?;
+            }
+            print_line(format_args!("disk {} of {} has number {}", disk.name, config.name, server.0))?;
+            config.disks.push((disk, server));
+        }
+        let roles: &[&str] = if is_running { &[] } else { &["chunk"] };
+        host::start_servers(&env, &files, &config, roles, options.wait).await.map(drop)
+    })
+}
+
+/// A known directory keeps its name.
+fn parse(config: &HostConfig, text: &str) -> Result<DiskPlan, CliError> {
+    let mut disk = DiskPlan::parse(text)?;
+    if !text.contains('=')
         && let Some((known, _)) = config.disks.iter().find(|(other, _)| other.data == disk.data)
     {
         disk.name.clone_from(&known.name);
     }
-    let same = config.disks.iter().find(|(other, _)| other.name == disk.name || other.data == disk.data);
-    if let Some((other, _)) = same.filter(|(other, _)| (&other.name, &other.data) != (&disk.name, &disk.data))
-    {
-        let (name, data) = (&other.name, other.data.display());
-        return Err(CliError::Other(format!(
-            "disk: {name} exists, at {data}; choose another name and directory. If it is retired, {}",
-            replacement_steps(&files, name)
-        )));
+    Ok(disk)
+}
+
+/// The port of the host's chunk server, and whether that runs.
+fn chunk_port(files: &HostFiles, config: &HostConfig, flag: Option<u16>) -> Result<(u16, bool), CliError> {
+    let Some((address, port)) = files.chunk_address() else {
+        let port = flag.unwrap_or(CHUNK_PORT);
+        return check_port(&config.address, port).map(|()| (port, false));
+    };
+    if flag.is_some_and(|flag| flag != port) {
+        return Err(CliError::Usage(format!("port: all disks of this host use port {port}; omit the flag")));
     }
-    let existing = same.map(|(_, server)| *server);
-    run_without_credential(async |env| {
-        if existing.is_none() {
+    Ok((port, check_port(&address, port).is_err()))
+}
+
+/// Returns the number of a known disk. Checks the directory of a new one.
+fn check(
+    files: &HostFiles,
+    config: &HostConfig,
+    disk: &DiskPlan,
+    options: &AddDiskOptions,
+) -> Result<Option<ServerId>, CliError> {
+    match config.disks.iter().find(|(other, _)| other.name == disk.name || other.data == disk.data) {
+        Some((other, server)) if other.name == disk.name && other.data == disk.data => Ok(Some(*server)),
+        Some((DiskPlan { name, data }, _)) => Err(CliError::Other(format!(
+            "disk: {name} exists, at {}; choose another name and directory. If it is retired, {}",
+            data.display(),
+            replacement_steps(files, name)
+        ))),
+        None => {
             check_empty(&disk.data)?;
             stores::check_outside_stores(&disk.data)?;
-            check_port(&config.address, disk.port)?;
             if !options.yes {
                 stores::confirm_place(&disk.data)?;
             }
+            Ok(None)
         }
-        let health = leader_health(&mut host::leader(&env, &files, &config)?).await?;
-        let members = health.members.iter().map(|member| Address::new(member.address.as_str())).collect();
-        let mut leader = LeaderRoute::new(&env, members, ChannelConfig::default(), timeout);
-        // For a known name, the leader repeats the number, or refuses it if the disk is retired.
-        let server = match (add_disk(&mut leader, &disk.name).await, existing) {
-            (Err(LeaderError::Refused(status)), Some(_)) if status.message.contains("retired") => {
-                let steps = replacement_steps(&files, &disk.name);
-                return Err(CliError::Other(format!("disk: {} is retired; {steps}", disk.name)));
-            }
-            (result, Some(server)) => result.map(|_| server)?,
-            (result, None) => {
-                let chunk = result?;
-                files.install_disk(&config, &disk, &chunk)?;
-                chunk.0
-            }
-        };
-        let asks = existing.is_some() && !options.yes;
-        stores::create_if_missing(&disk.data, config.identity(server), Role::Chunks, asks).await?;
-        print_line(format_args!("disk {} of {} is chunk server {}", disk.name, config.name, server.0))?;
-        config.disks = vec![(disk, server)];
-        host::start_servers(&env, &files, &config, &[], options.wait).await.map(drop)
-    })
+    }
+}
+
+fn saved_kind(files: &HostFiles, disk: &DiskPlan) -> Option<&'static str> {
+    let is_spinning = DiskFile::read(&files.disk_settings(&disk.name)).ok()?.is_spinning?;
+    Some(if is_spinning { "hdd" } else { "ssd" })
 }
 
 /// The server joins as a new replica, so it forgets no vote.
@@ -116,8 +167,7 @@ fn add_metadata_disk(
 /// How to use the directory of a retired disk again.
 fn replacement_steps(files: &HostFiles, name: &str) -> String {
     format!(
-        "run `systemctl disable --now mooseng-chunk@{name}`, delete {}, and add the empty directory as \
-         NEW_NAME=DIRECTORY",
+        "delete {}, and add the empty directory as NEW_NAME=DIRECTORY",
         files.disk_settings(name).display()
     )
 }

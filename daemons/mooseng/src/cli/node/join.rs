@@ -141,7 +141,7 @@ async fn return_to_cluster(
             Err(LeaderError::Refused(status)) => {
                 stderr::log(format_args!("disk {}: {}", disk.name, status.message))
             }
-            chunk => files.save_chunk_credential(&chunk?)?,
+            chunk => files.save_chunk_credential(&config, &chunk?.1)?,
         }
     }
     host::restart(files, &config)

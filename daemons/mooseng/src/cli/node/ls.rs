@@ -1,4 +1,4 @@
-//! `mooseng node ls`: lists the hosts with their servers.
+//! `mooseng node ls`: lists the hosts with their servers, or all disks.
 
 use super::hosts::{leader_health, list};
 use crate::cli::failure::CliError;
@@ -15,6 +15,9 @@ pub(super) struct ListOptions {
     /// Also list removed hosts
     #[arg(long)]
     all: bool,
+    /// List the disks instead
+    #[arg(long, conflicts_with = "all")]
+    disks: bool,
     /// Print JSON, with more details
     #[arg(long)]
     json: bool,
@@ -71,14 +74,15 @@ impl<'a> Row<'a> {
     }
 
     fn cells(&self) -> [String; 7] {
-        let chunks: Vec<_> = self.chunks.iter().map(|(_, chunk)| chunk.server.to_string()).collect();
+        let disks =
+            if self.chunks.len() > 1 { format!(" ({} disks)", self.chunks.len()) } else { String::new() };
         [
             self.host.name.clone(),
             self.host.number.to_string(),
             self.host.rack.clone(),
             self.address.to_owned(),
             or_dash(self.role),
-            or_dash((!chunks.is_empty()).then(|| chunks.join(","))),
+            or_dash(self.chunks.first().map(|(_, chunk)| format!("{}{disks}", chunk.process))),
             self.state.to_owned(),
         ]
     }
@@ -110,6 +114,9 @@ impl<'a> Row<'a> {
 
 pub(super) async fn run(leader: &mut Leader, options: &ListOptions) -> Result<(), CliError> {
     let (hosts, health) = (list(leader).await?, leader_health(leader).await?);
+    if options.disks {
+        return super::disks::print(&hosts, &health.report.unwrap_or_default().chunk_servers, options.json);
+    }
     let listed = hosts.iter().filter(|host| options.all || host.stage() != HostStage::Removed);
     let rows = listed.map(|host| Row::new(host, &health));
     if options.json {

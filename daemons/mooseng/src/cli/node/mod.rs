@@ -1,10 +1,13 @@
 //! `mooseng node`: manages the hosts of a cluster, and their servers.
 
 mod add_disk;
+mod bucket;
 mod chunk_servers;
+mod disks;
 mod drain;
 pub(crate) mod hosts;
 mod join;
+mod label;
 mod ls;
 mod maintenance;
 mod ok_to_stop;
@@ -24,23 +27,29 @@ use clap::{ArgMatches, Command, Subcommand};
 enum NodeCommand {
     /// Make this computer a host of a cluster, and start its servers
     Join(join::JoinOptions),
-    /// Give this host another chunk server, on another disk; or give a server that has lost its disk a new one
+    /// Give this host more disks, or replace a lost one; no server restarts
     AddDisk(add_disk::AddDiskOptions),
+    /// Let this host serve an S3 bucket for cold data, or give it a new secret
+    AddBucket(bucket::AddBucketOptions),
+    /// Stop serving a bucket on this host; its objects stay
+    RemoveBucket(bucket::BucketOptions),
     /// Print the command with which further hosts join
     Token(token::TokenOptions),
-    /// List the hosts, with their roles and states
+    /// List the hosts or their disks, with their states
     Ls(ls::ListOptions),
+    /// Show, add or remove the labels of a host's disks, or of one disk
+    Label(label::LabelOptions),
     /// Print the command with which a new host takes the place of an old one
     Replace(replace::ReplaceOptions),
     /// Move a host's data and vote elsewhere, and refuse it from then on
     Remove(remove::RemoveOptions),
-    /// Move all data off a host or one chunk server, while it still serves
+    /// Move all data off a host or one disk, while it still serves
     Drain(drain::DrainOptions),
-    /// Keep a host or one chunk server from counting as lost for a while
+    /// Keep a host or one disk from counting as lost for a while
     Maintenance(maintenance::MaintenanceOptions),
     /// Check that all data stay readable, and all quorums hold, if these hosts or servers stop
     OkToStop(ok_to_stop::OkToStopOptions),
-    /// Remove one chunk server, and so one disk, for good
+    /// Remove one disk for good
     Retire(retire::RetireOptions),
 }
 
@@ -53,15 +62,21 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     match &subcommand {
         NodeCommand::Join(options) => return join::run(options, settings.timeout),
         NodeCommand::AddDisk(options) => return add_disk::run(options, settings.timeout),
+        NodeCommand::AddBucket(options) => return bucket::add(options, settings),
+        NodeCommand::RemoveBucket(options) => return bucket::remove(options, settings),
         _ => {}
     }
     run_client(settings, async |env, settings| {
         let leader = &mut Leader::new(&env, settings.clone());
         let survey = async || super::status::survey(&env, &settings).await;
         match subcommand {
-            NodeCommand::Join(_) | NodeCommand::AddDisk(_) => unreachable!("they use the host's own files"),
+            NodeCommand::Join(_)
+            | NodeCommand::AddDisk(_)
+            | NodeCommand::AddBucket(_)
+            | NodeCommand::RemoveBucket(_) => unreachable!("they use the host's own files"),
             NodeCommand::Token(options) => token::run(leader, &options).await,
             NodeCommand::Ls(options) => ls::run(leader, &options).await,
+            NodeCommand::Label(options) => label::run(leader, &options).await,
             NodeCommand::Replace(options) => replace::run(leader, &options).await,
             NodeCommand::Remove(options) => remove::run(leader, &options).await,
             NodeCommand::Drain(options) => drain::run(leader, &options).await,

@@ -1,4 +1,4 @@
-//! `mooseng node retire`: removes one chunk server, and so one disk, for good.
+//! `mooseng node retire`: removes one disk for good.
 
 use super::chunk_servers::{call, report};
 use crate::cli::consent::Consent;
@@ -17,7 +17,7 @@ const WAITS_MAX: u32 = 5;
 
 #[derive(Args)]
 pub(super) struct RetireOptions {
-    /// The chunk server's number. It must be drained, or lost while all data can be read without it
+    /// The disk's number, from `node ls --disks`. It must be drained, or lost while no data need it
     #[arg(value_parser = value_parser!(u64).range(1..))]
     number: u64,
     /// Remove it in any case. Data that no other server has are lost
@@ -49,7 +49,13 @@ pub(super) async fn run(
         super::drain::wait(leader, &[server]).await?;
         waits += 1;
     }
-    print_line(format_args!("chunk server {server} is removed for good; stop it if it still runs"))
+    let hosts = super::hosts::list(leader).await.unwrap_or_default();
+    let among_others = hosts.iter().filter(|host| host.disks.len() > 1).find_map(|host| {
+        let disk = host.disks.iter().find(|disk| disk.server == server)?;
+        Some(format!("to close it, delete /etc/mooseng/disks/{}.toml on {}", disk.name, host.name))
+    });
+    let next = among_others.as_deref().unwrap_or("stop its chunk server if that still runs");
+    print_line(format_args!("disk {server} is removed for good; {next}"))
 }
 
 /// Whether only the end of its drain keeps the server from being retired.

@@ -74,6 +74,8 @@ impl HostTexts {
         if host::default_settings().exists() {
             all.insert("node.toml".to_owned(), Origin::Settings(host::default_settings()));
         }
+        let chunk = credential::directory().join("chunk.toml");
+        all.extend(chunk.exists().then(|| ("chunk.toml".to_owned(), Origin::Settings(chunk))));
         let disks = files_in(&credential::directory().join("disks"), ".toml");
         all.extend(disks.map(|(name, path)| (format!("disk-{name}"), Origin::Settings(path))));
         let journals = journals();
