@@ -1,0 +1,163 @@
+"""Hosts with several disks in one chunk server: a disk that hangs, and a restart with a permit."""
+import contextlib
+import json
+import os
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+from cluster import BINARY, MIB, write
+from harness import Writer, run, wait_until
+
+# A process that waits for a frozen disk cannot be killed, so the disk must thaw before any other time limit ends.
+FROZEN_SECONDS_MAX = 60
+
+
+class Host:
+    """A host with its own directory and loopback address. It has a metadata server, and at first no disk."""
+
+    def __init__(self, cluster, number, *command):
+        self.cluster = cluster
+        self.name = f"node{number}"
+        self.address = f"127.0.0.{10 + number}"
+        self.root = cluster.root / self.name
+        self.settings = self.root / "etc/mooseng"
+        self.servers = {}
+        flags = "--root", self.root, "--name", self.name, "--address", self.address, "--no-disk"
+        self.printed = run(BINARY, *command, *flags)
+        self.start("meta")
+
+    def start(self, role):
+        file = self.settings / ("chunk.toml" if role == "chunk" else "node.toml")
+        server = self.cluster.enter_context(subprocess.Popen([BINARY, role, "--config", file], stdout=sys.stderr))
+        self.cluster.callback(server.kill)
+        self.servers[role] = server
+
+    def add_disks(self, *names):
+        run(BINARY, "node", "add-disk", "--yes", "--root", self.root, *(self.root / name for name in names))
+        if "chunk" not in self.servers:
+            self.start("chunk")
+
+    def disk_states(self):
+        disks = json.loads(self.cluster.attempt("node ls --disks --json").stdout or "[]")
+        return [disk["state"] for disk in disks if disk["host"] == self.name]
+
+    def wait_for_disks(self, states):
+        wait_until(f"the disks of {self.name} are {states}", lambda: self.disk_states() == states)
+
+
+def start_hosts(cluster, count, disks):
+    """Builds a cluster as the manual does, with this many disks on each host. Sets `cluster.point`."""
+    cluster.root = Path(cluster.enter_context(tempfile.TemporaryDirectory(dir="/var/tmp")))
+    cluster.tmpfs(cluster.root, 16_000)
+    first = Host(cluster, 1, "cluster", "init")
+    token = first.printed.split()[-1]
+    hosts = [first, *(Host(cluster, number, "node", "join", token) for number in range(2, count + 1))]
+    os.environ["MOOSENG_CREDENTIALS"] = str(first.settings)
+    for host in hosts:
+        host.add_disks(*(f"d{number}" for number in range(disks)))
+    for host in hosts:
+        host.wait_for_disks(["alive"] * disks)
+    cluster.point = cluster.mount("m")
+    return hosts
+
+
+def mount_ext4(cluster, point):
+    image = point.with_suffix(".image")
+    point.mkdir()
+    run("mkfs.ext4", "-q", image, "16G")
+    run("mount", "-o", "loop", image, point)
+    cluster.callback(run, "umount", "--lazy", point)
+
+
+@contextlib.contextmanager
+def frozen(point):
+    def give_up(*_):
+        raise TimeoutError(f"{point} is frozen for too long")
+
+    signal.signal(signal.SIGALRM, give_up)
+    signal.alarm(FROZEN_SECONDS_MAX)
+    try:
+        run("fsfreeze", "--freeze", point)
+        yield
+    finally:
+        signal.alarm(0)
+        run("fsfreeze", "--unfreeze", point)
+
+
+def verifying_writer(point):
+    options = "--name=fio --rw=randwrite --bs=512k --size=4m --fsync=2 --verify=crc32c --verify_state_save=0".split()
+    return Writer(lambda step: run("fio", *options, f"--randseed={step}", f"--directory={point}"), sleep_seconds=0.5)
+
+
+def a_frozen_disk_stops_no_other(cluster):
+    host = start_hosts(cluster, count=3, disks=3)[1]
+    mount_ext4(cluster, host.root / "ext4")
+    host.add_disks("ext4")
+    host.wait_for_disks(["alive"] * 4)
+    cluster.run("group add --count 3")
+    for group in 2, 3, 4:
+        cluster.run(f"slot move {(group - 1) * 1_024}-{group * 1_024 - 1} --to {group}")
+    data = os.urandom(16 * MIB)
+    write(cluster.point / "before", data)
+    writer = verifying_writer(cluster.point)
+    writer.wait_for_progress(1)
+    with frozen(host.root / "ext4"):
+        host.wait_for_disks(["alive"] * 3 + ["stalled"])
+        assert f"hangs in {host.root}/ext4" in " ".join(cluster.attempt("status").stdout.split())
+        old = host.servers["chunk"]
+        old.send_signal(signal.SIGUSR2)
+        wait_until("the permit is refused", lambda: "hangs" in cluster.attempt("upgrade status").stdout)
+        writer.wait_for_progress(1)
+
+        began = time.monotonic()
+        old.terminate()
+        wait_until("the port is free", lambda: not run("ss", "-Hlt", f"src {host.address}:9431"))
+        host.start("chunk")
+        wait_until("the new process serves three disks", lambda: answering_disks(cluster, host) == 3)
+        seconds = time.monotonic() - began
+        print(f"a new process serves three disks {seconds:.1f} s after SIGTERM", flush=True)
+        assert seconds < 10
+        host.wait_for_disks(["alive"] * 3 + ["failed"])
+        assert old.poll() is None, "no thread of the old process hangs"
+        writer.wait_for_progress(1)
+    assert old.wait() == 0
+    host.wait_for_disks(["alive"] * 4)
+    writer.finish(1)
+    assert (cluster.mount("fresh") / "before").read_bytes() == data
+    wait_until("fsck finds nothing", lambda: cluster.attempt("fsck").returncode == 0)
+
+
+def answering_disks(cluster, host):
+    own = [disk for disk in cluster.status()["chunk_servers"] if disk["address"].startswith(f"{host.address}:")]
+    return sum("parts" in disk for disk in own)
+
+
+def a_host_outlives_its_first_disk(cluster):
+    host = start_hosts(cluster, count=3, disks=3)[1]
+    data = os.urandom(32 * MIB)
+    write(cluster.point / "before", data)
+    writer = verifying_writer(cluster.point)
+    cluster.run("node drain 102 --wait")
+    assert "disks/d0.toml" in cluster.run("node retire 102")
+    (host.settings / "disks/d0.toml").unlink()
+    wait_until("the disk is closed", lambda: subprocess.run(["flock", "-n", host.root / "d0", "true"]).returncode == 0)
+    host.add_disks("new")
+    host.wait_for_disks(["alive"] * 3)
+
+    def listener():
+        return [word for word in run("ss", "-Hlte", f"src {host.address}:9431").split() if word.startswith("ino:")]
+
+    before = listener()
+    host.servers["chunk"].send_signal(signal.SIGUSR2)
+    wait_until("the server has restarted", lambda: listener() not in ([], before))
+    wait_until("all its disks answer", lambda: answering_disks(cluster, host) == 3)
+    writer.finish(2)
+    assert (cluster.mount("fresh") / "before").read_bytes() == data
+    wait_until("the cluster is healthy", lambda: cluster.attempt("status").returncode == 0)
+
+
+CASES = [a_frozen_disk_stops_no_other, a_host_outlives_its_first_disk]
