@@ -20,7 +20,7 @@ pub mod stderr;
 mod tls;
 
 pub use clock::BootClock;
-pub use disk::{CacheLocation, RealDisk, RealExtent, RealFile, is_on_spinning_disk};
+pub use disk::{CacheLocation, HostDisks, RealDisk, RealExtent, RealFile, is_on_spinning_disk};
 pub use event::{LogEvent, LogFormat};
 pub use log::{LogLevel, flush_log};
 pub use net::describe_listen_error;

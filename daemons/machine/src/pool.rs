@@ -6,6 +6,7 @@
 use futures::channel::oneshot;
 use std::collections::VecDeque;
 use std::future::pending;
+use std::ops::Deref;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, Thread};
@@ -62,6 +63,35 @@ impl ThreadPool {
             Ok(Err(panic)) => resume_unwind(panic),
             // Only dropping the pool drops a job, and the pool outlives its callers.
             Err(oneshot::Canceled) => pending().await,
+        }
+    }
+}
+
+/// A value that is dropped on a pool, if it has one.
+pub(super) struct DroppedOn<T: Send + 'static> {
+    value: Option<T>,
+    pool: Option<ThreadPool>,
+}
+
+impl<T: Send + 'static> DroppedOn<T> {
+    pub(super) fn new(value: T, pool: Option<ThreadPool>) -> Self {
+        Self { value: Some(value), pool }
+    }
+}
+
+impl<T: Send + 'static> Deref for DroppedOn<T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        self.value.as_ref().expect("only the destructor takes the value")
+    }
+}
+
+impl<T: Send + 'static> Drop for DroppedOn<T> {
+    fn drop(&mut self) {
+        if let Some(pool) = &self.pool {
+            let value = self.value.take();
+            pool.0.0.submit(Box::new(move || drop(value)));
         }
     }
 }

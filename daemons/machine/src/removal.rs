@@ -37,6 +37,23 @@ impl RealEnv {
     }
 }
 
+/// Resolves with a reason if one of `names` disappears from `data`. Only this call itself blocks.
+pub(crate) fn watch(data: &Path, names: &[&str]) -> impl Future<Output = String> + use<> {
+    let mut paths: Vec<_> = names.iter().map(|name| WatchedPath::new(data.join(name))).collect();
+    async move {
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            for watched in &mut paths {
+                let path = watched.path.clone();
+                let found = tokio::task::spawn_blocking(move || is_present(&path)).await;
+                if watched.record(found.unwrap_or_else(|error| Err(error.into()))) {
+                    return "its store was removed, moved or unmounted".to_owned();
+                }
+            }
+        }
+    }
+}
+
 /// An empty directory counts as missing, unless a marker beside it shows that the server is replacing its files.
 fn is_present(path: &Path) -> io::Result<bool> {
     if !path.is_dir() {

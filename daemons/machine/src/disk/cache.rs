@@ -68,6 +68,7 @@ impl CacheLocation {
             return Ok(Arc::new(Root {
                 path,
                 directory,
+                gate: Default::default(),
                 failures: SyncFailures::default(),
                 protected: Mutex::default(),
             }));

@@ -1,8 +1,9 @@
 //! Open files, and extents that can be sent to a socket without copying.
 
+use super::host::unless_released;
 use super::{Root, disk_error, fdatasync};
 use crate::RECORDER;
-use crate::pool::ThreadPool;
+use crate::pool::{DroppedOn, ThreadPool};
 use bytes::Bytes;
 use mooseng_core::env::{DiskError, Extent, File, async_trait};
 use mooseng_core::telemetry::{Counter, Family};
@@ -20,13 +21,14 @@ use std::time::Instant;
 /// Reads up to this size first try the page cache without blocking, which saves a thread switch.
 pub(crate) const CACHED_READ_BYTES_MAX: usize = 64 << 10;
 /// Larger reads check the file's length before allocating.
-const UNCHECKED_READ_BYTES_MAX: usize = 1 << 20;
+const UNCHECKED_READ_BYTES_MAX: usize = 2 << 20;
 /// Linux caches a large write in one large folio. Each later write or sync of a block then visits all blocks of it.
 const FILLER_BYTES_MAX: usize = 32 << 10;
 
 /// State shared by all handles and extents of an open file. Dropping the last one closes the file.
 pub(super) struct FileInner {
-    pub(super) file: std::fs::File,
+    /// On a hung disk, closing a deleted file blocks.
+    pub(super) file: DroppedOn<std::fs::File>,
     pub(super) inode: u64,
     pub(super) path: String,
     pub(super) root: Arc<Root>,
@@ -56,7 +58,7 @@ impl FileInner {
         let mut bytes = Vec::with_capacity(len);
         while bytes.len() < len {
             let from = offset + bytes.len() as u64;
-            match timed("read", || rustix::io::pread(&self.file, spare_capacity(&mut bytes), from)) {
+            match timed("read", || rustix::io::pread(&*self.file, spare_capacity(&mut bytes), from)) {
                 Ok(0) => break,
                 Ok(_) | Err(rustix::io::Errno::INTR) => {}
                 Err(error) => return Err(self.disk_error(&error.into())),
@@ -81,7 +83,7 @@ impl FileInner {
         let mut pieces = [IoSliceMut::new(buffer)];
         // The kernel treats offset -1 as the current file position.
         i64::try_from(offset.saturating_add(len as u64)).is_ok()
-            && rustix::io::preadv2(&self.file, &mut pieces, offset, ReadWriteFlags::NOWAIT) == Ok(len)
+            && rustix::io::preadv2(&*self.file, &mut pieces, offset, ReadWriteFlags::NOWAIT) == Ok(len)
     }
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
@@ -94,7 +96,7 @@ impl FileInner {
         if len == 0 {
             return Ok(());
         }
-        rustix::io::retry_on_intr(|| fallocate(&self.file, flags, offset, len))
+        rustix::io::retry_on_intr(|| fallocate(&*self.file, flags, offset, len))
     }
 
     fn allocate(&self, len: u64) -> Result<(), DiskError> {
@@ -119,7 +121,7 @@ impl FileInner {
     fn sync(&self) -> Result<(), DiskError> {
         self.root
             .failures
-            .guard(self.inode, || timed("sync", || fdatasync(&self.file)))
+            .guard(self.inode, || timed("sync", || fdatasync(&*self.file)))
             .map_err(|what| DiskError::Io { path: self.path.clone(), what })
     }
 }
@@ -150,11 +152,15 @@ impl RealFile {
     /// middle of a frame: that holds up the connection, and looks like a slow network. The send reports any error.
     async fn prefetch(&self, offset: u64, len: u64) {
         let Some(last) = len.checked_sub(1).map(|rest| offset + rest) else { return };
-        let cached =
-            rustix::io::preadv2(&self.0.file, &mut [IoSliceMut::new(&mut [0])], last, ReadWriteFlags::NOWAIT);
+        let cached = rustix::io::preadv2(
+            &*self.0.file,
+            &mut [IoSliceMut::new(&mut [0])],
+            last,
+            ReadWriteFlags::NOWAIT,
+        );
         if cached == Err(rustix::io::Errno::AGAIN) {
             let load = move |handle: &FileInner| {
-                let _ = fadvise(&handle.file, offset, NonZero::new(len), Advice::WillNeed);
+                let _ = fadvise(&*handle.file, offset, NonZero::new(len), Advice::WillNeed);
                 handle.read_at(last, 1)
             };
             let _ = self.run(load).await;
@@ -166,7 +172,10 @@ impl RealFile {
         job: impl FnOnce(&FileInner) -> Result<T, DiskError> + Send + 'static,
     ) -> Result<T, DiskError> {
         let handle = self.0.clone();
-        self.0.pool.run(move || job(&handle)).await
+        unless_released(
+            self.0.pool.run(move || handle.root.gate.pass(&handle.root.directory, || job(&handle))).await,
+        )
+        .await
     }
 }
 
@@ -271,7 +280,7 @@ impl RealExtent {
         let count = usize::try_from(left).unwrap_or(usize::MAX);
         self.handle
             .pool
-            .run(move || rustix::fs::sendfile(socket, &handle.file, Some(&mut offset), count))
+            .run(move || rustix::fs::sendfile(socket, &*handle.file, Some(&mut offset), count))
             .await
     }
 }

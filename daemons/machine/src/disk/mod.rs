@@ -3,17 +3,20 @@
 
 mod cache;
 mod file;
+mod host;
 mod kind;
 mod path;
 
 pub(crate) use cache::CacheDisk;
 pub use cache::CacheLocation;
 pub use file::{RealExtent, RealFile};
+pub use host::HostDisks;
 pub use kind::is_on_spinning_disk;
 
-use super::pool::ThreadPool;
+use super::pool::{DroppedOn, ThreadPool};
 use crate::StartError;
 use file::FileInner;
+use host::{Gate, unless_released};
 use mooseng_core::env::{self, Disk, DiskError, DiskSpace, OpenMode, async_trait};
 use mooseng_core::random::mix;
 use rustix::fs::{FlockOperation, Mode, OFlags, fdatasync, flock, fstatvfs, fsync};
@@ -45,6 +48,7 @@ pub struct RealDisk {
 struct Root {
     path: PathBuf,
     directory: File,
+    gate: Gate,
     failures: SyncFailures,
     /// The entries of the directory that were closed to other users.
     protected: Mutex<BTreeSet<String>>,
@@ -108,6 +112,7 @@ impl RealDisk {
         let root = Root {
             path: if pinned.is_dir() { pinned } else { path.to_owned() },
             directory,
+            gate: Gate::default(),
             failures: SyncFailures::default(),
             protected: Mutex::default(),
         };
@@ -121,7 +126,7 @@ impl RealDisk {
 
     /// Identifies the file system of the data directory; 0 if unknown. Device numbers are unique only under
     /// one running kernel, so the boot id is mixed in.
-    pub(super) fn file_system(&self) -> u64 {
+    pub fn file_system(&self) -> u64 {
         let device =
             self.root.as_ref().and_then(|root| root.directory.metadata().ok()).map(|stat| stat.dev());
         let boot_id = fs::read_to_string(BOOT_ID_PATH).ok().and_then(|text| fold_uuid(&text));
@@ -139,7 +144,10 @@ impl RealDisk {
             return Err(DiskError::Io { path: path.to_owned(), what });
         };
         let path = path.to_owned();
-        self.pool.run(move || job(root, &path)).await
+        unless_released(
+            self.pool.run(move || root.gate.pass(&root.directory, || job(root.clone(), &path))).await,
+        )
+        .await
     }
 }
 
@@ -275,6 +283,7 @@ impl Disk for RealDisk {
             if mode == OpenMode::New {
                 root.failures.clear(inode);
             }
+            let file = DroppedOn::new(file, root.gate.has_neighbours().then(|| pool.clone()));
             Ok(RealFile::new(FileInner { file, inode, path: path.to_owned(), root, pool }))
         });
         Ok(Arc::new(opening.await?))
