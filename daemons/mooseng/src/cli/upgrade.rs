@@ -65,9 +65,15 @@ async fn show(leader: &mut Leader, is_json: bool) -> Result<(), CliError> {
     let sessions = session::list(leader).await?;
     let clients = sessions.into_iter().filter_map(|session| session.client);
     let mounts: Vec<_> = clients.filter(|client| !client.mount_point.is_empty()).collect();
+    let has_large_host = reply.servers.iter().any(|server| server.disks.len() > 1);
+    let warning =
+        if has_large_host { status::pause_warning(&super::node::report(leader).await?) } else { None };
     if is_json {
-        return print_line(format_args!("{:#}", status::json(&reply, &mounts)));
+        let mut json = status::json(&reply, &mounts);
+        json["warning"] = warning.into();
+        return print_line(format_args!("{json:#}"));
     }
+    warning.iter().try_for_each(|warning| print_line(format_args!("warning: {warning}")))?;
     status::lines(&reply, &mounts).iter().try_for_each(print_line)
 }
 

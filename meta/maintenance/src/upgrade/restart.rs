@@ -1,11 +1,13 @@
 //! Chooses the server that may restart next. Only one restarts at a time, because a slice is committed with as few
 //! parts as survive the loss of one server. They go rack by rack and host by host, and the leader goes last.
+//! A chunk server restarts with all its disks.
 
 use super::{BuildSurvey, groups, name};
 use crate::health::HealthPass;
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
+use mooseng_net::proto::cluster::DiskState;
 use mooseng_net::proto::level::Levels;
 use mooseng_net::proto::upgrade::{GroupSurvey, ProcessReport, ServerKind, SurveyedServer};
 use std::collections::BTreeMap;
@@ -148,7 +150,8 @@ fn voters(survey: &BuildSurvey) -> impl Iterator<Item = (&SurveyedServer, &Proce
 /// The waiting server whose turn it is.
 fn next_server(survey: &BuildSurvey) -> Result<&SurveyedServer, RestartStep> {
     let waiting = survey.reports().filter_map(|(server, report)| Some((server, report.next_levels?)));
-    let (able, unable): (Vec<_>, Vec<_>) = waiting.partition(|(_, next)| next.contains(survey.level));
+    let (able, unable): (Vec<_>, Vec<_>) =
+        waiting.partition(|(server, next)| next.contains(survey.level) && stalled_disk(server).is_none());
     let chunk_servers = survey.servers.iter().filter(|server| server.kind() == ServerKind::Chunk);
     let racks: BTreeMap<&str, &str> = chunk_servers.map(|server| (&*server.host, &*server.rack)).collect();
     let leader = survey.servers.iter().find(|server| leads(survey, server));
@@ -162,6 +165,10 @@ fn next_server(survey: &BuildSurvey) -> Result<&SurveyedServer, RestartStep> {
     });
     next.ok_or_else(|| match unable.first() {
         None => RestartStep::Idle,
+        Some((server, _)) if let Some(disk) = stalled_disk(server) => RestartStep::Blocked(format!(
+            "disk {disk} of {} hangs; repair the disk, or restart that server by hand",
+            name(server)
+        )),
         Some((server, _)) => RestartStep::Blocked(format!(
             "the build installed for {} does not support format level {}",
             name(server),
@@ -170,10 +177,34 @@ fn next_server(survey: &BuildSurvey) -> Result<&SurveyedServer, RestartStep> {
     })
 }
 
-/// The step to take if a server is restarting or missing, or if the voters are changing.
+/// A thread that waits for a disk would keep its process from executing the new build. A disk that is lost while it
+/// is being opened may hang, too.
+fn stalled_disk(server: &SurveyedServer) -> Option<u64> {
+    let stalled = server.report.as_ref()?.disks.iter().find(|disk| match disk.state() {
+        DiskState::Opening => !server.disks.contains(&disk.server),
+        state => state == DiskState::Stalled,
+    });
+    stalled.map(|disk| disk.server)
+}
+
+/// Names a disk that neither serves nor is lost.
+fn absent_disk(server: &SurveyedServer, report: &ProcessReport) -> Option<String> {
+    server.disks.iter().find_map(|number| {
+        match report.disks.iter().find(|disk| disk.server == *number).map(|disk| disk.state()) {
+            Some(DiskState::Serving) => None,
+            Some(DiskState::Opening) => Some(format!("{} is opening disk {number}", name(server))),
+            _ => Some(format!("disk {number} of {} does not serve", name(server))),
+        }
+    })
+}
+
+/// The step to take if a server or a disk is restarting or missing, or if the voters are changing.
 fn absence(survey: &BuildSurvey) -> Option<RestartStep> {
     if survey.is_changing_voters || survey.servers.iter().any(|server| server.restarting) {
         return Some(RestartStep::Wait);
+    }
+    if let Some(why) = survey.reports().find_map(|(server, report)| absent_disk(server, report)) {
+        return Some(RestartStep::Blocked(why));
     }
     let missing = survey.servers.iter().find(|server| server.report.is_none() && !server.lost)?;
     Some(RestartStep::Blocked(format!("{} does not answer", name(missing))))
@@ -186,8 +217,9 @@ pub fn check_slices(pass: &HealthPass, survey: &BuildSurvey) -> Result<(), Strin
     }
     // The leader may not have compared the inventory of an emptied disk yet.
     let mut chunk_servers = survey.reports().filter(|(server, _)| server.kind() == ServerKind::Chunk);
-    let expected = |server: &SurveyedServer| pass.parts.get(&ServerId(server.server)).copied().unwrap_or(0);
-    match chunk_servers.find(|(server, report)| report.parts < expected(server)) {
+    let expected = |disk: u64| pass.parts.get(&ServerId(disk)).copied().unwrap_or(0);
+    match chunk_servers.find(|(_, report)| report.disks.iter().any(|disk| disk.parts < expected(disk.server)))
+    {
         Some((server, _)) => Err(format!("{} has lost parts", name(server))),
         None => Ok(()),
     }

@@ -5,9 +5,10 @@ use crate::health::HealthPass;
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::level::Level;
 use mooseng_meta_state::fixtures::at_second;
+use mooseng_net::proto::cluster::DiskState;
 use mooseng_net::proto::level::Levels;
 use mooseng_net::proto::upgrade::{
-    GroupSurvey, ProcessReport, ReplicaReport, ServerKind, SurveyedServer, SurveyedVoter,
+    GroupSurvey, ProcessDisk, ProcessReport, ReplicaReport, ServerKind, SurveyedServer, SurveyedVoter,
 };
 
 const OLD: Option<Levels> = Some(Levels { oldest: 1, newest: 1 });
@@ -130,8 +131,33 @@ fn no_server_restarts_while_another_is_missing_or_behind() {
 }
 
 #[test]
+fn a_restart_waits_for_each_disk_that_is_not_lost() {
+    for (state, is_lost, obstacle) in [
+        (DiskState::Serving, false, None),
+        (DiskState::Failed, true, None),
+        (DiskState::Failed, false, Some("disk 1001 of chunk server 102 on node2 does not serve")),
+        (DiskState::Opening, true, Some("disk 1001 of chunk server 102 on node2 hangs")),
+        (DiskState::Opening, false, Some("chunk server 102 on node2 is opening disk 1001")),
+        (DiskState::Stalled, true, Some("disk 1001 of chunk server 102 on node2 hangs")),
+    ] {
+        let mut survey = survey(None);
+        server(&mut survey, 102).disks.extend((!is_lost).then_some(1_001));
+        let report = report(&mut survey, 102);
+        report.next_levels = NEW;
+        report.disks = vec![ProcessDisk { server: 1_001, state: state.into(), parts: 0 }];
+        match (step(&survey), obstacle) {
+            (RestartStep::Permit(_), None) => {}
+            (RestartStep::Blocked(why), Some(expected)) if why.starts_with(expected) => {}
+            other => panic!("{state:?}: {other:?}"),
+        }
+    }
+}
+
+#[test]
 fn no_server_restarts_while_slices_lack_parts() {
-    let (survey, mut planner, mut pass) = (survey(NEW), RestartPlanner::default(), HealthPass::default());
+    let (mut survey, mut planner, mut pass) = (survey(NEW), RestartPlanner::default(), HealthPass::default());
+    let disk = |server, parts| ProcessDisk { server, state: DiskState::Serving.into(), parts };
+    report(&mut survey, 102).disks = vec![disk(102, 0), disk(1_001, 5)];
     assert_eq!(check_slices(&pass, &survey), Ok(()));
     pass.parts.insert(ServerId(102), 1);
     assert_eq!(check_slices(&pass, &survey), Err("chunk server 102 on node2 has lost parts".to_owned()));

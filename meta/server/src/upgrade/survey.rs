@@ -10,6 +10,7 @@ use mooseng_meta_maintenance::registry::ServerLiveness;
 use mooseng_meta_maintenance::upgrade::BuildSurvey;
 use mooseng_meta_raft::handle::{Denied, GroupView};
 use mooseng_meta_state::State;
+use mooseng_net::process::DISKS_MAX;
 use mooseng_net::proto::groups::ask_leader_request::Question;
 use mooseng_net::proto::upgrade::{
     DescribeProcessRequest, GroupSurvey, ProcessClient, ProcessReport, ServerKind, SurveyId, SurveyedServer,
@@ -35,8 +36,9 @@ impl MetaServer {
         let request = &DescribeProcessRequest { survey: number.map(|number| SurveyId { term, number }) };
         let ask = |server: SurveyedServer| async move {
             let report = self.process_client(&server).describe_process(request, deadline).await.ok();
-            let is_valid =
-                |report: &ProcessReport| report.host.len().max(report.build.len()) <= TEXT_BYTES_MAX;
+            let is_valid = |report: &ProcessReport| {
+                report.host.len().max(report.build.len()) <= TEXT_BYTES_MAX && report.disks.len() <= DISKS_MAX
+            };
             SurveyedServer { report: report.filter(is_valid), ..server }
         };
         let servers = join_all(self.all_servers(&view, &state).into_iter().map(ask));
@@ -90,14 +92,23 @@ impl MetaServer {
             lost: !member.votes() && view.silence(replica, now).is_some_and(|span| span >= dead_after),
             ..SurveyedServer::default()
         });
-        let chunk_servers = state.chunk_servers().map(|(server, record)| SurveyedServer {
-            server: server.0,
-            kind: ServerKind::Chunk.into(),
-            address: record.address.to_string(),
-            rack: record.rack.to_string(),
-            lost: self.with_registry(|registry| registry.liveness(server, now)) == ServerLiveness::Lost,
-            ..SurveyedServer::default()
-        });
+        let mut chunk_servers = BTreeMap::new();
+        for (disk, record) in state.chunk_servers() {
+            let server = chunk_servers.entry(record.process).or_insert_with(|| SurveyedServer {
+                server: record.process.0,
+                kind: ServerKind::Chunk.into(),
+                address: record.address.to_string(),
+                rack: record.rack.to_string(),
+                lost: true,
+                ..SurveyedServer::default()
+            });
+            if self.with_registry(|registry| registry.liveness(disk, now)) != ServerLiveness::Lost {
+                // The record of a lost disk may have an earlier address.
+                server.address = record.address.to_string();
+                server.lost = false;
+                server.disks.push(disk.0);
+            }
+        }
         let hosts =
             state.hosts().flat_map(|(number, host)| host.principals(number).map(move |one| (one, host)));
         let hosts: BTreeMap<_, _> = hosts.collect();
@@ -111,7 +122,7 @@ impl MetaServer {
                 None => server,
             }
         };
-        members.chain(chunk_servers).map(with_host).collect()
+        members.chain(chunk_servers.into_values()).map(with_host).collect()
     }
 }
 

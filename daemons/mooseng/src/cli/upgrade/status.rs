@@ -1,6 +1,8 @@
 //! The output of `mooseng upgrade status`.
 
 use crate::cli::output::{count, escaped, or_dash, table};
+use mooseng_admin::tolerance::class_names;
+use mooseng_net::proto::admin::LeaderReport;
 use mooseng_net::proto::level::Levels;
 use mooseng_net::proto::metadata::ClientInfo;
 use mooseng_net::proto::upgrade::{ProcessReport, ServerKind, SurveyedServer, UpgradeStatusReply};
@@ -83,6 +85,19 @@ fn summary(reply: &UpgradeStatusReply) -> String {
         parts.push("to end that, run `mooseng upgrade finish`".to_owned());
     }
     parts.join("; ")
+}
+
+/// Names the data that cannot be read while a chunk server restarts with all its disks.
+pub(super) fn pause_warning(report: &LeaderReport) -> Option<String> {
+    let tolerance = report.tolerance.as_ref()?;
+    let classes = class_names(&tolerance.classes_needing_a_host);
+    let data = if classes.is_empty() {
+        "some data".to_owned()
+    } else {
+        format!("data in {}", classes.join(" and "))
+    };
+    (tolerance.least?.hosts == 0)
+        .then(|| format!("{data} depend on one host; their readers wait while it restarts"))
 }
 
 fn range(levels: Option<Levels>) -> String {
