@@ -1,5 +1,7 @@
 //! What an operator can set: cluster-wide values, and the drain of a chunk server.
 
+use crate::label::Label;
+
 /// For how many backups a cluster holds the data by default, and at most.
 pub const BACKUPS_HELD: u64 = 3;
 pub const BACKUPS_HELD_MAX: u64 = 32;
@@ -17,14 +19,22 @@ pub enum Setting {
     Voters = 4,
     /// For how many backups the cluster holds the data.
     BackupsHeld = 5,
+    /// Only the workers of hosts with a disk of this label get jobs. The value is [`Label::to_raw`].
+    WorkersLabel = 6,
     /// Has no effect. It is all that the format level for tests adds, so other clusters refuse it.
     Test = 255,
 }
 
 impl Setting {
     /// The settings that operators see.
-    pub const ALL: [Self; 5] =
-        [Self::RepairRate, Self::ScrubRate, Self::RepairShare, Self::Voters, Self::BackupsHeld];
+    pub const ALL: [Self; 6] = [
+        Self::RepairRate,
+        Self::ScrubRate,
+        Self::RepairShare,
+        Self::Voters,
+        Self::BackupsHeld,
+        Self::WorkersLabel,
+    ];
 
     pub fn name(self) -> &'static str {
         match self {
@@ -33,6 +43,7 @@ impl Setting {
             Self::RepairShare => "repair.share",
             Self::Voters => "metadata.voters",
             Self::BackupsHeld => "backups.held",
+            Self::WorkersLabel => "workers.label",
             Self::Test => "test.level",
         }
     }
@@ -60,7 +71,7 @@ impl Setting {
             Self::RepairShare => (1, "would stop repair"),
             Self::Voters => (3, "would survive no failure"),
             Self::BackupsHeld => (1, "would make every backup useless"),
-            Self::Test => (0, "has no effect"),
+            Self::WorkersLabel | Self::Test => (0, "has no effect"),
         }
     }
 
@@ -80,6 +91,9 @@ impl Setting {
             Self::BackupsHeld if !(min..=BACKUPS_HELD_MAX).contains(&value) => {
                 Err(format!("{name}: {value} is out of range; use {min} to {BACKUPS_HELD_MAX}"))
             }
+            Self::WorkersLabel if Label::from_raw(value).is_none() => {
+                Err(format!("{name}: {value} stands for no label; use `mooseng set {name} LABEL`"))
+            }
             _ => Ok(()),
         }
     }
@@ -94,3 +108,9 @@ pub enum Drain {
     KeepSpread,
     IgnoreRacks,
 }
+
+crate::fields!(enum Drain {
+    0 => Off,
+    1 => KeepSpread,
+    2 => IgnoreRacks,
+});

@@ -61,7 +61,7 @@ mod tests {
         let mut state = restore(image(&state)).unwrap();
         assert_eq!(
             Setting::ALL.map(|setting| state.setting(setting)),
-            [Some(4 << 20), None, None, None, None]
+            [Some(4 << 20), None, None, None, None, None]
         );
         assert_eq!((set(&mut state, None), state.setting(Setting::RepairRate)), (Reply::Done, None));
     }

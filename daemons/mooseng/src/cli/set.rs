@@ -6,6 +6,7 @@ use super::leader::Leader;
 use super::output::{escaped, human_size, print_line, table};
 use crate::settings::{ByteSize, FromText, Percent};
 use clap::{Arg, ArgAction, ArgMatches, Command};
+use mooseng_core::label::Label;
 use mooseng_core::setting::{BACKUPS_HELD, Setting};
 use mooseng_net::proto::admin::{ClusterSetting, ListSettingsRequest, SetSettingRequest};
 use serde_json::Value;
@@ -18,7 +19,8 @@ Settings:
   repair.share     How much of the time it may do so while clients use it; overrides its --repair-share
   scrub.rate       How fast each chunk server verifies its parts; overrides its --scrub-rate
   metadata.voters  How many metadata servers vote, 3 or 5; the others stand by
-  backups.held     For how many backups the cluster keeps the data of removed and overwritten files";
+  backups.held     For how many backups the cluster keeps the data of removed and overwritten files
+  workers.label    Only hosts with a disk of this label compact and rewrite files, and so see their data";
 
 pub(super) fn command() -> Command {
     let value = Arg::new("value").value_name("VALUE");
@@ -49,7 +51,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         let mut list = list.await?.settings;
         list.retain(|entry| setting.is_none_or(|setting| setting.name() == entry.name));
         if matches.get_flag("json") {
-            let entries = list.into_iter().map(|entry| (entry.name, Value::from(entry.value)));
+            let entries = list.into_iter().map(|entry| (entry.name.clone(), json_value(&entry)));
             return print_line(format_args!("{:#}", Value::Object(entries.collect())));
         }
         table(["SETTING", "VALUE"], list.into_iter().map(row)).iter().try_for_each(print_line)
@@ -60,6 +62,10 @@ fn parse(setting: Setting, text: &str) -> Result<ClusterSetting, String> {
     let name = setting.name().to_owned();
     if text == DEFAULT {
         return Ok(ClusterSetting { name, value: None });
+    }
+    if setting == Setting::WorkersLabel {
+        let label = text.parse::<Label>().map_err(|error| format!("{name}: {error}"))?;
+        return Ok(ClusterSetting { name, value: Some(label.to_raw()) });
     }
     let (value, example) = if setting == Setting::RepairShare {
         (Percent::from_text(text).map(|Percent(number)| number), Percent::FORM)
@@ -76,10 +82,20 @@ fn parse(setting: Setting, text: &str) -> Result<ClusterSetting, String> {
     Ok(ClusterSetting { name, value: Some(value) })
 }
 
+fn json_value(entry: &ClusterSetting) -> Value {
+    if entry.name == Setting::WorkersLabel.name() {
+        return entry.value.and_then(Label::from_raw).map(|label| label.to_string()).into();
+    }
+    entry.value.into()
+}
+
 fn row(ClusterSetting { name, value }: ClusterSetting) -> [String; 2] {
     let is_voters = name == Setting::Voters.name();
     let is_backups = name == Setting::BackupsHeld.name();
     let shown = match value {
+        _ if name == Setting::WorkersLabel.name() => value
+            .and_then(Label::from_raw)
+            .map_or(format!("{DEFAULT} (all hosts)"), |label| label.to_string()),
         None if is_voters => format!("{DEFAULT} (3, or 5 from seven hosts on)"),
         None if is_backups => format!("{DEFAULT} ({BACKUPS_HELD})"),
         Some(count) if is_voters || is_backups => count.to_string(),

@@ -4,6 +4,7 @@ pub(crate) mod domains;
 pub(crate) mod mode;
 pub(crate) mod mode_command;
 pub(crate) mod part_index;
+mod pools;
 pub(crate) mod rebalance;
 pub(crate) mod rebalance_command;
 pub(crate) mod record;

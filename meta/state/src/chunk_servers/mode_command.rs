@@ -1,7 +1,8 @@
-//! The commands that drain, maintain and retire a chunk server, and their encoding.
+//! The commands that label, drain, maintain and retire a chunk server, and their encoding.
 
 use crate::Maintenance;
 use mooseng_core::id::ServerId;
+use mooseng_core::label::Labels;
 use mooseng_core::setting::Drain;
 use mooseng_net::convert::{self, Malformed, count, required};
 use mooseng_net::proto::drain::DrainMode;
@@ -10,6 +11,8 @@ use mooseng_net::proto::log::{MaintenanceCountdown, NoopCommand, ServerModeComma
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ModeChange {
+    /// Replaces the operator's labels.
+    Label(Labels),
     Drain(Drain),
     /// Starts a maintenance period, in place of an earlier one. 0 ends it.
     Maintain {
@@ -37,6 +40,7 @@ pub enum ModeChange {
 impl ModeChange {
     pub(crate) fn encode(self, server: ServerId) -> ServerModeCommand {
         let change = match self {
+            Self::Label(labels) => Change::Labels(labels.to_string()),
             Self::Drain(drain) => Change::Drain(DrainMode::from(drain).into()),
             Self::Maintain { duration_ms } => Change::MaintainMs(duration_ms),
             Self::CountDown(Maintenance { since, left_ms }) => {
@@ -52,6 +56,7 @@ impl ModeChange {
 
     pub(crate) fn decode(command: ServerModeCommand) -> Result<(ServerId, Self), Malformed> {
         let change = match required("server_mode.change", command.change)? {
+            Change::Labels(text) => Self::Label(required("server_mode.labels", text.parse().ok())?),
             Change::Drain(raw) => Self::Drain(convert::drain("server_mode.drain", raw)?),
             Change::MaintainMs(duration_ms) => Self::Maintain { duration_ms },
             Change::CountDown(MaintenanceCountdown { since, left_ms }) => {

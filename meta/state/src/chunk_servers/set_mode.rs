@@ -1,7 +1,7 @@
-//! Drains, maintains and retires chunk servers. [`mooseng_meta_maintenance::repair`] acts on the resulting records.
+//! Labels, drains, maintains and retires chunk servers. [`mooseng_meta_maintenance::repair`] acts on the resulting records.
 
 use crate::command::{ModeChange, Reply};
-use crate::{Maintenance, ServerMode, State};
+use crate::{ChunkServerRecord, Maintenance, ServerMode, State};
 use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::namespace::Refusal;
 use mooseng_core::setting::Drain;
@@ -15,6 +15,11 @@ pub(crate) fn change(state: &mut State, server: ServerId, change: ModeChange) ->
             state.set_server_mode(server, mode);
             if mode.is_retired {
                 state.chunk_servers.remove(&server);
+            }
+            if let ModeChange::Label(labels) = change
+                && let Some(record) = state.chunk_server(server).cloned()
+            {
+                state.chunk_servers.insert(server, ChunkServerRecord { labels, ..record });
             }
             Reply::Done
         }
@@ -36,6 +41,7 @@ fn changed_mode(state: &State, server: ServerId, change: ModeChange) -> Result<S
         ModeChange::Retire { .. } | ModeChange::RetireByForce if mode.is_retired => Ok(mode),
         ModeChange::RetireByForce => Ok(retired),
         _ if state.chunk_server(server).is_none() => Err(Refusal::NotFound),
+        ModeChange::Label(_) => Ok(mode),
         ModeChange::Drain(Drain::Off) => Ok(ServerMode { drain: Drain::Off, changed: 0, ..mode }),
         ModeChange::Drain(drain) => Ok(ServerMode { drain, changed: index, ..mode }),
         ModeChange::Maintain { duration_ms } => Ok(maintained(duration_ms)),

@@ -13,6 +13,7 @@ fn a_setting_reaches_running_and_restarted_chunk_servers_until_it_is_reset() {
         (["set", "repair.rate", "1MiB/s"], "would nearly stop repair; use 4MiB/s or more"),
         (["set", "repair.share", "101"], "repair.share: 101% is out of range; use 1% to 100%"),
         (["set", "repair.share", "half"], "`half` is not a whole number; write a share"),
+        (["set", "workers.label", "safe"], "no disk has the label `safe`"),
         (["set", "metadata.voters", "4"], "metadata.voters: 4 is not possible; use 3 or 5"),
     ] {
         cluster.expect_refusal(&arguments, phrase);
@@ -20,8 +21,15 @@ fn a_setting_reaches_running_and_restarted_chunk_servers_until_it_is_reset() {
     assert_eq!(
         cluster.json(&["set"]),
         json!({ "repair.rate": null, "scrub.rate": null, "repair.share": null, "metadata.voters": null,
-            "backups.held": null })
+            "backups.held": null, "workers.label": null })
     );
+
+    assert!(stdout(cluster.run(&["node", "label", "101", "safe", "a"])).ends_with(", a, safe\n"));
+    assert_eq!(cluster.json(&["set", "workers.label", "safe"]), json!({ "workers.label": "safe" }));
+    cluster.expect_refusal(&["node", "label", "101", "safe", "--remove"], "no worker would be left");
+    cluster.expect_refusal(&["node", "label", "101", "hdd"], "follows the kind of a disk");
+    stdout(cluster.run(&["set", "workers.label", "default"]));
+    assert!(stdout(cluster.run(&["node", "label", "101", "safe", "--remove"])).ends_with(", a\n"));
 
     assert!(stdout(cluster.run(&["set", "repair.rate", "200MiB/s"])).contains("repair.rate  200.0 MiB/s"));
     cluster.expect_metric("mooseng_chunk_repair_limit_bytes_per_second 209715200");
@@ -38,7 +46,7 @@ fn a_setting_reaches_running_and_restarted_chunk_servers_until_it_is_reset() {
     assert_eq!(
         cluster.json(&["set"]),
         json!({ "repair.rate": 200 << 20, "scrub.rate": 2 << 20, "repair.share": 40, "metadata.voters": null,
-            "backups.held": null })
+            "backups.held": null, "workers.label": null })
     );
     cluster.expect_metric("mooseng_chunk_scrub_limit_bytes_per_second 2097152");
 
