@@ -4,6 +4,7 @@ use crate::words::silent_groups;
 use mooseng_net::proto::admin::{ChunkServerHealth, LeaderReport, RebalanceState};
 use mooseng_net::proto::cluster::ChunkServerLiveness;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
 /// The share of its disk that a server's parts take, in millionths.
 pub fn utilisation_ppm(chunk: &ChunkServerHealth) -> Option<u64> {
@@ -22,12 +23,18 @@ fn percent_range(min_ppm: u64, max_ppm: u64) -> String {
     }
 }
 
-/// The lowest and the highest utilisation of the live servers that are not draining, in millionths.
+/// The lowest and the highest utilisation of the live servers that are not draining, in millionths. A rebalance
+/// compares only disks with equal labels, so this is the widest range among such disks.
 pub fn utilisation_range(report: &LeaderReport) -> Option<(u64, u64)> {
     let stays =
         |chunk: &&ChunkServerHealth| chunk.liveness() == ChunkServerLiveness::Alive && !chunk.draining;
-    let each = || report.chunk_servers.iter().filter(stays).filter_map(utilisation_ppm);
-    each().min().zip(each().max())
+    let mut ranges = BTreeMap::new();
+    for chunk in report.chunk_servers.iter().filter(stays) {
+        let Some(ppm) = utilisation_ppm(chunk) else { continue };
+        let range = ranges.entry((chunk.kind, &chunk.labels)).or_insert((ppm, ppm));
+        *range = (range.0.min(ppm), range.1.max(ppm));
+    }
+    ranges.into_values().max_by_key(|(min, max)| max - min)
 }
 
 pub fn is_running(report: &LeaderReport) -> bool {

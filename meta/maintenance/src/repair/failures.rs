@@ -123,6 +123,7 @@ impl Failures {
             Reason::Damaged => 1_000,
             Reason::Draining => 2_000,
             Reason::Crowded => 3_000,
+            Reason::Misplaced => 3_500,
             Reason::Rebalance => 4_000,
         };
         base + u32::from(order.spare)

@@ -1,8 +1,8 @@
 //! Plans repairs: which parts to rebuild, from which sources, and where. A part needs repair if it is
 //! damaged, its server is lost, or it never had a server. Slices with the least remaining redundancy come
 //! first. Then parts leave draining servers. Spreading healthy slices across racks, as after a rack outage,
-//! comes next, and a rebalance last. A part on a server in maintenance is rebuilt only if its slice cannot bear
-//! another loss.
+//! comes next, then the return of parts to their pools, and a rebalance last. A part on a server in maintenance is
+//! rebuilt only if its slice cannot bear another loss.
 //!
 //! Pure: it reads the state and the registry and returns orders. The maintenance loop executes them and
 //! commits each new location by compare-and-swap, so a stale order is harmless.
@@ -10,6 +10,7 @@
 mod crowding;
 mod drain;
 mod failures;
+mod misplaced;
 mod pass;
 mod rebalance;
 mod speed;
@@ -32,7 +33,6 @@ use crate::batch::{self, Batch};
 use crate::registry::{Registry, ServerLiveness};
 use mooseng_core::id::{GroupId, PartId, ServerId, SliceId};
 use mooseng_core::namespace::SliceInfo;
-use mooseng_core::placement::{Candidate, host_of};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use mooseng_meta_state::State;
@@ -42,7 +42,7 @@ use targets::{Candidates, Targets};
 
 /// Min free space that a target must report: one segment of the default length. With less, its store may
 /// refuse small parts. [`Failures`] covers servers with longer segments.
-const FREE_BYTES_MIN: u64 = 32 << 20;
+pub(crate) const FREE_BYTES_MIN: u64 = 32 << 20;
 
 /// Why a part is rebuilt, in order of priority.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -56,6 +56,8 @@ pub enum Reason {
     Draining,
     /// The slice is healthy, but too many of its parts are in one rack or on one host.
     Crowded,
+    /// The slice is healthy, but the part lies outside the pool of its stage.
+    Misplaced,
     /// The slice is healthy, but the part is on a fuller server than it need be.
     Rebalance,
 }
@@ -152,7 +154,11 @@ pub fn suspects<'a>(
     let view = View { state, registry, now };
     let is_leaving =
         |server| view.liveness(server) == ServerLiveness::Lost || state.server_mode(server).is_draining();
-    batch::union(vec![batch::suspects(state, registry, from, is_leaving), Box::new(crowding.slices(from))])
+    let mut lists = vec![batch::suspects(state, registry, from, is_leaving), Box::new(crowding.slices(from))];
+    // A full pool may have millions of parts elsewhere, which would only slow the pass down.
+    lists
+        .extend(crowding.misplaced.slices(from, |label| registry.pool_has_space(state, Some(label), 1, now)));
+    batch::union(lists)
 }
 
 pub fn plan(
@@ -235,6 +241,7 @@ impl View<'_> {
     fn liveness(&self, server: ServerId) -> ServerLiveness {
         match self.state.chunk_server(server) {
             Some(_) => self.registry.liveness(server, self.now),
+            None if server.is_bucket() => ServerLiveness::Alive,
             None if self.state.group() == GroupId::ROOT || self.state.server_mode(server).is_retired => {
                 ServerLiveness::Lost
             }
@@ -249,7 +256,7 @@ impl View<'_> {
     }
 
     fn candidates(&self) -> Candidates {
-        let mut all = Candidates::default();
+        let mut all = Candidates { classes: self.registry.classes.clone(), ..Candidates::default() };
         for (server, record) in self.state.chunk_servers() {
             let space = self.registry.space(server);
             if self.liveness(server) != ServerLiveness::Alive || space.free < FREE_BYTES_MIN {
@@ -258,8 +265,13 @@ impl View<'_> {
                 all.unusable.insert(server);
                 all.last_resort.insert(server);
             }
-            let (rack, host) = ((*record.rack).into(), host_of(&record.address).into());
-            all.servers.push(Candidate { server, rack, host, weight: space.total });
+            if !self.registry.has_spare_space(server) {
+                all.nearly_full.insert(server);
+            }
+            if self.state.server_mode(server).is_draining() {
+                all.draining.insert(server);
+            }
+            all.add(server, record, space.total);
         }
         all
     }
@@ -325,9 +337,9 @@ fn plan_slice(plan: &mut RepairPlan, info: &SliceInfo, view: View<'_>, targets: 
         if let Some(order) = drain::order(info, &from, view.state, targets) {
             plan.orders.push(order);
         } else if from.len() == info.parts.len()
-            && let Some((index, source, target)) = targets.spread(info, &from)
+            && let Some((reason, (index, source, target))) = targets.improve(info, &from)
         {
-            let (reason, spare, slice) = (Reason::Crowded, info.class.parity(), info.clone());
+            let (spare, slice) = (info.class.parity(), info.clone());
             plan.orders.push(Order { reason, spare, slice, index, source: Some(source), target, from });
         }
         return;

@@ -1,4 +1,4 @@
-//! Plans a rebalance: moves parts from fuller chunk servers to emptier ones. Pure.
+//! Plans a rebalance: moves parts from fuller disks to emptier ones of the same kind and with equal labels. Pure.
 //!
 //! A server's *utilisation* is the size of the parts that the state assigns to it, divided by the size of its disk.
 //! It does not depend on free space, which lags behind moves and deletions. A move never leaves its target fuller than
@@ -52,8 +52,7 @@ pub fn plan_rebalance(
 ) -> Option<RebalancePlan> {
     let rebalance = state.running_rebalance().filter(|_| awaited_server(state, registry, now).is_none())?;
     let mut planner = Planner::new(View { state, registry, now }, failures, rebalance);
-    let utilisations = || planner.loads.values().map(Load::utilisation);
-    if utilisations().max().zip(utilisations().min()).is_none_or(|(max, min)| !planner.exceeds(max, min)) {
+    if planner.is_balanced() {
         return Some(RebalancePlan { is_balanced: true, ..RebalancePlan::default() });
     }
     let mut slices = state.slices_from(from);
@@ -109,6 +108,16 @@ impl<'a> Planner<'a> {
         Self { view, failures, threshold_percent, candidates, loads, plan: RebalancePlan::default() }
     }
 
+    fn is_balanced(&self) -> bool {
+        let mut ranges = BTreeMap::new();
+        for (server, load) in &self.loads {
+            let (min, max) = ranges.entry(self.candidates.labels[server]).or_insert((u128::MAX, 0));
+            *min = load.utilisation().min(*min);
+            *max = load.utilisation().max(*max);
+        }
+        ranges.into_values().all(|(min, max)| !self.exceeds(max, min))
+    }
+
     /// Is the first utilisation above the second by more than the threshold?
     fn exceeds(&self, fuller: u128, emptier: u128) -> bool {
         fuller * 100 > emptier * u128::from(100 + self.threshold_percent)
@@ -155,6 +164,7 @@ impl<'a> Planner<'a> {
                         self.loads.get(&target.server).filter(|load| !load.gives && load.spare >= bytes)?;
                     let emptier = load.utilisation();
                     let is_allowed = self.exceeds(fuller, emptier)
+                        && self.candidates.labels[&target.server] == self.candidates.labels[&source]
                         && utilisation(load.bytes + bytes, load.total) <= afterwards
                         && !info.parts.contains(&Some(target.server))
                         && self.candidates.keeps_spread(info, source, target);

@@ -1,11 +1,14 @@
-//! Chooses the target servers of repairs and drains, and the parts that should move to another rack or host. Pure.
+//! Chooses the target servers of repairs and drains, and the parts that should move to another rack, host or pool. Pure.
 
-use super::Failures;
+use super::{Failures, Reason};
+use mooseng_core::class::Classes;
 use mooseng_core::id::ServerId;
+use mooseng_core::label::{DiskKind, Label, Labels};
 use mooseng_core::namespace::SliceInfo;
-use mooseng_core::placement::{Candidate, Placer};
+use mooseng_core::placement::{Candidate, Placer, host_of};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
+use mooseng_meta_state::ChunkServerRecord;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,9 +21,25 @@ pub(super) struct Candidates {
     pub(super) unusable: BTreeSet<ServerId>,
     /// The draining servers that would be usable otherwise.
     pub(super) last_resort: BTreeSet<ServerId>,
+    /// Those that get no misplaced parts for lack of space.
+    pub(super) nearly_full: BTreeSet<ServerId>,
+    pub(super) draining: BTreeSet<ServerId>,
+    pub(super) labels: BTreeMap<ServerId, (DiskKind, Labels)>,
+    pub(super) classes: Arc<Classes>,
 }
 
 impl Candidates {
+    pub(super) fn add(&mut self, server: ServerId, record: &ChunkServerRecord, weight: u64) {
+        let host = host_of(&record.address).into();
+        self.servers.push(Candidate { server, rack: (*record.rack).into(), host, weight });
+        self.labels.insert(server, (record.kind, record.labels));
+    }
+
+    /// Is this a registered disk outside the pool?
+    pub(super) fn is_outside(&self, server: ServerId, pool: Option<Label>) -> bool {
+        pool.is_some() && self.labels.get(&server).is_some_and(|(kind, labels)| !kind.is_in(*labels, pool))
+    }
+
     pub(super) fn is_usable(&self, candidate: &Candidate) -> bool {
         !self.unusable.contains(&candidate.server)
     }
@@ -92,7 +111,53 @@ impl<'a> Targets<'a> {
         })
     }
 
-    /// Chooses a part of a healthy slice that should move. Returns its index, its server and its target. Each move
+    /// Chooses a part of a healthy slice that should move, as [`Self::spread`] does, and says why.
+    pub(super) fn improve(
+        &self,
+        info: &SliceInfo,
+        parts: &[(u8, ServerId)],
+    ) -> Option<(Reason, (u8, ServerId, ServerId))> {
+        let spread = self.spread(info, parts).map(|chosen| (Reason::Crowded, chosen));
+        spread.or_else(|| Some((Reason::Misplaced, self.return_to_pool(info, parts)?)))
+    }
+
+    /// A part crowds a rack or host in its pool only if the pool has no better disk, not even a lost or full one.
+    fn return_to_pool(&self, info: &SliceInfo, parts: &[(u8, ServerId)]) -> Option<(u8, ServerId, ServerId)> {
+        let all = &self.candidates;
+        let pool = plant!("misplaced-parts-stay", all.classes.pool_of(info.format), None);
+        let is_vacant = |target: &Candidate| {
+            !all.is_outside(target.server, pool)
+                && !all.draining.contains(&target.server)
+                && !info.parts.contains(&Some(target.server))
+        };
+        parts.iter().filter(|(_, server)| all.is_outside(*server, pool)).find_map(|&(index, source)| {
+            let crowding = |target: &Candidate| all.crowding(info, source, target);
+            let best = all.servers.iter().filter(|target| is_vacant(target)).map(crowding).min()?;
+            let bearable = best.max(crowding(all.get(source)?));
+            let target = self.pick_other(info, source, |target| {
+                is_vacant(target) && !all.nearly_full.contains(&target.server) && crowding(target) <= bearable
+            })?;
+            Some((index, source, target))
+        })
+    }
+
+    /// Like [`Self::pick_other`], but a part in its pool stays there.
+    fn pick_to_spread(
+        &self,
+        info: &SliceInfo,
+        source: ServerId,
+        is_better: impl Fn(&Candidate) -> bool,
+    ) -> Option<ServerId> {
+        let pool = self.candidates.classes.pool_of(info.format);
+        // A new leader may lack the definition, and so not know the pool.
+        self.candidates.classes.target(info.format.class, 0, false)?;
+        let is_outside = |server| self.candidates.is_outside(server, pool);
+        self.pick_other(info, source, |target| {
+            (!is_outside(target.server) || is_outside(source)) && is_better(target)
+        })
+    }
+
+    /// Chooses a part that crowds a rack or host. Returns its index, its server and its target. Each move
     /// makes racks more even, or else hosts, so no part moves back and forth.
     pub(super) fn spread(
         &self,
@@ -117,7 +182,7 @@ impl<'a> Targets<'a> {
         let is_crowded = |server| self.rack(server).and_then(|rack| per_rack.get(rack)) == Some(&most);
         let may_move = |server| is_crowded(server) || plant!("spread-moves-part-of-any-rack", false, true);
         let (index, source) = parts.iter().copied().rfind(|(_, server)| may_move(*server))?;
-        Some((index, source, self.pick_other(info, source, |target| has_fewer(&target.rack))?))
+        Some((index, source, self.pick_to_spread(info, source, |target| has_fewer(&target.rack))?))
     }
 
     fn spread_hosts(&self, info: &SliceInfo, parts: &[(u8, ServerId)]) -> Option<(u8, ServerId, ServerId)> {
@@ -130,7 +195,7 @@ impl<'a> Targets<'a> {
         parts.iter().rev().find_map(|&(index, source)| {
             let crowding = |target: &Candidate| self.candidates.crowding(info, source, target);
             let before = crowding(self.candidates.get(source)?);
-            Some((index, source, self.pick_other(info, source, |target| crowding(target) < before)?))
+            Some((index, source, self.pick_to_spread(info, source, |target| crowding(target) < before)?))
         })
     }
 
@@ -157,7 +222,7 @@ impl<'a> Targets<'a> {
         Some(&self.candidates.get(server)?.rack)
     }
 
-    /// The best usable server for one more part beside those at `taken`.
+    /// The best usable server for one more part beside those at `taken`. The pool of the slice comes first.
     fn place(
         &self,
         info: &SliceInfo,
@@ -165,6 +230,19 @@ impl<'a> Targets<'a> {
         usable: impl Fn(&Candidate) -> bool,
     ) -> Option<ServerId> {
         let placer = self.placer.get_or_init(|| Placer::new(self.candidates.servers.iter().cloned()));
-        placer.place(info.slice, taken, usable).next()
+        let within = |pool| {
+            let suits = |disk: &Candidate| !self.candidates.is_outside(disk.server, pool) && usable(disk);
+            placer.place(info.slice, taken, suits).next()
+        };
+        let all = &self.candidates;
+        let Some(label) = all.classes.pool_of(info.format) else { return within(None) };
+        let is_absent = |disk| {
+            all.unusable.contains(&disk)
+                && !all.draining.contains(&disk)
+                && !all.is_outside(disk, Some(label))
+        };
+        within(Some(label))
+            .filter(|best| !placer.crowds_for_lack_of(*best, taken, is_absent))
+            .or_else(|| within(None))
     }
 }

@@ -121,13 +121,14 @@ impl MaintenanceRound<'_> {
         let mut taken = std::mem::take(crowding);
         let sweep_max = self.server.config.maintenance.slices_max;
         let job = move |state: &State| {
-            taken.update(state, sweep_max);
+            taken.update(state, &known.registry.classes, sweep_max);
             let suspects = repair::suspects(state, &known.registry, &taken, known.now, from);
             let batch = Batch::new(state, suspects, known.slices_max);
             (repair::plan(state, &known.registry, &known.failures, known.now, &batch), taken)
         };
         let (plan, updated) = self.compute(job).await;
         *crowding = updated;
+        *self.tables.misplaced() = crowding.misplaced_bytes().clone();
         plan
     }
 

@@ -69,7 +69,7 @@ impl Planners {
         let expected = model.begin(view, history, self.slices_max);
         let from = pass.begin_batch(repair::lost_servers(state, registry, now));
         same("the first slice of the batch", from, model.from)?;
-        self.crowding.update(state, usize::MAX);
+        self.crowding.update(state, &registry.classes, usize::MAX);
         check_suspects(view, &self.crowding, history, from)?;
         let batch = Batch::new(state, state.slices_from(from).map(|info| info.slice), self.slices_max);
         let mut plan = repair::plan(state, registry, failures, now, &batch);

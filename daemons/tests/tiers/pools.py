@@ -1,0 +1,51 @@
+"""Pools: where parts go while a pool has space, while it is full, and after a change of labels."""
+import errno
+import os
+
+from cluster import MIB, write
+from harness import run, wait_until
+
+
+def holders(cluster):
+    return {disk["server"] for disk in cluster.status()["chunk_servers"] if disk.get("parts", 1)}
+
+
+def parts_follow_their_pool(cluster):
+    point = cluster.start(chunks=4, chunk_mib=512)
+    for disk in 101, 102:
+        cluster.run(f"node label {disk} fast")
+    for name, redundancy in ("loose", "copies=2"), ("exact", "copies=2,strict"):
+        cluster.run(f"class define {name}", f"{redundancy} on=fast")
+        (point / name).mkdir()
+        cluster.run(f"class set /{name} {name}")
+    cluster.check_refused("needs 2 disks", "node label 102 fast --remove")
+    data = os.urandom(16 * MIB)
+    write(point / "loose/first", data)
+    write(point / "exact/first", data)
+    assert holders(cluster) == {101, 102}
+
+    filler = cluster.root / "data/chunk-102/filler"
+    space = os.statvfs(filler.parent)
+    run("fallocate", "-l", str(space.f_bavail * space.f_frsize - MIB), filler)
+    wait_until("status names the full pool", lambda: "fast" in cluster.attempt("status").stdout)
+    write(point / "loose/second", data)
+    assert holders(cluster) - {101, 102}
+    try:
+        write(point / "exact/second", data)
+        raise AssertionError("a strict class has left its pool")
+    except OSError as error:
+        assert error.errno == errno.ENOSPC, error
+    (point / "exact/second").unlink()
+
+    with cluster.faults():
+        filler.unlink()
+        wait_until("the misplaced parts have returned", lambda: holders(cluster) == {101, 102})
+        cluster.run("node label 103 fast")
+        cluster.run("node label 102 fast --remove")
+        wait_until("the parts have followed the label", lambda: holders(cluster) == {101, 103})
+    fresh = cluster.mount("fresh")
+    assert all((fresh / path).read_bytes() == data for path in ("loose/first", "loose/second", "exact/first"))
+    cluster.run("fsck")
+
+
+CASES = [parts_follow_their_pool]
