@@ -9,6 +9,7 @@ use crate::{Fact, Observation, Oracle, Promise, Violation};
 use mooseng_core::event::Event;
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::{PartId, ServerId, SliceId};
+use mooseng_core::label::{DiskKind, Labels};
 use mooseng_meta_maintenance::registry::ServerLiveness;
 use mooseng_meta_maintenance::repair::Reason;
 use mooseng_meta_state::Rebalance;
@@ -33,6 +34,7 @@ struct Circumstances {
     damaged: BTreeSet<PartId>,
     /// The servers that take part, and whether each has ample space.
     servers: Vec<(ServerId, bool)>,
+    labels: Vec<(DiskKind, Labels)>,
 }
 
 /// The bytes of parts on each live server that is not draining.
@@ -70,8 +72,9 @@ impl<'a> Loads<'a> {
     }
 
     fn exceeds(&self, source: ServerId, target: ServerId) -> bool {
-        self.bytes[&source] * self.total(target) * 100
-            > self.bytes[&target] * self.total(source) * (100 + self.threshold_percent)
+        self.round.labels.get(&source) == self.round.labels.get(&target)
+            && self.bytes[&source] * self.total(target) * 100
+                > self.bytes[&target] * self.total(source) * (100 + self.threshold_percent)
     }
 
     fn pairs(&self) -> impl Iterator<Item = (ServerId, ServerId)> {
@@ -91,7 +94,7 @@ impl<'a> Loads<'a> {
         } else if in_rack(info, racks, source, target) > in_rack(info, racks, source, source) {
             "that crowds a rack"
         } else if !self.exceeds(source, target) {
-            "both are within the threshold"
+            "both are within the threshold, or their labels differ"
         } else if (self.bytes[&target] + bytes) * self.total(source)
             > (self.bytes[&source] - bytes) * self.total(target)
         {
@@ -112,6 +115,7 @@ impl<'a> Loads<'a> {
         Circumstances {
             slices: self.round.slices.iter().map(|info| info.slice).collect(),
             damaged: self.round.damaged.clone(),
+            labels: self.round.labels.values().copied().collect(),
             servers: self.bytes.keys().map(|server| (*server, self.has_free(*server, 2))).collect(),
         }
     }

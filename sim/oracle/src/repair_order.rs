@@ -9,6 +9,7 @@ use crate::{Fact, Observation, Oracle, Promise, Violation};
 use mooseng_core::event::Event;
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::{GroupId, PartId, ServerId, SliceId};
+use mooseng_core::label::{DiskKind, Labels};
 use mooseng_core::probe;
 use mooseng_meta_maintenance::registry::ServerLiveness;
 use mooseng_meta_maintenance::repair::{Reason, RepairRound};
@@ -26,6 +27,7 @@ pub struct PlannedRound {
     pub(super) servers: BTreeMap<ServerId, (ServerLiveness, u64)>,
     pub(super) modes: BTreeMap<ServerId, ServerMode>,
     pub(super) racks: BTreeMap<ServerId, String>,
+    pub(super) labels: BTreeMap<ServerId, (DiskKind, Labels)>,
     pub(super) slices: Vec<SliceInfo>,
     pub(super) damaged: BTreeSet<PartId>,
     /// The first slice of this batch, and of the next.
@@ -75,6 +77,7 @@ impl PlannedRound {
                 .collect(),
             modes: state.server_modes().collect(),
             racks: state.chunk_servers().map(|(server, record)| (server, record.rack.to_string())).collect(),
+            labels: state.chunk_servers().map(|(server, disk)| (server, (disk.kind, disk.labels))).collect(),
             indexes: orders.iter().map(|order| order.index).collect(),
             reasons: orders.iter().map(|order| order.reason).collect(),
             rebalance: state.running_rebalance(),

@@ -1,14 +1,16 @@
-//! The final check that the parts of each slice lie in different racks.
+//! The final check that the parts of each slice lie in different racks of its pool.
 
 use super::drains::wait_for_moves;
 use super::{Selected, Workload};
 use crate::ClusterRun;
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::GroupId;
+use mooseng_core::label::Label;
 use mooseng_meta_state::State;
 use mooseng_sim_oracle::Fact;
 use mooseng_sim_oracle::racks::find_crowded;
 use mooseng_sim_plan::FaultBudget;
+use std::collections::BTreeSet;
 
 struct Racks;
 
@@ -21,20 +23,31 @@ impl Workload for Racks {
     /// Reports where the parts lie once repair has spread them over the servers that stay.
     fn check(&mut self, run: &mut ClusterRun<'_>) {
         let all = run.chunk_servers.racks();
-        let placed = |state: &State| {
+        let Some(root) = run.servers.newest_state(&mut run.sim, GroupId::ROOT) else { return };
+        let classes = root.classes();
+        let placed = |state: &State, pool: Option<Label>| {
             let mut racks = all.clone();
-            racks.retain(|server, _| !state.server_mode(*server).is_draining());
-            let stays =
-                |info: &SliceInfo| info.parts.iter().flatten().all(|server| racks.contains_key(server));
+            racks.retain(|server, _| {
+                !state.server_mode(*server).is_draining()
+                    && root.chunk_server(*server).map_or(pool.is_none(), |disk| disk.is_in(pool))
+            });
+            let stays = |info: &SliceInfo| {
+                classes.pool_of(info.format) == pool
+                    && info.parts.iter().flatten().all(|server| racks.contains_key(server))
+            };
             (state.slices_from(None).filter(stays).collect::<Vec<_>>(), racks)
         };
-        let is_done = |state: &State| {
-            let (slices, racks) = placed(state);
-            slices.iter().all(|info| find_crowded(info, &racks).is_none())
-        };
-        for group in (1..=run.plan.topology.groups.into()).map(GroupId) {
-            if let Some((slices, racks)) = wait_for_moves(run, group, is_done).as_ref().map(placed) {
-                run.record.report(Fact::Placed { slices: &slices, racks: &racks });
+        let stages = classes.0.values().flat_map(|definition| &definition.stages);
+        for pool in BTreeSet::from_iter(stages.map(|stage| stage.pool).chain([None])) {
+            let is_done = |state: &State| {
+                let (slices, racks) = placed(state, pool);
+                slices.iter().all(|info| find_crowded(info, &racks).is_none())
+            };
+            for group in (1..=run.plan.topology.groups.into()).map(GroupId) {
+                if let Some(state) = wait_for_moves(run, group, is_done) {
+                    let (slices, racks) = placed(&state, pool);
+                    run.record.report(Fact::Placed { slices: &slices, racks: &racks });
+                }
             }
         }
     }
