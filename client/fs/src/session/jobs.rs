@@ -1,34 +1,19 @@
 //! Asks the groups in turn for compaction jobs.
 
 use super::link::Target;
-use super::{Session, malformed};
+use super::{Session, SessionInner, malformed};
 use crate::error::ClientError;
 use crate::file::compactor::NextJob;
 use mooseng_core::id::GroupId;
 use mooseng_net::convert::{self, put_group};
 use mooseng_net::proto::cluster::{ClusterClient, NextJobReply, NextJobRequest};
-use std::collections::BTreeSet;
 
-/// About how many idle groups one round asks.
-const IDLE_PER_ROUND: usize = 16;
-
-/// The groups without recent changes. They take turns.
-#[derive(Default)]
-pub(super) struct IdleGroups {
-    numbers: BTreeSet<u64>,
-    round: u64,
-}
-
-impl IdleGroups {
-    /// Keeps the group that was asked last, which may wait for a finished job.
-    fn thin_out(&mut self, groups: &mut Vec<GroupId>, last: Option<GroupId>) {
-        self.round += 1;
-        let rounds = self.numbers.len().div_ceil(IDLE_PER_ROUND) as u64;
-        groups.retain(|group| {
-            !self.numbers.contains(&group.0)
-                || Some(*group) == last
-                || group.0 % rounds == self.round % rounds
-        });
+impl SessionInner {
+    /// False if this is a worker that leaves the group to others.
+    pub(super) fn attends(&self, group: GroupId) -> bool {
+        group == GroupId::ROOT
+            || self.job_groups.as_ref().is_none_or(|groups| groups.contains(&group.0))
+            || self.links.get(&group).is_some_and(|link| link.finished_job != 0)
     }
 }
 
@@ -44,10 +29,12 @@ impl Session {
         }
         let mut round = vec![GroupId::ROOT];
         round.extend(map.servers.keys().filter(|group| **group != GroupId::ROOT));
-        self.shared.lock().idle_groups.thin_out(&mut round, last);
         round.sort_by_key(|group| Some(*group) <= last);
         let mut idle = NextJob { job: None, bytes: 0, bytes_dead: 0, scanning: false, awaited: false };
         for group in round {
+            if !self.shared.lock().attends(group) {
+                continue;
+            }
             self.shared.lock().asked_for_job = Some(group);
             let finished = self.shared.with_link(group, |link, _| std::mem::take(&mut link.finished_job));
             let next = self.next_job_of(group, finished).await?;
@@ -67,11 +54,12 @@ impl Session {
         let call = self.shared.call_at(Target::Group(group), |client, deadline, _| async move {
             ClusterClient::new(client.channel().clone()).next_job(&request, deadline).await
         });
-        let (NextJobReply { job, bytes, bytes_dead, scanning, awaited, proofs, idle_groups }, inline) =
-            call.await?.reply;
+        let result = call.await;
         if group == GroupId::ROOT {
-            self.shared.lock().idle_groups.numbers = idle_groups.into_iter().collect();
+            // Without the root group, no worker would replace a dead one.
+            self.shared.lock().job_groups = result.as_ref().ok().map(|timed| timed.reply.0.groups.clone());
         }
+        let (NextJobReply { job, bytes, bytes_dead, scanning, awaited, proofs, .. }, inline) = result?.reply;
         self.shared.keep_proofs(proofs);
         let job = job.map(|job| convert::job(job, inline)).transpose().map_err(malformed)?;
         Ok(NextJob { job, bytes, bytes_dead, scanning, awaited })

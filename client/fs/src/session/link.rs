@@ -105,8 +105,9 @@ impl SessionShared {
 
     /// Should a session without a cache ask the group whether it wants the list of open files?
     pub(super) fn take_check_in(&self, group: GroupId) -> bool {
-        self.with_link(group, |link, _| std::mem::take(&mut link.is_awaited))
-            || self.lock().links.len() <= POLLED_MAX
+        let is_awaited = self.with_link(group, |link, _| std::mem::take(&mut link.is_awaited));
+        let inner = self.lock();
+        is_awaited || inner.links.len() <= POLLED_MAX && inner.attends(group)
     }
 
     /// When a link was last used, if it should end.

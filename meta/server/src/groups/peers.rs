@@ -112,6 +112,7 @@ impl MetaServer {
         // Moves and restrictions are sent even if no group is due.
         let has_news = !moves.is_empty() || restrictions != Restrictions::default();
         let alone = (led.is_empty() && has_news).then_some(led);
+        let now = self.env.clock().now();
         for batch in led.chunks(REPORTS_MAX).chain(alone) {
             let groups = batch.iter().map(|LedGroup { view, state, .. }| GroupReport {
                 survey: Some(group_survey(state.group(), self.identity.server, view)),
@@ -121,6 +122,9 @@ impl MetaServer {
                 trash_bytes: GroupTrash::of(state, self.env.clock().wall()).bytes,
                 trash_owner_bytes: GroupTrash::of(state, self.env.clock().wall()).owner_bytes,
                 is_deleting: is_deleting(state),
+                has_backlog: self
+                    .tables(state.group())
+                    .with_progress(|progress| now < progress.backlog_until),
                 awaited_sessions: self.known_groups.reports().awaited(state.group()),
             });
             let reports = GroupReports {
@@ -147,6 +151,9 @@ impl MetaServer {
                     is_deleting: report.is_deleting,
                 };
                 self.with_registry(|registry| registry.trash.report(group, trash, self.env.clock().now()));
+                if report.has_backlog {
+                    self.tables(GroupId::ROOT).workers().report_backlog(group, self.env.clock().now());
+                }
             }
             self.known_groups.add_report(report);
         }
