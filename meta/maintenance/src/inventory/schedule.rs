@@ -2,7 +2,7 @@
 //!
 //! A store is opened only when its server starts. So an emptied, replaced or outdated disk always comes with a new
 //! incarnation, and the leader compares that at once. It does the same after its election, after a server's silence,
-//! and when slots arrive. Otherwise the servers take turns.
+//! and when slots arrive. Otherwise the servers take turns, one in each round.
 
 use crate::registry::{Registry, ServerLiveness};
 use mooseng_core::id::ServerId;
@@ -13,8 +13,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 const RUNNING_MAX: usize = 64;
-/// All servers get a turn within this many rounds.
-const CYCLE_ROUNDS: usize = 120;
 /// Slots with uncommitted writes or garbage always differ. These pauses limit what listing them costs.
 const REST_PER_PART: Duration = Duration::from_millis(1);
 const REST_PER_PAGE: Duration = Duration::from_millis(10);
@@ -60,10 +58,8 @@ impl Schedule {
             }
         }
         urgent.sort_unstable();
-        rested.sort_unstable();
-        rested.truncate(self.turns.len().div_ceil(CYCLE_ROUNDS));
         let running = self.turns.values().filter(|turn| turn.is_running).count();
-        let chosen = rested.into_iter().chain(urgent).take(RUNNING_MAX - running);
+        let chosen = rested.into_iter().min().into_iter().chain(urgent).take(RUNNING_MAX - running);
         let servers = Vec::from_iter(chosen.map(|(_, server)| server));
         for server in &servers {
             self.turns
