@@ -5,7 +5,7 @@
 //! rate. Placement draws that first, and looks at the disks only of the hosts that win.
 //!
 //! Failure domains take priority over waits: a part goes to a rack with the fewest parts of its slice, and among
-//! those racks to a host with the fewest. The caller filters by liveness and space, which changes no wait.
+//! those racks to a host with the fewest. The caller filters by pool, liveness and space, which changes no wait.
 
 use crate::id::{ServerId, SliceId};
 use crate::random::mix;
@@ -15,6 +15,11 @@ use std::sync::Arc;
 
 /// A server with less free space gets no new parts from clients.
 pub const FREE_BYTES_MIN: u64 = 64 << 20;
+
+/// Parts that could stay where they are come to a disk of this size only while it has this much free.
+pub fn spare_bytes_min(total: u64) -> u64 {
+    2 * FREE_BYTES_MIN + total / 100
+}
 
 /// A disk considered for placement.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -116,6 +121,23 @@ impl Placer {
                 }));
             }
         })
+    }
+
+    /// Would a part on `server` share its host with more parts than on a vacant disk for which `is_absent` holds? Then
+    /// the part is safer outside its pool, until that disk returns.
+    pub fn crowds_for_lack_of(
+        &self,
+        server: ServerId,
+        taken: &[ServerId],
+        is_absent: impl Fn(ServerId) -> bool,
+    ) -> bool {
+        let held = Vec::from_iter(taken.iter().filter_map(|server| self.locations.get(server)));
+        let on_host = |location: &Location| held.iter().filter(|part| part.host == location.host).count();
+        let own = self.locations.get(&server).map_or(0, on_host);
+        own > 0
+            && self.locations.iter().any(|(other, location)| {
+                on_host(location) < own && !taken.contains(other) && is_absent(*other)
+            })
     }
 
     /// Adds a new part to the crowding of its neighbours.

@@ -141,6 +141,7 @@ impl Fetch {
 
     /// Marks the reads in flight as slow, which allows hedged reads of other parts.
     pub(super) fn mark_slow(&mut self) {
+        probe!("a read is hedged");
         for state in &mut self.states {
             if let PartState::InFlight { slow } = state {
                 *slow = true;

@@ -3,22 +3,29 @@
 //!
 //! Pure state machines make the decisions: [`upload`] (placement), [`fetch`] (choosing and decoding parts),
 //! [`table`] (server health). [`servers`] sends the RPCs, and this file runs them concurrently.
+//! All of those see only stored bytes. Above them, [`writing`] and [`reading`] convert plain bytes with [`blocks`].
 
 mod authorizer;
 mod batch;
+pub mod blocks;
+mod buckets;
 mod encode;
 mod error;
 mod fetch;
+mod reading;
 mod rectangle;
-pub(crate) mod server_source;
+mod server_source;
 mod servers;
 mod table;
 mod upload;
+mod writing;
 
 pub use authorizer::Authorizer;
 pub use error::DataError;
 pub use mooseng_core::placement::FREE_BYTES_MIN;
+pub(crate) use table::required_pool;
 pub use table::{ListedServer, ServerList};
+pub(crate) use writing::scaled;
 
 use crate::error::ClientError;
 use bytes::Bytes;
@@ -26,12 +33,12 @@ use fetch::{Fetch, FetchStatus, RetryReason};
 use futures::channel::mpsc;
 use futures::future::{Either, select};
 use futures::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
-use mooseng_core::capability::is_restricted;
-use mooseng_core::class::{SLICE_BYTES_MAX, StorageClass};
+use mooseng_core::class::{FileClass, LEAF_BYTES, SLICE_BYTES_MAX, SliceTarget, StorageClass};
 use mooseng_core::env::{Env, sleep, timeout};
 use mooseng_core::erasure::Layout;
-use mooseng_core::extent::{NewSlice, SliceInfo};
+use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::{ServerId, SliceId};
+use mooseng_core::time::Instant;
 use mooseng_net::rpc::ChannelConfig;
 use mooseng_net::rpc::backoff::BackoffConfig;
 use rectangle::{Rectangle, Strip, join, split};
@@ -39,7 +46,7 @@ use servers::ServerChannels;
 use std::future::Future;
 use std::pin::pin;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use upload::{SliceUpload, UploadStatus};
 
@@ -86,7 +93,7 @@ impl Default for SliceStoreConfig {
         Self {
             rack: "".into(),
             channel: ChannelConfig::default(),
-            put_bytes_max: 1 << 20,
+            put_bytes_max: (rectangle::LEAVES_MAX * LEAF_BYTES) as usize,
             put_timeout: Duration::from_secs(3),
             read_timeout: Duration::from_secs(1),
             write_max: Duration::from_secs(30),
@@ -100,7 +107,7 @@ impl Default for SliceStoreConfig {
     }
 }
 
-/// A byte range of a slice.
+/// A range of a slice: of its plain bytes, or below [`reading`] of its stored bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct SliceRange<'a> {
     pub info: &'a SliceInfo,
@@ -109,14 +116,10 @@ pub struct SliceRange<'a> {
 }
 
 /// Reads and writes slices. Clones share the channels and the server table.
+#[derive(Clone)]
 pub struct SliceStore {
     servers: Arc<ServerChannels>,
-}
-
-impl Clone for SliceStore {
-    fn clone(&self) -> Self {
-        Self { servers: self.servers.clone() }
-    }
+    tables: Arc<Mutex<reading::TableCache>>,
 }
 
 impl SliceStore {
@@ -130,47 +133,39 @@ impl SliceStore {
         let (refresh, refreshes) = mpsc::channel(0);
         let servers = Arc::new(ServerChannels::new(env, config, refresh, source.authorizer()));
         env.spawn("table of chunk servers", refresh_table(Arc::downgrade(&servers), source, refreshes));
-        Self { servers }
+        Self { servers, tables: Arc::default() }
     }
 
     /// Were too many chunk servers full for this class when the table was fetched last?
-    pub fn is_full(&self, class: StorageClass) -> bool {
-        let full = self.servers.with_table(|table, _| table.is_full(class.parts_to_commit().into()));
+    pub fn is_full(&self, class: FileClass) -> bool {
+        let Some(target) = self.current_target(class) else { return false };
+        let full = self.servers.with_table(|table, _| table.is_full(target.format.redundancy, target.pool));
         if full {
             self.servers.request_refresh();
         }
         full
     }
 
-    /// A low estimate of the bytes that still fit, if each slice needs this many servers, or else all.
-    pub fn free_bytes(&self, servers: usize) -> u64 {
-        self.servers.with_table(|table, _| table.free_bytes(servers))
+    /// A low estimate of the bytes of a class that still fit. Without a class, each slice needs all servers.
+    pub fn free_bytes(&self, class: Option<FileClass>) -> u64 {
+        let Some(SliceTarget { format, pool, .. }) = class.map(|class| self.likely_target(class)) else {
+            return self.servers.with_table(|table, _| table.free_bytes(usize::MAX, None));
+        };
+        let strict_pool = if format.redundancy.strict() { pool } else { None };
+        let servers = format.redundancy.parts_to_commit().into();
+        self.servers.with_table(|table, _| table.free_bytes(servers, strict_pool))
     }
 
-    /// Writes a slice. Its id must be unused, even by a failed attempt. The returned parts are durable.
-    pub async fn write_slice(
+    /// Stores the parts of a slice, and returns the server of each durable one.
+    async fn upload(
         &self,
         slice: SliceId,
         class: StorageClass,
-        bytes: Bytes,
-    ) -> Result<NewSlice, DataError> {
-        assert!(bytes.len() <= SLICE_BYTES_MAX as usize, "a slice of {} bytes", bytes.len());
+        parts: &[encode::Encoded],
+        choose: impl Fn(&table::ServerTable, Instant) -> table::UploadTargets,
+    ) -> Result<Vec<Option<ServerId>>, DataError> {
         let servers = &*self.servers;
-        let length = bytes.len() as u32;
-        let class = class.for_length(length);
-        let work = bytes.len() / usize::from(class.data()) * usize::from(class.parts());
-        let must_prove = servers.env.net().identity().is_some_and(|own| is_restricted(&own.principal));
-        let encode = move || {
-            let mut parts = encode::encode(slice, class, &bytes);
-            let digest = if must_prove {
-                encode::add_cross_checksum(Layout::new(class, length), &mut parts)
-            } else {
-                encode::trusted_digest(&parts)
-            };
-            (parts, Some(digest))
-        };
-        let (parts, digest) = servers.env.compute(work, encode).await;
-        let targets = || servers.with_table(|table, now| table.targets(parts.len(), now));
+        let targets = || servers.with_table(&choose);
         let deadline = servers.now() + servers.config.write_max;
         let mut upload = SliceUpload::new(slice, class, targets());
         let mut sends = FuturesUnordered::new();
@@ -187,9 +182,7 @@ impl SliceStore {
                     Some((_, _, Err(refusal))) => return Err(DataError::Refused { slice, refusal }),
                     None => unreachable!("a put is in flight"),
                 },
-                UploadStatus::Durable(parts) => {
-                    return Ok(NewSlice { digest, ..NewSlice::stored(slice, class, length, parts) });
-                }
+                UploadStatus::Durable(parts) => return Ok(parts),
                 UploadStatus::Failed(error) => return Err(error),
                 UploadStatus::Retry => {
                     rounds += 1;
@@ -218,8 +211,8 @@ impl SliceStore {
         }
     }
 
-    /// Reads and verifies a range of a slice. The result is short only at the end of the slice.
-    pub async fn read(&self, info: &SliceInfo, offset: u32, length: u32) -> Result<Bytes, DataError> {
+    /// Reads and verifies a range of stored bytes. The result is short only at the end of the slice.
+    async fn read_stored(&self, info: &SliceInfo, offset: u32, length: u32) -> Result<Bytes, DataError> {
         if info.is_inline() {
             return read_inline(info, offset, length);
         }
@@ -237,15 +230,15 @@ impl SliceStore {
         Ok(join(&layout, offset.min(info.length), length, &strips.concat()))
     }
 
-    /// Reads several ranges as [`Self::read`] does. Short ranges on one server share a call.
-    pub async fn read_many(&self, ranges: &[SliceRange<'_>]) -> Result<Vec<Bytes>, DataError> {
+    /// Reads several ranges as [`Self::read_stored`] does. Short ranges on one server share a call.
+    pub(crate) async fn read_many_stored(&self, ranges: &[SliceRange<'_>]) -> Result<Vec<Bytes>, DataError> {
         if let [range] = ranges {
-            return Ok(vec![self.read(range.info, range.offset, range.length).await?]);
+            return Ok(vec![self.read_stored(range.info, range.offset, range.length).await?]);
         }
         let SliceStoreConfig { rack, reads_max, .. } = &self.servers.config;
         let batches = self.servers.with_table(|table, now| {
-            batch::plan(ranges, |info| {
-                let mut parts = table.order(info.slice, &info.parts, rack, self.servers.salt, now);
+            batch::plan(ranges, table, |info| {
+                let mut parts = table.order(info.stored_id(), &info.parts, rack, self.servers.salt, now);
                 let server = |part: &u8| info.parts[usize::from(*part)];
                 parts.retain(|part| server(part).is_some_and(|server| table.is_healthy(server, now)));
                 parts
@@ -258,7 +251,7 @@ impl SliceStore {
         }
         let missing = ranges.iter().zip(&found).filter(|(_, found)| found.is_none());
         let reads: Vec<_> =
-            missing.map(|(range, _)| self.read(range.info, range.offset, range.length)).collect();
+            missing.map(|(range, _)| self.read_stored(range.info, range.offset, range.length)).collect();
         let read: Vec<Bytes> = stream::iter(reads).buffered(*reads_max).try_collect().await?;
         let mut read = read.into_iter();
         Ok(found.into_iter().filter_map(|found| found.or_else(|| read.next())).collect())
@@ -271,7 +264,7 @@ impl SliceStore {
         rectangle: Rectangle,
     ) -> Result<Vec<Strip>, DataError> {
         let servers = &*self.servers;
-        let (rack, slice) = (&servers.config.rack, info.slice);
+        let (rack, slice) = (&servers.config.rack, info.stored_id());
         let order = servers.with_table(|table, now| table.order(slice, &info.parts, rack, servers.salt, now));
         let mut fetch = Fetch::new(slice, layout, rectangle, &info.parts, order);
         let deadline = servers.now() + servers.config.read_max;

@@ -1,44 +1,78 @@
-//! The client's table of chunk servers: addresses, free space and health. Pure: server lists, call results
+//! The client's table of chunk servers: addresses, pools, free space and health. Pure: server lists, call results
 //! and the time are arguments.
 
+use super::buckets::{self, BucketTable};
+use mooseng_core::class::{Classes, StorageClass};
 use mooseng_core::env::Address;
 use mooseng_core::id::{ServerId, SliceId};
+use mooseng_core::label::{DiskKind, Label, Labels};
 use mooseng_core::placement::{Candidate, FREE_BYTES_MIN, Placer, host_of};
+use mooseng_core::plant;
 use mooseng_core::random::mix;
 use mooseng_core::time::Instant;
+use mooseng_net::buckets::ListedBuckets;
+use mooseng_net::disks::space_of;
+use mooseng_net::proto::cluster::PoolSpace;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct ServerList {
     pub servers: Vec<ListedServer>,
+    pub buckets: ListedBuckets,
     /// The data in the trash, without redundancy. If this is set, a full server will soon have space.
     pub reclaimable: Option<u64>,
+    pub pools: Vec<PoolSpace>,
+    pub classes: Classes,
+    pub has_default_key: bool,
 }
 
 impl From<Vec<ListedServer>> for ServerList {
     fn from(servers: Vec<ListedServer>) -> Self {
-        Self { servers, reclaimable: None }
+        Self { servers, ..Self::default() }
     }
 }
 
-/// A chunk server as the metadata service sees it.
+/// A disk as the metadata service sees it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ListedServer {
     pub server: ServerId,
+    /// The chunk server that has the disk.
+    pub process: ServerId,
     pub address: Address,
     pub rack: Arc<str>,
     /// Disk capacity in bytes; 0 if not reported yet.
     pub total: u64,
+    /// It only shows whether the disk is full: one with space to spare counts as empty.
     pub free: u64,
-    /// Identifies the file system that `total` and `free` describe; 0: not shared with another server.
-    pub disk: u64,
+    pub kind: DiskKind,
+    pub labels: Labels,
     pub alive: bool,
     pub draining: bool,
 }
 
 impl ListedServer {
+    /// A live and empty flash disk of 1 TiB with a process of its own.
+    pub fn new(server: ServerId, address: Address, rack: &str) -> Self {
+        Self {
+            server,
+            process: server,
+            address,
+            rack: rack.into(),
+            total: 1 << 40,
+            free: 1 << 40,
+            kind: DiskKind::Flash,
+            labels: Labels::default(),
+            alive: true,
+            draining: false,
+        }
+    }
+
+    fn is_in(&self, pool: Option<Label>) -> bool {
+        self.kind.is_in(self.labels, pool)
+    }
+
     fn has_space(&self) -> bool {
         self.total == 0 || self.free >= FREE_BYTES_MIN
     }
@@ -66,6 +100,9 @@ const SUSPECT_MIN: Duration = Duration::from_millis(500);
 const SUSPECT_MAX: Duration = Duration::from_secs(16);
 /// Each sample has a weight of 1/`SMOOTHING` in the moving average of the latency.
 const SMOOTHING: u32 = 8;
+/// A read from a spinning disk may wait for several seeks, or for a batch of writes.
+const SPINNING_HEDGE_MIN: Duration = Duration::from_millis(100);
+const SPINNING_TIMEOUT_FACTOR: u32 = 4;
 
 /// The consecutive failures of a server.
 #[derive(Clone, Debug, Default)]
@@ -83,6 +120,9 @@ pub(super) struct UploadTargets {
     pub(super) placer: Arc<Placer>,
     /// The number of full servers.
     pub(super) full: usize,
+    /// The pool that gets the parts if it can, and the pool that they must not leave.
+    pub(super) preferred: Option<Label>,
+    pub(super) required: Option<Label>,
     suspects: BTreeSet<ServerId>,
     worst: Fitness,
 }
@@ -97,21 +137,49 @@ enum Fitness {
 }
 
 impl UploadTargets {
-    pub(super) fn is_usable(&self, server: ServerId) -> bool {
-        self.servers.get(&server).is_some_and(|info| info.fitness(&self.suspects) <= self.worst)
+    /// Is this a disk of the pool that is not being drained?
+    pub(super) fn stays_in(&self, server: ServerId, pool: Option<Label>) -> bool {
+        self.servers.get(&server).is_some_and(|info| info.is_in(pool) && !info.draining)
+    }
+
+    pub(super) fn is_usable(&self, server: ServerId, pool: Option<Label>) -> bool {
+        self.servers
+            .get(&server)
+            .is_some_and(|info| info.is_in(pool) && info.fitness(&self.suspects) <= self.worst)
     }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct ServerTable {
+    pub(super) buckets: BucketTable,
     reclaimable: Option<u64>,
     servers: Arc<Servers>,
     placer: Arc<Placer>,
-    /// The number of full servers.
-    full: usize,
+    /// The number of full servers in each pool.
+    full: BTreeMap<Option<Label>, usize>,
+    pools: Vec<PoolSpace>,
+    classes: Classes,
+    has_default_key: bool,
+    is_loaded: bool,
     suspicions: BTreeMap<ServerId, Suspicion>,
     /// Smoothed read latencies.
     latencies: BTreeMap<ServerId, Duration>,
+}
+
+/// The pool that the parts of a write must not leave.
+pub(crate) fn required_pool(class: StorageClass, pool: Option<Label>) -> Option<Label> {
+    if class.strict() { pool } else { None }
+}
+
+/// Adds all disks of each process in which two live disks have failed. A dead host must not cost a timeout for each.
+pub(super) fn with_neighbours(servers: &Servers, mut failed: BTreeSet<ServerId>) -> BTreeSet<ServerId> {
+    let mut seen = BTreeSet::new();
+    let live = failed.iter().filter_map(|server| servers.get(server)).filter(|info| info.alive);
+    let down = BTreeSet::from_iter(live.map(|info| info.process).filter(|process| !seen.insert(*process)));
+    if !down.is_empty() {
+        failed.extend(servers.values().filter(|info| down.contains(&info.process)).map(|info| info.server));
+    }
+    failed
 }
 
 fn placer_for(servers: &Servers) -> Placer {
@@ -126,73 +194,116 @@ fn placer_for(servers: &Servers) -> Placer {
 }
 
 impl ServerTable {
-    pub(super) fn update(&mut self, ServerList { servers, reclaimable }: ServerList) {
-        self.reclaimable = reclaimable;
-        let servers: Servers = servers.into_iter().map(|server| (server.server, server)).collect();
+    pub(super) fn update(&mut self, list: ServerList) {
+        self.reclaimable = list.reclaimable;
+        self.pools = list.pools;
+        self.buckets.update(list.buckets);
+        self.classes = list.classes;
+        self.has_default_key = list.has_default_key;
+        self.is_loaded = true;
+        let servers: Servers = list.servers.into_iter().map(|server| (server.server, server)).collect();
         let before = self.servers.values().map(ListedServer::placement_key);
         if before.ne(servers.values().map(ListedServer::placement_key)) {
             self.placer = Arc::new(placer_for(&servers));
             self.suspicions.retain(|server, _| servers.contains_key(server));
             self.latencies.retain(|server, _| servers.contains_key(server));
         }
-        self.full = servers.values().filter(|info| !info.has_space()).count();
+        self.full.clear();
+        for info in servers.values().filter(|info| !info.has_space()) {
+            info.kind.pools(info.labels).for_each(|pool| *self.full.entry(pool).or_default() += 1);
+        }
         self.servers = Arc::new(servers);
     }
 
-    pub(super) fn address(&self, server: ServerId) -> Option<&Address> {
-        self.servers.get(&server).map(|info| &info.address)
+    pub(super) fn is_loaded(&self) -> bool {
+        self.is_loaded
     }
 
-    /// The targets for `parts` parts. Draining servers, and then unhealthy ones, are usable only if there are too few
-    /// others.
-    pub(super) fn targets(&self, parts: usize, now: Instant) -> UploadTargets {
-        let suspects = BTreeSet::from_iter(
-            self.suspicions.keys().copied().filter(|server| self.is_suspect(*server, now)),
-        );
+    pub(super) fn classes(&self) -> &Classes {
+        &self.classes
+    }
+
+    pub(super) fn has_default_key(&self) -> bool {
+        self.has_default_key
+    }
+
+    /// The chunk server that has a disk, and its address.
+    pub(super) fn process(&self, server: ServerId) -> Option<(ServerId, &Address)> {
+        self.servers.get(&server).map(|info| (info.process, &info.address))
+    }
+
+    pub(super) fn processes(&self) -> BTreeSet<(ServerId, &Address)> {
+        self.servers.values().map(|info| (info.process, &info.address)).collect()
+    }
+
+    fn in_pool(&self, pool: Option<Label>) -> impl Iterator<Item = &ListedServer> {
+        self.servers.values().filter(move |info| info.is_in(pool))
+    }
+
+    /// The targets for a slice. Unless the class is strict, other disks take the parts that the pool cannot.
+    pub(super) fn targets(&self, class: StorageClass, pool: Option<Label>, now: Instant) -> UploadTargets {
+        UploadTargets { preferred: pool, ..self.targets_within(class, required_pool(class, pool), now) }
+    }
+
+    /// The targets in one pool. Draining servers, and then unhealthy ones, are usable only if there are too few others.
+    pub(super) fn targets_within(
+        &self,
+        class: StorageClass,
+        pool: Option<Label>,
+        now: Instant,
+    ) -> UploadTargets {
+        let parts = usize::from(class.parts());
+        let suspects = self.suspicions.keys().copied().filter(|server| self.is_suspect(*server, now));
+        let suspects = with_neighbours(&self.servers, suspects.collect());
         let suffices = |worst: &Fitness| {
-            self.servers.values().filter(|info| info.fitness(&suspects) <= *worst).take(parts).count()
-                == parts
+            self.in_pool(pool).filter(|info| info.fitness(&suspects) <= *worst).take(parts).count() == parts
         };
         let worst =
             [Fitness::Staying, Fitness::Draining].into_iter().find(suffices).unwrap_or(Fitness::Unhealthy);
         UploadTargets {
             servers: self.servers.clone(),
             placer: self.placer.clone(),
-            full: self.full,
+            full: self.full.get(&pool).copied().unwrap_or(0),
+            preferred: pool,
+            required: pool,
             suspects,
             worst,
         }
     }
 
-    /// Are so many servers full that fewer than `parts` are left?
-    pub(super) fn is_full(&self, parts: usize) -> bool {
-        let with_space = self.servers.values().filter(|info| info.has_space()).take(parts).count();
-        with_space < parts.min(self.servers.len()) && !self.has_trash()
+    /// Are so many servers full that too few are left to commit a slice?
+    pub(super) fn is_full(&self, class: StorageClass, pool: Option<Label>) -> bool {
+        let pool = required_pool(class, pool);
+        let parts = usize::from(class.parts_to_commit());
+        self.full.contains_key(&pool)
+            && !self.has_trash()
+            && self.in_pool(pool).filter(|info| info.has_space()).take(parts).count() < parts
     }
 
     pub(super) fn has_trash(&self) -> bool {
         self.reclaimable.is_some()
     }
 
-    /// The bytes that each of the `count` emptiest servers can still take.
-    pub(super) fn free_bytes(&self, count: usize) -> u64 {
-        let mut sharing = BTreeMap::<u64, u64>::new();
-        for info in self.servers.values().filter(|info| info.disk != 0) {
-            *sharing.entry(info.disk).or_default() += 1;
+    /// The bytes that each of a pool's `count` emptiest servers can still take. Only gateways learn that.
+    pub(super) fn free_bytes(&self, count: usize, pool: Option<Label>) -> u64 {
+        let free =
+            space_of(&self.pools, pool).and_then(|space| space.free_by_count.iter().take(count).next_back());
+        let reclaimable = self.reclaimable.unwrap_or(0) / self.servers.len().max(1) as u64;
+        free.map_or(u64::MAX, |free| free.saturating_add(reclaimable))
+    }
+
+    /// Does each call to this server cost a seek?
+    pub(super) fn is_slow(&self, server: ServerId) -> bool {
+        let is_spinning = self.servers.get(&server).is_some_and(|info| info.kind == DiskKind::Spinning);
+        plant!("spinning-disks-timed-like-flash", is_spinning, false)
+    }
+
+    /// How long to wait for this server, where flash gets `usual`.
+    pub(super) fn timeout(&self, server: ServerId, usual: Duration) -> Duration {
+        if server.is_bucket() {
+            return usual * buckets::TIMEOUT_FACTOR;
         }
-        // With too few live servers, writes wait for those, and not for space.
-        let is_usable = |info: &&ListedServer| info.alive && info.total > 0;
-        let are_enough = self.servers.values().filter(is_usable).count() >= count;
-        let counted = self.servers.values().filter(|info| !are_enough || is_usable(info));
-        let mut free = Vec::from_iter(counted.map(|info| match info.total {
-            0 => u64::MAX,
-            _ => {
-                let free = info.free.saturating_sub(FREE_BYTES_MIN) / sharing.get(&info.disk).unwrap_or(&1);
-                free.saturating_add(self.reclaimable.unwrap_or(0) / self.servers.len() as u64)
-            }
-        }));
-        free.sort_unstable();
-        free.get(free.len().saturating_sub(count)).copied().unwrap_or(u64::MAX)
+        if self.is_slow(server) { usual * SPINNING_TIMEOUT_FACTOR } else { usual }
     }
 
     /// The order in which to read a slice's parts: healthy servers first, then by same rack. `salt` breaks
@@ -240,7 +351,11 @@ impl ServerTable {
     /// The delay before a hedged read: four times the average latency of the slowest of `servers`, clamped.
     pub(super) fn hedge_delay(&self, servers: &[ServerId], min: Duration, max: Duration) -> Duration {
         let usual = servers.iter().filter_map(|server| self.latencies.get(server)).copied();
-        (usual.max().unwrap_or_default() * 4).clamp(min, max)
+        let delay = usual.max().unwrap_or_default() * 4;
+        match servers.iter().find(|server| self.is_slow(**server)) {
+            Some(slow) => delay.clamp(min, self.timeout(*slow, max)).max(SPINNING_HEDGE_MIN),
+            None => delay.clamp(min, max),
+        }
     }
 
     /// Is the server alive, and has no call to it failed lately?
@@ -259,16 +374,11 @@ pub(super) mod tests {
     use mooseng_core::id::Slot;
 
     pub(in crate::data) fn server(number: u64) -> ListedServer {
-        ListedServer {
-            server: ServerId(number),
-            address: Address::new(format!("chunk-{number}:9422")),
-            rack: format!("rack {number}").into(),
-            total: 1 << 40,
-            free: 1 << 39,
-            disk: 0,
-            alive: true,
-            draining: false,
-        }
+        ListedServer::new(
+            ServerId(number),
+            Address::new(format!("chunk-{number}:9422")),
+            &format!("rack {number}"),
+        )
     }
 
     fn table() -> ServerTable {
@@ -277,9 +387,9 @@ pub(super) mod tests {
         table
     }
 
-    fn usable(table: &ServerTable, parts: usize, now: Instant) -> Vec<u64> {
-        let targets = table.targets(parts, now);
-        (1..=4).filter(|number| targets.is_usable(ServerId(*number))).collect()
+    fn usable(table: &ServerTable, parts: u8, now: Instant) -> Vec<u64> {
+        let targets = table.targets(StorageClass::copies(parts).unwrap(), None, now);
+        (1..=4).filter(|number| targets.is_usable(ServerId(*number), None)).collect()
     }
 
     fn at(millis: u64) -> Instant {

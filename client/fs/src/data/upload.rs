@@ -2,10 +2,12 @@
 //! commit. Pure: results go in, placements come out.
 
 use super::error::DataError;
-use super::table::UploadTargets;
+use super::table::{UploadTargets, with_neighbours};
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{ServerId, SliceId};
+use mooseng_core::label::Label;
 use mooseng_core::{plant, probe};
+use std::collections::BTreeSet;
 
 /// Why a server did not store a part.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -49,18 +51,36 @@ impl SliceUpload {
 
     /// The parts to send now, and where to.
     pub(super) fn sends(&mut self) -> Vec<(u8, ServerId)> {
+        let mut sends = self.sends_into(self.targets.preferred);
+        if self.targets.required != self.targets.preferred {
+            sends.extend(self.sends_into(self.targets.required));
+        }
+        sends
+    }
+
+    fn sends_into(&mut self, pool: Option<Label>) -> Vec<(u8, ServerId)> {
         if !self.placements.contains(&PartPlacement::Unplaced) {
             return Vec::new();
         }
         let taken: Vec<ServerId> = self.placements.iter().filter_map(|place| place.server()).collect();
-        let mut servers = self.targets.placer.place(self.slice, &taken, |disk| {
-            self.targets.is_usable(disk.server)
-                && self.failed.iter().all(|(server, _)| *server != disk.server)
-        });
+        let unavailable = self.unavailable();
+        let targets = &self.targets;
+        let is_usable = |disk: ServerId| {
+            targets.is_usable(disk, pool)
+                && !unavailable.contains(&disk)
+                && !self.failed.contains(&(disk, PutFailure::Full))
+        };
+        let is_absent = |disk| targets.stays_in(disk, pool) && !is_usable(disk);
+        let mut held = taken.clone();
+        let mut servers = targets.placer.place(self.slice, &taken, |disk| is_usable(disk.server));
         let mut sends = Vec::new();
         for (index, place) in self.placements.iter_mut().enumerate() {
             if *place == PartPlacement::Unplaced {
                 let Some(server) = servers.next() else { break };
+                if pool != targets.required && targets.placer.crowds_for_lack_of(server, &held, is_absent) {
+                    break;
+                }
+                held.push(server);
                 *place = PartPlacement::InFlight(server);
                 sends.push((index as u8, server));
             }
@@ -69,6 +89,12 @@ impl SliceUpload {
             probe!("part of a slice sent to another server");
         }
         sends
+    }
+
+    /// The disks that have not answered in this round, or probably would not.
+    fn unavailable(&self) -> BTreeSet<ServerId> {
+        let failed = self.failed.iter().filter(|(_, failure)| *failure == PutFailure::Unavailable);
+        with_neighbours(&self.targets.servers, failed.map(|(server, _)| *server).collect())
     }
 
     /// Records that the part is durable on `server`.
@@ -109,13 +135,13 @@ impl SliceUpload {
     /// counts as lack of space only after the timeout.
     fn retry_or_fail(&self, stored: usize, needed: usize, timed_out: bool) -> UploadStatus {
         let count = |kind| self.failed.iter().filter(|(_, failure)| *failure == kind).count();
-        let (full, unavailable) =
-            (self.targets.full + count(PutFailure::Full), count(PutFailure::Unavailable));
+        let (full, unavailable) = (self.targets.full + count(PutFailure::Full), self.unavailable().len());
         if !timed_out && (full == 0 || unavailable > 0) {
             return UploadStatus::Retry;
         }
+        let limit = self.targets.required.map_or(String::new(), |label| format!(" in the pool `{label}`"));
         let what = format!(
-            "{stored} of {} parts are durable and {needed} are needed; of {} servers {full} are full and {unavailable} unavailable",
+            "{stored} of {} parts are durable and {needed} are needed{limit}; of {} servers {full} are full and {unavailable} unavailable",
             self.placements.len(),
             self.targets.servers.len(),
         );
@@ -155,15 +181,15 @@ mod tests {
     use crate::data::table::tests::server;
     use crate::data::table::{ListedServer, ServerTable};
     use mooseng_core::id::Slot;
+    use mooseng_core::label::DiskKind;
     use mooseng_core::time::Instant;
-    use std::collections::BTreeSet;
 
     fn targets(servers: u64, free: u64) -> UploadTargets {
         let mut table = ServerTable::default();
         table.update(
             Vec::from_iter((1..=servers).map(|number| ListedServer { free, ..server(number) })).into(),
         );
-        table.targets(1, Instant::ZERO)
+        table.targets(StorageClass::copies(1).unwrap(), None, Instant::ZERO)
     }
 
     fn upload(class: &str, servers: u64) -> SliceUpload {
@@ -243,6 +269,57 @@ mod tests {
         }
         assert_eq!(upload.sends(), []);
         assert!(matches!(upload.status(false), UploadStatus::Failed(DataError::NoSpace { .. })));
+    }
+
+    #[test]
+    fn only_a_non_strict_class_leaves_a_full_pool() {
+        let label: Label = "fast".parse().unwrap();
+        let in_pool = |number, free| ListedServer { labels: label.into(), free, ..server(number) };
+        for (class, free, inside, outside) in
+            [("copies=2", 1 << 30, 2, 0), ("copies=2", 0, 1, 1), ("copies=2,strict", 0, 1, 0)]
+        {
+            let class: StorageClass = class.parse().unwrap();
+            let mut table = ServerTable::default();
+            table.update(
+                Vec::from_iter((3..30).map(server).chain([in_pool(1, 1 << 30), in_pool(2, free)])).into(),
+            );
+            let targets = table.targets(class, Some(label), Instant::ZERO);
+            let mut upload = SliceUpload::new(SliceId::from_raw(9).unwrap(), class, targets);
+            let sends = upload.sends();
+            assert_eq!(sends.iter().filter(|(_, server)| server.0 <= 2).count(), inside);
+            assert_eq!(sends.len(), inside + outside);
+            sends.iter().for_each(|(index, server)| upload.stored(*index, *server));
+            let has_failed = matches!(upload.status(false), UploadStatus::Failed(DataError::NoSpace { .. }));
+            assert_eq!([has_failed, table.is_full(class, Some(label))], [class.strict(); 2]);
+        }
+    }
+
+    /// Hosts 1 and 2 form the pool, and the tens of a disk's number are its host.
+    #[test]
+    fn a_dead_host_costs_two_tries_and_its_part_goes_to_a_third_host() {
+        let disk = |number| {
+            let kind = if number < 30 { DiskKind::Flash } else { DiskKind::Spinning };
+            ListedServer { server: ServerId(number), kind, ..server(number / 10) }
+        };
+        let mut table = ServerTable::default();
+        table.update(Vec::from_iter((10..40).map(disk)).into());
+        let class = StorageClass::default();
+        for expected in [&[1, 1, 2, 3][..], &[2, 3]] {
+            let targets = table.targets(class, Some(Label::SSD), Instant::ZERO);
+            let mut upload = SliceUpload::new(SliceId::from_raw(9).unwrap(), class, targets);
+            let mut hosts = Vec::new();
+            for _ in 0..9 {
+                for (index, server) in upload.sends() {
+                    hosts.push(server.0 / 10);
+                    if server.0 < 20 {
+                        upload.failed(index, server, PutFailure::Unavailable);
+                        table.failed(server, Instant::ZERO);
+                    }
+                }
+            }
+            hosts.sort_unstable();
+            assert_eq!(hosts, expected);
+        }
     }
 
     /// Servers that report being full get no puts.
