@@ -71,6 +71,11 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations: {summary: "The disk of {{ $labels.instance }} is read-only or out of inodes."}
+      - alert: MooseNGDiskNotServing
+        expr: mooseng_cluster_disks_hung + mooseng_cluster_disks_failed > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $value }} disks hang or have failed. Run `mooseng status`."}
       - alert: MooseNGDrainBlocked
         expr: mooseng_cluster_drain_parts_blocked > 0
         for: 10m
@@ -85,6 +90,30 @@ groups:
         expr: max_over_time(mooseng_cluster_trash_purged_early[1h]) == 1
         labels: {severity: warning}
         annotations: {summary: "Removed files have left the trash before their expiry. Add disk space or metadata memory."}
+      - alert: MooseNGKeysLocked
+        expr: mooseng_meta_keys_locked > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "{{ $labels.instance }} cannot open the keys of file data. Give it the current master.key."}
+      - alert: MooseNGPoolShortOfDisks
+        expr: mooseng_cluster_stages_short_of_disks > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "A pool is full, or has too few disks for a class. Run `mooseng status`."}
+      - alert: MooseNGBucketUnreadable
+        expr: mooseng_cluster_buckets_trouble == 2
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "Data in a bucket cannot be read. Run `mooseng status`."}
+      - alert: MooseNGBucketFailing
+        expr: mooseng_cluster_buckets_trouble == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "A chunk server cannot use a bucket. Run `mooseng status`."}
+      - alert: MooseNGRewritesStalled
+        expr: mooseng_cluster_rewrites_stalled_seconds >= 3600
+        labels: {severity: warning}
+        annotations: {summary: "Data do not reach their stage, codec or key. Run `mooseng class ls`."}
       - alert: MooseNGScheduleMissed
         expr: mooseng_cluster_schedules_missed > 0
         for: 5m

@@ -1,5 +1,6 @@
 //! Formats the status as JSON, with raw numbers.
 
+use crate::disks;
 use crate::groups::{GroupSummary, summaries};
 use crate::survey::{MetaReplies, Survey};
 use crate::verdict::Verdict;
@@ -25,10 +26,15 @@ pub fn report(survey: &Survey, verdict: &Verdict) -> Value {
         "servers": survey.servers.iter().map(meta_server).collect::<Vec<_>>(),
         "groups": summaries(survey).iter().map(GroupSummary::to_json).collect::<Vec<_>>(),
         "chunk_servers": chunks.map(|chunk| chunk_server(survey, chunk)).collect::<Vec<_>>(),
+        "buckets": survey.report().map(crate::buckets::to_json),
         "tolerance": tolerance::to_json(survey),
         "slices": survey.report().and_then(slices),
+        "classes": survey.report().and_then(crate::classes::to_json),
+        "pools": survey.report().map(crate::pools::to_json),
+        "owners_over_limit": survey.report().map(|report| report.owners_over_limit),
         "trash": totals.map(history::trash_json),
         "snapshots": totals.map(history::snapshots_json),
+        "keys": survey.report().and_then(|report| report.keys.as_ref()).map(crate::keys::to_json),
         "backup": survey.report().and_then(backup),
         "rebalance": survey.report().and_then(rebalance::to_json),
         "regions": survey.regions.to_json(),
@@ -129,6 +135,13 @@ fn chunk_server(survey: &Survey, status: &ChunkServerHealth) -> Value {
         "address": status.address,
         "rack": status.rack,
         "path": status.path,
+        "process": status.process,
+        "kind": disks::kind_of(status).name(),
+        "labels": disks::label_names(status),
+        "trouble": disks::trouble(status),
+        "fault": disks::fault(status),
+        "opened_percent": disks::opened_percent(status),
+        "scrub_ended_seconds": disks::scrub_ended_seconds(status),
         "liveness": liveness_name(status.liveness()),
         "silent_ms": status.silent_ms,
         "parts_expected": status.parts_expected,

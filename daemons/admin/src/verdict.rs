@@ -2,6 +2,7 @@
 //! no server or slice gives a reason against it.
 
 mod console;
+mod disks;
 mod drain;
 mod groups;
 mod impairment;
@@ -18,6 +19,7 @@ pub use metadata::space_warning;
 
 use crate::groups::summaries;
 use crate::history;
+use crate::keys;
 use crate::survey::Survey;
 
 /// The values are the exit codes.
@@ -74,6 +76,9 @@ impl Verdict {
         tolerance::judge_metadata(of_metadata, survey);
         memory::judge(of_metadata, survey);
         writes::judge_metadata(of_metadata, survey);
+        for (line, leads) in keys::locked_servers(survey) {
+            if leads { of_metadata.error(line) } else { of_metadata.warn(line) }
+        }
         if let Some(report) = survey.report() {
             report.rotation.iter().for_each(|rotation| metadata::judge_rotation(of_metadata, rotation));
             storage::judge_servers(of_chunk_servers, survey, report);
@@ -85,7 +90,11 @@ impl Verdict {
                 storage::judge_incomplete(of_data, file);
             }
             storage::judge_lost_and_found(of_data, &report.lost_and_found);
+            of_data.facts.extend(crate::classes::facts(report));
+            of_data.facts.extend(crate::owners::fact(report));
+            of_data.reasons.extend(crate::classes::warnings(report));
             of_data.facts.extend(history::facts(report));
+            of_data.facts.extend(report.keys.iter().flat_map(keys::facts));
             history::warnings(report).into_iter().for_each(|warning| of_data.warn(warning.text));
             report.backup.iter().for_each(|backup| storage::judge_backup(of_data, backup));
         } else {
@@ -96,6 +105,7 @@ impl Verdict {
         if groups.len() > 1 && !impairment::is_view_partial(survey) {
             topics.insert(1, groups::judge(&groups));
         }
+        topics.extend(survey.report().and_then(crate::buckets::judge));
         topics.extend(console::judge(survey));
         if survey.regions.is_federated() {
             topics.push(regions::judge(&survey.regions));

@@ -1,7 +1,7 @@
 //! Judges the chunk servers and the slices by the leader's report.
 
 use super::drain::{DrainState, drain_state};
-use super::{Topic, writes};
+use super::{Topic, disks, writes};
 use crate::rebalance;
 use crate::survey::{IncompleteFile, Survey};
 use crate::words::{count, human_duration, human_estimate, human_size, silent_groups};
@@ -43,6 +43,7 @@ pub(super) fn judge_servers(topic: &mut Topic, survey: &Survey, report: &LeaderR
         let numbers: Vec<String> = servers.iter().map(|chunk| chunk.server.to_string()).collect();
         topic.facts.push(format!("servers {} share a disk", numbers.join(", ")));
     }
+    let covered = disks::judge_processes(topic, survey, report);
     for chunk in all {
         if let Some(Ok(reply)) = survey.chunks.get(&chunk.server)
             && reply.generation > survey.generation()
@@ -52,14 +53,15 @@ pub(super) fn judge_servers(topic: &mut Topic, survey: &Survey, report: &LeaderR
                  that they accept will be LOST; stop writing, copy new files elsewhere, and start the restored server",
                 chunk.server
             ));
-        } else if let Some(problem) = problem(survey, report, chunk) {
-            let place = survey
-                .host_of(chunk.server)
-                .map_or(format!("at {}", chunk.address), |host| format!("of {}", host.name));
-            topic.warn(format!("server {} {place} {problem}", chunk.server));
+        } else if !covered.contains(&chunk.server)
+            && let Some(problem) = disks::reported_problem(chunk).or_else(|| problem(survey, report, chunk))
+        {
+            topic.warn(format!("server {} {} {problem}", chunk.server, disks::place(survey, chunk)));
         }
         judge_mode(topic, report, chunk);
     }
+    disks::judge_scrubs(topic, survey, report);
+    disks::judge_workers(topic, report);
     topic.facts.extend(rebalance::describe(report).filter(|_| rebalance::is_running(report)));
     if let Some(warning) = rebalance::warning(report) {
         topic.warn(warning);
@@ -94,8 +96,8 @@ fn judge_disks(topic: &mut Topic, report: &LeaderReport, host: &HostStatus) {
     for disk in host.disks.iter().filter(|disk| disk.unregistered) {
         let (server, disk) = (disk.server, &disk.name);
         topic.warn(format!(
-            "server {server} of {name} has never registered; run `systemctl start mooseng-chunk@{disk}` there and \
-             read its log, or remove it with `mooseng node retire {server} --force`"
+            "server {server} of {name} has never registered; run `systemctl start mooseng-chunk` there and \
+             look for disk {disk} in its log, or remove it with `mooseng node retire {server} --force`"
         ));
     }
 }
@@ -128,10 +130,8 @@ fn problem(survey: &Survey, report: &LeaderReport, chunk: &ChunkServerHealth) ->
     let is_fresh = report.slices.is_some_and(|counts| counts.age_ms <= FRESH_MS_MAX);
     let parts_min = if is_fresh { chunk.parts_expected } else { chunk.parts_expected / 2 };
     let silence = human_duration(chunk.silent_ms);
-    let unit = survey.host_of(chunk.server).and_then(|host| {
-        let disk = host.disks.iter().find(|disk| disk.server == chunk.server)?;
-        Some(format!("`systemctl start mooseng-chunk@{}` on {}", disk.name, host.name))
-    });
+    let unit =
+        survey.host_of(chunk.server).map(|host| format!("`systemctl start mooseng-chunk` on {}", host.name));
     let start = unit.as_deref().unwrap_or("`mooseng chunk`");
     let check = check_disk(survey, chunk);
     Some(match (chunk.liveness(), survey.chunks.get(&chunk.server)) {

@@ -6,7 +6,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use mooseng_admin::regions::Regions;
 use mooseng_admin::verdict::space_warning;
-use mooseng_admin::{ca, history, rebalance};
+use mooseng_admin::{ca, disks, history, rebalance};
 use mooseng_api::http::{Labels, Metrics, Monitored};
 use mooseng_core::env::{Address, sleep};
 use mooseng_machine::RealEnv;
@@ -46,11 +46,11 @@ impl MetaRole {
         self.client.status(&StatusRequest {}, self.env.clock().now() + STATUS_TIMEOUT).await
     }
 
-    async fn status_and_health(&self) -> (Option<StatusReply>, Option<HealthReply>) {
+    async fn status_and_health(&self, request: HealthRequest) -> (Option<StatusReply>, Option<HealthReply>) {
         let admin = AdminClient::new(self.client.channel().clone());
         // An overloaded server runs only one call per connection.
         let status = self.status().await;
-        let health = admin.health(&HealthRequest {}, self.env.clock().now() + STATUS_TIMEOUT).await;
+        let health = admin.health(&request, self.env.clock().now() + STATUS_TIMEOUT).await;
         (status.ok(), health.ok())
     }
 
@@ -69,7 +69,12 @@ impl MetaRole {
         let (mut changes, mut pause) = (HealthChanges::default(), CHANGES_PAUSE);
         loop {
             sleep(&self.env, pause).await;
-            let (status, health) = self.status_and_health().await;
+            let (mut status, mut health) = self.status_and_health(HealthRequest { brief: true }).await;
+            // That line says how full the disks are.
+            if health.iter().flat_map(|health| &health.report).any(|report| changes.is_rebalance_news(report))
+            {
+                (status, health) = self.status_and_health(HealthRequest::default()).await;
+            }
             let is_counting = health.iter().flat_map(|health| &health.report).any(|report| report.counting);
             let groups = status.as_ref().map_or(0, |status| status.cluster_groups.len()) as u32;
             pause =
@@ -100,8 +105,13 @@ impl Monitored for MetaRole {
 
     fn metrics(&self) -> BoxFuture<'_, Metrics> {
         async {
-            let (status, health) = self.status_and_health().await;
-            let all = metrics(status.as_ref()).and(health.as_ref().map(cluster_metrics).unwrap_or_default());
+            let (status, health) = self.status_and_health(HealthRequest::default()).await;
+            let mut all =
+                metrics(status.as_ref()).and(health.as_ref().map(cluster_metrics).unwrap_or_default());
+            all.gauge(
+                "mooseng_meta_keys_locked",
+                health.as_ref().map(|health| u64::from(health.locked_keys)),
+            );
             let is_leader = health.is_some_and(|health| health.report.is_some());
             if is_leader { all.and(self.region_metrics().await) } else { all }
         }
@@ -202,6 +212,8 @@ fn cluster_metrics(health: &HealthReply) -> Metrics {
         ("chunk_servers_alive", chunks(ChunkServerLiveness::Alive)),
         ("chunk_servers_silent", chunks(ChunkServerLiveness::Silent)),
         ("chunk_servers_lost", chunks(ChunkServerLiveness::Lost)),
+        ("owner_quotas", report.owner_quotas),
+        ("owners_over_limit", report.owners_over_limit),
         ("slices_counted", u64::from(report.slices.is_some())),
         ("restore_unconfirmed", u64::from(report.backup.is_some_and(|backup| backup.unconfirmed))),
         ("ca_rotation_step", report.rotation.as_ref().map_or(0, ca::step_number)),
@@ -219,7 +231,11 @@ fn cluster_metrics(health: &HealthReply) -> Metrics {
     }
     tolerance_metrics(&mut metrics, report);
     history_metrics(&mut metrics, report);
+    super::buckets::add_metrics(&mut metrics, report);
+    super::classes::add_metrics(&mut metrics, report);
+    key_metrics(&mut metrics, report);
     mode_metrics(&mut metrics, report);
+    disk_metrics(&mut metrics, report);
     rebalance_metrics(&mut metrics, report);
     metrics.add("mooseng_cluster_parts_repaired_total", "counter", [(Labels::new(), report.repaired)]);
     metrics
@@ -259,6 +275,17 @@ fn history_metrics(metrics: &mut Metrics, report: &LeaderReport) {
     metrics.gauge("mooseng_cluster_sweep_lag_seconds", [known.sweep_lag_ms / 1_000]);
 }
 
+fn key_metrics(metrics: &mut Metrics, report: &LeaderReport) {
+    let Some(keys) = report.keys.as_ref().filter(|keys| keys.complete) else { return };
+    let versions = keys.versions.iter().map(|status| {
+        let labels = vec![("key", status.name.clone()), ("version", status.version.to_string())];
+        (labels, status.used.unwrap_or_default().bytes)
+    });
+    metrics.add("mooseng_cluster_key_bytes", "gauge", versions);
+    metrics.gauge("mooseng_cluster_unencrypted_bytes", [keys.without_key.unwrap_or_default().bytes]);
+    metrics.gauge("mooseng_cluster_erased_bytes", [keys.erased.unwrap_or_default().bytes]);
+}
+
 fn rebalance_metrics(metrics: &mut Metrics, report: &LeaderReport) {
     let (range, moved) = (rebalance::utilisation_range(report), report.rebalance.unwrap_or_default());
     metrics.gauge("mooseng_cluster_utilisation_min_ppm", range.map(|(min, _)| min));
@@ -267,6 +294,16 @@ fn rebalance_metrics(metrics: &mut Metrics, report: &LeaderReport) {
     metrics.gauge("mooseng_cluster_rebalance_failing", [u64::from(moved.failing_server != 0)]);
     metrics.add("mooseng_cluster_rebalance_parts_total", "counter", [(Labels::new(), moved.parts_moved)]);
     metrics.add("mooseng_cluster_rebalance_bytes_total", "counter", [(Labels::new(), moved.bytes_moved)]);
+}
+
+fn disk_metrics(metrics: &mut Metrics, report: &LeaderReport) {
+    let all = || report.chunk_servers.iter();
+    for state in ["opening", "hung", "failed"] {
+        let count = all().filter(|disk| disks::trouble(disk) == Some(state)).count();
+        metrics.gauge(&format!("mooseng_cluster_disks_{state}"), [count as u64]);
+    }
+    let oldest = all().filter_map(disks::scrub_ended_seconds).min();
+    metrics.gauge("mooseng_cluster_oldest_scrub_timestamp_seconds", oldest);
 }
 
 fn mode_metrics(metrics: &mut Metrics, report: &LeaderReport) {
@@ -315,7 +352,7 @@ mod tests {
         assert_eq!(cluster_metrics(&HealthReply::default()).into_text(), "");
         let text = |slices| {
             let report = Some(LeaderReport { slices, ..LeaderReport::default() });
-            cluster_metrics(&HealthReply { members: Vec::new(), report }).into_text()
+            cluster_metrics(&HealthReply { locked_keys: 0, members: Vec::new(), report }).into_text()
         };
         assert!(text(None).contains("\nmooseng_cluster_slices_counted 0\n"));
         assert!(!text(None).contains("\nmooseng_cluster_slices_lost "));

@@ -1,6 +1,7 @@
 //! Tests the verdict and its text on made-up replies.
 
 mod history;
+mod keys;
 mod regions;
 mod stores;
 
@@ -41,7 +42,7 @@ fn meta_server(server: u64) -> MetaReplies {
         StatusReply { cluster: 7, server, build: "0.1.0".into(), groups: vec![group], ..Default::default() };
     let member =
         |id| MemberHealth { replica: id, server: id, address: address(id), votes: true, silent_ms: 0 };
-    let health = HealthReply { members: (1..=3).map(member).collect(), report: None };
+    let health = HealthReply { locked_keys: 0, members: (1..=3).map(member).collect(), report: None };
     MetaReplies { address: Address::new(address(server)), status: Ok(status), health: Ok(health) }
 }
 
@@ -171,7 +172,7 @@ fn check(level: Level, phrase: &str, fault: impl FnOnce(&mut Survey)) {
             continue;
         }
         if let Some(unit) = command.strip_prefix("systemctl start ") {
-            assert!(["mooseng-meta", "mooseng-chunk@b"].contains(&unit), "{command:?}");
+            assert!(["mooseng-meta", "mooseng-chunk"].contains(&unit), "{command:?}");
             continue;
         }
         let command = command.replace(" PATH", " /a");
@@ -532,7 +533,7 @@ fn the_advice_names_the_unit_of_a_known_disk() {
     survey.hosts.push(host_with_disk(101));
     assert_eq!(Verdict::of(&survey).level(), Level::Healthy);
     set_liveness(&mut survey, ChunkServerLiveness::Silent);
-    assert!(printed(&survey).contains("mooseng-chunk@b"));
+    assert!(printed(&survey).contains("mooseng-chunk`"));
 }
 
 /// Adds the groups 2 and 3 to a healthy cluster, and applies a fault to each server's replica of group 3.

@@ -3,6 +3,7 @@
 use super::*;
 use mooseng_core::class::StorageClass;
 use mooseng_net::proto::admin::SliceKindCount;
+use mooseng_net::proto::cluster::{DiskCondition, DiskState};
 
 fn fill(survey: &mut Survey) {
     report(survey).chunk_servers[..2].iter_mut().for_each(|chunk| chunk.free = 60 << 20);
@@ -73,6 +74,48 @@ fn a_lost_server_gets_the_remedies_for_an_unmounted_and_an_empty_disk() {
         survey.hosts.push(host_with_disk(101));
         lose(survey);
     });
+}
+
+#[test]
+fn a_faulty_disk_of_a_running_server_is_named_with_its_path() {
+    for (state, phrase) in [
+        (DiskState::Opening, "is opening /srv/b, and has read 40 %"),
+        (DiskState::Stalled, "hangs in /srv/b; check the disk"),
+        (DiskState::Failed, "cannot use /srv/b (bad sector)"),
+    ] {
+        check(Level::Warning, phrase, |survey| {
+            set_liveness(survey, ChunkServerLiveness::Silent);
+            let disk = &mut report(survey).chunk_servers[0];
+            let fault = "bad sector".to_owned();
+            disk.path = "/srv/b".into();
+            disk.condition =
+                Some(DiskCondition { state: state.into(), fault, opened_percent: 40, ..Default::default() });
+        });
+    }
+}
+
+#[test]
+fn a_silent_host_has_one_line() {
+    check(Level::Warning, "with 24 disks has been silent", |survey| {
+        set_liveness(survey, ChunkServerLiveness::Silent);
+        survey.chunks.remove(&101);
+        let first = report(survey).chunk_servers[0].clone();
+        let disks = (201..224).map(|server| ChunkServerHealth { server, ..first.clone() });
+        report(survey).chunk_servers.extend(disks);
+        assert_eq!(printed(survey).matches("warning:").count(), 1);
+    });
+}
+
+#[test]
+fn an_old_scrub_and_a_label_without_workers_are_warnings() {
+    for (days, level, phrase) in [(29, Level::Healthy, "3 alive"), (30, Level::Warning, "30 days ago")] {
+        check(level, phrase, |survey| {
+            report(survey).chunk_servers[0].condition.get_or_insert_default().scrub_ended_seconds = 9;
+            survey.time_seconds = 9 + days * 86_400;
+        });
+    }
+    check(Level::Healthy, "3 alive", |survey| report(survey).workers_label = "ssd".into());
+    check(Level::Warning, "no worker compacts", |survey| report(survey).workers_label = "safe".into());
 }
 
 #[test]
