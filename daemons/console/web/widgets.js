@@ -103,7 +103,8 @@ export const serverStates = (server) => [server.state, ...serverOrders(server)].
 export const isChunk = (server) => server.source.startsWith("chunk/");
 export const serverName = (source) => source.replace("chunk/", "chunk server ").replace("meta/", "metadata server ");
 export const serverLink = (source, text) => anchor(`/servers/${source}`, {}, text ?? sentence(serverName(source)));
-export const serverWords = (server) => [serverName(server.source), server.source, server.host, `rack ${server.rack}`, serverStates(server)];
+export const serverWords = (server) =>
+  [serverName(server.source), server.source, server.host, `rack ${server.rack}`, serverStates(server), server.kind ?? "", ...server.labels];
 export const clientName = ({ host, mount_point, program }) =>
   mount_point ? `${host}:${mount_point}` : [program || "unknown", host].filter(Boolean).join(" on ");
 

@@ -3,6 +3,7 @@
 use crate::cluster::ClusterView;
 use crate::processes::Process;
 use crate::records::role_of;
+use mooseng_admin::disks;
 use mooseng_admin::json::state_name;
 use mooseng_admin::local::is_own_host;
 use mooseng_admin::verdict::drain_state;
@@ -35,7 +36,17 @@ pub(crate) struct Server {
     rack: String,
     /// Its data directory; empty if unknown.
     path: String,
-    /// Such as `alive`, `leader`, `draining`, `no answer`, `silent`, `lost` or `slow disk`.
+    /// `ssd` or `hdd`; null for a metadata server.
+    kind: Option<String>,
+    /// Those of `mooseng node label`.
+    labels: Vec<String>,
+    /// The source of the chunk server that has this disk. `process` describes that with all its disks.
+    process_source: Option<String>,
+    /// Why the disk has failed.
+    fault: Option<String>,
+    opened_percent: Option<u32>,
+    scrub_ended_ms: Option<u64>,
+    /// Such as `alive`, `leader`, `draining`, `no answer`, `opening`, `hung`, `failed`, `silent`, `lost` or `slow disk`.
     pub(crate) state: String,
     pub(crate) in_trouble: bool,
     pub(crate) slow_disk: bool,
@@ -78,10 +89,14 @@ fn meta_server(view: &ClusterView, member: &MemberHealth) -> Server {
 }
 
 fn chunk_server(view: &ClusterView, chunk: &ChunkServerHealth) -> Server {
+    let trouble = disks::trouble(chunk);
     let is_counted = view.report.slices.is_some();
     let state = match view.survey.chunks.get(&chunk.server) {
         _ if view.survey.report().is_none() => "unknown",
-        _ if chunk.liveness() != ChunkServerLiveness::Alive => liveness_name(chunk.liveness()),
+        _ if chunk.liveness() == ChunkServerLiveness::Lost => liveness_name(chunk.liveness()),
+        _ if chunk.liveness() != ChunkServerLiveness::Alive || trouble.is_some() => {
+            trouble.unwrap_or(liveness_name(chunk.liveness()))
+        }
         Some(Err(_)) => "no answer",
         Some(Ok(reply)) if !reply.write_error.is_empty() => "cannot write",
         Some(Ok(reply)) if reply.damaged > 0 => "damaged parts",
@@ -97,6 +112,12 @@ fn chunk_server(view: &ClusterView, chunk: &ChunkServerHealth) -> Server {
         host: host_of(&chunk.address).to_owned(),
         rack: chunk.rack.clone(),
         path: chunk.path.clone(),
+        kind: Some(disks::kind_of(chunk).name().to_owned()),
+        labels: disks::label_names(chunk),
+        process_source: Some(format!("chunk/{}", chunk.process)),
+        fault: disks::fault(chunk).map(str::to_owned),
+        opened_percent: disks::opened_percent(chunk),
+        scrub_ended_ms: disks::scrub_ended_seconds(chunk).map(|seconds| seconds.saturating_mul(1_000)),
         state: state.to_owned(),
         disk_bytes: chunk.total,
         disk_free_bytes: chunk.free,
@@ -147,7 +168,7 @@ pub(crate) fn list(view: &ClusterView, processes: &BTreeMap<String, Process>) ->
                 server.host.clone_from(&host.name);
             }
         }
-        server.process = processes.get(&server.source).cloned();
+        server.process = processes.get(server.process_source.as_ref().unwrap_or(&server.source)).cloned();
         let load = server.process.as_ref().map(|process| process.load).unwrap_or_default();
         server.slow_disk =
             load.disk_busy >= SLOW_BUSY_MIN && load.disk_mean >= Some(limits[role_of(&server.source)]);

@@ -1,4 +1,4 @@
-// Racks as columns, hosts as cards and disks as bars; a table of all servers; and the page of one server.
+// Racks as columns, hosts as cards and disks as bars or as a row of tiles; a table of all servers; and the page of one server.
 
 import { addHost, cancelDrain, drain, endMaintenance, rebalance, replaceHost, retire, startMaintenance, stopRebalance } from "../actions.js";
 import { h } from "../dom.js";
@@ -12,11 +12,14 @@ import {
 import { slowCalls } from "./performance.js";
 
 const EXPIRY_WARNING_MS = 7 * 86400e3;
+/** A host with more disks shows them as a row, and has bars only for the first ones in trouble. */
+const BARS_MAX = 2;
 
 const stateBadges = (server) =>
   h("span.badges", badge(serverLevel(server), server.state), serverOrders(server).map((order) => badge("info", order)));
 const used = (server) => 1 - server.disk_free_bytes / server.disk_bytes;
 const space = ({ disk_bytes, disk_free_bytes }) => (disk_bytes ? `${size(disk_bytes - disk_free_bytes)} of ${size(disk_bytes)} used` : "space unknown");
+const labels = (server) => [server.kind, ...server.labels].filter(Boolean).join(", ");
 const roundTrips = (server) => Object.entries(server.process?.round_trips ?? {}).sort((one, other) => other[1] - one[1]);
 
 function expiry({ process }) {
@@ -29,10 +32,17 @@ function rack([name, servers]) {
     h("a.meter", { key: server.source, href: link(`/servers/${server.source}`), title: server.path },
       h("b", sentence(serverName(server.source))), stateBadges(server), fullness(used(server)),
       h("small", space(server)), server.parts != null && h("small", count(server.parts, "part")));
-  const host = ([host, disks]) => h(".card.host", h("h3", host), disks.map(disk));
+  const tile = (server) =>
+    h("a.disk", {
+      key: server.source, class: serverLevel(server), href: link(`/servers/${server.source}`),
+      title: `${server.path} (${labels(server)}): ${server.state}, ${space(server)}`,
+    }, server.server, fullness(used(server)));
+  const row = (disks) => [h(".tiles", disks.map(tile)), disks.filter((server) => server.in_trouble).slice(0, BARS_MAX).map(disk)];
+  const isRow = (disks) => disks.length > BARS_MAX && disks.every(isChunk);
+  const host = ([host, disks]) => h(".card.host", h("h3", host), isRow(disks) ? row(disks) : disks.map(disk));
   return h("section.rack", { key: name },
     h("h2", name, h("small", count(servers.length, "server"))),
-    limited("disks", servers, 6, (first) => [...Map.groupBy(first, (server) => server.host)].map(host)));
+    limited("disks", [...Map.groupBy(servers, (server) => server.host)], 6, (first) => first.map(host)));
 }
 
 const COLUMNS = [
@@ -78,6 +88,10 @@ function details(server) {
     })),
     card("Disk", null, facts({
       Path: server.path || null,
+      Labels: labels(server) || null,
+      Fault: server.fault,
+      Opened: server.opened_percent != null ? percent(server.opened_percent / 100) : null,
+      "Last scrub": server.scrub_ended_ms && dateTime(server.scrub_ended_ms),
       Space: [space(server), fullness(used(server))],
       Free: server.disk_bytes ? size(server.disk_free_bytes) : null,
       Parts: server.parts != null ? `${number(server.parts)}, with ${size(server.part_bytes)}` : null,
@@ -89,6 +103,7 @@ function details(server) {
 function one(source) {
   const server = state.live.servers.find((server) => server.source === source);
   if (!server) return empty("There is no such server. `mooseng status -v` lists them.");
+  const process = server.process_source ?? source;
   const maintenance = server.maintenance_ms_left;
   const topic = isChunk(server) ? "chunk servers" : "metadata";
   const reasons = state.live.health.reasons.filter((reason) => reason.topic === topic && reason.text.startsWith(`server ${server.server} `));
@@ -104,8 +119,8 @@ function one(source) {
     maintenance != null && notice("info", `it is in maintenance for another ${duration(maintenance / 1000)}`),
     silenceNotice([server]),
     details(server),
-    h(".columns", ["Throughput", "Operations per second", "Disk latency", "CPU", "Memory", "Network"].map((kind) => chart(kind, series(source)))),
-    slowCalls(source),
+    h(".columns", ["Throughput", "Operations per second", "Disk latency", "CPU", "Memory", "Network"].map((kind) => chart(kind, series(process)))),
+    slowCalls(process),
   ];
 }
 
