@@ -81,7 +81,7 @@ async fn reflection_lists_services(channel: Channel) {
     own.sort_unstable();
     assert_eq!(
         own.join(" "),
-        "Admin Cluster Consoles Drain Exports History Hosts Layout Metadata SlotMoves Upgrade Views"
+        "Admin Cluster Consoles Drain Exports History Hosts Keys Layout Metadata SlotMoves Upgrade Views"
     );
 }
 
@@ -116,7 +116,7 @@ async fn calls_work(channels: &[Channel]) {
             call(channel, "History/ListSnapshots", of_root).await.expect("a reply");
         assert_eq!(listed.directory, InodeId::ROOT.raw());
         let end = Instant::now() + WAIT_MAX;
-        while !call(channel, "Admin/Health", HealthRequest {})
+        while !call(channel, "Admin/Health", HealthRequest::default())
             .await
             .is_ok_and(|health: HealthReply| health.report.is_some())
         {

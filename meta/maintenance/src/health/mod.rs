@@ -14,7 +14,7 @@ mod walk;
 
 pub use kinds::KindCounts;
 pub use stop::StopCheck;
-pub use sum::sum;
+pub use sum::{clear_parts, share_of, sum};
 pub use tolerance::ToleranceTracker;
 pub use trash_scan::TrashScan;
 pub use walk::{FoundFiles, TreePosition, find_files};
@@ -76,6 +76,8 @@ impl HealthView {
             away.extend((std::mem::replace(liveness, shown) != shown).then_some(*server));
         }
         let alive = servers.values().filter(|liveness| **liveness == ServerLiveness::Alive).count();
+        let buckets = state.servers_with_parts().filter(|server| server.is_bucket());
+        servers.extend(buckets.map(|bucket| (bucket, ServerLiveness::Alive)));
         let drains = DrainCounter::new(state, &registry, now);
         let domains = FailureDomains::new(state.chunk_servers().map(|(server, record)| ServerPlace {
             server,
@@ -147,11 +149,12 @@ impl HealthView {
         }
     }
 
-    /// `None` for an inline slice.
+    /// `None` for an inline slice, and for one in a bucket.
     pub fn kind(&self, info: &SliceInfo) -> Option<SliceKind> {
         let (usable, _) = self.parts(info);
         let bearable_losses = (usable as i32 - i32::from(info.class.data())).max(-1);
-        (!info.parts.is_empty()).then_some(SliceKind { class: info.class.to_raw(), bearable_losses })
+        (!info.parts.is_empty() && !info.format.in_bucket)
+            .then_some(SliceKind { class: info.class.to_raw(), bearable_losses })
     }
 
     /// An inline slice has no parts, and is complete.
@@ -250,6 +253,7 @@ impl HealthPass {
 
     /// Adds the slices that the pass has not visited, from the state's totals.
     fn finish(mut self, state: &State) -> Self {
+        self.counts.live += state.objects_total().slices;
         for (class, total) in state.class_totals() {
             self.counts.live += total.slices;
             self.kinds.add_rest_as_complete(class, total);

@@ -4,8 +4,8 @@ use super::KindCounts;
 use super::tolerance::combine;
 use mooseng_core::id::GroupId;
 use mooseng_net::proto::admin::{
-    ChunkServerHealth, DrainProgress, HistoryReport, LeaderReport, RebalanceReport, RebalanceState,
-    SliceHealthCounts,
+    ChunkServerHealth, DrainProgress, FormatUsage, HealthRequest, HistoryReport, LeaderReport,
+    RebalanceReport, RebalanceState, SliceHealthCounts,
 };
 
 /// A sum has the last of these states that any group has.
@@ -21,6 +21,25 @@ macro_rules! add {
     ($total:ident, $share:ident: $($field:ident),*) => {
         $($total.$field = $total.$field.saturating_add($share.$field);)*
     };
+}
+
+/// What a group other than the root sends of its report. A brief one lists only the draining disks.
+pub fn share_of(mut report: LeaderReport, request: HealthRequest) -> LeaderReport {
+    if request.brief {
+        report.chunk_servers.iter_mut().for_each(clear_parts);
+    }
+    report.chunk_servers.retain_mut(|disk| {
+        let ChunkServerHealth { server, parts_expected, part_bytes, drain, .. } = *disk;
+        *disk = ChunkServerHealth { server, parts_expected, part_bytes, drain, ..Default::default() };
+        parts_expected > 0 || part_bytes > 0 || drain.is_some()
+    });
+    report
+}
+
+/// Removes what a brief report lacks.
+pub fn clear_parts(disk: &mut ChunkServerHealth) {
+    disk.parts_expected = 0;
+    disk.part_bytes = 0;
 }
 
 /// Adds the reports of the other groups to that of the root group. A count is absent unless every group has one, and
@@ -47,6 +66,13 @@ pub fn sum(
 fn add_report(total: &mut LeaderReport, share: &LeaderReport) {
     add!(total, share: garbage, repaired, bytes, bytes_dead);
     total.counting |= share.counting;
+    total.rewrites_stalled_ms = total.rewrites_stalled_ms.max(share.rewrites_stalled_ms);
+    share.formats.iter().for_each(|share| add_format(&mut total.formats, *share));
+    crate::buckets::add_health(&mut total.buckets, &share.buckets);
+    for (class, bytes) in &share.misplaced {
+        let sum = total.misplaced.entry(*class).or_default();
+        *sum = sum.saturating_add(*bytes);
+    }
     total.root_class = total.root_class.or(share.root_class);
     if let (Some(total), Some(share)) = (&mut total.backup, share.backup) {
         add!(total, share: held_slices, held_bytes, held_unreadable);
@@ -87,6 +113,16 @@ fn longer(one: (bool, Option<u64>), other: (bool, Option<u64>)) -> Option<u64> {
 fn add_counts(mut total: SliceHealthCounts, share: SliceHealthCounts) -> SliceHealthCounts {
     add!(total, share: live, under_replicated, at_risk, repairing, short_of_servers, unavailable, lost);
     SliceHealthCounts { age_ms: total.age_ms.max(share.age_ms), ..total }
+}
+
+fn add_format(totals: &mut Vec<FormatUsage>, share: FormatUsage) {
+    match totals.binary_search_by_key(&share.format, |total| total.format) {
+        Ok(index) => {
+            let total = &mut totals[index];
+            add!(total, share: slices, plain_bytes, stored_bytes, due_bytes, inline_slices, held_slices);
+        }
+        Err(index) => totals.insert(index, share),
+    }
 }
 
 fn add_history(total: &mut HistoryReport, share: HistoryReport) {
@@ -149,6 +185,15 @@ mod tests {
             "a slot is moving"
         );
         assert_eq!(longer((false, None), (false, Some(5))), None);
+    }
+
+    #[test]
+    fn a_brief_share_lists_only_the_draining_disks() {
+        let mut whole = report(3, None, RebalanceState::Moving);
+        let brief = whole.clone();
+        whole.chunk_servers.push(ChunkServerHealth { server: 102, part_bytes: 9, ..Default::default() });
+        assert_eq!(share_of(whole.clone(), HealthRequest { brief: false }), whole);
+        assert_eq!(share_of(whole, HealthRequest { brief: true }), brief);
     }
 
     #[test]

@@ -12,6 +12,7 @@ use mooseng_net::proto::admin::{AdminClient, FileFilter, FindFilesRequest, Healt
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use mooseng_sim_machine::Fault;
 use mooseng_sim_machine::simulated::Simulated;
+use mooseng_sim_oracle::data::stored_id;
 use mooseng_sim_oracle::operators::{DataLoss, OperatorFact};
 use mooseng_sim_plan::WIRE_VERSION;
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,7 +57,7 @@ async fn ask(env: Env, leader: u32) -> Option<DataLoss> {
     let config = ChannelConfig { versions: versions(WIRE_VERSION), ..ChannelConfig::default() };
     let admin = AdminClient::new(Channel::new(&env.acting_as(operator()), address(leader), config));
     let deadline = env.clock().now() + TIMEOUT;
-    let report = admin.health(&HealthRequest {}, deadline).await.ok()?.report?;
+    let report = admin.health(&HealthRequest::default(), deadline).await.ok()?.report?;
     let slices = report.slices.map(|counts| counts.unavailable + counts.lost)?;
     let request = FindFilesRequest { filter: FileFilter::Unreadable.into(), ..Default::default() };
     let loss = DataLoss { slices, paths: find(&admin, request, deadline).await? };
@@ -92,8 +93,10 @@ fn total_loss(states: &[State]) -> DataLoss {
     let slices = states.iter().flat_map(|state| state.slices_from(None));
     let stored: BTreeSet<_> = slices.filter(|info| !info.is_inline()).map(|info| info.slice).collect();
     let extents = states.iter().flat_map(State::extents);
-    let files: BTreeSet<_> =
-        extents.filter(|(_, extent)| stored.contains(&extent.slice)).map(|(file, _)| file).collect();
+    let files: BTreeSet<_> = extents
+        .filter(|(_, extent)| stored.contains(&stored_id(states, extent.slice)))
+        .map(|(file, _)| file)
+        .collect();
     let mut entries: BTreeMap<InodeId, Vec<_>> = BTreeMap::new();
     for (parent, name, inode) in states.iter().flat_map(State::names) {
         entries.entry(parent).or_default().push((name, inode));

@@ -12,6 +12,7 @@ use mooseng_net::proto::admin::{AdminClient, HealthRequest};
 use mooseng_net::proto::drain::{CheckStopRequest, DrainClient};
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use mooseng_sim_machine::simulated::Simulated;
+use mooseng_sim_oracle::data::stored_id;
 use mooseng_sim_oracle::operators::{OperatorFact, Survival};
 use mooseng_sim_plan::{FaultBudget, WIRE_VERSION};
 use std::collections::{BTreeMap, BTreeSet};
@@ -90,7 +91,8 @@ async fn ask(env: Env, leader: u32, stops: Vec<Vec<u64>>) -> Option<Survival> {
     let config = ChannelConfig { versions: versions(WIRE_VERSION), ..ChannelConfig::default() };
     let channel = Channel::new(&env.acting_as(operator()), address(leader), config);
     let deadline = env.clock().now() + TIMEOUT;
-    let report = AdminClient::new(channel.clone()).health(&HealthRequest {}, deadline).await.ok()?.report?;
+    let report =
+        AdminClient::new(channel.clone()).health(&HealthRequest::default(), deadline).await.ok()?.report?;
     let failures = report.tolerance?.least.map(|least| [least.servers, least.hosts, least.racks]);
     let client = DrainClient::new(channel);
     let mut may_stop = Vec::new();
@@ -111,7 +113,7 @@ fn model(states: &[State], racks: &Racks, stops: &[Vec<u64>]) -> Survival {
         state.extents().filter_map(|(file, extent)| {
             let is_trash =
                 state.is_hidden(file) && !state.has_past(file) && file.slot() == extent.slice.slot();
-            (!is_trash).then_some(extent.slice)
+            (!is_trash).then(|| stored_id(states, extent.slice))
         })
     }));
     for state in states {

@@ -33,6 +33,11 @@ struct LeaderChanges {
 }
 
 impl HealthChanges {
+    /// Would this report cause a line about a rebalance?
+    pub(super) fn is_rebalance_news(&self, report: &LeaderReport) -> bool {
+        self.leading.is_rebalance_news(report)
+    }
+
     pub(super) fn observe(&mut self, group: &GroupStatus, health: &HealthReply) -> Vec<LogEvent> {
         let mut events = Vec::new();
         let member = health.members.iter().find(|member| member.replica == group.leader);
@@ -120,10 +125,18 @@ impl LeaderChanges {
     }
 
     /// A new leader does not mention a rebalance that ended before its time.
+    fn is_rebalance_news(&self, report: &LeaderReport) -> bool {
+        self.rebalance.map_or(rebalance::is_running(report), |before| before != Self::rebalance_of(report))
+    }
+
+    fn rebalance_of(report: &LeaderReport) -> (u64, bool) {
+        (report.rebalance.map_or(0, |rebalance| rebalance.started), rebalance::is_running(report))
+    }
+
     fn rebalance(&mut self, report: &LeaderReport, events: &mut Vec<LogEvent>) {
-        let is_running = rebalance::is_running(report);
-        let current = (report.rebalance.map_or(0, |rebalance| rebalance.started), is_running);
-        if self.rebalance.replace(current).map_or(is_running, |before| before != current) {
+        let is_news = self.is_rebalance_news(report);
+        self.rebalance = Some(Self::rebalance_of(report));
+        if is_news {
             events
                 .extend(rebalance::describe(report).map(|message| LogEvent::new(Info, "rebalance", message)));
         }
@@ -187,8 +200,11 @@ mod tests {
         let mut report = LeaderReport { chunk_servers: vec![chunk], ..Default::default() };
         let mut observe = |leader, members: &[MemberHealth], report: &LeaderReport| {
             let group = GroupStatus { leader, term: 4, ..Default::default() };
-            let health =
-                HealthReply { members: members.to_vec(), report: (leader == 1).then(|| report.clone()) };
+            let health = HealthReply {
+                locked_keys: 0,
+                members: members.to_vec(),
+                report: (leader == 1).then(|| report.clone()),
+            };
             let events = changes.observe(&group, &health);
             assert!(changes.observe(&group, &health).is_empty(), "after {events:?}");
             events.into_iter().map(|event| event.message).collect::<Vec<_>>().join("\n")

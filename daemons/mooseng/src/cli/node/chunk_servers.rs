@@ -65,7 +65,7 @@ pub(in crate::cli) async fn report(leader: &mut Leader) -> Result<LeaderReport, 
     let not_leader = || Status::not_leader(None).into();
     leader
         .call(async |admin, deadline| {
-            admin.health(&HealthRequest {}, deadline).await?.report.ok_or_else(not_leader)
+            admin.health(&HealthRequest::default(), deadline).await?.report.ok_or_else(not_leader)
         })
         .await
 }

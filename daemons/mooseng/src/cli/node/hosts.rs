@@ -32,7 +32,7 @@ pub(in crate::cli) async fn call<T>(
 /// The health as a confirmed leader reports it.
 pub(in crate::cli) async fn leader_health(leader: &mut Leader) -> Result<HealthReply, CliError> {
     let attempt = leader.call(async |admin, deadline| {
-        let health = admin.health(&HealthRequest {}, deadline).await?;
+        let health = admin.health(&HealthRequest::default(), deadline).await?;
         if health.report.is_some() { Ok(health) } else { Err(Status::not_leader(None).into()) }
     });
     attempt.await
