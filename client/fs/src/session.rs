@@ -43,6 +43,7 @@ use mooseng_core::random::Rng;
 use mooseng_core::slot_table::Ownership;
 use mooseng_core::time::Instant;
 use mooseng_net::convert::FailureDomain;
+use mooseng_net::disks::DiskLists;
 use mooseng_net::proto::cluster::{ChunkServersReply, ChunkServersRequest, ClusterClient};
 use mooseng_net::proto::metadata::{self as wire, MetadataClient};
 use mooseng_net::rpc::backoff::RetryConfig;
@@ -178,7 +179,9 @@ struct SessionInner {
     granted_until: Instant,
     /// The group that was last asked for a compaction job.
     asked_for_job: Option<GroupId>,
-    idle_groups: jobs::IdleGroups,
+    /// The groups that this worker asks beside the root group, which names them. `None`: all.
+    job_groups: Option<Vec<u64>>,
+    disks: DiskLists,
     lock_epochs: lock_epochs::LockEpochs,
     lost: Option<SessionLoss>,
 }
@@ -240,7 +243,8 @@ impl Session {
             rng,
             granted_until: Instant::ZERO,
             asked_for_job: None,
-            idle_groups: Default::default(),
+            job_groups: None,
+            disks: DiskLists::default(),
             lock_epochs: Default::default(),
             lost: None,
         };
@@ -355,7 +359,17 @@ impl Session {
         self.ask_chunk_servers(ChunkServersRequest::default()).await
     }
 
-    pub(crate) async fn ask_chunk_servers(
+    /// Like [`Self::chunk_servers`], but it fetches only the lists that have changed.
+    pub async fn disk_lists(&self, lacks_space: bool) -> Result<(DiskLists, ChunkServersReply), ClientError> {
+        let lists = self.shared.lock().disks.clone();
+        let reply =
+            self.ask_chunk_servers(ChunkServersRequest { lacks_space, known: Some(lists.hashes()) }).await?;
+        let lists = lists.updated(reply.lists.as_ref()).map_err(malformed)?;
+        self.shared.lock().disks = lists.clone();
+        Ok((lists, reply))
+    }
+
+    async fn ask_chunk_servers(
         &self,
         request: ChunkServersRequest,
     ) -> Result<ChunkServersReply, ClientError> {

@@ -3,17 +3,21 @@
 use super::chunk_servers::leads;
 use super::health::{RECORDS_MAX, members};
 use crate::MetaServer;
+use mooseng_core::class::FileClass;
 use mooseng_core::id::{InodeId, SessionId};
+use mooseng_core::label::Label;
 use mooseng_core::setting::Setting;
 use mooseng_meta_service::request::ReadRequest;
-use mooseng_meta_state::command::{CommandKind, RebalanceChange, Reply};
+use mooseng_meta_state::command::{ClassCommand, CommandKind, RebalanceChange, Reply};
+use mooseng_net::classes::put_classes;
 use mooseng_net::convert;
 use mooseng_net::proto::admin::{
-    Admin, ClusterSetting, EvictSessionReply, EvictSessionRequest, FindFilesReply, FindFilesRequest,
-    FindReferencesReply, FindReferencesRequest, HealthReply, HealthRequest, ListHoldingsReply,
-    ListHoldingsRequest, ListQuotasReply, ListQuotasRequest, ListSessionsReply, ListSessionsRequest,
-    ListSettingsReply, ListSettingsRequest, SetRebalanceReply, SetRebalanceRequest, SetSettingReply,
-    SetSettingRequest,
+    Admin, ClusterSetting, DefineClassReply, DefineClassRequest, EvictSessionReply, EvictSessionRequest,
+    FindFilesReply, FindFilesRequest, FindReferencesReply, FindReferencesRequest, HealthReply, HealthRequest,
+    ListClassesReply, ListClassesRequest, ListHoldingsReply, ListHoldingsRequest, ListOwnersReply,
+    ListOwnersRequest, ListQuotasReply, ListQuotasRequest, ListSessionsReply, ListSessionsRequest,
+    ListSettingsReply, ListSettingsRequest, SetOwnerQuotaReply, SetOwnerQuotaRequest, SetRebalanceReply,
+    SetRebalanceRequest, SetSettingReply, SetSettingRequest,
 };
 use mooseng_net::proto::groups::ask_leader_request::Question;
 use mooseng_net::rpc::{Call, Code, Status};
@@ -41,15 +45,16 @@ impl AdminService {
 }
 
 impl Admin for AdminService {
-    async fn health(&self, _: Call, _: HealthRequest) -> Result<HealthReply, Status> {
+    async fn health(&self, _: Call, request: HealthRequest) -> Result<HealthReply, Status> {
         let group = self.server.group()?.view_despite_load().await?;
         if leads(&group) && !group.is_disputed {
-            match self.server.leader_health().await {
+            match self.server.leader_health(request).await {
                 Err(status) if status.code == Code::NotLeader => {}
                 result => return result,
             }
         }
-        Ok(HealthReply { members: members(&group, None), report: None })
+        let locked_keys = self.server.keyring().locked() as u32;
+        Ok(HealthReply { members: members(&group, None), locked_keys, report: None })
     }
 
     async fn find_files(&self, _: Call, request: FindFilesRequest) -> Result<FindFilesReply, Status> {
@@ -98,8 +103,42 @@ impl Admin for AdminService {
         let invalid = |line: String| Status::new(Code::Invalid, line);
         let setting = Setting::named(&name).map_err(invalid)?;
         value.map_or(Ok(()), |value| setting.check(value)).map_err(invalid)?;
+        if setting == Setting::WorkersLabel
+            && let Some(label) = value.and_then(Label::from_raw)
+        {
+            let (_, _, state) = self.server.leading().await?;
+            if !state.chunk_servers().any(|(_, disk)| disk.is_in(Some(label))) {
+                let remedy = format!("run `mooseng node label HOST {label}` first");
+                return Err(invalid(format!("{name}: no disk has the label `{label}`; {remedy}")));
+            }
+        }
         self.commit(CommandKind::SetSetting { setting, value }).await?;
+        if setting == Setting::WorkersLabel {
+            self.server.ask_all(Question::Follow(true)).await?;
+        }
         Ok(SetSettingReply {})
+    }
+
+    async fn define_class(&self, _: Call, request: DefineClassRequest) -> Result<DefineClassReply, Status> {
+        let invalid = |line: String| Status::new(Code::Invalid, line);
+        let definition = convert::required("definition", request.definition)?.parse().map_err(invalid)?;
+        self.confirm_leadership().await?;
+        let (handle, _, state) = self.server.leading().await?;
+        state.admit_class(&definition).map_err(invalid)?;
+        let (reply, _) =
+            handle.propose(CommandKind::Classes(ClassCommand::Define(definition.clone()))).await?;
+        let id = handle.copy().await?.1.admit_class(&definition).map_err(invalid)?;
+        if reply != Reply::Done {
+            return Err(Status::overloaded("the classes or the keys have just changed"));
+        }
+        // Every leader must know the key before a file gets the class.
+        self.server.spread_key_changes().await?;
+        Ok(DefineClassReply { class: FileClass::Named(id).to_raw() })
+    }
+
+    async fn list_classes(&self, _: Call, _: ListClassesRequest) -> Result<ListClassesReply, Status> {
+        self.confirm_leadership().await?;
+        Ok(ListClassesReply { classes: put_classes(&self.server.leading().await?.2.classes()) })
     }
 
     async fn set_rebalance(
@@ -125,6 +164,21 @@ impl Admin for AdminService {
         directories.dedup();
         directories.truncate(RECORDS_MAX);
         Ok(ListQuotasReply { directories })
+    }
+
+    async fn set_owner_quota(
+        &self,
+        _: Call,
+        request: SetOwnerQuotaRequest,
+    ) -> Result<SetOwnerQuotaReply, Status> {
+        let owner = convert::required("owner", request.owner)?.into();
+        let limits = convert::required("limits", request.limits)?.try_into()?;
+        self.server.set_owner_quota(owner, limits).await?;
+        Ok(SetOwnerQuotaReply {})
+    }
+
+    async fn list_owners(&self, _: Call, request: ListOwnersRequest) -> Result<ListOwnersReply, Status> {
+        self.server.list_owners(request.first.unwrap_or_default().into()).await
     }
 
     async fn list_settings(&self, _: Call, _: ListSettingsRequest) -> Result<ListSettingsReply, Status> {

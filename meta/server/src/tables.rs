@@ -1,7 +1,7 @@
 //! What a server keeps in memory for one group, beside the group's own task. Only a leader uses it.
 
 use super::groups::AllowanceClaims;
-use super::maintenance::MaintenanceProgress;
+use super::maintenance::{MaintenanceProgress, StageTable};
 use crate::MetaServerConfig;
 use crate::backup::images::ImageTable;
 use crate::snapshots::SweepProgress;
@@ -9,14 +9,23 @@ use crate::volumes::VolumeImages;
 use mooseng_core::extent::EXTENT_BYTES;
 use mooseng_core::id::SessionId;
 use mooseng_meta_maintenance::compaction::{CompactionConfig, Planner};
+use mooseng_meta_maintenance::disk_lists::ListedDisks;
 use mooseng_meta_maintenance::health::{HealthCounter, ToleranceTracker};
 use mooseng_meta_maintenance::registry::Registry;
-use std::collections::BTreeSet;
+use mooseng_meta_maintenance::workers::WorkerTable;
+use mooseng_meta_state::owner_quota::CapReporter;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub(super) struct LeaderTables {
     registry: Mutex<Registry>,
     progress: Mutex<MaintenanceProgress>,
+    /// The lists that the root group's leader sends, or that another leader has received.
+    disks: Mutex<ListedDisks>,
+    misplaced: Mutex<BTreeMap<u32, u64>>,
+    /// Only the root group uses it.
+    workers: Mutex<WorkerTable>,
+    stages: Mutex<StageTable>,
     images: Mutex<ImageTable>,
     volume_images: Mutex<VolumeImages>,
     pub(super) planner: Arc<Mutex<Planner>>,
@@ -30,6 +39,7 @@ pub(super) struct LeaderTables {
     /// A cache of the sessions that this group has registered. The root group does not use it.
     registered: Mutex<BTreeSet<SessionId>>,
     claims: Mutex<AllowanceClaims>,
+    cap_reporter: Mutex<CapReporter>,
     pub(super) sweep: Mutex<SweepProgress>,
 }
 
@@ -42,6 +52,10 @@ impl LeaderTables {
         Self {
             registry: Mutex::new(Registry::new(config.registry)),
             progress: Mutex::default(),
+            disks: Mutex::default(),
+            misplaced: Mutex::default(),
+            workers: Mutex::default(),
+            stages: Mutex::default(),
             images: Mutex::default(),
             volume_images: Mutex::default(),
             planner: Arc::new(Mutex::new(planner)),
@@ -52,6 +66,7 @@ impl LeaderTables {
             searching_deadlocks: futures::lock::Mutex::new(()),
             registered: Mutex::default(),
             claims: Mutex::default(),
+            cap_reporter: Mutex::default(),
             sweep: Mutex::default(),
         }
     }
@@ -64,6 +79,24 @@ impl LeaderTables {
         access(&mut self.registry.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
+    /// Locked after the registry, never before it.
+    pub(super) fn disks(&self) -> MutexGuard<'_, ListedDisks> {
+        self.disks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// As in `LeaderReport`.
+    pub(super) fn misplaced(&self) -> MutexGuard<'_, BTreeMap<u32, u64>> {
+        self.misplaced.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn workers(&self) -> MutexGuard<'_, WorkerTable> {
+        self.workers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn stages(&self) -> MutexGuard<'_, StageTable> {
+        self.stages.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(super) fn images(&self) -> MutexGuard<'_, ImageTable> {
         self.images.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -74,6 +107,10 @@ impl LeaderTables {
 
     pub(super) fn claims(&self) -> MutexGuard<'_, AllowanceClaims> {
         self.claims.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn cap_reporter(&self) -> MutexGuard<'_, CapReporter> {
+        self.cap_reporter.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn registered(&self) -> MutexGuard<'_, BTreeSet<SessionId>> {

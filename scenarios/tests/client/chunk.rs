@@ -177,20 +177,13 @@ impl Chunk for Server {
 #[derive(Clone)]
 pub(crate) struct FixedServers(pub(crate) Vec<ListedServer>);
 
-/// A live and half empty chunk server, as the metadata service lists it.
+/// A live and empty chunk server, as the metadata service lists it.
 pub(crate) fn listing(number: u64) -> ListedServer {
-    let (address, rack) =
-        (Address::new(format!("chunk-{number}:9422")), format!("rack {}", number % 3).into());
-    ListedServer {
-        server: ServerId(number),
-        address,
-        rack,
-        total: 1 << 40,
-        free: 1 << 39,
-        disk: 0,
-        alive: true,
-        draining: false,
-    }
+    ListedServer::new(
+        ServerId(number),
+        Address::new(format!("chunk-{number}:9422")),
+        &format!("rack {}", number % 3),
+    )
 }
 
 impl ServerSource for FixedServers {

@@ -4,6 +4,7 @@
 //! at once. Here a driver reaches those states directly, and the model checks every step. Everything follows from the
 //! seed. The plan has no steps, so it cannot be shrunk.
 
+mod calm;
 mod consensus;
 mod data_path;
 pub mod exhaustive;
@@ -47,6 +48,7 @@ pub fn all() -> impl Iterator<Item = &'static Component> {
         repair::ALL,
         data_path::ALL,
         volumes::ALL,
+        calm::ALL,
     ]
     .into_iter()
     .flatten()

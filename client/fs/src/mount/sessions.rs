@@ -27,6 +27,7 @@ use mooseng_core::id::{GroupId, InodeId, SessionId, VolumeId};
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, Op, Outcome, Query, Refusal, RequestFate};
 use mooseng_core::time::Instant;
 use mooseng_core::{limit, plant};
+use mooseng_net::disks::DiskLists;
 use mooseng_net::proto::cluster::ChunkServersReply;
 use mooseng_net::slot_map::SlotMap;
 use std::collections::BTreeMap;
@@ -352,8 +353,9 @@ impl MountSessions {
 
     fn waits_for_quota(&self, op: &Op, outcome: &Outcome, refused: &mut Option<Instant>) -> bool {
         let retries = || self.quota_retries.lock().unwrap_or_else(PoisonError::into_inner);
-        // Only another group can have freed bytes that still count.
-        !self.slots.map().slots.is_single() && retries().is_due(op, outcome, refused, self.env.clock().now())
+        // Only another group can have freed bytes that still count for a directory.
+        let is_final = matches!(outcome, Err(Refusal::QuotaExceeded)) && self.slots.map().slots.is_single();
+        !is_final && retries().is_due(op, outcome, refused, self.env.clock().now())
     }
 
     /// Runs an idempotent call, and retries it under the next session if its session is lost.
@@ -369,8 +371,8 @@ impl MountSessions {
         }
     }
 
-    pub(super) async fn server_statuses(&self) -> Result<ChunkServersReply, ClientError> {
-        self.retry(|session| async move { session.chunk_servers().await }).await
+    pub(super) async fn disk_lists(&self) -> Result<(DiskLists, ChunkServersReply), ClientError> {
+        self.retry(|session| async move { session.disk_lists(false).await }).await
     }
 
     /// Updates the kernel's caches after a change.

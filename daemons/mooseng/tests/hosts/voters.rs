@@ -29,7 +29,8 @@ pub(super) fn wait_for_complete_changes(servers: &str, groups: u64) {
     let mut generation = 0;
     wait_until("the root group has changed its voters", || {
         // Without a receipt, the chunk servers would repeat their reports of damage.
-        let request = ListHeartbeatsRequest { group: 1, receipt: Some(Default::default()) };
+        let request =
+            ListHeartbeatsRequest { group: 1, receipt: Some(Default::default()), ..Default::default() };
         let ask = |client: &GroupsClient| runtime.block_on(client.list_heartbeats(&request, deadline())).ok();
         let Some(reply) = clients.iter().find_map(ask) else { return false };
         generation = reply.generation;

@@ -1,5 +1,5 @@
 //! Copies the chunk servers from the root group's leader, which receives their heartbeats, into the other groups. Their
-//! addresses, racks, modes and keys, orders to rebalance and the format level go into each group's log. Their heartbeats
+//! addresses, racks, labels, modes and keys, orders to rebalance and the format level go into each group's log. Their heartbeats
 //! and reports of damage go into its leader's registry.
 
 use crate::MetaServer;
@@ -8,8 +8,10 @@ use mooseng_core::env::sleep;
 use mooseng_core::id::{GroupId, PartId, ServerId};
 use mooseng_core::level::Level;
 use mooseng_core::plant;
+use mooseng_core::setting::Setting;
 use mooseng_core::time::Instant;
-use mooseng_meta_maintenance::registry::{Heartbeat, Registry, RootReport, ServerSpace};
+use mooseng_meta_maintenance::disk_lists::ListedDisks;
+use mooseng_meta_maintenance::registry::{Heartbeat, Registry, RegistryConfig, RootReport, ServerSpace};
 use mooseng_meta_maintenance::repair::note_damaged;
 use mooseng_meta_raft::handle::Input;
 use mooseng_meta_raft::members::{Members, Template};
@@ -17,73 +19,62 @@ use mooseng_meta_state::command::{
     BackupCommand, CommandKind, GroupCommand, ModeChange, RebalanceChange, Reply,
 };
 use mooseng_meta_state::exports::AccessKeys;
-use mooseng_meta_state::{Field, HeldBackups, State};
+use mooseng_meta_state::keys::KeyCommand;
+use mooseng_meta_state::{Field, HeldBackups, RebalancePhase, State};
 use mooseng_net::convert;
+use mooseng_net::disks::{DiskLists, ListedDisk};
 use mooseng_net::proto::cluster::DamagedPart;
-use mooseng_net::proto::drain::DrainMode;
 use mooseng_net::proto::groups::{
-    DamageReceipt, GroupsClient, HeardServer, LastHeartbeat, ListHeartbeatsReply, ListHeartbeatsRequest,
+    DamageReceipt, GroupsClient, ListHeartbeatsReply, ListHeartbeatsRequest, RelayedDamage,
 };
 use mooseng_net::rpc::{Code, Status};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// What the root group's leader reports to the leader of another group.
 fn describe(
     root: &State,
     registry: &mut Registry,
+    disks: &mut ListedDisks,
     request: ListHeartbeatsRequest,
     now: Instant,
 ) -> ListHeartbeatsReply {
-    let mut damaged: BTreeMap<ServerId, Vec<DamagedPart>> = BTreeMap::new();
+    disks.refresh(root, registry, now);
     let (relayed, receipt) = registry.relayed_since(GroupId(request.group), request.receipt);
-    for (server, part) in relayed {
-        damaged
-            .entry(server)
-            .or_default()
-            .push(DamagedPart { slice: part.slice.raw(), index: part.index.into() });
-    }
-    let servers = root.chunk_servers().map(|(server, record)| {
-        let mode = root.server_mode(server);
-        let heartbeat = registry.heartbeat(server).map(|Heartbeat { at, space, incarnation }| {
-            let ServerSpace { total, free, disk } = space;
-            LastHeartbeat { age_ms: now.since(at).as_millis() as u64, incarnation, total, free, disk }
-        });
-        HeardServer {
-            server: server.0,
-            address: record.address.to_string(),
-            rack: record.rack.to_string(),
-            heartbeat,
-            drain: DrainMode::from(mode.drain).into(),
-            maintenance_ms: mode.maintenance.map_or(0, |maintenance| maintenance.left_ms),
-            sealed: mode.sealed,
-            damaged: damaged.remove(&server).unwrap_or_default(),
-        }
+    let damaged = relayed.into_iter().map(|(server, part)| RelayedDamage {
+        server: server.0,
+        part: Some(DamagedPart { slice: part.slice.raw(), index: part.index.into() }),
     });
+    let mut free = BTreeMap::new();
+    if request.known.is_some()
+        && root.rebalance().is_some_and(|order| order.started != request.ended_rebalance)
+    {
+        free.extend(root.chunk_servers().map(|(server, _)| (server.0, registry.space(server).free)));
+    }
     ListHeartbeatsReply {
-        listened_ms: now.since(registry.started()).as_millis() as u64,
-        servers: servers.collect(),
+        listened_ms: disks.listened.as_millis() as u64,
+        lists: request.known.map(|known| disks.lists.changes_since(known)),
+        damaged: damaged.collect(),
+        free,
+        workers_label: root.setting(Setting::WorkersLabel),
         members: Default::default(),
         placement: Vec::new(),
         index: root.applied(),
         generation: root.generation(),
         level: root.level().get().into(),
-        retired: root
-            .server_modes()
-            .filter(|(_, mode)| mode.is_retired)
-            .map(|(server, _)| server.0)
-            .collect(),
         keys: root.keys().map(Field::to_bytes).unwrap_or_default(),
         receipt: Some(receipt),
         rebalance: root.rebalance_order(),
         backups: root.held_backups().backups.into_iter().collect(),
         unconfirmed: !root.may_delete_parts(),
+        key_changes: root.key_changes(),
         trash_owner_bytes_max: registry.trash.owner_bytes_max,
     }
 }
 
 /// The commands that make a group's state agree with the root group's.
-fn differences(state: &State, root: &ListHeartbeatsReply) -> Vec<CommandKind> {
+fn differences(state: &State, root: &ListHeartbeatsReply, lists: &DiskLists) -> Vec<CommandKind> {
     let mut commands = Vec::new();
     // First, because the other commands may need it.
     if let Some(level) = Level::new(root.level)
@@ -98,31 +89,10 @@ fn differences(state: &State, root: &ListHeartbeatsReply) -> Vec<CommandKind> {
     {
         commands.push(CommandKind::Groups(GroupCommand::CopyKeys(keys)));
     }
-    for heard in &root.servers {
-        let (server, address, rack) = (ServerId(heard.server), heard.address.as_str(), heard.rack.as_str());
-        if state.chunk_server(server).is_none_or(|known| *known.address != *address || *known.rack != *rack) {
-            commands.push(CommandKind::RegisterServer { server, address: address.into(), rack: rack.into() });
-        }
-        let own = state.server_mode(server);
-        let changes = [
-            convert::drain("drain", heard.drain)
-                .ok()
-                .filter(|drain| *drain != own.drain)
-                .map(ModeChange::Drain),
-            // Only the root group counts the period down.
-            (own.maintenance.is_some() != (heard.maintenance_ms > 0)
-                && plant!("maintenance-only-in-the-root-group", true, false))
-            .then_some(ModeChange::Maintain { duration_ms: heard.maintenance_ms }),
-            (own.sealed < heard.sealed).then_some(ModeChange::Seal { since: heard.sealed }),
-            (own.sealed != 0 && heard.sealed == 0).then_some(ModeChange::Unseal { map_index: root.index }),
-        ];
-        commands
-            .extend(changes.into_iter().flatten().map(|change| CommandKind::ServerMode { server, change }));
+    commands.extend(disk_differences(state, lists, root.index));
+    if state.setting(Setting::WorkersLabel) != root.workers_label {
+        commands.push(CommandKind::SetSetting { setting: Setting::WorkersLabel, value: root.workers_label });
     }
-    let retired =
-        root.retired.iter().copied().map(ServerId).filter(|server| !state.server_mode(*server).is_retired);
-    commands
-        .extend(retired.map(|server| CommandKind::ServerMode { server, change: ModeChange::RetireByForce }));
     if let Some(order) = root.rebalance.filter(|order| state.lacks_rebalance_order(*order)) {
         commands.push(CommandKind::Rebalance(RebalanceChange::Copy(order)));
     }
@@ -133,40 +103,109 @@ fn differences(state: &State, root: &ListHeartbeatsReply) -> Vec<CommandKind> {
     if state.has_ended_backups(&held) {
         commands.push(CommandKind::Groups(GroupCommand::EndBackups(held)));
     }
+    // Last, because the leader refuses it while its replica of the root group lags.
+    if state.key_changes() < root.key_changes {
+        commands.push(CommandKind::Keys(KeyCommand::Require { changes: root.key_changes }));
+    }
+    commands
+}
+
+/// The root group had applied its log up to `map_index` when it sent the lists.
+fn disk_differences(state: &State, lists: &DiskLists, map_index: u64) -> Vec<CommandKind> {
+    let mut commands = Vec::new();
+    for (server, disk, heard) in lists.disks() {
+        let ListedDisk { process, kind, labels, .. } = *disk;
+        let (address, rack) = (disk.address.as_str(), disk.rack.as_str());
+        let known = state.chunk_server(server);
+        if known.map(|own| (own.process, own.kind, &*own.address, &*own.rack))
+            != Some((process, kind, address, rack))
+        {
+            commands.push(CommandKind::RegisterServer {
+                server,
+                process,
+                kind,
+                address: address.into(),
+                rack: rack.into(),
+            });
+        }
+        let own = state.server_mode(server);
+        let changes = [
+            (known.map(|known| known.labels).unwrap_or_default() != labels)
+                .then_some(ModeChange::Label(labels)),
+            (own.drain != heard.drain).then_some(ModeChange::Drain(heard.drain)),
+            // Only the root group counts the period down.
+            (own.maintenance.is_some() != (heard.maintenance_ms > 0)
+                && plant!("maintenance-only-in-the-root-group", true, false))
+            .then_some(ModeChange::Maintain { duration_ms: heard.maintenance_ms }),
+            (own.sealed < heard.sealed).then_some(ModeChange::Seal { since: heard.sealed }),
+            (own.sealed != 0 && heard.sealed == 0).then_some(ModeChange::Unseal { map_index }),
+        ];
+        commands
+            .extend(changes.into_iter().flatten().map(|change| CommandKind::ServerMode { server, change }));
+    }
+    for &server in &lists.incarnations.value.retired {
+        if !state.server_mode(server).is_retired {
+            commands.push(CommandKind::ServerMode { server, change: ModeChange::RetireByForce });
+        }
+    }
     commands
 }
 
 /// Takes over the heartbeats and the reports of damage. `state` must be older than `root`. Then a server that has parts
 /// in it, and is not listed, is not registered at all.
-fn adopt(state: &State, registry: &mut Registry, root: &ListHeartbeatsReply, now: Instant) {
+fn adopt(
+    state: &State,
+    registry: &mut Registry,
+    root: &ListHeartbeatsReply,
+    lists: &DiskLists,
+    now: Instant,
+) {
     let listened = Duration::from_millis(root.listened_ms);
     let mut silences: BTreeMap<_, _> = state.servers_with_parts().map(|server| (server, listened)).collect();
     let mut heartbeats = BTreeMap::new();
-    for heard in &root.servers {
-        let server = ServerId(heard.server);
-        let mut silence = heard.heartbeat.map_or(listened, |last| Duration::from_millis(last.age_ms));
+    let RegistryConfig { silent_after, lost_after, .. } = *registry.config();
+    for (server, disk, heard) in lists.disks() {
         // Repair must know of the maintenance before it finds the server lost.
-        if heard.maintenance_ms > 0 && state.server_mode(server).maintenance.is_none() {
-            let almost_lost = registry.config().lost_after.saturating_sub(Duration::from_millis(1));
-            silence = silence.min(almost_lost);
-        }
+        let lacks_maintenance = heard.maintenance_ms > 0 && state.server_mode(server).maintenance.is_none();
+        let silence = if heard.is_lost && !lacks_maintenance {
+            lost_after
+        } else if heard.is_silent {
+            silent_after.min(lost_after.saturating_sub(Duration::from_millis(1)))
+        } else {
+            Duration::ZERO
+        };
         silences.insert(server, silence);
-        if let Some(LastHeartbeat { incarnation, total, free, disk, .. }) = heard.heartbeat {
-            heartbeats
-                .insert(server, Heartbeat { at: now, space: ServerSpace { total, free, disk }, incarnation });
+        if let Some(&incarnation) = lists.incarnations.value.heard.get(&server) {
+            let free = root.free.get(&server.0).copied().or(heard.free).unwrap_or(disk.total);
+            let space = ServerSpace { total: disk.total, free, disk: disk.file_system };
+            heartbeats.insert(server, Heartbeat { at: now, space, incarnation });
         }
     }
+    if *registry.classes != lists.table.value.classes {
+        registry.classes = Arc::new(lists.table.value.classes.clone());
+    }
+    registry.buckets.adopted.clone_from(&lists.table.value.buckets);
     registry.trash.owner_bytes_max = root.trash_owner_bytes_max;
     registry.adopt(
         RootReport { listened, silences, receipt: root.receipt, gains: state.slot_gains() },
         heartbeats,
     );
-    for heard in &root.servers {
-        for part in &heard.damaged {
-            if let (Ok(slice), Ok(index)) = (convert::slice("slice", part.slice), u8::try_from(part.index)) {
-                note_damaged(state, registry, now, PartId { slice, index }, ServerId(heard.server));
-            }
+    for RelayedDamage { server, part } in &root.damaged {
+        let part = part.unwrap_or_default();
+        if let (Ok(slice), Ok(index)) = (convert::slice("slice", part.slice), u8::try_from(part.index)) {
+            note_damaged(state, registry, now, PartId { slice, index }, ServerId(*server));
         }
+    }
+}
+
+/// The request of a group's leader that has these lists.
+fn request_of(state: &State, registry: &Registry, lists: &DiskLists) -> ListHeartbeatsRequest {
+    let ended = state.rebalance().filter(|rebalance| rebalance.phase != RebalancePhase::Running);
+    ListHeartbeatsRequest {
+        group: state.group().0,
+        receipt: registry.receipt(state),
+        known: Some(lists.hashes()),
+        ended_rebalance: ended.map_or(0, |rebalance| rebalance.started),
     }
 }
 
@@ -176,8 +215,10 @@ impl MetaServer {
         request: ListHeartbeatsRequest,
     ) -> Result<ListHeartbeatsReply, Status> {
         let (_, view, root) = self.confirmed(GroupId::ROOT).await?;
-        let mut reply =
-            self.with_registry(|registry| describe(&root, registry, request, self.env.clock().now()));
+        let tables = self.tables(GroupId::ROOT);
+        let mut reply = self.with_registry(|registry| {
+            describe(&root, registry, &mut tables.disks(), request, self.env.clock().now())
+        });
         if !view.is_changing_voters {
             reply.members = view.answer.members.encode();
             let servers = root.servers_of(GroupId(request.group), &view.answer.members);
@@ -186,12 +227,7 @@ impl MetaServer {
         Ok(reply)
     }
 
-    async fn fetch_heartbeats(
-        &self,
-        group: GroupId,
-        receipt: Option<DamageReceipt>,
-    ) -> Option<ListHeartbeatsReply> {
-        let request = ListHeartbeatsRequest { group: group.0, receipt };
+    async fn fetch_heartbeats(&self, request: ListHeartbeatsRequest) -> Option<ListHeartbeatsReply> {
         let deadline = self.env.clock().now() + CALL_TIMEOUT;
         let servers = loop {
             match self.list_heartbeats(request).await {
@@ -215,8 +251,9 @@ impl MetaServer {
     /// Does the root group's leader want a replica of the group on this server? `None` if it cannot say.
     pub(crate) async fn ask_placement(&self, group: GroupId) -> Option<bool> {
         // This receipt confirms no report, and asks for none again.
+        let receipt = Some(DamageReceipt::default());
         let reply = self
-            .fetch_heartbeats(group, Some(DamageReceipt::default()))
+            .fetch_heartbeats(ListHeartbeatsRequest { group: group.0, receipt, ..Default::default() })
             .await
             .filter(|reply| !reply.members.is_empty())?;
         Some(reply.placement.contains(&self.identity.server.0))
@@ -228,10 +265,13 @@ impl MetaServer {
         // An older reply must not undo a newer one.
         let _alone = tables.changing_modes.lock().await;
         let (handle, view, state) = self.leading_group(group, handle).await?;
-        let receipt = tables.with_registry(|registry| registry.receipt(&state));
-        let root =
-            self.fetch_heartbeats(group, receipt).await.filter(|root| root.generation == state.generation());
+        let lists = tables.disks().lists.clone();
+        let request = tables.with_registry(|registry| request_of(&state, registry, &lists));
+        let root = self.fetch_heartbeats(request).await.filter(|root| root.generation == state.generation());
         let root = root.ok_or_else(|| Status::new(Code::Unavailable, "the root group does not answer"))?;
+        let lists = lists.updated(root.lists.as_ref());
+        let lists = lists.map_err(|field| Status::new(Code::Internal, format!("{field}: malformed")))?;
+        tables.disks().lists = lists.clone();
         let servers = root.placement.iter().copied().map(ServerId).collect();
         if let Ok(root) = Members::decode(root.members.clone()) {
             handle.notify(Input::Follow(Box::new(Template {
@@ -240,20 +280,18 @@ impl MetaServer {
                 own: view.answer.members.clone(),
             })));
         }
-        let mut copied = Ok(());
-        for command in differences(&state, &root) {
-            if !matches!(handle.propose(command).await, Ok((Reply::Done, _))) {
-                copied =
-                    Err(Status::new(Code::Unavailable, "the group has not logged its chunk servers yet"));
-                break;
-            }
-        }
+        // First, because a rebalance must not begin without the free space.
         tables.with_registry(|registry| {
             if registry.term() == view.answer.term {
-                adopt(&state, registry, &root, self.env.clock().now());
+                adopt(&state, registry, &root, &lists, self.env.clock().now());
             }
         });
-        copied
+        for command in differences(&state, &root, &lists) {
+            if !matches!(handle.propose(command).await, Ok((Reply::Done, _))) {
+                return Err(Status::new(Code::Unavailable, "the group has not logged its chunk servers yet"));
+            }
+        }
+        Ok(())
     }
 }
 

@@ -4,10 +4,10 @@
 
 use crate::MetaServer;
 use crate::exports::across_groups;
-use crate::namespace::locations::describe_slices;
 use crate::upgrade::group_survey;
 use futures::stream::{self, FuturesUnordered, StreamExt};
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
+use mooseng_meta_maintenance::health::share_of;
 use mooseng_meta_raft::handle::Input;
 use mooseng_meta_raft::inbox::Lane;
 use mooseng_meta_state::{Field, State};
@@ -154,7 +154,8 @@ impl MetaServer {
                     convert::inode("directory", *raw).is_ok_and(|id| state.has_empty_trash(id))
                 });
             }
-            Question::Locate(question) => reply.located = describe_slices(&state, &question),
+            Question::CountKeyUse(_) => (reply.key_use, reply.slots) = (state.key_use(), owned_slots(&state)),
+            Question::Locate(question) => reply.located = self.describe_slices(&state, &question),
             Question::LookUp(question) => reply.inode = across_groups::look_up(&state, &question)?,
             Question::RevokeExport(revoked) => {
                 reply.has_session = across_groups::revoke(&handle, state, revoked).await?
@@ -194,7 +195,10 @@ impl MetaServer {
         }
         let mut reply = AskLeaderReply { slots: owned_slots(&state), ..AskLeaderReply::default() };
         match question {
-            Question::Health(_) => reply.health = Some(self.report_data(state).await),
+            Question::Health(request) => {
+                reply.key_use = state.key_use();
+                reply.health = Some(share_of(self.report_data(state).await, request));
+            }
             Question::FindFiles(request) => reply.files = Some(self.find_files_in(state, request).await?),
             Question::FindDamage(request) => reply.damaged = self.find_damage_in(&state, &request.slices)?,
             Question::CheckRetirement(server) => self.check_retirement_in(state, ServerId(server)).await?,

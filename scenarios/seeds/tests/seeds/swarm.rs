@@ -37,6 +37,7 @@ const SEEDS: &[(&str, u64, u64)] = &[
     ("group-exports", 2, 6),
     ("write-behind", 24, 600),
     ("history", 16, 400),
+    ("tiers", 6, 400),
     ("recover", 10, 90),
     ("backup", 10, 60),
     ("group-backup", 3, 16),
@@ -63,6 +64,9 @@ const SEEDS: &[(&str, u64, u64)] = &[
     ("combined", 1, 4),
 ];
 const COMPONENT_SEEDS: u64 = 200;
+/// These measure whole clusters without faults, so their seeds differ little.
+const CALM_COMPONENTS: [&str; 2] = ["idle-traffic", "hedged-reads"];
+const CALM_SEEDS: u64 = 4;
 /// A seed of these takes over 50 ms, so `cargo test` runs a quarter as many.
 const SLOW_COMPONENTS: &[&str] = &[
     "cached-reads",
@@ -136,7 +140,8 @@ fn assert_pass(variation: Variation, first: u64, counts: impl IntoIterator<Item 
 }
 
 fn component_seeds() -> impl Iterator<Item = (&'static str, u64)> {
-    components::all().map(|component| (component.name, COMPONENT_SEEDS))
+    let names = components::all().map(|component| component.name);
+    names.map(|name| (name, if CALM_COMPONENTS.contains(&name) { CALM_SEEDS } else { COMPONENT_SEEDS }))
 }
 
 #[test]

@@ -37,15 +37,8 @@ pub(super) struct ModelSource {
 impl ModelSource {
     pub(super) fn new(driver: &mut Driver, peers: &Peers) -> Self {
         peers.lock().epoch = driver.pick(&[0, 1]);
-        let describe = |server| ListedServer {
-            server: ServerId(server),
-            address: peers.address(server),
-            rack: driver.pick(&["", "near", "far"]).into(),
-            total: 1 << 40,
-            free: 1 << 39,
-            disk: 0,
-            alive: true,
-            draining: false,
+        let describe = |server| {
+            ListedServer::new(ServerId(server), peers.address(server), driver.pick(&["", "near", "far"]))
         };
         let state =
             SourceState { listed: (1..=peers.count).map(describe).collect(), ..SourceState::default() };
