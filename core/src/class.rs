@@ -1,4 +1,16 @@
 //! Storage classes: how many parts a slice is stored as, and how many of them may be lost.
+//!
+//! A [`StorageClass`] is one redundancy. A file names a [`FileClass`]: a redundancy, or a class with a definition.
+
+mod definition;
+mod file_class;
+mod format;
+mod stage;
+
+pub use definition::{ClassDefinition, Classes, OBJECT_BYTES_MIN, STAGES_MAX, Since};
+pub use file_class::{CLASSES_MAX, ClassId, FileClass};
+pub use format::{SliceFormat, SliceTarget};
+pub use stage::Stage;
 
 use std::fmt;
 use std::str::FromStr;

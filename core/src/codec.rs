@@ -4,7 +4,7 @@ mod stream;
 
 pub use stream::{Reader, Sink};
 
-use crate::class::StorageClass;
+use crate::class::{ClassId, FileClass, SliceFormat, StorageClass};
 use crate::cross_checksum::SliceDigest;
 use crate::env::Address;
 use crate::id::{GroupId, InodeId, RegionId, ServerId, SessionId, SliceId, Slot, VolumeId};
@@ -115,6 +115,11 @@ plain! {
     SliceId: |id, sink| sink.u64(id.raw()), |reader| SliceId::from_raw(reader.u64("slice")?).ok_or("slice");
     StorageClass: |class, sink| sink.u32(class.to_raw()),
         |reader| StorageClass::from_raw(reader.u32("storage class")?).ok_or("storage class");
+    FileClass: |class, sink| sink.u32(class.to_raw()),
+        |reader| FileClass::from_raw(reader.u32("storage class")?).ok_or("storage class");
+    ClassId: |id, sink| sink.u16(id.get()), |reader| ClassId::new(reader.u16("class")?).ok_or("class");
+    SliceFormat: |format, sink| sink.u64(format.to_raw()),
+        |reader| SliceFormat::from_raw(reader.u64("format of a slice")?).ok_or("format of a slice");
     SliceDigest: |digest, sink| sink.bytes(&digest.0),
         |reader| reader.bytes("digest of a slice")?.try_into().map(SliceDigest).map_err(|_| "digest of a slice");
     Stamp: |stamp, sink| sink.u64(stamp.0), |reader| reader.u64("stamp").map(Stamp);
@@ -150,7 +155,7 @@ fields!(struct PartsDigest { parts, hash });
 fields!(struct Limit { soft, hard });
 fields!(struct Ownership { group, epoch });
 fields!(struct QuotaLimits { bytes, inodes, grace_seconds });
-fields!(struct SliceInfo { slice, class, length, parts, inline, digest });
+fields!(struct SliceInfo { slice, class, length, parts, inline, digest, stored_as, plain_length, format, key });
 fields!(struct Caller { uid, gid, groups });
 fields!(struct Certificate { 0 });
 fields!(struct Fingerprint { 0 });

@@ -6,9 +6,10 @@
 //!                                 a slice may appear in several places, a gap reads as zeros
 //! ```
 
-use crate::class::{CHUNK_BYTES, SLICE_BYTES_MAX, StorageClass};
+use crate::class::{CHUNK_BYTES, FileClass, SLICE_BYTES_MAX, SliceFormat, SliceTarget, StorageClass};
 use crate::cross_checksum::{ContentId, SliceDigest};
 use crate::id::{InodeId, ServerId, SliceId};
+use crate::key::SliceSecret;
 use bytes::Bytes;
 use std::fmt;
 
@@ -103,15 +104,17 @@ pub fn ranges(extents: &[FileExtent]) -> Option<Vec<(u64, u64)>> {
 }
 
 /// A job that copies a file's extents out of mostly dead slices. A job without extents instead stores inline
-/// slices, of any files, in one new slice.
+/// slices, of any files, in one new slice, or rewrites whole slices.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CompactionJob {
     /// Job id, assigned by the leader.
     pub number: u64,
-    /// The file to compact. For an inline job, any file in the slices' slot.
+    /// The file to compact. For an inline job, any file in the slices' slot. See also [`InodeId::for_rewrites`].
     pub inode: InodeId,
-    /// Storage class of the new slices.
-    pub class: StorageClass,
+    /// How to store the new slices.
+    pub target: SliceTarget,
+    /// Each of `slices` becomes a new slice with the same plain bytes.
+    pub rewrites: bool,
     /// Sorted by offset.
     pub extents: Vec<FileExtent>,
     /// The source slices, without duplicates.
@@ -123,7 +126,7 @@ pub struct CompactionJob {
 impl CompactionJob {
     /// Whether the job moves inline slices to chunk servers.
     pub fn stores_inline(&self) -> bool {
-        self.extents.is_empty()
+        self.extents.is_empty() && !self.rewrites
     }
 
     /// The inline slices for each new slice.
@@ -137,9 +140,11 @@ impl CompactionJob {
 /// A slice's class, length and location. Used in file maps and commits.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SliceInfo {
+    /// The ID that extents have.
     pub slice: SliceId,
-    /// The stored class. For a small slice it may differ from the file's class.
+    /// The redundancy of the parts. For a small slice it may differ from that of its format.
     pub class: StorageClass,
+    /// The stored bytes, after compression and encryption.
     pub length: u32,
     /// The server of each part. `None` is a missing part that needs repair. An inline slice has no parts.
     pub parts: Vec<Option<ServerId>>,
@@ -147,6 +152,13 @@ pub struct SliceInfo {
     pub inline: Bytes,
     /// `None` if the slice is inline.
     pub digest: Option<SliceDigest>,
+    /// The ID of its parts, if the slice was rewritten.
+    pub stored_as: Option<SliceId>,
+    /// The bytes that extents can refer to.
+    pub plain_length: u32,
+    pub format: SliceFormat,
+    /// `None` unless the slice is sealed.
+    pub key: Option<SliceSecret>,
 }
 
 impl fmt::Debug for SliceInfo {
@@ -154,6 +166,9 @@ impl fmt::Debug for SliceInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { slice, class, length, parts, inline, .. } = self;
         write!(f, "{slice:?} ({class}, {length} bytes, ")?;
+        if let Some(stored) = self.stored_as {
+            write!(f, "as {stored:?}, ")?;
+        }
         match inline.is_empty() {
             true => write!(f, "parts {parts:?})"),
             false => write!(f, "inline)"),
@@ -162,9 +177,32 @@ impl fmt::Debug for SliceInfo {
 }
 
 impl SliceInfo {
-    /// A slice on chunk servers.
+    /// A slice of a plain class on chunk servers, without a codec or a key.
     pub fn stored(slice: SliceId, class: StorageClass, length: u32, parts: Vec<Option<ServerId>>) -> Self {
-        Self { slice, class, length, parts, inline: Bytes::new(), digest: None }
+        Self {
+            slice,
+            class,
+            length,
+            parts,
+            inline: Bytes::new(),
+            digest: None,
+            stored_as: None,
+            plain_length: length,
+            format: SliceFormat::of(class.into()),
+            key: None,
+        }
+    }
+
+    /// An inline slice without a key.
+    pub fn inline(slice: SliceId, class: FileClass, bytes: Bytes) -> Self {
+        let format = SliceFormat::of(class);
+        let stored = Self::stored(slice, format.redundancy, bytes.len() as u32, Vec::new());
+        Self { inline: bytes, format, ..stored }
+    }
+
+    /// The ID by which chunk servers know the slice.
+    pub fn stored_id(&self) -> SliceId {
+        self.stored_as.unwrap_or(self.slice)
     }
 
     /// A part with another ID does not belong to this slice.

@@ -128,6 +128,11 @@ impl InodeId {
         Self(slot.id_bits() | Self::UNUSED.0)
     }
 
+    /// The ID for which a worker gets new slices of this slot to rewrite old ones. No index names their files.
+    pub fn for_rewrites(slot: Slot) -> Self {
+        Self(62 << 58 | Self::unused_in(slot).0)
+    }
+
     /// Returns `None` if a field is out of range.
     pub fn new(region: u8, kind: IdKind, slot: Slot, counter: u64) -> Option<Self> {
         if region >= 64 || counter > COUNTER_MASK || counter == 0 {
@@ -310,6 +315,23 @@ plain_id! {
     ReplicaId("r", "replica ");
     /// A mount's session, allocated by the group and never reused.
     SessionId("n", "session ");
+}
+
+impl ServerId {
+    /// The numbers of buckets have this many bits below their highest. JavaScript still represents them exactly.
+    const BUCKET_BITS: u32 = 52;
+
+    /// The number of the bucket whose identity has this token. It does not reveal the token.
+    pub fn of_bucket(token: &str) -> Self {
+        let hash = blake3::hash(token.as_bytes());
+        let word = u64::from_le_bytes(std::array::from_fn(|at| hash.as_bytes()[at]));
+        Self(1 << Self::BUCKET_BITS | word >> (u64::BITS - Self::BUCKET_BITS))
+    }
+
+    /// Whether a part with this location is an object in a bucket. No disk has such a number.
+    pub fn is_bucket(self) -> bool {
+        self.0 >> Self::BUCKET_BITS == 1
+    }
 }
 
 impl GroupId {

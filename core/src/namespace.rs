@@ -27,7 +27,7 @@ pub use xattr::{
     XATTR_BYTES_MAX, XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX, XattrMode, XattrName, XattrNamespace,
 };
 
-use crate::class::StorageClass;
+use crate::class::FileClass;
 use crate::delegation::{BatchAnswer, LocalBatch};
 use crate::history::Retention;
 use crate::history::View;
@@ -69,7 +69,7 @@ pub struct Attr {
     /// Increases with every change of the inode. Used to validate caches.
     pub version: u64,
     /// Storage class of the data. For a directory, the class that new files inherit.
-    pub class: StorageClass,
+    pub class: FileClass,
     /// Allocated 512-byte blocks, excluding holes.
     pub blocks: u64,
     /// Device number, or 0 for other file types.
@@ -234,6 +234,13 @@ pub enum Op<Node = InodeId> {
         slice: NewSlice,
         places: Vec<InlinePlace>,
     },
+    /// Stores a slice in another format. `slice` has the same plain bytes and slot, and all its parts. No extent
+    /// changes. If `old` has ended or was rewritten meanwhile, `slice` becomes garbage.
+    Rewrite {
+        /// The ID under which the bytes are stored now.
+        old: SliceId,
+        slice: NewSlice,
+    },
     /// Punches a hole, which reads as zeros. The size does not change.
     Punch {
         inode: Node,
@@ -263,7 +270,7 @@ pub enum Op<Node = InodeId> {
     /// Sets the storage class of future writes or, for a directory, of new files.
     SetClass {
         inode: Node,
-        class: StorageClass,
+        class: FileClass,
     },
     Symlink {
         parent: Node,
@@ -372,6 +379,7 @@ impl<Node> Op<Node> {
                 Op::Compact { inode: node(inode), replaced, slices, extents }
             }
             Op::StoreInline { slice, places } => Op::StoreInline { slice, places },
+            Op::Rewrite { old, slice } => Op::Rewrite { old, slice },
             Op::Punch { inode, offset, length } => Op::Punch { inode: node(inode), offset, length },
             Op::Lengthen { inode, size } => Op::Lengthen { inode: node(inode), size },
             Op::CopyRange { source, source_view, source_offset, inode, offset, length } => Op::CopyRange {
@@ -535,7 +543,7 @@ pub enum Answer {
     /// For a new inode, Link, SetAttr, Commit, Compact, Punch, Lengthen, CopyRange (of the target),
     /// SetClass, SetFlags, SetRetention, Lock, Lookup, GetAttr and Access.
     Attr(Attr),
-    /// For Unlink, Rmdir, Rename, AbandonSlices, StoreInline, SetXattr, RemoveXattr, Unlock, SetAccessTimes,
+    /// For Unlink, Rmdir, Rename, AbandonSlices, StoreInline, Rewrite, SetXattr, RemoveXattr, Unlock, SetAccessTimes,
     /// SetQuota and PurgeTrash.
     Done,
     /// For ReadDir. `end` marks the end of the listing.
@@ -628,6 +636,9 @@ pub enum Refusal {
     /// EDQUOT.
     #[error("the quota of a directory is exceeded")]
     QuotaExceeded,
+    /// EDQUOT.
+    #[error("the quota of a user or group is exceeded")]
+    OwnerQuotaExceeded,
     #[error("it would cross the border of a volume")]
     CrossesVolumes,
     #[error("it is the root of a volume")]
@@ -635,6 +646,12 @@ pub enum Refusal {
     /// The change was sent before its client could know of the loss.
     #[error("the locks of this region in the volume were dropped")]
     LocksLost,
+}
+
+impl Refusal {
+    pub fn is_over_quota(self) -> bool {
+        matches!(self, Self::QuotaExceeded | Self::OwnerQuotaExceeded)
+    }
 }
 
 /// The outcome of an [`Op`] or a [`Query`].

@@ -96,11 +96,23 @@ pub fn scheduled_name(time: WallTime) -> Name {
     Name::new(format!("auto-{seconds}")).expect("a time is a valid name")
 }
 
+/// Parses a time such as `2d`.
+pub(crate) fn parse_seconds(text: &str) -> Option<u32> {
+    let (number, unit) =
+        UNITS.iter().find_map(|(suffix, unit)| Some((text.strip_suffix(*suffix)?, *unit)))?;
+    number.parse::<u32>().ok()?.checked_mul(unit)
+}
+
+/// Shows a time in the largest unit that divides it.
+pub(crate) fn show_seconds(seconds: u32) -> String {
+    let (suffix, unit) =
+        UNITS.into_iter().find(|(_, unit)| seconds.is_multiple_of(*unit)).unwrap_or(('s', 1));
+    format!("{}{suffix}", seconds / unit)
+}
+
 fn parse_period(text: &str) -> Option<(u32, u32)> {
     let (period, count) = text.trim().split_once('=')?;
-    let (number, unit) =
-        UNITS.iter().find_map(|(suffix, unit)| Some((period.strip_suffix(*suffix)?, *unit)))?;
-    Some((number.parse::<u32>().ok()?.checked_mul(unit)?, count.parse().ok()?))
+    Some((parse_seconds(period)?, count.parse().ok()?))
 }
 
 impl FromStr for Schedule {
@@ -121,10 +133,7 @@ impl FromStr for Schedule {
 
 impl fmt::Display for Schedule {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let parts = self.0.iter().filter_map(|(seconds, count)| {
-            let (suffix, unit) = UNITS.iter().find(|(_, unit)| seconds.is_multiple_of(*unit))?;
-            Some(format!("{}{suffix}={count}", seconds / unit))
-        });
+        let parts = self.0.iter().map(|(seconds, count)| format!("{}={count}", show_seconds(*seconds)));
         formatter.pad(&Vec::from_iter(parts).join(","))
     }
 }

@@ -15,8 +15,8 @@ mod sequence;
 mod table;
 
 pub use data::{
-    DAMAGE_SLICES_MAX, DAMAGED_MAX, PARTS_MAX, class, job, part_index, put_job, put_slice_info, server,
-    slice, slice_info,
+    DAMAGE_SLICES_MAX, DAMAGED_MAX, PARTS_MAX, class, file_class, job, part_index, put_job, put_slice_info,
+    server, slice, slice_info,
 };
 pub use drain::drain;
 pub use export::{key, mount_principal};

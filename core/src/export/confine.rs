@@ -57,7 +57,9 @@ impl ExportRule {
                 }
             }
             // They replace data without a trace in the file's attributes.
-            Op::Compact { .. } | Op::StoreInline { .. } => return Err(Refusal::NotPermitted),
+            Op::Compact { .. } | Op::StoreInline { .. } | Op::Rewrite { .. } => {
+                return Err(Refusal::NotPermitted);
+            }
             Op::SetQuota { .. } | Op::SetRetention { .. } | Op::PurgeTrash { .. } => {
                 return Err(Refusal::NotPermitted);
             }
@@ -130,7 +132,8 @@ impl Operations {
             | Op::Punch { .. }
             | Op::Lengthen { .. }
             | Op::Compact { .. }
-            | Op::StoreInline { .. } => only(Operation::Write),
+            | Op::StoreInline { .. }
+            | Op::Rewrite { .. } => only(Operation::Write),
             Op::CopyRange { .. } => Self::from_iter([Operation::Read, Operation::Write]),
             Op::SetXattr { .. } | Op::RemoveXattr { .. } => match op.acl_kind() {
                 None => only(Operation::Setxattr),

@@ -107,7 +107,9 @@ impl Op {
             Op::Lengthen { inode, .. } => ContentChange::Lengthen.of(*inode).unless(immutable),
             Op::GrantSlices { inode, .. } => Subject::Grant.of(*inode).growing().regional(),
             Op::Compact { inode, .. } => Subject::Slices.of(*inode).regional(),
-            Op::StoreInline { slice, .. } => Subject::Slices.in_slot(slice.slice.slot()).regional(),
+            Op::StoreInline { slice, .. } | Op::Rewrite { slice, .. } => {
+                Subject::Slices.in_slot(slice.slice.slot()).regional()
+            }
             Op::AbandonSlices { slices } => {
                 let slot = slices.first().map_or(Slot::default(), |slice| slice.slot());
                 Subject::Slices.in_slot(slot).regional()

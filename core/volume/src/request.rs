@@ -5,7 +5,7 @@ use crate::{
     Peer, Phase, Position, Progress, RequestId, Vector, Version, VolumeError,
 };
 use bytes::Bytes;
-use mooseng_core::class::StorageClass;
+use mooseng_core::class::FileClass;
 use mooseng_core::fields;
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::{InodeId, RegionId};
@@ -62,7 +62,7 @@ fields!(struct Payload { version, length, stored });
 pub struct Missing {
     pub source: Source,
     pub range: ByteRange,
-    pub class: StorageClass,
+    pub class: FileClass,
     pub has_previous: bool,
 }
 
@@ -386,7 +386,7 @@ pub enum VolumeReply {
         end: u64,
     },
     /// Leaves out unknown inodes.
-    Classes(BTreeMap<InodeId, StorageClass>),
+    Classes(BTreeMap<InodeId, FileClass>),
     /// An empty page is the last one, as for `Digests`.
     Conflicts(Vec<ListedConflict>),
     Digests {

@@ -6,10 +6,12 @@ use super::table::Field;
 use crate::proto::cluster;
 use crate::proto::namespace as proto;
 use bytes::{Bytes, BytesMut};
-use mooseng_core::class::StorageClass;
+use mooseng_core::class::{FileClass, SliceFormat, StorageClass};
+use mooseng_core::codec;
 use mooseng_core::cross_checksum::{DIGEST_BYTES, SliceDigest};
 use mooseng_core::extent::CompactionJob;
 use mooseng_core::id::{ServerId, SliceId};
+use mooseng_core::key::SliceSecret;
 use mooseng_core::namespace::{FileExtent, InlinePlace, SliceInfo};
 
 /// Max parts in one chunk service request or inventory reply.
@@ -34,6 +36,22 @@ pub fn class(field: &'static str, raw: u32) -> Result<StorageClass, Malformed> {
         .ok_or_else(|| Malformed::new(field, format!("{raw:#x} is not a valid storage class")))
 }
 
+pub fn file_class(field: &'static str, raw: u32) -> Result<FileClass, Malformed> {
+    FileClass::from_raw(raw)
+        .ok_or_else(|| Malformed::new(field, format!("{raw:#x} is not a valid storage class")))
+}
+
+fn slice_format(field: &'static str, raw: u64) -> Result<SliceFormat, Malformed> {
+    SliceFormat::from_raw(raw).ok_or_else(|| Malformed::new(field, format!("{raw:#x} is not a valid format")))
+}
+
+fn slice_key(field: &'static str, raw: &[u8]) -> Result<Option<SliceSecret>, Malformed> {
+    let key = || {
+        SliceSecret::from_slice(raw).ok_or_else(|| Malformed::new(field, "a key must have 32 or 40 bytes"))
+    };
+    (!raw.is_empty()).then(key).transpose()
+}
+
 fn digest(field: &'static str, raw: &[u8]) -> Result<Option<SliceDigest>, Malformed> {
     let digest = (!raw.is_empty()).then(|| raw.try_into().map(SliceDigest)).transpose();
     digest.map_err(|_| Malformed::new(field, format!("a digest must have {DIGEST_BYTES} bytes")))
@@ -53,7 +71,8 @@ pub fn put_job(mut job: CompactionJob) -> (cluster::CompactionJob, Bytes) {
     let job = cluster::CompactionJob {
         number: job.number,
         inode: job.inode.raw(),
-        class: job.class.to_raw(),
+        target: codec::Field::to_bytes(&job.target),
+        rewrites: job.rewrites,
         extents: job.extents.put(),
         slices: job.slices.put(),
         splits: job.splits,
@@ -72,7 +91,9 @@ pub fn job(job: cluster::CompactionJob, mut bytes: Bytes) -> Result<CompactionJo
     Ok(CompactionJob {
         number: job.number,
         inode: inode("job.inode", job.inode)?,
-        class: class("job.class", job.class)?,
+        target: codec::Field::from_bytes(&job.target)
+            .map_err(|what| Malformed::new("job.target", format!("invalid {what}")))?,
+        rewrites: job.rewrites,
         extents: Field::take("job.extents", job.extents)?,
         slices,
         splits: job.splits,
@@ -109,17 +130,26 @@ impl Field<proto::SliceInfo> for SliceInfo {
             parts: self.parts.iter().map(|server| server.map_or(0, |server| server.0)).collect(),
             inline: self.inline.clone(),
             digest: self.digest.map_or_else(Bytes::new, |digest| Bytes::copy_from_slice(&digest.0)),
+            stored_as: self.stored_as.map(SliceId::raw),
+            plain_length: (self.plain_length != self.length).then_some(self.plain_length),
+            format: (self.format != SliceFormat::of(self.class.into())).then(|| self.format.to_raw()),
+            key: self.key.map_or_else(Bytes::new, |key| Bytes::copy_from_slice(key.as_slice())),
         }
     }
 
     fn take(field: &'static str, wire: proto::SliceInfo) -> Result<Self, Malformed> {
+        let class = class(field, wire.class)?;
         Ok(Self {
             slice: slice(field, wire.slice)?,
-            class: class(field, wire.class)?,
+            class,
             length: wire.length,
             parts: wire.parts.into_iter().map(server).collect(),
             inline: wire.inline,
             digest: digest(field, &wire.digest)?,
+            stored_as: wire.stored_as.map(|raw| slice(field, raw)).transpose()?,
+            plain_length: wire.plain_length.unwrap_or(wire.length),
+            format: wire.format.map_or(Ok(SliceFormat::of(class.into())), |raw| slice_format(field, raw))?,
+            key: slice_key(field, &wire.key)?,
         })
     }
 }

@@ -28,6 +28,7 @@ oneof! {
         "abandon_slices" => AbandonSlices { slices }
         "compact" => Compact { inode, replaced, slices, extents }
         "store_inline" => StoreInline { slice, places }
+        "rewrite" => Rewrite { old, slice }
         "punch" => Punch { inode, offset, length }
         "lengthen" => Lengthen { inode, size }
         "copy_range" => CopyRange { source, source_view, source_offset, inode, offset, length }

@@ -1,10 +1,10 @@
 //! Generates conversions from lists of field names. A field's type selects its encoding and validation.
 
 use super::Malformed;
-use super::data::{class, slice};
+use super::data::{file_class, slice};
 use super::field::{inode, mode, name, session, target, xattr_name};
 use bytes::Bytes;
-use mooseng_core::class::StorageClass;
+use mooseng_core::class::FileClass;
 use mooseng_core::history::View;
 use mooseng_core::id::{InodeId, SessionId, SliceId};
 use mooseng_core::namespace::{Name, Target, XattrName};
@@ -56,7 +56,7 @@ fields! {
     View as u64: |view| view.raw(), super::field::view;
     SliceId as u64: |id| id.raw(), slice;
     SessionId as u64: |id| id.0, session;
-    StorageClass as u32: |class| class.to_raw(), class;
+    FileClass as u32: |class| class.to_raw(), file_class;
     Name as Bytes: |name| name.clone().into_bytes(), name;
     Target as Bytes: |target| target.clone().into_bytes(), target;
     XattrName as Bytes: |name| name.clone().into_bytes(), xattr_name;

@@ -3,7 +3,7 @@
 use super::*;
 use crate::proto::{cluster, log, metadata, namespace as proto, raft, rpc};
 use bytes::Bytes;
-use mooseng_core::class::StorageClass;
+use mooseng_core::class::{FileClass, SliceFormat, StorageClass};
 use mooseng_core::delegation::{
     BATCH_DIRECTORIES_MAX, BUDGET_MAX, BatchAnswer, BatchLimits, CREDIT_MAX, DirectoryGrant, IdRange,
     LocalAction, LocalAppend, LocalBatch, LocalChange,
@@ -11,11 +11,13 @@ use mooseng_core::delegation::{
 use mooseng_core::extent::CompactionJob;
 use mooseng_core::history::View;
 use mooseng_core::id::{GroupId, IdKind, InodeId, ServerId, SessionId, SliceId, Slot};
+use mooseng_core::key::SliceSecret;
 use mooseng_core::namespace::{
     Access, AccessTime, AclKind, AclSummary, Answer, Attr, AttrChange, Caller, CommitTerms, DirEntry,
     FileExtent, FileKind, FileLock, HeldRange, InlinePlace, InodeFlags, LockKind, LockOwner, LockRange, Name,
     NewTime, Op, Outcome, Query, Refusal, RenameMode, SliceInfo, Target, XattrMode, XattrName,
 };
+use mooseng_core::owner::Owner;
 use mooseng_core::random::{Rng, stream};
 use mooseng_core::time::WallTime;
 use prost::Message;
@@ -136,7 +138,14 @@ fn extent(rng: &mut ChaCha8Rng) -> FileExtent {
 fn info(rng: &mut ChaCha8Rng) -> SliceInfo {
     let parts = several(rng, |rng| maybe(rng, |rng| ServerId(rng.between(1, 9))));
     let info = SliceInfo::stored(slice(rng), class(rng), rng.word() as u32, parts);
-    SliceInfo { inline: value(rng), ..info }
+    SliceInfo {
+        inline: value(rng),
+        stored_as: maybe(rng, slice),
+        plain_length: info.length >> rng.below(2),
+        format: SliceFormat::from_raw(rng.word() & !(7 << 29)).unwrap_or(info.format),
+        key: SliceSecret::from_slice(&vec![7; *rng.pick(&[0, 32, 40])]),
+        ..info
+    }
 }
 
 fn place(rng: &mut ChaCha8Rng) -> InlinePlace {
@@ -201,7 +210,7 @@ fn op(rng: &mut ChaCha8Rng) -> Op {
             extents: several(rng, extent),
         },
         10 => Op::Punch { inode: inode(rng), offset: rng.word(), length: rng.word() },
-        11 => Op::SetClass { inode: inode(rng), class: class(rng) },
+        11 => Op::SetClass { inode: inode(rng), class: FileClass::from_bits(rng.word()) },
         12 => Op::Symlink { parent: inode(rng), name: name(rng), target: target(rng), uid, gid },
         13 => {
             let (kind, rdev) = (*rng.pick(&KINDS), rng.word() as u32);
@@ -259,7 +268,7 @@ fn attr(rng: &mut ChaCha8Rng) -> Attr {
         mtime: time(rng),
         ctime: time(rng),
         version: rng.word(),
-        class: class(rng),
+        class: FileClass::from_bits(rng.word()),
         blocks: rng.word(),
         rdev: rng.word() as u32,
         flags: InodeFlags::new(rng.below(4) as u32).unwrap(),
@@ -501,9 +510,17 @@ fn the_bytes_of_inline_slices_follow_their_job() {
         ..stored.clone()
     };
     let slices = vec![inline(b"one"), stored.clone(), inline(b"three")];
-    let (inode, class) = (inode(&mut rng), stored.class);
-    let sent =
-        CompactionJob { number: 7, inode, class, extents: vec![extent(&mut rng)], slices, splits: vec![2] };
+    let inode = inode(&mut rng);
+    let target = stored.class.into();
+    let sent = CompactionJob {
+        number: 7,
+        inode,
+        target,
+        rewrites: true,
+        extents: vec![extent(&mut rng)],
+        slices,
+        splits: vec![2],
+    };
     let (message, bytes) = put_job(sent.clone());
     assert_eq!(bytes, "onethree");
     assert_eq!(job(message.clone(), bytes.clone()), Ok(sent));
@@ -520,6 +537,8 @@ fn local_change(rng: &mut ChaCha8Rng) -> LocalChange {
             bytes: value(rng),
             mtime: time(rng),
             clear_set_id: rng.chance(500_000),
+            key: mooseng_core::key::KeyVersion::from_raw(rng.below(2) as u32)
+                .map(|version| (version, mooseng_core::key::WrappedKey([7; 40]))),
         })
     };
     LocalChange { caller: Caller { uid: rng.below(2) as u32, ..Caller::ROOT }, time: time(rng), action }
@@ -558,6 +577,7 @@ fn batches_and_their_answers_round_trip() {
             grants: vec![grant],
             budget: BUDGET_MAX,
             limits: BatchLimits { bytes_max: 1, links_max: 2, inline_copies: 3 },
+            near_limit: maybe(rng, |rng| (0..rng.below(3) as u32).map(Owner::Group).collect()),
             time: time(rng),
         })));
         assert_eq!(Outcome::try_from(over_the_wire(&proto::Outcome::from(&sent))), Ok(sent));

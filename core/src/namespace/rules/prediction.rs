@@ -216,7 +216,9 @@ impl Predictor<'_> {
         require(
             append.offset == file.size && !append.bytes.is_empty() && size <= u64::from(INLINE_BYTES_MAX),
         )?;
-        require(self.limits.inline_copies > u32::from(file.class.losses_at_commit()))?;
+        // Only a strict first stage asks for more than the default. The mount checks that, since it has the definition.
+        let redundancy = file.class.plain().unwrap_or_default();
+        require(self.limits.inline_copies > u32::from(redundancy.losses_at_commit()))?;
         let mode = effects::committed_mode(&self.change.caller, file.mode, append.clear_set_id);
         let ctime = effects::committed_ctime(append.mtime, file.ctime, self.change.time);
         let file =
