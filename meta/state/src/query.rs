@@ -185,6 +185,6 @@ pub(crate) fn map_of(
     }
     assert!(extents.iter().all(|extent| extent.offset >= offset && extent.end() <= end), "within the range");
     // The server adds the slices that are borrowed from other groups.
-    let slices = slices.into_iter().filter_map(|slice| state.slice(slice)).collect();
+    let slices = slices.into_iter().filter_map(|slice| state.resolve_slice(slice)).collect();
     Ok(Answer::Map { attr, extents, slices, end })
 }

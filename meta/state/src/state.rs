@@ -4,8 +4,10 @@ use crate::backup::generation::Generation;
 use crate::backup::{BackupRecord, Held, slot_backups};
 use crate::chunk_servers::part_index::{ClassTotal, PartTotal};
 use crate::data::extent_table::ExtentTable;
+use crate::data::formats::FormatTotal;
 use crate::data::loans::{Borrowed, Loan, LoanSerial};
 use crate::data::recent::{FileChange, Recent, SliceChange};
+use crate::data::rewrite::Alias;
 use crate::data::slice_sets::SliceSets;
 use crate::delegations::{AppliedChange, Delegation, Tenure};
 use crate::exports::{AccessKeys, ExportRecord};
@@ -16,6 +18,8 @@ use crate::hosts::{
     RotationRecord, TokenRecord,
 };
 use crate::namespace::entry;
+use crate::namespace::inode_table::{InodeTable, OwnerSums};
+use crate::owner_quota::{OwnerCap, OwnerQuotasUsed};
 use crate::quota::allowance::Allowance;
 use crate::quota::border::{Batch, Receipt};
 use crate::quota::names::FurtherNames;
@@ -45,8 +49,10 @@ use crate::{
     SlotSet, StateConfig, StateRecord, StateTable, SymlinkTarget, Table, TableVisitor, Usage, Xattr,
     XattrKey,
 };
+use mooseng_core::class::ClassDefinition;
 use mooseng_core::delegation::Budget;
 use mooseng_core::id::{GroupId, IdKind, InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot, VolumeId};
+use mooseng_core::key::WrappedKey;
 use mooseng_core::level::Level;
 use mooseng_core::namespace::{Acl, Attr, FileKind, Name, Quota, Refusal};
 use mooseng_core::slot_table::Ownership;
@@ -58,7 +64,7 @@ use std::sync::Arc;
 tables::state! {
     // The records of slots, which move with them. An image has all tables in the order of these lists.
     slot_tables {
-        pub inodes: Tracked<Inode>,
+        pub inodes: InodeTable,
         pub entries: Tracked<EntryRecord>,
         /// The next inode counter of every slot that has allocated an id.
         pub counters: BySlot<StateTable<Counter>>,
@@ -70,6 +76,9 @@ tables::state! {
         /// Ranges of files whose extents are hidden and still to be deleted.
         pub(crate) cuts: BySlot<StateTable<Cut>>,
         pub live: BySlot<StateTable<Live>>,
+        /// The stored IDs of rewritten slices, and the keys of encrypted ones.
+        pub(crate) aliases: BySlot<StateTable<Alias>>,
+        pub(crate) slice_keys: BySlot<StateTable<WrappedKey>>,
         pub(crate) pending: BySlot<StateTable<Pending>>,
         pub garbage: BySlot<StateTable<Garbage>>,
         /// The next counter of every slot that has granted slices.
@@ -112,6 +121,11 @@ tables::state! {
         pub(crate) part_totals: SlotSums<ServerId, PartTotal>,
         /// The stored slices of files, by their raw storage class.
         pub(crate) class_totals: SlotSums<u32, ClassTotal>,
+        /// The live slices by their raw format. The sets have those that a rewrite can replace.
+        pub(crate) format_totals: SlotSums<u64, FormatTotal>,
+        pub(crate) format_slices: BySlot<SliceSets<u64>>,
+        /// The reverse of the aliases.
+        pub(crate) first_ids: BySlot<Tree<SliceId, SliceId>>,
         /// Space used by live slices.
         pub(crate) usage: SlotSums<(), Usage>,
         /// Undo records by their verdict.
@@ -122,6 +136,10 @@ tables::state! {
         pub(crate) trash_heads: BySlot<Tree<(WallTime, TrashQueue), ()>>,
         /// The trash of each owner, and of all.
         pub(crate) trash_totals: SlotSums<Option<u32>, TrashTotal>,
+    }
+    // Like those, but a table keeps them current.
+    nested_indexes {
+        owner_sums in inodes: OwnerSums,
     }
     // The records of the group.
     tables {
@@ -145,6 +163,7 @@ tables::state! {
         pub(crate) backups: StateTable<BackupRecord>,
         pub(crate) generation: StateTable<Generation>,
         pub(crate) settings: StateTable<SettingValue>,
+        pub(crate) classes: StateTable<ClassDefinition>,
         pub(crate) rebalance: StateTable<Rebalance>,
         pub(crate) rotation: StateTable<RotationRecord>,
         pub(crate) invited: StateTable<InvitedPrincipal>,
@@ -173,6 +192,8 @@ tables::state! {
         pub(crate) recounts: StateTable<Recount>,
         pub(crate) allowances: StateTable<Allowance>,
         pub(crate) quota_version: StateTable<QuotaVersion>,
+        pub(crate) owner_caps: StateTable<OwnerCap>,
+        pub(crate) owner_quotas_used: StateTable<OwnerQuotasUsed>,
         pub(crate) federation_parts: StateTable<FederationPart>,
         pub(crate) volume_windows: StateTable<crate::sessions::VolumeWindow>,
         pub(crate) tenures: StateTable<Tenure>,
@@ -186,6 +207,9 @@ tables::state! {
         pub(crate) catalog_numbers: StateTable<catalog::SnapshotNumbers>,
         pub(crate) schedules: StateTable<crate::snapshots::ScheduleRecord>,
         pub(crate) ended_requests: StateTable<catalog::EndedRequest>,
+        pub(crate) key_versions: StateTable<crate::keys::KeyRecord>,
+        /// One record, once the cluster has had a key.
+        pub(crate) key_counters: StateTable<crate::keys::KeyCounters>,
     }
     // Derived from the tables, so neither hashed nor in an image.
     indexes {

@@ -73,7 +73,7 @@ impl BackPressure {
                 Duration::ZERO
             }
             Op::Commit { slices, .. } => {
-                let written: u64 = slices.iter().map(|info| u64::from(info.length)).sum();
+                let written: u64 = slices.iter().map(|info| u64::from(info.plain_length)).sum();
                 // Written bytes that did not add to the live data replaced older data.
                 let overwritten = written.saturating_sub(after.live().saturating_sub(before.live()));
                 self.pause_for(overwritten, after, chunk_servers, now)

@@ -190,13 +190,14 @@ impl Requester {
         let (keys, mut proofs) = (admitted.keys?, Proofs::default());
         let has_all = admitted.export.as_ref().is_some_and(Export::shows_everything);
         let files = inodes.filter(|inode| !has_all && inode.kind() == IdKind::File).map(Tagged::File);
-        for tagged in files.chain(slices.iter().map(|info| Tagged::Slice(info.slice))) {
+        let ids = slices.iter().flat_map(|info| [Some(info.slice), info.stored_as]).flatten();
+        for tagged in files.chain(ids.map(Tagged::Slice)) {
             proofs.add_tag(tagged, keys.tag_key.tag(self.id, tagged));
         }
-        for SliceInfo { slice, parts, .. } in slices {
-            proofs.reads.extend(parts.iter().flatten().map(|&server| {
-                let mac =
-                    keys.capability(self.id, PartAccess { slice: *slice, server, right: PartRight::Read });
+        for info in slices {
+            let slice = info.stored_id();
+            proofs.reads.extend(info.parts.iter().flatten().map(|&server| {
+                let mac = keys.capability(self.id, PartAccess { slice, server, right: PartRight::Read });
                 Capability { slice: slice.raw(), server: server.0, mac }
             }));
         }

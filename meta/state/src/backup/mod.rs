@@ -145,16 +145,18 @@ impl State {
 
     /// Turns a slice into garbage if it is held.
     pub(crate) fn end_hold(&mut self, slice: SliceId) {
-        if self.held.remove(&slice).is_none() {
+        if !self.is_held(slice) {
             return;
         }
-        self.slice_marks.remove(&slice);
+        self.slice_keys.remove(&slice);
         if let Some(live) = self.live.remove(&slice) {
             probe!("a held slice becomes garbage");
             self.usage.subtract(slice.slot(), (), live.held_usage());
             self.unindex_parts(slice, &live);
+            self.unindex_format(slice, &live);
             self.mark_garbage(slice, live.class, live.servers);
         }
+        self.held.remove(&slice);
     }
 
     /// Holds the backup that is being restored, and no other. The lost history may have released the others.

@@ -93,9 +93,10 @@ pub(super) fn check_inline(state: &State) -> Result<(), String> {
 pub(super) fn check_slices(state: &State) -> Result<(), String> {
     let mut extents: BTreeMap<SliceId, (u32, u64)> = BTreeMap::new();
     let own = state.all_extents().filter(|(inode, extent)| inode.slot() == extent.slice.slot());
-    let loans = state.loans().filter_map(|(slice, _)| Some((slice, state.live.get(&slice)?.length)));
+    let loans =
+        state.loans().filter_map(|(slice, _)| Some((slice, state.resolve_record(slice)?.plain_length)));
     for (slice, length) in own.map(|(_, extent)| (extent.slice, extent.length)).chain(loans) {
-        let (count, bytes) = extents.entry(slice).or_default();
+        let (count, bytes) = extents.entry(state.stored_id(slice)).or_default();
         *count += 1;
         *bytes += u64::from(length);
     }
@@ -127,7 +128,11 @@ pub(super) fn check_slices(state: &State) -> Result<(), String> {
     }
     check_usage(state)?;
     state.check_part_index()?;
-    if let Some((slice, _)) = state.slice_marks.iter().find(|(slice, _)| state.live.get(slice).is_none()) {
+    state.check_formats()?;
+    state.check_aliases()?;
+    if let Some((slice, _)) =
+        state.slice_marks.iter().find(|(slice, _)| state.resolve_record(**slice).is_none())
+    {
         return Err(format!("slice {slice} has a mark, but is not live"));
     }
     for (slice, _) in state.garbage.iter() {

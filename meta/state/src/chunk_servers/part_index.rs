@@ -48,10 +48,18 @@ impl Summand for ClassTotal {
     }
 }
 
+/// Stands for the class of slices in buckets, whose redundancy is unknown. No class has this number.
+const IN_BUCKET: u32 = 0;
+
 impl Live {
+    pub(crate) fn class_key(&self) -> u32 {
+        if self.format().in_bucket { IN_BUCKET } else { self.class.to_raw() }
+    }
+
     /// What the slice adds to the total of its class, unless only a backup holds it.
     pub(crate) fn class_total(&self) -> ClassTotal {
-        ClassTotal { slices: u64::from(!self.is_inline() && !self.is_remote()), bytes: self.stored().into() }
+        let slices = u64::from(!self.is_inline() && !self.is_remote());
+        ClassTotal { slices, bytes: slices * u64::from(self.length) }
     }
 
     fn part_totals(&self, slice: SliceId) -> impl Iterator<Item = (ServerId, PartTotal)> {
@@ -93,7 +101,12 @@ impl State {
         self.live.len().saturating_sub(self.inline.len() + self.remote_slices_count()) as u64
     }
 
-    /// The slices on chunk servers that files refer to.
+    /// The slices in buckets that files refer to.
+    pub fn objects_total(&self) -> ClassTotal {
+        self.class_totals.total(&IN_BUCKET)
+    }
+
+    /// The slices on disks that files refer to.
     pub fn class_totals(&self) -> impl Iterator<Item = (StorageClass, ClassTotal)> {
         self.class_totals.totals().filter_map(|(raw, total)| Some((StorageClass::from_raw(*raw)?, *total)))
     }
@@ -134,7 +147,7 @@ impl State {
     pub(crate) fn index_slice(&mut self, slice: SliceId, live: &Live) {
         self.index_parts(slice, live);
         if !self.is_held(slice) {
-            self.class_totals.add(slice.slot(), live.class.to_raw(), live.class_total());
+            self.class_totals.add(slice.slot(), live.class_key(), live.class_total());
         }
     }
 

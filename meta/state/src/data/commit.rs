@@ -40,6 +40,7 @@ pub(crate) fn commit(
         return Err(Refusal::Exists);
     }
     let end = extents.iter().map(FileExtent::end).max().unwrap_or(0);
+    state.check_owners_of_write(inode, extents, end, ctx.time)?;
     plant!("commit-ignores-quota", state.check_size(inode, end, ctx.time)?, ());
     let (cleared, added) =
         if ctx.data == DataMode::Direct { overlay(state, inode, slices, extents) } else { (0, 0) };
@@ -72,7 +73,9 @@ pub(crate) fn compact(
     if unchanged != replaced {
         probe!("a range changed during its compaction");
     }
-    slices.iter().for_each(|info| state.make_live(info));
+    let sources = unchanged.iter().filter_map(|extent| state.slice_use(inode, extent.slice));
+    let newest = sources.map(|used| used.time).max().unwrap_or_default();
+    slices.iter().for_each(|info| state.make_live_since(info, newest));
     let mut new = extents.iter().peekable();
     for (from, to) in ranges(&unchanged).unwrap_or_default() {
         clear_unsaved(state, inode, from, to);

@@ -79,6 +79,7 @@ pub(crate) fn copy_range(
         return Err(Refusal::Unsupported);
     }
     let end = offset + length;
+    state.check_owners_of_write(inode, &extents, end, ctx.time)?;
     state.check_size(inode, end, ctx.time)?;
     probe!("a range is copied by reference");
     range.loans(source, inode.slot()).iter().for_each(|item| borrow(state, &range, item, ranges));
@@ -124,16 +125,16 @@ fn borrow(state: &mut State, range: &SourceRange, item: &Item, ranges: Ranges) {
 /// May a new extent of this file refer to the slice? Inline slices are restricted: a worker stores one under
 /// a slice id from its files' slot, and a single log entry then moves all of its extents.
 fn can_share(state: &State, range: &SourceRange, slice: SliceId, target: &Attr) -> bool {
-    if let Some(format) = range.stored.get(&slice) {
+    if let Some(stored) = range.stored.get(&slice) {
         let exists = !state.owns_slot(slice.slot()) || state.may_borrow(slice);
-        return exists && target.class.is_met_by(format.class, format.length);
+        return exists && target.class.may_share(stored.format.class, stored.plain_length);
     }
     // It will be stored together with others, so its own length does not matter.
     slice.slot() == target.inode.slot()
         && state.live.get(&slice).is_some_and(|live| {
             live.is_inline()
                 && live.extents < INLINE_EXTENTS_MAX
-                && target.class.is_met_by(live.class, SLICE_BYTES_MAX)
+                && target.class.may_share(live.format().class, SLICE_BYTES_MAX)
         })
 }
 

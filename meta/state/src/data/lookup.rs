@@ -4,14 +4,15 @@
 use super::cut::VisibleExtents;
 use super::recent::{FileChange, SliceChange, is_thinned};
 use crate::store::by_slot::{SlotSums, Summand};
-use crate::{ExtentKey, ExtentRecord, Garbage, Live, PartServers, Pending, SliceCounter, State};
+use crate::{ExtentKey, ExtentRecord, Garbage, Live, PartServers, Pending, SliceCounter, SliceTime, State};
 use bytes::Bytes;
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId, Slot};
+use mooseng_core::key::SliceSecret;
 use mooseng_core::namespace::{FileExtent, SliceInfo};
 use mooseng_core::plant;
 
-/// The bytes of live slices, each counted once however many parts it has.
+/// The plain bytes of live slices, each counted once however many parts it has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Usage {
     /// On chunk servers.
@@ -91,11 +92,13 @@ impl State {
         }
     }
 
-    /// A live slice, with its bytes if it is inline.
+    /// The live slice that is stored under this ID, with its key and its inline bytes. For the ID in an extent, use
+    /// [`Self::resolve_slice`].
     pub fn slice(&self, slice: SliceId) -> Option<SliceInfo> {
         let info = self.live.get(&slice)?.info(slice);
         let record = if info.is_inline() { self.inline.get(&slice) } else { None };
-        Some(SliceInfo { inline: record.map_or_else(Bytes::new, |record| record.bytes.clone()), ..info })
+        let key = self.slice_keys.get(&slice).copied().map(SliceSecret::Wrapped);
+        Some(SliceInfo { inline: record.map_or_else(Bytes::new, |record| record.bytes.clone()), key, ..info })
     }
 
     /// Live slices on chunk servers, in order, starting at `from`.
@@ -216,11 +219,22 @@ impl State {
 
     /// Makes a slice live. The caller holds one reference until it calls [`Self::release`].
     pub fn make_live(&mut self, info: &SliceInfo) {
-        let SliceInfo { slice, class, length, ref parts, ref inline, digest } = *info;
+        self.make_live_since(info, SliceTime::of(self.command_time));
+    }
+
+    /// Like [`Self::make_live`], for bytes that were written earlier.
+    pub(crate) fn make_live_since(&mut self, info: &SliceInfo, time: SliceTime) {
+        let SliceInfo { slice, class, length, ref parts, ref inline, digest, plain_length, .. } = *info;
         self.take_pending(slice);
         parts.iter().flatten().for_each(|server| self.note_new_part(*server));
         let servers = PartServers::new(parts);
-        let live = Live { extents: 1, referred: 0, length, class, digest, servers };
+        let raw_format = info.format.to_raw();
+        let live =
+            Live { extents: 1, referred: 0, length, class, plain_length, time, raw_format, digest, servers };
+        if let Some(SliceSecret::Wrapped(key)) = info.key {
+            self.slice_keys.insert(slice, key);
+        }
+        self.index_format(slice, &live);
         self.usage.add(slice.slot(), (), live.usage());
         if !live.is_inline() && !live.is_remote() {
             self.index_slice(slice, &live);
@@ -278,7 +292,8 @@ impl State {
 
     /// Adjusts a slice's referenced bytes and the total of dead bytes.
     pub(crate) fn adjust_referred(&mut self, slice: SliceId, gained: u32, lost: u32) {
-        let counted = self.live.change_derived(&slice, |live| {
+        let stored = self.stored_id(slice);
+        let counted = self.live.change_derived(&stored, |live| {
             let before = live.dead();
             live.adjust_referred(gained, lost);
             if is_thinned(live.stored(), live.referred.into(), lost) {
@@ -312,9 +327,11 @@ impl State {
         self.rebuild_delegation_indexes();
         self.rebuild_undo_indexes();
         self.rebuild_catalog_indexes();
+        self.rebuild_owner_thresholds();
         self.usage = self.count_usage();
         self.rebuild_inline_index();
         self.rebuild_part_index();
+        self.rebuild_format_indexes();
         let extents = self.extents.clone();
         for (_, extent) in extents.iter().filter(|(key, extent)| key.inode.slot() == extent.slice.slot()) {
             self.adjust_referred(extent.slice, extent.length, 0);
@@ -323,35 +340,40 @@ impl State {
     }
 
     pub(super) fn add_ref(&mut self, slice: SliceId) {
-        let record = self.live.change(&slice, |live| live.extents += 1);
+        let stored = self.stored_id(slice);
+        let record = self.live.change(&stored, |live| live.extents += 1);
         assert!(record.is_some(), "{slice:?} is referenced but not live");
     }
 
     /// Drops one reference to a slice.
     pub fn release(&mut self, slice: SliceId) {
-        let last = self.live.get(&slice).is_none_or(|live| live.extents <= 1);
-        if !last {
-            self.live.change(&slice, |live| live.extents -= 1);
-            return;
-        }
-        if let Some(live) = self.live.get(&slice) {
-            self.class_totals.subtract(slice.slot(), live.class.to_raw(), live.class_total());
-        }
-        if self.hold(slice) {
+        let stored = self.stored_id(slice);
+        if self.live.get(&stored).is_some_and(|live| live.extents > 1) {
+            self.live.change(&stored, |live| live.extents -= 1);
             return;
         }
         self.slice_marks.remove(&slice);
-        let live = self.live.remove(&slice);
-        assert!(live.is_some(), "{slice:?} is released but not live");
-        if let Some(live) = live {
-            self.usage.subtract(slice.slot(), (), live.usage());
-            self.unindex_parts(slice, &live);
-            if live.is_inline() {
-                // No chunk server has a part that would have to be deleted.
-                self.inline.remove(&slice);
-            } else if !live.is_remote() {
-                self.mark_garbage(slice, live.class, live.servers);
-            }
+        self.remove_alias(slice);
+        self.end_record(stored);
+    }
+
+    /// Ends a record that has only the caller's reference. It becomes garbage, or a backup holds it.
+    pub(super) fn end_record(&mut self, slice: SliceId) {
+        let live = self.live.get(&slice).cloned().expect("a released slice is live");
+        self.class_totals.subtract(slice.slot(), live.class_key(), live.class_total());
+        self.unindex_format(slice, &live);
+        if self.hold(slice) {
+            return self.index_format(slice, &live);
+        }
+        self.live.remove(&slice);
+        self.slice_keys.remove(&slice);
+        self.usage.subtract(slice.slot(), (), live.usage());
+        self.unindex_parts(slice, &live);
+        if live.is_inline() {
+            // No chunk server has a part that would have to be deleted.
+            self.inline.remove(&slice);
+        } else if !live.is_remote() {
+            self.mark_garbage(slice, live.class, live.servers);
         }
     }
 

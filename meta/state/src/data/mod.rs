@@ -5,6 +5,7 @@ mod copy;
 pub(crate) mod cut;
 pub(crate) mod extent;
 pub(crate) mod extent_table;
+pub(crate) mod formats;
 pub(crate) mod inline;
 pub mod inline_budget;
 pub(crate) mod loans;
@@ -12,6 +13,7 @@ pub(crate) mod lookup;
 pub mod map_memory;
 pub(crate) mod mixed;
 pub(crate) mod recent;
+pub(crate) mod rewrite;
 pub(crate) mod rules;
 pub(crate) mod slice;
 pub(crate) mod slice_sets;
@@ -25,7 +27,7 @@ pub(super) use store_inline::store_inline;
 use crate::apply::{ApplyContext, DataMode, update};
 use crate::undo::is_undo_file;
 use crate::{Inode, SliceState, State};
-use mooseng_core::class::StorageClass;
+use mooseng_core::class::FileClass;
 use mooseng_core::extent::{GRANT_MAX, SIZE_MAX};
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::rules::{effects, permission};
@@ -33,7 +35,9 @@ use mooseng_core::namespace::{Answer, Attr, ContentChange, FileKind, Op, Outcome
 use mooseng_core::probe;
 
 pub(super) fn grant(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, count: u32) -> Outcome {
-    check_stored_file(state, inode)?;
+    if inode != InodeId::for_rewrites(inode.slot()) || state.live.partition(inode.slot()).is_none() {
+        check_stored_file(state, inode)?;
+    }
     if !(1..=GRANT_MAX).contains(&count) {
         return Err(Refusal::Invalid);
     }
@@ -96,6 +100,7 @@ pub(super) fn lengthen(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId
             record.changed(ctx.time);
         });
     }
+    state.check_owners_of_write(inode, &[], size, ctx.time)?;
     state.check_size(inode, size, ctx.time)?;
     state.remove_file_capabilities(inode);
 
@@ -141,7 +146,7 @@ pub(super) fn set_class(
     state: &mut State,
     ctx: &ApplyContext<'_>,
     inode: InodeId,
-    class: StorageClass,
+    class: FileClass,
 ) -> Outcome {
     let record = state.inodes.get(&inode).ok_or(Refusal::Stale)?;
     if !matches!(record.kind, FileKind::Regular | FileKind::Directory) {

@@ -2,9 +2,10 @@
 
 use super::slice::REMOTE_DIGEST;
 use crate::{SliceState, State};
-use mooseng_core::class::SLICE_BYTES_MAX;
+use mooseng_core::blocks::{Codec, is_stored_length};
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, COMMIT_SLICES_MAX, INLINE_BYTES_MAX, SIZE_MAX};
 use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId};
+use mooseng_core::key::SliceSecret;
 use mooseng_core::namespace::{FileExtent, NewSlice, Refusal};
 use mooseng_core::probe;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +23,7 @@ pub(crate) fn check(
     }
     let mut lengths: BTreeMap<SliceId, u32> = BTreeMap::new();
     for info in slices {
-        let duplicate = lengths.insert(info.slice, info.length).is_some();
+        let duplicate = lengths.insert(info.slice, info.plain_length).is_some();
         if duplicate || info.slice.slot() != inode.slot() || !is_well_formed(info) {
             return Err(Refusal::Invalid);
         }
@@ -59,6 +60,18 @@ pub(super) fn check_stored(state: &State, session: SessionId, info: &NewSlice) -
     check_parts(state, info)
 }
 
+/// Validates a slice that replaces a stored one. It needs all its parts, and only it may be in a bucket.
+pub(super) fn check_rewritten(state: &State, session: SessionId, info: &NewSlice) -> Result<(), Refusal> {
+    if info.is_inline() || !is_consistent(info) {
+        return Err(Refusal::Invalid);
+    }
+    if !may_commit(state, session, info.slice) {
+        return Err(Refusal::NotPending);
+    }
+    check_parts(state, info)?;
+    if info.parts.contains(&None) { Err(Refusal::NoSpace) } else { Ok(()) }
+}
+
 /// May this session make the slice live?
 pub(crate) fn is_usable(state: &State, session: SessionId, info: &NewSlice) -> bool {
     is_well_formed(info)
@@ -86,17 +99,31 @@ fn may_commit(state: &State, session: SessionId, slice: SliceId) -> bool {
     state.slice_state(slice) == SliceState::Pending(session)
 }
 
+fn is_well_formed(info: &NewSlice) -> bool {
+    is_consistent(info) && !info.format.in_bucket
+}
+
 /// A stored slice has one entry per part of its class, on distinct servers. An inline slice has its bytes
 /// instead.
-fn is_well_formed(info: &NewSlice) -> bool {
-    if info.digest == Some(REMOTE_DIGEST) {
+fn is_consistent(info: &NewSlice) -> bool {
+    let is_sealed = info.format.key.is_some();
+    let has_its_key = matches!((is_sealed, info.key), (true, Some(SliceSecret::Wrapped(_))) | (false, None));
+    if info.digest == Some(REMOTE_DIGEST)
+        || info.stored_as.is_some()
+        || info.plain_length == 0
+        || !has_its_key
+    {
         return false;
     }
     if info.is_inline() {
-        return info.length > 0 && info.inline.len() == info.length as usize;
+        return info.format.codec == Codec::None
+            && info.length == info.plain_length
+            && info.inline.len() == info.length as usize;
     }
     let servers: BTreeSet<ServerId> = info.parts.iter().flatten().copied().collect();
-    (1..=SLICE_BYTES_MAX).contains(&info.length)
+    is_stored_length(info.format.codec, is_sealed, info.plain_length, info.length)
+        && servers.iter().all(|server| server.is_bucket() == info.format.in_bucket)
+        && (!info.format.in_bucket || (is_sealed && info.parts.len() == 1))
         && info.parts.len() == usize::from(info.class.parts())
         && servers.len() == info.parts.iter().flatten().count()
         && !servers.contains(&ServerId(0))

@@ -14,11 +14,15 @@
 //! again, so its parts may be deleted wherever they are found. Nothing is known about an id that is not
 //! allocated yet.
 
+use crate::store::field::{Field, keyed_records};
 use crate::store::record::{Reader, Sink, StateRecord};
-use mooseng_core::class::{SLICE_BYTES_MAX, StorageClass};
+use mooseng_core::class::{SLICE_BYTES_MAX, SliceFormat, StorageClass};
 use mooseng_core::cross_checksum::{ContentId, DIGEST_BYTES, SliceDigest};
 use mooseng_core::id::{ServerId, SessionId, SliceId, Slot};
+use mooseng_core::key::WrappedKey;
 use mooseng_core::namespace::SliceInfo;
+use mooseng_core::time::WallTime;
+use std::time::Duration;
 
 /// Marks the storage class of an inline slice in an image.
 const INLINE: u32 = 1 << 24;
@@ -65,7 +69,30 @@ impl PartServers {
     }
 }
 
-/// A slice that extents refer to.
+/// The second from which the age of a slice counts, since 1970.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub struct SliceTime(pub u32);
+
+crate::fields!(struct SliceTime { 0 });
+
+impl SliceTime {
+    /// Rounds up, so that no slice is due early.
+    pub fn of(time: WallTime) -> Self {
+        let seconds = u64::try_from(time.0).unwrap_or(0).div_ceil(1_000_000_000);
+        Self(u32::try_from(seconds).unwrap_or(u32::MAX))
+    }
+
+    pub fn age(self, now: WallTime) -> Duration {
+        Duration::from_nanos(u64::try_from(now.0).unwrap_or(0))
+            .saturating_sub(Duration::from_secs(self.0.into()))
+    }
+}
+
+// Keys have a table of their own, so that slices without one take no memory for it.
+keyed_records! { 23 => WrappedKey: SliceId, }
+
+/// A slice that extents refer to. Its key is the ID of its parts, to which [`State::stored_id`](crate::State::stored_id)
+/// leads from an extent.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Live {
     /// How many extents of its slot refer to it, and how many loans.
@@ -73,13 +100,17 @@ pub struct Live {
     /// How many of its bytes extents refer to, for compaction. Derived, so neither hashed nor in an image.
     /// Once it reaches `u32::MAX` it stays there, which means unknown.
     pub referred: u32,
+    /// The stored bytes, and their redundancy.
     pub length: u32,
     pub class: StorageClass,
+    pub plain_length: u32,
+    pub time: SliceTime,
+    pub(crate) raw_format: u64,
     pub(crate) digest: Option<SliceDigest>,
     pub servers: PartServers,
 }
 
-const _: () = assert!(size_of::<Option<(SliceId, Live)>>() == 64);
+const _: () = assert!(size_of::<Option<(SliceId, Live)>>() == 80);
 
 /// A slice whose parts are being deleted.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -99,6 +130,10 @@ pub(crate) struct Pending {
 pub(crate) struct SliceCounter(pub(crate) u64);
 
 impl Live {
+    pub fn format(&self) -> SliceFormat {
+        SliceFormat::from_raw(self.raw_format).expect("a record has a valid format")
+    }
+
     pub fn is_inline(&self) -> bool {
         self.servers.0.is_empty()
     }
@@ -112,9 +147,9 @@ impl Live {
         if self.is_inline() { self.length } else { 0 }
     }
 
-    /// Its bytes on chunk servers, counted once however many parts it has.
+    /// Its plain bytes on chunk servers, counted once however many parts it has.
     pub(crate) fn stored(&self) -> u32 {
-        if self.is_inline() || self.is_remote() { 0 } else { self.length }
+        if self.is_inline() || self.is_remote() { 0 } else { self.plain_length }
     }
 
     /// The size of each part, without padding.
@@ -123,8 +158,10 @@ impl Live {
     }
 
     /// Stored bytes that no extent refers to. Saturates, because extents may overlap within the slice.
+    ///
+    /// Those in a bucket do not count: compaction leaves most of them, so they must not slow down writers.
     pub(crate) fn dead(&self) -> u32 {
-        self.stored().saturating_sub(self.referred)
+        if self.format().in_bucket { 0 } else { self.stored().saturating_sub(self.referred) }
     }
 
     /// Adjusts the count of referenced bytes.
@@ -134,9 +171,11 @@ impl Live {
         }
     }
 
+    /// Describes it without its key and its inline bytes.
     pub fn info(&self, slice: SliceId) -> SliceInfo {
         let parts = self.servers.iter().collect();
-        SliceInfo { digest: self.digest, ..SliceInfo::stored(slice, self.class, self.length, parts) }
+        let stored = SliceInfo::stored(slice, self.class, self.length, parts);
+        SliceInfo { digest: self.digest, plain_length: self.plain_length, format: self.format(), ..stored }
     }
 
     pub fn content_id(&self) -> ContentId {
@@ -148,7 +187,7 @@ pub(crate) fn take_slice(reader: &mut Reader<'_>) -> Result<SliceId, &'static st
     SliceId::from_raw(reader.u64("slice")?).ok_or("slice")
 }
 
-pub(crate) fn take_class(reader: &mut Reader<'_>) -> Result<StorageClass, &'static str> {
+fn take_class(reader: &mut Reader<'_>) -> Result<StorageClass, &'static str> {
     StorageClass::from_raw(reader.u32("storage class")?).ok_or("storage class")
 }
 
@@ -174,6 +213,9 @@ impl StateRecord for Live {
         sink.u64(key.raw());
         sink.u32(self.extents);
         sink.u32(self.length);
+        sink.u32(self.plain_length);
+        self.time.write(sink);
+        sink.u64(self.raw_format);
         let inline = if self.is_inline() { INLINE } else { 0 };
         let has_digest = if self.digest.is_some() { HAS_DIGEST } else { 0 };
         sink.u32(self.class.to_raw() | inline | has_digest);
@@ -187,14 +229,20 @@ impl StateRecord for Live {
         let slice = take_slice(reader)?;
         let extents = reader.u32("extents of a slice")?;
         let length = reader.u32("length of a slice")?;
-        if extents == 0 || length > SLICE_BYTES_MAX {
+        let plain_length = reader.u32("length of a slice")?;
+        let time = SliceTime::read(reader)?;
+        let raw_format = SliceFormat::read(reader)?.to_raw();
+        if extents == 0 || length.max(plain_length) > SLICE_BYTES_MAX {
             return Err("extents or length of a slice");
         }
         let raw = reader.u32("storage class")?;
         let class = StorageClass::from_raw(raw & !(INLINE | HAS_DIGEST)).ok_or("storage class")?;
         let servers = PartServers::take(reader, if raw & INLINE == 0 { class.parts() } else { 0 })?;
         let digest = (raw & HAS_DIGEST != 0).then(|| take_digest(reader)).transpose()?;
-        Ok((slice, Self { extents, referred: 0, length, class, digest, servers }))
+        Ok((
+            slice,
+            Self { extents, referred: 0, length, class, plain_length, time, raw_format, digest, servers },
+        ))
     }
 }
 

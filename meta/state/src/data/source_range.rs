@@ -1,6 +1,6 @@
 //! The map of the range that a copy reads, and the loans that the copy needs.
 
-use super::loans::SliceFormat;
+use super::loans::SharedSlice;
 use crate::{Aspect, Item, State, fields};
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, ranges};
 use mooseng_core::history::View;
@@ -13,7 +13,7 @@ pub(crate) struct SourceRange {
     /// At most one more than a copy takes.
     pub(crate) extents: Vec<FileExtent>,
     /// Their slices, except inline ones.
-    pub(super) stored: BTreeMap<SliceId, SliceFormat>,
+    pub(super) stored: BTreeMap<SliceId, SharedSlice>,
 }
 
 fields!(struct SourceRange { extents, stored });
@@ -32,8 +32,8 @@ impl State {
         extents: impl Iterator<Item = FileExtent>,
     ) -> SourceRange {
         let extents = Vec::from_iter(extents.take(COMMIT_EXTENTS_MAX + 1));
-        let format = |extent: &FileExtent| Some((extent.slice, self.stored_format(inode, extent.slice)?));
-        SourceRange { stored: extents.iter().filter_map(format).collect(), extents }
+        let shared = |extent: &FileExtent| Some((extent.slice, self.shared_slice(inode, extent.slice)?));
+        SourceRange { stored: extents.iter().filter_map(shared).collect(), extents }
     }
 }
 

@@ -25,7 +25,7 @@ pub(crate) fn store_inline(
     state.mark_stored(slice.slice, places);
     for InlinePlace { inline, offset } in places {
         let length = state.live.get(inline).map_or(0, |live| u64::from(live.length));
-        let fits = u64::from(*offset) + length <= u64::from(slice.length);
+        let fits = u64::from(*offset) + length <= u64::from(slice.plain_length);
         if fits && state.slice_state(*inline) == SliceState::Inline {
             state.store_inline(*inline, slice.slice, *offset);
         } else {

@@ -1,8 +1,8 @@
 //! The in-memory inode: 80 bytes plus an 8-byte id.
 
-use crate::data::slice::take_class;
+use crate::Field;
 use crate::store::record::{Reader, Sink, StateRecord};
-use mooseng_core::class::StorageClass;
+use mooseng_core::class::FileClass;
 use mooseng_core::history::Retention;
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::{IdKind, InodeId};
@@ -11,7 +11,7 @@ use mooseng_core::namespace::{AclSummary, Attr, FileKind, InodeFlags, Permission
 use mooseng_core::plant;
 use mooseng_core::time::WallTime;
 
-/// Bits of a packed storage class: five for `K - 1`, six for `M`, one for `strict`.
+/// Bits of a packed storage class.
 const CLASS_BITS: u32 = 12;
 const CLASS_MASK: u64 = (1 << CLASS_BITS) - 1;
 /// The two flags lie between the storage class and the version.
@@ -68,7 +68,7 @@ const _: () = assert!(size_of::<Option<(InodeId, Inode)>>() == 88);
 impl Inode {
     pub fn file(mode: u16, uid: u32, gid: u32, time: WallTime) -> Self {
         Self {
-            packed: 1 << VERSION_SHIFT | class_bits(StorageClass::default()),
+            packed: 1 << VERSION_SHIFT | FileClass::default().to_bits(),
             covered: 0,
             payload: 0,
             named_in: 0,
@@ -248,14 +248,12 @@ impl Inode {
         self.attribute_changes = 1;
     }
 
-    pub(crate) fn class(&self) -> StorageClass {
-        let class = class_of_bits(self.packed & CLASS_MASK);
-        assert!(class.is_some(), "the bits encode a valid class");
-        class.unwrap_or_default()
+    pub(crate) fn class(&self) -> FileClass {
+        FileClass::from_bits(self.packed)
     }
 
-    pub fn set_class(&mut self, class: StorageClass) {
-        self.packed = self.packed & !CLASS_MASK | class_bits(class);
+    pub fn set_class(&mut self, class: FileClass) {
+        self.packed = self.packed & !CLASS_MASK | class.to_bits();
     }
 
     pub(crate) fn flags(&self) -> InodeFlags {
@@ -334,14 +332,6 @@ impl From<&Inode> for Permissions {
 
 fn second_of(time: WallTime) -> u32 {
     (time.0 / SECOND).clamp(0, u32::MAX.into()) as u32
-}
-
-fn class_bits(class: StorageClass) -> u64 {
-    u64::from(class.data() - 1) << 7 | u64::from(class.parity()) << 1 | u64::from(class.strict())
-}
-
-fn class_of_bits(bits: u64) -> Option<StorageClass> {
-    StorageClass::new((bits >> 7) as u8 + 1, (bits >> 1) as u8 & 0x3f, bits & 1 == 1)
 }
 
 /// The encoding of a file kind in images. It must never change.
@@ -466,8 +456,8 @@ impl StateRecord for Inode {
         if version >= VERSION_MAX {
             return Err("version");
         }
-        let class = take_class(reader)?;
-        let packed = version << VERSION_SHIFT | u64::from(flags.bits()) << CLASS_BITS | class_bits(class);
+        let class = FileClass::read(reader)?;
+        let packed = version << VERSION_SHIFT | u64::from(flags.bits()) << CLASS_BITS | class.to_bits();
         let covered = reader.u64("covered bytes")?;
         let inode = Self {
             packed: if may_have_xattrs { packed | XATTRS } else { packed },
@@ -503,8 +493,8 @@ mod tests {
     fn packed_class_flags_and_version_do_not_affect_each_other() {
         let mut inode = Inode::root();
         for raw in 0..1 << 18 {
-            let Some(class) = StorageClass::from_raw(raw) else { continue };
-            assert!(class_bits(class) < 1 << CLASS_BITS);
+            let Some(class) = FileClass::from_raw(raw) else { continue };
+            assert!(class.to_bits() < 1 << CLASS_BITS);
             inode.changed(WallTime(0));
             let version = inode.version();
             let flags = InodeFlags::new(version as u32 % 4).unwrap();

@@ -1,7 +1,7 @@
 //! The small records: sessions, cached replies, id counters, and allocated replica ids.
 
 use crate::Field;
-use crate::data::slice::{take_class, take_slice};
+use crate::data::slice::take_slice;
 use crate::namespace::inode::{StoredMode, kind_number, take_id, take_kind};
 use crate::store::record::{Reader, Sink, StateRecord};
 use mooseng_core::delegation::BatchAnswer;
@@ -224,6 +224,7 @@ fn put_batch<S: Sink>(answer: &BatchAnswer, sink: &mut S) {
     answer.grants.write(sink);
     answer.budget.write(sink);
     answer.limits.write(sink);
+    answer.near_limit.write(sink);
     answer.time.write(sink);
 }
 
@@ -240,6 +241,7 @@ fn take_batch(reader: &mut Reader<'_>) -> Result<BatchAnswer, &'static str> {
         grants: Field::read(reader)?,
         budget: Field::read(reader)?,
         limits: Field::read(reader)?,
+        near_limit: Field::read(reader)?,
         time: Field::read(reader)?,
     })
 }
@@ -284,7 +286,7 @@ fn take_attr(reader: &mut Reader<'_>) -> Result<Attr, &'static str> {
         mtime: WallTime(reader.u64("mtime")?.cast_signed()),
         ctime: WallTime(reader.u64("ctime")?.cast_signed()),
         version: reader.u64("version")?,
-        class: take_class(reader)?,
+        class: crate::Field::read(reader)?,
         blocks: reader.u64("blocks")?,
         rdev: reader.u32("rdev")?,
         replacements: if inode.volume().is_some() { reader.u32("replacements")? } else { 0 },
@@ -292,7 +294,7 @@ fn take_attr(reader: &mut Reader<'_>) -> Result<Attr, &'static str> {
 }
 
 /// The encoding of refusals in images. It must never change.
-const REFUSALS: [(u8, Refusal); 27] = [
+const REFUSALS: [(u8, Refusal); 28] = [
     (1, Refusal::NotFound),
     (2, Refusal::Exists),
     (3, Refusal::NotDirectory),
@@ -320,6 +322,7 @@ const REFUSALS: [(u8, Refusal); 27] = [
     (201, Refusal::VolumeRoot),
     (202, Refusal::ReadOnly),
     (203, Refusal::LocksLost),
+    (250, Refusal::OwnerQuotaExceeded),
 ];
 
 fn refusal_number(refusal: Refusal) -> u8 {

@@ -105,6 +105,7 @@ macro_rules! state {
     (
         slot_tables { $($(#[$table_doc:meta])* $table_vis:vis $table:ident: $table_type:ty,)* }
         slot_indexes { $($(#[$index_doc:meta])* $index_vis:vis $index:ident: $index_type:ty,)* }
+        nested_indexes { $($nested:tt)* }
         tables { $($tables:tt)* }
         indexes { $($indexes:tt)* }
     ) => {
@@ -115,7 +116,7 @@ macro_rules! state {
 
         slot_records! {
             tables { $($table: $table_type,)* }
-            indexes { $($index: $index_type,)* }
+            indexes { $($index: $index_type,)* $($nested)* }
         }
     };
     (
@@ -134,6 +135,8 @@ macro_rules! state {
             /// How many extents the command that is being applied may still delete: neither hashed nor in an
             /// image.
             pub(crate) deletable: u32,
+            /// The leader's wall time in that command. Unlike the stamp, it recovers from a clock that was ahead.
+            pub(crate) command_time: WallTime,
             /// The change that is being applied must wait for an allowance. `None` between commands.
             pub(crate) shortage: Option<Shortage>,
             /// The log index of the last `EndBackups`: neither hashed nor in an image.
@@ -144,6 +147,8 @@ macro_rules! state {
             pub(crate) last_batch: Option<Arc<[AppliedChange]>>,
             /// Credit pays for the change that is being applied, so no limit on space refuses it.
             pub(crate) is_prepaid: bool,
+            /// That change is late, and no quota of an owner refuses it.
+            pub(crate) spares_owners: bool,
             /// The last field, so that a copy of the state drops it after its tables.
             pub(crate) disposal: Disposal,
         }
@@ -160,11 +165,13 @@ macro_rules! state {
                     $($index: Default::default(),)*
                     staged: Arc::default(),
                     deletable: u32::MAX,
+                    command_time: WallTime::default(),
                     shortage: None,
                     backups_ended_at: 0,
                     last_changes: None,
                     last_batch: None,
                     is_prepaid: false,
+                    spares_owners: false,
                     disposal: Disposal::default(),
                 }
             }

@@ -14,7 +14,7 @@ use std::collections::BinaryHeap;
 /// Estimates of memory: a record with its index, a hidden file's inode, and a slice with its extent.
 const RECORD_MEMORY: u64 = 140;
 const INODE_MEMORY: u64 = 110;
-const SLICE_MEMORY: u64 = 120;
+const SLICE_MEMORY: u64 = 136;
 /// The same for a trashed inode alone, an extended attribute without its bytes, and an ACL.
 const TRASHED_MEMORY: u64 = 80;
 const XATTR_MEMORY: usize = 40;

@@ -6,7 +6,7 @@ use super::space::{ALL_BYTES, Space};
 use super::{View, Volume, is_root, is_unplaced, malformed};
 use crate::{Orphan, data, fields};
 use bytes::Bytes;
-use mooseng_core::class::StorageClass;
+use mooseng_core::class::FileClass;
 use mooseng_core::history::Retention;
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{FileKind, InodeFlags, NAME_BYTES_MAX, QuotaLimits, TARGET_BYTES_MAX};
@@ -44,7 +44,7 @@ pub(super) enum ClearStep {
 
 /// What a resync remembers of an inode.
 pub(super) struct Previous {
-    pub(super) class: StorageClass,
+    pub(super) class: FileClass,
     pub(super) retention: Retention,
     /// Names the bytes in [`Space::Previous`]. Disks that were rolled back may have given a version to other bytes.
     pub(super) contents: Option<(Version, WallTime)>,

@@ -178,7 +178,7 @@ impl Volume<'_> {
         for info in stored.into_iter().flat_map(|stored| &stored.slices) {
             if info.slice.slot() == self.id.slot() && data::rules::is_usable(self.state, step.session, info) {
                 self.state.make_live(info);
-                lengths.insert(info.slice, info.length);
+                lengths.insert(info.slice, info.plain_length);
             } else {
                 self.abandon(step.session, info.slice);
             }

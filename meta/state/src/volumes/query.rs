@@ -132,7 +132,7 @@ impl View<'_> {
         let is_readable = |info: &SliceInfo| {
             info.is_inline() || info.parts.iter().flatten().count() >= usize::from(info.class.data())
         };
-        map_page(extents, end, |extent| match self.state.slice(extent.slice) {
+        map_page(extents, end, |extent| match self.state.resolve_slice(extent.slice) {
             Some(info) if is_readable(&info) => Ok(info),
             Some(_) if !self.state.is_remote(extent.slice) => {
                 Err(VolumeError::Lost(ByteRange { offset: extent.offset, length: extent.length.into() }))

@@ -9,7 +9,7 @@ use super::versions::bounds;
 use super::{VOLUME_WORK_MAX, View, Volume, malformed};
 use crate::data::slice::REMOTE_DIGEST;
 use crate::{Inode, Live, SliceCounter, State};
-use mooseng_core::class::{SLICE_BYTES_MAX, StorageClass};
+use mooseng_core::class::{FileClass, SLICE_BYTES_MAX, SliceFormat, StorageClass};
 use mooseng_core::id::{InodeId, SliceId, VolumeId};
 use mooseng_core::namespace::{FileExtent, SliceInfo};
 use mooseng_meta_merge::{has_history, version};
@@ -25,7 +25,7 @@ const READ_AHEAD_RANGES: usize = 16;
 
 impl View<'_> {
     /// An unknown inode has the class of the root.
-    pub(super) fn class_of(self, inode: InodeId) -> StorageClass {
+    pub(super) fn class_of(self, inode: InodeId) -> FileClass {
         self.inode(inode).or_else(|_| self.inode(self.id.root())).map(Inode::class).unwrap_or_default()
     }
 
@@ -216,8 +216,10 @@ impl Volume<'_> {
             extent.slice = slice;
             extent.slice_offset = (extent.offset - range.offset) as u32;
         }
-        let parts = vec![None; usize::from(class.parts())];
-        self.state.make_live(&SliceInfo::stored(slice, class, range.length as u32, parts));
+        let format = SliceFormat::of(class);
+        let parts = vec![None; usize::from(format.redundancy.parts())];
+        let stored = SliceInfo::stored(slice, format.redundancy, range.length as u32, parts);
+        self.state.make_live(&SliceInfo { format, ..stored });
         let result = self.fill(source, &lost);
         self.state.release(slice);
         result

@@ -149,7 +149,7 @@ impl<R: Rng> Draw<'_, R> {
         let mode = Some(*self.rng.pick(&[0o700, 0o777, 0o777, 0o1777, 0o2777]));
         match self.rng.below(8) {
             0 => Op::Lengthen { inode, size: self.rng.below(99) },
-            1 => Op::SetClass { inode, class: StorageClass::new(2, 1, false).unwrap() },
+            1 => Op::SetClass { inode, class: StorageClass::new(2, 1, false).unwrap().into() },
             2 => Op::SetFlags { inode, flags: *self.rng.pick(&[InodeFlags::NONE, InodeFlags::APPEND_ONLY]) },
             3 => {
                 let seen_version = self.state.attr(inode).map_or(0, |attr| attr.version);

@@ -1,16 +1,19 @@
 //! The borrower's side of a loan. An extent is counted in its file's slot, whether the slice is its own or borrowed.
 
-use super::{Borrowed, LoanReturn, LoanSerial, SliceFormat};
-use crate::State;
+use super::{Borrowed, LoanReturn, LoanSerial, SharedSlice};
 use crate::data::recent::{FileChange, is_thinned};
-use mooseng_core::class::StorageClass;
+use crate::{SliceTime, State};
+use mooseng_core::class::SliceFormat;
 use mooseng_core::id::{InodeId, SliceId, Slot};
 use mooseng_core::plant;
 
 /// A slice, as the files of one slot use it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SliceUse {
-    pub class: StorageClass,
+    /// Of a borrowed slice, these two are as of the copy, and without a key version.
+    pub format: SliceFormat,
+    pub time: SliceTime,
+    /// Its plain bytes.
     pub length: u32,
     /// The bytes that the slot refers to. A lender refers to all.
     pub referred: u64,
@@ -21,20 +24,31 @@ impl State {
     /// Describes a slice that this file refers to.
     pub fn slice_use(&self, inode: InodeId, slice: SliceId) -> Option<SliceUse> {
         if inode.slot() != slice.slot() {
-            let &Borrowed { format, referred, .. } = self.borrowed.get(&(inode.slot(), slice))?;
-            return Some(SliceUse { class: format.class, length: format.length, referred, is_inline: false });
+            let Borrowed { shared, referred, .. } = self.borrowed.get(&(inode.slot(), slice))?;
+            return Some(SliceUse {
+                format: SliceFormat { key: None, ..shared.format },
+                time: shared.time,
+                length: shared.plain_length,
+                referred: *referred,
+                is_inline: false,
+            });
         }
-        let live = self.live.get(&slice)?;
-        let referred = live.referred.into();
-        Some(SliceUse { class: live.class, length: live.length, referred, is_inline: live.is_inline() })
+        let live = self.resolve_record(slice)?;
+        Some(SliceUse {
+            format: live.format(),
+            time: live.time,
+            length: live.plain_length,
+            referred: live.referred.into(),
+            is_inline: live.is_inline(),
+        })
     }
 
-    /// The format of a slice that this file refers to. `None` if it is inline.
-    pub(crate) fn stored_format(&self, inode: InodeId, slice: SliceId) -> Option<SliceFormat> {
+    /// What a copy must know of a slice that this file refers to. `None` if it is inline.
+    pub(crate) fn shared_slice(&self, inode: InodeId, slice: SliceId) -> Option<SharedSlice> {
         if inode.slot() != slice.slot() {
-            return self.borrowed.get(&(inode.slot(), slice)).map(|borrowed| borrowed.format);
+            return self.borrowed.get(&(inode.slot(), slice)).map(|borrowed| borrowed.shared);
         }
-        self.live.get(&slice).filter(|live| !live.is_inline()).map(SliceFormat::of)
+        SharedSlice::of(self, slice)
     }
 
     /// The serial of the copy that is being applied.
@@ -43,12 +57,12 @@ impl State {
     }
 
     /// Begins or renews a loan. The caller must add an extent, and pass the serial to the lender.
-    pub(crate) fn borrow_slice(&mut self, borrower: Slot, slice: SliceId, format: SliceFormat) {
+    pub(crate) fn borrow_slice(&mut self, borrower: Slot, slice: SliceId, shared: SharedSlice) {
         let key = (borrower, slice);
         let serial = self.loan_serial(borrower);
         self.returns.remove(&key);
         if self.borrowed.change(&key, |borrowed| borrowed.serial = serial).is_none() {
-            self.borrowed.insert(key, Borrowed { serial, format, extents: 0, referred: 0, is_mixed: false });
+            self.borrowed.insert(key, Borrowed { serial, shared, extents: 0, referred: 0, is_mixed: false });
         }
     }
 
@@ -82,7 +96,7 @@ impl State {
         }
         self.borrowed.change(&(inode.slot(), slice), |borrowed| {
             borrowed.referred = (borrowed.referred + u64::from(gained)).saturating_sub(lost.into());
-            if is_thinned(borrowed.format.length, borrowed.referred, lost) {
+            if is_thinned(borrowed.shared.plain_length, borrowed.referred, lost) {
                 self.recent_files.push(FileChange::Thinned(inode.slot(), slice));
             }
         });

@@ -1,6 +1,6 @@
 //! Checks the invariants of loans: within one group, and between borrowers and lenders.
 
-use super::{Borrowed, Loan, LoanSerial, SliceFormat};
+use super::{Borrowed, Loan, LoanSerial, SharedSlice};
 use crate::{Defect, Item, State};
 use mooseng_core::id::{InodeId, SliceId, Slot};
 use std::collections::BTreeMap;
@@ -58,7 +58,7 @@ impl State {
 /// Compares borrowers and lenders, with one state in memory at a time. The states must show one instant.
 #[derive(Default)]
 pub(crate) struct LoanCheck {
-    loans: BTreeMap<(SliceId, Slot), (Loan, Option<SliceFormat>)>,
+    loans: BTreeMap<(SliceId, Slot), (Loan, Option<SharedSlice>)>,
     borrowed: BTreeMap<(SliceId, Slot), Borrowed>,
     returns: BTreeMap<(SliceId, Slot), LoanSerial>,
     /// One file of each borrower that refers to the slice.
@@ -68,7 +68,7 @@ pub(crate) struct LoanCheck {
 impl LoanCheck {
     pub(crate) fn add(&mut self, state: &State) {
         for (&(slice, slot), loan) in state.loans.iter() {
-            self.loans.insert((slice, slot), (*loan, state.live.get(&slice).map(SliceFormat::of)));
+            self.loans.insert((slice, slot), (*loan, SharedSlice::of(state, slice)));
         }
         self.borrowed.extend(state.borrowed.iter().map(|(&(slot, slice), record)| ((slice, slot), *record)));
         self.returns.extend(state.returns.iter().map(|(&(slot, slice), serial)| ((slice, slot), *serial)));
@@ -86,7 +86,7 @@ impl LoanCheck {
         {
             let fault = match self.loans.get(key) {
                 None => "has no loan for it",
-                Some((_, format)) if *format != Some(borrowed.format) => {
+                Some((_, shared)) if !shared.is_some_and(|shared| shared.agrees_with(&borrowed.shared)) => {
                     "has another class, length or digest"
                 }
                 Some(_) => continue,

@@ -24,7 +24,8 @@ impl State {
 
     /// Is this a slice on chunk servers that a file or a loan still refers to?
     pub(crate) fn may_borrow(&self, slice: SliceId) -> bool {
-        self.live.get(&slice).is_some_and(|live| !live.is_inline()) && !self.is_held(slice)
+        self.resolve_record(slice).is_some_and(|live| !live.is_inline())
+            && !self.is_held(self.stored_id(slice))
     }
 
     pub(crate) fn reserve_loans(&mut self, items: &[Item]) {
@@ -78,7 +79,7 @@ impl State {
 
     /// Changes a loan. It has a record, and a reference to its slice, while it has a serial or a reservation.
     pub(super) fn change_loan(&mut self, slice: SliceId, borrower: Slot, change: impl FnOnce(&mut Loan)) {
-        let Some(length) = self.live.get(&slice).map(|live| live.length) else { return };
+        let Some(length) = self.resolve_record(slice).map(|live| live.plain_length) else { return };
         let key = (slice, borrower);
         let mut loan = self.loans.get(&key).copied().unwrap_or_default();
         change(&mut loan);
@@ -95,7 +96,7 @@ impl State {
 
     /// Adds a loan to the referenced bytes of its slice, when those are rebuilt.
     pub(crate) fn count_loan(&mut self, slice: SliceId) {
-        let length = self.live.get(&slice).map_or(0, |live| live.length);
+        let length = self.resolve_record(slice).map_or(0, |live| live.plain_length);
         self.adjust_referred(slice, length, 0);
     }
 }

@@ -27,10 +27,11 @@ pub use check::loan_defects;
 pub use recount::recount_loans;
 
 use crate::store::field::keyed_records;
-use crate::{Live, fields};
-use mooseng_core::class::StorageClass;
+use crate::{Live, SliceTime, State, fields};
+use mooseng_core::class::{SliceFormat, StorageClass};
 use mooseng_core::cross_checksum::SliceDigest;
 use mooseng_core::id::{SliceId, Slot};
+use mooseng_core::key::WrappedKey;
 
 /// Orders the copies into one slot: its ownership epoch, and the log index of the copy in its group.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -52,7 +53,7 @@ pub(crate) struct Loan {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Borrowed {
     serial: LoanSerial,
-    format: SliceFormat,
+    shared: SharedSlice,
     /// How many extents of this slot refer to the slice, and their total length.
     extents: u32,
     referred: u64,
@@ -60,12 +61,19 @@ pub(crate) struct Borrowed {
     pub(super) is_mixed: bool,
 }
 
-/// The properties of a stored slice that never change.
+/// A stored slice, as it was at a copy. Its plain length and the class of its format never change.
+///
+/// A rewrite makes the rest outdated. That serves a recovery in which the lender has lost its record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct SliceFormat {
-    pub(crate) class: StorageClass,
-    pub(crate) length: u32,
+pub(crate) struct SharedSlice {
+    pub(crate) plain_length: u32,
+    pub(crate) format: SliceFormat,
+    time: SliceTime,
+    stored_id: SliceId,
+    class: StorageClass,
+    length: u32,
     digest: Option<SliceDigest>,
+    key: Option<WrappedKey>,
 }
 
 /// Says that a slot had no extent of a slice at some time after the copy with this serial.
@@ -78,8 +86,8 @@ pub struct LoanReturn {
 
 fields!(struct LoanSerial { epoch, index });
 fields!(struct Loan { serial, reservations });
-fields!(struct Borrowed { serial, format, extents, referred, is_mixed });
-fields!(struct SliceFormat { class, length, digest });
+fields!(struct Borrowed { serial, shared, extents, referred, is_mixed });
+fields!(struct SharedSlice { plain_length, format, time, stored_id, class, length, digest, key });
 fields!(struct LoanReturn { borrower, slice, serial });
 
 keyed_records! {
@@ -88,8 +96,21 @@ keyed_records! {
     154 => LoanSerial: (Slot, SliceId),
 }
 
-impl SliceFormat {
-    fn of(live: &Live) -> Self {
-        Self { class: live.class, length: live.length, digest: live.digest }
+impl SharedSlice {
+    /// `None` unless the state has the slice on chunk servers.
+    fn of(state: &State, slice: SliceId) -> Option<Self> {
+        let stored_id = state.stored_id(slice);
+        let live = state.live.get(&stored_id).filter(|live| !live.is_inline())?;
+        let Live { plain_length, time, class, length, digest, .. } = *live;
+        let key = state.slice_keys.get(&stored_id).copied();
+        Some(Self { plain_length, format: live.format(), time, stored_id, class, length, digest, key })
+    }
+
+    /// Can both describe one slice, at different times?
+    fn agrees_with(&self, other: &Self) -> bool {
+        if self.stored_id == other.stored_id {
+            return *self == Self { time: self.time, ..*other };
+        }
+        self.plain_length == other.plain_length && self.format.class == other.format.class
     }
 }

@@ -1,8 +1,9 @@
 //! Makes the lenders agree with the borrowers, in states that may be of different ages.
 
-use super::{Loan, LoanSerial, SliceFormat};
+use super::{Loan, LoanSerial, SharedSlice};
 use crate::{SliceCounter, State};
 use mooseng_core::id::{SliceId, Slot};
+use mooseng_core::key::SliceSecret;
 use mooseng_core::namespace::SliceInfo;
 use std::collections::BTreeMap;
 
@@ -11,22 +12,23 @@ use std::collections::BTreeMap;
 /// A borrowed slice becomes live again if its lender has freed it, or has never seen its commit. Returns the slices
 /// whose servers are unknown: only the chunk servers' inventories can show their parts.
 pub fn recount_loans(states: &mut [State]) -> Vec<SliceId> {
-    let mut needed: BTreeMap<(SliceId, Slot), SliceFormat> = BTreeMap::new();
+    let mut needed: BTreeMap<(SliceId, Slot), SharedSlice> = BTreeMap::new();
     for state in &mut *states {
         state.returns = Default::default();
         for (key @ &(borrower, slice), borrowed) in state.borrowed.clone().iter() {
             // Epochs and log indexes may begin anew.
             state.borrowed.change(key, |borrowed| borrowed.serial = LoanSerial::default());
-            needed.insert((slice, borrower), borrowed.format);
+            needed.insert((slice, borrower), borrowed.shared);
         }
     }
     let mut unplaced = Vec::new();
-    for (&(slice, borrower), format) in &needed {
+    for (&(slice, borrower), shared) in &needed {
         let Some(lender) = states.iter_mut().find(|state| state.owns_slot(slice.slot())) else { continue };
-        if lender.live.get(&slice).is_none() && lender.garbage.get(&slice).is_none() {
-            unplaced.push(slice);
+        let stored = shared.stored_id;
+        if !lender.may_borrow(slice) && !lender.live.contains(&stored) && !lender.garbage.contains(&stored) {
+            unplaced.push(stored);
         }
-        lender.retain_slice(slice, *format);
+        lender.retain_slice(slice, *shared);
         let renewed = Loan { serial: Some(LoanSerial::default()), reservations: 0 };
         lender.change_loan(slice, borrower, |loan| *loan = renewed);
         lender.release(slice);
@@ -41,18 +43,23 @@ pub fn recount_loans(states: &mut [State]) -> Vec<SliceId> {
 
 impl State {
     /// Gives the caller a reference to a slice at any stage of its life.
-    fn retain_slice(&mut self, slice: SliceId, format: SliceFormat) {
+    fn retain_slice(&mut self, slice: SliceId, shared: SharedSlice) {
         if self.may_borrow(slice) {
             return self.add_ref(slice);
         }
-        self.end_hold(slice);
-        let SliceFormat { class, length, digest } = format;
-        let parts = match self.garbage.remove(&slice) {
+        let SharedSlice { plain_length, format, time, stored_id, class, length, digest, key } = shared;
+        self.end_hold(stored_id);
+        let parts = match self.garbage.remove(&stored_id) {
             Some(garbage) => garbage.servers.iter().collect(),
             None => vec![None; class.parts().into()],
         };
-        let next = self.next_slice_counter(slice.slot()).max(slice.counter() + 1);
+        let next = self.next_slice_counter(slice.slot()).max(slice.max(stored_id).counter() + 1);
         self.slice_counters.insert(slice.slot().get(), SliceCounter(next));
-        self.make_live(&SliceInfo { digest, ..SliceInfo::stored(slice, class, length, parts) });
+        let stored = SliceInfo::stored(stored_id, class, length, parts);
+        let key = key.map(SliceSecret::Wrapped);
+        self.make_live_since(&SliceInfo { digest, plain_length, format, key, ..stored }, time);
+        if stored_id != slice {
+            self.set_alias(slice, stored_id);
+        }
     }
 }

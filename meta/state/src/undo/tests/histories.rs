@@ -181,7 +181,7 @@ impl World {
 
     fn new_slice(&mut self, inode: InodeId, bytes: Vec<u64>) -> Result<SliceInfo, Refusal> {
         let Answer::Slices { first, .. } = self.run(Op::GrantSlices { inode, count: 1 })? else { panic!() };
-        let class = self.state.storage_attr(inode).unwrap().class;
+        let class = self.state.storage_attr(inode).unwrap().class.plain().unwrap();
         let parts = (1..=class.parts()).map(|server| Some(ServerId(server.into()))).collect();
         let info = SliceInfo::stored(first, class, bytes.len() as u32, parts);
         self.contents.insert(first, bytes);

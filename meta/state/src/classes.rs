@@ -1,0 +1,79 @@
+//! The root group's definitions of named storage classes. No rule of `apply` depends on them, and none is ever deleted.
+
+use crate::command::Reply;
+use crate::store::field::keyed_records;
+use crate::{SliceTime, State, fields};
+use mooseng_core::class::{CLASSES_MAX, ClassDefinition, ClassId, Classes};
+use mooseng_core::id::SliceId;
+use mooseng_core::namespace::Refusal;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ClassCommand {
+    /// Adds a class, or replaces the definition with this name.
+    Define(ClassDefinition),
+    /// Raises the times of slices that mounts have read. Any group applies this.
+    Renew(Vec<(SliceId, SliceTime)>),
+}
+
+fields!(enum ClassCommand {
+    1 => Define(definition),
+    2 => Renew(times),
+});
+keyed_records! { 24 => ClassDefinition: ClassId, }
+
+impl State {
+    pub fn classes(&self) -> Classes {
+        Classes(self.classes.iter().map(|(id, definition)| (*id, definition.clone())).collect())
+    }
+
+    pub fn classes_hash(&self) -> u128 {
+        self.classes.sum()
+    }
+
+    /// The number that a definition has or would get. The error is one line for the operator.
+    pub fn admit_class(&self, new: &ClassDefinition) -> Result<ClassId, String> {
+        new.check()?;
+        let bucket_of =
+            |definition: &ClassDefinition| definition.stages.last().filter(|stage| stage.is_bucket())?.pool;
+        if self.current_key(new.key.as_ref()).is_none() {
+            if let Some(key) = &new.key {
+                return Err(format!("key: there is no key `{key}`; run `mooseng key create {key}` first"));
+            }
+            if bucket_of(new).is_some() {
+                return Err("key: a bucket takes only encrypted data; name a key with --key".into());
+            }
+        }
+        let Some((id, old)) = self.classes.iter().find(|(_, old)| old.name == new.name) else {
+            let next = self.classes.iter().last().map_or(1, |(last, _)| last.get() + 1);
+            return ClassId::new(next)
+                .ok_or_else(|| format!("name: all {CLASSES_MAX} classes are taken; redefine one of them"));
+        };
+        // A format does not say which bucket has the slice, so nothing would move.
+        match bucket_of(old).zip(bucket_of(new)) {
+            Some((old, new)) if old != new => Err(format!(
+                "on: data cannot move from the bucket `{old}` straight to `{new}`; define the class without a bucket, \
+                 and wait until `mooseng class ls` shows nothing due"
+            )),
+            _ => Ok(*id),
+        }
+    }
+
+    pub(crate) fn apply_classes(&mut self, command: &ClassCommand) -> Reply {
+        match command {
+            ClassCommand::Define(definition) => {
+                let Ok(id) = self.admit_class(definition) else { return Reply::Refused(Refusal::Invalid) };
+                self.classes.insert(id, definition.clone());
+                self.note_key_change();
+            }
+            ClassCommand::Renew(times) => {
+                for &(slice, time) in times {
+                    let stored = self.stored_id(slice);
+                    if !self.is_frozen(slice.slot()) && self.rewritable(stored).is_some() {
+                        self.live.change(&stored, |live| live.time = live.time.max(time));
+                    }
+                }
+            }
+        }
+        Reply::Done
+    }
+}
