@@ -330,7 +330,7 @@ fn status_names_a_file_with_false_parts() {
             };
             let stored = store.write_slice(first, class, vec![7; 100].into()).await.expect("stored");
             let slice = if name == "short" { first } else { first.plus(1).expect("granted") };
-            let slices = vec![SliceInfo { slice, length: 200, ..stored }];
+            let slices = vec![SliceInfo { slice, length: 200, plain_length: 200, ..stored }];
             let extents = vec![FileExtent { offset: 0, length: 200, slice, slice_offset: 0 }];
             run(Op::Commit { inode, slices, extents, mtime: WallTime(1), terms: CommitTerms::default() })
                 .await;

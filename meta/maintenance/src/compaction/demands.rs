@@ -3,7 +3,7 @@
 //! A reader usually continues with the next extents, or with the next files of the directory. So a demand covers
 //! those, too. It is only a hint: the mount repeats it with each retry.
 
-use super::{Assignment, Planner, job_of, split};
+use super::{Assignment, Planner, split};
 use mooseng_core::extent::{CompactionJob, FileExtent};
 use mooseng_core::id::InodeId;
 use mooseng_core::time::Instant;
@@ -46,9 +46,9 @@ impl Planner {
         }
     }
 
-    /// Has a mount waited for a job lately? Then workers should hardly pause.
+    /// Has a mount waited for a job lately, or does a full pool? Then workers should hardly pause.
     pub fn is_awaited(&self, now: Instant) -> bool {
-        now < self.demands.until
+        now < self.demands.until || self.rewrites.is_urgent(&self.rules, now)
     }
 
     pub(super) fn demanded_job(&mut self, state: &State, now: Instant) -> Option<CompactionJob> {
@@ -57,7 +57,7 @@ impl Planner {
             let (extents, _) = split(extents, self.config.extents_max, u64::from(self.config.bytes_max));
             if now < until
                 && !self.is_being_copied(inode, now)
-                && let Some(job) = job_of(state, inode, extents)
+                && let Some(job) = self.job_of(state, inode, extents)
             {
                 return Some(job);
             }
@@ -96,6 +96,6 @@ impl Planner {
         let inode = mixed.peek()?.0;
         let extents: Vec<FileExtent> =
             mixed.map_while(|(of, extent)| (of == inode).then_some(extent)).collect();
-        job_of(state, inode, split(extents, self.config.extents_max, u64::from(self.config.bytes_max)).0)
+        self.job_of(state, inode, split(extents, self.config.extents_max, u64::from(self.config.bytes_max)).0)
     }
 }

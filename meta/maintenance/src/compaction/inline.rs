@@ -5,8 +5,9 @@
 //! slice. If the cluster has exports, each file gets a new slice of its own, and so does a slice that files share.
 //! Otherwise the new slice would be mixed, and would have to be copied again.
 
+use super::stages::StageRules;
 use super::{CompactionConfig, CompactionJob};
-use mooseng_core::class::StorageClass;
+use mooseng_core::class::{FileClass, SliceFormat};
 use mooseng_core::id::{InodeId, SliceId, Slot};
 use mooseng_core::namespace::SliceInfo;
 use mooseng_core::time::Instant;
@@ -32,15 +33,15 @@ pub(super) struct InlinePlanner {
     samples: VecDeque<(Instant, u64)>,
     after: Option<SliceId>,
     /// Finished jobs, successful or not.
-    ended: Vec<(StorageClass, BTreeSet<SliceId>)>,
+    ended: Vec<(FileClass, BTreeSet<SliceId>)>,
     /// Storage classes whose last job failed, and when their backoff ends.
-    failed: BTreeMap<StorageClass, Instant>,
+    failed: BTreeMap<FileClass, Instant>,
 }
 
 /// The slot and class that all slices of a job share, and a file in that slot.
 struct JobScope {
     slot: Slot,
-    class: StorageClass,
+    class: FileClass,
     inode: InodeId,
 }
 
@@ -63,7 +64,7 @@ impl Target {
 }
 
 impl InlinePlanner {
-    pub(super) fn ended(&mut self, class: StorageClass, slices: BTreeSet<SliceId>) {
+    pub(super) fn ended(&mut self, class: FileClass, slices: BTreeSet<SliceId>) {
         self.ended.push((class, slices));
     }
 
@@ -101,12 +102,18 @@ impl InlinePlanner {
     pub(super) fn job(
         &mut self,
         config: &CompactionConfig,
+        rules: &StageRules,
         state: &State,
         now: Instant,
         is_assigned: impl Fn(SliceId) -> bool,
     ) -> Option<CompactionJob> {
         let committed_max = self.committed_max(config, state, now)?;
         let after = self.after;
+        // A new leader learns the definitions soon.
+        let is_urgent = state.inline_memory() > config.inline_bytes_urgent;
+        let must_stay = |format: SliceFormat| {
+            rules.is_erased(format) || (!is_urgent && rules.target(format.class, 0).is_none())
+        };
         // The worker may still have pending slices of failed jobs.
         let targets_max = (state.config().pending_max / 4).clamp(1, TARGETS_MAX) as usize;
         let rest = state.inline_from(after).filter(|(slice, _)| Some(*slice) > after);
@@ -118,19 +125,20 @@ impl InlinePlanner {
         for (slice, committed) in rest.chain(before).take(config.scan_max) {
             self.after = Some(slice);
             let Some(live) = state.live.get(&slice) else { continue };
-            let has_failed = self.failed.get(&live.class).is_some_and(|until| now < *until);
-            if committed > committed_max || has_failed || is_assigned(slice) {
+            let format = live.format();
+            let has_failed = self.failed.get(&format.class).is_some_and(|until| now < *until);
+            if committed > committed_max || has_failed || must_stay(format) || is_assigned(slice) {
                 continue;
             }
             let Some(target) = Target::of(state, slice) else { continue };
             match &scope {
                 Some(scope) if scope.slot != slice.slot() => break,
-                Some(scope) if scope.class != live.class => continue,
+                Some(scope) if scope.class != format.class => continue,
                 Some(_) => {}
                 None => {
                     // A slice without a file is about to be deleted.
                     let Some(inode) = state.file_of_inline(slice) else { continue };
-                    scope = Some(JobScope { slot: slice.slot(), class: live.class, inode });
+                    scope = Some(JobScope { slot: slice.slot(), class: format.class, inode });
                 }
             }
             (bytes, extents) = (bytes + live.length, extents + live.extents);
@@ -161,6 +169,7 @@ impl InlinePlanner {
             }
             slices.extend(run);
         }
-        Some(CompactionJob { number: 0, inode, class, extents: Vec::new(), slices, splits })
+        let target = rules.inline_target(slices.first()?.format);
+        Some(CompactionJob { number: 0, inode, target, rewrites: false, extents: Vec::new(), slices, splits })
     }
 }

@@ -1,9 +1,9 @@
 //! Plans compaction jobs, in which workers move data to new slices. Jobs for inline slices ([`inline`])
-//! alternate with jobs for extents. Extents move for four reasons:
+//! alternate with the others, and among those, [`rewrites`] alternate with jobs for extents. Extents move for four reasons:
 //!
 //! - a mount with an export waits to read them from a mixed slice ([`demands`]); these get two of three jobs;
 //! - most bytes of a slice are dead: it can be deleted when the live ones are elsewhere;
-//! - a slice is not stored in the file's storage class;
+//! - a slice was written for another class than its file's;
 //! - a file is heavily fragmented, and it is idle or the memory for extents runs short.
 //!
 //! The planner scans the files that have changed ([`scope`]), on a copy of the state, without clock or network. Its own
@@ -16,9 +16,15 @@
 
 mod demands;
 mod inline;
+mod reads;
+mod rewrites;
 mod scope;
+mod stages;
 
-use mooseng_core::class::StorageClass;
+pub use reads::ReadHistory;
+pub use rewrites::RewriteReport;
+
+use mooseng_core::class::{FileClass, SliceTarget, StorageClass};
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, CompactionJob, FileExtent, ranges};
 use mooseng_core::id::{InodeId, SliceId, Slot};
 use mooseng_core::limit;
@@ -26,7 +32,9 @@ use mooseng_core::namespace::Attr;
 use mooseng_core::time::{Instant, WallTime};
 use mooseng_meta_state::data::map_memory;
 use mooseng_meta_state::{SliceUse, State, Usage};
+use rewrites::{RewriteSource, Rewrites};
 use scope::Scope;
+use stages::StageRules;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -39,6 +47,8 @@ const RESCAN_DIVISOR: u64 = 64;
 /// If a scan finds nothing while more than a third of all data is dead, the next one also takes slices whose
 /// live share is below this, in thousandths. Such slices must exist, or less would be dead.
 const LIVE_PERMILLE_THOROUGH: u32 = 667;
+/// An object is copied out of its bucket only if its live share is below this.
+const LIVE_PERMILLE_IN_BUCKET: u32 = 100;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CompactionConfig {
@@ -51,7 +61,7 @@ pub struct CompactionConfig {
     pub quiet_min: Duration,
     /// Above this total number of extents, files that are being written are defragmented, too.
     pub extents_urgent: u64,
-    /// Max extents and bytes per job.
+    /// Max extents and bytes per job. A class with larger slices has more bytes, in proportion.
     pub extents_max: usize,
     pub bytes_max: u32,
     /// Pause after a scan that found nothing.
@@ -91,7 +101,12 @@ impl CompactionConfig {
     /// Do the slot's files refer to some of the slice, but so little that it is worth copying?
     fn is_sparse(&self, state: &State, slot: Slot, slice: SliceId) -> bool {
         let used = state.slice_use(InodeId::unused_in(slot), slice);
-        used.is_some_and(|used| used.referred > 0 && fill_permille(used) < self.live_permille.into())
+        used.is_some_and(|used| used.referred > 0 && is_mostly_dead(used, self.live_permille))
+    }
+
+    fn bytes_max_for(&self, target: &SliceTarget) -> u64 {
+        let usual = SliceTarget::from(StorageClass::default()).slice_bytes;
+        u64::from(self.bytes_max) * u64::from(target.slice_bytes) / u64::from(usual)
     }
 
     /// Validates the limits.
@@ -113,8 +128,9 @@ struct Assignment {
     /// The worker's session; 0 if unknown.
     worker: u64,
     inode: InodeId,
-    class: StorageClass,
-    /// Empty if the job stores inline slices.
+    class: FileClass,
+    rewritten: Option<RewriteSource>,
+    /// Empty if the job stores inline slices, or rewrites slices.
     extents: Vec<FileExtent>,
 }
 
@@ -125,7 +141,7 @@ type Fill = (u64, SliceId);
 #[derive(Clone, Copy, Default)]
 struct FilePolicy {
     /// The class in which its slices should be stored, if there are enough chunk servers for that.
-    class: Option<StorageClass>,
+    class: Option<FileClass>,
     may_defragment: bool,
 }
 
@@ -172,6 +188,10 @@ pub struct Planner {
     ready: VecDeque<(InodeId, Vec<FileExtent>)>,
     inline: inline::InlinePlanner,
     demands: demands::Demands,
+    rules: StageRules,
+    rewrites: Rewrites,
+    /// Does a rewrite go before the next job for extents?
+    is_turn_of_rewrites: bool,
     assigned: BTreeMap<u64, Assignment>,
     last_job: u64,
 }
@@ -192,9 +212,12 @@ impl Planner {
 
     /// Marks a job as finished, whether or not it succeeded.
     pub fn finished(&mut self, number: u64) {
-        if let Some(Assignment { class, slices, extents, .. }) = self.assigned.remove(&number)
-            && extents.is_empty()
-        {
+        let Some(Assignment { class, slices, extents, rewritten, .. }) = self.assigned.remove(&number) else {
+            return;
+        };
+        if let Some(source) = rewritten {
+            self.rewrites.ended.push((source, slices));
+        } else if extents.is_empty() {
             self.inline.ended(class, slices);
         }
     }
@@ -210,7 +233,7 @@ impl Planner {
     ) -> Option<CompactionJob> {
         for (_, lost) in self.assigned.extract_if(.., |_, assigned| worker != 0 && assigned.worker == worker)
         {
-            // Inline slices are found again.
+            // Inline and due slices are found again.
             if !lost.extents.is_empty() {
                 self.ready.push_front((lost.inode, lost.extents));
             }
@@ -226,6 +249,7 @@ impl Planner {
     pub fn next(&mut self, state: &State, now: Instant, wall: WallTime) -> Option<CompactionJob> {
         self.assigned.retain(|_, assigned| assigned.until > now);
         self.inline.check_results(state, now);
+        self.rewrites.check_results(state, now);
         self.next_scope
             .add_changes(state, &mut self.seen, |slot, slice| self.config.is_sparse(state, slot, slice));
         // Other work goes first in every third job, so a demand that keeps failing cannot starve it.
@@ -241,11 +265,22 @@ impl Planner {
     }
 
     fn next_undemanded(&mut self, state: &State, now: Instant, wall: WallTime) -> Option<CompactionJob> {
-        // The two kinds of job alternate, so failing jobs of one kind cannot starve the other.
+        // The kinds of job alternate, so failing jobs of one kind cannot starve the other.
         let inline_first = self.last_job.is_multiple_of(2);
         if inline_first && let Some(job) = self.inline_job(state, now) {
             return Some(self.assign(job, now));
         }
+        self.is_turn_of_rewrites = !self.is_turn_of_rewrites;
+        let job = if self.is_turn_of_rewrites {
+            self.rewrite_job(state, now).or_else(|| self.extent_job(state, now, wall))
+        } else {
+            self.extent_job(state, now, wall).or_else(|| self.rewrite_job(state, now))
+        };
+        let job = if inline_first { job } else { job.or_else(|| self.inline_job(state, now)) };
+        job.map(|job| self.assign(job, now))
+    }
+
+    fn extent_job(&mut self, state: &State, now: Instant, wall: WallTime) -> Option<CompactionJob> {
         let Usage { stored, dead, .. } = state.usage();
         if dead > self.dead_before + stored / RESCAN_DIVISOR {
             self.next_scan = self.next_scan.min(now);
@@ -258,17 +293,18 @@ impl Planner {
         }
         while let Some(&(inode, _)) = self.ready.front() {
             if let Some(job) = self.job(state, inode) {
-                return Some(self.assign(job, now));
+                return Some(job);
             }
         }
-        let job = if inline_first { None } else { self.inline_job(state, now) };
-        job.map(|job| self.assign(job, now))
+        None
+    }
+
+    fn rewrite_job(&mut self, state: &State, now: Instant) -> Option<CompactionJob> {
+        self.rewrites.job(&self.config, &self.rules, state, now, |slice| is_assigned(&self.assigned, slice))
     }
 
     fn inline_job(&mut self, state: &State, now: Instant) -> Option<CompactionJob> {
-        let assigned = &self.assigned;
-        let is_assigned = |slice: SliceId| assigned.values().any(|assigned| assigned.slices.contains(&slice));
-        self.inline.job(&self.config, state, now, is_assigned)
+        self.inline.job(&self.config, &self.rules, state, now, |slice| is_assigned(&self.assigned, slice))
     }
 
     fn assign(&mut self, job: CompactionJob, now: Instant) -> CompactionJob {
@@ -281,7 +317,9 @@ impl Planner {
             .chain(job.extents.iter().map(|extent| extent.slice))
             .collect();
         let (until, extents) = (now + self.config.job_max, job.extents.clone());
-        let assigned = Assignment { until, slices, worker: 0, inode: job.inode, class: job.class, extents };
+        let class = job.target.format.class;
+        let rewritten = RewriteSource::of(&job);
+        let assigned = Assignment { until, slices, worker: 0, inode: job.inode, class, rewritten, extents };
         self.assigned.insert(self.last_job, assigned);
         CompactionJob { number: self.last_job, ..job }
     }
@@ -294,7 +332,10 @@ impl Planner {
     /// Builds a job from this file's ready extents that are still unchanged. It takes whole slices where they
     /// fit, so that each job frees some.
     fn job(&mut self, state: &State, inode: InodeId) -> Option<CompactionJob> {
-        let (extents_max, bytes_max) = (self.config.extents_max, u64::from(self.config.bytes_max));
+        let extents_max = self.config.extents_max;
+        let target = state.storage_attr(inode).and_then(|attr| self.rules.target(attr.class, 0));
+        let bytes_max =
+            target.map_or(self.config.bytes_max.into(), |target| self.config.bytes_max_for(&target));
         let (mut extents, mut bytes) = (Vec::new(), 0);
         while self.ready.front().is_some_and(|(of, _)| *of == inode)
             && let Some((_, found)) = self.ready.pop_front()
@@ -314,7 +355,22 @@ impl Planner {
                 break;
             }
         }
-        job_of(state, inode, extents)
+        self.job_of(state, inode, extents)
+    }
+
+    /// A job for these extents, not yet numbered. `None` while the class of their file is unknown.
+    fn job_of(&self, state: &State, inode: InodeId, mut extents: Vec<FileExtent>) -> Option<CompactionJob> {
+        extents.retain(|extent| self.can_read(state, extent.slice));
+        if extents.is_empty() {
+            return None;
+        }
+        let class = state.storage_attr(inode)?.class;
+        extents.sort_unstable_by_key(|extent| extent.offset);
+        let slices: BTreeSet<SliceId> = extents.iter().map(|extent| extent.slice).collect();
+        let sources = slices.iter().filter_map(|slice| state.slice_use(inode, *slice));
+        let target = self.rules.compaction_target(class, sources, state.chunk_servers.len())?;
+        let slices = slices.into_iter().filter_map(|slice| state.resolve_slice(slice)).collect();
+        Some(CompactionJob { number: 0, inode, target, rewrites: false, extents, slices, splits: Vec::new() })
     }
 
     /// Scans the next extents. Stops after a file with work, or at the scan limit. Returns true if the scan
@@ -383,11 +439,12 @@ impl Planner {
     }
 
     fn policy_for(&mut self, state: &State, attr: &Attr, wall: WallTime) -> FilePolicy {
-        let enough = state.chunk_servers.len() >= usize::from(attr.class.parts());
+        let parts = self.rules.target(attr.class, 0).map_or(0, |target| target.format.redundancy.parts());
+        let enough = state.chunk_servers.len() >= usize::from(parts);
         let quiet = i64::try_from(self.config.quiet_min.as_nanos()).unwrap_or(i64::MAX);
         let is_quiet = attr.ctime.0 < wall.0.saturating_sub(quiet);
         if !enough {
-            self.servers_needed = Some(self.servers_needed.unwrap_or(u8::MAX).min(attr.class.parts()));
+            self.servers_needed = Some(self.servers_needed.unwrap_or(u8::MAX).min(parts));
         }
         // An undo file knows only an old class of a deleted file.
         let converts = enough && state.inodes.contains(&state.original_of(attr.inode));
@@ -404,16 +461,20 @@ impl Planner {
         region.retain(|extent| !is_held && !state.is_remote(extent.slice));
         // A job with too few extents could not reduce fragmentation.
         let can_join = self.policy.may_defragment && self.config.extents_max > self.config.joins_min;
+        if region.len() > self.config.joins_min {
+            // The other extents would be joined again in each scan.
+            region.retain(|extent| self.can_read(state, extent.slice));
+        }
         let joined = ranges(&region).map_or(0, |ranges| region.len() - ranges.len());
         if joined >= self.config.joins_min {
             let scope = if can_join { &mut self.next_scope } else { &mut self.unquiet };
             scope.add_file(self.inode);
         }
-        let is_assigned = can_join && region.iter().any(|extent| self.is_assigned(extent.slice));
+        let has_worker = can_join && region.iter().any(|extent| is_assigned(&self.assigned, extent.slice));
         if can_join
             && joined >= self.config.joins_min
             && self.fragmented_count < self.config.found_max
-            && !is_assigned
+            && !has_worker
         {
             self.fragmented_count += region.len();
             self.fragmented.push(region);
@@ -432,7 +493,7 @@ impl Planner {
         {
             // The job may fail, or leave other slices to a later scan.
             self.next_scope.add_file(self.inode);
-            if self.is_assigned(slice) {
+            if is_assigned(&self.assigned, slice) || !self.can_read(state, slice) {
                 return;
             }
             self.order.insert((fill_permille(live), slice));
@@ -457,20 +518,23 @@ impl Planner {
         self.too_full = Some((permille, slice));
     }
 
-    fn is_assigned(&self, slice: SliceId) -> bool {
-        self.assigned.values().any(|assigned| assigned.slices.contains(&slice))
+    /// Not if its key is destroyed, or its bucket has an outage.
+    fn can_read(&self, state: &State, slice: SliceId) -> bool {
+        state.resolve_record(slice).is_none_or(|live| {
+            !self.rewrites.is_in_silent_bucket(live) && !self.rules.is_erased(live.format())
+        })
     }
 
     fn is_worth_copying(&self, live: SliceUse) -> bool {
-        if live.is_inline {
+        if live.is_inline || self.rules.is_erased(live.format) {
             return false;
         }
-        let (referred, length) = (live.referred, u64::from(live.length));
-        let is_stored = |class: StorageClass| class.is_met_by(live.class, live.length);
+        // A comparison of redundancies would undo stages.
+        let is_stored = |class: FileClass| class.may_share(live.format.class, live.length);
         let configured = self.config.live_permille;
         let live_permille =
             if self.is_thorough { configured.max(LIVE_PERMILLE_THOROUGH) } else { configured };
-        referred * 1_000 < length * u64::from(live_permille) || !self.policy.class.is_none_or(is_stored)
+        is_mostly_dead(live, live_permille) || !self.policy.class.is_none_or(is_stored)
     }
 
     fn end_file(&mut self, state: &State) {
@@ -490,16 +554,14 @@ impl Planner {
     }
 }
 
-/// A job for these extents, not yet numbered.
-fn job_of(state: &State, inode: InodeId, mut extents: Vec<FileExtent>) -> Option<CompactionJob> {
-    if extents.is_empty() {
-        return None;
-    }
-    let class = state.storage_attr(inode)?.class;
-    extents.sort_unstable_by_key(|extent| extent.offset);
-    let slices: BTreeSet<SliceId> = extents.iter().map(|extent| extent.slice).collect();
-    let slices = slices.into_iter().filter_map(|slice| state.slice(slice)).collect();
-    Some(CompactionJob { number: 0, inode, class, extents, slices, splits: Vec::new() })
+fn is_assigned(assigned: &BTreeMap<u64, Assignment>, slice: SliceId) -> bool {
+    assigned.values().any(|assigned| assigned.slices.contains(&slice))
+}
+
+fn is_mostly_dead(live: SliceUse, live_permille: u32) -> bool {
+    let limit =
+        if live.format.in_bucket { live_permille.min(LIVE_PERMILLE_IN_BUCKET) } else { live_permille };
+    fill_permille(live) < u64::from(limit)
 }
 
 fn fill_permille(live: SliceUse) -> u64 {

@@ -28,11 +28,12 @@ impl TrashScan {
                 continue;
             };
             self.offset = Some(extent.end());
-            if extent.slice.slot() == self.file.slot()
-                && let Some(live) = state.live.get(&extent.slice).filter(|live| !live.is_remote())
-                && state.slice(extent.slice).is_some_and(|info| wanted(&info))
+            let slice = state.stored_id(extent.slice);
+            if slice.slot() == self.file.slot()
+                && let Some(live) = state.live.get(&slice).filter(|live| !live.is_remote())
+                && state.slice(slice).is_some_and(|info| wanted(&info))
             {
-                let others = self.others.entry(extent.slice).or_insert(live.extents);
+                let others = self.others.entry(slice).or_insert(live.extents);
                 *others = others.saturating_sub(1);
             }
         }

@@ -213,8 +213,9 @@ impl TreeWalk<'_> {
     fn search(&mut self, index: usize, is_last: bool) {
         let state = self.state;
         let wanted = self.wanted;
-        let is_wanted =
-            |slice| !state.is_remote(slice) && state.slice(slice).is_some_and(|info| wanted(&info));
+        let is_wanted = |slice| {
+            !state.is_remote(slice) && state.slice(state.stored_id(slice)).is_some_and(|info| wanted(&info))
+        };
         let Visit { inode, cursor, borrowed, .. } = &mut self.nodes[index].visit;
         self.borrowed -= borrowed.len();
         let mut is_found = borrowed.extract_if(.., |slice| state.owns_slot(slice.slot())).any(is_wanted);

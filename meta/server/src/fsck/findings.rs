@@ -154,7 +154,7 @@ pub(super) struct FileSearch<'a> {
     findings: Findings,
     /// The slices whose files are reported.
     damaged: BTreeMap<SliceId, &'a DamagedSlice>,
-    repaired: &'a [(PartId, ServerId)],
+    repaired: &'a [(PartId, ServerId, SliceId)],
     /// One file of each damaged or repaired slice, once it is found.
     files: BTreeMap<SliceId, Option<InodeId>>,
     visited: SlotSet,
@@ -170,7 +170,7 @@ impl<'a> FileSearch<'a> {
     pub(super) fn new(
         mut findings: Findings,
         damaged: &'a [DamagedSlice],
-        repaired: &'a [(PartId, ServerId)],
+        repaired: &'a [(PartId, ServerId, SliceId)],
     ) -> Self {
         findings.add_servers(damaged);
         // A silent server would otherwise be reported for each of its files.
@@ -186,8 +186,8 @@ impl<'a> FileSearch<'a> {
             );
             findings.add(FindingKind::Backup, None, text);
         }
-        let damaged = BTreeMap::from_iter(in_files.into_iter().map(|slice| (slice.info.slice, slice)));
-        let slices = damaged.keys().copied().chain(repaired.iter().map(|(part, _)| part.slice));
+        let damaged = BTreeMap::from_iter(in_files.into_iter().map(|slice| (slice.first_id, slice)));
+        let slices = damaged.keys().copied().chain(repaired.iter().map(|(_, _, slice)| *slice));
         let files = slices.map(|slice| (slice, None)).collect();
         Self {
             findings,
@@ -238,9 +238,9 @@ impl<'a> FileSearch<'a> {
 
     pub(super) fn finish(self) -> Findings {
         let mut findings = self.findings;
-        for (part, server) in self.repaired {
+        for (part, server, slice) in self.repaired {
             let text = format!("part {part} was damaged on {server}");
-            findings.add(FindingKind::Repaired, self.files.get(&part.slice).copied().flatten(), text);
+            findings.add(FindingKind::Repaired, self.files.get(slice).copied().flatten(), text);
         }
         for finding in &mut findings.listed {
             finding.path = finding.inode.and_then(|inode| path(&self.names, inode));

@@ -45,6 +45,8 @@ impl fmt::Display for PartFault {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DamagedSlice {
     pub info: SliceInfo,
+    /// The ID that extents have for it.
+    pub first_id: SliceId,
     /// Only a backup refers to it.
     pub is_held: bool,
     pub faults: Vec<(u8, PartFault)>,
@@ -104,7 +106,7 @@ impl PartTable {
             if entry.damaged {
                 self.mark_damaged(part, server);
             } else if entry.length == Layout::new(info.class, info.length).part_bytes(index)
-                && info.content_id().matches(&entry.content_id)
+                && (server.is_bucket() || info.content_id().matches(&entry.content_id))
             {
                 listed.push(part);
             } else {

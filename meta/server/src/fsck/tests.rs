@@ -77,7 +77,7 @@ fn faults_of_parts_are_grouped_by_file_server_and_backup() {
     let damaged = cases.map(|(file, is_held, faults)| {
         let file = create(&mut state, InodeId::ROOT, file);
         let slice = overwrite(&mut state, file);
-        DamagedSlice { info: state.slice(slice).unwrap(), is_held, faults }
+        DamagedSlice { info: state.slice(slice).unwrap(), first_id: slice, is_held, faults }
     });
     let expected = [
         "unreadable /lost: 100 bytes cannot be read; at offset 0, part 0 is damaged on server 1, part 1 is on server \

@@ -7,6 +7,8 @@ use crate::MetaServer;
 use crate::chunk_servers::leads;
 use futures::lock::Mutex as TaskLock;
 use mooseng_core::id::{GroupId, SliceId};
+use mooseng_meta_maintenance::buckets::ListingSchedule;
+use mooseng_meta_maintenance::compaction::ReadHistory;
 use mooseng_meta_maintenance::inventory::{Schedule, StrayQueue};
 use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_state::State;
@@ -23,12 +25,14 @@ pub(super) struct Leadership {
     pub(super) garbage_task: Arc<TaskLock<GarbageTask>>,
     pub(super) strays_task: Arc<TaskLock<()>>,
     pub(super) purge_task: Arc<TaskLock<()>>,
+    pub(super) stages_task: Arc<TaskLock<ReadHistory>>,
     queues: Mutex<Queues>,
 }
 
 #[derive(Default)]
 pub(super) struct Queues {
     pub(super) inventories: Schedule,
+    pub(super) listings: ListingSchedule,
     pub(super) strays: StrayQueue,
     /// The number of each slice's rebuilds, from before the order until after the commit.
     pub(super) rebuilding: BTreeMap<SliceId, usize>,
@@ -45,6 +49,7 @@ impl Leadership {
             garbage_task: Arc::default(),
             strays_task: Arc::default(),
             purge_task: Arc::default(),
+            stages_task: Arc::default(),
             queues: Mutex::default(),
         }
     }

@@ -27,12 +27,6 @@ struct LenderQuestion {
     is_required: bool,
 }
 
-/// Those of the slices that are live in this group.
-pub(crate) fn describe_slices(state: &State, question: &SliceQuestion) -> Vec<wire::SliceInfo> {
-    let slices = question.slices.iter().filter_map(|raw| state.slice(SliceId::from_raw(*raw)?));
-    slices.map(|info| convert::put_slice_info(&info)).collect()
-}
-
 fn has(slices: &[SliceInfo], slice: SliceId) -> bool {
     slices.binary_search_by_key(&slice, |info| info.slice).is_ok()
 }
@@ -48,6 +42,13 @@ fn shorten(extents: &mut Vec<FileExtent>, slices: &mut Vec<SliceInfo>) -> Option
 }
 
 impl MetaServer {
+    /// Those of the slices that are live in this group, under their first IDs. They count as read.
+    pub(crate) fn describe_slices(&self, state: &State, question: &SliceQuestion) -> Vec<wire::SliceInfo> {
+        let slices = question.slices.iter().filter_map(|raw| Some(state.first_id(SliceId::from_raw(*raw)?)));
+        self.note_reads(state.group(), slices.clone());
+        slices.filter_map(|slice| Some(convert::put_slice_info(&state.resolve_slice(slice)?))).collect()
+    }
+
     /// Completes the map of a range that begins at `offset`. Only its first byte must be located, because clients
     /// ask for more than they read, and query the rest of a short map again.
     pub(crate) async fn complete_map(&self, offset: u64, answer: &mut Answer) -> Result<(), Status> {
@@ -55,7 +56,7 @@ impl MetaServer {
         let required = usize::from(extents.first().is_some_and(|first| first.offset <= offset));
         self.locate(extents, required, slices).await?;
         *end = shorten(extents, slices).unwrap_or(*end);
-        Ok(())
+        self.open_slices(slices)
     }
 
     /// Adds the missing slices of at least the first `required` extents. After an error, the caller must begin with

@@ -358,6 +358,7 @@ impl Metadata for MetadataService {
                 if let Some(offset) = map_offset
                     && let Ok(answer) = &mut outcome
                 {
+                    self.server.note_map(convert::group(request.group), answer);
                     Box::pin(self.server.complete_map(offset, answer)).await?;
                 }
                 let proofs = requester.and_then(|requester| requester.prove_reply(&outcome, &granted.attrs));
@@ -377,6 +378,7 @@ impl Metadata for MetadataService {
                 })
             }
             (ReadReply::Mixed { inode, offset }, _) => {
+                Box::pin(self.server.refuse_erased(convert::group(request.group), inode, offset)).await?;
                 let now = self.server.env.clock().now();
                 let planner = &self.server.tables(convert::group(request.group)).planner;
                 planner.lock().unwrap_or_else(PoisonError::into_inner).demand(inode, offset, now);

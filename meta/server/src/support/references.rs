@@ -13,6 +13,7 @@ use mooseng_net::proto::admin::find_references_request::Step;
 use mooseng_net::proto::admin::{
     FindReferencesReply, FindReferencesRequest, InodeName, InodeParents, NameSearch, SliceSearch,
 };
+use mooseng_net::proto::groups::SliceQuestion;
 use mooseng_net::proto::groups::ask_leader_request::Question;
 use mooseng_net::rpc::{Code, Status};
 use std::collections::BTreeSet;
@@ -35,12 +36,27 @@ fn continue_with(step: Step) -> Option<FindReferencesRequest> {
 }
 
 impl MetaServer {
+    /// Logs name a rewritten slice by the ID of its parts. Only its own group knows the one that extents have.
+    async fn first_id(&self, root: &State, slice: SliceId) -> Result<u64, Status> {
+        let group = root.slot_table().owner(slice.slot());
+        if group == GroupId::ROOT {
+            return Ok(root.first_id(slice).raw());
+        }
+        let reply =
+            self.ask_group(group, Question::Locate(SliceQuestion { slices: vec![slice.raw()] })).await?;
+        Ok(reply.located.first().map_or(slice.raw(), |info| info.slice))
+    }
+
     pub(crate) async fn find_references(
         &self,
         request: FindReferencesRequest,
     ) -> Result<FindReferencesReply, Status> {
-        let step = convert::required("step", request.step.clone())?;
+        let mut step = convert::required("step", request.step)?;
         let (_, _, root) = self.confirmed(GroupId::ROOT).await?;
+        if let Step::Files(SliceSearch { slice, group: 0, inode: 0, .. }) = &mut step {
+            *slice = self.first_id(&root, convert::slice("slice", *slice)?).await?;
+        }
+        let request = FindReferencesRequest { step: Some(step.clone()) };
         let group = group_of(&root, &step)?;
         let next_group = root.ready_groups().filter(|other| *other > group).min();
         let mut reply = match group {
@@ -92,7 +108,7 @@ fn find_files(state: &State, search: SliceSearch, records_max: usize) -> Result<
 }
 
 fn why_unused(state: &State, slice: SliceId) -> String {
-    match state.slice_state(slice) {
+    match state.slice_state(state.stored_id(slice)) {
         SliceState::Live | SliceState::Inline => String::new(),
         SliceState::Pending(session) => format!("{session} has not committed it"),
         SliceState::Garbage | SliceState::Forgotten => {
