@@ -13,8 +13,8 @@ use mooseng_core::class::LEAF_BYTES;
 use mooseng_core::erasure::{Layout, Piece};
 use mooseng_core::limit;
 
-/// Max leaves of a part per request: 1 MiB.
-const LEAVES_MAX: u32 = 256;
+/// Max leaves of a part per request: 1 MiB, and the tags that sealing adds to it.
+pub(super) const LEAVES_MAX: u32 = 257;
 
 /// The leaves `first..end` of some data parts. For copies, part 0 means any copy.
 #[derive(Clone, PartialEq, Eq, Debug)]
