@@ -27,7 +27,7 @@ pub(super) struct Key {
 
 impl Key {
     pub(super) fn of(range: &SliceRange<'_>) -> Self {
-        Self { slice: range.info.slice, from: range.offset, to: range.offset + range.length }
+        Self { slice: range.info.stored_id(), from: range.offset, to: range.offset + range.length }
     }
 
     /// `None` if the cache gives no file this name.
@@ -69,7 +69,7 @@ pub(super) struct LeafCodec {
 impl LeafCodec {
     pub(super) fn new(cluster: ClusterId, info: &SliceInfo) -> Self {
         let mut identity =
-            [cluster.0, info.slice.raw(), u64::from(info.length)].map(u64::to_le_bytes).concat();
+            [cluster.0, info.stored_id().raw(), u64::from(info.length)].map(u64::to_le_bytes).concat();
         identity.extend(info.digest.iter().flat_map(|digest| digest.0));
         Self { identity }
     }

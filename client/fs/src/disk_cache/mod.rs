@@ -1,4 +1,4 @@
-//! Keeps ranges of slices on a local disk. It knows no files: a read finds its slices in a map from the leader.
+//! Keeps stored bytes of slices on a local disk. It knows no files: a read finds its slices in a map from the leader.
 //!
 //! Slices never change, and an entry is bound to its slice's digest, so nothing is invalidated. Any failure of the disk is a
 //! miss. Only the cache's own tasks touch the disk, and a caller waits for them for a limited time.
@@ -164,7 +164,7 @@ impl DiskCache {
         }
         let missing = Vec::from_iter((0..ranges.len()).filter(|at| found[*at].is_none()));
         let wanted = Vec::from_iter(missing.iter().map(|at| widened[*at]));
-        let fetched = store.read_many(&wanted).await?;
+        let fetched = store.read_many_stored(&wanted).await?;
         let busy_until = self.shared.env.clock().now() + WARM_PAUSE;
         for (at, bytes) in missing.into_iter().zip(fetched) {
             let range = &widened[at];

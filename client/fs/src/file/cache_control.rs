@@ -24,7 +24,7 @@ pub enum CacheAction {
 /// The state of a range of a file after a step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CacheStep {
-    /// Its bytes on chunk servers, which excludes holes and inline data.
+    /// Its plain bytes on chunk servers, which excludes holes and inline data.
     pub bytes: u64,
     pub cached_bytes: u64,
     /// The offset of the next step. `None` at the end of the file.
@@ -53,27 +53,38 @@ impl OpenFileSet {
         };
         let next = (offset < end && end < reply.size.bytes).then_some(end);
         let map = CachedMap::new(reply, offset, end);
-        let ranges = stored_ranges(&map, 0)?;
+        let store = &self.mount.store;
+        let ranges = plain_ranges(&map, 0)?;
+        let stored = store.stored_ranges(&ranges).await?;
         match action {
             CacheAction::Warm => {
                 // A read also asks for the short gaps between extents.
-                let with_gaps = stored_ranges(&map, GAP_BYTES_MAX)?;
-                cache.warm(&self.mount.store, &with_gaps).await?;
+                let with_gaps = store.stored_ranges(&plain_ranges(&map, GAP_BYTES_MAX)?).await?;
+                cache.warm(store, &with_gaps.concat()).await?;
                 cache.flush().await;
             }
             CacheAction::Drop => {
-                ranges.iter().for_each(|range| cache.discard(range));
+                stored.iter().flatten().for_each(|range| cache.discard(range));
                 cache.flush().await;
             }
             CacheAction::Status => {}
         }
         let bytes: u64 = ranges.iter().map(|range| u64::from(range.length)).sum();
-        let missing: u64 = ranges.iter().map(|range| cache.missing_bytes(range)).sum();
+        let missing: u64 =
+            ranges.iter().zip(&stored).map(|(plain, stored)| missing_bytes(cache, plain, stored)).sum();
         Ok(CacheStep { bytes, cached_bytes: bytes - missing, next })
     }
 }
 
-fn stored_ranges(map: &CachedMap, gap_max: u32) -> Result<Vec<SliceRange<'_>>, DataError> {
+/// The share of a range's plain bytes whose stored bytes the cache lacks, rounded up.
+fn missing_bytes(cache: &DiskCache, plain: &SliceRange<'_>, stored: &[SliceRange<'_>]) -> u64 {
+    let needed: u64 = stored.iter().map(|range| u64::from(range.length)).sum();
+    let missing: u64 = stored.iter().map(|range| cache.missing_bytes(range)).sum();
+    (missing * u64::from(plain.length)).div_ceil(needed.max(1))
+}
+
+/// The ranges of a map that are on chunk servers.
+fn plain_ranges(map: &CachedMap, gap_max: u32) -> Result<Vec<SliceRange<'_>>, DataError> {
     let spans = spans(&map.extents, gap_max);
     let mut ranges = spans.iter().map(|span| range_of(map, span)).collect::<Result<Vec<_>, _>>()?;
     ranges.retain(|range| !range.info.is_inline());

@@ -9,7 +9,6 @@ use super::shared::{MountContext, SharedFile};
 use super::spans::{SliceSpan, spans};
 use crate::data::{DataError, SliceRange};
 use bytes::Bytes;
-use futures::FutureExt;
 use futures::future::try_join_all;
 use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
@@ -185,10 +184,7 @@ impl SharedFile {
 
 impl MountContext {
     pub(super) async fn read_slices(&self, ranges: &[SliceRange<'_>]) -> Result<Vec<Bytes>, DataError> {
-        match &self.config.disk_cache {
-            Some(cache) => cache.read(&self.store, ranges).boxed().await,
-            None => self.store.read_many(ranges).await,
-        }
+        self.store.read_through(self.config.disk_cache.as_ref(), ranges).await
     }
 }
 
@@ -196,7 +192,7 @@ pub(super) fn range_of<'a>(map: &'a CachedMap, span: &SliceSpan) -> Result<Slice
     let lost = |what: String| DataError::Lost { slice: span.slice, what };
     let info =
         map.slices.get(&span.slice).ok_or_else(|| lost("the map has no location for it".to_owned()))?;
-    if span.to > info.length {
+    if span.to > info.plain_length {
         return Err(lost(format!("it ends before offset {} that the map names", span.to)));
     }
     Ok(SliceRange { info, offset: span.from, length: span.to - span.from })

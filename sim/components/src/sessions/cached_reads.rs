@@ -1,7 +1,7 @@
 //! One mount writes files. Another reads them with prefetch and a disk cache, whose disk fails in every way.
 //!
 //! Each read returns the bytes that were written last. On a sound disk, warm files are not fetched after a restart, and
-//! the cache keeps its size.
+//! the cache keeps its size. In half of the runs, the files are compressed.
 
 use super::cluster::{CLUSTER, Cluster, READ_WRITE, ROOT, SharedMount, needed, session_config};
 use super::support::{Draw, name, same};
@@ -9,8 +9,12 @@ use crate::{Checked, Trial, ensure};
 use mooseng_client::disk_cache::{DiskCache, DiskCacheStats};
 use mooseng_client::file::CacheAction;
 use mooseng_client::mount::{AccessMode, Mount, MountConfig, NewFile, WriteMode};
+use mooseng_core::class::{ClassDefinition, Since};
 use mooseng_core::id::InodeId;
+use mooseng_core::namespace::Op;
 use mooseng_core::random::Rng;
+use mooseng_net::hosts::LeaderRoute;
+use mooseng_net::rpc::ChannelConfig;
 use mooseng_sim_machine::{Fault, FileEdit, FileView};
 use mooseng_sim_plan::NodeName;
 use std::collections::BTreeMap;
@@ -35,6 +39,9 @@ pub(super) fn play(trial: &mut Trial) -> Checked {
     let mut cluster = Cluster::start(trial, 1)?;
     let mounts = cluster.mount_with(|config| config.file.inline_bytes_max = 0)?;
     let mut driver = Driver { cluster, mounts, contents: BTreeMap::new() };
+    if let Some(codec) = *driver.cluster.trial.rng.pick(&[None, None, Some("lz4"), Some("zstd")]) {
+        driver.compress_with(codec)?;
+    }
     for number in 0..FILES {
         driver.write(number, 0, FILE_BYTES)?;
     }
@@ -55,6 +62,23 @@ fn reader() -> String {
 }
 
 impl Driver<'_> {
+    /// Sets a class that is newer than the mounts' tables.
+    fn compress_with(&mut self, codec: &str) -> Checked {
+        let definition = ClassDefinition::parse(codec, &[format!("copies=1 {codec}")], Since::Write, None)?;
+        let env = self.cluster.trial.sim.env(self.cluster.clients[WRITER]);
+        let mut route = LeaderRoute::new(
+            &env,
+            self.cluster.addresses.clone(),
+            ChannelConfig::default(),
+            Duration::from_secs(10),
+        );
+        let mount = self.mounts[WRITER].clone();
+        self.cluster.run(WRITER, async move {
+            let class = needed(mooseng_net::classes::define(&mut route, &definition).await)?;
+            needed(mount.change(ROOT, &Op::SetClass { inode: InodeId::ROOT, class }).await).map(drop)
+        })
+    }
+
     fn check_sound_disk(&mut self, files: &[InodeId]) -> Checked {
         let kill = Fault::Kill { node: reader(), restart_ms: Some(1) };
         self.remount(&kill, LARGE)?;
@@ -152,7 +176,8 @@ impl Driver<'_> {
     fn write(&mut self, number: usize, offset: usize, length: usize) -> Checked {
         self.cluster.trial.log.step(|| format!("file {number} gets {length} bytes at {offset}"));
         let words = std::iter::repeat_with(|| self.cluster.trial.rng.word());
-        let bytes = Vec::from_iter(words.flat_map(u64::to_le_bytes).take(length));
+        let compressible = words.flat_map(|word| [word; 2]);
+        let bytes = Vec::from_iter(compressible.flat_map(u64::to_le_bytes).take(length));
         let written = bytes.clone();
         let mount = self.mounts[WRITER].clone();
         let inode = self.cluster.run(WRITER, async move {
