@@ -5,6 +5,7 @@
 use mooseng_scenarios as _;
 
 mod access_times;
+mod blocks;
 mod busy_files;
 mod chunk;
 mod cluster;

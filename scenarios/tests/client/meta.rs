@@ -2,7 +2,7 @@
 
 use crate::chunk::Server;
 use mooseng_client::file::{Delegation, FileError, FileService, PendingAnswer};
-use mooseng_core::class::StorageClass;
+use mooseng_core::class::FileClass;
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::extent::{FileExtent, NewSlice, SliceInfo};
 use mooseng_core::id::{InodeId, PartId, SliceId};
@@ -84,7 +84,7 @@ impl File {
             mtime: time,
             ctime: time,
             version: self.version,
-            class: StorageClass::default(),
+            class: FileClass::default(),
             blocks: 0,
             rdev: 0,
             flags: Default::default(),
@@ -196,7 +196,7 @@ impl FakeMeta {
         for extent in extents {
             let extent = FileExtent { offset: extent.offset + distance, ..extent };
             assert!(extent.is_valid(), "{extent:?}");
-            assert!(extent.slice_end() <= u64::from(metadata.slices[&extent.slice].length));
+            assert!(extent.slice_end() <= u64::from(metadata.slices[&extent.slice].plain_length));
             file.remove_range(extent.offset, extent.end());
             file.extents.push(extent);
             file.size = file.size.max(extent.end());

@@ -7,7 +7,7 @@ mod write_behind;
 use super::cached_inode::ATTR_AGE_MAX;
 use super::*;
 use crate::Answered;
-use mooseng_core::class::StorageClass;
+use mooseng_core::class::FileClass;
 use mooseng_core::id::{GroupId, IdKind, InodeId, Slot};
 use mooseng_core::namespace::{
     Access, AccessTime, Answer, Attr, AttrChange, Caller, DirEntry, FileKind, Name, Op, Outcome, Query,
@@ -52,7 +52,7 @@ pub(crate) fn attr(inode: InodeId) -> Attr {
         mtime: time,
         ctime: time,
         version: 1,
-        class: StorageClass::default(),
+        class: FileClass::default(),
         blocks: 0,
         rdev: 0,
         flags: Default::default(),

@@ -4,7 +4,7 @@
 use crate::mount::{FsError, RestoreSpace};
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use mooseng_core::class::StorageClass;
+use mooseng_core::class::FileClass;
 use mooseng_core::history::View;
 use mooseng_core::id::{GroupId, VolumeId};
 use mooseng_core::namespace::{AclSummary, Attr, FileKind, InodeFlags, Name, Target, XattrName};
@@ -88,7 +88,7 @@ pub struct Status {
     pub mtime: WallTime,
     pub ctime: WallTime,
     /// `None` in another kind of file system.
-    pub class: Option<StorageClass>,
+    pub class: Option<FileClass>,
     pub flags: InodeFlags,
     /// ACLs count, too.
     pub may_have_xattrs: bool,
@@ -169,7 +169,7 @@ pub enum Attribute {
         atime: WallTime,
         mtime: WallTime,
     },
-    Class(StorageClass),
+    Class(FileClass),
     Flags(InodeFlags),
     /// `None` removes it.
     Xattr(XattrName, Option<Bytes>),

@@ -3,12 +3,10 @@
 
 use super::dirty::Run;
 use super::error::FileError;
-use super::pack::Packed;
 use super::service::Size;
 use super::shared::SharedFile;
 use super::state::FileState;
-use super::write_back::PreparedSet;
-use mooseng_core::class::StorageClass;
+use mooseng_core::class::{FileClass, SliceFormat, SliceTarget};
 use mooseng_core::delegation::LocalAppend;
 use mooseng_core::extent::{FileExtent, INLINE_BYTES_MAX, NewSlice};
 use mooseng_core::id::SliceId;
@@ -26,6 +24,15 @@ impl SharedFile {
         matches!(runs, [run] if run.end() <= u64::from(INLINE_BYTES_MAX))
             && self.mount.service.may_append_locally(self.inode)
             && self.with(|state| state.is_awaited(number, bytes_max) && !state.is_write_through(number))
+            && self.is_class_predictable()
+    }
+
+    /// A prediction knows no definitions. It assumes that a named class must survive one loss at its commit.
+    fn is_class_predictable(&self) -> bool {
+        let class = self.class();
+        let assumed = SliceFormat::of(class).redundancy.losses_at_commit();
+        let is_met = |target: SliceTarget| target.format.redundancy.losses_at_commit() <= assumed;
+        class.plain().is_some() || self.mount.store.current_target(class).is_some_and(is_met)
     }
 
     /// Queues a set as a local change. `None`: it needs a commit.
@@ -42,13 +49,14 @@ impl SharedFile {
                 bytes: run.bytes.clone(),
                 mtime: state.backdated.unwrap_or(state.written),
                 clear_set_id: state.terms(None).clear_set_id,
+                key: None,
             })
         })?;
         self.mount.service.append_locally(append).await
     }
 
     /// May this set be committed inline?
-    pub(super) fn may_be_inline(&self, number: u64, class: StorageClass) -> bool {
+    pub(super) fn may_be_inline(&self, number: u64, class: FileClass) -> bool {
         let (bytes_max, now) = (self.mount.config.inline_bytes_max, self.mount.env.clock().now());
         let refused = self.mount.inline_backoff.lock().unwrap_or_else(PoisonError::into_inner);
         bytes_max > 0
@@ -56,26 +64,8 @@ impl SharedFile {
             && self.with(|state| state.is_awaited(number, bytes_max))
     }
 
-    /// Builds the slices and extents of an inline commit.
-    pub(super) async fn prepare_inline(
-        &self,
-        class: StorageClass,
-        packed: &[Packed],
-    ) -> Result<PreparedSet, FileError> {
-        let slice_ids = self.slice_ids(packed.len()).await?;
-        let slice = |(slice, packed): (&SliceId, &Packed)| NewSlice {
-            inline: packed.bytes.clone(),
-            ..NewSlice::stored(*slice, class, packed.bytes.len() as u32, Vec::new())
-        };
-        let slices = slice_ids.iter().zip(packed).map(slice).collect();
-        Ok((
-            slices,
-            slice_ids.iter().zip(packed).flat_map(|(slice, packed)| packed.extents(*slice)).collect(),
-        ))
-    }
-
     /// Suspends inline writes for this class. The ids are reused, because nothing was stored under them.
-    pub(super) fn on_inline_refused(&self, class: StorageClass, slice_ids: Vec<SliceId>) {
+    pub(super) fn on_inline_refused(&self, class: FileClass, slice_ids: Vec<SliceId>) {
         probe!("the metadata service refuses an inline write");
         let until = self.mount.env.clock().now() + INLINE_BACKOFF;
         self.mount.inline_backoff.lock().unwrap_or_else(PoisonError::into_inner).insert(class, until);

@@ -34,13 +34,13 @@ pub(crate) use service::RangeMap;
 pub use service::{Delegation, FileService, PendingAnswer, Size};
 pub use state::CommitLimits;
 
-use crate::data::SliceStore;
+use crate::data::{SliceStore, scaled};
 use crate::disk_cache::DiskCache;
 use budget::MemoryBudget;
 use futures::future::join_all;
 use grants::Grants;
 use losses::Losses;
-use mooseng_core::class::{CHUNK_BYTES, StorageClass};
+use mooseng_core::class::{CHUNK_BYTES, FileClass, SliceTarget};
 use mooseng_core::env::Env;
 use mooseng_core::extent::{COMMIT_BYTES_MAX, INLINE_BYTES_MAX};
 use mooseng_core::id::{InodeId, VolumeId};
@@ -62,6 +62,7 @@ pub struct FileConfig {
     pub flush_bytes: usize,
     /// Write-back starts at the latest when dirty data are this old.
     pub dirty_age: Duration,
+    /// For copies. Classes with many data parts have up to four times as much, and `flush_bytes` follows.
     pub slice_bytes_max: usize,
     /// Max write sets of one file that are uploaded concurrently.
     pub batches_max: usize,
@@ -95,6 +96,15 @@ impl FileConfig {
         [self.file_unwritten_max, self.unwritten_max, self.commit_bytes_max()]
             .into_iter()
             .fold(1 << 20, usize::min)
+    }
+
+    /// Raises `flush_bytes` to whole slices of a target, but by no more than its slices are larger.
+    fn flush_bytes_for(&self, target: &SliceTarget) -> usize {
+        let whole_slices = self.flush_bytes.next_multiple_of(scaled(self.slice_bytes_max, target));
+        whole_slices
+            .min(scaled(self.flush_bytes, target))
+            .min(self.file_unwritten_max)
+            .min(self.unwritten_max)
     }
 
     /// The longest run that fits one commit. Writes up to this size become visible atomically.
@@ -161,7 +171,7 @@ impl FileTable {
         &mut self,
         mount: &Arc<MountContext>,
         inode: InodeId,
-        class: StorageClass,
+        class: FileClass,
         size: Size,
     ) -> Arc<SharedFile> {
         let committed = self.entries.get(&inode).map(|entry| entry.committed.size());
@@ -235,7 +245,7 @@ impl OpenFileSet {
 
     /// Opens a file with freshly fetched attributes. Reads see the data of every close that preceded the
     /// fetch.
-    pub fn open(&self, inode: InodeId, class: StorageClass, size: Size) -> OpenFile {
+    pub fn open(&self, inode: InodeId, class: FileClass, size: Size) -> OpenFile {
         let file = {
             let mut open = self.table();
             match open.find(inode) {

@@ -13,7 +13,7 @@ use super::state::FileState;
 use crate::data::SliceStore;
 use futures::StreamExt;
 use futures::channel::{mpsc, oneshot};
-use mooseng_core::class::{CHUNK_BYTES, StorageClass};
+use mooseng_core::class::{CHUNK_BYTES, FileClass};
 use mooseng_core::env::Env;
 use mooseng_core::extent::{INLINE_BYTES_MAX, SIZE_MAX};
 use mooseng_core::id::InodeId;
@@ -45,7 +45,7 @@ pub(super) struct MountContext {
     pub(super) ahead: Arc<MemoryBudget>,
     pub(super) small_files: Mutex<SmallFiles>,
     /// Per storage class: until when inline writes are suspended after the metadata service refused one.
-    pub(super) inline_backoff: Mutex<BTreeMap<StorageClass, Instant>>,
+    pub(super) inline_backoff: Mutex<BTreeMap<FileClass, Instant>>,
     /// Leads to [`seal_when_due`].
     pub(super) timers: mpsc::UnboundedSender<SealTimer>,
 }
@@ -78,7 +78,9 @@ pub(super) struct SharedFile {
 
 struct SharedFileState {
     state: FileState,
-    class: StorageClass,
+    class: FileClass,
+    /// The dirty bytes at which the open set is sealed.
+    flush_bytes: usize,
     /// Memory of the open write set, and of each sealed one.
     permit: Option<MemoryPermit>,
     permits: BTreeMap<u64, MemoryPermit>,
@@ -87,6 +89,15 @@ struct SharedFileState {
 }
 
 impl SharedFileState {
+    /// Consults the table of disks, once for each write set.
+    fn begin_set(&mut self, mount: &MountContext) -> Result<(), FileError> {
+        if mount.store.is_full(self.class) {
+            return Err(FileError::NoSpace { what: "the chunk servers are full".to_owned() });
+        }
+        self.flush_bytes = mount.config.flush_bytes_for(&mount.store.likely_target(self.class));
+        Ok(())
+    }
+
     fn seal(&mut self) {
         let Some((number, bytes)) = self.state.seal() else { return };
         if let Some(permit) = &mut self.permit {
@@ -152,15 +163,16 @@ pub(super) enum Blocked {
 }
 
 impl SharedFile {
-    pub(super) fn new(mount: Arc<MountContext>, inode: InodeId, class: StorageClass, size: Size) -> Self {
+    pub(super) fn new(mount: Arc<MountContext>, inode: InodeId, class: FileClass, size: Size) -> Self {
         let state = FileState::new(size);
+        let flush_bytes = mount.config.flush_bytes;
         let (permit, permits, timer) = (None, BTreeMap::new(), false);
         Self {
             mount,
             inode,
             past: None,
             write_pause: Default::default(),
-            inner: Mutex::new(SharedFileState { state, class, permit, permits, timer }),
+            inner: Mutex::new(SharedFileState { state, class, flush_bytes, permit, permits, timer }),
         }
     }
 
@@ -181,8 +193,12 @@ impl SharedFile {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(super) fn class(&self) -> FileClass {
+        self.lock().class
+    }
+
     /// Applies attributes from the metadata service. A stale size is ignored.
-    pub(super) fn update(&self, class: StorageClass, size: Size) {
+    pub(super) fn update(&self, class: FileClass, size: Size) {
         let mut inner = self.lock();
         inner.class = class;
         inner.state.update(size);
@@ -239,10 +255,8 @@ impl SharedFile {
         }
         let bytes = piece.bytes.len();
         inner.state.has_space().map_err(Blocked::Cluster)?;
-        if inner.state.dirty_bytes() == 0 && self.mount.store.is_full(inner.class) {
-            return Err(Blocked::Cluster(FileError::NoSpace {
-                what: "the chunk servers are full".to_owned(),
-            }));
+        if inner.state.dirty_bytes() == 0 {
+            inner.begin_set(&self.mount).map_err(Blocked::Cluster)?;
         }
         if inner.state.unwritten_bytes() + bytes > config.file_unwritten_max
             || inner.state.has_too_many_sets()
@@ -264,7 +278,7 @@ impl SharedFile {
             Some(all) => all.join(permit),
             None => inner.permit = Some(permit),
         }
-        let due = inner.state.dirty_bytes() >= config.flush_bytes
+        let due = inner.state.dirty_bytes() >= inner.flush_bytes
             || inner.state.is_set_full(&config.commit)
             || self.mount.env.buggify("write-back at once");
         if due && inner.state.uploads() < config.batches_max {
@@ -303,7 +317,7 @@ impl SharedFile {
         self.start_uploads();
     }
 
-    pub(super) fn next_upload(&self) -> Option<(u64, StorageClass, Vec<Run>)> {
+    pub(super) fn next_upload(&self) -> Option<(u64, FileClass, Vec<Run>)> {
         let mut inner = self.lock();
         let (number, runs) = inner.state.next_upload(self.mount.config.batches_max)?;
         Some((number, inner.class, runs))
@@ -318,7 +332,7 @@ impl SharedFile {
             if let Some(size) = changed {
                 inner.state.on_local_change(size, self.mount.service.page_lease(self.inode));
             }
-            if inner.state.dirty_bytes() >= self.mount.config.flush_bytes {
+            if inner.state.dirty_bytes() >= inner.flush_bytes {
                 inner.seal();
             }
             inner.permits.remove(&number)

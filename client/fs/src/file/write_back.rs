@@ -7,9 +7,10 @@ use super::inline;
 use super::pack::{Packed, pack};
 use super::service::Size;
 use super::shared::{MountContext, SharedFile};
+use crate::data::scaled;
 use futures::FutureExt;
 use futures::future::try_join_all;
-use mooseng_core::class::StorageClass;
+use mooseng_core::class::FileClass;
 use mooseng_core::env::sleep;
 use mooseng_core::event::{Event, LossCause};
 use mooseng_core::extent::{FileExtent, NewSlice, SIZE_MAX};
@@ -29,7 +30,7 @@ const PAUSE_FOR_SPACE: Duration = Duration::from_secs(1);
 const EXTENTS_CHECKED_MAX: usize = 16;
 
 /// The slices (durable or inline) and extents of a set that is ready to commit.
-pub(super) type PreparedSet = (Vec<NewSlice>, Vec<FileExtent>);
+type PreparedSet = (Vec<NewSlice>, Vec<FileExtent>);
 
 impl SharedFile {
     /// Starts uploading sealed sets, up to the concurrency limit.
@@ -74,7 +75,7 @@ impl SharedFile {
     async fn write_back(
         &self,
         number: u64,
-        class: StorageClass,
+        class: FileClass,
         runs: &[Run],
         started: Instant,
     ) -> Result<Option<Size>, FileError> {
@@ -82,7 +83,8 @@ impl SharedFile {
             return Ok(Some(size));
         }
         self.with(|state| state.check_not_undone())?;
-        let packed = pack(runs, self.mount.config.slice_bytes_max);
+        let target = self.mount.store.likely_target(class);
+        let packed = pack(runs, scaled(self.mount.config.slice_bytes_max, &target));
         let mut prepared = self.prepare(number, class, &packed).await;
         let mut in_turn = false;
         loop {
@@ -97,7 +99,7 @@ impl SharedFile {
                     match self.commit(number, set).await {
                         Ok(size) => return Ok(Some(size)),
                         Err(FileError::StoreFirst) => {
-                            prepared = self.store(class, &packed).await;
+                            prepared = self.store(class, &packed, false).await;
                             continue;
                         }
                         Err(error) => error,
@@ -130,13 +132,10 @@ impl SharedFile {
     async fn prepare(
         &self,
         number: u64,
-        class: StorageClass,
+        class: FileClass,
         packed: &[Packed],
     ) -> Result<PreparedSet, FileError> {
-        match self.may_be_inline(number, class) {
-            true => self.prepare_inline(class, packed).await,
-            false => self.store(class, packed).await,
-        }
+        self.store(class, packed, self.may_be_inline(number, class)).await
     }
 
     /// Is the error transient? A soft mount also gives up after its timeout.
@@ -168,7 +167,7 @@ impl SharedFile {
     }
 
     /// Takes `count` granted slice ids.
-    pub(super) async fn slice_ids(&self, count: usize) -> Result<Vec<SliceId>, FileError> {
+    async fn slice_ids(&self, count: usize) -> Result<Vec<SliceId>, FileError> {
         let MountContext { service, grants, config, .. } = &*self.mount;
         let slice_ids = grants.take(&**service, self.inode, count, config.grant_batch).await;
         if slice_ids == Err(FileError::SessionLost) {
@@ -177,13 +176,23 @@ impl SharedFile {
         slice_ids
     }
 
-    /// Writes slices concurrently, each under a new id.
-    async fn store(&self, class: StorageClass, packed: &[Packed]) -> Result<PreparedSet, FileError> {
+    /// Writes slices concurrently, each under a new id. Inline ones wait for their commit.
+    async fn store(
+        &self,
+        class: FileClass,
+        packed: &[Packed],
+        is_inline: bool,
+    ) -> Result<PreparedSet, FileError> {
         let store = &self.mount.store;
         let slice_ids = self.slice_ids(packed.len()).await?;
         let writes = slice_ids.iter().zip(packed).map(|(slice, packed)| {
             let (store, bytes) = (store.clone(), packed.bytes.clone());
-            async move { store.write_slice(*slice, class, bytes).await }
+            async move {
+                match is_inline {
+                    true => store.inline_slice(*slice, class, bytes).await,
+                    false => store.write_slice(*slice, class, bytes).await,
+                }
+            }
         });
         let extents =
             slice_ids.iter().zip(packed).flat_map(|(slice, packed)| packed.extents(*slice)).collect();
@@ -206,7 +215,8 @@ impl SharedFile {
         });
         let replacements = self.with(|state| state.replacements_of_next_change());
         let granted: Vec<SliceId> = slices.iter().map(|slice| slice.slice).collect();
-        let (inline, class) = (inline::runs(&slices, &extents), slices.first().map(|slice| slice.class));
+        let inline = inline::runs(&slices, &extents);
+        let class = slices.first().map(|slice| slice.format.class);
         let commit = Op::Commit { inode: self.inode, slices, extents: extents.clone(), mtime, terms };
         let before = self.with(|state| state.committed().size());
         match service.change_file(&Caller::ROOT, &commit, replacements.as_slice()).await {
@@ -300,7 +310,7 @@ fn loss_cause(error: &FileError, retried_for: Duration) -> LossCause {
     match error {
         FileError::Fenced => LossCause::Fenced,
         FileError::Refused(Refusal::Stale) => LossCause::Removed,
-        FileError::Refused(Refusal::QuotaExceeded) => LossCause::OverQuota,
+        FileError::Refused(Refusal::QuotaExceeded | Refusal::OwnerQuotaExceeded) => LossCause::OverQuota,
         FileError::TimedOut { .. }
         | FileError::NoSpace { .. }
         | FileError::SessionLost

@@ -11,7 +11,7 @@ use crate::{ClientError, Session};
 use mooseng_core::delegation::{LateTerms, LocalAction, LocalAppend};
 use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
-use mooseng_core::extent::{FileExtent, NewSlice};
+use mooseng_core::extent::FileExtent;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Answer, Attr, Caller, CommitTerms, Op, Outcome, Query, Refusal, RequestFate};
 use std::sync::Arc;
@@ -140,7 +140,7 @@ impl<'a> LateCommit<'a> {
         file: Attr,
         late: LateTerms,
     ) -> Result<Option<Outcome>, ClientError> {
-        let LocalAppend { inode, offset, ref bytes, mtime, clear_set_id } = *append;
+        let LocalAppend { inode, offset, ref bytes, mtime, clear_set_id, .. } = *append;
         let send = async |op| self.sessions.change_late(&Caller::ROOT, &op, late).await;
         let length = bytes.len() as u32;
         let mut is_inline = true;
@@ -153,14 +153,11 @@ impl<'a> LateCommit<'a> {
                 }
                 refused => return Ok(refused),
             };
+            let store = self.sessions.open_files().ok_or_else(ClientError::queue_lost)?.store().clone();
             let stored = if is_inline {
-                Ok(NewSlice {
-                    inline: bytes.clone(),
-                    ..NewSlice::stored(slice, file.class, length, Vec::new())
-                })
+                store.inline_slice(slice, file.class, bytes.clone()).await
             } else {
-                let files = self.sessions.open_files().ok_or_else(ClientError::queue_lost)?;
-                files.store().write_slice(slice, file.class, bytes.clone()).await
+                store.write_slice(slice, file.class, bytes.clone()).await
             };
             let extents = vec![FileExtent { offset, length, slice, slice_offset: 0 }];
             let terms = CommitTerms { clear_set_id, keeps_data: true, ..CommitTerms::default() };
