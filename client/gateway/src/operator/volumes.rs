@@ -4,7 +4,7 @@ use super::{Operator, STEP_MAX, line};
 use crate::gateway::random_id;
 use crate::tasks::lock;
 use crate::view::View;
-use mooseng_core::class::StorageClass;
+use mooseng_core::class::FileClass;
 use mooseng_core::id::{InodeId, RegionId, VolumeId};
 use mooseng_core::namespace::{Answer, Name, Op, Query, Refusal};
 use mooseng_volume::{
@@ -27,7 +27,7 @@ struct Site {
     name: Name,
     occupant: Option<InodeId>,
     /// Of the parent.
-    class: StorageClass,
+    class: FileClass,
 }
 
 impl Site {
@@ -280,7 +280,7 @@ impl Operator {
                 level: CHANGE_LEVEL,
             },
             limits,
-            class: StorageClass::default(),
+            class: FileClass::default(),
             is_first: false,
         }
     }

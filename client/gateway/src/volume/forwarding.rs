@@ -11,7 +11,7 @@ use crate::members::is_established;
 use crate::tasks::race;
 use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
-use mooseng_core::class::StorageClass;
+use mooseng_core::class::FileClass;
 use mooseng_core::env::sleep;
 use mooseng_core::extent::{COMMIT_BYTES_MAX, COMMIT_SLICES_MAX};
 use mooseng_core::namespace::Op;
@@ -155,7 +155,7 @@ async fn store_and_execute(
     {
         return Err(Failure::refused("payload: has the wrong length"));
     }
-    let class = if length == 0 { StorageClass::default() } else { class_of(volume, forwarded).await? };
+    let class = if length == 0 { FileClass::default() } else { class_of(volume, forwarded).await? };
     let mut is_inline = (1..=volume.inline_bytes_max()).contains(&length);
     let mut busy = BusyWait::default();
     loop {
@@ -181,7 +181,7 @@ async fn store_and_execute(
 async fn fetch(
     volume: &Volume,
     upload: &Upload<'_>,
-    class: StorageClass,
+    class: FileClass,
     forwarded: &Forwarded,
 ) -> Result<Stored, Failure> {
     let suppliers = Suppliers { regions: vec![forwarded.request.region], lane: Lane::Urgent };
@@ -196,7 +196,7 @@ async fn fetch(
 }
 
 /// The leader judges the request. If it names no file of the volume, the root's class will do.
-async fn class_of(volume: &Volume, forwarded: &Forwarded) -> Result<StorageClass, Failure> {
+async fn class_of(volume: &Volume, forwarded: &Forwarded) -> Result<FileClass, Failure> {
     let mut inodes = vec![volume.key.id.root()];
     if let ForwardedCall::Op { op, .. } = &forwarded.call
         && let Ok(Ok(Op::Commit { inode, .. })) = wire::Op::decode(op.clone()).map(<Op>::try_from)

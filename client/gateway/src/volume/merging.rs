@@ -7,7 +7,7 @@ use crate::failure::Failure;
 use crate::tasks::lock;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use mooseng_core::class::StorageClass;
+use mooseng_core::class::FileClass;
 use mooseng_core::codec::Field;
 use mooseng_core::extent::COMMIT_SLICES_MAX;
 use mooseng_core::id::{InodeId, RegionId};
@@ -210,7 +210,7 @@ impl Merger {
         &mut self,
         transfer: &Transfer<'_>,
         needed: Needed,
-        class: StorageClass,
+        class: FileClass,
     ) -> Result<(), Failure> {
         let Needed { version, length, .. } = needed;
         let offset = self.held_bytes(version);
@@ -256,7 +256,7 @@ fn fit_one_entry(payloads: &[Needed]) -> bool {
 
 impl Transfer<'_> {
     /// For each payload, the class of its file, or of the nearest directory that this region has.
-    async fn classes(&self, changes: &[Change], needed: &[Needed]) -> Result<Vec<StorageClass>, Failure> {
+    async fn classes(&self, changes: &[Change], needed: &[Needed]) -> Result<Vec<FileClass>, Failure> {
         if needed.is_empty() {
             return Ok(Vec::new());
         }
@@ -275,7 +275,7 @@ impl Transfer<'_> {
         &self,
         upload: &Upload<'_>,
         needed: Needed,
-        class: StorageClass,
+        class: FileClass,
         is_inline: bool,
     ) -> Result<Payload, Failure> {
         let Needed { version, length, .. } = needed;

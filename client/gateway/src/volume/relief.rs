@@ -90,11 +90,11 @@ pub(super) async fn report_space(volume: &Volume) {
 async fn update_free_bytes(volume: &Volume, known: Option<u64>) -> Result<(), Failure> {
     let store = &volume.gateway.store;
     // The class matters only if a server is short of space.
-    let mut bytes = reported_free_bytes(store.free_bytes(usize::MAX));
+    let mut bytes = reported_free_bytes(store.free_bytes(None));
     if bytes.is_some() {
         let class =
             volume.classes(vec![volume.key.id.root()]).await?.into_values().next().unwrap_or_default();
-        bytes = reported_free_bytes(store.free_bytes(class.parts_to_commit().into()));
+        bytes = reported_free_bytes(store.free_bytes(Some(class)));
     }
     if bytes != known {
         volume.call(VolumeRequest::FreeBytes(bytes)).await?;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use mooseng_client::Session;
 use mooseng_client::file::FileService;
-use mooseng_core::class::StorageClass;
+use mooseng_core::class::FileClass;
 use mooseng_core::extent::{FileExtent, GRANT_MAX, SliceInfo};
 use mooseng_core::id::{InodeId, SessionId, SliceId};
 use mooseng_core::namespace::Op;
@@ -68,7 +68,7 @@ impl<'a> Upload<'a> {
     /// Stores bytes of one file, which belong at `offset`. Inline bytes travel in the command.
     pub(super) async fn store(
         &self,
-        class: StorageClass,
+        class: FileClass,
         offset: u64,
         bytes: Bytes,
         is_inline: bool,
@@ -97,15 +97,15 @@ impl<'a> Upload<'a> {
     async fn write(
         &self,
         slice: SliceId,
-        class: StorageClass,
+        class: FileClass,
         bytes: Bytes,
         is_inline: bool,
     ) -> Result<SliceInfo, Failure> {
+        let store = &self.volume.gateway.store;
         if is_inline {
-            let length = bytes.len() as u32;
-            return Ok(SliceInfo { inline: bytes, ..SliceInfo::stored(slice, class, length, Vec::new()) });
+            return Ok(store.inline_slice(slice, class, bytes).await?);
         }
-        Ok(self.volume.gateway.store.write_slice(slice, class, bytes).await?)
+        Ok(store.write_slice(slice, class, bytes).await?)
     }
 
     pub(super) async fn commit(self, command: VolumeCommand) -> Result<Progress, Failure> {
@@ -159,7 +159,7 @@ impl Volume {
     pub(super) async fn classes(
         &self,
         inodes: Vec<InodeId>,
-    ) -> Result<BTreeMap<InodeId, StorageClass>, Failure> {
+    ) -> Result<BTreeMap<InodeId, FileClass>, Failure> {
         match self.query(VolumeQuery::Classes(inodes)).await? {
             VolumeReply::Classes(classes) => Ok(classes),
             _ => Err(Failure::unexpected()),
