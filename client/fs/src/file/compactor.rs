@@ -1,6 +1,6 @@
 //! The compaction worker. It gets a job from the leader, copies the live data of mostly dead slices to new
 //! slices, and points the file at those. The old slices are then deleted. It also merges inline slices into
-//! slices on chunk servers.
+//! slices on chunk servers, and rewrites whole slices for another stage, codec or key.
 //!
 //! The worker has its own session, so its uncommitted slices are freed when the session ends. The leader
 //! chooses the data to copy. The commit skips extents that changed in the meantime.
@@ -14,11 +14,11 @@ use super::error::FileError;
 use super::pack::{Packed, pack};
 use super::service::FileService;
 use super::spans::{SliceSpan, spans};
-use crate::data::SliceStore;
+use crate::data::{SliceStore, scaled};
 use bytes::{Bytes, BytesMut};
 use futures::future::try_join_all;
 use futures::stream::{self, StreamExt};
-use mooseng_core::class::StorageClass;
+use mooseng_core::class::SliceTarget;
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::extent::{CompactionJob, FileExtent, GRANT_MAX, NewSlice, SliceInfo};
 use mooseng_core::id::{InodeId, SliceId};
@@ -33,8 +33,10 @@ const DEAD_PERMILLE_LOW: u64 = 250;
 const DEAD_PERMILLE_HIGH: u64 = 333;
 /// Max spans read concurrently.
 const READS_MAX: usize = 4;
-/// Max new slices of an inline job that are stored concurrently.
+/// Max new slices of one job that are stored concurrently.
 const STORES_MAX: usize = 16;
+/// Max plain bytes that are rewritten concurrently, unless one slice has more.
+const REWRITE_BYTES_MAX: u32 = 32 << 20;
 /// The pause doubles with each consecutive failure, at most this many times.
 const FAILURES_MAX: u32 = 6;
 /// Max failed jobs whose slices wait for their release. Further slices are freed when the session ends.
@@ -52,6 +54,7 @@ pub struct CompactorConfig {
     pub pause_min: Duration,
     /// The pause when there is no job, or after a failed one.
     pub idle: Duration,
+    /// For copies, as in [`super::FileConfig`].
     pub slice_bytes_max: usize,
     /// Extents of a slice are read together if the gap between them is at most this.
     pub gap_bytes_max: u32,
@@ -114,6 +117,8 @@ pub async fn run<L: JobSource>(env: Env, config: CompactorConfig, store: SliceSt
                     let worked = env.clock().now().since(started);
                     pause = unthrottled.unwrap_or_else(|| config.pause(worked, bytes, bytes_dead));
                 }
+                // The leader delays further rewrites. Other jobs must not wait for a pool that has failed.
+                Err(_) if job.rewrites => {}
                 // The leader plans the job again if it is still worthwhile.
                 Err(_) => {
                     probe!("a compaction failed");
@@ -140,6 +145,9 @@ struct Worker<'a> {
 
 impl Worker<'_> {
     async fn execute(&mut self, job: &CompactionJob) -> Result<(), FileError> {
+        if job.rewrites {
+            return self.execute_rewrites(job).await;
+        }
         if job.stores_inline() {
             return self.execute_inline(job).await;
         }
@@ -148,22 +156,53 @@ impl Worker<'_> {
             return Err(FileError::Io { what: "no extent of the job is readable".to_owned() });
         }
         let run = |(extent, bytes): &(FileExtent, Bytes)| Run { offset: extent.offset, bytes: bytes.clone() };
-        let packed = pack(&copied.iter().map(run).collect::<Vec<_>>(), self.config.slice_bytes_max);
+        let packed = pack(
+            &copied.iter().map(run).collect::<Vec<_>>(),
+            scaled(self.config.slice_bytes_max, &job.target),
+        );
         let replaced: Vec<FileExtent> = copied.into_iter().map(|(extent, _)| extent).collect();
         let granted = self.grant(job.inode, packed.len()).await?;
         let result = self.replace(job, replaced, &packed, &granted).await;
         self.release_on_error(granted, result).await
     }
 
-    /// Fails only if no new slice was stored. One file that is removed meanwhile must not pause the worker.
     async fn execute_inline(&mut self, job: &CompactionJob) -> Result<(), FileError> {
         let runs = job.inline_runs();
         let granted = self.grant(job.inode, runs.len()).await?;
         let mut stores = Vec::new();
         for (run, slice) in runs.into_iter().zip(&granted) {
-            stores.push(self.store_inline(job.class, run, *slice));
+            stores.push(self.store_inline(&job.target, run, *slice));
         }
         let results: Vec<Result<(), FileError>> = stream::iter(stores).buffered(STORES_MAX).collect().await;
+        self.release_failed(granted, results).await
+    }
+
+    async fn execute_rewrites(&mut self, job: &CompactionJob) -> Result<(), FileError> {
+        let granted = self.grant(job.inode, job.slices.len()).await?;
+        let mut rewrites = Vec::new();
+        for (old, slice) in job.slices.iter().zip(&granted) {
+            rewrites.push(self.rewrite(&job.target, old, *slice));
+        }
+        let longest = job.slices.iter().map(|old| old.plain_length).fold(1, u32::max);
+        let at_once = ((REWRITE_BYTES_MAX / longest) as usize).clamp(1, STORES_MAX);
+        let results: Vec<Result<(), FileError>> = stream::iter(rewrites).buffered(at_once).collect().await;
+        self.release_failed(granted, results).await
+    }
+
+    /// Stores the plain bytes of `old` under a new id, with a new key.
+    async fn rewrite(&self, target: &SliceTarget, old: &SliceInfo, slice: SliceId) -> Result<(), FileError> {
+        let plain = self.store.read(old, 0, old.plain_length).await?;
+        assert_eq!(plain.len(), old.plain_length as usize, "a read of all of {old:?}");
+        let slice = self.store.rewrite(slice, target, plain).await?;
+        self.leader.change(&Caller::ROOT, &Op::Rewrite { old: old.stored_id(), slice }).await.map(drop)
+    }
+
+    /// Fails only if no new slice was stored. One file that is removed meanwhile must not pause the worker.
+    async fn release_failed(
+        &mut self,
+        granted: Vec<SliceId>,
+        results: Vec<Result<(), FileError>>,
+    ) -> Result<(), FileError> {
         let has_stored = results.iter().any(Result::is_ok);
         let mut unused = Vec::new();
         let mut failure = Ok(());
@@ -199,16 +238,17 @@ impl Worker<'_> {
     /// Concatenates inline slices and stores them as one slice.
     async fn store_inline(
         &self,
-        class: StorageClass,
+        target: &SliceTarget,
         run: &[SliceInfo],
         slice: SliceId,
     ) -> Result<(), FileError> {
         let (mut places, mut bytes) = (Vec::with_capacity(run.len()), BytesMut::new());
         for info in run {
             places.push(InlinePlace { inline: info.slice, offset: bytes.len() as u32 });
-            bytes.extend_from_slice(&info.inline);
+            // This fails for bytes that are still sealed.
+            bytes.extend_from_slice(&self.store.read(info, 0, info.plain_length).await?);
         }
-        let slice = self.store.write_slice(slice, class, bytes.freeze()).await?;
+        let slice = self.store.write_as(slice, target, bytes.freeze()).await?;
         probe!("inline slices are stored on chunk servers");
         self.leader.change(&Caller::ROOT, &Op::StoreInline { slice, places }).await.map(drop)
     }
@@ -258,7 +298,7 @@ impl Worker<'_> {
         granted: &[SliceId],
     ) -> Result<(), FileError> {
         let writes = granted.iter().zip(packed).map(|(slice, packed)| async move {
-            let written = self.store.write_slice(*slice, job.class, packed.bytes.clone()).await;
+            let written = self.store.write_as(*slice, &job.target, packed.bytes.clone()).await;
             written.map_err(FileError::from)
         });
         let slices = try_join_all(writes).await?;
@@ -275,7 +315,9 @@ impl Worker<'_> {
 fn is_as_safe(new: &NewSlice, old: &[SliceInfo]) -> bool {
     let spare =
         |info: &SliceInfo| info.parts.iter().flatten().count().checked_sub(usize::from(info.class.data()));
-    new.parts.iter().all(Option::is_some) || spare(new) >= old.iter().filter_map(spare).min()
+    // An object has no spare part, but its bucket keeps it safe.
+    let old_spare = |info: &SliceInfo| if info.format.in_bucket { Some(usize::MAX) } else { spare(info) };
+    new.parts.iter().all(Option::is_some) || spare(new) >= old.iter().filter_map(old_spare).min()
 }
 
 #[cfg(test)]

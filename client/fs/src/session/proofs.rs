@@ -110,6 +110,7 @@ impl ProofStore {
             Op::Compact { replaced, .. } => {
                 replaced.iter().map(|extent| Tagged::Slice(extent.slice)).collect()
             }
+            Op::Rewrite { old, .. } => vec![Tagged::Slice(*old)],
             Op::StoreInline { places, .. } => {
                 places.iter().map(|place| Tagged::Slice(place.inline)).collect()
             }
