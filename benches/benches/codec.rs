@@ -1,11 +1,16 @@
 //! Benchmarks erasure coding on one core: encoding a stripe and rebuilding two lost parts. Baselines are
-//! `reed-solomon-erasure` and a plain copy.
+//! `reed-solomon-erasure` and a plain copy. Also benchmarks checksums, compression and sealing.
 
+use bytes::Bytes;
 use criterion::{Criterion, Throughput};
+use mooseng_client::data::blocks::{self, BlockTable};
+use mooseng_core::blocks::{BlockLayout, Codec as Compression};
 use mooseng_core::checksum;
+use mooseng_core::env::Authority;
 use mooseng_core::erasure::{Codec, codec};
 use mooseng_core::id::{PartId, SliceId, Slot};
 use mooseng_core::random::{Rng, stream};
+use mooseng_machine::X509;
 use reed_solomon_erasure::galois_8::ReedSolomon;
 use std::hint::black_box;
 
@@ -69,6 +74,37 @@ fn checksums(criterion: &mut Criterion) {
     group.finish();
 }
 
+/// Lines like those of a web server's log.
+fn log_lines() -> Bytes {
+    let mut rng = stream(1, "log lines", 0, 0);
+    let lines = std::iter::repeat_with(|| {
+        let [host, page, size] = [256, 1_000, 100_000].map(|bound| rng.below(bound));
+        format!("10.0.0.{host} \"GET /articles/{page}/index.html HTTP/1.1\" 200 {size} \"Mozilla/5.0\"\n")
+    });
+    lines.flat_map(String::into_bytes).take(PART_BYTES).collect()
+}
+
+/// Benchmarks the way from plain bytes to sealed ones, and back.
+fn sealed_blocks(criterion: &mut Criterion, name: &str, codec: Compression, plain: &Bytes) {
+    let cipher = X509.slice_cipher(&X509.create_slice_key());
+    let cipher = Some(&*cipher);
+    let layout = BlockLayout { codec, is_sealed: true, plain_length: plain.len() as u32 };
+    let stored = blocks::encode(codec, cipher, plain);
+    let table = BlockTable::parse(layout, stored.len() as u32, cipher, &stored).expect("a valid table");
+    let mut group = criterion.benchmark_group(format!("sealed {name}, codec {codec}"));
+    group.throughput(Throughput::Bytes(plain.len() as u64));
+    group.bench_function("write", |bench| bench.iter(|| blocks::encode(codec, cipher, black_box(plain))));
+    for (name, range) in [("read", 0..layout.plain_length), ("read a page", 4_096..8_192)] {
+        let needed = table.stored_range(&range);
+        let needed = stored.slice(needed.start as usize..needed.end as usize);
+        group.throughput(Throughput::Bytes(range.len() as u64));
+        group.bench_function(name, |bench| {
+            bench.iter(|| table.decode(cipher, &range, black_box(&needed)).expect("intact blocks"));
+        });
+    }
+    group.finish();
+}
+
 fn main() {
     let mut criterion = Criterion::default().sample_size(20).configure_from_args();
     for (data, parity) in [(4, 2), (8, 3), (16, 4)] {
@@ -76,5 +112,9 @@ fn main() {
         rebuild(&mut criterion, data, parity);
     }
     checksums(&mut criterion);
+    for codec in Compression::ALL {
+        sealed_blocks(&mut criterion, "text", codec, &log_lines());
+        sealed_blocks(&mut criterion, "noise", codec, &parts(1).remove(0).into());
+    }
     criterion.final_summary();
 }
