@@ -24,6 +24,7 @@ pub(super) static CATALOG: &[Description] = &[
     mount("small-write", "Create files of 4 KiB", |_| names::create(1, 4_096)),
     mount("small-write-8", "Create files of 4 KiB, in 8 threads", |_| names::create(8, 4_096)),
     mount("write", "Write a large file, then fsync", data::write),
+    mount("write-text", "Write a large file of log lines, then fsync", data::write_text),
     mount("read", "Read a large file, cold and then cached", data::read).needs(&[ColdCaches]),
     mount("random-read", "Read 4 KiB at random, cold", |site| data::random_read(site, 1))
         .needs(&[ColdCaches]),
@@ -59,7 +60,9 @@ pub(super) static CATALOG: &[Description] = &[
         .adjust(|build| Build { has_regions: true, ..build }),
     cluster(SOAK, "Disk use and memory under steady random overwrites", overwrite::prepare),
     criterion("apply", "The metadata state machine", |site| micro::on_one_core(site, "apply")),
-    criterion("codec", "Erasure coding and checksums", |site| micro::on_one_core(site, "codec")),
+    criterion("codec", "Erasure coding, checksums, compression and encryption", |site| {
+        micro::on_one_core(site, "codec")
+    }),
     criterion("deletion", "The longest command that deletes extents", |site| {
         micro::on_one_core(site, "deletion")
     }),

@@ -1,7 +1,7 @@
 //! Sequential and random I/O on a large file.
 
-use super::large_file::{LargeFile, PAGE};
-use super::load::{random_bytes, repeat, time};
+use super::large_file::{LargeFile, MIB, PAGE};
+use super::load::{log_lines, random_bytes, repeat, time};
 use super::{Benchmark, Figure, each_round};
 use crate::Result;
 use crate::error::ensure;
@@ -35,6 +35,12 @@ impl<F: FnMut(&mut Site, &LargeFile) -> Result<Vec<Figure>>> Benchmark for OnLar
 
 pub(super) fn write(site: &mut Site) -> Result<Box<dyn Benchmark>> {
     on_large_file(site, |site, file| Ok(vec![file.write_all(site)?]))
+}
+
+pub(super) fn write_text(site: &mut Site) -> Result<Box<dyn Benchmark>> {
+    let file = LargeFile::with_pattern(site, site.sizes.large_file_mib, log_lines(MIB))?;
+    let round = |site: &mut Site, file: &LargeFile| file.write_all(site).map(|figure| vec![figure]);
+    Ok(Box::new(OnLargeFile { file, round }))
 }
 
 pub(super) fn read(site: &mut Site) -> Result<Box<dyn Benchmark>> {

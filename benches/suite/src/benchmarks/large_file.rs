@@ -10,7 +10,6 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
@@ -20,11 +19,10 @@ const PAGES_PER_MIB: usize = MIB / PAGE;
 /// A page starts with its number and its version. The rest is the same in each MiB.
 const HEADER: usize = 8;
 
-static PATTERN: LazyLock<Vec<u8>> = LazyLock::new(|| random_bytes(MIB, 2));
-
 pub(super) struct LargeFile {
     pub(super) path: PathBuf,
     pub(super) mib: u64,
+    pattern: Vec<u8>,
     headers: Vec<AtomicU64>,
     draws: AtomicU64,
     stop: Stop,
@@ -32,9 +30,15 @@ pub(super) struct LargeFile {
 
 impl LargeFile {
     pub(super) fn create(site: &mut Site, mib: u64) -> Result<Self> {
+        Self::with_pattern(site, mib, random_bytes(MIB, 2))
+    }
+
+    pub(super) fn with_pattern(site: &mut Site, mib: u64, pattern: Vec<u8>) -> Result<Self> {
+        assert_eq!(pattern.len(), MIB, "the pattern repeats in each MiB");
         let file = Self {
             path: site.new_directory()?.join("large"),
             mib,
+            pattern,
             headers: (0..mib * PAGES_PER_MIB as u64).map(|page| AtomicU64::new(page << 32)).collect(),
             draws: AtomicU64::new(0),
             stop: site.host.stop.clone(),
@@ -50,7 +54,7 @@ impl LargeFile {
     /// Empties the file, and times how it is written and synced.
     pub(super) fn write_all(&self, site: &Site) -> Result<Figure> {
         let mut file = File::create(&self.path)?;
-        let mut piece = PATTERN.clone();
+        let mut piece = self.pattern.clone();
         let start = Instant::now();
         for headers in self.headers.chunks(PAGES_PER_MIB) {
             self.stop.check()?;
@@ -110,7 +114,7 @@ impl LargeFile {
     }
 
     fn body(&self, page: usize) -> &[u8] {
-        &PATTERN[page % PAGES_PER_MIB * PAGE..][HEADER..PAGE]
+        &self.pattern[page % PAGES_PER_MIB * PAGE..][HEADER..PAGE]
     }
 
     fn check(&self, page: usize, bytes: &[u8]) -> Result<()> {

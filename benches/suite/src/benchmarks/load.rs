@@ -56,6 +56,15 @@ pub(super) fn time<T>(work: impl FnOnce() -> Result<T>) -> Result<Duration> {
     Ok(start.elapsed())
 }
 
+/// Lines like those of a web server's log.
+pub(super) fn log_lines(length: usize) -> Vec<u8> {
+    let lines = (1_u64..).map(|number| {
+        let [host, page, size] = [256_u64, 1_000, 100_000].map(|bound| mix(bound << 32 | number) % bound);
+        format!("10.0.0.{host} \"GET /articles/{page}/index.html HTTP/1.1\" 200 {size} \"Mozilla/5.0\"\n")
+    });
+    lines.flat_map(String::into_bytes).take(length).collect()
+}
+
 /// Bytes that cannot be compressed, and depend only on the seed.
 pub(super) fn random_bytes(length: usize, seed: u64) -> Vec<u8> {
     (1..).flat_map(|number| mix(seed << 32 | number).to_le_bytes()).take(length).collect()

@@ -26,6 +26,10 @@ pub(crate) struct Build {
     /// The benchmark creates them itself.
     pub(crate) starts_empty: bool,
     pub(crate) class: Option<String>,
+    /// `lz4` or `zstd`.
+    pub(crate) codec: Option<String>,
+    /// The cluster has the key `default`.
+    pub(crate) encrypted: bool,
     /// `on` or `off`. With `auto`, a result would depend on the kernel.
     pub(crate) write_behind: &'static str,
     /// Mounts are in another network namespace, so their traffic is encrypted.
@@ -46,6 +50,8 @@ impl Build {
             files: 0,
             starts_empty: false,
             class: None,
+            codec: None,
+            encrypted: false,
             write_behind: "on",
             remote: false,
             console: false,
@@ -72,13 +78,27 @@ impl Cluster {
         if cluster.build.remote {
             cluster.restart_on_a_link()?;
         }
-        if let Some(class) = &cluster.build.class {
-            host.run(cluster.client("class set /").arg(class))?;
-        }
+        cluster.set_class()?;
         if cluster.build.files > 0 && !cluster.build.starts_empty {
             cluster.run(&format!("bench fill existing {}", cluster.build.files))?;
         }
         Ok(cluster)
+    }
+
+    fn set_class(&self) -> Result<()> {
+        if self.build.encrypted {
+            self.run("key create default")?;
+        }
+        let mut class = self.build.class.as_deref();
+        if let Some(codec) = &self.build.codec {
+            let stage = format!("{} {codec}", class.unwrap_or("copies=2"));
+            self.host.run(self.client("class define compressed").arg(stage))?;
+            class = Some("compressed");
+        }
+        if let Some(class) = class {
+            self.host.run(self.client("class set /").arg(class))?;
+        }
+        Ok(())
     }
 
     fn up(&mut self) -> Result<()> {

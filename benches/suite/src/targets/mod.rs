@@ -90,7 +90,7 @@ impl System {
         let mut build = Build::new(binary);
         for option in options.split_terminator(',') {
             set_option(&mut build, option)
-                .ok_or("the options are chunks=N, groups=N, files=N, class=CLASS, write-behind=on|off, remote and console")?;
+                .ok_or("the options are chunks=N, groups=N, files=N, class=CLASS, lz4, zstd, encrypted, write-behind=on|off, remote and console")?;
         }
         Ok(Self::Build(build))
     }
@@ -111,6 +111,8 @@ fn set_option(build: &mut Build, option: &str) -> Option<()> {
         ("class", class) => build.class = Some(class.to_owned()),
         ("write-behind", "on") => build.write_behind = "on",
         ("write-behind", "off") => build.write_behind = "off",
+        (codec @ ("lz4" | "zstd"), "") => build.codec = Some(codec.to_owned()),
+        ("encrypted", "") => build.encrypted = true,
         ("remote", "") => build.remote = true,
         ("console", "") => build.console = true,
         _ => return None,
