@@ -130,6 +130,9 @@ struct SweepArgs {
 
 #[derive(Args)]
 struct CostsArgs {
+    /// Instead, measure how fast a mount writes and reads a large file on one spinning disk.
+    #[arg(long, conflicts_with = "update")]
+    spinning: bool,
     /// Write the table instead.
     #[arg(long, conflicts_with_all = ["bug", "seed"])]
     update: bool,
@@ -340,6 +343,11 @@ fn search(args: SearchArgs) -> Result<bool, String> {
 fn check_costs(args: &CostsArgs) -> Result<bool, String> {
     if let Some(bugs) = &args.bug {
         mooseng_core::plant::activate(planted_names(bugs)?.iter().map(String::as_str));
+    }
+    if args.spinning {
+        let rates = mooseng_sim_cluster::costs::spinning_rates(args.seed)?;
+        outln!("one disk of 200 MB/s: write {} MB/s, read {} MB/s", rates.write, rates.read);
+        return Ok(true);
     }
     let table = CostTable::measure(args.seed)?;
     output::write_stdout(format_args!("{table}"));

@@ -4,7 +4,10 @@
 //! does not change with the seed or with the order of random draws.
 
 mod operations;
+mod rates;
 mod spinning;
+
+pub use rates::{SpinningRates, spinning_rates};
 
 use crate::programs;
 use crate::servers::CLUSTER;
@@ -15,6 +18,7 @@ use mooseng_core::identity::Principal;
 use mooseng_meta_server::{FormatConfig, MetaServerConfig};
 use mooseng_meta_state::StateConfig;
 use mooseng_sim_machine::{Control, MachineConfig, NodeConfig, Sim};
+use mooseng_storage::StoreConfig;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -76,7 +80,9 @@ pub fn measure(seed: u64) -> Result<Vec<(String, Cost)>, String> {
     let mut sim = Sim::new(seed, MachineConfig::calm());
     let applied = Arc::new(AtomicU64::new(0));
     add_metadata_servers(&mut sim, &applied);
-    add_chunk_servers(&mut sim);
+    for number in CHUNK_SERVERS {
+        add_chunk_server(&mut sim, number, false);
+    }
     let client = sim.add_node("client", NodeConfig::default());
     sim.boot_idle(client);
     sim.run_for(SET_UP);
@@ -122,13 +128,16 @@ fn add_metadata_servers(sim: &mut Sim, applied: &Arc<AtomicU64>) {
     }
 }
 
-fn add_chunk_servers(sim: &mut Sim) {
-    for number in CHUNK_SERVERS {
-        let mut config = ChunkServerConfig::new(ServerId(number), address(number));
-        config.cluster = Some(CLUSTER);
-        config.metadata = metadata_addresses();
-        let node = sim.add_node(&format!("server-{number}"), NodeConfig::default());
-        sim.certify(node, Principal::chunk(ServerId(number)));
-        sim.boot(node, move |env| programs::chunk_server(env, config.clone()));
+fn add_chunk_server(sim: &mut Sim, number: u64, is_spinning: bool) {
+    let mut config = ChunkServerConfig::new(ServerId(number), address(number));
+    config.cluster = Some(CLUSTER);
+    config.metadata = metadata_addresses();
+    let node = sim.add_node(&format!("server-{number}"), NodeConfig::default());
+    if is_spinning {
+        config.is_spinning = true;
+        config.store = StoreConfig::spinning();
+        sim.set_spinning(node);
     }
+    sim.certify(node, Principal::chunk(ServerId(number)));
+    sim.boot(node, move |env| programs::chunk_server(env, config.clone()));
 }

@@ -148,10 +148,10 @@ async fn contents(
     writer.change(root, &Op::Unlink { parent: InodeId::ROOT, name: name("file") }).await.map(drop)
 }
 
-fn writing() -> AccessMode {
+pub(super) fn writing() -> AccessMode {
     AccessMode { write: true, ..AccessMode::default() }
 }
 
-fn name(text: &str) -> Name {
+pub(super) fn name(text: &str) -> Name {
     Name::new(text.to_owned()).expect("a valid name")
 }
