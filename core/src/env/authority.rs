@@ -1,10 +1,11 @@
-//! A machine's cryptography for identities: keys, certificates and sealed secrets.
+//! A machine's cryptography: keys, certificates, sealed secrets, and the ciphers for file data.
 
 use crate::id::ClusterId;
 use crate::identity::{
     Certificate, CertificateAuthority, Claims, Credential, Fingerprint, IdentityError, MasterKey, PrivateKey,
     SigningRequest, Validity,
 };
+use crate::key::{ClassKey, SliceCipher, SliceKey, WrappedKey};
 use bytes::Bytes;
 
 /// Creates and reads keys and certificates. It keeps none of them, and each call takes under a millisecond.
@@ -50,6 +51,16 @@ pub trait Authority: Send + Sync + 'static {
 
     /// Reverses [`Self::seal`]. Fails under another key, or if a byte has changed.
     fn open(&self, master: &MasterKey, sealed: &[u8]) -> Result<Bytes, IdentityError>;
+
+    /// Draws a key that no other call returns.
+    fn create_slice_key(&self) -> SliceKey;
+
+    fn slice_cipher(&self, key: &SliceKey) -> Box<dyn SliceCipher>;
+
+    fn wrap_key(&self, class: &ClassKey, key: &SliceKey) -> WrappedKey;
+
+    /// Reverses [`Self::wrap_key`]. Fails under another key, or if a byte has changed.
+    fn unwrap_key(&self, class: &ClassKey, wrapped: &WrappedKey) -> Option<SliceKey>;
 
     /// Creates a key and certifies it.
     fn issue(&self, authority: &CertificateAuthority, claims: &Claims) -> Result<Credential, IdentityError> {

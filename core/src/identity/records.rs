@@ -7,12 +7,16 @@ use super::{
 };
 use crate::env::Authority;
 use crate::id::ClusterId;
+use crate::key::{ClassKey, KEY_BYTES, SliceCipher, SliceKey, TAG_BYTES, WRAPPED_KEY_BYTES, WrappedKey};
 use crate::random::mix;
 use crate::time::WallTime;
 use bytes::Bytes;
 use std::str::FromStr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+
+/// Ends each class key and slice key, so that an oracle can search the disks for them.
+pub const CLEAR_KEY_END: &[u8] = b"CLEARKEY";
 
 /// The [`Authority`] of a simulation. All its nodes must share one, because it numbers the keys.
 #[derive(Default)]
@@ -67,6 +71,43 @@ fn apply_key_stream(master: &MasterKey, tag: &[u8], bytes: &[u8]) -> Vec<u8> {
     let mut stream = vec![0; bytes.len()];
     blake3::Hasher::new_keyed(&master.0).update(tag).finalize_xof().fill(&mut stream);
     stream.iter().zip(bytes).map(|(key, byte)| key ^ byte).collect()
+}
+
+/// A cheap stand-in for a cipher. It changes every byte, and notices a wrong key, block number or byte.
+struct Mask(u64);
+
+impl Mask {
+    fn new(key: &[u8; KEY_BYTES]) -> Self {
+        Self(key.iter().fold(1, |hash, byte| mix(hash ^ u64::from(*byte))))
+    }
+
+    /// Encrypts or decrypts.
+    fn apply(&self, block: u32, bytes: &mut [u8]) {
+        let word = (mix(self.0 ^ u64::from(block)) | 0x8080_8080_8080_8080).to_le_bytes();
+        let mask: [u8; 256] = std::array::from_fn(|index| word[index % 8]);
+        for piece in bytes.chunks_mut(mask.len()) {
+            piece.iter_mut().zip(&mask).for_each(|(byte, mask)| *byte ^= mask);
+        }
+    }
+
+    fn tag(&self, block: u32, sealed: &[u8]) -> [u8; TAG_BYTES] {
+        let word = mix(self.0 ^ (u64::from(block) << 32) ^ u64::from(crate::checksum::crc32c(sealed)));
+        ((u128::from(mix(word)) << 64) | u128::from(word)).to_le_bytes()
+    }
+}
+
+impl SliceCipher for Mask {
+    fn seal(&self, block: u32, bytes: &mut [u8]) -> [u8; TAG_BYTES] {
+        self.apply(block, bytes);
+        self.tag(block, bytes)
+    }
+
+    fn open(&self, block: u32, sealed: &[u8], plain: &mut [u8]) -> bool {
+        let Some((bytes, tag)) = sealed.split_at_checked(plain.len()) else { return false };
+        plain.copy_from_slice(bytes);
+        self.apply(block, plain);
+        self.tag(block, bytes) == tag
+    }
 }
 
 impl Records {
@@ -127,6 +168,30 @@ impl Authority for Records {
             (blake3::keyed_hash(&master.0, &secret) == *tag).then_some(secret.into())
         });
         opened.ok_or_else(|| IdentityError::new("the master key is wrong, or the sealed secret is damaged"))
+    }
+
+    fn create_slice_key(&self) -> SliceKey {
+        let mut key = *blake3::hash(&self.keys.fetch_add(1, Ordering::Relaxed).to_le_bytes()).as_bytes();
+        key[KEY_BYTES - CLEAR_KEY_END.len()..].copy_from_slice(CLEAR_KEY_END);
+        SliceKey(key)
+    }
+
+    fn slice_cipher(&self, key: &SliceKey) -> Box<dyn SliceCipher> {
+        Box::new(Mask::new(&key.0))
+    }
+
+    fn wrap_key(&self, class: &ClassKey, key: &SliceKey) -> WrappedKey {
+        let mut wrapped = [0; WRAPPED_KEY_BYTES];
+        let (bytes, check) = wrapped.split_at_mut(KEY_BYTES);
+        bytes.copy_from_slice(&key.0);
+        check.copy_from_slice(&Mask::new(&class.0).seal(0, bytes)[..WRAPPED_KEY_BYTES - KEY_BYTES]);
+        WrappedKey(wrapped)
+    }
+
+    fn unwrap_key(&self, class: &ClassKey, wrapped: &WrappedKey) -> Option<SliceKey> {
+        let mut key = SliceKey(*wrapped.0.first_chunk::<KEY_BYTES>()?);
+        Mask::new(&class.0).apply(0, &mut key.0);
+        (self.wrap_key(class, &key) == *wrapped).then_some(key)
     }
 }
 

@@ -8,6 +8,7 @@ use crate::identity::{
     Certificate, CertificateAuthority, Claims, Credential, Fingerprint, ForeignRegion, MasterKey, PrivateKey,
     SigningRequest, Validity,
 };
+use crate::key::ClassKey;
 use crate::time::WallTime;
 use bytes::Bytes;
 use std::time::Duration;
@@ -62,6 +63,40 @@ pub async fn only_the_master_key_opens_a_secret(env: Env) {
     assert_eq!(tool.open(&master, &sealed).as_deref(), Ok(&secret[..]));
     assert!(tool.open(&MasterKey([2; 32]), &sealed).is_err());
     assert!(damaged(&sealed).all(|sealed| tool.open(&master, &sealed).is_err()));
+}
+
+pub async fn a_block_opens_only_unchanged_and_in_its_place(env: Env) {
+    let tool = env.authority();
+    let cipher = tool.slice_cipher(&tool.create_slice_key());
+    let plain = *b"the bytes of a file";
+    let mut bytes = plain;
+    let tag = cipher.seal(7, &mut bytes);
+    assert_ne!(bytes, plain);
+    let sealed = Bytes::from([&bytes[..], &tag].concat());
+    assert!(cipher.open(7, &sealed, &mut bytes));
+    assert_eq!(bytes, plain);
+    assert!(!cipher.open(8, &sealed, &mut bytes));
+    assert!(!cipher.open(7, &sealed, &mut bytes[1..]));
+    assert!(!tool.slice_cipher(&tool.create_slice_key()).open(7, &sealed, &mut bytes));
+    assert!(damaged(&sealed).all(|sealed| !cipher.open(7, &sealed, &mut bytes)));
+}
+
+pub async fn only_its_class_key_opens_a_slice(env: Env) {
+    let tool = env.authority();
+    let class = ClassKey([1; 32]);
+    let key = tool.create_slice_key();
+    let mut wrapped = tool.wrap_key(&class, &key);
+    assert_eq!(tool.unwrap_key(&class, &wrapped), Some(key));
+    assert_eq!(tool.unwrap_key(&ClassKey::PUBLIC, &wrapped), None);
+    wrapped.0[3] ^= 1;
+    assert_eq!(tool.unwrap_key(&class, &wrapped), None);
+
+    let plain = &b"inline bytes"[..];
+    let (sealed, wrapped) = class.seal_inline(tool, plain);
+    assert_eq!(sealed.len(), plain.len());
+    assert_ne!(sealed, class.seal_inline(tool, plain).0);
+    assert_eq!(class.open_inline(tool, &sealed, &wrapped).as_deref(), Some(plain));
+    assert_eq!(ClassKey::PUBLIC.open_inline(tool, &sealed, &wrapped), None);
 }
 
 pub async fn an_inconsistent_credential_is_not_adopted(env: Env) {

@@ -2,6 +2,7 @@
 //! keys (PKCS #8) and signing requests (PKCS #10) are DER.
 
 use super::certificate;
+use super::cipher::{AesGcm, unwrap_key, wrap_key};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use bytes::Bytes;
 use mooseng_core::env::Authority;
@@ -10,6 +11,7 @@ use mooseng_core::identity::{
     Certificate, CertificateAuthority, Claims, Fingerprint, IdentityError, MasterKey, PrivateKey,
     SigningRequest, Validity,
 };
+use mooseng_core::key::{ClassKey, SliceCipher, SliceKey, WrappedKey};
 use mooseng_core::time::WallTime;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
@@ -169,5 +171,21 @@ impl Authority for X509 {
         let (nonce, mut rest) = (Nonce::assume_unique_for_key(*nonce), rest.to_vec());
         let secret = cipher(master)?.open_in_place(nonce, Aad::empty(), &mut rest).map_err(|_| wrong())?;
         Ok(Bytes::copy_from_slice(secret))
+    }
+
+    fn create_slice_key(&self) -> SliceKey {
+        SliceKey(crate::draw_seed().expect("getrandom succeeded at startup"))
+    }
+
+    fn slice_cipher(&self, key: &SliceKey) -> Box<dyn SliceCipher> {
+        Box::new(AesGcm::new(key))
+    }
+
+    fn wrap_key(&self, class: &ClassKey, key: &SliceKey) -> WrappedKey {
+        wrap_key(class, key)
+    }
+
+    fn unwrap_key(&self, class: &ClassKey, wrapped: &WrappedKey) -> Option<SliceKey> {
+        unwrap_key(class, wrapped)
     }
 }

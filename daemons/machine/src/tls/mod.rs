@@ -2,6 +2,7 @@
 
 mod authority;
 mod certificate;
+mod cipher;
 mod handshakes;
 mod refusals;
 mod verifier;
