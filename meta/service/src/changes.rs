@@ -92,7 +92,7 @@ impl FileStateMachine {
         }
         let mut entries = Vec::with_capacity(self.proposals.len());
         let mut disabling = Vec::new();
-        for Proposal { kind, client, change, reply, .. } in self.take_proposals() {
+        for Proposal { mut kind, client, change, reply, .. } in self.take_proposals() {
             if let Some(redirect) = redirect_admitted(&self.group.state, &kind, change.slot_moves) {
                 self.redirect_proposal(reply, change, redirect);
                 continue;
@@ -101,9 +101,8 @@ impl FileStateMachine {
                 CommandKind::SetCaching { sessions, caches: false } => sessions.clone(),
                 _ => Vec::new(),
             };
-            if let Some(denied) =
-                self.unsupported_refusal(&kind).or_else(|| self.plan_refusal(&kind, &client))
-            {
+            let refusal = self.unsupported_refusal(&kind).or_else(|| self.plan_refusal(&kind, &client));
+            if let Some(denied) = refusal.or_else(|| self.seal(&mut kind).err()) {
                 self.reply((reply, change), Err(denied));
                 continue;
             }
@@ -203,7 +202,11 @@ impl FileStateMachine {
         }
         self.follow_delegations(&command.kind);
         let (before, extents_before) = (self.group.state.usage(), self.group.state.extents_count());
+        let key_changes = self.group.state.key_changes();
         let applied = apply_in_term(&mut self.group.state, (index, term), &command);
+        if self.group.state.key_changes() != key_changes {
+            self.known_groups.observe(&self.group.state);
+        }
         self.free_discarded();
         self.spare_linked(&command.kind);
         if let CommandKind::Hosts(_) = &command.kind {

@@ -5,18 +5,21 @@ use super::field::{group, put_group, required, slot};
 use super::op::{caller, write_caller};
 use super::table::{Field, fields, messages};
 use crate::proto::{metadata, namespace as proto};
+use bytes::Bytes;
+use mooseng_core::codec;
 use mooseng_core::delegation::{
     BATCH_CHANGES_MAX, BATCH_DIRECTORIES_MAX, BatchAnswer, BatchLimits, Budget, Credit, DirectoryGrant,
     IdRange, LateTerms, LocalAction, LocalAppend, LocalBatch, LocalChange, TenureStatus,
 };
 use mooseng_core::id::{GroupId, InodeId, Slot};
+use mooseng_core::key::{KeyVersion, WrappedKey};
 use mooseng_core::namespace::{Attr, Refusal};
 use mooseng_core::time::WallTime;
 
 messages! {
     "batch" => LocalBatch { group, slot, tenure, used, changes, returned, wanted, is_forced }
-    "batch.changes.append" => LocalAppend { inode, offset, bytes, mtime, clear_set_id }
-    "batch" => BatchAnswer { tenure, applied, refusal, created, made, grants, budget, limits, time }
+    "batch.changes.append" => LocalAppend { inode, offset, bytes, mtime, clear_set_id, key }
+    "batch" => BatchAnswer { tenure, applied, refusal, created, made, grants, budget, limits, near_limit, time }
     "batch.grants" => DirectoryGrant { directory, ids, credit }
     "batch.grants.ids" => IdRange { first, count }
     "batch.grants.credit" => Credit { bytes, inodes }
@@ -38,8 +41,15 @@ fields! {
         |limits| Some(limits.into()), |field, wire| required(field, wire)?.try_into();
     Option<Attr> as Option<proto::Attr>:
         |attr| attr.as_ref().map(proto::Attr::from), |_, wire| wire.map(Attr::try_from).transpose();
+    Option<(KeyVersion, WrappedKey)> as Bytes:
+        |key| key.as_ref().map(codec::Field::to_bytes).unwrap_or_default(), inline_key;
     Option<Refusal> as Option<i32>:
         |refusal| refusal.as_ref().map(Refusal::put), |field, wire| wire.map(|raw| Refusal::take(field, raw)).transpose();
+}
+
+fn inline_key(field: &'static str, wire: Bytes) -> Result<Option<(KeyVersion, WrappedKey)>, Malformed> {
+    let key = (!wire.is_empty()).then(|| codec::Field::from_bytes(&wire));
+    key.transpose().map_err(|what| Malformed::new(field, format!("invalid {what}")))
 }
 
 /// Decodes a batch whose lists are within their limits.

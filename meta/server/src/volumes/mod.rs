@@ -15,7 +15,9 @@ use crate::exports::requester;
 use bytes::Bytes;
 use mooseng_core::codec::Field;
 use mooseng_core::env::{Body, timeout};
+use mooseng_core::extent::FileExtent;
 use mooseng_core::id::{GroupId, SessionId, VolumeId};
+use mooseng_core::key::SliceSecret;
 use mooseng_core::telemetry::SlotUse;
 use mooseng_meta_raft::handle::Denied;
 use mooseng_meta_service::FileServiceHandle;
@@ -29,7 +31,7 @@ use mooseng_net::proto::regions::{BodyOnly, VolumeProofs, VolumeTarget, Volumes}
 use mooseng_net::rpc::{Call, Code, Status};
 use mooseng_net::slot_map::wrong_group;
 use mooseng_volume::{
-    Ballot, MemberCommand, Phase, Progress, VolumeCommand, VolumeError, VolumeReply, VolumeRequest,
+    Ballot, ByteRange, MemberCommand, Phase, Progress, VolumeCommand, VolumeError, VolumeReply, VolumeRequest,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -63,6 +65,22 @@ fn may_propose(command: &VolumeCommand, is_operator: bool) -> bool {
     }
 }
 
+/// Reports data whose key is destroyed as lost. Otherwise the other regions would wait for them without end.
+fn end_before_erased(reply: VolumeReply) -> VolumeReply {
+    let VolumeReply::Map { mut stored, end } = reply else { return reply };
+    let erased = stored.slices.iter().filter(|info| matches!(info.key, Some(SliceSecret::Wrapped(_))));
+    let erased = BTreeSet::from_iter(erased.map(|info| info.slice));
+    let Some(count) = stored.extents.iter().position(|extent| erased.contains(&extent.slice)) else {
+        return VolumeReply::Map { stored, end };
+    };
+    let FileExtent { offset, length, .. } = stored.extents[count];
+    if count == 0 {
+        return VolumeReply::Failed(VolumeError::Lost(ByteRange { offset, length: length.into() }));
+    }
+    stored.extents.truncate(count);
+    VolumeReply::Map { stored, end: offset }
+}
+
 impl Volumes for VolumesService {
     async fn call_volume(
         &self,
@@ -75,13 +93,17 @@ impl Volumes for VolumesService {
         let (group, handle) = self.server.named_group(target.group)?;
         let called =
             CalledVolume { server: &self.server, group, handle, volume, requester: requester(&call, None)? };
-        let reply = match called.serve(request, target.session).await {
+        let mut reply = match called.serve(request, target.session).await {
             Err(status) if status.code == Code::WrongGroup => {
                 let (_, state) = called.handle.copy().await?;
                 return Err(wrong_group(volume.slot(), state.ownership(volume.slot())));
             }
             reply => reply?,
         };
+        if let VolumeReply::Map { stored, .. } = &mut reply {
+            self.server.open_slices(&mut stored.slices)?;
+            reply = end_before_erased(reply);
+        }
         let proofs = match (&reply, &called.requester) {
             (VolumeReply::Map { stored, .. }, Some(requester)) => requester.prove_slices(&stored.slices),
             _ => None,
@@ -218,6 +240,25 @@ impl CalledVolume<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use mooseng_core::extent::SliceInfo;
+    use mooseng_core::id::SliceId;
+    use mooseng_core::key::WrappedKey;
+    use mooseng_volume::Stored;
+
+    #[test]
+    fn a_map_ends_before_erased_data_and_then_reports_them_as_lost() {
+        let ids = [1, 2].map(|raw| SliceId::from_raw(raw).unwrap());
+        let mut slices = ids.map(|slice| SliceInfo::inline(slice, Default::default(), "x".into()));
+        slices[1].key = Some(SliceSecret::Wrapped(WrappedKey([0; 40])));
+        let extents = ids.map(|slice| FileExtent { offset: slice.raw(), length: 1, slice, slice_offset: 0 });
+        let map = |extents: &[FileExtent], end| VolumeReply::Map {
+            stored: Stored { slices: slices.to_vec(), extents: extents.to_vec() },
+            end,
+        };
+        assert_eq!(end_before_erased(map(&extents, 9)), map(&extents[..1], 2));
+        let lost = VolumeError::Lost(ByteRange { offset: 2, length: 1 });
+        assert_eq!(end_before_erased(map(&extents[1..], 9)), VolumeReply::Failed(lost));
+    }
 
     #[test]
     fn a_gateway_resyncs_a_member_but_does_not_drop_it() {

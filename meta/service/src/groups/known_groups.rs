@@ -3,6 +3,7 @@
 use super::known_memory::KnownMemory;
 use super::known_reports::KnownReports;
 use super::known_restrictions::KnownRestrictions;
+use crate::keys::KnownKeys;
 use crate::slots::known_slots::KnownSlots;
 use futures::channel::oneshot;
 use futures::task::AtomicWaker;
@@ -28,6 +29,7 @@ pub struct KnownGroups {
     /// The tasks that end with a group. They wake when their sender is dropped.
     removal_waiters: Mutex<Vec<(GroupId, oneshot::Sender<()>)>>,
     catalog: Mutex<Catalog>,
+    keys: Mutex<KnownKeys>,
     memory: Mutex<KnownMemory>,
     slots: Mutex<KnownSlots>,
     reports: Mutex<KnownReports>,
@@ -47,6 +49,7 @@ impl KnownGroups {
             self.observe_size(state);
             if state.group() == GroupId::ROOT {
                 *self.catalog.lock().unwrap_or_else(PoisonError::into_inner) = state.catalog();
+                self.keys().observe(state);
                 self.observe_removals(state);
                 let ready =
                     Vec::from_iter(state.ready_groups().filter(|group| self.removal(*group).is_none()));
@@ -127,6 +130,10 @@ impl KnownGroups {
     /// The catalog of this server's replica of the root group, which may lag.
     pub fn catalog(&self) -> Catalog {
         self.catalog.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub fn keys(&self) -> MutexGuard<'_, KnownKeys> {
+        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn memory(&self) -> MutexGuard<'_, KnownMemory> {

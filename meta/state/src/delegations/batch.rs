@@ -17,6 +17,7 @@ use mooseng_core::delegation::{
 };
 use mooseng_core::export::ExportRule;
 use mooseng_core::id::{IdKind, InodeId, SliceId};
+use mooseng_core::key::SliceSecret;
 use mooseng_core::namespace::rules::predict;
 use mooseng_core::namespace::{
     Access, Answer, Attr, CommitTerms, FileExtent, Op, Outcome, Refusal, SliceInfo,
@@ -145,8 +146,9 @@ impl Run<'_> {
         let class = data::check_file(self.state, inode)?.class;
         let length = append.bytes.len() as u32;
         let slice = self.state.next_slices(self.ctx.region, inode.slot(), 1).ok_or(Refusal::NoSpace)?;
-        let info =
-            SliceInfo { inline: append.bytes.clone(), ..SliceInfo::stored(slice, class, length, Vec::new()) };
+        let mut info = SliceInfo::inline(slice, class, append.bytes.clone());
+        info.format.key = append.key.map(|(version, _)| version);
+        info.key = append.key.map(|(_, wrapped)| SliceSecret::Wrapped(wrapped));
         let extents = vec![FileExtent { offset, length, slice, slice_offset: 0 }];
         let terms = CommitTerms { clear_set_id, ..CommitTerms::default() };
         self.state.grant(self.ctx.session, slice, 1);
@@ -209,6 +211,9 @@ impl Run<'_> {
                 self.state.end_delegation(*directory);
             }
         }
+        if self.state.is_squashed_near_limit(ctx.session) {
+            return;
+        }
         let wanted = batch.wanted.iter().copied().filter(|directory| terms.grantable.contains(directory));
         let mut entries_left = DELEGATED_ENTRIES_MAX;
         for directory in self.made.map(|attr| attr.inode).into_iter().chain(wanted) {
@@ -248,6 +253,7 @@ impl Run<'_> {
             grants: self.answered_directories().into_iter().filter_map(grant).collect(),
             budget: tenure.budget,
             limits: tenure.limits,
+            near_limit: self.state.owners_near_limit(),
             time: self.ctx.time,
         };
         self.state.last_batch = Some(self.applied.into());

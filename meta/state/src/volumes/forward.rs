@@ -22,6 +22,7 @@ use mooseng_core::extent::{COMMIT_BYTES_MAX, COMMIT_EXTENTS_MAX, SIZE_MAX};
 use mooseng_core::id::{IdKind, InodeId, SessionId, VolumeId};
 use mooseng_core::namespace::{
     AclKind, Answer, Attr, FileExtent, FileKind, NewTime, Op, Outcome, Refusal, RenameMode, SET_GID, SET_UID,
+    SliceInfo,
 };
 use mooseng_core::plant;
 use mooseng_meta_regions::Member;
@@ -71,6 +72,21 @@ fn merges(member: &Member) -> bool {
 fn payload_bytes(op: &Op) -> u64 {
     let Op::Commit { extents, .. } = op else { return 0 };
     extents.iter().map(|extent| u64::from(extent.length)).sum()
+}
+
+impl State {
+    /// The slices of the commits in all outboxes.
+    pub(crate) fn forwarded_slices(&self) -> Vec<SliceInfo> {
+        let mut all = Vec::new();
+        for volume in self.volumes() {
+            for (_, outgoing) in self.view(volume).scan::<Outgoing>(Table::Outbox, &[], 0) {
+                if let Ok(Op::Commit { slices, .. }) = decode_op(&outgoing.op) {
+                    all.extend(slices);
+                }
+            }
+        }
+        all
+    }
 }
 
 impl<'a> View<'a> {

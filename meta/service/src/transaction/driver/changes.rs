@@ -142,7 +142,8 @@ impl FileStateMachine {
         // A change of an export must pass its gate again.
         let is_confined =
             change.request.is_some_and(|(session, _)| self.group.state.session_rule(session).is_some());
-        let Some(kind) = self.transactions.again.take().filter(|_| !is_confined) else {
+        let mut again = self.transactions.again.take();
+        let Some(kind) = again.take_if(|kind| !is_confined && !self.may_be_sealed(kind)) else {
             self.leasing.table.finish(change.number);
             return drop(reply.send(Err(Denied::Overloaded)));
         };

@@ -1,0 +1,227 @@
+//! The `Keys` service, and the opening of slices for replies. [`mooseng_meta_state::keys`] has the rules.
+
+use crate::MetaServer;
+use crate::groups::{cover_all_slots, require_all_slots};
+use mooseng_core::env::sleep;
+use mooseng_core::event::Event;
+use mooseng_core::extent::{CompactionJob, SliceInfo};
+use mooseng_core::id::{GroupId, InodeId};
+use mooseng_core::identity::{IdentityError, MasterKey};
+use mooseng_core::key::{KeyName, KeyVersion};
+use mooseng_core::namespace::Refusal;
+use mooseng_meta_service::keys::denial;
+use mooseng_meta_state::State;
+use mooseng_meta_state::command::{CommandKind, Reply};
+use mooseng_meta_state::keys::{KEY_VERSIONS_MAX, KeyCommand, KeyError, Keyring};
+use mooseng_net::keys::unknown_key;
+use mooseng_net::proto::groups::AskLeaderReply;
+use mooseng_net::proto::groups::ask_leader_request::Question;
+use mooseng_net::proto::keys::{
+    AddKeyVersionReply, AddKeyVersionRequest, DestroyKeyVersionsReply, DestroyKeyVersionsRequest,
+    ForgetMasterKeysReply, ForgetMasterKeysRequest, KeyReport, KeyUse, KeyVersionStatus, Keys,
+    ListKeysRequest,
+};
+use mooseng_net::rpc::{Call, Code, Status};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// How long a call waits for the other servers to apply a change of keys, and how often it asks.
+const SPREAD_WAIT: Duration = Duration::from_secs(1);
+const SPREAD_PAUSE: Duration = Duration::from_millis(50);
+
+#[derive(Clone)]
+pub(super) struct KeysService {
+    pub(super) server: Arc<MetaServer>,
+}
+
+fn invalid(line: impl Into<String>) -> Status {
+    Status::new(Code::Invalid, line.into())
+}
+
+fn still_needed(KeyVersionStatus { name, version, replaced, .. }: &KeyVersionStatus, used: KeyUse) -> Status {
+    let remedy = if used.held_slices == used.slices {
+        "only backups hold them, so take a new backup and release the older ones".to_owned()
+    } else if *replaced {
+        "wait until `mooseng key ls` shows that they are rewritten; if they stay, see `mooseng status`"
+            .to_owned()
+    } else {
+        format!("run `mooseng key rotate {name} --rewrite` first")
+    };
+    invalid(format!("version: slices ({}) still need version {version} of {name}; {remedy}", used.slices))
+}
+
+/// The keys, with their use in the root group and in the groups that have replied.
+pub(crate) fn key_report(root: &State, replies: &[&AskLeaderReply]) -> KeyReport {
+    let own = root.key_use();
+    let groups = replies.iter().map(|reply| &reply.key_use).chain([&own]);
+    root.class_keys().report(groups, cover_all_slots(root, replies.iter().copied()))
+}
+
+impl MetaServer {
+    pub(crate) fn keyring(&self) -> Arc<Keyring> {
+        self.known_groups.keys().keyring(self.env.authority())
+    }
+
+    pub(crate) fn master_keys(&self) -> Vec<MasterKey> {
+        self.known_groups.keys().master_keys()
+    }
+
+    /// Unwraps the keys and opens the inline bytes of slices that the caller may read.
+    pub(crate) fn open_slices(&self, slices: &mut [SliceInfo]) -> Result<(), Status> {
+        let keyring = self.keyring();
+        let opened = slices.iter_mut().try_for_each(|info| keyring.open_slice(self.env.authority(), info));
+        Ok(opened.map_err(denial)?)
+    }
+
+    /// Also decides whether the worker seals. A planner that has not heard of a key must not have data decrypted.
+    pub(crate) fn open_job(&self, state: &State, job: &mut CompactionJob) -> Result<(), Status> {
+        let keyring = self.keyring();
+        if keyring.keys.changes() < state.key_changes() {
+            return Err(denial(KeyError::Lagging).into());
+        }
+        job.target.is_sealed |= keyring.keys.current(job.target.format.class).is_some();
+        self.open_slices(&mut job.slices)
+    }
+
+    /// Fails if the key of the data at this offset is destroyed. Their reader must not wait for a worker to copy them.
+    pub(crate) async fn refuse_erased(
+        &self,
+        group: GroupId,
+        file: InodeId,
+        offset: u64,
+    ) -> Result<(), Status> {
+        let keyring = self.keyring();
+        if !keyring.keys.has_destroyed() {
+            return Ok(());
+        }
+        let (_, state) = self.replicas.serving(group)?.copy().await?;
+        let extents = Vec::from_iter(state.extents_in(file, offset, offset.saturating_add(1)));
+        let mut slices =
+            Vec::from_iter(extents.iter().filter_map(|extent| state.resolve_slice(extent.slice)));
+        self.locate(&extents, 0, &mut slices).await?;
+        match slices
+            .iter()
+            .filter_map(|info| info.format.key)
+            .find(|version| keyring.keys.is_destroyed(*version))
+        {
+            Some(version) => Err(invalid(format!("the data are erased with key version {version}"))),
+            None => Ok(()),
+        }
+    }
+
+    /// Takes one step towards sealing all keys under the master key of a rotation.
+    pub(crate) async fn reseal_keys(&self, root: &State) -> Result<(), Status> {
+        let command = KeyCommand::reseal(root, self.env.authority(), &self.master_keys());
+        self.commit_keys(command.map_err(|error| self.unusable_master_key(error))?).await
+    }
+
+    fn unusable_master_key(&self, error: IdentityError) -> Status {
+        let number = self.identity.server.0;
+        invalid(format!("metadata server {number}: {error}; restart it with the cluster's master.key"))
+    }
+
+    async fn commit_keys(&self, command: KeyCommand) -> Result<(), Status> {
+        match self.group()?.propose(CommandKind::Keys(command)).await?.0 {
+            Reply::Done => Ok(()),
+            Reply::Refused(Refusal::NotFound) => {
+                Err(invalid("previous: the key has no such version; see `mooseng key ls`"))
+            }
+            Reply::Refused(Refusal::NoSpace) => Err(invalid(format!(
+                "a cluster keeps at most {KEY_VERSIONS_MAX} key versions; remove some with `mooseng key destroy`"
+            ))),
+            _ => Err(Status::overloaded("the keys have changed meanwhile")),
+        }
+    }
+
+    /// Returns when each other group has logged the changes of keys so far.
+    pub(crate) async fn spread_key_changes(&self) -> Result<(), Status> {
+        let end = self.env.clock().now() + SPREAD_WAIT;
+        loop {
+            match self.ask_all(Question::Follow(true)).await {
+                Err(_) if self.env.clock().now() < end => sleep(&self.env, SPREAD_PAUSE).await,
+                result => return result.map(drop),
+            }
+        }
+    }
+
+    async fn destroy_keys(&self, versions: BTreeSet<KeyVersion>, erase: bool) -> Result<(), Status> {
+        let keys = self.confirmed_state().await?.1.class_keys();
+        keys.check_destruction(&versions).map_err(invalid)?;
+        if versions.iter().all(|version| keys.is_destroyed(*version)) {
+            return Ok(());
+        }
+        // After these entries no slot gains a slice of the versions, wherever it moves.
+        let changes = keys.changes();
+        self.commit_keys(KeyCommand::Require { changes }).await?;
+        self.spread_key_changes().await?;
+        if !erase && mooseng_core::plant!("needed-key-is-destroyed", true, false) {
+            self.check_unused(&versions).await?;
+        }
+        let numbers = Vec::from_iter(versions.iter().map(KeyVersion::to_string)).join(", ");
+        self.commit_keys(KeyCommand::Destroy { versions, changes }).await?;
+        let data = if erase { ", with their data" } else { "" };
+        self.env.note(Event::Info(format!("key versions are destroyed{data}: {numbers}")));
+        Ok(())
+    }
+
+    async fn check_unused(&self, versions: &BTreeSet<KeyVersion>) -> Result<(), Status> {
+        let (_, root) = self.confirmed_state().await?;
+        let replies = self.ask_all(Question::CountKeyUse(true)).await?;
+        require_all_slots(&root, &replies)?;
+        for status in key_report(&root, &Vec::from_iter(&replies)).versions {
+            if let Some(used) = status.used
+                && KeyVersion::from_raw(status.version).is_some_and(|version| versions.contains(&version))
+            {
+                return Err(still_needed(&status, used));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Keys for KeysService {
+    async fn add_key_version(
+        &self,
+        _: Call,
+        request: AddKeyVersionRequest,
+    ) -> Result<AddKeyVersionReply, Status> {
+        let server = &self.server;
+        let name: KeyName = request.name.parse().map_err(|why| invalid(format!("name: {why}")))?;
+        let previous = KeyVersion::from_raw(request.previous);
+        let (_, root) = server.confirmed_state().await?;
+        let tool = server.env.authority();
+        let command =
+            KeyCommand::draw(&root, tool, &server.master_keys(), name.clone(), previous, request.rewrite);
+        server.commit_keys(command.map_err(|error| server.unusable_master_key(error))?).await?;
+        server.spread_key_changes().await?;
+        let version = server.confirmed_state().await?.1.current_key(Some(&name));
+        Ok(AddKeyVersionReply { version: version.ok_or_else(|| unknown_key(&name))?.to_raw() })
+    }
+
+    async fn list_keys(&self, _: Call, _: ListKeysRequest) -> Result<KeyReport, Status> {
+        let (_, root) = self.server.confirmed_state().await?;
+        let replies = self.server.ask_each(Question::CountKeyUse(true)).await;
+        Ok(key_report(&root, &Vec::from_iter(replies.iter().flat_map(|(_, reply)| reply))))
+    }
+
+    async fn destroy_key_versions(
+        &self,
+        _: Call,
+        request: DestroyKeyVersionsRequest,
+    ) -> Result<DestroyKeyVersionsReply, Status> {
+        let versions: Option<BTreeSet<KeyVersion>> =
+            request.versions.into_iter().map(KeyVersion::from_raw).collect();
+        let versions = versions.ok_or_else(|| invalid("versions: they begin at 1; see `mooseng key ls`"))?;
+        self.server.destroy_keys(versions, request.erase).await?;
+        self.server.spread_key_changes().await.map(|()| DestroyKeyVersionsReply {})
+    }
+
+    async fn forget_master_keys(
+        &self,
+        _: Call,
+        _: ForgetMasterKeysRequest,
+    ) -> Result<ForgetMasterKeysReply, Status> {
+        self.server.forget_master_keys().await.map(|()| ForgetMasterKeysReply {})
+    }
+}

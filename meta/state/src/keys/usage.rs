@@ -1,0 +1,67 @@
+//! Counts the slices that need each key version.
+
+use super::{ClassKeys, KeyCounters};
+use crate::State;
+use mooseng_core::key::KeyVersion;
+use mooseng_net::proto::keys::{KeyReport, KeyUse, KeyVersionStatus};
+use std::collections::BTreeMap;
+
+/// By raw key version, with 0 for none. Only a version that some slice needs has an entry.
+pub type KeyUses = BTreeMap<u32, KeyUse>;
+
+impl State {
+    /// Also counts the slices that a volume has logged, but that become live only when its home replies.
+    pub fn key_use(&self) -> KeyUses {
+        let mut uses = KeyUses::new();
+        let mut include = |version: Option<KeyVersion>, used: KeyUse| {
+            uses.entry(version.map_or(0, KeyVersion::to_raw)).or_default().include(used);
+        };
+        for (format, total) in self.format_totals() {
+            let slices = total.slices + total.inline + total.held;
+            include(format.key, KeyUse { slices, bytes: total.plain, held_slices: total.held });
+        }
+        for info in self.forwarded_slices() {
+            include(info.format.key, KeyUse { slices: 1, bytes: info.plain_length.into(), held_slices: 0 });
+        }
+        uses
+    }
+}
+
+impl ClassKeys {
+    /// Sums what the groups have counted. `complete` says that they have counted all slots.
+    pub fn report<'a>(&self, groups: impl IntoIterator<Item = &'a KeyUses>, complete: bool) -> KeyReport {
+        let mut report = KeyReport { complete, ..KeyReport::default() };
+        let mut uses = BTreeMap::<KeyVersion, KeyUse>::new();
+        for (raw, used) in groups.into_iter().flatten() {
+            let sum = match KeyVersion::from_raw(*raw) {
+                None | Some(KeyVersion::PUBLIC) => report.without_key.get_or_insert_default(),
+                Some(version) if self.is_destroyed(version) => report.erased.get_or_insert_default(),
+                Some(version) => uses.entry(version).or_default(),
+            };
+            sum.include(*used);
+        }
+        let active = self.active();
+        report.versions.extend(self.versions.iter().map(|(version, record)| KeyVersionStatus {
+            name: record.name.to_string(),
+            version: version.to_raw(),
+            created: record.created.0,
+            current: self.newest.get(&record.name) == Some(version),
+            active: active.contains(version),
+            replaced: record.is_replaced,
+            used: uses.get(version).copied(),
+        }));
+        report
+    }
+}
+
+/// Prepares the groups of a new generation, the root group first. If its copy is older than another, slices may have
+/// versions that it lacks. Those count as destroyed, so their readers do not wait, and no new key gets their numbers.
+pub fn number_lost_versions(states: &mut [State]) {
+    let used = states.iter().flat_map(|state| state.key_use().into_keys());
+    let last_version = used.filter(|raw| *raw != KeyVersion::PUBLIC.to_raw()).max().unwrap_or(0);
+    let Some((root, others)) = states.split_first_mut() else { return };
+    if last_version > root.counters_of_keys().last_version {
+        root.key_counters.insert((), KeyCounters { changes: root.key_changes() + 1, last_version });
+    }
+    others.iter_mut().for_each(|state| state.require_key_changes(root.key_changes()));
+}
