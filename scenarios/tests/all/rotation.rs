@@ -53,7 +53,7 @@ fn a_leader_with_the_old_master_key_stores_the_new_one_before_the_last_step() {
 
     let stored = Arc::new(Mutex::new(old.0));
     let file = stored.clone();
-    let store = MasterKeyStore::new(move |key| {
+    let store = MasterKeyStore::new(move |key, _| {
         *file.lock().expect("no panic") = key.0;
         std::future::ready(Ok(()))
     });

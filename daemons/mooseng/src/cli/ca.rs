@@ -14,6 +14,7 @@ use mooseng_core::identity::Role;
 use mooseng_machine::RealEnv;
 use mooseng_meta_state::hosts::RotationStage;
 use mooseng_net::hosts::to_hex;
+use mooseng_net::keys::KeyClient;
 use mooseng_net::proto::hosts::{RotateAuthorityRequest, RotationStatusReply, RotationStatusRequest};
 use mooseng_net::rpc::route::MemberList;
 use std::time::Duration;
@@ -36,6 +37,9 @@ enum CaCommand {
         /// Go on without the members that do not follow; they need a new token afterwards
         #[arg(long)]
         force: bool,
+        /// Afterwards, drop all earlier master keys; no earlier backup can be restored without a copy of them
+        #[arg(long, conflicts_with = "force")]
+        forget: bool,
         #[command(flatten)]
         consent: Consent,
     },
@@ -54,7 +58,17 @@ pub(super) fn command() -> Command {
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let (settings, subcommand) = parse_subcommand(matches)?;
     run_client(settings, async |env, settings| match subcommand {
-        CaCommand::Rotate { force, consent } => rotate(&env, settings, force, consent).await,
+        CaCommand::Rotate { force, forget, consent } => {
+            let mut keys = KeyClient::new(Leader::new(&env, settings.clone()).into_route());
+            rotate(&env, settings, force, forget, consent).await?;
+            if forget {
+                keys.forget_master_keys().await?;
+                print_line(
+                    "the earlier master keys are dropped; take a new backup now, then delete your copies of them",
+                )?;
+            }
+            Ok(())
+        }
         CaCommand::Status { json } => {
             let status = status(&mut Leader::new(&env, settings)).await?;
             if json {
@@ -76,6 +90,7 @@ async fn rotate(
     env: &RealEnv,
     settings: ClientSettings,
     force: bool,
+    forget: bool,
     consent: Consent,
 ) -> Result<(), CliError> {
     // The command's own credential takes part, like that of a mount.
@@ -87,10 +102,11 @@ async fn rotate(
     renewal::keep_every(INTERVAL, env, &path, (&settings.servers, &MemberList::default()))?;
     let leader = &mut Leader::new(env, settings);
     let request = RotateAuthorityRequest { steps: status(leader).await?.steps, force };
-    // Without force, the command only follows a rotation in progress.
-    if force || request.steps.is_multiple_of(RotationStage::ALL.len() as u64) {
+    // Without an option, the command only follows a rotation in progress.
+    if force || forget || request.steps.is_multiple_of(RotationStage::ALL.len() as u64) {
         let skipped = if force { " Hosts and mounts that do not follow are shut out." } else { "" };
-        consent.ask(&format!("{EFFECT}{skipped}")).await?;
+        let lost = if forget { " The new master.key restores no earlier backup." } else { "" };
+        consent.ask(&format!("{EFFECT}{skipped}{lost}")).await?;
     }
     call(leader, async |client, deadline| client.rotate_authority(&request, deadline).await).await?;
     let end = (request.steps + 1).next_multiple_of(RotationStage::ALL.len() as u64);

@@ -1,5 +1,5 @@
-//! The file `master.key`: one key per line, the newest first. No key is ever removed, because a backup needs the one of
-//! its time.
+//! The file `master.key`: one key per line, the newest first. A backup needs the one of its time, so only
+//! `ca rotate --forget` removes any.
 
 use super::credential;
 use super::failure::CliError;
@@ -41,6 +41,10 @@ pub(super) fn add<'a>(path: &Path, keys: impl IntoIterator<Item = &'a MasterKey>
         }
     }
     write_secret(path, &[new.as_bytes(), &old].concat()).map_err(failure_at(path))
+}
+
+pub(super) fn keep_only(path: &Path, key: &MasterKey) -> Result<(), CliError> {
+    write_secret(path, format!("{}\n", to_hex(&key.0)).as_bytes()).map_err(failure_at(path))
 }
 
 /// Opens the CA in the state of a backup.

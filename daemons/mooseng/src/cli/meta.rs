@@ -1,6 +1,8 @@
 //! `mooseng meta` runs a metadata server.
 
+mod buckets;
 mod changes;
+mod classes;
 mod health;
 mod memory;
 mod regions;
@@ -83,7 +85,7 @@ pub(super) static SECTION: Section = Section {
             "Replica IDs of lost voters that need not confirm a damaged journal tail; may lose its changes",
         ),
         key("cluster", "NUMBER", None, "ID of the cluster that this server must belong to"),
-        key("master-key", "FILE", None, "The key that protects the cluster's CA"),
+        key("master-key", "FILE", None, "The key that protects the cluster's CA and data keys"),
         HOST,
         CREDENTIAL,
         HOST_CREDENTIAL,
@@ -194,9 +196,12 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
 }
 
 fn master_key_store(path: PathBuf) -> MasterKeyStore {
-    MasterKeyStore::new(move |key| {
+    MasterKeyStore::new(move |key, forget| {
         let path = path.clone();
         let save = move || {
+            if forget {
+                return master_keys::keep_only(&path, &key).map_err(|error| error.to_string());
+            }
             master_keys::add(&path, [&key]).map_err(|error| error.to_string())?;
             stderr::log(format_args!("{}: has a new master key; back it up", path.display()));
             Ok(())

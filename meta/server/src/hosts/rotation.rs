@@ -28,17 +28,17 @@ const AWAITED_MAX: usize = 64;
 const NO_STORE: &str = "a metadata server lacks the setting master-key or host-credential; to replace the CA of \
                         `mooseng up`, stop it and move its directory credentials away";
 
-type SaveFn = dyn Fn(MasterKey) -> BoxFuture<'static, Result<(), String>> + Send + Sync;
+type SaveFn = dyn Fn(MasterKey, bool) -> BoxFuture<'static, Result<(), String>> + Send + Sync;
 
-/// Adds a master key to the stored ones, atomically and durably.
+/// Adds a master key to the stored ones, atomically and durably. With `true`, it replaces them.
 #[derive(Clone)]
 pub struct MasterKeyStore(Arc<SaveFn>);
 
 impl MasterKeyStore {
     pub fn new<F: Future<Output = Result<(), String>> + Send + 'static>(
-        save: impl Fn(MasterKey) -> F + Send + Sync + 'static,
+        save: impl Fn(MasterKey, bool) -> F + Send + Sync + 'static,
     ) -> Self {
-        Self(Arc::new(move |key| Box::pin(save(key))))
+        Self(Arc::new(move |key, forget| Box::pin(save(key, forget))))
     }
 }
 
@@ -50,8 +50,6 @@ impl fmt::Debug for MasterKeyStore {
 
 /// What a server keeps in memory about the CA.
 pub(crate) struct AuthorityState {
-    /// As they are stored.
-    master_keys: Mutex<Vec<MasterKey>>,
     /// Held while the master key is written.
     saving: Arc<futures::lock::Mutex<()>>,
     progress: Mutex<RotationProgress>,
@@ -62,13 +60,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl AuthorityState {
-    pub(crate) fn new(master_keys: Vec<MasterKey>, report_window: Duration) -> Self {
+    pub(crate) fn new(report_window: Duration) -> Self {
         let progress = Mutex::new(RotationProgress::new(report_window));
-        Self { master_keys: Mutex::new(master_keys), saving: Arc::default(), progress }
-    }
-
-    pub(super) fn master_keys(&self) -> Vec<MasterKey> {
-        lock(&self.master_keys).clone()
+        Self { saving: Arc::default(), progress }
     }
 }
 
@@ -102,12 +96,15 @@ impl MetaServer {
         let version = state.authorities().map_or(0, |authorities| authorities.version);
         lock(&self.authority.progress).observe(view.answer.term, version, self.env.clock().now());
         let steps = state.rotation().steps;
+        if state.keys_to_reseal().next().is_some() {
+            return self.reseal_keys(&state).await;
+        }
         if state.rotation_stage() == RotationStage::Reissuing {
             self.spread_master_key(&view, steps).await;
         }
         // The last step deletes the new master key from the state. After a restore, no file may have that key yet.
         if state.rotation_stage() == RotationStage::Dropping && self.has_old_master_key(&state) {
-            self.save_master_key(steps).await?;
+            self.save_master_key(steps, false).await?;
         }
         let now = self.env.clock().now();
         if !lock(&self.authority.progress).may_advance(&state, &view.answer.members, now) {
@@ -129,14 +126,15 @@ impl MetaServer {
     }
 
     fn has_old_master_key(&self, state: &State) -> bool {
-        let stored = self.authority.master_keys();
+        let stored = self.master_keys();
         state
             .open_authority(self.env.authority(), &stored)
             .is_ok_and(|(_, current)| !stored.contains(&current))
     }
 
     async fn spread_master_key(&self, view: &GroupView, steps: u64) {
-        let (request, deadline) = (&SaveMasterKeyRequest { steps }, self.env.clock().now() + SAVE_TIMEOUT);
+        let request = &SaveMasterKeyRequest { steps, forget: false };
+        let deadline = self.env.clock().now() + SAVE_TIMEOUT;
         let members = view.answer.members.iter().map(|(_, member)| member);
         let missing = members.filter(|member| !lock(&self.authority.progress).has_master_key(member.server));
         let calls = missing.map(|member| async move {
@@ -148,29 +146,54 @@ impl MetaServer {
         join_all(calls.collect::<Vec<_>>()).await;
     }
 
+    /// Fails unless every metadata server has only the current master key afterwards.
+    pub(crate) async fn forget_master_keys(&self) -> Result<(), Status> {
+        let (view, state) = self.confirmed_state().await?;
+        let request = &SaveMasterKeyRequest { steps: state.rotation().steps, forget: true };
+        let deadline = self.env.clock().now() + SAVE_TIMEOUT;
+        let mut calls = Vec::new();
+        for (_, member) in view.answer.members.iter() {
+            let client = HostsClient::new(self.channels.to_server(&member.address, member.server));
+            let number = member.server.0;
+            calls.push(async move { (number, client.save_master_key(request, deadline).await) });
+        }
+        for (number, result) in join_all(calls).await {
+            if let Err(why) = result {
+                let line = format!("metadata server {number} keeps its earlier master keys: {why}");
+                return Err(Status::new(Code::Unavailable, line));
+            }
+        }
+        Ok(())
+    }
+
     /// Runs to its end even if the call is cancelled, so that a slow disk succeeds at a later call.
-    pub(super) async fn save_master_key(self: &Arc<Self>, steps: u64) -> Result<(), Status> {
+    pub(super) async fn save_master_key(self: &Arc<Self>, steps: u64, forget: bool) -> Result<(), Status> {
         let unavailable = |why: &str| Status::new(Code::Unavailable, why);
         let saving = self.authority.saving.clone().lock_owned().await;
         let (_, state) = self.group()?.copy().await?;
         if state.rotation().steps < steps {
             return Err(unavailable("its replica lags behind"));
         }
-        let stored = self.authority.master_keys();
+        if forget && (state.rotation().steps != steps || state.rotation_stage() != RotationStage::Idle) {
+            return Err(unavailable("another rotation has begun"));
+        }
+        let stored = self.master_keys();
         let Some(store) = self.config.master_key_store.clone() else {
             return Err(unavailable(NO_STORE));
         };
         let opened = state.open_authority(self.env.authority(), &stored);
         let (_, new) =
             opened.map_err(|why| unavailable(&format!("{why}; restart it with the current master.key")))?;
-        if stored.contains(&new) {
+        if stored.contains(&new) && (!forget || stored.len() == 1) {
             return Ok(());
         }
+        let mut kept = if forget { Vec::new() } else { stored };
+        kept.insert(0, new.clone());
         let (server, (sender, saved)) = (self.clone(), futures::channel::oneshot::channel());
         self.env.spawn("save master key", async move {
-            let result = (store.0)(new.clone()).await;
+            let result = (store.0)(new, forget).await;
             if result.is_ok() {
-                lock(&server.authority.master_keys).insert(0, new);
+                server.known_groups.keys().set_master_keys(kept);
             }
             drop((sender.send(result), saving));
         });

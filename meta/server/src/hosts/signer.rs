@@ -181,7 +181,7 @@ impl MetaServer {
                 ),
             )
         };
-        let stored = self.authority.master_keys();
+        let stored = self.master_keys();
         if stored.is_empty() {
             return Err(unusable("has no master key"));
         }

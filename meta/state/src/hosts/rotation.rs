@@ -3,7 +3,7 @@
 //! ```text
 //!   stage       signs   also trusted   each member
 //!   Idle        old
-//!   Announced   old     new            trusts the new CA
+//!   Announced   old     new            trusts the new CA; the leader seals the class keys under the new master key
 //!   Reissuing   new     old            gets a certificate from it; metadata servers store the new master key
 //!   Dropping    new                    stops trusting the old CA
 //!   Idle        new
@@ -48,7 +48,7 @@ pub struct RotationRecord {
     /// The new CA's key under the new master key, until that CA signs.
     sealed_key: Bytes,
     /// The new master key under the old one.
-    sealed_master_key: Bytes,
+    pub(crate) sealed_master_key: Bytes,
     /// The certificate of the CA that was dropped last, for members that return later.
     dropped: Bytes,
 }
@@ -81,6 +81,11 @@ impl State {
 
     pub fn rotation_stage(&self) -> RotationStage {
         RotationStage::after(self.rotation().steps)
+    }
+
+    /// The number of rotations that have begun. Each has drawn a master key.
+    pub(crate) fn master_key_number(&self) -> u64 {
+        self.rotation().steps.div_ceil(RotationStage::ALL.len() as u64)
     }
 
     /// `None` in a cluster without a CA in its state.
@@ -145,7 +150,8 @@ pub(super) fn force(state: &mut State, steps: u64) {
 
 pub(super) fn advance(state: &mut State, steps: u64) {
     let mut record = state.rotation();
-    if record.steps != steps {
+    // Whichever master key opens the CA must also open all class keys.
+    if record.steps != steps || state.keys_to_reseal().next().is_some() {
         return;
     }
     match state.rotation_stage() {
