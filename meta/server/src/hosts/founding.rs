@@ -7,8 +7,10 @@ use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::{
     CertificateAuthority, Credential, IdentityError, MasterKey, Principal, Validity,
 };
+use mooseng_core::key::KeyName;
 use mooseng_core::random::Rng;
 use mooseng_meta_state::hosts::{self, AuthorityRecord, Grant, HostCommand, HostRefusal, NewHost};
+use mooseng_meta_state::keys::KeyCommand;
 use mooseng_meta_state::{State, StateConfig};
 use mooseng_net::hosts::{Token, TokenSecret, random_bytes};
 use mooseng_storage::JournalConfig;
@@ -101,6 +103,16 @@ impl Founding {
         Ok(hosts::add_disk(&mut self.state, host, &hosts::check_name(name)?)?)
     }
 
+    /// Creates the key `default`, so that no data are ever stored without a key.
+    pub fn encrypt(&mut self) -> Result<(), MetaServerError> {
+        let stored = std::slice::from_ref(&self.master_key);
+        let command =
+            KeyCommand::draw(&self.state, self.env.authority(), stored, KeyName::default(), None, false)?;
+        self.state.apply_keys(self.env.clock().wall(), &command);
+        assert!(self.state.has_default_key(), "a new cluster has space for a key");
+        Ok(())
+    }
+
     /// Creates a token for further hosts.
     pub fn add_token(&mut self, uses: u32, lifetime: Duration) -> Result<Token, MetaServerError> {
         let secret = TokenSecret(random_bytes(&mut self.rng));
@@ -134,7 +146,11 @@ impl Founding {
         let (cluster, voters, state) = (self.cluster, self.voters.clone(), *self.state.config());
         let config = FormatConfig { cluster, server, group: FIRST_GROUP, voters, state, journal };
         let others = (2..=u64::from(self.groups)).map(GroupId);
-        let others = others.map(|group| (group, State::of_group(state, group, self.groups)));
+        let others = others.map(|group| {
+            let mut state = State::of_group(state, group, self.groups);
+            state.require_key_changes(self.state.key_changes());
+            (group, state)
+        });
         let states = [(FIRST_GROUP, self.state.clone())].into_iter().chain(others).collect();
         format::format_with(target, config, states).await
     }

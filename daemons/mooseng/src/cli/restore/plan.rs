@@ -143,6 +143,13 @@ fn exports(plan: &Regrouped) -> BTreeMap<String, String> {
         .collect()
 }
 
+/// The slices whose key version was erased, or is newer than the copy of the root group.
+fn keyless_slices(plan: &Regrouped) -> u64 {
+    let uses = Vec::from_iter(plan.states.iter().map(|state| state.key_use()));
+    let erased = plan.states[0].class_keys().report(&uses, true).erased.unwrap_or_default();
+    erased.slices - erased.held_slices
+}
+
 /// The path and the name of each.
 fn dropped_snapshots(plan: &Regrouped) -> impl Iterator<Item = [String; 2]> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -163,6 +170,7 @@ fn lines(plan: &Regrouped) -> Vec<String> {
     ));
     for (number, noun, what) in [
         (*missing_slots as u64, "slot", "given up"),
+        (keyless_slices(plan), "slice", "unreadable: this copy of group 1 lacks their key"),
         (relinked.dropped_names, "name", "dropped"),
         (relinked.corrected_inodes, "inode", "given another link count or parent"),
     ] {
@@ -197,6 +205,7 @@ fn to_json(plan: &Regrouped) -> Value {
         "groups": plan.states.len(),
         "inodes": inodes(plan),
         "missing_slots": plan.missing_slots,
+        "keyless_slices": keyless_slices(plan),
         "dropped_names": plan.relinked.dropped_names,
         "corrected_inodes": plan.relinked.corrected_inodes,
         "dropped_snapshots": dropped_snapshots(plan).map(|[path, name]| json!({"path": path, "name": name})).collect::<Value>(),

@@ -1,0 +1,80 @@
+//! Which data are encrypted under which key, and which servers cannot open the keys. Pure.
+
+use crate::survey::Survey;
+use crate::words::{count, human_size};
+use mooseng_core::calendar::utc;
+use mooseng_core::time::WallTime;
+use mooseng_net::proto::keys::{KeyReport, KeyUse, KeyVersionStatus};
+use serde_json::{Value, json};
+
+pub fn state_name(status: &KeyVersionStatus) -> &'static str {
+    match status.used {
+        _ if status.current => "current",
+        None => "unused",
+        Some(used) if used.held_slices == used.slices => "held",
+        Some(_) if status.replaced => "rewriting",
+        Some(_) => "earlier",
+    }
+}
+
+/// The amounts are null while they lack the share of a group.
+pub fn to_json(report: &KeyReport) -> Value {
+    let amounts = |used: Option<KeyUse>| {
+        let KeyUse { slices, bytes, held_slices } = used.unwrap_or_default();
+        report.complete.then(|| json!({ "slices": slices, "bytes": bytes, "held_slices": held_slices }))
+    };
+    let versions = report.versions.iter().map(|status| {
+        json!({
+            "key": status.name,
+            "version": status.version,
+            "created": utc(WallTime(status.created)),
+            "state": state_name(status),
+            "used": amounts(status.used),
+        })
+    });
+    json!({
+        "versions": Value::from_iter(versions),
+        "without_key": amounts(report.without_key),
+        "erased": amounts(report.erased),
+    })
+}
+
+pub(crate) fn facts(report: &KeyReport) -> Vec<String> {
+    let mut facts = Vec::new();
+    if !report.complete {
+        return facts;
+    }
+    let in_files = |used: Option<KeyUse>| used.filter(|used| used.slices > used.held_slices);
+    if let Some(used) = in_files(report.without_key) {
+        facts.push(format!("{} are not encrypted", human_size(used.bytes)));
+    }
+    let replaced = report.versions.iter().filter(|status| status.replaced).filter_map(|status| status.used);
+    if let bytes @ 1.. = replaced.map(|used| used.bytes).fold(0, u64::saturating_add) {
+        facts.push(format!("{} wait for a new key", human_size(bytes)));
+    }
+    if let Some(used) = in_files(report.erased) {
+        let slices = count(used.slices - used.held_slices, "slice");
+        let size = human_size(used.bytes);
+        facts.push(format!(
+            "{size} in {slices} are erased with their key; remove their files to free the space"
+        ));
+    }
+    facts
+}
+
+/// A line for each server that cannot open some key, and whether it leads a group, whose data then wait.
+pub(crate) fn locked_servers(survey: &Survey) -> impl Iterator<Item = (String, bool)> + '_ {
+    survey.servers.iter().filter_map(|server| {
+        let locked = server.health.as_ref().ok()?.locked_keys;
+        let status = server.status.as_ref().ok()?;
+        let leads = status.groups.iter().any(|group| group.leader != 0 && group.leader == group.replica);
+        let line = format!(
+            "server {} at {} cannot open {}, so reads and writes wait while it leads a group; copy master.key from \
+             another metadata host, and restart it",
+            status.server,
+            server.address,
+            count(locked.into(), "key version")
+        );
+        (locked > 0).then_some((line, leads))
+    })
+}

@@ -1,0 +1,187 @@
+//! `mooseng key`: creates, lists, rotates and destroys the keys that encrypt file data.
+
+use super::client::{parse_subcommand, run_client, with_subcommands};
+use super::consent::Consent;
+use super::failure::CliError;
+use super::leader::Leader;
+use super::output::{count, human_size, or_dash, print_line, table};
+use clap::{ArgMatches, Command, Subcommand};
+use mooseng_admin::keys::{state_name, to_json};
+use mooseng_core::calendar::utc;
+use mooseng_core::key::{KeyName, KeyVersion};
+use mooseng_core::time::WallTime;
+use mooseng_net::keys::{KeyClient, unknown_key};
+use mooseng_net::proto::keys::{KeyReport, KeyUse, KeyVersionStatus};
+use std::time::Duration;
+
+/// A connected mount learns of the key `default` within this time. Until then it stores plain parts.
+const MOUNTS_WAIT: Duration = Duration::from_secs(3);
+
+#[derive(Subcommand)]
+enum KeyCommand {
+    /// Create a key
+    ///
+    /// The key `default` encrypts the data of all classes that name no other key, also those that exist already. Any
+    /// other key serves the classes that name it with `mooseng class define --key`.
+    Create {
+        /// Its name
+        name: KeyName,
+    },
+    /// List the versions of all keys, and the data that need each
+    Ls {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Start a new version of a key, for all new data
+    Rotate {
+        /// The key
+        name: KeyName,
+        /// Also encrypt the existing data anew, in the background
+        #[arg(long)]
+        rewrite: bool,
+    },
+    /// Destroy a version of a key, or all its versions
+    ///
+    /// The command refuses while a file, the trash, a snapshot or a held backup needs one of them.
+    Destroy {
+        /// The key
+        name: KeyName,
+        /// The version that `mooseng key ls` shows [default: all]
+        #[arg(value_name = "VERSION")]
+        number: Option<u32>,
+        /// Destroy it although data need it; they become unreadable
+        #[arg(long)]
+        erase: bool,
+        #[command(flatten)]
+        consent: Consent,
+    },
+}
+
+pub(super) fn command() -> Command {
+    with_subcommands::<KeyCommand>("key", "Create, rotate and destroy the keys that encrypt file data")
+}
+
+pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    let (settings, subcommand) = parse_subcommand(matches)?;
+    run_client(settings, async |env, settings| {
+        let client = &mut KeyClient::new(Leader::new(&env, settings).into_route());
+        match subcommand {
+            KeyCommand::Create { name } => create(client, &name).await,
+            KeyCommand::Ls { json: true } => print_line(to_json(&client.list().await?)),
+            KeyCommand::Ls { json: false } => lines(&client.list().await?).iter().try_for_each(print_line),
+            KeyCommand::Rotate { name, rewrite } => {
+                let version = client.rotate(&name, rewrite).await?;
+                let old = if rewrite {
+                    "`mooseng key ls` shows how the others follow"
+                } else {
+                    "the others keep theirs"
+                };
+                print_line(format_args!("new data get version {version} of {name}; {old}"))
+            }
+            KeyCommand::Destroy { name, number, erase, consent } => {
+                destroy(client, &name, number, erase.then_some(consent)).await
+            }
+        }
+    })
+}
+
+async fn create(client: &mut KeyClient, name: &KeyName) -> Result<(), CliError> {
+    if client.list().await?.versions_of(name).next().is_some() {
+        let line = format!("name: the key {name} exists; `mooseng key rotate {name}` starts a new version");
+        return Err(CliError::Other(line));
+    }
+    let version = client.create(name).await?;
+    if name.as_str() == KeyName::DEFAULT {
+        tokio::time::sleep(MOUNTS_WAIT).await;
+    }
+    let effect = match name.as_str() {
+        KeyName::DEFAULT => "it encrypts new data, and the existing ones in the background".to_owned(),
+        _ => format!("use it with `mooseng class define CLASS STAGE --key {name}`"),
+    };
+    print_line(format_args!("created version {version} of {name}; {effect}"))?;
+    print_line("keep a copy of master.key: without it, encrypted data cannot be read")
+}
+
+/// Destroys only versions that exist before it asks.
+async fn destroy(
+    client: &mut KeyClient,
+    name: &KeyName,
+    number: Option<u32>,
+    erasure: Option<Consent>,
+) -> Result<(), CliError> {
+    let report = client.list().await?;
+    let is_chosen = |status: &&KeyVersionStatus| number.is_none_or(|number| number == status.version);
+    let chosen = Vec::from_iter(report.versions_of(name).filter(is_chosen));
+    if chosen.is_empty() {
+        return Err(CliError::Other(match number {
+            Some(number) => format!("version: {name} has no version {number}; see `mooseng key ls`"),
+            None => unknown_key(name).message,
+        }));
+    }
+    let subject =
+        number.map_or(format!("all versions of {name}"), |number| format!("version {number} of {name}"));
+    let is_active = chosen.iter().any(|status| status.active);
+    if let Some(consent) = erasure {
+        consent.ask(&erasure_effect(&subject, &chosen, report.complete)).await?;
+        if is_active {
+            let version = client.rotate(name, false).await?;
+            print_line(format_args!(
+                "classes still use {name}, so their new data get the new version {version}"
+            ))?;
+        }
+    } else if is_active && number.is_none() {
+        let line = format!(
+            "name: new data still get {name}; name one of its earlier versions from `mooseng key ls`"
+        );
+        return Err(CliError::Other(line));
+    }
+    let versions = Vec::from_iter(chosen.iter().filter_map(|status| KeyVersion::from_raw(status.version)));
+    client.destroy(&versions, erasure.is_some()).await?;
+    let numbers = Vec::from_iter(versions.iter().map(KeyVersion::to_string)).join(", ");
+    print_line(format_args!("destroyed {} of {name}: {numbers}", count(versions.len() as u64, "version")))?;
+    if erasure.is_some() {
+        print_line(
+            "remove the erased files and their snapshots, to free their disk space and metadata memory",
+        )?;
+    }
+    print_line("earlier backups and logs keep a sealed copy, until `mooseng ca rotate --forget`")
+}
+
+fn erasure_effect(subject: &str, chosen: &[&KeyVersionStatus], is_complete: bool) -> String {
+    let mut sum = KeyUse::default();
+    chosen.iter().filter_map(|status| status.used).for_each(|used| sum.include(used));
+    let bound = if is_complete { "" } else { "at least " };
+    format!(
+        "This destroys {subject}, and makes {bound}{} in {} unreadable for good, also in snapshots and the trash.",
+        human_size(sum.bytes),
+        count(sum.slices, "slice")
+    )
+}
+
+fn lines(report: &KeyReport) -> Vec<String> {
+    let row = |status: Option<&KeyVersionStatus>, state: &str, used: KeyUse| {
+        let amount = |text: String| or_dash(report.complete.then_some(text));
+        [
+            or_dash(status.map(|status| &status.name)),
+            or_dash(status.map(|status| status.version)),
+            or_dash(status.map(|status| utc(WallTime(status.created)))),
+            state.to_owned(),
+            amount(human_size(used.bytes)),
+            amount(used.slices.to_string()),
+            amount(used.held_slices.to_string()),
+        ]
+    };
+    let mut versions = Vec::from_iter(&report.versions);
+    versions.sort_by(|one, other| one.name.cmp(&other.name));
+    let rows = versions
+        .into_iter()
+        .map(|status| row(Some(status), state_name(status), status.used.unwrap_or_default()))
+        .chain(report.without_key.map(|used| row(None, "not encrypted", used)))
+        .chain(report.erased.map(|used| row(None, "erased", used)));
+    let mut lines = table(["KEY", "VERSION", "CREATED", "STATE", "DATA", "SLICES", "FOR BACKUPS"], rows);
+    if !report.complete {
+        lines.push("the amounts are unknown while a group is silent or a slot moves".to_owned());
+    }
+    lines
+}
