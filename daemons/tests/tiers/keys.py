@@ -1,0 +1,190 @@
+"""Encryption at rest: what the disks reveal, rotation under load, erasure, and a wrong master key."""
+import errno
+import json
+import os
+import signal
+import subprocess
+import tempfile
+import time
+from pathlib import Path
+
+from cluster import LARGE_MIB, MIB, check_equal, shell, write
+from harness import Writer, run, wait_until
+
+MARKER = b"no disk may have this line\n"
+
+
+def marked(length):
+    return (MARKER * (length // len(MARKER) + 1))[:length]
+
+
+def files_with(text, *paths):
+    return subprocess.run(["grep", "-rlsF", text.strip(), *paths], stdout=subprocess.PIPE, text=True).stdout.split()
+
+
+def keys(cluster):
+    def counted():
+        report = json.loads(cluster.run("key ls --json"))
+        return report["erased"] and report
+
+    return wait_until("all groups count their slices", counted)
+
+
+def wait_for_state(cluster, version, state):
+    states = lambda: {row["version"]: row["state"] for row in keys(cluster)["versions"]}
+    wait_until(f"version {version} is {state}", lambda: states()[version] == state)
+
+
+def start_encrypted(cluster):
+    """Returns a mount with a disk cache, which has known of the key from its start."""
+    cluster.start()
+    cluster.run("key create default")
+    return cluster.mount("cached", "--cache-dir", cluster.root / "cache")
+
+
+def keys_rotate_under_load(cluster):
+    point, source = start_encrypted(cluster), cluster.root / "source"
+    for number in range(100):
+        (source / str(number % 10)).mkdir(parents=True, exist_ok=True)
+        (source / f"{number % 10}/{number}").write_bytes(marked(30 + 20 * number**2))
+    shell("tar c --format posix -f ../source.tar .", source)
+    fio = f"fio --name large --size {LARGE_MIB // 4}m --bs 64k --rw randwrite --verify crc32c --verify_state_save 0 --end_fsync 1"
+
+    def load(step):
+        shell(f"mkdir -p work/{step}; cd work; tar xf {source}.tar -C {step}; {fio}", point)
+        write(point / f"work/synced-{step}", marked(3_000))
+
+    load("first")
+    cluster.run("snapshot create /work before")
+    with cluster.faults():
+        writer = Writer(load, sleep_seconds=2)
+        for version in 1, 2:
+            cluster.check_refused("is the current one", f"key destroy default {version}")
+            cluster.run("key rotate default --rewrite")
+            # It must be refused until it is harmless.
+            wait_until("the version is destroyed", lambda: cluster.attempt(f"key destroy default {version}").returncode == 0)
+        writer.wait_for_progress(1)
+        writer.finish()
+    write(point / "inline", marked(3_000))
+    cluster.run("backup", cluster.root / "backup")
+    fresh = cluster.mount("fresh", "--cache-dir", cluster.root / "fresh-cache")
+    for tree in ".mooseng/snapshots/before/first", *range(writer.done):
+        check_equal(source, fresh / f"work/{tree}")
+    shell(f"{fio} --verify_only", fresh / "work")
+    cluster.run("cache warm", fresh / "work/first")
+    report = keys(cluster)
+    assert report["erased"]["slices"] == report["without_key"]["slices"] == 0, report
+    places = [cluster.root / name for name in ("data", "cache", "fresh-cache", "backup")]
+    assert files_with("synced-first", *places), "names are not encrypted"
+    assert not (found := files_with(MARKER, *places)), found
+    cluster.run("fsck")
+
+
+def keys_follow_their_format(cluster):
+    """The data are older than the key, and a backup holds them."""
+    point, data = cluster.start(), cluster.root / "data"
+    write(point / "file", marked(2 * MIB))
+    assert files_with(MARKER, data)
+    cluster.run("key create default")
+    wait_until("the plain parts are gone", lambda: not files_with(MARKER, data))
+    cluster.run("backup", cluster.root / "backup")
+    plain, master = marked(2 * MIB), data / "credentials/master.key"
+    decrypt = Path(__file__).with_name("decrypt")
+    secrets, text = run(decrypt, master, cluster.root / "backup", next(data.rglob("*.part"))).split("\n", 1)
+    assert text.encode() == plain
+    for path in filter(os.path.isfile, data.glob("meta-1/**/*")):
+        assert not any(bytes.fromhex(secret) in path.read_bytes() for secret in secrets.split()), path
+
+    cluster.run("key rotate default")
+    cluster.check_refused("--rewrite", "key destroy default 1")
+    cluster.run("key rotate default --rewrite")
+    wait_for_state(cluster, 1, "held")
+    cluster.check_refused("only backups", "key destroy default 1")
+    cluster.run("backup --release --yes")
+    wait_for_state(cluster, 1, "unused")
+    cluster.run("key destroy default 1")
+    assert (cluster.mount("fresh") / "file").read_bytes() == plain
+
+
+def keys_erase_one_customer(cluster):
+    point = start_encrypted(cluster)
+    cluster.check_refused("key create acme", "class define acme copies=2 --key acme")
+    cluster.run("key create acme")
+    cluster.check_refused("exists", "key create acme")
+    cluster.run("class define acme copies=2 --key acme")
+    shell("mkdir acme other", point)
+    cluster.run("class set /acme acme")
+    lengths = {"large": MIB, "small": 100}
+    for directory in "other", "acme":
+        for name, length in lengths.items():
+            write(point / directory / name, marked(length))
+    cluster.run("snapshot create /acme before")
+    cluster.check_refused("still get acme", "key destroy acme")
+    cluster.check_refused("has no version 1", "key destroy acme 1 --erase --yes")
+    cluster.run("key destroy acme --erase --yes")
+    write(point / "acme/new", marked(100))
+    fresh = cluster.mount("fresh")
+    for name, length in lengths.items():
+        assert (fresh / "other" / name).read_bytes() == marked(length)
+        for directory in "acme", "acme/.mooseng/snapshots/before":
+            try:
+                raise AssertionError((fresh / directory / name).read_bytes()[:100])
+            except OSError as error:
+                assert error.errno == errno.EIO, error
+    assert "erased with their key" in cluster.attempt("status").stdout
+    wait_until("a later small write reaches the chunk servers", lambda: keys(cluster)["versions"][-1]["used"]["bytes"])
+    assert (fresh / "acme/new").read_bytes() == marked(100)
+    cluster.run("snapshot rm /acme before")
+    cluster.check_all_returns()
+
+
+def keys_wait_for_the_master_key(cluster):
+    point, path = start_encrypted(cluster), cluster.root / "data/credentials/master.key"
+
+    def restart_with(text):
+        path.write_text(text)
+        for pid in run("pgrep", "-P", str(cluster.up.pid), "-f", " meta --data ").split():
+            os.kill(int(pid), signal.SIGKILL)
+
+    writer = Writer(lambda step: write(point / str(step), marked(3_000)))
+    writer.wait_for_progress(2)
+    right = path.read_text()
+    restart_with("0" * 64)
+    wait_until("`status` has the remedy", lambda: cluster.attempt("status").stdout.count("cannot open 1 key version") == 3)
+    time.sleep(10)
+    restart_with(right)
+    writer.wait_for_progress(2)
+    writer.finish()
+    assert all((cluster.point / str(step)).read_bytes() == marked(3_000) for step in range(writer.done))
+    assert not (found := files_with(MARKER, cluster.root / "data")), found
+
+
+def keys_of_a_new_host(cluster):
+    """`cluster init` encrypts from the start, and its data outlive the first master key."""
+    cluster.root = root = Path(cluster.enter_context(tempfile.TemporaryDirectory(dir="/var/tmp")))
+    cluster.tmpfs(root, 16_000)
+    os.environ["MOOSENG_CREDENTIALS"] = str(root / "etc/mooseng")
+    printed = cluster.run("cluster init --address 127.0.0.2 --root", root)
+    commands = [line.split()[1:] for line in printed.splitlines() if line.startswith(("  mooseng meta", "  mooseng chunk"))]
+    meta, _ = (cluster.spawn(*command) for command in commands)
+    wait_until("the disk has reported", lambda: "1 of 1 alive" in cluster.attempt("status").stdout)
+    cluster.run("class set / copies=1")
+    point, lengths = cluster.mount("m"), (100, 100_000, MIB)
+    for length in lengths:
+        write(point / str(length), marked(length))
+    cluster.run("backup", root / "old")
+    cluster.run("ca rotate --forget --yes")
+    assert len((root / "etc/mooseng/master.key").read_text().split()) == 1
+    cluster.check_refused("does not open", "backup --verify", root / "old")
+    meta.kill()
+    meta.wait()
+    cluster.spawn(*commands[0])
+    cluster.run("backup", root / "new")
+    cluster.run("backup --verify", root / "new")
+    fresh = cluster.mount("fresh")
+    assert all((fresh / str(length)).read_bytes() == marked(length) for length in lengths)
+    assert files_with("MSB1", root / "var"), "the store is elsewhere"
+    assert not (found := files_with(MARKER, root / "var", root / "old", root / "new")), found
+
+
+CASES = [keys_rotate_under_load, keys_follow_their_format, keys_erase_one_customer, keys_wait_for_the_master_key, keys_of_a_new_host]
