@@ -6,8 +6,10 @@
 //! A *tenure* lasts while a session has any delegation in a group. Its number is the log index at which it began.
 
 use crate::id::{GroupId, InodeId, Slot};
+use crate::key::{KeyVersion, WrappedKey};
 use crate::namespace::rules::permission::STICKY;
 use crate::namespace::{Attr, Caller, Op, Refusal};
+use crate::owner::OwnerFilter;
 use crate::time::WallTime;
 use crate::{fields, plant};
 use bytes::Bytes;
@@ -78,6 +80,8 @@ pub struct LocalAppend {
     pub bytes: Bytes,
     pub mtime: WallTime,
     pub clear_set_id: bool,
+    /// Only in the log: the leader has sealed the bytes.
+    pub key: Option<(KeyVersion, WrappedKey)>,
 }
 
 /// The result of a batch whose tenure was valid. All amounts are those left after it.
@@ -97,6 +101,8 @@ pub struct BatchAnswer {
     pub grants: Vec<DirectoryGrant>,
     pub budget: Budget,
     pub limits: BatchLimits,
+    /// The owners whose use no local change may raise. `None` if no owner has a quota.
+    pub near_limit: Option<OwnerFilter>,
     /// The time of the log entry.
     pub time: WallTime,
 }

@@ -4,6 +4,7 @@
 //! This crate does no I/O and reads no clock. The simulator and the daemons implement [`env::Env`], and the
 //! same logic runs on both.
 
+pub mod blocks;
 pub mod calendar;
 pub mod capability;
 pub mod checksum;
@@ -19,10 +20,13 @@ pub mod extent;
 pub mod history;
 pub mod id;
 pub mod identity;
+pub mod key;
+pub mod label;
 pub mod lease;
 pub mod level;
 pub mod limit;
 pub mod namespace;
+pub mod owner;
 pub mod parts_digest;
 pub mod placement;
 pub mod plant;

@@ -27,7 +27,7 @@ pub struct Limit {
     pub hard: Option<u64>,
 }
 
-/// What an operator sets on a directory.
+/// What an operator sets on a directory, a user or a group.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Default)]
 pub struct QuotaLimits {
     pub bytes: Limit,
@@ -48,7 +48,7 @@ impl QuotaLimits {
     }
 }
 
-/// A directory's limits, and the end of the grace period of each soft limit that is exceeded.
+/// The limits, and the end of the grace period of each soft limit that is exceeded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Quota {
     pub limits: QuotaLimits,

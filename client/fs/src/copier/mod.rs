@@ -81,7 +81,8 @@ impl Task {
     /// Does this error end the run? Others concern one file, and a repeat would not help.
     fn is_ended_by(self, error: &FsError) -> bool {
         match error {
-            FsError::Refused(Refusal::QuotaExceeded | Refusal::NoSpace | Refusal::ReadOnly) => true,
+            FsError::Refused(Refusal::QuotaExceeded | Refusal::OwnerQuotaExceeded) => true,
+            FsError::Refused(Refusal::NoSpace | Refusal::ReadOnly) => true,
             // In a snapshot, nothing vanishes alone.
             FsError::Refused(Refusal::Stale | Refusal::NotFound) => {
                 matches!(self, Self::Rollback | Self::Clone(View::Snapshot(_)))

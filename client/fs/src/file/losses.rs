@@ -6,14 +6,11 @@
 //! another one opens the file later to sync it.
 
 use super::error::FileError;
-use mooseng_core::namespace::Refusal;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Max losses to a quota that are kept apart.
 const OVER_QUOTA_MAX: usize = 16;
-
-const QUOTA_EXCEEDED: FileError = FileError::Refused(Refusal::QuotaExceeded);
 
 /// The losses of a file. Clones share them, so they outlive the open file.
 #[derive(Clone, Debug, Default)]
@@ -35,6 +32,7 @@ struct QuotaLoss {
     number: u64,
     /// The offset of the first lost byte.
     offset: u64,
+    error: FileError,
 }
 
 /// The numbers of the latest losses that the calls of one handle do not report.
@@ -55,11 +53,10 @@ impl LossLog {
 
     fn check_all(&self, seen: u64) -> Result<(), FileError> {
         self.check_fatal(seen)?;
-        if self.over_quota.back().is_some_and(|loss| loss.number > seen) {
-            Err(QUOTA_EXCEEDED)
-        } else {
-            Ok(())
-        }
+        self.over_quota
+            .back()
+            .filter(|loss| loss.number > seen)
+            .map_or(Ok(()), |loss| Err(loss.error.clone()))
     }
 }
 
@@ -72,11 +69,11 @@ impl Losses {
     pub(super) fn record(&self, error: FileError, offset: u64) {
         let log = &mut *self.log();
         log.count += 1;
-        if error != QUOTA_EXCEEDED {
+        if !matches!(error, FileError::Refused(refusal) if refusal.is_over_quota()) {
             log.fatal = Some((log.count, error));
             return;
         }
-        log.over_quota.push_back(QuotaLoss { number: log.count, offset });
+        log.over_quota.push_back(QuotaLoss { number: log.count, offset, error });
         if log.over_quota.len() > OVER_QUOTA_MAX {
             log.over_quota[1].offset = log.over_quota[1].offset.min(log.over_quota[0].offset);
             log.over_quota.pop_front();

@@ -651,7 +651,8 @@ impl FileState {
             Ok(None) => {}
             Err(
                 error @ (FileError::NoSpace { .. }
-                | FileError::Refused(Refusal::NotPermitted | Refusal::QuotaExceeded | Refusal::Exists)),
+                | FileError::Refused(Refusal::QuotaExceeded | Refusal::OwnerQuotaExceeded)
+                | FileError::Refused(Refusal::NotPermitted | Refusal::Exists)),
             ) if is_write_through => {
                 self.record_refusal(number, error.clone());
                 self.record_failure(number, error);

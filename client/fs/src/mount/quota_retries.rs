@@ -1,6 +1,7 @@
 //! Decides whether a change that a quota has refused is tried again. Pure.
 //!
-//! Bytes that another group has freed still count for a short time, and a refused write-back loses its data.
+//! Bytes that another group has freed still count for a short time, and a refused write-back loses its data. For its
+//! owner, a removed file also counts until the leader has collected it.
 
 use mooseng_core::id::Slot;
 use mooseng_core::namespace::{ContentChange, Op, Outcome, Refusal, Subject};
@@ -30,7 +31,7 @@ impl QuotaRetries {
         now: Instant,
     ) -> bool {
         match (outcome, op.shape().subject) {
-            (Err(Refusal::QuotaExceeded), _)
+            (Err(Refusal::QuotaExceeded | Refusal::OwnerQuotaExceeded), _)
                 if refused.is_some()
                     || self.gave_up.get(&op.slot()).is_none_or(|at| now >= *at + FINAL_FOR) =>
             {

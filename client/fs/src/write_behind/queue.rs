@@ -19,7 +19,9 @@ use mooseng_core::delegation::{
 };
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::rules::Prediction;
-use mooseng_core::namespace::{Attr, Caller, Op, Query};
+use mooseng_core::namespace::{Answer, Attr, Caller, Op, Query};
+use mooseng_core::owner::{MARGIN, Owner, OwnerFilter};
+use mooseng_core::plant;
 use mooseng_core::time::{Instant, WallTime};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -49,6 +51,7 @@ pub(crate) struct Queue {
     /// What the last answer has left, minus the cost of the queue.
     budget: Budget,
     pub(crate) limits: BatchLimits,
+    near_limit: Option<OwnerFilter>,
     /// The log index of the last answer, its time by the leader's clock, and its arrival.
     pub(crate) index: u64,
     leader_time: WallTime,
@@ -191,6 +194,21 @@ impl Queue {
         (self.limits.bytes_max as usize).saturating_sub(HEADER_BYTES)
     }
 
+    /// No quota refuses a local change, so the leader must decide these.
+    fn may_exceed_owner_quota(&self, action: &LocalAction, answer: &Answer) -> bool {
+        let (Some(near_limit), Answer::Attr(attr)) = (&self.near_limit, answer) else { return false };
+        let is_near = Owner::both(attr.uid, attr.gid).into_iter().any(|owner| near_limit.may_contain(owner));
+        let is_near = is_near && plant!("local-change-ignores-owner-quota", true, false);
+        match action {
+            LocalAction::Op { op: Op::SetAttr { change, .. }, .. } => {
+                let is_large = u128::from(attr.size) > MARGIN.bytes / QUEUED_MAX as u128;
+                change.uid.or(change.gid).is_some() && (is_near || is_large)
+            }
+            LocalAction::Op { created, .. } => created.is_some() && is_near,
+            LocalAction::Append(_) => is_near,
+        }
+    }
+
     /// Pays for a change and queues it. Returns its number. After an error, nothing has changed. `named` has the inodes
     /// that its names had before.
     pub(crate) fn push(
@@ -207,6 +225,7 @@ impl Queue {
         let orphans_open_file =
             prediction.attrs.iter().any(|attr| attr.links == 0 && self.is_unregistered(attr.inode));
         if orphans_open_file
+            || self.may_exceed_owner_quota(&change.action, &prediction.answer)
             || bytes > self.capacity()
             || !prediction.directories.iter().all(|directory| self.holds(*directory))
         {

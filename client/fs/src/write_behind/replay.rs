@@ -161,7 +161,7 @@ impl LateChange {
         let has_contents = terms.created.is_some() || self.appended.is_some();
         match outcome {
             Err(Refusal::Conflict) if terms.is_exclusive => Some(LateTerms { is_exclusive: false, ..terms }),
-            Err(Refusal::QuotaExceeded) if has_contents && !terms.uses_credit => {
+            Err(refusal) if refusal.is_over_quota() && has_contents && !terms.uses_credit => {
                 Some(LateTerms { uses_credit: true, ..terms })
             }
             _ => None,

@@ -6,6 +6,8 @@ use crate::groups::CALL_TIMEOUT;
 use futures::future::{join, join_all};
 use mooseng_core::env::{sleep, timeout};
 use mooseng_core::id::{GroupId, InodeId};
+use mooseng_core::owner::Owner;
+use mooseng_meta_state::owner_quota::{CapUpdate, ReportId};
 use mooseng_meta_state::quota::{BorderCommand, Claim, Delivery, Receipts};
 use mooseng_meta_state::{Field, State, fields};
 use mooseng_net::proto::groups::{BorderPage, GroupsClient};
@@ -30,6 +32,12 @@ pub(super) enum BorderMessage {
     /// Another claim needs the slot of a batch, so the receiver grants only what it has now. If that claim is for an
     /// ancestor, the receiver would otherwise wait for it in turn.
     DeliverAtOnce(Delivery),
+    /// The receiver logs these caps of owners, and reports what has changed since `known`.
+    Caps {
+        known: ReportId,
+        updates: Vec<CapUpdate>,
+    },
+    ListOwners(Owner),
 }
 
 fields!(enum BorderMessage {
@@ -37,6 +45,8 @@ fields!(enum BorderMessage {
     2 => Announce,
     3 => Vacate(directory),
     4 => DeliverAtOnce(delivery),
+    5 => Caps { known, updates },
+    6 => ListOwners(first),
 });
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
@@ -52,9 +62,16 @@ pub(super) enum RoundPhase {
 }
 
 pub(crate) async fn run(server: Arc<MetaServer>) {
+    let mut updates_caps = false;
     for round in 0.. {
         sleep(&server.env, PAUSE).await;
-        let Some(version) = server.copy_root().await.map(|(_, root)| root.quota_version()) else { continue };
+        let Some((_, root)) = server.copy_root().await else { continue };
+        if root.has_had_owner_quotas() && !updates_caps {
+            updates_caps = true;
+            server.env.spawn("caps updated", super::owners::run(server.clone()));
+        }
+        let version = root.quota_version();
+        drop(root);
         server.start_rounds(round, version).await;
     }
 }
@@ -166,6 +183,14 @@ impl MetaServer {
         receiver: GroupId,
         message: BorderMessage,
     ) -> Option<Receipts> {
+        self.ask_leader_for(receiver, message).await
+    }
+
+    pub(super) async fn ask_leader_for<T: Field>(
+        self: &Arc<Self>,
+        receiver: GroupId,
+        message: BorderMessage,
+    ) -> Option<T> {
         let request = &BorderPage {
             generation: self.known_groups.generation(),
             receiver: receiver.0,
@@ -186,11 +211,12 @@ impl MetaServer {
                 timeout(&self.env, CALL_TIMEOUT, Box::pin(self.answer_borders(request))).await.ok()?.ok()?
             }
         };
-        Receipts::from_bytes(&reply.body).ok()
+        T::from_bytes(&reply.body).ok()
     }
 
     pub(crate) async fn answer_borders(self: &Arc<Self>, request: &BorderPage) -> Result<BorderPage, Status> {
         let group = GroupId(request.receiver);
+        let page = |body| BorderPage { body, ..BorderPage::default() };
         let mut receipts = Receipts::default();
         let message = BorderMessage::from_bytes(&request.body);
         let may_wait = matches!(message, Ok(BorderMessage::Deliver(_)));
@@ -210,8 +236,12 @@ impl MetaServer {
                 let state = self.led_state(group).await?;
                 self.tables(group).claims().vacate(&self.env, &state, directory);
             }
+            Ok(BorderMessage::Caps { known, updates }) => {
+                return self.exchange_caps(group, known, updates).await.map(page);
+            }
+            Ok(BorderMessage::ListOwners(first)) => return self.owner_page(group, first).await.map(page),
             Err(field) => return Err(Status::new(Code::Invalid, format!("body: malformed {field}"))),
         }
-        Ok(BorderPage { body: receipts.to_bytes(), ..BorderPage::default() })
+        Ok(page(receipts.to_bytes()))
     }
 }

@@ -2,3 +2,4 @@
 
 pub(crate) mod allowances;
 pub(crate) mod borders;
+mod owners;

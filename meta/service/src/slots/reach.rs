@@ -31,6 +31,7 @@ pub(super) fn may_reach(state: &State, kind: &CommandKind, slots: &SlotSet) -> b
             | GroupCommand::Resolve(_)
             | GroupCommand::Forget { .. }
             | GroupCommand::Borders(_)
+            | GroupCommand::Owners(_)
             | GroupCommand::Slots(_),
         ) => false,
         // Background work and the commands of operators.

@@ -12,6 +12,7 @@ pub use super::relink::Relinked;
 use super::snapshots::{Coverage, reconcile};
 use super::{generation, relink};
 use crate::command::SlotCommand;
+use crate::owner_quota::renew_caps;
 use crate::quota::count_again;
 use crate::slots::steps;
 use crate::snapshots::SnapshotRecord;
@@ -100,7 +101,9 @@ pub fn regroup(mut copies: Vec<GroupCopy>, groups: Option<u16>, now: WallTime) -
     let relinked =
         plant!("recovery-trusts-its-copies", relink::relink(&mut states, now)?, Relinked::default());
     count_again(&mut states);
+    renew_caps(&mut states);
     recount_loans(&mut states);
+    crate::keys::number_lost_versions(&mut states);
     for state in &mut states {
         state.end_saving();
         if let Some((index, time)) = backup {

@@ -90,6 +90,7 @@ pub fn defects(state: &State) -> Vec<Defect> {
     defects.add(None, state.check_undo());
     defects.add(None, state.check_volumes());
     defects.add(None, state.check_delegations());
+    defects.add(None, state.check_owner_sums());
     // Any other defect of the tree would show here again.
     if defects.0.is_empty() {
         defects.add(None, state.check_totals());

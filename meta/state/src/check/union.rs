@@ -2,7 +2,7 @@
 
 use super::{Defects, check_namespace};
 use crate::store::by_slot::{BySlot, SlotKey};
-use crate::{State, StateRecord, StateTable};
+use crate::{Inode, State, StateRecord, StateTable};
 
 /// Joins the inodes, entries, orphans, symlink targets and ACLs of all groups, and checks that they form one tree
 /// with correct link counts. Committed transactions count as resolved.
@@ -16,7 +16,11 @@ pub fn union(states: &[&State]) -> Result<State, String> {
         for (intent, commit) in states.iter().flat_map(|coordinator| coordinator.commit_records()) {
             state.resolve(intent, Some(commit));
         }
-        join(union.inodes.untracked(), &state.inodes)?;
+        for (id, inode) in state.inodes.iter() {
+            if union.inodes.insert(*id, inode.clone()).is_some() {
+                return Err(format!("two groups have {id:?} in table {}", Inode::TABLE));
+            }
+        }
         join(union.entries.untracked(), &state.entries)?;
         join(&mut union.counters, &state.counters)?;
         join(&mut union.orphans, &state.orphans)?;

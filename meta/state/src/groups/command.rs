@@ -47,6 +47,7 @@ pub enum GroupCommand {
     Close,
     /// Carries totals and allowances between groups.
     Borders(crate::quota::BorderCommand),
+    Owners(crate::owner_quota::OwnerCommand),
     Prepare(Prepare),
     Resolve(Resolution),
     /// Ends the loans that a group has returned, unless they were reserved or renewed since.
@@ -125,6 +126,7 @@ fields!(enum GroupCommand {
     40 => Layout(command),
     188 => Close,
     6 => Borders(command),
+    236 => Owners(command),
     7 => Barrier { backup },
     8 => EndBackups(held),
     3 => Prepare(prepare),

@@ -59,6 +59,9 @@ pub(super) fn apply(
             // Only the groups that the export has used have a copy.
             let _ = state.revoke_export(PrincipalId(*principal));
         }
+        GroupCommand::Owners(command) => {
+            return state.apply_owners(command).map_or_else(Reply::Refused, |()| Reply::Done);
+        }
         GroupCommand::Layout(command) => {
             return state.apply_layout(command).map_or_else(Reply::Refused, |()| Reply::Done);
         }
@@ -126,11 +129,14 @@ pub(super) fn mutate(
     let ctx = ApplyContext { new_inode: created, ..*ctx };
     let payment = plan.late.and_then(|late| state.late_payment(request.session, &late, op));
     state.is_prepaid = payment.is_some();
+    // The quota of its owner would keep a file even from lost+found.
+    state.spares_owners = plan.late.is_some() && state.forced_owners(request.session).is_none();
     let reply = match op.inodes()[0].and_then(InodeId::volume) {
         Some(volume) => volumes::mutate(state, volume, request, &ctx, op, plan),
         None => mutate_planned(state, (index, term), request, &ctx, (op, plan), is_new),
     };
     state.is_prepaid = false;
+    state.spares_owners = false;
     if is_new && matches!(reply, Reply::Outcome { outcome: Ok(_), .. }) {
         state.record_removed_name(op, plan.late.map(|late| late.tenure));
         if let Some(payment) = &payment {

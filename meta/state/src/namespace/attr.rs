@@ -23,6 +23,7 @@ pub(crate) fn set(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, cha
     }
     permission::may_change(ctx.caller, record, change)?;
     let mode = effects::changed_mode(ctx.caller, record.rights(), change);
+    state.check_owners_of_change(inode, change, ctx.time)?;
     if let Some(size) = change.size {
         state.check_size(inode, size, ctx.time)?;
         if ctx.data == DataMode::Direct {

@@ -25,6 +25,9 @@ impl State {
             Some(created) if created.id == inode => Some(Amount::of(&created.inode)),
             _ => holder(inode)?.1.weight,
         };
+        if let Some(created) = &change.created {
+            self.check_owners_of_new(created.id, &created.inode, time)?;
+        }
         let names = change.names();
         if plant!("link-ignores-quota", true, change.created.is_some() || names.len() > 1) {
             self.check_names(&names, known_weight, time)?;

@@ -75,6 +75,7 @@ pub(crate) fn unnamed(
     let default_acl = inherit(state, ctx, parent, directory, &mut inode, umasked);
     // Such files never change their directory, so the changes of the whole group count.
     let id = state.next_file_id(ctx.region, parent, state.applied()).ok_or(Refusal::NoSpace)?;
+    state.check_owners_of_new(id, &inode, ctx.time)?;
     state.reserve_id(id);
     inherited_acls(id, &inode, default_acl).iter().for_each(|acl| state.acls.insert_keyed(acl));
     let attr = inode.attr(id);

@@ -7,6 +7,7 @@ pub(crate) mod create;
 pub(crate) mod entry;
 pub(crate) mod flags;
 pub(crate) mod inode;
+pub(crate) mod inode_table;
 mod link;
 pub(crate) mod orphan;
 pub(crate) mod plan;

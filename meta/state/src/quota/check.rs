@@ -170,7 +170,8 @@ impl State {
         self.check_quota_caches()?;
         let running = |quota: &Quota| [quota.bytes_grace_end.is_some(), quota.inodes_grace_end.is_some()];
         for (&directory, quota) in self.quotas.iter().filter(|(at, _)| !self.is_border(**at)) {
-            if running(quota) != running(&with_use(*quota, self.use_of(directory), WallTime(0))) {
+            let used = self.use_of(directory).used().limited();
+            if running(quota) != running(&with_use(*quota, used, WallTime(0))) {
                 return Err(format!("the grace periods of {directory} do not match its totals"));
             }
         }

@@ -22,9 +22,9 @@ pub use allowance::{Claim, Restrictions, Shortage};
 pub use border::{BorderCommand, Delivery, Receipts};
 pub use check::{TotalsCheck, check_sums, count_again};
 
+use crate::State;
 use crate::namespace::inode::take_id;
 use crate::store::record::{Reader, Sink, StateRecord};
-use crate::{Amount, State};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Limit, Quota, QuotaLimits};
 use mooseng_core::time::WallTime;
@@ -37,13 +37,13 @@ fn grace_end(limit: Limit, used: i128, running: Option<WallTime>, new: WallTime)
 }
 
 /// The quota as it is with this use at `time`.
-fn with_use(quota: Quota, used: Amount, time: WallTime) -> Quota {
+pub(crate) fn with_use(quota: Quota, [bytes, inodes]: [i128; 2], time: WallTime) -> Quota {
     let Quota { limits, bytes_grace_end, inodes_grace_end } = quota;
     let new = WallTime(time.0.saturating_add(i64::from(limits.grace_seconds) * 1_000_000_000));
     Quota {
         limits,
-        bytes_grace_end: grace_end(limits.bytes, used.bytes, bytes_grace_end, new),
-        inodes_grace_end: grace_end(limits.inodes, used.used().inodes.into(), inodes_grace_end, new),
+        bytes_grace_end: grace_end(limits.bytes, bytes, bytes_grace_end, new),
+        inodes_grace_end: grace_end(limits.inodes, inodes, inodes_grace_end, new),
     }
 }
 
@@ -86,7 +86,7 @@ impl State {
                 continue;
             }
             self.cache_use([directory]);
-            let updated = with_use(quota, self.use_of(directory), time);
+            let updated = with_use(quota, self.use_of(directory).used().limited(), time);
             if updated != quota {
                 probe!("a grace period starts or ends");
                 self.quotas.insert(directory, updated);

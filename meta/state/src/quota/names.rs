@@ -61,7 +61,7 @@ impl State {
             before = record.size();
             change(record);
         });
-        let record = changed?.clone();
+        let record = changed?;
         if record.size() != before {
             let growth = i128::from(record.size()) - i128::from(before);
             self.charge_growth(inode, growth);

@@ -7,6 +7,7 @@ use crate::store::by_slot::Partitioned;
 use crate::store::summary::Summary;
 use crate::{INLINE_RECORD_BYTES, SliceMark, SlotRecords, State, volumes};
 use mooseng_core::id::{SessionId, Slot};
+use mooseng_core::owner::OwnerUse;
 use mooseng_core::plant;
 use std::collections::BTreeSet;
 
@@ -53,7 +54,10 @@ impl State {
             self.pending_of.remove(&(pending.session, *slice));
         }
         let mut records = SlotRecords::default();
-        slots.iter().for_each(|slot| self.swap_slot(*slot, &mut records));
+        for slot in slots {
+            self.swap_slot(*slot, &mut records);
+            self.shift_caps(&records.owner_sums.clone_of(*slot), OwnerUse::saturating_add);
+        }
         records
     }
 
@@ -61,7 +65,9 @@ impl State {
     pub(crate) fn put_slots(&mut self, slots: &SlotSet, records: &mut SlotRecords) {
         plant!("slot-arrives-without-its-usage", (), records.usage = Default::default());
         for slot in slots {
+            let owner_sums = records.owner_sums.clone_of(*slot);
             self.swap_slot(*slot, records);
+            self.shift_caps(&owner_sums, OwnerUse::saturating_sub);
             self.note_arrival(*slot);
             for (server, _) in self.part_totals.by_slot().clone_of(*slot).iter() {
                 self.note_new_part(*server);

@@ -1,8 +1,8 @@
 //! Generates [`crate::SlotRecords`], with all code that must cover every table and index of a slot.
 
 macro_rules! slot_records {
-    (tables { $($table:ident: $table_type:ty,)* } indexes { $($index:ident: $index_type:ty,)* }) => {
-        slot_records!(@fields $($table: $table_type,)* $($index: $index_type,)*);
+    (tables { $($table:ident: $table_type:ty,)* } indexes { $($indexes:tt)* }) => {
+        slot_records!(@fields $($table: $table_type,)* $($indexes)*);
 
         impl State {
             /// The number of records in all slots of this group.
@@ -16,7 +16,7 @@ macro_rules! slot_records {
             }
         }
     };
-    (@fields $($field:ident: $type:ty,)*) => {
+    (@fields $($field:ident $(in $parent:ident)?: $type:ty,)*) => {
         /// The tables and indexes of some slots, outside any group. They are cloned in constant time.
         #[derive(Clone, Default)]
         pub struct SlotRecords {
@@ -49,18 +49,18 @@ macro_rules! slot_records {
         impl State {
             /// Estimates the bytes of memory of one slot, in constant time.
             pub fn slot_memory(&self, slot: Slot) -> u64 {
-                (0 $(+ self.$field.by_slot().summary_of(slot).bytes)*) as u64
+                (0 $(+ self$(.$parent)?.$field.by_slot().summary_of(slot).bytes)*) as u64
             }
 
             /// Like [`Self::slot_memory`], for all slots and the staged records.
             pub fn memory(&self) -> u64 {
-                (self.staged.summary().bytes $(+ self.$field.by_slot().summary().bytes)*) as u64
+                (self.staged.summary().bytes $(+ self$(.$parent)?.$field.by_slot().summary().bytes)*) as u64
             }
 
             /// The slots that are not empty.
             pub fn used_slots(&self) -> SlotSet {
                 let mut slots = SlotSet::new();
-                $(slots.extend(self.$field.by_slot().partitions().map(|(slot, _)| slot));)*
+                $(slots.extend(self$(.$parent)?.$field.by_slot().partitions().map(|(slot, _)| slot));)*
                 slots
             }
 
@@ -68,15 +68,17 @@ macro_rules! slot_records {
             pub fn slot_records(&self, slots: &SlotSet) -> SlotRecords {
                 let mut records = SlotRecords::default();
                 for slot in slots {
-                    $(records.$field.replace(*slot, self.$field.by_slot().clone_of(*slot));)*
+                    $(records.$field.replace(*slot, self$(.$parent)?.$field.by_slot().clone_of(*slot));)*
                 }
                 records
             }
 
             /// Exchanges a slot with that of `records`. The caller corrects what relates the slot to others.
             pub(crate) fn swap_slot(&mut self, slot: Slot, records: &mut SlotRecords) {
-                $(if records.$field.partition(slot).or(self.$field.by_slot().partition(slot)).is_some() {
-                    records.$field.edit(slot, |outside| *outside = self.$field.replace(slot, std::mem::take(outside)));
+                $(if records.$field.partition(slot).or(self$(.$parent)?.$field.by_slot().partition(slot)).is_some() {
+                    records.$field.edit(slot, |outside| {
+                        *outside = self$(.$parent)?.$field.replace(slot, std::mem::take(outside));
+                    });
                 })*
             }
         }

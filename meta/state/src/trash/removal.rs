@@ -138,7 +138,7 @@ impl State {
         probe!("a closed file stays in the trash");
         self.forget_orphan(file);
         self.forget_locks(file);
-        let bytes = self.inodes.change(&file, Inode::hide).map(Inode::covered);
+        let bytes = self.inodes.change(&file, Inode::hide).map(|record| record.covered());
         self.count_hidden(file, bytes);
         true
     }

@@ -94,6 +94,7 @@ impl Holder {
             }],
             budget: BUDGET_MAX,
             limits: BatchLimits { bytes_max: BATCH_BYTES_MAX, links_max: 10, inline_copies: 3 },
+            near_limit: None,
             time: WallTime(9),
         });
         let inodes: Vec<InodeId> = attrs.iter().map(|attr| attr.inode).collect();

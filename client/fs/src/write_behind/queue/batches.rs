@@ -241,6 +241,7 @@ impl Queue {
             self.limits = answer.limits;
         }
         self.tenure = answer.tenure;
+        self.near_limit.clone_from(&answer.near_limit);
         self.index = index;
         self.leader_time = answer.time;
         self.answered_at = now;

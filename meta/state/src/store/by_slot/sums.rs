@@ -36,6 +36,10 @@ impl<K: Ord + Copy, V: Summand> SlotSums<K, V> {
         self.totals.iter()
     }
 
+    pub(crate) fn totals_from(&self, first: K) -> impl Iterator<Item = (&K, &V)> {
+        self.totals.iter_from(&first)
+    }
+
     pub(crate) fn first_key_from(&self, key: &K) -> Option<K> {
         self.totals.first_from(key).map(|(key, _)| *key)
     }
