@@ -50,7 +50,7 @@ fn refused(refusal: Refusal) -> Errno {
         Refusal::TooManyLocks => Errno::ENOLCK,
         Refusal::Deadlock => Errno::EDEADLK,
         Refusal::ReadOnly => Errno::EROFS,
-        Refusal::QuotaExceeded => Errno::EDQUOT,
+        Refusal::QuotaExceeded | Refusal::OwnerQuotaExceeded => Errno::EDQUOT,
         Refusal::LocksLost => Errno::EIO,
         Refusal::CrossesVolumes => Errno::EXDEV,
         Refusal::VolumeRoot => Errno::EBUSY,

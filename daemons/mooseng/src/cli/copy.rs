@@ -69,7 +69,7 @@ fn judge(base: &Path, report: Report) -> Result<Report, CliError> {
     }
     if let Some(failure) = &report.fatal {
         let remedy = match failure.error {
-            FsError::Refused(Refusal::QuotaExceeded) => {
+            FsError::Refused(Refusal::QuotaExceeded | Refusal::OwnerQuotaExceeded) => {
                 "raise the quota or remove files, and repeat the command"
             }
             FsError::Refused(Refusal::NoSpace) => "free some, and repeat the command",

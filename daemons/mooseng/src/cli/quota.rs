@@ -1,4 +1,6 @@
-//! `mooseng quota`: sets, shows, lists and removes the quotas of directories.
+//! `mooseng quota`: sets, shows, lists and removes the quotas of directories, users and groups.
+
+mod names;
 
 use super::client::{parse_subcommand, with_subcommands};
 use super::failure::CliError;
@@ -7,13 +9,18 @@ use super::ns::{Namespace, with_namespace};
 use super::output::{human_size, or_dash, print_line, table};
 use crate::settings::{ByteSize, FromText};
 use clap::{ArgMatches, Args, Command, Subcommand};
+use mooseng_admin::owners::{self, GROUPS, USERS};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Limit, Op, Quota, QuotaLimits, Refusal, Totals};
+use mooseng_core::namespace::{Limit, Op, Quota, QuotaLimits, Refusal};
+use mooseng_core::owner::{Owner, OwnerReport};
 use mooseng_core::time::WallTime;
 use mooseng_machine::calendar::utc;
+use mooseng_machine::stderr;
 use mooseng_net::proto::admin::ListQuotasRequest;
+use names::Names;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 /// Seven days, as on Linux.
@@ -21,35 +28,59 @@ const GRACE_SECONDS: u32 = 7 * 86_400;
 
 #[derive(Subcommand)]
 enum QuotaCommand {
-    /// Limit the bytes or inodes below a directory; limits that are not named stay as they are
+    /// Limit the bytes or inodes of a directory tree, user or group; limits that are not named stay as they are
     Set {
-        /// The directory
-        path: NsPath,
+        #[command(flatten)]
+        subject: SubjectOptions,
         #[command(flatten)]
         change: LimitsChange,
         /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// Show the limits of a directory, and its use
+    /// Show the limits of a directory, user or group, and its use
     Get {
-        /// The directory
-        path: NsPath,
+        #[command(flatten)]
+        subject: SubjectOptions,
         /// Print JSON
         #[arg(long)]
         json: bool,
     },
     /// List all directories that have a quota
     Ls {
+        /// List the users that have files or a quota instead
+        #[arg(long)]
+        users: bool,
+        /// The same for groups
+        #[arg(long)]
+        groups: bool,
         /// Print JSON
         #[arg(long)]
         json: bool,
     },
-    /// Remove all limits of a directory
+    /// Remove all limits of a directory, user or group
     Rm {
-        /// The directory
-        path: NsPath,
+        #[command(flatten)]
+        subject: SubjectOptions,
     },
+}
+
+#[derive(Args)]
+#[group(required = true, multiple = false)]
+struct SubjectOptions {
+    /// The directory
+    path: Option<NsPath>,
+    /// The user, by ID or by a name that this computer knows
+    #[arg(long, value_parser = names::user)]
+    user: Option<Owner>,
+    /// The group, likewise
+    #[arg(long, value_parser = names::group)]
+    group: Option<Owner>,
+}
+
+enum Subject {
+    Directory(InodeId, NsPath),
+    Owner(Owner),
 }
 
 #[derive(Args)]
@@ -108,7 +139,10 @@ impl LimitsChange {
 }
 
 pub(super) fn command() -> Command {
-    with_subcommands::<QuotaCommand>("quota", "Set, show, list or remove the quotas of directories")
+    with_subcommands::<QuotaCommand>(
+        "quota",
+        "Set, show, list or remove the quotas of directories, users and groups",
+    )
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
@@ -117,48 +151,108 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
 }
 
 async fn execute(namespace: &Namespace, subcommand: QuotaCommand) -> Result<(), CliError> {
-    let (path, change, json) = match subcommand {
-        QuotaCommand::Set { path, change, json } => (path, Some(change), json),
-        QuotaCommand::Get { path, json } => (path, None, json),
-        QuotaCommand::Rm { path } => {
-            return set(namespace, &path, namespace.find(&path).await?.inode, QuotaLimits::default()).await;
+    let (subject, change, json) = match subcommand {
+        QuotaCommand::Set { subject, change, json } => (subject, Some(change), json),
+        QuotaCommand::Get { subject, json } => (subject, None, json),
+        QuotaCommand::Rm { subject } => {
+            return subject.find(namespace).await?.set(namespace, QuotaLimits::default()).await;
         }
-        QuotaCommand::Ls { json } => {
-            let all = list(namespace).await?;
+        QuotaCommand::Ls { users, groups, json } => {
+            let (title, all) = match (users, groups) {
+                (false, false) => ("PATH", list(namespace).await?),
+                (true, false) => ("OWNER", list_owners(namespace, USERS).await?),
+                (false, true) => ("OWNER", list_owners(namespace, GROUPS).await?),
+                (true, true) => ("OWNER", list_owners(namespace, *USERS.start()..=*GROUPS.end()).await?),
+            };
             return if json {
                 print_line(Value::from_iter(all.iter().map(Report::json)))
             } else {
-                print(&all)
+                print(title, &all)
             };
         }
     };
-    let directory = namespace.find(&path).await?.inode;
+    let subject = subject.find(namespace).await?;
     if let Some(change) = change {
-        let limits = change.applied_to(namespace.usage(&path, directory).await?.1);
+        let old = subject.report(namespace).await?;
+        let limits = change.applied_to(old.quota);
         if change.grace.is_some() && limits.is_unlimited() {
             return Err(CliError::Other(format!(
-                "grace: {path} would have no limit; add --soft-bytes or --soft-inodes"
+                "grace: {} would have no limit; add --soft-bytes or --soft-inodes",
+                old.title()
             )));
         }
-        set(namespace, &path, directory, limits).await?;
+        subject.set(namespace, limits).await?;
     }
-    let (totals, quota) = namespace.usage(&path, directory).await?;
-    let report = Report { path: path.to_string(), totals, quota };
-    if json { print_line(report.json()) } else { print(&[report]) }
+    let report = subject.report(namespace).await?;
+    let title = if report.owner.is_some() { "OWNER" } else { "PATH" };
+    if json { print_line(report.json()) } else { print(title, &[report]) }
 }
 
-async fn set(
-    namespace: &Namespace,
-    path: &NsPath,
-    directory: InodeId,
-    limits: QuotaLimits,
-) -> Result<(), CliError> {
-    namespace.change(path, Op::SetQuota { directory, limits }).await.map_err(|error| match error {
-        CliError::Refused { refusal: Refusal::Invalid, .. } => {
-            CliError::Other(format!("{path}: a soft limit is above its hard limit; change one of them"))
+impl SubjectOptions {
+    async fn find(self, namespace: &Namespace) -> Result<Subject, CliError> {
+        if let Some(owner) = self.user.or(self.group) {
+            return Ok(Subject::Owner(owner));
         }
-        other => other,
-    })
+        let path =
+            self.path.ok_or_else(|| CliError::Other("name a directory, --user or --group".to_owned()))?;
+        Ok(Subject::Directory(namespace.find(&path).await?.inode, path))
+    }
+}
+
+impl Subject {
+    async fn report(&self, namespace: &Namespace) -> Result<Report, CliError> {
+        match *self {
+            Self::Directory(directory, ref path) => {
+                let (totals, quota) = namespace.usage(path, directory).await?;
+                Ok(Report {
+                    owner: None,
+                    name: path.to_string(),
+                    bytes: totals.bytes,
+                    inodes: totals.inodes(),
+                    quota,
+                })
+            }
+            Self::Owner(owner) => {
+                let unused = || Report {
+                    owner: Some(owner),
+                    name: Names::of([owner]).get(owner),
+                    ..Report::default()
+                };
+                Ok(list_owners(namespace, owner..=owner).await?.pop().unwrap_or_else(unused))
+            }
+        }
+    }
+
+    async fn set(&self, namespace: &Namespace, limits: QuotaLimits) -> Result<(), CliError> {
+        let (directory, path) = match self {
+            Self::Directory(directory, path) => (*directory, path),
+            Self::Owner(owner) => return Ok(owners::set(namespace.leader().route(), *owner, limits).await?),
+        };
+        namespace.change(path, Op::SetQuota { directory, limits }).await.map_err(|error| match error {
+            CliError::Refused { refusal: Refusal::Invalid, .. } => {
+                CliError::Other(format!("{path}: a soft limit is above its hard limit; change one of them"))
+            }
+            other => other,
+        })
+    }
+}
+
+async fn list_owners(namespace: &Namespace, range: RangeInclusive<Owner>) -> Result<Vec<Report>, CliError> {
+    let list = owners::list(namespace.leader().route(), range, usize::MAX).await?;
+    if list.is_partial {
+        stderr::log(
+            "warning: a metadata group does not answer, so the use may be too low; see `mooseng status`",
+        );
+    }
+    let names = Names::of(list.owners.iter().map(|report| report.owner));
+    let report = |OwnerReport { owner, bytes, inodes, quota }| Report {
+        owner: Some(owner),
+        name: names.get(owner),
+        bytes,
+        inodes,
+        quota,
+    };
+    Ok(list.owners.into_iter().map(report).collect())
 }
 
 /// All quotas, sorted by path. Skips directories that are removed meanwhile.
@@ -172,8 +266,7 @@ async fn list(namespace: &Namespace) -> Result<Vec<Report>, CliError> {
         for directory in page.directories.into_iter().filter_map(InodeId::from_raw) {
             let report = async {
                 let path = namespace.path_of(directory, &mut names).await?;
-                let (totals, quota) = namespace.usage(&path, directory).await?;
-                Ok::<_, CliError>(Report { path: path.to_string(), totals, quota })
+                Subject::Directory(directory, path).report(namespace).await
             };
             match report.await {
                 Err(CliError::Refused { refusal: Refusal::Stale, .. }) => {}
@@ -181,24 +274,29 @@ async fn list(namespace: &Namespace) -> Result<Vec<Report>, CliError> {
             }
         }
     }
-    reports.sort_by(|one, other| one.path.cmp(&other.path));
+    reports.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(reports)
 }
 
+#[derive(Default)]
 struct Report {
-    path: String,
-    totals: Totals,
+    owner: Option<Owner>,
+    /// That of the owner, or else a path.
+    name: String,
+    bytes: u64,
+    inodes: u64,
     quota: Option<Quota>,
 }
 
 impl Report {
+    fn title(&self) -> String {
+        self.owner.map_or_else(|| self.name.clone(), |owner| format!("{} {}", owner.kind(), self.name))
+    }
+
     /// The use, the limits and the end of the grace period: of bytes, and of inodes.
     fn resources(&self) -> [(u64, Limit, Option<WallTime>); 2] {
         let Quota { limits, bytes_grace_end, inodes_grace_end } = self.quota.unwrap_or_default();
-        [
-            (self.totals.bytes, limits.bytes, bytes_grace_end),
-            (self.totals.inodes(), limits.inodes, inodes_grace_end),
-        ]
+        [(self.bytes, limits.bytes, bytes_grace_end), (self.inodes, limits.inodes, inodes_grace_end)]
     }
 
     fn json(&self) -> Value {
@@ -206,13 +304,18 @@ impl Report {
             json!({ "used": used, "soft": soft, "hard": hard, "grace_end": grace_end.map(utc) })
         });
         let grace_seconds = self.quota.map(|quota| quota.limits.grace_seconds);
-        json!({ "path": self.path, "bytes": bytes, "inodes": inodes, "grace_seconds": grace_seconds })
+        let mut report = json!({ "bytes": bytes, "inodes": inodes, "grace_seconds": grace_seconds });
+        report[self.owner.map_or("path", Owner::kind)] = self.name.as_str().into();
+        if let Some(owner) = self.owner {
+            report["id"] = owner.id().into();
+        }
+        report
     }
 
     fn row(&self) -> [String; 8] {
         let [(bytes, bytes_limit, bytes_end), (inodes, inodes_limit, inodes_end)] = self.resources();
         [
-            self.path.clone(),
+            self.title(),
             human_size(bytes),
             or_dash(bytes_limit.soft.map(human_size)),
             or_dash(bytes_limit.hard.map(human_size)),
@@ -224,7 +327,7 @@ impl Report {
     }
 }
 
-fn print(reports: &[Report]) -> Result<(), CliError> {
-    let header = ["PATH", "SIZE", "SOFT", "HARD", "INODES", "SOFT", "HARD", "GRACE ENDS"];
+fn print(title: &str, reports: &[Report]) -> Result<(), CliError> {
+    let header = [title, "SIZE", "SOFT", "HARD", "INODES", "SOFT", "HARD", "GRACE ENDS"];
     table(header, reports.iter().map(Report::row)).iter().try_for_each(print_line)
 }
