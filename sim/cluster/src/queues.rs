@@ -8,6 +8,7 @@ use mooseng_core::visits::uncounted;
 use mooseng_meta_state::State;
 use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_sim_machine::lock;
+use mooseng_sim_oracle::owner_quotas::AppliedCommand;
 use mooseng_sim_oracle::queues::{Judged, Property, QueueOracles, States, Surroundings};
 use std::sync::Arc;
 
@@ -64,6 +65,11 @@ impl RunRecord {
             lock(&self.queues).on_transition(kind, before, after);
         }
         self.check_queues(|oracles, states| oracles.on_command(after.group(), kind, states));
+        let at = self.now();
+        self.check_queues(|oracles, states| {
+            let command = AppliedCommand { kind, reply, state: after, at, is_calm: !oracles.has_had_fault() };
+            lock(&self.owner_quotas).on_command(command, states)
+        });
     }
 
     pub(crate) fn with_queues<T>(&self, work: impl FnOnce(&mut QueueOracles, &States) -> T) -> T {

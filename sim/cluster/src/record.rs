@@ -5,6 +5,7 @@ use super::audit::Audits;
 use super::client::ending;
 use mooseng_client::{Answered, ClientError};
 use mooseng_core::id::{GroupId, InodeId, ServerId, SessionId};
+use mooseng_core::key::KeyVersion;
 use mooseng_core::namespace::{Caller, FileLock, Refusal};
 use mooseng_core::time::Instant;
 use mooseng_meta_state::State;
@@ -13,6 +14,7 @@ use mooseng_sim_machine::{Control, lock};
 use mooseng_sim_model::contents::{ChangeId, ContentModel, DataChange, Tick};
 use mooseng_sim_oracle::history::{CallInput, Ending, RequestId};
 use mooseng_sim_oracle::operators::OperatorFact;
+use mooseng_sim_oracle::owner_quotas::OwnerQuotas;
 use mooseng_sim_oracle::queues::QueueOracles;
 use mooseng_sim_oracle::{Fact, Judge, Promise, Violation};
 use mooseng_sim_plan::NodeName;
@@ -28,10 +30,13 @@ pub(super) struct RunRecord {
     /// The last index that the leader of each group has applied. With a slow disk, it lags behind its followers.
     pub(super) served: Mutex<BTreeMap<GroupId, u64>>,
     pub(super) queues: Mutex<QueueOracles>,
+    pub(super) owner_quotas: Mutex<OwnerQuotas>,
     /// The records of the regions from the second on.
     pub(super) regions: Mutex<Vec<Arc<Self>>>,
     /// The leaders purge all trash, for the checks at rest.
     pub(super) empties_trash: AtomicBool,
+    /// The key version whose files the operator has erased.
+    pub(super) erased_key: Mutex<Option<KeyVersion>>,
     inner: Mutex<RecordState>,
     /// Wakes the run loop after a violation or a change to the fault schedule.
     wakeup: AtomicBool,
@@ -80,8 +85,10 @@ impl RunRecord {
             audits,
             states: Mutex::default(),
             empties_trash: AtomicBool::new(false),
+            erased_key: Mutex::default(),
             served: Mutex::default(),
             queues: Mutex::default(),
+            owner_quotas: Mutex::default(),
             regions: Mutex::default(),
             inner: Mutex::new(inner),
             wakeup,

@@ -12,6 +12,7 @@
 
 mod forger;
 mod operator;
+mod owner_quota;
 mod reads;
 mod setup;
 mod user;
@@ -24,6 +25,7 @@ use mooseng_core::id::InodeId;
 use mooseng_core::random::{self, Rng};
 use mooseng_meta_state::{State, check};
 use mooseng_sim_machine::{Fault, lock};
+use mooseng_sim_oracle::owner_quotas::check_caps;
 use mooseng_sim_oracle::queues::{DELEGATIONS, LOSSES};
 use setup::{Layout, Variant};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -32,6 +34,8 @@ use std::time::Duration;
 
 /// Limit for steps that wait for a calm cluster.
 const STEP_MAX: Duration = Duration::from_secs(60);
+/// Shorter than the period in which the leader corrects all caps, which could hide a missed update.
+const CAPS_MAX: Duration = Duration::from_secs(10);
 
 /// Positions among the client machines.
 const OPERATOR: usize = 0;
@@ -50,6 +54,7 @@ struct Scene {
     is_calm: bool,
     /// The operator closes the second home from time to time.
     is_closed_at_times: bool,
+    has_owner_quota: bool,
     /// The newest file of the second writer.
     newest: Mutex<Option<InodeId>>,
     /// Where each writer works now.
@@ -86,13 +91,16 @@ impl Workload for Trees {
     fn set_up(&mut self, run: &mut ClusterRun<'_>) {
         let plan = run.plan;
         let mut rng = random::stream(plan.seed, "trees", 0, 0);
+        let has_owner_quota = plan.workloads.owner_quota;
         let variant = Variant {
+            has_owner_quota,
             names_max: *rng.pick(&[None, None, None, Some(30), Some(400)]),
             has_export: rng.chance(500_000),
             // It would hold up every slot move.
             has_forger: rng.chance(250_000) && plan.knobs.slot_move_ms == 0,
         };
-        let is_closed_at_times = variant.has_export && rng.chance(500_000);
+        // The quota could keep the operator from giving the home back.
+        let is_closed_at_times = variant.has_export && rng.chance(500_000) && !has_owner_quota;
         let session = run.servers.session_config(plan, 0);
         let config = MountConfig { session: session.clone(), ..MountConfig::new(session) };
         let node = run.machines[OPERATOR];
@@ -106,13 +114,18 @@ impl Workload for Trees {
         self.scene = Some(Arc::new(Scene {
             monitor: run.monitor.clone(),
             config,
-            has_lone_writer: variant.names_max.is_none() && plan.knobs.slot_move_ms == 0,
+            has_lone_writer: variant.names_max.is_none() && !has_owner_quota && plan.knobs.slot_move_ms == 0,
             is_closed_at_times,
+            has_owner_quota,
             newest: Mutex::default(),
             is_calm: plan.faults.is_empty(),
             directories: Mutex::new(layout.homes),
             working: AtomicUsize::new(
-                WRITERS.len() + 1 + usize::from(variant.has_forger) + usize::from(is_closed_at_times),
+                WRITERS.len()
+                    + 1
+                    + usize::from(variant.has_forger)
+                    + usize::from(is_closed_at_times)
+                    + usize::from(has_owner_quota),
             ),
             layout,
         }));
@@ -130,6 +143,7 @@ impl Workload for Trees {
         run.sim.spawn(node, "rival", user::interfere(run.sim.env(node), self.scene()));
         let node = run.machines[OPERATOR];
         run.sim.spawn(node, "operator", operator::close_at_times(run.sim.env(node), self.scene()));
+        run.sim.spawn(node, "quota", owner_quota::change_limits(run.sim.env(node), self.scene()));
         let node = run.machines[FORGER];
         run.sim.spawn(node, "forger", forger::attack(run.sim.env(node), self.scene()));
     }
@@ -145,6 +159,8 @@ impl Workload for Trees {
         let have_ended = || scene.working.load(Ordering::Relaxed) == 0;
         run.wait_until(STEP_MAX, CONVERGE_STEP, |_| have_ended());
         run.record.require(DELEGATIONS, have_ended(), || "a call hangs after healing".to_owned());
+        run.wait_until(CAPS_MAX, CONVERGE_STEP, |run| check_caps(&lock(&run.record.states)).is_ok());
+        run.record.check_queues(|_, states| check_caps(states));
         check_states(run);
     }
 

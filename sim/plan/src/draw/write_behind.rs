@@ -49,6 +49,7 @@ fn with_steps(seed: u64, weights: Weights, rng: &mut impl Rng) -> Plan {
 fn with_trees(seed: u64, rng: &mut impl Rng) -> Plan {
     let mut plan = Plan { schedules: vec![rng.word()], ..Plan::quiet("write-behind", seed) };
     plan.workloads.trees = true;
+    plan.workloads.owner_quota = random::stream(seed, "plan: owner quota", 0, 0).chance(300_000);
     plan.topology.mounts = true;
     plan.topology.chunk_servers = 4;
     plan.topology.groups = *rng.pick(&[1, 1, 2, 3]);

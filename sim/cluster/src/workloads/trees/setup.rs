@@ -5,7 +5,7 @@ use mooseng_core::env::{Env, sleep};
 use mooseng_core::export::{Export, ExportRule, Operations, Squash};
 use mooseng_core::id::InodeId;
 use mooseng_core::identity::Principal;
-use mooseng_core::namespace::{Caller, Limit, Name, Op, QuotaLimits};
+use mooseng_core::namespace::{AttrChange, Caller, Limit, Name, Op, QuotaLimits};
 use mooseng_net::hosts::LeaderRoute;
 use mooseng_net::proto::exports::{ExportsClient, GrantExportRequest};
 use mooseng_sim_model::testing::name;
@@ -13,6 +13,7 @@ use std::time::Duration;
 
 /// The user and group of all inodes. Exports squash every caller to it.
 pub(super) const OWNER: u32 = 1_000;
+pub(super) const SPARSE_BYTES: u64 = 1 << 20;
 const QUOTA_BYTES_PER_NAME: u64 = 3_000;
 const CALL_MAX: Duration = Duration::from_secs(2);
 
@@ -22,6 +23,7 @@ pub(super) struct Variant {
     pub(super) names_max: Option<u64>,
     pub(super) has_export: bool,
     pub(super) has_forger: bool,
+    pub(super) has_owner_quota: bool,
 }
 
 #[derive(Debug)]
@@ -54,6 +56,20 @@ pub(super) async fn prepare(env: Env, config: MountConfig, variant: Variant) -> 
     let first = mount.change_inode(root, &mkdir(top, name("0"))).await?.inode;
     let second = mount.change_inode(root, &mkdir(top, name("1"))).await?.inode;
     let forged = mount.change_inode(root, &mkdir(InodeId::ROOT, name("forged"))).await?.inode;
+    if variant.has_owner_quota {
+        let file = Op::Create {
+            parent: forged,
+            name: name("sparse"),
+            mode: 0o644,
+            umasked: 0,
+            uid: OWNER,
+            gid: OWNER,
+        };
+        let inode = mount.change_inode(root, &file).await?.inode;
+        mount
+            .setattr(root, inode, None, AttrChange { size: Some(SPARSE_BYTES), ..AttrChange::default() })
+            .await?;
+    }
     mount.close().await?;
     let mut layout = Layout { top, homes: [first, second], forged, limits, squashed: None, forger: None };
     if variant.has_export {

@@ -109,7 +109,8 @@ impl User {
         let record = &scene.monitor.record;
         let is_alone = machine == WRITERS[0] && scene.has_lone_writer;
         let has_export = mount.export().is_some();
-        let has_obstacle = scene.is_closed_at_times || !scene.layout.limits.is_unlimited();
+        let has_obstacle =
+            scene.is_closed_at_times || scene.has_owner_quota || !scene.layout.limits.is_unlimited();
         let surroundings = Surroundings {
             has_rivals: !is_alone,
             has_export,
@@ -153,6 +154,7 @@ impl User {
                 true
             }
             FsError::Refused(Refusal::QuotaExceeded) => !self.scene.layout.limits.is_unlimited(),
+            FsError::Refused(Refusal::OwnerQuotaExceeded) => self.scene.has_owner_quota,
             FsError::Refused(Refusal::AccessDenied)
                 if self.scene.is_closed_at_times && self.machine != WRITERS[0] =>
             {
