@@ -1,14 +1,15 @@
 //! Surveys the cluster for all viewers together: once a second while there are any, and else every 10 s.
 
 use crate::console::Console;
-use crate::forecast::Space;
+use crate::forecast::{PoolSpace, Space};
+use mooseng_admin::pools::{Pool, pools};
 use mooseng_admin::survey::{Survey, Surveyor};
 use mooseng_admin::verdict::{Level, Verdict};
 use mooseng_core::time::Instant;
 use mooseng_net::proto::admin::{
     AdminClient, LeaderReport, ListSessionsRequest, MemberHealth, SessionStatus,
 };
-use mooseng_net::proto::cluster::{ChunkServerLiveness, GroupStatus};
+use mooseng_net::proto::cluster::GroupStatus;
 use mooseng_net::proto::hosts::HostStatus;
 use mooseng_net::rpc::Channel;
 use std::collections::BTreeMap;
@@ -71,16 +72,16 @@ impl ClusterView {
         }
     }
 
-    /// Servers that share a disk count once. A disk of 0 is unknown.
     pub(crate) fn space(&self) -> Option<Space> {
-        let servers =
-            self.report.chunk_servers.iter().filter(|chunk| chunk.liveness() != ChunkServerLiveness::Lost);
-        let disks = servers.map(|chunk| ((chunk.disk, (chunk.disk == 0).then_some(chunk.server)), chunk));
         let mut space =
             Space { time: self.report_ms / 1_000, data_bytes: self.report.bytes, ..Space::default() };
-        for chunk in BTreeMap::from_iter(disks).values() {
-            space.total_bytes = space.total_bytes.saturating_add(chunk.total);
-            space.used_bytes = space.used_bytes.saturating_add(chunk.total.saturating_sub(chunk.free));
+        for (label, Pool { used_bytes, total_bytes, .. }) in pools(&self.report) {
+            match label {
+                Some(label) => {
+                    _ = space.pools.insert(label.to_string(), PoolSpace { used_bytes, total_bytes })
+                }
+                None => space = Space { used_bytes, total_bytes, ..space },
+            }
         }
         (space.total_bytes > 0).then_some(space)
     }

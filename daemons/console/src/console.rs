@@ -168,6 +168,7 @@ impl Console {
         let mut history = self.store.spaces(self.now()).await?;
         let view = self.cluster.recent(self.now_ms()).await;
         history.extend(view.complete_space());
-        Ok(Capacity { kept: Kept::of(&view.report), ..forecast(history, plan)? })
+        let classes = mooseng_admin::classes::definitions(&view.report);
+        Ok(Capacity { kept: Kept::of(&view.report), ..forecast(history, plan, &classes)? })
     }
 }

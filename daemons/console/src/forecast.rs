@@ -1,9 +1,10 @@
 //! Predicts when the chunk servers will be full. Pure.
 
 use crate::error::{ConsoleError, Result};
-use mooseng_core::class::StorageClass;
+use mooseng_core::class::{Classes, FileClass, StorageClass};
 use mooseng_net::proto::admin::{HistoryReport, LeaderReport};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use utoipa::{IntoParams, ToSchema};
 
 pub(crate) const DAY_SECONDS: i64 = 86_400;
@@ -12,7 +13,7 @@ const HISTORY_DAYS_MIN: f64 = 7.0;
 pub(crate) const HISTORY_DAYS_MAX: i64 = 30;
 const FORECAST_DAYS_MAX: f64 = 3_650.0;
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Space {
     /// Seconds since 1970.
     pub time: i64,
@@ -21,6 +22,25 @@ pub struct Space {
     pub total_bytes: u64,
     /// The slices, without redundancy.
     pub data_bytes: u64,
+    /// The disks with each label.
+    #[serde(default)]
+    pub pools: BTreeMap<String, PoolSpace>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct PoolSpace {
+    pub used_bytes: u64,
+    pub total_bytes: u64,
+}
+
+/// The forecast for the disks with one label.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub struct PoolForecast {
+    pub label: String,
+    pub used_bytes: u64,
+    pub total_bytes: u64,
+    pub growth_bytes_per_day: Option<f64>,
+    pub full_at: Option<i64>,
 }
 
 /// What the trash and the snapshots keep. The bytes are without redundancy.
@@ -46,7 +66,7 @@ impl Kept {
 pub struct CapacityPlan {
     /// The size of further disks.
     pub add_bytes: Option<u64>,
-    /// The storage class of future data, such as `ec=4+2`.
+    /// The storage class of future data, such as `ec=4+2`. A named class counts as its last stage on disks, uncompressed.
     pub class: Option<String>,
 }
 
@@ -62,6 +82,7 @@ pub struct Capacity {
     pub planned_full_at: Option<i64>,
     /// Null while a group does not answer.
     pub kept: Option<Kept>,
+    pub pools: Vec<PoolForecast>,
 }
 
 fn days_between(earlier: &Space, later: &Space) -> f64 {
@@ -83,26 +104,56 @@ pub(crate) fn parse_class(text: &str) -> Result<StorageClass> {
     text.parse().map_err(|error| ConsoleError::Invalid(format!("class: {error}")))
 }
 
-pub(crate) fn forecast(history: Vec<Space>, plan: &CapacityPlan) -> Result<Capacity> {
+pub(crate) fn find_class(classes: &Classes, text: &str) -> Result<FileClass> {
+    classes.parse(text).map_err(|error| ConsoleError::Invalid(format!("class: {error}")))
+}
+
+fn final_redundancy(classes: &Classes, class: FileClass) -> Option<StorageClass> {
+    class
+        .plain()
+        .or_else(|| classes.definition(class)?.stages.iter().rev().find_map(|stage| stage.redundancy))
+}
+
+fn full_at(history: &[Space], growth: Option<f64>, added: u64) -> Option<i64> {
+    let now = history.last()?;
+    let days = now.total_bytes.saturating_add(added).saturating_sub(now.used_bytes) as f64 / growth?;
+    (0.0..FORECAST_DAYS_MAX)
+        .contains(&days)
+        .then(|| now.time.saturating_add((days * DAY_SECONDS as f64) as i64))
+}
+
+fn forecast_pool(history: &[Space], label: &str, now: PoolSpace) -> PoolForecast {
+    let history = Vec::from_iter(history.iter().filter_map(|space| {
+        let PoolSpace { used_bytes, total_bytes } = *space.pools.get(label)?;
+        Some(Space { time: space.time, used_bytes, total_bytes, ..Space::default() })
+    }));
     let growth = growth_per_day(&history, |space| space.used_bytes);
-    let planned_growth = match plan.class.as_deref().map(parse_class).transpose()? {
+    PoolForecast {
+        label: label.to_owned(),
+        used_bytes: now.used_bytes,
+        total_bytes: now.total_bytes,
+        growth_bytes_per_day: growth,
+        full_at: full_at(&history, growth, 0),
+    }
+}
+
+pub(crate) fn forecast(history: Vec<Space>, plan: &CapacityPlan, classes: &Classes) -> Result<Capacity> {
+    let growth = growth_per_day(&history, |space| space.used_bytes);
+    let class = plan.class.as_deref().map(|text| find_class(classes, text)).transpose()?;
+    let planned_growth = match class.and_then(|class| final_redundancy(classes, class)) {
         Some(class) => growth_per_day(&history, |space| space.data_bytes)
             .map(|bytes| bytes * f64::from(class.parts()) / f64::from(class.data())),
         None => growth,
     };
-    let full_at = |growth: Option<f64>, added: u64| {
-        let now = history.last()?;
-        let days = now.total_bytes.saturating_add(added).saturating_sub(now.used_bytes) as f64 / growth?;
-        (0.0..FORECAST_DAYS_MAX)
-            .contains(&days)
-            .then(|| now.time.saturating_add((days * DAY_SECONDS as f64) as i64))
-    };
+    let pools = history.last().into_iter().flat_map(|now| &now.pools);
+    let pools = pools.map(|(label, now)| forecast_pool(&history, label, *now)).collect();
     Ok(Capacity {
         growth_bytes_per_day: growth,
-        full_at: full_at(growth, 0),
-        planned_full_at: full_at(planned_growth, plan.add_bytes.unwrap_or(0)),
+        full_at: full_at(&history, growth, 0),
+        planned_full_at: full_at(&history, planned_growth, plan.add_bytes.unwrap_or(0)),
         history,
         kept: None,
+        pools,
     })
 }
 
@@ -117,6 +168,7 @@ mod tests {
             used_bytes: day * 20,
             total_bytes: 1_000,
             data_bytes: day * 10,
+            pools: [("ssd".to_owned(), PoolSpace { used_bytes: day * 5, total_bytes: 150 })].into(),
         };
         (0..=days).map(space).collect()
     }
@@ -126,16 +178,20 @@ mod tests {
         let mut history = history(20);
         history[19].used_bytes = 0;
         let plan = CapacityPlan { add_bytes: Some(300), class: Some("ec=4+2".into()) };
-        let capacity = forecast(history, &plan).unwrap();
+        let capacity = forecast(history, &plan, &Classes::default()).unwrap();
+        assert_eq!(capacity.pools[0].full_at, Some(30 * DAY_SECONDS));
         assert_eq!([capacity.full_at, capacity.planned_full_at], [50, 80].map(|day| Some(day * DAY_SECONDS)));
     }
 
     #[test]
     fn a_short_or_shrinking_history_gives_no_day() {
-        assert_eq!(forecast(history(6), &CapacityPlan::default()).unwrap().growth_bytes_per_day, None);
+        assert_eq!(
+            forecast(history(6), &CapacityPlan::default(), &Classes::default()).unwrap().growth_bytes_per_day,
+            None
+        );
         let shrinking =
             history(9).into_iter().map(|space| Space { used_bytes: 500 - space.used_bytes, ..space });
-        let capacity = forecast(shrinking.collect(), &CapacityPlan::default()).unwrap();
+        let capacity = forecast(shrinking.collect(), &CapacityPlan::default(), &Classes::default()).unwrap();
         assert_eq!((capacity.growth_bytes_per_day, capacity.full_at), (Some(-20.0), None));
     }
 }

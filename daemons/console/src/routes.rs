@@ -13,12 +13,14 @@ mod access;
 mod actions;
 mod assets;
 pub(crate) mod bench;
+mod classes;
 mod conflicts;
 mod files;
 mod history;
 mod holders;
 mod login;
 mod openapi;
+mod quotas;
 mod snapshots;
 mod state;
 mod trash;
@@ -57,6 +59,8 @@ pub(crate) fn router(console: &Arc<Console>) -> Router {
     let for_operators = actions::routes()
         .merge(access::routes())
         .merge(files::routes())
+        .merge(classes::routes())
+        .merge(quotas::routes())
         .merge(trash::routes())
         .merge(snapshots::routes())
         .merge(holders::routes())

@@ -1,5 +1,6 @@
 //! The present state as pages show it: the survey, joined with the reports. It names no file, so readers may see it.
 
+mod classes;
 pub(crate) mod groups;
 pub(crate) mod servers;
 pub(crate) mod sessions;

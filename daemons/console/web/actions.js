@@ -268,7 +268,7 @@ export const setClass = (entry) =>
       ? `New files in ${entry.name} get this class. Existing files keep theirs.`
       : `New data of ${entry.name} are stored in this class.`,
     fields: [
-      input("class", "Class, such as copies=3 or ec=4+2", { required: true, value: entry.class }),
+      input("class", "Class, such as copies=3 or ec=4+2, or the name of one", { required: true, value: entry.class }),
       check("force", "Force it, even if the loss of one host or rack makes the data unreadable"),
     ],
     verb: "Set class",
@@ -277,7 +277,29 @@ export const setClass = (entry) =>
     then: () => toast("The class is set"),
   });
 
-export function setQuota({ name: path, quota }) {
+export function defineClass({ name, stages = [], since, key } = {}) {
+  const examples = ["copies=2 on=ssd", "after=2d ec=8+3 on=hdd zstd", "", ""];
+  const stagesOf = (values) => examples.map((_, index) => values[`stage${index}`].trim()).filter(Boolean);
+  confirm({
+    title: "Define a storage class",
+    effect: "New data go to the first stage, and move on with their age. If the class exists, its data follow the new definition.",
+    fields: [
+      h(".pairs", input("name", "Name", { required: true, value: name }), input("key", "Key", { placeholder: "default", value: key })),
+      examples.map((placeholder, index) => input(`stage${index}`, `Stage ${index + 1}`, { placeholder, required: !index, value: stages[index]?.stage })),
+      check("read", "Count ages from the last read", since === "read"),
+      check("force", "Force it, even if that removes its key, or the loss of one host or rack makes the data unreadable"),
+    ],
+    verb: "Define class",
+    command: (values) =>
+      ["class define", ...[values.name || "NAME", ...stagesOf(values)].map(quoted), values.read && "--since read",
+        values.key && `--key ${quoted(values.key)}`, values.force && "--force"].filter(Boolean).join(" "),
+    call: (values) => ["POST", "classes",
+      { name: values.name, stages: stagesOf(values), since: values.read ? "read" : "write", key: values.key || null, force: Boolean(values.force) }],
+  });
+}
+
+/** For a directory, which has a name, or for a user or group. */
+export function setQuota({ name: path, kind, id, quota }) {
   const labels = { bytes: "Size, such as 500GiB", soft_bytes: "Soft limit of the size", inodes: "Inodes", soft_inodes: "Soft limit of inodes" };
   const names = Object.keys(labels);
   const attributes = (name) =>
@@ -287,11 +309,12 @@ export function setQuota({ name: path, quota }) {
   const grace_seconds = quota?.grace_seconds ?? 7 * 86400;
   confirm({
     title: "Set the quota",
-    effect: `Writes below ${path} fail at a limit, or after ${count(grace_seconds / 86400, "day")} above a soft limit.`,
+    effect: `Writes ${path ? `below ${path}` : `to files of ${kind} ${id}`} fail at a limit, or after ${count(grace_seconds / 86400, "day")} above a soft limit.`,
     fields: h(".pairs", names.map((name) => input(name, labels[name], { placeholder: "no limit", ...attributes(name) }))),
     verb: "Set quota",
-    command: (values) => `quota set ${quoted(path)} ${limits(values).map(flag).join(" ")}`,
-    call: (values) => ["POST", "files/quota", { path, limits: { ...Object.fromEntries(limits(values)), grace_seconds } }],
+    command: (values) => `quota set ${path ? quoted(path) : `--${kind} ${id}`} ${limits(values).map(flag).join(" ")}`,
+    call: (values) => ["POST", path ? "files/quota" : "owners/quota",
+      { ...(path ? { path } : { kind, id }), limits: { ...Object.fromEntries(limits(values)), grace_seconds } }],
     then: () => toast("The quota is set"),
   });
 }

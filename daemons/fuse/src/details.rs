@@ -11,7 +11,7 @@
 
 use bytes::Bytes;
 use mooseng_client::copier::Status;
-use mooseng_core::class::StorageClass;
+use mooseng_core::class::FileClass;
 use mooseng_core::history::View;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Attr, InodeFlags};
@@ -45,13 +45,13 @@ pub(super) fn decode(details: Details, rest: Status) -> Option<Status> {
         version,
         volume: InodeId::from_raw(inode)?.volume(),
         group: Some(GroupId(group)),
-        class: Some(StorageClass::from_raw(class.try_into().ok()?)?),
+        class: Some(FileClass::from_raw(class.try_into().ok()?)?),
         flags: InodeFlags::new(flags.try_into().ok()?)?,
         may_have_xattrs: may_have_xattrs != 0,
         ..rest
     })
 }
 
-pub(super) fn decode_class(value: &[u8]) -> Option<StorageClass> {
+pub(super) fn decode_class(value: &[u8]) -> Option<FileClass> {
     str::from_utf8(value).ok()?.parse().ok()
 }

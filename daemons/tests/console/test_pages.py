@@ -127,6 +127,20 @@ def test_hostile_names_stay_text(operator):
     operator.check("hostile", LOOKS[1:3])
 
 
+def test_classes_and_owners(cluster, operator):
+    operator.open("Data")
+    command = operator.act("Define a class", name="media", stage0="copies=3", stage1="after=2d ec=4+2 zstd")
+    operator.sees("after=2d ec=4+2 zstd")
+    assert "has this definition already" in cluster.run(*command)
+    cluster.api.ok("POST", "owners/quota", json={"kind": "user", "id": 4711, "limits": {"inodes": 0, "grace_seconds": 0}})
+    operator.open("Files")
+    operator.follow("Users and groups")
+    expect(operator.row("user 4711")).to_contain_text("full")
+    operator.check("owners", LOOKS[1:2])
+    cluster.run("quota", "rm", "--user", "4711")
+    assert 4711 not in [owner["id"] for owner in cluster.api.get("owners")["owners"]]
+
+
 def test_actions_on_files_and_clients(cluster, operator):
     operator.open("Files")
     operator.follow("vm")

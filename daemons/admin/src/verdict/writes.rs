@@ -2,10 +2,11 @@
 
 use super::Topic;
 use super::storage::add_command;
+use crate::classes::definitions;
 use crate::survey::Survey;
 use crate::words::{count, human_size};
 use mooseng_client::data::FREE_BYTES_MIN;
-use mooseng_core::class::StorageClass;
+use mooseng_core::class::{FileClass, StorageClass};
 use mooseng_meta_raft::disk_space::majority_has_space;
 use mooseng_net::proto::admin::LeaderReport;
 use mooseng_net::proto::cluster::{ChunkServerLiveness, DiskSpaceLevel};
@@ -36,7 +37,9 @@ pub(super) fn judge_chunk_servers(topic: &mut Topic, survey: &Survey, report: &L
     if writable < needed {
         return topic.error(describe("writes", "two copies need two servers"));
     }
-    let of_root = report.root_class.and_then(StorageClass::from_raw);
+    let of_root = report.root_class.and_then(FileClass::from_raw);
+    let of_root =
+        of_root.and_then(|class| Some(definitions(report).target(class, 0, false)?.format.redundancy));
     classes.extend(of_root);
     for class in classes.into_iter().filter(|class| usize::from(class.parts_to_commit()) > writable) {
         let need = format!("they need {} servers", class.parts_to_commit());

@@ -1,6 +1,7 @@
 //! The namespace: names, totals and the places of parts, but never contents.
 
-use super::{Done, Routes, done};
+use super::Routes;
+use super::quotas::Limits;
 use crate::console::TIMEOUT;
 use crate::error::{ConsoleError, Result};
 use crate::forecast::parse_class;
@@ -10,11 +11,10 @@ use axum::Json;
 use axum::extract::Query;
 use futures::{StreamExt, stream};
 use mooseng_admin::paths::{Links, paths_of};
-use mooseng_admin::tolerance::check_class;
+use mooseng_core::class::Classes;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{self, Answer, Attr, FileKind, Limit, Op, QuotaLimits};
+use mooseng_core::namespace::{self, Answer, Attr, FileKind};
 use mooseng_net::proto::admin::{AdminClient, FileFilter, FindFilesRequest, SliceKind};
-use mooseng_net::proto::cluster::{ChunkServersRequest, ClusterClient};
 use mooseng_net::proto::drain::{DrainClient, FindDamageRequest};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -27,28 +27,11 @@ const FOUND_MAX: usize = 500;
 const INODES_MAX: usize = 100;
 
 pub(super) fn routes() -> Routes {
-    Routes::default()
-        .routes(routes!(browse))
-        .routes(routes!(find))
-        .routes(routes!(paths))
-        .routes(routes!(set_class))
-        .routes(routes!(set_quota))
+    Routes::default().routes(routes!(browse)).routes(routes!(find)).routes(routes!(paths))
 }
 
 pub(super) async fn open(user: &User) -> Result<Tree> {
     Tree::open(&user.sign_in.env, user.console.servers(), TIMEOUT).await
-}
-
-/// A limit that is absent or null does not apply.
-#[derive(Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct Limits {
-    bytes: Option<u64>,
-    soft_bytes: Option<u64>,
-    inodes: Option<u64>,
-    soft_inodes: Option<u64>,
-    /// How long a soft limit may be exceeded.
-    grace_seconds: u32,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -74,6 +57,10 @@ struct FileSlice {
     slice: String,
     class: String,
     bytes: u32,
+    /// After compression and encryption.
+    stored_bytes: u32,
+    /// Counts from 1.
+    stage: u8,
     /// Empty while the bytes are inline in the metadata.
     parts: Vec<Part>,
 }
@@ -115,25 +102,16 @@ pub(super) fn kind_name(kind: FileKind) -> &'static str {
     }
 }
 
-async fn describe(tree: &Tree, name: String, inode: InodeId) -> Result<Entry> {
+async fn describe(tree: &Tree, classes: &Classes, name: String, inode: InodeId) -> Result<Entry> {
     let attr = tree.attr(namespace::Query::GetAttr { inode }).await?;
     let usage = if attr.kind == FileKind::Directory { Some(tree.usage(inode).await?) } else { None };
-    let quota = usage.and_then(|(_, quota, _)| quota).map(|quota| {
-        let QuotaLimits { bytes, inodes, grace_seconds } = quota.limits;
-        Limits {
-            bytes: bytes.hard,
-            soft_bytes: bytes.soft,
-            inodes: inodes.hard,
-            soft_inodes: inodes.soft,
-            grace_seconds,
-        }
-    });
+    let quota = usage.and_then(|(_, quota, _)| quota).map(|quota| Limits::from(quota.limits));
     Ok(Entry {
         name,
         kind: kind_name(attr.kind),
         bytes: usage.map_or(attr.size, |(totals, ..)| totals.bytes),
         inodes: usage.map_or(1, |(totals, ..)| totals.inodes()),
-        class: attr.class.to_string(),
+        class: classes.name_of(attr.class),
         mode: attr.mode,
         uid: attr.uid,
         gid: attr.gid,
@@ -153,7 +131,7 @@ async fn first_slices(user: &User, tree: &Tree, attr: Attr) -> Result<(Vec<FileS
         }
         let query = namespace::Query::Map { inode: attr.inode, offset, length: attr.size - offset };
         let Answer::Map { slices, end, .. } = tree.query(query).await? else { return Err(unexpected()) };
-        all.extend(slices.into_iter().map(|slice| (slice.slice.raw(), slice)));
+        all.extend(slices.into_iter().map(|slice| (slice.stored_id().raw(), slice)));
         offset = end;
     }
     let request = FindDamageRequest { slices: all.keys().copied().take(SLICES_MAX).collect() };
@@ -166,7 +144,9 @@ async fn first_slices(user: &User, tree: &Tree, attr: Attr) -> Result<(Vec<FileS
         FileSlice {
             slice: slice.slice.to_string(),
             class: slice.class.to_string(),
-            bytes: slice.length,
+            bytes: slice.plain_length,
+            stored_bytes: slice.length,
+            stage: slice.format.stage + 1,
             parts: parts.collect(),
         }
     });
@@ -175,7 +155,8 @@ async fn first_slices(user: &User, tree: &Tree, attr: Attr) -> Result<(Vec<FileS
 
 async fn list(user: &User, tree: &Tree, place: Place) -> Result<Listing> {
     let attr = tree.find(&place.path).await?;
-    let entry = describe(tree, place.path, attr.inode).await?;
+    let classes = &mooseng_net::classes::list(&mut user.leader()).await?;
+    let entry = describe(tree, classes, place.path, attr.inode).await?;
     let mut listing =
         Listing { entry, entries: Vec::new(), next: None, slices: Vec::new(), more_slices: false };
     if attr.kind == FileKind::Regular {
@@ -183,8 +164,8 @@ async fn list(user: &User, tree: &Tree, place: Place) -> Result<Listing> {
     } else if attr.kind == FileKind::Directory {
         let (entries, next) = tree.page(attr.inode, place.cookie.unwrap_or(0)).await?;
         listing.next = next.map(|cookie| cookie.to_string());
-        let queries =
-            stream::iter(entries).map(|entry| describe(tree, path_text(entry.name.as_bytes()), entry.inode));
+        let queries = stream::iter(entries)
+            .map(|entry| describe(tree, classes, path_text(entry.name.as_bytes()), entry.inode));
         let mut results = queries.buffered(QUERIES_IN_FLIGHT);
         while let Some(result) = results.next().await {
             match result {
@@ -267,52 +248,4 @@ async fn paths(user: User, Query(wanted): Query<Inodes>) -> Result<Json<BTreeMap
     Ok(Json(
         paths.filter_map(|(inode, paths)| Some((inode.to_string(), path_text(paths.first()?)))).collect(),
     ))
-}
-
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct NewClass {
-    #[schema(example = "/")]
-    path: String,
-    #[schema(example = "copies=2")]
-    class: String,
-    /// Accept a class that the loss of one host or rack makes unreadable.
-    #[serde(default)]
-    force: bool,
-}
-
-/// Sets the storage class of a file, or that of new files in a directory.
-#[utoipa::path(post, path = "/files/class", responses((status = 200, body = Done)))]
-async fn set_class(user: User, Json(new): Json<NewClass>) -> Result<Json<Done>> {
-    let class = parse_class(&new.class)?;
-    let servers = call!(user.leader(), ClusterClient::chunk_servers, ChunkServersRequest::default())?.servers;
-    check_class(class, &servers, new.force).map_err(ConsoleError::Invalid)?;
-    let tree = open(&user).await?;
-    let changed = tree.change(&new.path, |inode| Op::SetClass { inode, class }).await;
-    tree.close().await;
-    Ok(done(&user, format!("set the class of inode {} to {class}", changed?.raw())))
-}
-
-#[derive(Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-struct NewQuota {
-    path: String,
-    limits: Limits,
-}
-
-/// Replaces all limits of a directory.
-#[utoipa::path(post, path = "/files/quota", responses((status = 200, body = Done)))]
-async fn set_quota(user: User, Json(new): Json<NewQuota>) -> Result<Json<Done>> {
-    let bytes = Limit { soft: new.limits.soft_bytes, hard: new.limits.bytes };
-    let inodes = Limit { soft: new.limits.soft_inodes, hard: new.limits.inodes };
-    if [bytes, inodes].iter().any(|limit| limit.hard.is_some() && limit.soft > limit.hard) {
-        return Err(ConsoleError::Invalid(
-            "limits: a soft limit is above its hard limit; change one of them".to_owned(),
-        ));
-    }
-    let limits = QuotaLimits { bytes, inodes, grace_seconds: new.limits.grace_seconds };
-    let tree = open(&user).await?;
-    let changed = tree.change(&new.path, |directory| Op::SetQuota { directory, limits }).await;
-    tree.close().await;
-    Ok(done(&user, format!("set the quota of inode {}", changed?.raw())))
 }

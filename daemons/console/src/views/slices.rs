@@ -1,5 +1,6 @@
 //! The redundancy of the stored data. Pure.
 
+use super::classes::{self, Class};
 use crate::forecast::Kept;
 use mooseng_admin::history;
 use mooseng_core::class::StorageClass;
@@ -24,6 +25,13 @@ pub(crate) struct Slices {
     bytes: Option<u64>,
     dead_bytes: Option<u64>,
     kinds: Vec<SliceKind>,
+    /// Null while a group does not answer.
+    classes: Option<Vec<Class>>,
+    /// A pool that is full or too small, or rewrites without progress.
+    class_warnings: Vec<String>,
+    /// As in `mooseng status --json`.
+    #[schema(value_type = Vec<Object>)]
+    buckets: Vec<serde_json::Value>,
     /// The time of the last complete backup.
     backup_ms: Option<i64>,
     backup_running: bool,
@@ -31,6 +39,9 @@ pub(crate) struct Slices {
     kept: Option<Kept>,
     /// An early purge of the trash, a missed schedule, or a sweep that is behind.
     history_warnings: Vec<String>,
+    /// The output of `mooseng key ls --json`. Null if the cluster has never had a key.
+    #[schema(value_type = Option<Object>)]
+    keys: Option<serde_json::Value>,
 }
 
 #[derive(Clone, Serialize, ToSchema)]
@@ -71,9 +82,13 @@ pub(crate) fn of(report: &LeaderReport) -> Slices {
         bytes: total(report.bytes),
         dead_bytes: total(report.bytes_dead),
         kinds: kinds.collect(),
+        classes: classes::list(report),
+        buckets: mooseng_admin::buckets::to_json(report),
+        class_warnings: mooseng_admin::classes::warnings(report).into_iter().map(|(_, text)| text).collect(),
         backup_ms: backup.filter(|backup| backup.index != 0).map(|backup| backup.time / 1_000_000),
         backup_running: backup.is_some_and(|backup| backup.running),
         kept: Kept::of(report),
+        keys: report.keys.as_ref().map(mooseng_admin::keys::to_json),
         history_warnings: history::warnings(report).into_iter().map(|warning| warning.text).collect(),
     }
 }

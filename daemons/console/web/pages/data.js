@@ -1,11 +1,12 @@
 // The redundancy of the data, repairs, the trash, snapshots, the last backup, and the forecast of space.
 
+import { defineClass } from "../actions.js";
 import { resource } from "../api.js";
 import { drawing, key } from "../charts.js";
 import { h } from "../dom.js";
 import { count, date, dateTime, duration, number, parseSize, size, sum } from "../format.js";
 import { link, parameter, state } from "../state.js";
-import { anchor, badge, bar, card, choice, empty, facts, figure, filter, fromLeader, fullness, loaded, notice, prose, table } from "../widgets.js";
+import { action, actionColumn, anchor, badge, bar, card, choice, empty, facts, figure, filter, fromLeader, fullness, loaded, notice, prose, table } from "../widgets.js";
 
 const DAY = 86400;
 const CLASSES = ["copies=2", "copies=3", "ec=4+2", "ec=8+3"];
@@ -36,6 +37,44 @@ function matrix({ kinds, counted }) {
   ]);
 }
 
+function stages({ classes }) {
+  const rows = classes?.flatMap((of) => of.stages.map((stage, index) => ({ ...stage, of: index ? null : of })));
+  const sized = (name, bytes) => ({ name, kind: "number", cell: (row) => size(bytes(row)) });
+  const terms = ({ since, key }) => [since === "read" && " since read", key && ` with key ${key}`];
+  return card("Classes and stages", action("Define a class", () => defineClass()), !rows ? empty("Unknown while a group is silent.") : table("stages", rows, [
+    { name: "Class", cell: ({ of }) => of && [h("b", of.name), h("small.muted", terms(of))] },
+    { name: "Stage", kind: "wide", cell: (row) => row.stage ?? "no longer defined" },
+    sized("Size", (row) => row.bytes),
+    { name: "Compression", kind: "number", cell: (row) => (row.stored_bytes ? `${(row.bytes / row.stored_bytes).toFixed(1)}x` : "–") },
+    sized("Due", (row) => row.due_bytes),
+    sized("Misplaced", (row) => row.of?.misplaced_bytes),
+    ...actionColumn(({ of }) => of?.since && action("Change", () => defineClass(of))),
+  ]));
+}
+
+function buckets({ buckets: all }) {
+  const total = (row, name) => row.servers.reduce((count, server) => count + server[name], 0);
+  const server = (one) => badge(one.state === "serving" ? "healthy" : "warning", `${one.server} ${one.state}`);
+  return all.length > 0 && card("Buckets", "their providers supply the redundancy", table("buckets", all, [
+    { name: "Label", cell: (row) => [h("b", row.label || row.bucket), h("small.muted", ` ${row.url}`)] },
+    { name: "Chunk servers", kind: "wide", cell: (row) => (row.servers.length ? row.servers.map(server) : badge("error", "none")) },
+    { name: "Objects", format: number, value: (row) => row.objects },
+    { name: "Size", format: size, value: (row) => row.bytes },
+    { name: "Damaged", format: number, value: (row) => row.damaged },
+    { name: "Requests", format: number, value: (row) => total(row, "requests") },
+    { name: "Errors", format: number, value: (row) => total(row, "errors") },
+  ]));
+}
+
+function pools() {
+  const all = resource("capacity", {}, 60).value?.pools ?? [];
+  return all.length > 1 && card("Pools", "the disks with each label", table("pools", all, [
+    { name: "Label", value: (row) => row.label },
+    { name: "Used", kind: "wide", cell: (row) => [`${size(row.used_bytes)} of ${size(row.total_bytes)}`, fullness(row.used_bytes / row.total_bytes)] },
+    { name: "Full on", format: date, value: (row) => row.full_at && row.full_at * 1000 },
+  ]));
+}
+
 function tolerance({ data, metadata }) {
   const rows = [{ name: "All data", ...data }, { name: "The metadata quorum", ...metadata }];
   const column = (name) => ({ name, kind: "number", cell: (row) => number(row[name.toLowerCase()]) });
@@ -64,6 +103,18 @@ const trashAndSnapshots = ({ kept }) =>
     Snapshots: kept ? `${size(kept.snapshot_bytes)} in ${count(kept.snapshots, "snapshot")}` : "–",
     Schedules: number(kept?.schedules),
   }));
+
+function encryption({ keys }) {
+  if (!keys) return card("Encryption", "", empty("File data are not encrypted. `mooseng key create default` encrypts all of them."));
+  const others = [{ state: "not encrypted", used: keys.without_key }, { state: "erased", used: keys.erased }];
+  return card("Encryption", "the data that need each version of a key", table("keys", [...keys.versions, ...others.filter((row) => row.used?.slices)], [
+    { name: "Key", cell: (row) => h("b", row.key ?? "–") },
+    { name: "Version", format: number, value: (row) => row.version },
+    { name: "State", cell: (row) => row.state },
+    { name: "Slices", format: number, value: (row) => row.used?.slices },
+    { name: "Size", format: size, value: (row) => row.used?.bytes },
+  ]));
+}
 
 function forecast({ history, growth_bytes_per_day: growth, full_at, planned_full_at }) {
   const last = history.at(-1);
@@ -103,6 +154,7 @@ export default function data() {
     figure(name, value ? h(`span.mark.${level}`, number(value)) : number(value), detail, filesLink({ find }));
   return fromLeader(
     silent && notice("error", `no answer from ${silent}, so the totals are unknown`, anchor("/metadata", {}, "See why")),
+    slices.class_warnings.map((text) => notice("warning", text)),
     slices.history_warnings.map((text) => notice("warning", text)),
     h(".figures",
       figure("Data", size(slices.bytes), slices.counted ? `in ${count(slices.live, "slice")}` : "not counted", filesLink()),
@@ -111,7 +163,11 @@ export default function data() {
       counted("At risk", slices.at_risk, "warning", "one failure from unreadable", "at-risk"),
       counted("Unreadable", slices.unreadable, "error", "slices with too few parts", "unreadable")),
     card("Redundancy", "slices, by how many more servers they can lose", matrix(slices)),
+    stages(slices),
+    buckets(slices),
     tolerance(health.tolerance),
+    encryption(slices),
     h(".columns", repair(slices), trashAndSnapshots(slices), backup(slices)),
-    space());
+    space(),
+    pools());
 }

@@ -8,7 +8,7 @@ import { fileHolders } from "../holders.js";
 import { allSnapshots, snapshots, snapshotsFigure } from "../snapshots.js";
 import { changed, link, parameter, state } from "../state.js";
 import { trash, trashFigure } from "../trash.js";
-import { action, anchor, badge, card, empty, entryName, figure, fullness, loaded, notice, serverLevel, table } from "../widgets.js";
+import { action, actionColumn, anchor, badge, card, empty, entryName, figure, fullness, loaded, notice, serverLevel, table } from "../widgets.js";
 
 const TILES_MAX = 30;
 /** Smaller entries share one tile. */
@@ -58,6 +58,8 @@ function directory({ entry, entries, next }) {
 }
 
 function part({ server: id, damaged }) {
+  const bucket = state.live.slices.buckets.find((one) => one.bucket === id);
+  if (bucket) return badge(damaged ? "error" : "healthy", `${damaged ? "damaged in " : ""}bucket ${bucket.label || id}`);
   const server = state.live.servers.find(({ source }) => source === `chunk/${id}`);
   if (!server) return badge("warning", "missing");
   const note = damaged ? "damaged" : server.state !== "alive" && server.state;
@@ -68,6 +70,8 @@ const file = ({ slices, more_slices }) =>
   card("Slices", more_slices && `the first ${slices.length}`, !slices.length ? empty("It has no data.") : table("slices", slices, [
     { name: "Slice", cell: (row) => row.slice },
     { name: "Size", format: size, value: (row) => row.bytes },
+    { name: "Stored size", format: size, value: (row) => row.stored_bytes },
+    { name: "Stage", format: number, value: (row) => row.stage },
     { name: "Stored as", cell: (row) => row.class },
     { name: "Chunk servers of its parts", kind: "wide", cell: ({ parts }) => (parts.length ? h(".tiles", parts.map(part)) : "still in the metadata") },
   ]));
@@ -91,7 +95,8 @@ function browser(path) {
   const crumb = (name, index) => [h("span.muted", " / "), anchor("/files", { path: `/${names.slice(0, index + 1).join("/")}` }, name)];
   return [
     h(".toolbar", h("h2.title.name", anchor("/files", {}, "Root"), names.map(crumb)),
-      entry && h(".buttons", action("Set class", () => setClass(entry)),
+      entry && h(".buttons", h("a.button", { href: link("/files", { show: "owners" }) }, "Users and groups"),
+        action("Set class", () => setClass(entry)),
         entry.kind === "directory" && [action("Set quota", () => setQuota(entry)), action("Grant access", () => grant(path))])),
     loaded(listing, (value) => [summary(entry), entry.kind === "directory" ? directory(value) : file(value)]),
     entry?.kind === "directory" && [h(".stack", { id: "snapshots" }, snapshots(path)), h(".stack", { id: "trash" }, trash(entry))],
@@ -109,7 +114,28 @@ function search(filter, losses) {
   ]));
 }
 
+function owners() {
+  const columns = (name, field, format) => [
+    { name, format, value: (row) => row[field] },
+    { name: `${name}: soft limit`, format, value: (row) => row.quota?.[`soft_${field}`] },
+    { name: `${name}: hard limit`, format, value: (row) => row.quota?.[field] },
+  ];
+  const isFull = (row) => ["bytes", "inodes"].some((field) => row[field] >= (row.quota?.[field] ?? Infinity));
+  const mark = (row) => (isFull(row) ? badge("error", "full") : row.grace_end_ms && badge("warning", `grace until ${date(row.grace_end_ms)}`));
+  return card("Users and groups", "without volumes, the trash and snapshots", loaded(resource("owners", {}, 10), ({ owners, partial, more }) => [
+    partial && h(".body", notice("warning", "a metadata group does not answer, so the use may be too low")),
+    more && h(".body", notice("info", "there may be more; `mooseng quota ls --users --groups` lists all")),
+    table("owners", owners.toSorted((one, other) => other.bytes - one.bytes), [
+      { name: "Owner", kind: "wide", value: (row) => row.id, cell: (row) => [`${row.kind} ${row.id} `, mark(row)] },
+      ...columns("Size", "bytes", size),
+      ...columns("Inodes", "inodes", number),
+      ...actionColumn((row) => action("Set quota", () => setQuota(row))),
+    ]),
+  ]));
+}
+
 export default function files() {
+  if (parameter("show") === "owners") return owners();
   if (parameter("show") === "snapshots") return allSnapshots();
   return parameter("find") ? search(parameter("find"), parameter("losses")) : browser(parameter("path") ?? "/");
 }

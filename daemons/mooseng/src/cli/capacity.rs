@@ -6,8 +6,7 @@ use super::failure::CliError;
 use super::output::{human_size, long_duration, print_line};
 use crate::settings::{ByteSize, FromText};
 use clap::{ArgMatches, Args, Command};
-use mooseng_console::{Capacity, CapacityPlan, Kept, Question};
-use mooseng_core::class::StorageClass;
+use mooseng_console::{Capacity, CapacityPlan, Kept, PoolForecast, Question};
 use mooseng_core::time::WallTime;
 use mooseng_machine::calendar::utc;
 use serde_json::json;
@@ -18,8 +17,8 @@ struct CapacityOptions {
     #[arg(long, value_name = "[COUNTx]SIZE", value_parser = disks)]
     add: Option<u64>,
     /// Also forecast with this storage class for new data, such as ec=4+2
-    #[arg(long)]
-    class: Option<StorageClass>,
+    #[arg(long, value_parser = super::class::class_text)]
+    class: Option<String>,
     /// Print JSON, with the history
     #[arg(long)]
     json: bool,
@@ -38,7 +37,7 @@ pub(super) fn command() -> Command {
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let (settings, options) = parse_subcommand::<CapacityOptions>(matches)?;
-    let plan = CapacityPlan { add_bytes: options.add, class: options.class.map(|class| class.to_string()) };
+    let plan = CapacityPlan { add_bytes: options.add, class: options.class.clone() };
     run_client(settings, async |env, settings| {
         let capacity: Capacity =
             Consoles::find(&env, &settings).await?.ask(Question::Capacity(plan.clone())).await?;
@@ -46,8 +45,23 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             return print_line(format!("{:#}", json!(capacity)));
         }
         print_line(describe(&capacity, &plan))?;
+        // A single pool has all disks.
+        if capacity.pools.len() > 1 {
+            capacity.pools.iter().map(describe_pool).try_for_each(print_line)?;
+        }
         capacity.kept.iter().map(describe_kept).try_for_each(print_line)
     })
+}
+
+fn describe_pool(pool: &PoolForecast) -> String {
+    let [used, total] = [pool.used_bytes, pool.total_bytes].map(human_size);
+    let forecast =
+        pool.growth_bytes_per_day.map(|growth| format!(", {}; {}", trend(growth), full_on(pool.full_at)));
+    format!("pool {}: {used} of {total} used{}", pool.label, forecast.unwrap_or_default())
+}
+
+fn trend(growth: f64) -> String {
+    format!("{} {} each day", human_size(growth.abs() as u64), if growth < 0.0 { "less" } else { "more" })
 }
 
 fn describe_kept(kept: &Kept) -> String {
@@ -70,11 +84,7 @@ fn describe(capacity: &Capacity, plan: &CapacityPlan) -> String {
         let time = long_duration(now.time.abs_diff(first.time).saturating_mul(1_000));
         return format!("{used}; a forecast needs a week of history, and the console has {time}");
     };
-    let trend = format!(
-        "{} {} each day",
-        human_size(growth.abs() as u64),
-        if growth < 0.0 { "less" } else { "more" }
-    );
+    let trend = trend(growth);
     let added = plan.add_bytes.map(|bytes| format!("{} more", human_size(bytes)));
     let changes = Vec::from_iter(added.into_iter().chain(plan.class.clone())).join(" and ");
     let planned =

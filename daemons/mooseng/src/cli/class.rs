@@ -1,20 +1,36 @@
-//! `mooseng class`: gets or sets the storage class of a file or directory.
+//! `mooseng class`: defines and lists storage classes, and gets or sets that of a file or directory.
 
+mod definitions;
 mod tree;
 
-use super::client::{parse_subcommand, with_subcommands};
+use super::client::{parse_subcommand, run_client, with_subcommands};
 use super::failure::CliError;
+use super::leader::Leader;
 use super::ns::path::NsPath;
 use super::ns::{Namespace, with_namespace};
 use super::output::print_line;
 use clap::{ArgMatches, Command, Subcommand};
-use mooseng_admin::tolerance::check_class;
-use mooseng_core::class::StorageClass;
+use mooseng_admin::classes::check_file_class;
+use mooseng_core::class::{ParseClassError, StorageClass};
 use mooseng_core::namespace::Op;
 use serde_json::json;
 
 #[derive(Subcommand)]
 enum ClassCommand {
+    /// Define a named class, or replace its definition; its existing data then follow the new one
+    Define(definitions::DefineOptions),
+    /// List the classes, with the data in each stage
+    Ls {
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    #[command(flatten)]
+    OfPath(PathCommand),
+}
+
+#[derive(Subcommand)]
+enum PathCommand {
     /// Show the storage class for new data
     Get {
         path: NsPath,
@@ -26,8 +42,9 @@ enum ClassCommand {
     /// A file or directory that is moved into a directory keeps its own class.
     Set {
         path: NsPath,
-        /// copies=N or ec=K+M; append `,strict` to refuse writes that cannot store every part
-        class: StorageClass,
+        /// A name from `class ls`, copies=N or ec=K+M; append `,strict` to the last two to refuse writes that cannot store every part
+        #[arg(value_parser = class_text)]
+        class: String,
         /// Also set it for everything below, and wait until the stored data are converted
         #[arg(short, long)]
         recursive: bool,
@@ -42,22 +59,43 @@ enum ClassCommand {
     },
 }
 
+/// Checks what needs no cluster.
+pub(super) fn class_text(text: &str) -> Result<String, ParseClassError> {
+    if text.contains('=') {
+        text.parse::<StorageClass>()?;
+    }
+    Ok(text.to_owned())
+}
+
 pub(super) fn command() -> Command {
-    with_subcommands::<ClassCommand>("class", "Get or set a storage class (replication or erasure coding)")
+    with_subcommands::<ClassCommand>(
+        "class",
+        "Define, list, get or set storage classes (redundancy, tiers, compression)",
+    )
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let (settings, subcommand) = parse_subcommand(matches)?;
-    with_namespace(settings, async |namespace| execute(namespace, subcommand).await)
+    match subcommand {
+        ClassCommand::Define(options) => definitions::define(settings, &options),
+        ClassCommand::Ls { json } => run_client(settings, async |env, settings| {
+            definitions::list(&mut Leader::new(&env, settings), json).await
+        }),
+        ClassCommand::OfPath(subcommand) => {
+            with_namespace(settings, async |namespace| execute(namespace, subcommand).await)
+        }
+    }
 }
 
-async fn execute(namespace: &Namespace, subcommand: ClassCommand) -> Result<(), CliError> {
+async fn execute(namespace: &Namespace, subcommand: PathCommand) -> Result<(), CliError> {
     let (path, json) = match subcommand {
-        ClassCommand::Get { path, json } => (path, json),
-        ClassCommand::Set { path, class, recursive, no_wait, force, json } => {
+        PathCommand::Get { path, json } => (path, json),
+        PathCommand::Set { path, class, recursive, no_wait, force, json } => {
             let inode = namespace.find(&path).await?.inode;
-            let servers = namespace.session.chunk_servers().await?.servers;
-            check_class(class, &servers, force).map_err(CliError::Other)?;
+            let classes = namespace.classes().await?;
+            let class = classes.parse(&class).map_err(|why| CliError::Other(format!("class: {why}")))?;
+            let disks = namespace.session.chunk_servers().await?;
+            check_file_class(class, &classes, &disks, force).map_err(CliError::Other)?;
             if recursive {
                 tree::convert(namespace, &path, class, !no_wait).await?;
             } else {
@@ -66,10 +104,6 @@ async fn execute(namespace: &Namespace, subcommand: ClassCommand) -> Result<(), 
             (path, json)
         }
     };
-    let class = namespace.find(&path).await?.class;
-    if json {
-        print_line(json!({ "path": path.to_string(), "class": class.to_string() }))
-    } else {
-        print_line(class)
-    }
+    let class = namespace.class_name(namespace.find(&path).await?.class).await?;
+    if json { print_line(json!({ "path": path.to_string(), "class": class })) } else { print_line(class) }
 }

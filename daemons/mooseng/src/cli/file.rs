@@ -85,9 +85,12 @@ fn kind_name(kind: FileKind) -> &'static str {
 struct FileInfo {
     path: String,
     attr: Attr,
+    class_name: String,
     extents: Vec<FileExtent>,
     slices: BTreeMap<SliceId, SliceInfo>,
     servers: BTreeMap<ServerId, ChunkServerStatus>,
+    /// The labels of those that are served.
+    buckets: BTreeMap<u64, String>,
     /// The slice and index of each part that the leader knows to be damaged or missing on its server.
     /// `None` with an export, which may not ask.
     damaged: Option<BTreeSet<(u64, u32)>>,
@@ -100,10 +103,21 @@ impl FileInfo {
             let kind = kind_name(attr.kind);
             return Err(CliError::Other(format!("{path} is {kind}; specify a regular file")));
         }
-        let servers = namespace.session.chunk_servers().await?.servers.into_iter();
-        let servers = servers.map(|status| (ServerId(status.server), status)).collect();
+        let listed = namespace.session.chunk_servers().await?;
+        let buckets = listed.buckets;
+        let servers = listed.servers.into_iter().map(|status| (ServerId(status.server), status)).collect();
         let (extents, slices) = (Vec::new(), BTreeMap::new());
-        let mut info = Self { path: path.to_string(), attr, extents, slices, servers, damaged: None };
+        let class_name = namespace.class_name(attr.class).await?;
+        let mut info = Self {
+            path: path.to_string(),
+            attr,
+            class_name,
+            extents,
+            slices,
+            servers,
+            buckets,
+            damaged: None,
+        };
         let mut offset = 0;
         while offset < info.attr.size {
             let (inode, length) = (info.attr.inode, info.attr.size - offset);
@@ -120,7 +134,7 @@ impl FileInfo {
     }
 
     async fn fetch_damage(&mut self, leader: &mut Leader) -> Result<(), CliError> {
-        let slices: Vec<u64> = self.slices.keys().map(|slice| slice.raw()).collect();
+        let slices: Vec<u64> = self.slices.values().map(|slice| slice.stored_id().raw()).collect();
         let damaged = self.damaged.insert(BTreeSet::new());
         for batch in slices.chunks(DAMAGE_SLICES_MAX) {
             let request = FindDamageRequest { slices: batch.to_vec() };
@@ -136,12 +150,24 @@ impl FileInfo {
         self.damaged.as_ref().is_some_and(|damaged| damaged.contains(&(slice.raw(), index.into())))
     }
 
+    fn bucket_name(&self, bucket: ServerId) -> String {
+        self.buckets
+            .get(&bucket.0)
+            .map_or("a bucket".to_owned(), |label| format!("bucket {}", escaped(label)))
+    }
+
     fn liveness(&self, server: ServerId) -> ChunkServerLiveness {
+        if server.is_bucket() {
+            return self
+                .buckets
+                .get(&server.0)
+                .map_or(ChunkServerLiveness::Silent, |_| ChunkServerLiveness::Alive);
+        }
         self.servers.get(&server).map_or(ChunkServerLiveness::Unspecified, ChunkServerStatus::liveness)
     }
 
     fn parts_alive(&self, slice: &SliceInfo) -> usize {
-        let intact = (0..).zip(&slice.parts).filter(|(index, _)| !self.is_damaged(slice.slice, *index));
+        let intact = (0..).zip(&slice.parts).filter(|(index, _)| !self.is_damaged(slice.stored_id(), *index));
         intact
             .filter_map(|(_, server)| *server)
             .filter(|server| self.liveness(*server) == ChunkServerLiveness::Alive)
@@ -167,16 +193,23 @@ impl FileInfo {
                 "{number}: {length} bytes as {class}; {} alive, {needed} needed",
                 count(alive as u64, "part")
             ));
-            lines.extend((0..).zip(parts).map(|(index, server)| self.part_line(*number, index, *server)));
+            lines.extend(slice.stored_as.map(|id| format!("  rewritten as {id}")));
+            lines.extend(
+                (0..).zip(parts).map(|(index, server)| self.part_line(slice.stored_id(), index, *server)),
+            );
         }
         lines
     }
 
     fn part_line(&self, slice: SliceId, index: u8, server: Option<ServerId>) -> String {
+        let damage = if self.is_damaged(slice, index) { "damaged or missing " } else { "" };
+        if let Some(bucket) = server.filter(|server| server.is_bucket()) {
+            let state = liveness_name(self.liveness(bucket));
+            return format!("  its object is {damage}in {}, {state}", self.bucket_name(bucket));
+        }
         let Some(server) = server.filter(|server| self.servers.contains_key(server)) else {
             return format!("  part {index} is missing, repair pending");
         };
-        let damage = if self.is_damaged(slice, index) { "damaged or missing " } else { "" };
         let location = self.servers.get(&server).map_or(String::new(), |status| {
             let rack = if status.rack.is_empty() { "-" } else { &status.rack };
             format!(" at {} in rack {}", escaped(&status.address), escaped(rack))
@@ -214,18 +247,23 @@ impl FileInfo {
             json!({
                 "slice": slice.slice.to_string(),
                 "class": slice.class.to_string(),
-                "length": slice.length,
+                "stored_as": slice.stored_id().to_string(),
+                "length": slice.plain_length,
+                "stored_length": slice.length,
+                "stage": slice.format.stage + 1,
+                "codec": slice.format.codec.to_string(),
+                "key_version": slice.format.key.map(|version| version.to_raw()),
                 "inline": slice.is_inline(),
                 "parts_needed": if slice.is_inline() { 0 } else { slice.class.data() },
                 "parts_alive": self.parts_alive(slice),
-                "parts": (0..).zip(&slice.parts).map(|each| part(slice.slice, each)).collect::<Vec<_>>(),
+                "parts": (0..).zip(&slice.parts).map(|each| part(slice.stored_id(), each)).collect::<Vec<_>>(),
             })
         });
         json!({
             "path": self.path,
             "inode": self.attr.inode.raw().to_string(),
             "size": self.attr.size,
-            "class": self.attr.class.to_string(),
+            "class": self.class_name,
             "chunks": self.attr.size.div_ceil(CHUNK_BYTES),
             "extents": extents.collect::<Vec<_>>(),
             "slices": slices.collect::<Vec<_>>(),

@@ -30,6 +30,7 @@ mod fsck;
 mod gateway;
 mod group;
 mod host;
+mod key;
 mod leader;
 mod manual;
 mod master_keys;
@@ -128,6 +129,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (upgrade::command, upgrade::run),
     (credential::command, credential::run),
     (ca::command, ca::run),
+    (key::command, key::run),
     (bench::command, bench::run),
     (manual::command, manual::run),
     (completion::command, completion::run),
@@ -241,9 +243,10 @@ mod tests {
             assert_eq!(value_error(&error), None);
             assert_eq!(one_line(&error.to_string()), expected);
         }
-        let error = command().try_get_matches_from(["mooseng", "class", "set", "/", "two"]).unwrap_err();
+        let error =
+            command().try_get_matches_from(["mooseng", "class", "set", "/", "copies=two"]).unwrap_err();
         let line = value_error(&error).unwrap();
-        assert!(line.starts_with("class: `two` is not a storage class: write "), "{line}");
+        assert!(line.starts_with("class: `copies=two` is not a storage class: write "), "{line}");
     }
 
     #[test]

@@ -8,7 +8,7 @@ use crate::cli::ns::path::NsPath;
 use crate::cli::ns::{Namespace, attr_of, unexpected_reply};
 use crate::cli::output::{count, escaped, human_size};
 use futures::future::join_all;
-use mooseng_core::class::StorageClass;
+use mooseng_core::class::FileClass;
 use mooseng_core::env::sleep;
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::{Answer, Attr, FileKind, Op, Query, Refusal, SliceInfo};
@@ -45,7 +45,7 @@ struct Counts {
 struct Conversion<'a> {
     namespace: &'a Namespace,
     top: &'a NsPath,
-    class: StorageClass,
+    class: FileClass,
     /// The lines that were printed about refusals.
     refusals: BTreeSet<String>,
 }
@@ -53,7 +53,7 @@ struct Conversion<'a> {
 pub(super) async fn convert(
     namespace: &Namespace,
     top: &NsPath,
-    class: StorageClass,
+    class: FileClass,
     waits: bool,
 ) -> Result<(), CliError> {
     let mut conversion = Conversion { namespace, top, class, refusals: BTreeSet::new() };
@@ -196,8 +196,7 @@ impl Conversion<'_> {
 
     async fn measure(&self, path: &NsPath, attr: &Attr) -> Result<Counts, CliError> {
         // An inline slice has the class that its file had.
-        let is_converted =
-            |info: &SliceInfo| self.class.is_met_by(info.class.for_length(info.length), info.length);
+        let is_converted = |info: &SliceInfo| self.class.may_share(info.format.class, info.plain_length);
         let mut counts = Counts::default();
         let mut offset = 0;
         while offset < attr.size {

@@ -3,6 +3,9 @@
 use super::FileInfo;
 use crate::cli::ns::Namespace;
 use crate::cli::output::{count, escaped, human_size, liveness_name, or_dash, table};
+use mooseng_admin::classes::ratio;
+use mooseng_core::blocks::Codec;
+use mooseng_core::class::SliceFormat;
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::ServerId;
 use std::collections::BTreeMap;
@@ -17,7 +20,8 @@ impl FileInfo {
     pub(super) fn summary(&self, namespace: &Namespace) -> Vec<String> {
         let size = human_size(self.attr.size);
         let slices = count(self.slices.len() as u64, "slice");
-        let mut lines = vec![format!("{}: {size} in {slices}; storage class {}", self.path, self.attr.class)];
+        let mut lines = vec![format!("{}: {size} in {slices}; storage class {}", self.path, self.class_name)];
+        lines.extend(self.format_lines());
         lines.extend(self.inline_line(namespace));
         if let Some(line) = self.redundancy_line() {
             lines.push(line);
@@ -33,6 +37,36 @@ impl FileInfo {
         self.slices.values().filter(|slice| !slice.is_inline())
     }
 
+    /// One line for each way in which slices are stored, unless the file's class says it all.
+    fn format_lines(&self) -> Vec<String> {
+        let mut sums = BTreeMap::<SliceFormat, [u64; 2]>::new();
+        for slice in self.stored_slices() {
+            let [plain, stored] = sums.entry(slice.format).or_default();
+            *plain += u64::from(slice.plain_length);
+            *stored += u64::from(slice.length);
+        }
+        if self.attr.class.plain().is_some() && sums.keys().eq([&SliceFormat::of(self.attr.class)]) {
+            return Vec::new();
+        }
+        let line = |(format, [plain, stored]): (SliceFormat, [u64; 2])| {
+            let place =
+                if format.in_bucket { "in a bucket".to_owned() } else { format!("as {}", format.redundancy) };
+            let mut words = vec![format!("{} {place}", human_size(plain))];
+            if format.class != self.attr.class {
+                words.push("from another class".to_owned());
+            } else if format.class.plain().is_none() {
+                words.push(format!("stage {}", format.stage + 1));
+            }
+            if format.codec != Codec::None {
+                words.push(format!("compressed {} with {}", or_dash(ratio(plain, stored)), format.codec));
+            }
+            words
+                .extend(format.key.map(|version| format!("encrypted with key version {}", version.to_raw())));
+            words.join(", ")
+        };
+        sums.into_iter().map(line).collect()
+    }
+
     fn inline_line(&self, namespace: &Namespace) -> Option<String> {
         let inline = self.slices.values().filter(|slice| slice.is_inline());
         let bytes = inline.map(|slice| u64::from(slice.length)).reduce(|sum, length| sum + length)?;
@@ -46,7 +80,9 @@ impl FileInfo {
 
     fn redundancy_line(&self) -> Option<String> {
         let spare = |slice: &SliceInfo| self.parts_alive(slice).checked_sub(slice.class.data().into());
-        Some(match self.stored_slices().map(spare).min()? {
+        // A bucket supplies its own redundancy.
+        let counted = self.stored_slices().filter(|slice| !slice.format.in_bucket || spare(slice).is_none());
+        Some(match counted.map(spare).min()? {
             None => {
                 let unreadable = self.stored_slices().filter(|slice| spare(slice).is_none()).count();
                 format!("{} cannot be read", count(unreadable as u64, "slice"))
@@ -60,19 +96,22 @@ impl FileInfo {
         let mut counts = BTreeMap::<Option<ServerId>, PartCount>::new();
         for slice in self.stored_slices() {
             for (index, server) in (0..).zip(&slice.parts) {
-                let parts =
-                    counts.entry(server.filter(|server| self.servers.contains_key(server))).or_default();
+                let parts = counts
+                    .entry(server.filter(|server| server.is_bucket() || self.servers.contains_key(server)))
+                    .or_default();
                 parts.all += 1;
-                parts.damaged += u64::from(self.is_damaged(slice.slice, index));
+                parts.damaged += u64::from(self.is_damaged(slice.stored_id(), index));
             }
         }
         let rows = counts.into_iter().map(|(server, parts)| {
             let status = server.and_then(|server| self.servers.get(&server));
             [
-                or_dash(server.map(|server| server.0)),
+                or_dash(
+                    server.map(|one| if one.is_bucket() { self.bucket_name(one) } else { one.0.to_string() }),
+                ),
                 or_dash(status.map(|status| escaped(&status.address))),
                 or_dash(status.map(|status| escaped(&status.rack)).filter(|rack| !rack.is_empty())),
-                status.map_or("repair pending", |status| liveness_name(status.liveness())).to_owned(),
+                server.map_or("repair pending", |server| liveness_name(self.liveness(server))).to_owned(),
                 parts.all.to_string(),
                 or_dash(self.damaged.is_some().then_some(parts.damaged)),
             ]

@@ -10,6 +10,7 @@ use super::leader::Leader;
 use super::output::print_line;
 use clap::{ArgMatches, Args, Command, Subcommand};
 use mooseng_client::{Session, SessionConfig};
+use mooseng_core::class::{Classes, FileClass};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{
     Answer, Attr, AttrChange, DirEntry, FileKind, Name, Op, Query, Quota, Refusal, RenameMode, Target, Totals,
@@ -133,7 +134,12 @@ impl Namespace {
             NsCommand::Ls { path, long, json } => return self.list(&path, long, json).await,
             NsCommand::Stat { path, json } => {
                 let attr = self.find(&path).await?;
-                print_line(if json { show::attr_json(&attr).to_string() } else { show::attr_lines(&attr) })?;
+                let class = self.class_name(attr.class).await?;
+                print_line(if json {
+                    show::attr_json(&attr, &class).to_string()
+                } else {
+                    show::attr_lines(&attr, &class)
+                })?;
             }
             NsCommand::Mkdir { path, parents: true, mode } => {
                 let above = path.names().len() - self.below_export(&path)?.len();
@@ -207,6 +213,7 @@ impl Namespace {
 
     async fn list(&self, path: &NsPath, long: bool, json: bool) -> Result<(), CliError> {
         let directory = self.find(path).await?.inode;
+        let classes = if json { self.classes().await? } else { Classes::default() };
         let mut cookie = 0;
         loop {
             let (entries, end) = self.page(path, directory, cookie).await?;
@@ -223,7 +230,7 @@ impl Namespace {
                 } else {
                     None
                 };
-                print_line(show::entry(entry, attr.as_ref(), json))?;
+                print_line(show::entry(entry, attr.as_ref(), &classes, json))?;
             }
             match entries.last() {
                 Some(last) if !end => cookie = last.cookie,
@@ -301,6 +308,15 @@ impl Namespace {
             Answer::Usage { totals, quota, .. } => Ok((totals, quota)),
             other => Err(unexpected_reply(&other)),
         }
+    }
+
+    /// The definitions, as a mount gets them. So this works with an export, too.
+    pub(super) async fn classes(&self) -> Result<Classes, CliError> {
+        Ok(self.session.disk_lists(false).await?.0.table.value.classes.clone())
+    }
+
+    pub(super) async fn class_name(&self, class: FileClass) -> Result<String, CliError> {
+        Ok(if class.plain().is_some() { class.to_string() } else { self.classes().await?.name_of(class) })
     }
 
     pub(super) fn leader(&self) -> Leader {

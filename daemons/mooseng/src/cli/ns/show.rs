@@ -1,5 +1,6 @@
 //! Formats attributes and directory entries.
 
+use mooseng_core::class::Classes;
 use mooseng_core::namespace::{Attr, DirEntry, FileKind};
 use mooseng_machine::calendar::utc;
 use serde_json::{Value, json};
@@ -45,10 +46,8 @@ fn mode_letters(kind: FileKind, mode: u16) -> String {
     letters
 }
 
-pub(super) fn attr_lines(attr: &Attr) -> String {
-    let Attr {
-        inode, kind, mode, links, uid, gid, size, atime, mtime, ctime, version, class, blocks, ..
-    } = attr;
+pub(super) fn attr_lines(attr: &Attr, class: &str) -> String {
+    let Attr { inode, kind, mode, links, uid, gid, size, atime, mtime, ctime, version, blocks, .. } = attr;
     let (kind, raw) = (kind_name(*kind), inode.raw());
     format!(
         "{kind}, inode {raw}, version {version}\nmode {mode:04o}, {links} links, uid {uid}, gid {gid}, {size} bytes\n\
@@ -61,7 +60,7 @@ pub(super) fn attr_lines(attr: &Attr) -> String {
 }
 
 /// Inode numbers are strings, because many JSON parsers cannot represent 64-bit integers.
-pub(super) fn attr_json(attr: &Attr) -> Value {
+pub(super) fn attr_json(attr: &Attr, class: &str) -> Value {
     json!({
         "inode": attr.inode.raw().to_string(),
         "kind": kind_name(attr.kind),
@@ -74,7 +73,7 @@ pub(super) fn attr_json(attr: &Attr) -> Value {
         "mtime": utc(attr.mtime),
         "ctime": utc(attr.ctime),
         "version": attr.version,
-        "class": attr.class.to_string(),
+        "class": class,
         "blocks": attr.blocks,
         "rdev": attr.rdev,
         "flags": attr.flags.bits(),
@@ -82,10 +81,12 @@ pub(super) fn attr_json(attr: &Attr) -> Value {
 }
 
 /// One line of a listing: the name, with attributes if given. In JSON, one object.
-pub(super) fn entry(entry: &DirEntry, attr: Option<&Attr>, json: bool) -> String {
+pub(super) fn entry(entry: &DirEntry, attr: Option<&Attr>, classes: &Classes, json: bool) -> String {
     let name = String::from_utf8_lossy(entry.name.as_bytes());
     match attr {
-        Some(attr) if json => json!({ "name": name, "attr": attr_json(attr) }).to_string(),
+        Some(attr) if json => {
+            json!({ "name": name, "attr": attr_json(attr, &classes.name_of(attr.class)) }).to_string()
+        }
         Some(Attr { kind, mode, links, uid, gid, size, mtime, .. }) => {
             let letters = mode_letters(*kind, *mode);
             format!("{letters} {links:>3} {uid:>6} {gid:>6} {size:>12} {} {name}", utc(*mtime))

@@ -1,0 +1,306 @@
+//! The storage classes with the data in each stage, what holds them up, and whether the cluster can satisfy one.
+
+use crate::pools::{Pool, pools};
+use crate::tolerance::{check_class, check_in_pool};
+use crate::verdict::Level;
+use crate::words::{count, human_size, long_duration};
+use mooseng_core::class::{ClassDefinition, Classes, FileClass, SliceFormat, Stage};
+use mooseng_net::classes::take_classes;
+use mooseng_net::proto::admin::LeaderReport;
+use mooseng_net::proto::cluster::ChunkServersReply;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+/// Rewrites without progress for this long are a warning.
+const STALL_MS_MAX: u64 = 3_600_000;
+
+pub struct ClassSummary {
+    pub class: FileClass,
+    pub name: String,
+    /// `None` for a class such as `copies=2`.
+    pub definition: Option<ClassDefinition>,
+    pub stages: Vec<StageSummary>,
+    /// The size of the parts outside their pool.
+    pub misplaced_bytes: u64,
+}
+
+#[derive(Clone, Copy, Default)]
+pub struct StageSummary {
+    /// `None` if only an earlier definition had this stage.
+    pub stage: Option<Stage>,
+    /// Before and after compression, without redundancy.
+    pub bytes: u64,
+    pub stored_bytes: u64,
+    /// Those of `bytes` that wait for a rewrite.
+    pub due_bytes: u64,
+}
+
+impl ClassSummary {
+    fn new(classes: &Classes, class: FileClass, report: &LeaderReport) -> Self {
+        let definition = classes.definition(class).cloned();
+        let plain =
+            class.plain().map(|redundancy| Stage { redundancy: Some(redundancy), ..Stage::default() });
+        let stages = definition.iter().flat_map(|definition| &definition.stages).copied().chain(plain);
+        let stages =
+            stages.map(|stage| StageSummary { stage: Some(stage), ..StageSummary::default() }).collect();
+        let misplaced_bytes = report.misplaced.get(&class.to_raw()).copied().unwrap_or(0);
+        Self { class, name: classes.name_of(class), definition, stages, misplaced_bytes }
+    }
+
+    pub fn since(&self) -> Option<String> {
+        self.definition.as_ref().map(|definition| definition.since.to_string())
+    }
+
+    pub fn key(&self) -> Option<String> {
+        self.definition.as_ref()?.key.as_ref().map(ToString::to_string)
+    }
+
+    pub fn to_json(&self) -> Value {
+        let stages = self.stages.iter().map(|summary| {
+            json!({
+                "stage": summary.stage.map(|stage| stage.to_string()),
+                "bytes": summary.bytes,
+                "stored_bytes": summary.stored_bytes,
+                "due_bytes": summary.due_bytes,
+            })
+        });
+        json!({
+            "name": self.name,
+            "since": self.since(),
+            "key": self.key(),
+            "stages": Value::from_iter(stages),
+            "misplaced_bytes": self.misplaced_bytes,
+        })
+    }
+}
+
+pub fn definitions(report: &LeaderReport) -> Classes {
+    take_classes(&report.classes).unwrap_or_default()
+}
+
+/// All named classes, that of the root directory, and the others that have data. Sorted by name.
+pub fn summaries(report: &LeaderReport) -> Vec<ClassSummary> {
+    let classes = definitions(report);
+    let new = |class| ClassSummary::new(&classes, class, report);
+    let listed = classes
+        .0
+        .keys()
+        .map(|id| FileClass::Named(*id))
+        .chain(report.root_class.and_then(FileClass::from_raw));
+    let mut all = BTreeMap::from_iter(listed.map(|class| (class, new(class))));
+    for usage in report.formats.iter().filter(|usage| usage.slices > 0) {
+        let Some(SliceFormat { class, stage, .. }) = SliceFormat::from_raw(usage.format) else { continue };
+        let stages = &mut all.entry(class).or_insert_with(|| new(class)).stages;
+        stages.resize(stages.len().max(usize::from(stage) + 1), StageSummary::default());
+        let sum = &mut stages[usize::from(stage)];
+        sum.bytes = sum.bytes.saturating_add(usage.plain_bytes);
+        sum.stored_bytes = sum.stored_bytes.saturating_add(usage.stored_bytes);
+        sum.due_bytes = sum.due_bytes.saturating_add(usage.due_bytes);
+    }
+    let mut all = Vec::from_iter(all.into_values());
+    all.sort_by(|one, other| one.name.cmp(&other.name));
+    all
+}
+
+/// `None` while the sums lack the share of a group.
+pub fn complete_summaries(report: &LeaderReport) -> Option<Vec<ClassSummary>> {
+    report.silent_groups.is_empty().then(|| summaries(report))
+}
+
+pub(crate) fn to_json(report: &LeaderReport) -> Option<Value> {
+    Some(Value::from_iter(complete_summaries(report)?.iter().map(ClassSummary::to_json)))
+}
+
+/// Such as `3.1x`.
+pub fn ratio(bytes: u64, stored_bytes: u64) -> Option<String> {
+    (stored_bytes > 0).then(|| format!("{:.1}x", bytes as f64 / stored_bytes as f64))
+}
+
+pub(crate) fn facts(report: &LeaderReport) -> Vec<String> {
+    let due = report.formats.iter().map(|usage| usage.due_bytes).fold(0, u64::saturating_add);
+    let misplaced = report.misplaced.values().copied().fold(0, u64::saturating_add);
+    let all = [(due, "wait for a new stage, codec or key"), (misplaced, "of parts are outside their pool")];
+    let shown = all.into_iter().filter(|(bytes, _)| *bytes > 0);
+    shown.map(|(bytes, what)| format!("{} {what}; see `mooseng class ls`", human_size(bytes))).collect()
+}
+
+/// One line for each stage that lacks disks. Classes cannot be deleted, so unused ones are left out.
+pub fn shortages(report: &LeaderReport) -> Vec<(Level, String)> {
+    let pools = pools(report);
+    let mut lines = Vec::new();
+    for summary in summaries(report) {
+        let Some(definition) = &summary.definition else { continue };
+        let is_of_root = report.root_class == Some(summary.class.to_raw());
+        let has_data = summary.stages.iter().any(|stage| stage.bytes > 0);
+        for stage in &definition.stages {
+            // Such a class may lack data just because its writes fail.
+            let fails =
+                stage.after.is_zero() && stage.redundancy.is_some_and(|redundancy| redundancy.strict());
+            let pool = pools.get(&stage.pool).copied().unwrap_or_default();
+            if is_of_root || has_data || fails {
+                let level = if fails && is_of_root { Level::Error } else { Level::Warning };
+                lines.extend(shortage(&summary.name, stage, pool).map(|line| (level, line)));
+            }
+        }
+    }
+    lines
+}
+
+fn shortage(class: &str, stage: &Stage, pool: Pool) -> Option<String> {
+    let redundancy = stage.redundancy?;
+    let needed = u64::from(redundancy.parts());
+    // Writes without a pool have a verdict of their own.
+    if pool.writable >= needed || stage.pool.is_none() && stage.after.is_zero() {
+        return None;
+    }
+    let consequence = match stage.after.is_zero() {
+        true if redundancy.strict() => format!("writes in {class} fail"),
+        true => format!("new data of {class} go to other disks"),
+        false => format!("data of {class} stay in an earlier stage"),
+    };
+    let name = stage.pool.map_or("the cluster".to_owned(), |label| format!("pool {label}"));
+    let (state, remedy) = if pool.working >= needed {
+        ("is full".to_owned(), "add disks, remove files")
+    } else {
+        (
+            format!("has only {} for {redundancy}", count(pool.working, "working disk")),
+            "start, add or label disks",
+        )
+    };
+    Some(format!(
+        "{name} {state}, so {consequence}; {remedy}, or change the class with `mooseng class define`"
+    ))
+}
+
+pub fn warnings(report: &LeaderReport) -> Vec<(Level, String)> {
+    let mut lines = shortages(report);
+    if report.rewrites_stalled_ms >= STALL_MS_MAX {
+        let line = format!(
+            "rewrites have made no progress for {}; `mooseng class ls` shows which are due; they wait for repairs, for \
+             space, and for a worker, whose errors are in the logs of the chunk servers",
+            long_duration(report.rewrites_stalled_ms)
+        );
+        lines.push((Level::Warning, line));
+    }
+    lines
+}
+
+/// Checks that the cluster can store files of a class.
+pub fn check_file_class(
+    class: FileClass,
+    classes: &Classes,
+    disks: &ChunkServersReply,
+    is_forced: bool,
+) -> Result<(), String> {
+    match (class, classes.definition(class)) {
+        (FileClass::Plain(redundancy), _) => check_class(redundancy, &disks.servers, is_forced),
+        // The operator has accepted its risks with the definition, and its later stages can wait.
+        (_, Some(definition)) => definition
+            .stages
+            .iter()
+            .take(1)
+            .try_for_each(|stage| check_stage(stage, disks, true))
+            .map_err(|why| format!("class: {why}")),
+        (_, None) => Err(format!("class: {class} is not defined; see `mooseng class ls`")),
+    }
+}
+
+/// Checks that each stage has its disks and, unless forced, that it survives a host and a rack, and that the class keeps
+/// its key.
+pub fn check_definition(
+    new: &ClassDefinition,
+    classes: &Classes,
+    disks: &ChunkServersReply,
+    is_forced: bool,
+) -> Result<(), String> {
+    for (number, stage) in (1..).zip(&new.stages) {
+        check_stage(stage, disks, is_forced).map_err(|why| format!("stage {number}: {why}"))?;
+    }
+    let old = classes.0.values().find(|old| old.name == new.name);
+    match old.and_then(|old| old.key.as_ref()) {
+        Some(key) if new.key.is_none() && !is_forced => Err(format!(
+            "key: the data of {} would no longer be encrypted with {key}; add `--key {key}`, or accept that with --force",
+            new.name
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn check_stage(stage: &Stage, disks: &ChunkServersReply, is_forced: bool) -> Result<(), String> {
+    let is_bucket = |label: &str| disks.buckets.values().any(|bucket| bucket == label);
+    match (stage.redundancy, stage.pool) {
+        (Some(redundancy), Some(label)) if is_bucket(label.as_str()) => {
+            Err(format!("{label} is a bucket, which supplies the redundancy; leave out {redundancy}"))
+        }
+        (Some(redundancy), pool) => check_in_pool(redundancy, pool, &disks.servers, is_forced),
+        (None, Some(label)) if !is_bucket(label.as_str()) => Err(format!(
+            "no chunk server serves a bucket {label}; run `mooseng node add-bucket`, or add copies=N or ec=K+M for disks"
+        )),
+        (None, _) => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mooseng_core::class::{ClassId, Since};
+    use mooseng_net::classes::put_classes;
+    use mooseng_net::proto::admin::{ChunkServerHealth, FormatUsage};
+    use mooseng_net::proto::cluster::{ChunkServerLiveness, ChunkServerStatus};
+
+    fn media(stages: &[&str], key: Option<&str>) -> ClassDefinition {
+        ClassDefinition::parse("media", stages, Since::Write, key).unwrap()
+    }
+
+    fn only(definition: ClassDefinition) -> Classes {
+        Classes([(ClassId::new(1).unwrap(), definition)].into())
+    }
+
+    #[test]
+    fn a_definition_must_fit_its_pools_and_keep_its_key() {
+        let servers = (1..).zip([("a", "fast"), ("a", "fast"), ("b", "")]).map(|(server, (host, labels))| {
+            ChunkServerStatus {
+                server,
+                address: format!("{host}:1"),
+                labels: labels.into(),
+                ..Default::default()
+            }
+        });
+        let disks = ChunkServersReply { servers: servers.collect(), ..Default::default() };
+        let old = only(media(&["copies=2"], Some("acme")));
+        for (stage, phrase, may_be_forced) in [
+            ("after=1d copies=2 on=hdd", "stage 2: no disk has the label hdd", false),
+            ("after=1d on=fast", "no chunk server serves a bucket fast", false),
+            ("after=1d ec=2+1 on=fast", "but pool fast has 2 disks", false),
+            ("after=1d copies=2 on=fast", "the loss of one host", true),
+            ("after=1d copies=2 on=ssd", "add `--key acme`", true),
+        ] {
+            let check =
+                |is_forced| check_definition(&media(&["copies=2", stage], None), &old, &disks, is_forced);
+            assert!(check(false).unwrap_err().contains(phrase), "{:?}", check(false));
+            assert_eq!(check(true).is_ok(), may_be_forced, "{stage}");
+        }
+    }
+
+    #[test]
+    fn a_full_pool_of_a_class_with_data_is_a_warning() {
+        let liveness = ChunkServerLiveness::Alive.into();
+        let disk = |free| ChunkServerHealth { free, liveness, ..Default::default() };
+        let mut report = LeaderReport {
+            classes: put_classes(&only(media(&["copies=2 on=ssd", "after=1d ec=2+1"], None))),
+            chunk_servers: vec![disk(1 << 30), disk(0)],
+            ..Default::default()
+        };
+        assert!(warnings(&report).is_empty());
+        let format = SliceFormat { stage: 2, ..SliceFormat::of("class#1".parse().unwrap()) }.to_raw();
+        report.formats = vec![FormatUsage { format, slices: 1, plain_bytes: 9, ..Default::default() }];
+        report.rewrites_stalled_ms = STALL_MS_MAX;
+        assert_eq!(Vec::from_iter(summaries(&report)[0].stages.iter().map(|stage| stage.bytes)), [0, 0, 9]);
+        let lines = warnings(&report);
+        assert!(lines[0].1.starts_with("pool ssd is full, so new data of media go to other disks"));
+        assert!(
+            lines[1].1.starts_with("the cluster has only 2 working disks for ec=2+1, so data of media stay")
+        );
+        assert!(lines[2].1.starts_with("rewrites have made no progress"));
+    }
+}

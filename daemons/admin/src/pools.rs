@@ -1,0 +1,58 @@
+//! The disks with each label, by the leader's report. Pure.
+
+use mooseng_core::label::{DiskKind, Label};
+use mooseng_core::placement::FREE_BYTES_MIN;
+use mooseng_net::proto::admin::LeaderReport;
+use mooseng_net::proto::cluster::ChunkServerLiveness;
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Clone, Copy, Default)]
+pub struct Pool {
+    /// Without lost disks. Disks on one file system count once.
+    pub total_bytes: u64,
+    pub used_bytes: u64,
+    /// The disks that are alive and not draining, and those of them that have space.
+    pub working: u64,
+    pub writable: u64,
+}
+
+/// `None` is the pool of all disks.
+pub fn pools(report: &LeaderReport) -> BTreeMap<Option<Label>, Pool> {
+    let mut pools = BTreeMap::<Option<Label>, Pool>::new();
+    let mut counted = BTreeSet::new();
+    for disk in &report.chunk_servers {
+        // A new leader has not heard of it yet.
+        let is_unknown = disk.liveness() == ChunkServerLiveness::Unspecified;
+        let is_working = !disk.draining && (is_unknown || disk.liveness() == ChunkServerLiveness::Alive);
+        let file_system = (disk.disk, (disk.disk == 0).then_some(disk.server));
+        for label in
+            DiskKind::from_raw(disk.kind).unwrap_or_default().pools(disk.labels.parse().unwrap_or_default())
+        {
+            let pool = pools.entry(label).or_default();
+            pool.working += u64::from(is_working);
+            pool.writable += u64::from(is_working && (is_unknown || disk.free >= FREE_BYTES_MIN));
+            if disk.liveness() != ChunkServerLiveness::Lost && counted.insert((label, file_system)) {
+                pool.total_bytes = pool.total_bytes.saturating_add(disk.total);
+                pool.used_bytes = pool.used_bytes.saturating_add(disk.total.saturating_sub(disk.free));
+            }
+        }
+    }
+    pools
+}
+
+pub fn labelled(report: &LeaderReport) -> Vec<(String, Pool)> {
+    pools(report).into_iter().filter_map(|(label, pool)| Some((label?.to_string(), pool))).collect()
+}
+
+pub(crate) fn to_json(report: &LeaderReport) -> Value {
+    Value::from_iter(labelled(report).into_iter().map(|(label, pool)| {
+        json!({
+            "label": label,
+            "total_bytes": pool.total_bytes,
+            "used_bytes": pool.used_bytes,
+            "working_disks": pool.working,
+            "writable_disks": pool.writable,
+        })
+    }))
+}
