@@ -1,0 +1,135 @@
+//! Serves buckets of object stores through the same calls as disks. A slice is one part, and one object.
+
+mod condition;
+mod identity;
+mod object;
+mod pieces;
+mod service;
+mod store;
+
+pub use identity::BucketIdentity;
+pub(crate) use service::BucketService;
+
+use crate::server::{ChunkServerConfig, lock};
+use mooseng_core::env::{Bucket, Env, sleep};
+use mooseng_core::event::Event;
+use mooseng_core::id::ServerId;
+use mooseng_core::time::Instant;
+use mooseng_net::buckets::BUCKETS_MAX;
+use mooseng_net::proto::buckets::{BucketReport, BucketState};
+use mooseng_net::proto::cluster::ChunkHeartbeatReply;
+use mooseng_net::proto::exports::ServerKeys;
+use mooseng_net::rpc::{Code, Status};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+const WATCH_PAUSE: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Debug)]
+pub struct BucketConfig {
+    /// What [`BucketIdentity::claim`] has returned. With it, a server can start during an outage.
+    pub identity: BucketIdentity,
+    /// Only for the operator.
+    pub url: String,
+    pub bucket: Arc<dyn Bucket>,
+}
+
+/// The buckets that a server shall serve. Clones share the list, and the server follows it within a heartbeat.
+#[derive(Clone, Debug, Default)]
+pub struct BucketList(Arc<Mutex<Vec<BucketConfig>>>);
+
+impl BucketList {
+    pub fn set(&self, buckets: Vec<BucketConfig>) {
+        *lock(&self.0) = buckets;
+    }
+}
+
+/// The buckets that a process serves.
+#[derive(Default)]
+pub(crate) struct Buckets(Mutex<BTreeMap<ServerId, Arc<BucketService>>>);
+
+impl Buckets {
+    /// Opens the buckets that are new or have a new secret, and closes those that have left the list.
+    pub(crate) fn follow(&self, env: &Env, process: &ChunkServerConfig, generation: &Arc<AtomicU64>) {
+        let mut wanted = lock(&process.buckets.0).clone();
+        // This cluster would take the objects of another one for garbage.
+        wanted.retain(|config| Some(config.identity.cluster) == process.rpc.cluster);
+        let mut open = lock(&self.0);
+        open.retain(|_, service| {
+            wanted.iter().any(|new| Arc::ptr_eq(&new.bucket, &service.store.config.bucket))
+        });
+        for config in wanted.into_iter().take(BUCKETS_MAX) {
+            open.entry(config.identity.number()).or_insert_with(|| {
+                let service = Arc::new(BucketService::new(env.clone(), config, generation.clone()));
+                env.spawn("watch a bucket", watch(env.clone(), Arc::downgrade(&service)));
+                service
+            });
+        }
+    }
+
+    pub(crate) fn reports(&self, now: Instant) -> Vec<BucketReport> {
+        let report = |service: &Arc<BucketService>| {
+            let BucketConfig { identity, url, .. } = &service.store.config;
+            let mut condition = service.store.condition();
+            BucketReport {
+                token: identity.token.clone(),
+                label: identity.label.to_string(),
+                url: url.clone(),
+                access: Some(condition.access(now)),
+                damaged: condition.damaged(now),
+            }
+        };
+        lock(&self.0).values().map(report).collect()
+    }
+
+    /// Takes the keys for capabilities.
+    pub(crate) fn on_reported(&self, reply: &ChunkHeartbeatReply, sent_at: Instant) {
+        for (bucket, service) in lock(&self.0).iter() {
+            if let Some(known) = reply.known.iter().find(|known| known.server == bucket.0) {
+                let keys = ServerKeys { keys: known.keys.clone(), ..reply.keys.clone().unwrap_or_default() };
+                lock(&service.keys).update(&keys, sent_at);
+            }
+        }
+    }
+
+    /// During an outage it fails at once, so that the caller tries another server.
+    pub(crate) fn find(&self, bucket: ServerId, now: Instant) -> Result<Arc<BucketService>, Status> {
+        let Some(service) = lock(&self.0).get(&bucket).cloned() else {
+            return Err(Status::new(
+                Code::NotHere,
+                format!("server: this one does not serve bucket {}", bucket.0),
+            ));
+        };
+        if !service.store.condition().access(now).state().is_usable() {
+            let line = format!("this server cannot reach the bucket {}", service.store.config.identity.label);
+            return Err(Status::new(Code::Unavailable, line));
+        }
+        Ok(service)
+    }
+}
+
+/// Checks a bucket until it is closed, and logs the changes of its state.
+async fn watch(env: Env, service: Weak<BucketService>) {
+    let mut logged = BucketState::Unspecified;
+    let mut recorded = 0;
+    while let Some(service) = service.upgrade() {
+        let store = &service.store;
+        lock(&service.pieces).expire(env.clock().now());
+        if store.condition().needs_check(env.clock().now()) {
+            // The condition has the result.
+            let _ = store.check_identity().await;
+        }
+        let access = store.condition().access(env.clock().now());
+        if std::mem::replace(&mut logged, access.state()) != logged {
+            env.note(Event::Note(format!("bucket {}: {}", store.config.identity.label, access.describe())));
+        }
+        let generation = service.generation.load(Ordering::Relaxed);
+        if recorded < generation && logged.is_usable() && store.record_generation(generation).await.is_ok() {
+            recorded = generation;
+        }
+        drop(service);
+        sleep(&env, WATCH_PAUSE).await;
+    }
+}
