@@ -67,8 +67,11 @@ impl MaintenanceRound<'_> {
     async fn collect(&self, collector: &mut GarbageCollector) -> bool {
         let config = &self.server.config.maintenance;
         let round = collector.round(&self.state, self.now(), config.grace, config.garbage_max);
-        let targets = round.parts.iter().filter(|(server, _)| self.is_alive(**server));
-        let failed = join_all(targets.map(|(server, parts)| self.delete_garbage(*server, parts))).await;
+        let (targets, skipped): (Vec<_>, Vec<_>) =
+            round.parts.iter().partition(|(server, _)| self.is_alive(**server));
+        skipped.into_iter().for_each(|(server, _)| self.leadership.queues().listings.hurry(*server));
+        let failed =
+            join_all(targets.into_iter().map(|(server, parts)| self.delete_garbage(*server, parts))).await;
         let failed: Vec<ServerId> = failed.into_iter().flatten().collect();
         if !failed.is_empty() {
             probe!("a chunk server fails to delete parts");

@@ -66,7 +66,7 @@ impl MaintenanceRound<'_> {
             return None;
         }
         let request = SummarizeRequest { server: server.0, ..SummarizeRequest::default() };
-        let mark = self.client(server)?.summarize(&request, self.deadline()).await.ok()?.mark?;
+        let mark = self.client(server)?.summarize(&request, self.deadline(server)).await.ok()?.mark?;
         let is_rebuilding = |part: &PartId| self.leadership.queues().rebuilding.contains_key(&part.slice);
         plant!("stray-deleted-during-its-rebuild", parts.retain(|part| !is_rebuilding(part)), ());
         // A read barrier: session 0 does not exist, but only a leader that has applied all earlier commits replies.

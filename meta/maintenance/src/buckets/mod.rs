@@ -1,0 +1,131 @@
+//! The buckets, as a leader knows them from heartbeats. Pure, and not replicated.
+//!
+//! A bucket supplies its own redundancy and is never lost. So repair and the counts of slices take it for alive, and an
+//! outage shows only in [`BucketRegistry::health`].
+
+mod listing;
+
+pub use listing::{ListingSchedule, Position, split_listing};
+
+use mooseng_core::env::Address;
+use mooseng_core::id::ServerId;
+use mooseng_core::label::Label;
+use mooseng_core::time::Instant;
+use mooseng_meta_state::State;
+use mooseng_net::buckets::{
+    BUCKETS_MAX, DAMAGED_OBJECTS_MAX, ListedBucket, ListedBuckets, TEXT_BYTES_MAX, bucket_of,
+};
+use mooseng_net::proto::buckets::{BucketAccess, BucketHealth, BucketReport, BucketServerHealth};
+use std::collections::BTreeMap;
+
+/// One chunk server's last report about one bucket.
+#[derive(Clone, Debug)]
+struct Heard {
+    bucket: ServerId,
+    label: Label,
+    url: String,
+    access: BucketAccess,
+    address: Address,
+    /// When the server counts as silent.
+    expires: Instant,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct BucketRegistry {
+    /// In the root group, by chunk server.
+    heard: BTreeMap<ServerId, Vec<Heard>>,
+    /// In the other groups.
+    pub adopted: ListedBuckets,
+}
+
+impl BucketRegistry {
+    /// Replaces the reports of a chunk server. Returns the valid ones, with the numbers of their buckets.
+    pub fn record<'a>(
+        &mut self,
+        server: ServerId,
+        address: &str,
+        reports: &'a [BucketReport],
+        expires: Instant,
+    ) -> Vec<(ServerId, &'a BucketReport)> {
+        self.heard.remove(&server);
+        let mut valid = Vec::new();
+        for report in reports.iter().take(BUCKETS_MAX) {
+            let (Ok(label), Some(access)) = (report.label.parse(), report.access.clone()) else { continue };
+            let is_line = |text: &str| text.len() <= TEXT_BYTES_MAX && !text.contains(char::is_control);
+            if is_line(&report.url) && is_line(&access.error) && report.damaged.len() <= DAMAGED_OBJECTS_MAX {
+                let bucket = ServerId::of_bucket(&report.token);
+                let url = report.url.clone();
+                let heard = Heard { bucket, label, url, access, address: Address::new(address), expires };
+                self.heard.entry(server).or_default().push(heard);
+                valid.push((bucket, report));
+            }
+        }
+        valid
+    }
+
+    fn all(&self) -> impl Iterator<Item = (ServerId, &Heard)> {
+        self.heard.iter().flat_map(|(server, all)| all.iter().map(|heard| (*server, heard)))
+    }
+
+    pub fn listed(&self, now: Instant) -> ListedBuckets {
+        let mut listed = self.adopted.clone();
+        for (server, heard) in
+            self.all().filter(|(_, heard)| now < heard.expires && heard.access.state().is_usable())
+        {
+            let new = ListedBucket { label: heard.label, servers: BTreeMap::new() };
+            listed.entry(heard.bucket).or_insert(new).servers.insert(server, heard.address.clone());
+        }
+        listed
+    }
+
+    /// Can rewrites reach a bucket with this label?
+    pub fn is_served(&self, label: Option<Label>, now: Instant) -> bool {
+        bucket_of(&self.listed(now), label).is_some()
+    }
+
+    /// A chunk server that can reach the bucket. Repeated calls try all of them.
+    pub fn server_of(&self, bucket: ServerId, now: Instant) -> Option<(ServerId, Address)> {
+        self.listed(now).get(&bucket)?.choose(now.as_nanos(), |_| ())
+    }
+
+    /// The buckets that were reported, and those with slices of this group. `damaged` is left at 0.
+    pub fn health(&self, state: &State, now: Instant) -> Vec<BucketHealth> {
+        let new = |bucket: ServerId| BucketHealth {
+            bucket: bucket.0,
+            objects: state.parts_digest(bucket).parts,
+            bytes: state.part_bytes(bucket),
+            ..BucketHealth::default()
+        };
+        let used = state.servers_with_parts().filter(|server| server.is_bucket());
+        let mut all = BTreeMap::from_iter(used.map(|bucket| (bucket, new(bucket))));
+        for (server, heard) in self.all() {
+            let health = all.entry(heard.bucket).or_insert_with(|| new(heard.bucket));
+            if health.servers.is_empty() {
+                health.label = heard.label.to_string();
+                health.url.clone_from(&heard.url);
+            }
+            if now < heard.expires {
+                let access = Some(heard.access.clone());
+                health.servers.push(BucketServerHealth {
+                    server: server.0,
+                    address: heard.address.to_string(),
+                    access,
+                });
+            }
+        }
+        all.into_values().collect()
+    }
+}
+
+/// Adds another group's counts to the root group's report.
+pub(crate) fn add_health(total: &mut Vec<BucketHealth>, share: &[BucketHealth]) {
+    for share in share {
+        let Some(sum) = total.iter_mut().find(|sum| sum.bucket == share.bucket) else {
+            total.push(share.clone());
+            continue;
+        };
+        sum.objects = sum.objects.saturating_add(share.objects);
+        sum.bytes = sum.bytes.saturating_add(share.bytes);
+        sum.damaged = sum.damaged.saturating_add(share.damaged);
+    }
+}
