@@ -6,6 +6,7 @@
 
 pub mod cli;
 pub mod credentials;
+mod s3;
 pub mod settings;
 #[cfg(test)]
 #[path = "../tests/support/mod.rs"]

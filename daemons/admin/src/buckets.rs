@@ -1,0 +1,190 @@
+//! Describes and judges the buckets by the leader's report. Pure.
+//!
+//! The counts of slices take a bucket for readable, so only this reports its outage.
+
+use crate::classes::definitions;
+use crate::stop::numbered;
+use crate::verdict::{Level, Topic};
+use crate::words::{count, human_size};
+use mooseng_net::proto::admin::LeaderReport;
+use mooseng_net::proto::buckets::{BucketAccess, BucketHealth, BucketServerHealth, BucketState};
+use serde_json::{Value, json};
+
+/// The buckets that have data or a live server.
+pub fn shown(report: &LeaderReport) -> impl Iterator<Item = &BucketHealth> {
+    report.buckets.iter().filter(|bucket| bucket.objects > 0 || !bucket.servers.is_empty())
+}
+
+/// Its label, or else its number.
+pub fn name(bucket: &BucketHealth) -> String {
+    if bucket.label.is_empty() { bucket.bucket.to_string() } else { bucket.label.clone() }
+}
+
+/// The chunk servers through which it can be read.
+pub fn usable(bucket: &BucketHealth) -> impl Iterator<Item = u64> {
+    bucket.servers.iter().filter(|server| server.state().is_usable()).map(|server| server.server)
+}
+
+fn remedy(state: BucketState) -> Option<&'static str> {
+    Some(match state {
+        BucketState::Unspecified | BucketState::Serving => return None,
+        BucketState::Failing => "check the secret's permissions, and the bucket's quota",
+        BucketState::Unreachable => "check the object store and the network",
+        BucketState::Denied => {
+            "check the clock there, or run `mooseng node add-bucket` there with a valid secret"
+        }
+        BucketState::Unidentified => "check that the object store has its data, or restore that object",
+    })
+}
+
+/// `None` if the cluster neither has a bucket nor needs one.
+pub fn judge(report: &LeaderReport) -> Option<Topic> {
+    let mut topic = Topic { name: "buckets", facts: Vec::new(), reasons: Vec::new() };
+    for bucket in shown(report) {
+        judge_bucket(&mut topic, bucket);
+        let is_twin = |other: &BucketHealth| other.label == bucket.label && !other.servers.is_empty();
+        if is_twin(bucket) && shown(report).filter(|other| is_twin(other)).count() > 1 {
+            let servers =
+                numbered("chunk server", &Vec::from_iter(bucket.servers.iter().map(|one| one.server)));
+            let text = format!(
+                "{} of {servers} shares the label {} with another bucket, so neither gets data; run `mooseng node \
+                 remove-bucket` for the wrong one",
+                bucket.url, bucket.label
+            );
+            topic.reasons.push((Level::Warning, text));
+        }
+    }
+    for class in definitions(report).0.values() {
+        if let Some(label) = class.stages.iter().find(|stage| stage.is_bucket()).and_then(|stage| stage.pool)
+            && !shown(report).any(|bucket| bucket.label == label.as_str())
+        {
+            let text = format!(
+                "no chunk server serves the bucket {label} of class {}; run `mooseng node add-bucket`, or define the \
+                 class without it",
+                class.name
+            );
+            topic.reasons.push((Level::Warning, text));
+        }
+    }
+    if topic.facts.is_empty() {
+        topic.facts.push("none".to_owned());
+        return (!topic.reasons.is_empty()).then_some(topic);
+    }
+    Some(topic)
+}
+
+fn judge_bucket(topic: &mut Topic, bucket: &BucketHealth) {
+    let name = name(bucket);
+    let size = human_size(bucket.bytes);
+    let serving = usable(bucket).count() as u64;
+    let objects = count(bucket.objects, "object");
+    topic.facts.push(format!("{name} has {size} in {objects}, served by {}", count(serving, "chunk server")));
+    if serving == 0 && bucket.objects > 0 {
+        let mut text = format!("reads of the {size} in the bucket {name} wait");
+        if bucket.servers.is_empty() {
+            text.push_str(
+                "; start a chunk server that has its secret, or run `mooseng node add-bucket` on a host",
+            );
+        }
+        topic.reasons.push((Level::Error, text));
+    }
+    if bucket.damaged > 0 {
+        let text = format!(
+            "the bucket {name} has lost or damaged {}; restore them there, or the files that `mooseng file ls \
+             --unreadable` lists",
+            count(bucket.damaged, "object")
+        );
+        topic.reasons.push((Level::Error, text));
+    }
+    let mut servers = Vec::from_iter(&bucket.servers);
+    servers.sort_by_key(|server| server.state());
+    for alike in servers.chunk_by(|one, other| one.state() == other.state()) {
+        let Some((access, remedy)) = alike[0].access.as_ref().zip(remedy(alike[0].state())) else { continue };
+        let who = numbered("chunk server", &Vec::from_iter(alike.iter().map(|server| server.server)));
+        topic
+            .reasons
+            .push((Level::Warning, format!("the bucket {name} on {who}: {}; {remedy}", access.describe())));
+    }
+}
+
+/// Why these disks must not all be down: their chunk servers are the last of a bucket.
+pub(crate) fn stop_obstacles(report: &LeaderReport, stopping: &[u64], away: &[u64]) -> Vec<String> {
+    let disks = |process| report.chunk_servers.iter().filter(move |disk| disk.process == process);
+    let is_down =
+        |process| disks(process).all(|disk| stopping.contains(&disk.server) || away.contains(&disk.server));
+    let is_stopping = |process| disks(process).any(|disk| stopping.contains(&disk.server));
+    let used = report.buckets.iter().filter(|bucket| bucket.objects > 0);
+    let cut_off = used.filter(|bucket| usable(bucket).all(is_down) && usable(bucket).any(is_stopping));
+    cut_off.map(|bucket| format!("no chunk server would serve the bucket {}", name(bucket))).collect()
+}
+
+pub fn to_json(report: &LeaderReport) -> Vec<Value> {
+    let total = |value: u64| report.silent_groups.is_empty().then_some(value);
+    let server = |server: &BucketServerHealth| {
+        let BucketAccess { error, requests, errors, .. } = server.access.clone().unwrap_or_default();
+        json!({
+            "server": server.server,
+            "address": server.address,
+            "state": server.state().name(),
+            "error": (!error.is_empty()).then_some(error),
+            "requests": requests,
+            "errors": errors,
+        })
+    };
+    let bucket = |bucket: &BucketHealth| {
+        json!({
+            "bucket": bucket.bucket,
+            "label": bucket.label,
+            "url": bucket.url,
+            "objects": total(bucket.objects),
+            "bytes": total(bucket.bytes),
+            "damaged": bucket.damaged,
+            "servers": Value::from_iter(bucket.servers.iter().map(server)),
+        })
+    };
+    shown(report).map(bucket).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use BucketState::{Denied, Serving, Unreachable};
+    use mooseng_net::proto::admin::ChunkServerHealth;
+
+    /// Chunk servers 1, 2 and so on, with one disk each.
+    fn report(objects: u64, states: &[BucketState]) -> LeaderReport {
+        let mut report = LeaderReport::default();
+        let mut bucket = BucketHealth { label: "cloud".to_owned(), objects, ..Default::default() };
+        for (server, state) in (1..).zip(states) {
+            let access = Some(BucketAccess { state: (*state).into(), ..Default::default() });
+            bucket.servers.push(BucketServerHealth { server, access, ..Default::default() });
+            report.chunk_servers.push(ChunkServerHealth { server, process: server, ..Default::default() });
+        }
+        LeaderReport { buckets: vec![bucket], ..report }
+    }
+
+    fn levels(report: &LeaderReport) -> Vec<Level> {
+        judge(report).unwrap().reasons.into_iter().map(|(level, _)| level).collect()
+    }
+
+    #[test]
+    fn an_outage_is_an_error_only_if_data_cannot_be_read() {
+        assert!(judge(&report(0, &[])).is_none());
+        assert_eq!(levels(&report(9, &[Serving])), []);
+        assert_eq!(levels(&report(9, &[Denied, Serving, Denied])), [Level::Warning]);
+        assert_eq!(levels(&report(0, &[Unreachable])), [Level::Warning]);
+        assert_eq!(levels(&report(9, &[Unreachable])), [Level::Error, Level::Warning]);
+        assert_eq!(levels(&report(9, &[])), [Level::Error]);
+        let mut twins = report(9, &[Serving]);
+        twins.buckets.extend_from_within(..);
+        assert_eq!(levels(&twins), [Level::Warning; 2]);
+    }
+
+    #[test]
+    fn the_last_server_of_a_bucket_must_not_stop() {
+        let report = report(9, &[Serving, Serving, Denied]);
+        let may_stop = |stopping: &[u64], away: &[u64]| stop_obstacles(&report, stopping, away).is_empty();
+        assert!(may_stop(&[1, 3], &[]) && may_stop(&[3], &[1, 2]));
+        assert!(!may_stop(&[1, 2], &[]) && !may_stop(&[1], &[2]));
+    }
+}

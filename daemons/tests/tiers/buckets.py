@@ -1,0 +1,191 @@
+"""A bucket of MinIO as the last stage."""
+import errno
+import os
+import re
+import signal
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from cluster import LARGE_MIB, MIB, shell, write
+from harness import run, wait_until
+from stages import make_directory, summary
+
+ENDPOINT = "https://127.0.0.1:9000"
+USER = "mooseng"
+URL = "s3://cold/one/two"
+MARKER = b"a text that must not reach the bucket\n"
+
+
+class Store:
+    """MinIO with a private certificate and one bucket, and a cluster with a key."""
+
+    def __init__(self, cluster):
+        self.cluster = cluster
+        self.top = Path(cluster.enter_context(tempfile.TemporaryDirectory(dir="/var/tmp")))
+        cluster.tmpfs(self.top, 16_000)
+        shell(
+            "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout private.key -out public.crt "
+            "-subj /CN=minio -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=critical,CA:FALSE",
+            self.top,
+        )
+        os.environ["SSL_CERT_FILE"] = str(self.top / "public.crt")
+        os.environ["MOOSENG_CHUNK_BUCKETS"] = str(self.top / "buckets")
+        self.options = f"--directory={self.top}/buckets", f"--secret={self.top}/secret", f"--endpoint={ENDPOINT}"
+        self.start("first-password")
+        self.request("", "-X", "PUT", "-d", "")
+        cluster.start(chunks=4)
+        cluster.run("key create default")
+
+    def start(self, password):
+        self.password = password
+        self.write_secret(password)
+        variables = os.environ | {"MINIO_ROOT_USER": USER, "MINIO_ROOT_PASSWORD": password, "MINIO_BROWSER": "off"}
+        command = "minio", "server", "--quiet", "--address=127.0.0.1:9000", f"--certs-dir={self.top}", self.top / "data"
+        self.process = self.cluster.enter_context(subprocess.Popen(command, env=variables, stdout=sys.stderr))
+        self.cluster.callback(self.process.kill)
+        ready = "curl", "-ksf", "--noproxy", "*", f"{ENDPOINT}/minio/health/cluster"
+        wait_until("MinIO serves", lambda: subprocess.run(ready).returncode == 0)
+
+    def kill(self):
+        self.process.kill()
+        self.process.wait()
+
+    def write_secret(self, password):
+        (self.top / "secret").write_text(f"aws_access_key_id = {USER}\naws_secret_access_key = {password}\n")
+
+    def request(self, path, *options):
+        signed = "--aws-sigv4", "aws:amz:us-east-1:s3", "-u", f"{USER}:{self.password}"
+        unhashed = "-H", "x-amz-content-sha256: UNSIGNED-PAYLOAD"
+        return run("curl", "-ksSf", "--noproxy", "*", *signed, *unhashed, *options, f"{ENDPOINT}/cold{path}")
+
+    def objects(self):
+        return [f"/{key}" for key in re.findall("<Key>(.*?)</Key>", self.request("")) if "/parts/" in key]
+
+    def add(self):
+        self.cluster.run(f"node add-bucket cloud {URL}", *self.options)
+
+    def reasons(self):
+        return "\n".join(reason["text"] for reason in self.cluster.status()["reasons"] if reason["topic"] == "buckets")
+
+    def wait_for_reason(self, words):
+        wait_until(f"`status` says `{words}`", lambda: words in self.reasons())
+
+    def wait_for_bytes(self, least):
+        def has_moved():
+            return self.cluster.status()["classes"] and summary(self.cluster, "cold")["stages"][1]["bytes"] >= least
+
+        wait_until("the data are in the bucket", has_moved)
+
+
+def restic(repository, *arguments):
+    """Starts it."""
+    command = "restic", "--no-cache", "-r", repository, *arguments
+    return subprocess.Popen(command, env=os.environ | {"RESTIC_PASSWORD": "restic"}, stdout=sys.stderr)
+
+
+def restic_in_a_bucket(cluster):
+    """A repository moves there through an outage, and is read through another one and the loss of a chunk server."""
+    store = Store(cluster)
+    store.add()
+    top = make_directory(cluster, "cold", "copies=2", "after=2s on=cloud")
+    write(cluster.root / "source", os.urandom(LARGE_MIB * MIB))
+    write(top / "marked", MARKER * 30_000)
+    assert restic(top / "repository", "init").wait() == 0
+    with cluster.faults():
+        backup = restic(top / "repository", "backup", cluster.root / "source")
+        wait_until("the first object has arrived", store.objects)
+        store.kill()
+        assert backup.wait() == 0
+        store.wait_for_reason("it is unreachable")
+        store.start(store.password)
+        store.wait_for_bytes(0.95 * LARGE_MIB * MIB)
+    assert subprocess.run(["grep", "-rqsF", MARKER.strip(), store.top / "data"]).returncode == 1
+    assert "bucket cloud" in cluster.run("file info /cold/marked")
+    cluster.run("fsck --verify")
+
+    second = cluster.mount("second")
+    server = int(run("pgrep", "-P", str(cluster.up.pid), "-f", " chunk .*--server 101 "))
+    os.kill(server, signal.SIGSTOP)
+    store.process.send_signal(signal.SIGSTOP)
+    check = restic(second / "cold/repository", "check", "--read-data")
+    store.wait_for_reason("in the bucket cloud wait")
+    write(cluster.point / "other", MARKER * 30_000)
+    assert (second / "other").read_bytes() == MARKER * 30_000 and check.poll() is None
+    store.process.send_signal(signal.SIGCONT)
+    assert check.wait() == 0
+    os.kill(server, signal.SIGCONT)
+
+    cluster.check_all_returns()
+    wait_until("the bucket is empty", lambda: not store.objects())
+
+
+def bucket_mistakes(cluster):
+    """Wrong commands, a secret that expires, and the way back to the disks."""
+    store = Store(cluster)
+    cluster.check_refused("add-bucket", "class define cold copies=2", "after=1s on=cloud")
+    cluster.check_refused("create the bucket", "node add-bucket cloud s3://absent/one", *store.options)
+    cluster.check_refused("label of disks", f"node add-bucket hdd {URL}", *store.options)
+    store.write_secret("wrong")
+    cluster.check_refused("check the secret", f"node add-bucket cloud {URL}", *store.options)
+    store.write_secret(store.password)
+    store.add()
+    cluster.check_refused("another bucket", f"node add-bucket cloud {URL}o", *store.options)
+    cluster.check_refused("has the label cloud", f"node add-bucket sky {URL}", *store.options)
+    data = os.urandom(6 * MIB)
+    write(make_directory(cluster, "cold", "copies=2", "after=1s on=cloud zstd") / "file", data)
+    store.wait_for_bytes(len(data))
+
+    store.kill()
+    store.start("second-password")
+    store.wait_for_reason("refuses the secret")
+    store.add()
+    wait_until("the new secret works", lambda: not store.reasons())
+    cluster.run("node remove-bucket cloud --yes", store.options[0])
+    store.wait_for_reason("start a chunk server that has its secret")
+    store.add()
+
+    cluster.run("class define cold copies=2")
+    wait_until("the bucket is empty", lambda: not store.objects())
+    cluster.run("node remove-bucket cloud", store.options[0])
+    wait_until("`status` has no bucket", lambda: cluster.status()["buckets"] == [])
+    assert (cluster.mount("second") / "cold/file").read_bytes() == data
+
+
+def damaged_objects(cluster):
+    """One object is deleted, one altered and one cut short. Reads fail and are reported until the objects are back."""
+    store = Store(cluster)
+    store.add()
+    top = make_directory(cluster, "cold", "copies=2", "after=1s on=cloud")
+    data = os.urandom(MIB)
+    for name in "abc":
+        write(top / name, data)
+    store.wait_for_bytes(3 * MIB)
+    copy = store.top / "copy"
+
+    def get(key):
+        return key, re.search("(?i)x-amz-meta-mooseng: \\w+", store.request(key, "-D-", "-o", copy))[0], copy.read_bytes()
+
+    def put(key, tag, stored):
+        copy.write_bytes(stored)
+        store.request(key, "-H", tag, "-T", copy)
+
+    deleted, altered, cut = saved = [get(key) for key in store.objects()]
+    store.request(deleted[0], "-X", "DELETE")
+    put(*altered[:2], bytes(16) + altered[2][16:])
+    put(*cut[:2], cut[2][:5_000])
+    second = cluster.mount("second")
+    for name in "abc":
+        done = subprocess.run(["cat", second / "cold" / name], capture_output=True)
+        assert os.strerror(errno.EIO).encode() in done.stderr and data.startswith(done.stdout), done.stderr
+    store.wait_for_reason("lost or damaged 3 objects")
+    assert cluster.attempt("file ls --unreadable").stdout.count("/cold/") == 3
+    assert cluster.attempt("fsck").returncode != 0
+    for one in saved:
+        put(*one)
+    assert all((second / "cold" / name).read_bytes() == data for name in "abc")
+    wait_until("`status` has no complaint", lambda: not store.reasons())
+
+
+CASES = [restic_in_a_bucket, bucket_mistakes, damaged_objects]
