@@ -8,16 +8,24 @@ use std::cell::Cell;
 
 thread_local! {
     static SHRUNK: Cell<(u64, u32)> = const { Cell::new((0, 0)) };
+    static CHOSEN: Cell<&'static str> = const { Cell::new("") };
 }
 
 /// Shrinks a share of all limits on this thread. The seed and a limit's name decide whether it is among them.
 pub fn shrink(seed: u64, share_ppm: u32) {
     SHRUNK.set((seed, share_ppm));
+    CHOSEN.set("");
+}
+
+/// Also shrinks the limit of this name, until the next call of [`shrink`].
+pub fn also_shrink(name: &'static str) {
+    CHOSEN.set(name);
 }
 
 pub fn is_small(name: &str) -> bool {
     let (seed, share_ppm) = SHRUNK.get();
-    share_ppm > 0 && random::once(seed, name, 0, 0) % 1_000_000 < u64::from(share_ppm)
+    CHOSEN.get() == name
+        || (share_ppm > 0 && random::once(seed, name, 0, 0) % 1_000_000 < u64::from(share_ppm))
 }
 
 /// `limit!(PAGES_MAX, 2)`: see the module.

@@ -174,6 +174,9 @@ pub fn under_each_schedule(plan: &Plan, run_one: impl Fn(u64) -> Report) -> Repo
     for schedule in &plan.schedules {
         plant::activate(plan.planted.iter().flat_map(|names| names.split(',')));
         limit::shrink(plan.seed, plan.knobs.small_limits_ppm);
+        if plan.workloads.bucket {
+            limit::also_shrink("OBJECT_BYTES_MIN");
+        }
         drop(plant::take_probes());
 
         last = run_one(*schedule);
