@@ -37,6 +37,7 @@ fn plans_with_workloads_are_valid_and_round_trip_through_text() {
         "combined",
         "write-behind",
         "history",
+        "tiers",
     ] {
         for seed in 0..100 {
             let plan = draw(scenario, seed);

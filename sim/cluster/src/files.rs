@@ -17,6 +17,7 @@ use mooseng_net::rpc::hello::Versions;
 use mooseng_sim_machine::lock;
 use mooseng_sim_model::contents::{DataChange, Origin, SeenRead, Tick, bytes_of};
 use mooseng_sim_oracle::Fact;
+use mooseng_sim_plan::tiers::assumed_redundancy;
 use mooseng_sim_plan::{Action, FaultBudget, Plan};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -255,7 +256,7 @@ impl ClientFiles {
         let file = self.files.open(attr.inode, attr.class, attr.into());
         let handle = self.client.monitor.record.handle();
         self.trace(|| format!("opens {:?}, {} bytes, as handle {handle}", attr.inode, attr.size));
-        let survives = usize::from(attr.class.parity()) >= self.damaged_max;
+        let survives = usize::from(assumed_redundancy(attr.class).parity()) >= self.damaged_max;
         Arc::new(OpenedFile { file, handle, opened, survives, is_orphan: attr.links == 0 })
     }
 

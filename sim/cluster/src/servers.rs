@@ -31,6 +31,7 @@ use mooseng_net::rpc::hello::Versions;
 use mooseng_net::rpc::{Admission, ChannelConfig};
 use mooseng_sim_machine::{Control, NodeConfig, NodeId, Sim, Simulated, lock};
 use mooseng_sim_model::{TreeDump, TreeEntry};
+use mooseng_sim_oracle::data::{loans_of, referred_of};
 use mooseng_sim_oracle::repair_order::PlannedRound;
 use mooseng_sim_oracle::snapshots::{StoredSnapshots, log_bytes_due};
 use mooseng_sim_oracle::{Fact, FinalReplica};
@@ -43,7 +44,7 @@ use std::time::Duration;
 
 pub(super) const GROUP: GroupId = GroupId::ROOT;
 pub const CLUSTER: ClusterId = ClusterId(0x6d6f_6f73_656e_6721);
-const PORT: u16 = 9421;
+pub(super) const PORT: u16 = 9421;
 /// Ordinary users stay below this metadata budget, and a few dozen large attributes fill it.
 const SMALL_BUDGET_BYTES: u64 = 1 << 20;
 /// Timeouts for formatting a disk and for a reply from a group's task.
@@ -121,6 +122,7 @@ impl MetaServers {
                 tap: Tap::new(move |group, handle, admission| {
                     lock(&handles).insert((node, group), (handle, admission));
                 }),
+                master_keys: Vec::from_iter(plan.workloads.has_tiers().then(|| site.master_key())),
                 ..server_config(plan, number)
             }
         });
@@ -364,16 +366,16 @@ fn final_replica((number, group): (u32, GroupId), view: &GroupView, state: &Stat
                 .collect(),
             entries: entries.collect(),
             extents: state.extents().collect(),
-            live: state.referred().map(|(slice, _)| slice).collect(),
+            live: referred_of(state).into_iter().map(|(slice, _)| slice).collect(),
             hidden: state.hidden_extents().collect(),
-            loans: mooseng_sim_oracle::data::loans_of(state),
+            loans: loans_of(state),
             pending: state.pending().collect(),
             garbage: state.garbage().map(|(slice, _)| slice).collect(),
             sessions: state.sessions().collect(),
             trash_records: state.trash_total().records,
         },
         slices: state.slices_from(None).collect(),
-        referred: state.referred().collect(),
+        referred: referred_of(state),
     })
 }
 
@@ -409,6 +411,7 @@ fn on_apply(control: Control, record: Arc<RunRecord>, upgrades: Option<Arc<Upgra
             let before = lock(&record.states).insert(group, state.clone());
             record.on_queue_command(&command.kind, &applied.reply, before, state);
             super::workloads::layout::report_removals(&record);
+            super::workloads::tiers::check_keys(&record, group);
             audits.on_states(now, &Vec::from_iter(lock(&record.states).values()));
             if let CommandKind::ServerMode { .. } = command.kind {
                 let (modes, mut slices): (_, Vec<_>) =
@@ -587,6 +590,7 @@ pub(super) fn server_config(plan: &Plan, number: u32) -> MetaServerConfig {
     config.maintenance.repair_slices_max = data.repair_slices_max as usize;
     config.maintenance.slices_max = data.checked_slices_max as usize;
     config.maintenance.inventory_max = data.inventory_parts_max;
+    config.maintenance.listing_rest_max = Duration::from_secs(2);
     config.maintenance.grace = Duration::from_millis(data.grace_ms);
     config.compaction.pause = Duration::from_millis(data.compaction_idle_ms * 10);
     config.compaction.live_permille = data.compaction_live_permille;

@@ -3,7 +3,7 @@
 use crate::servers::CLUSTER;
 use mooseng_core::env::Address;
 use mooseng_core::id::ClusterId;
-use mooseng_core::identity::{Credential, Principal};
+use mooseng_core::identity::{Credential, MasterKey, Principal};
 use mooseng_sim_machine::{Control, NodeId};
 use mooseng_sim_plan::{NodeName, NodeRole};
 use std::fmt;
@@ -24,6 +24,11 @@ impl Site {
         let mut cluster = CLUSTER;
         cluster.0 += u64::from(self.index());
         cluster
+    }
+
+    /// Hosts draw another one.
+    pub(crate) fn master_key(self) -> MasterKey {
+        MasterKey([self.index() + 1; 32])
     }
 
     pub(crate) fn node(self, role: NodeRole, number: u32) -> NodeName {

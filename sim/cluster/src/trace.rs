@@ -226,6 +226,7 @@ pub fn describe_input(input: &CallInput) -> String {
             Op::StoreInline { slice, places } => {
                 format!("store {} slices as {:?}", places.len(), slice.slice)
             }
+            Op::Rewrite { old, slice } => format!("rewrite {old:?} as {:?}", slice.slice),
             Op::PurgeTrash { directory, .. } => format!("purge trash of {directory:?}"),
             Op::Lengthen { inode, size } => format!("lengthen {inode:?} to {size} bytes"),
             Op::Lock { inode, lock } => format!("lock {} of {inode:?}", describe_lock(lock)),

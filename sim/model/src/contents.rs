@@ -175,13 +175,26 @@ pub struct ContentModel {
     files: BTreeMap<InodeId, Vec<ChangeEntry>>,
 }
 
-/// The pattern of write `id`, starting at `offset`.
+/// A text in the contents of files. No disk of an encrypted cluster may hold it.
+pub const MARKER: &[u8; 8] = b"CONTENTS";
+
+/// Repeats a word. Each 32nd one is the [`MARKER`] instead.
+pub fn marked(word: u64, words: usize) -> Vec<u8> {
+    (0..words).flat_map(|index| if index % 32 == 31 { *MARKER } else { word.to_le_bytes() }).collect()
+}
+
+/// The pattern of write `id`, starting at `offset`. Each third write is compressible, and has the [`MARKER`].
 pub fn bytes_of(id: ChangeId, offset: u64, length: usize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(length + 16);
     let first = offset / 8;
     let words = (offset + length as u64).div_ceil(8) - first;
     for word in first..first + words {
-        bytes.extend_from_slice(&mix(id << 40 ^ word).to_le_bytes());
+        bytes.extend_from_slice(&match id % 3 {
+            0 if word % 64 == 63 => *MARKER,
+            // The second half of each 512 bytes repeats the first, so no two sectors are equal.
+            0 => mix(id << 40 ^ (word & !32)).to_le_bytes(),
+            _ => mix(id << 40 ^ word).to_le_bytes(),
+        });
     }
     bytes.drain(..(offset % 8) as usize);
     bytes.truncate(length);

@@ -4,7 +4,7 @@
 use super::class::{CHUNK_BYTES, SLICE_BYTES_MAX};
 use crate::{Expected, Model, NodeKey, SIZE_MAX, TreeDump, class, wrong};
 use mooseng_core::checksum::crc32c;
-use mooseng_core::class::StorageClass;
+use mooseng_core::class::{FileClass, StorageClass};
 use mooseng_core::id::{InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::namespace::{
     Answer, Attr, FileExtent, FileKind, InlinePlace, NewSlice, Op, Outcome, Refusal, SliceInfo,
@@ -13,8 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Max slices granted or abandoned per request.
 const GRANT_MAX: u64 = 256;
-/// The IDs of undo files have this region.
-const UNDO_REGION: u8 = 63;
+/// The IDs that rewrites name in their grants, and those of undo files, have these regions.
+const WORKER_REGIONS: [u8; 2] = [62, 63];
 /// Max inodes per access time report.
 const READS_MAX: usize = 256;
 
@@ -30,16 +30,28 @@ pub(super) struct Layer {
 /// A committed slice. An inline slice has no parts, and `inline` is the checksum of its data.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct Stored {
+    /// The ID that extents have. A rewrite passes it on.
+    first: SliceId,
+    written_for: FileClass,
     class: StorageClass,
+    /// The plain bytes.
     length: u32,
+    stored_length: u32,
     parts: usize,
     inline: u32,
 }
 
 impl Stored {
     fn of(info: &SliceInfo) -> Self {
-        let (class, length, parts) = (info.class, info.length, info.parts.len());
-        Self { class, length, parts, inline: crc32c(&info.inline) }
+        Self {
+            first: info.slice,
+            written_for: info.format.class,
+            class: info.class,
+            length: info.plain_length,
+            stored_length: info.length,
+            parts: info.parts.len(),
+            inline: crc32c(&info.inline),
+        }
     }
 }
 
@@ -157,6 +169,7 @@ impl Model {
                 reasons.extend(too_few_parts(std::slice::from_ref(slice)));
                 reasons
             }
+            Op::Rewrite { old, slice } => self.rewrite_refusals(session, *old, slice),
             Op::Punch { inode, offset, length } => {
                 let mut reasons = self.file_refusals(*inode);
                 let end = offset.checked_add(*length);
@@ -178,6 +191,14 @@ impl Model {
             Op::SetAccessTimes { times } => require((1..=READS_MAX).contains(&times.len())),
             _ => unreachable!("{operation:?} is not a data operation"),
         }
+    }
+
+    fn rewrite_refusals(&self, session: Option<SessionId>, old: SliceId, new: &NewSlice) -> Vec<Refusal> {
+        let is_valid = old.slot() == new.slice.slot() && !new.parts.is_empty() && is_valid_slice(new);
+        let mut reasons = Vec::from_iter(self.not_pending(session, [new.slice].into_iter()));
+        reasons.extend((!is_valid).then_some(Refusal::Invalid));
+        reasons.extend(new.parts.contains(&None).then_some(Refusal::NoSpace));
+        reasons
     }
 
     fn copy_refusals(&self, operation: &Op) -> Vec<Refusal> {
@@ -212,11 +233,17 @@ impl Model {
         reasons
     }
 
-    /// Does the slice have the layout that a new write to a file of this class would get?
-    fn is_stored_as(&self, slice: SliceId, class: StorageClass) -> bool {
+    /// Does the slice have the layout that a new write to a file of this class would get? A named class shares
+    /// only its own slices.
+    fn is_stored_as(&self, slice: SliceId, class: FileClass) -> bool {
         let Some(Slice::Committed(stored)) = self.slices.0.get(&slice) else { return false };
         let length = (stored.parts > 0).then_some(stored.length);
-        class::layout(class, length) == (stored.class.data(), stored.class.parity())
+        match (class, stored.written_for) {
+            (FileClass::Plain(own), FileClass::Plain(other)) => {
+                class::layout(own, length) == class::layout(other, length)
+            }
+            (own, other) => own == other,
+        }
     }
 
     pub(super) fn file_refusals(&self, inode: InodeId) -> Vec<Refusal> {
@@ -255,8 +282,8 @@ impl Model {
         }
     }
 
-    /// Follows only the slices of a worker's step on the data of snapshots, which have their own oracles. `None` for any
-    /// other operation.
+    /// Follows only the slices of a worker's step on the data of snapshots, which have their own oracles, and of its
+    /// grant for rewrites. `None` for any other operation.
     pub(super) fn compact_undo_file(
         &mut self,
         session: Option<SessionId>,
@@ -265,7 +292,7 @@ impl Model {
     ) -> Option<Result<(), Expected>> {
         let (Op::GrantSlices { inode, .. } | Op::Compact { inode, .. }) = operation else { return None };
         match (operation, observed) {
-            _ if inode.region() != UNDO_REGION => return None,
+            _ if !WORKER_REGIONS.contains(&inode.region()) => return None,
             (_, Some(Ok(Answer::Slices { first, count }))) => {
                 return Some(self.observe_granted(session, *inode, (*first, *count)));
             }
@@ -288,7 +315,7 @@ impl Model {
             Op::Commit { slices, .. } | Op::Compact { slices, .. } => {
                 slices.iter().any(|info| is_uncertain(&info.slice))
             }
-            Op::StoreInline { slice, .. } => is_uncertain(&slice.slice),
+            Op::StoreInline { slice, .. } | Op::Rewrite { slice, .. } => is_uncertain(&slice.slice),
             _ => false,
         }
     }
@@ -323,6 +350,10 @@ impl Model {
             Op::StoreInline { slice, places } => {
                 self.commit_slices(std::slice::from_ref(slice));
                 places.iter().for_each(|place| self.store_inline(*place, slice));
+                None
+            }
+            Op::Rewrite { old, slice } => {
+                self.rewrite(*old, slice);
                 None
             }
             Op::Punch { inode, offset, length } => {
@@ -374,12 +405,21 @@ impl Model {
         }
     }
 
+    /// From now on, a map may show `new` in place of `old`. No extent changes.
+    fn rewrite(&mut self, old: SliceId, new: &NewSlice) {
+        let first = match self.slices.0.get(&old) {
+            Some(Slice::Committed(stored) | Slice::Uncertain(_, stored)) => stored.first,
+            _ => old,
+        };
+        self.slices.0.insert(new.slice, Slice::Committed(Stored { first, ..Stored::of(new) }));
+    }
+
     /// Redirects references to an inline slice into `target`.
     fn store_inline(&mut self, InlinePlace { inline, offset }: InlinePlace, target: &NewSlice) {
         let known = self.slices.0.get(&inline).copied();
         let Some(Slice::Committed(stored) | Slice::Uncertain(_, stored)) = known else { return };
         let end = u64::from(offset) + u64::from(stored.length);
-        if stored.parts > 0 || end > u64::from(target.length) {
+        if stored.parts > 0 || end > u64::from(target.plain_length) {
             return;
         }
         for layer in self.nodes.values_mut().flat_map(|node| &mut node.layers) {
@@ -521,7 +561,7 @@ impl Model {
     }
 
     fn observe_slice(&self, info: &SliceInfo) -> Result<(), Expected> {
-        match self.slices.0.get(&info.slice) {
+        match self.slices.0.get(&info.stored_id()) {
             // A slice that appears in a map was committed.
             Some(Slice::Committed(stored) | Slice::Uncertain(_, stored)) if *stored == Stored::of(info) => {
                 Ok(())
@@ -578,7 +618,7 @@ fn is_valid_commit(inode: InodeId, slices: &[NewSlice], extents: &[FileExtent]) 
         from < to
             && to <= SIZE_MAX
             && from / CHUNK_BYTES == (to - 1) / CHUNK_BYTES
-            && of.is_some_and(|info| start + (to - from) <= u64::from(info.length))
+            && of.is_some_and(|info| start + (to - from) <= u64::from(info.plain_length))
     });
     let few = extents.len() <= 1_024 && slices.len() <= 256 && inline <= 65_536;
     slices_valid && fits && few && !extents.is_empty()

@@ -39,7 +39,7 @@ pub use tree::{TreeDump, TreeEntry};
 
 use bytes::Bytes;
 use data::{Layer, Slices};
-use mooseng_core::class::StorageClass;
+use mooseng_core::class::FileClass;
 use mooseng_core::history::Retention;
 use mooseng_core::id::{InodeId, SessionId, Slot};
 use mooseng_core::namespace::{
@@ -105,7 +105,7 @@ struct ModelNode {
     /// Devices only.
     rdev: u32,
     size: u64,
-    class: StorageClass,
+    class: FileClass,
     immutable: bool,
     append_only: bool,
     /// Symbolic links only.
@@ -432,7 +432,7 @@ impl ModelNode {
             gid,
             rdev: 0,
             size: 0,
-            class: class::TWO_COPIES,
+            class: class::TWO_COPIES.into(),
             immutable: false,
             append_only: false,
             target: None,

@@ -3,7 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "only tests call this")]
 
 use crate::{TreeDump, TreeEntry};
-use mooseng_core::class::StorageClass;
+use mooseng_core::class::FileClass;
 use mooseng_core::id::{IdKind, InodeId, Slot};
 use mooseng_core::namespace::{Answer, Attr, FileKind, Name, Op, Outcome, RenameMode};
 use mooseng_core::time::WallTime;
@@ -24,7 +24,7 @@ pub fn file(counter: u64) -> InodeId {
 pub fn attr(inode: InodeId, links: u32, version: u64) -> Attr {
     let kind = if inode.kind() == IdKind::Directory { FileKind::Directory } else { FileKind::Regular };
     let (mode, uid, gid, size, rdev, time) = (0o755, 0, 0, 0, 0, WallTime(0));
-    let (class, blocks) = (StorageClass::default(), 0);
+    let (class, blocks) = (FileClass::default(), 0);
     Attr {
         inode,
         kind,

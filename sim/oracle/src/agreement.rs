@@ -94,7 +94,7 @@ impl RealShard {
             }
         }
         tree.extents = self.state.extents().collect();
-        tree.live = self.state.referred().map(|(slice, _)| slice).collect();
+        tree.live = crate::data::referred_of(&self.state).into_iter().map(|(slice, _)| slice).collect();
         tree.loans = crate::data::loans_of(&self.state);
         tree.hidden = self.state.hidden_extents().collect();
         tree
@@ -383,6 +383,19 @@ fn inline(rng: &mut impl Rng, generator: &OpGenerator, committed: &mut Vec<(Slic
     Op::StoreInline { slice: NewSlice::stored(slice, class, length, parts), places }
 }
 
+/// Now and then, generates the rewrite of a stored slice. It may lack a part.
+fn rewrite(rng: &mut impl Rng, generator: &OpGenerator, state: &State) -> Option<Op> {
+    let new = *generator.slices.last()?;
+    let mut stored =
+        state.slices_from(None).filter(|info| !info.is_inline() && info.slice.slot() == new.slot());
+    let old = stored.find(|info| info.slice != new && rng.chance(100_000))?;
+    let mut slice = NewSlice { slice: new, ..old.clone() };
+    for (part, server) in slice.parts.iter_mut().zip(1..) {
+        *part = rng.chance(900_000).then_some(ServerId(server));
+    }
+    Some(Op::Rewrite { old: old.slice, slice })
+}
+
 /// Compares the ACLs of an inode, and a user's permissions on it.
 fn check_acls(state: &State, model: &mut Model, generator: &mut OpGenerator) -> Result<(), String> {
     let (inode, caller) = (generator.id(), generator.caller());
@@ -457,7 +470,8 @@ fn agree(seed: u64, config: StateConfig) -> [u32; 2] {
         }
         let op = reads(&mut read_rng, &generator.ids);
         let _ = change(&mut shard, &mut model, &Caller::ROOT, 1_000 + number, &op);
-        let op = inline(&mut inline_rng, &generator, &mut committed);
+        let op = rewrite(&mut inline_rng, &generator, &shard.state);
+        let op = op.unwrap_or_else(|| inline(&mut inline_rng, &generator, &mut committed));
         let _ = change(&mut shard, &mut model, &Caller::ROOT, 2_000 + number, &op);
         let query_one = generator.query();
         let caller = generator.caller();

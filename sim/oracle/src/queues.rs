@@ -291,7 +291,7 @@ impl QueueOracles {
             let Unapplied { change, prediction, is_revoked, .. } = self.unapplied.remove(head);
             let is_next = change
                 .confined(rule.as_ref())
-                .is_ok_and(|own| own.action == *action && own.caller == applied.change.caller);
+                .is_ok_and(|own| is_logged_as(&own.action, action) && own.caller == applied.change.caller);
             PREFIX.require(is_next, || format!("the log has {:?} instead of {change:?}", applied.change))?;
             DELEGATIONS.require(!is_revoked, || format!("the log has a revoked change: {action:?}"))?;
             match (&prediction.answer, &applied.answer) {
@@ -407,6 +407,19 @@ fn compare(predicted: Attr, actual: Attr) -> Judged {
     PREDICTED.require(timeless(predicted) == timeless(actual), || {
         format!("{actual:?} was predicted as {predicted:?}")
     })
+}
+
+/// The leader may have sealed the bytes of an append. The users' reads check those.
+fn is_logged_as(queued: &LocalAction, logged: &LocalAction) -> bool {
+    let mut expected = queued.clone();
+    if let (LocalAction::Append(own), LocalAction::Append(sealed)) = (&mut expected, logged)
+        && sealed.key.is_some()
+        && sealed.bytes.len() == own.bytes.len()
+    {
+        own.key = sealed.key;
+        own.bytes = sealed.bytes.clone();
+    }
+    expected == *logged
 }
 
 /// A file in a delegated directory must be in its group, and have all its names there.

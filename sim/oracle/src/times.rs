@@ -202,6 +202,7 @@ impl InodeTimes {
             | Op::AbandonSlices { .. }
             | Op::Compact { .. }
             | Op::StoreInline { .. }
+            | Op::Rewrite { .. }
             | Op::SetQuota { .. }
             | Op::SetRetention { .. }
             | Op::PurgeTrash { .. }

@@ -4,6 +4,7 @@
 //! whole run. Other faults may hit all voters. Faults that no replica can detect are allowed only beyond the
 //! budget, where the cluster must report loss and never return wrong results.
 
+use crate::tiers::assumed_redundancy;
 use crate::{Action, NodeName, Plan, PlannedFault, StepPath};
 use mooseng_core::class::{LEAF_BYTES, StorageClass};
 use mooseng_core::namespace::Op;
@@ -200,7 +201,7 @@ impl Plan {
     fn chunk_server_losses_tolerated(&self) -> usize {
         let of = |action: &Action| match action {
             Action::Change(Op::SetClass { inode, class }) => {
-                Some((inode == &StepPath::root(), usize::from(class.parity())))
+                Some((inode == &StepPath::root(), usize::from(assumed_redundancy(*class).parity())))
             }
             _ => None,
         };

@@ -5,7 +5,7 @@ use super::fault::{Milestone, OperationTrigger, PlannedFault, When};
 use super::knobs::{Differences, Knobs, Topology, merge};
 use super::workload::{Action, Step, read_duration, write_duration};
 use crate::{NodeName, Plan, VERSION, Workloads, budget};
-use mooseng_core::class::StorageClass;
+use mooseng_core::class::FileClass;
 use mooseng_core::namespace::Op;
 use mooseng_sim_machine::{Fault, MachineConfig, OperationKind, Timing};
 use serde::Serialize;
@@ -299,10 +299,12 @@ impl Plan {
     /// Checks that there is one chunk server for each part of the widest class, without those that may be retired.
     fn check_classes(&self) -> Result<(), String> {
         let classes = self.clients.iter().flatten().filter_map(|step| match step.action {
-            Action::Change(Op::SetClass { class, .. }) => Some(class),
+            Action::Change(Op::SetClass { class, .. }) => Some(crate::tiers::assumed_redundancy(class)),
             _ => None,
         });
-        let default = u32::from(StorageClass::default().parts());
+        let is_staged = self.workloads.stages && !self.workloads.is_scripted();
+        let root = if is_staged { crate::tiers::staged_class() } else { FileClass::default() };
+        let default = u32::from(crate::tiers::assumed_redundancy(root).parts());
         let widest = classes.map(|class| u32::from(class.parts())).fold(default, u32::max);
         let has = self.topology.chunk_servers.saturating_sub(self.retiring_chunk_servers());
         if has < widest {

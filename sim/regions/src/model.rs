@@ -5,7 +5,7 @@ mod directories;
 mod files;
 mod names;
 
-pub use contents::{Registers, apply_write, pattern, registers};
+pub use contents::{MARKER, Registers, apply_write, pattern, registers};
 
 use crate::{Checked, ensure};
 use directories::Directories;

@@ -34,6 +34,7 @@ use mooseng_meta_state::backup::regroup::{Regrouped, regroup};
 use mooseng_meta_state::{SliceState, State, check};
 use mooseng_sim_machine::{Fault, NodeId};
 use mooseng_sim_oracle::Promise;
+use mooseng_sim_oracle::data::stored_id;
 use mooseng_sim_plan::{Disaster, NodeName, Topology};
 use mooseng_storage::{Identity, generation};
 use operator::{Operator, Saved};
@@ -428,8 +429,13 @@ impl BackupRun<'_, '_> {
         self.finish("held", async move { operator.release(group).await })?;
         self.eventually(|run| {
             let states = run.states()?;
+            let extents = states.iter().flat_map(State::extents);
             let needed: BTreeSet<SliceId> =
-                states.iter().flat_map(State::extents).map(|(_, extent)| extent.slice).collect();
+                extents.map(|(_, extent)| stored_id(&states, extent.slice)).collect();
+            let mut objects = run.cluster.chunk_servers.bucket.iter().flat_map(|bucket| bucket.slices());
+            if let Some(slice) = objects.find(|slice| !needed.contains(slice)) {
+                return Err(("held", format!("the bucket keeps {slice}, which no file needs")));
+            }
             for server in
                 run.cluster.chunk_servers.inspect(&mut run.cluster.sim, run.own.client, Depth::Inventory)
             {

@@ -4,6 +4,7 @@
 mod attackers;
 mod backup;
 mod borders;
+pub(crate) mod bucket;
 pub(crate) mod drains;
 mod exports;
 mod fixed_servers;
@@ -18,6 +19,7 @@ pub(crate) mod regions;
 pub(crate) mod slot_moves;
 pub(crate) mod spares;
 mod steps;
+pub(crate) mod tiers;
 mod tolerance;
 mod trees;
 pub(crate) mod upgrades;
@@ -75,6 +77,9 @@ pub(super) const ALL: &[fn(&mut ClusterRun<'_>) -> Selected] = &[
     spares::select,
     layout::select,
     slot_moves::select,
+    // Its class and keys exist before the first write, and its rewrites end before the workers stop.
+    tiers::select,
+    bucket::select,
     steps::select,
     exports::select,
     trees::select,

@@ -65,6 +65,12 @@ impl DiskImage {
         bytes
     }
 
+    /// Does one page hold all of this word?
+    pub(crate) fn contains(&self, word: &[u8; 8]) -> bool {
+        let mut pages = self.pages.iter().filter_map(|(_, page)| page.as_ref());
+        pages.any(|page| page.windows(word.len()).any(|window| window[0] == word[0] && window == word))
+    }
+
     /// Reads without a copy if the range has only pages of zeros, as most of a new segment does.
     pub(crate) fn read_zeros(&self, offset: u64, len: usize) -> Option<Bytes> {
         static ZEROS: LazyLock<Bytes> = LazyLock::new(|| vec![0; 1 << 20].into());

@@ -74,6 +74,13 @@ impl Control {
         removed.filter(|file| Arc::strong_count(&file.pin) > 1).map(|file| file.path.clone()).collect()
     }
 
+    /// The path of a file with this word, like `grep -r`. It misses a word that spans two pages.
+    pub fn find_on_disk(&self, node: NodeId, word: &[u8; 8]) -> Option<String> {
+        let mut world = self.shared.lock();
+        let mut files = world.node_mut(node).disk.files.iter_mut();
+        files.find(|(_, file)| file.live.contains(word)).map(|(_, file)| file.path.clone())
+    }
+
     pub fn free_bytes(&self, node: NodeId) -> u64 {
         self.shared.lock().node_mut(node).disk.space().free
     }

@@ -214,6 +214,7 @@ fn touched(operation: &Operation, granted: &BTreeMap<SliceId, InodeId>) -> Vec<I
                 let inline = places.iter().map(|place| file_of(&place.inline));
                 inline.chain([file_of(&slice.slice)]).collect()
             }
+            Op::Rewrite { old, slice } => vec![file_of(old), file_of(&slice.slice)],
             Op::AbandonSlices { slices } if slices.is_empty() => vec![InodeId::ROOT],
             Op::AbandonSlices { slices } => slices.iter().map(file_of).collect(),
             Op::SetAccessTimes { times } if times.is_empty() => vec![InodeId::ROOT],

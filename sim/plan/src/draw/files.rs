@@ -2,7 +2,6 @@
 
 use super::{Pace, fsync_or_close, random_subset};
 use crate::{Action, Step, StepPath, Weights};
-use mooseng_core::class::StorageClass;
 use mooseng_core::namespace::{Op, RenameMode};
 use mooseng_core::random::{self, Rng};
 use rand_chacha::ChaCha8Rng;
@@ -73,7 +72,7 @@ impl FileDraw {
     /// Creates the permanent files and draws a storage class for each.
     fn create_files(&mut self, rng: &mut ChaCha8Rng, files: &[&str]) {
         let classes = ["copies=2", "copies=2", "copies=3", "ec=2+1", "ec=3+1", "ec=2+2"];
-        let root: StorageClass = classes[rng.below(3) as usize].parse().expect("the class is valid");
+        let root = classes[rng.below(3) as usize].parse().expect("the class is valid");
         self.push(0, Action::Change(Op::SetClass { inode: StepPath::root(), class: root }));
         for file in files {
             let inode = self.push(0, Action::create(StepPath::in_root(file)));

@@ -11,7 +11,7 @@ impl Plan {
     pub fn with_some_snapshots(mut self) -> Self {
         let rng = &mut random::stream(self.seed, "plan: snapshots", 0, 0);
         let is_scripted = self.workloads.is_scripted();
-        if self.bears_snapshots() && rng.chance(if is_scripted { 400_000 } else { 300_000 }) {
+        if self.bears_operator() && rng.chance(if is_scripted { 400_000 } else { 300_000 }) {
             self.workloads.snapshots = true;
             if is_scripted && self.workloads.disaster != Disaster::LostQuorum && rng.chance(500_000) {
                 self.add_copies();
@@ -22,7 +22,7 @@ impl Plan {
 
     /// The operator needs a session and connections of its own. The timings of ordinary plans and of upgrades do not allow
     /// for a barrier that has lost its leader.
-    fn bears_snapshots(&self) -> bool {
+    pub(super) fn bears_operator(&self) -> bool {
         let mut ample = self.knobs.clone();
         ample.admit_operator();
         ample == self.knobs
@@ -64,7 +64,7 @@ impl Plan {
 }
 
 impl Knobs {
-    fn admit_operator(&mut self) {
+    pub(super) fn admit_operator(&mut self) {
         let default = Self::default();
         self.sessions_max = self.sessions_max.max(default.sessions_max);
         self.rpc_connections_max = default.rpc_connections_max;

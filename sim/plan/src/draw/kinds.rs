@@ -58,7 +58,7 @@ pub(crate) const SESSION: &[Kind<SessionStep>] = &[
     }),
     ("compact", 3, |draw| Action::Compact { file: draw.file() }),
     ("set-class", 2, |draw| {
-        let class = StorageClass::copies(*draw.rng.pick(&[2, 3])).unwrap_or_default();
+        let class = StorageClass::copies(*draw.rng.pick(&[2, 3])).unwrap_or_default().into();
         Action::Change(Op::SetClass { inode: draw.any_inode(), class })
     }),
     ("set-retention", 1, |draw| {

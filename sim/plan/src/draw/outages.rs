@@ -332,7 +332,7 @@ impl Scene {
         let (file, class) = (self.directory.clone().join(name), parsed(class));
         let length = (PART_BYTES_MIN * u64::from(class.data()) + self.rng.below(20_000)) as u32;
         self.push(0, Action::create(file.clone()));
-        self.push(0, Action::Change(Op::SetClass { inode: file.clone(), class }));
+        self.push(0, Action::Change(Op::SetClass { inode: file.clone(), class: class.into() }));
         self.push(0, Action::Put { file: file.clone(), offset: 0, length });
         self.push(0, Action::CloseFile { file: file.clone() });
         file

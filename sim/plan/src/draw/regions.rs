@@ -1,6 +1,6 @@
 //! Draws the topology and the faults of `regions` and `large-regions`. The workload draws its steps from the seed.
 
-use crate::{Disaster, NodeName, NodeRole, Plan, PlannedFault, Topology, Volumes, When};
+use crate::{Disaster, Encryption, NodeName, NodeRole, Plan, PlannedFault, Topology, Volumes, When};
 use mooseng_core::extent::EXTENT_BYTES;
 use mooseng_core::random::{self, Rng};
 use mooseng_sim_machine::Fault;
@@ -113,10 +113,15 @@ impl Plan {
         self.faults.extend(faults.into_iter().map(|fault| PlannedFault { when: when.clone(), fault }));
     }
 
-    /// The plan as a region's own servers follow it.
+    /// The plan as a region's own servers follow it. The third region has no keys and no stages.
     #[must_use]
     pub fn of_region(&self, region: u32) -> Self {
-        Self { topology: self.topology.of_region(region), ..self.clone() }
+        let mut plan = Self { topology: self.topology.of_region(region), ..self.clone() };
+        if region == 3 {
+            plan.workloads.stages = false;
+            plan.workloads.encryption = Encryption::None;
+        }
+        plan
     }
 
     /// The names of a region's nodes with this role.

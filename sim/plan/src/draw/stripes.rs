@@ -69,13 +69,16 @@ impl Plan {
 
 fn clients(classes: [StorageClass; 2], rng: &mut ChaCha8Rng) -> Vec<Vec<Step>> {
     let step = |wait, action, label| Step { label, ..Step::after(Duration::from_millis(wait), action) };
-    let mut writer =
-        vec![step(0, Action::Change(Op::SetClass { inode: StepPath::root(), class: classes[0] }), None)];
+    let mut writer = vec![step(
+        0,
+        Action::Change(Op::SetClass { inode: StepPath::root(), class: classes[0].into() }),
+        None,
+    )];
     let mut longest = 0;
     for (label, (class, small)) in (0..).zip([(classes[0], false), (classes[1], false), (classes[1], true)]) {
         let file = StepPath::labeled(label);
         writer.push(step(0, Action::create(StepPath::in_root(&format!("f{}", label + 1))), Some(label)));
-        writer.push(step(0, Action::Change(Op::SetClass { inode: file.clone(), class }), None));
+        writer.push(step(0, Action::Change(Op::SetClass { inode: file.clone(), class: class.into() }), None));
         let stripe = PART_BYTES_MIN * u64::from(class.data());
         let length = if small { rng.between(1, 20_000) } else { stripe + rng.below(stripe / 2 + 5_000) };
         longest = longest.max(length);

@@ -3,7 +3,7 @@
 use super::super::member::NodeName;
 use super::super::path::{Base, StepPath};
 use bytes::Bytes;
-use mooseng_core::class::{ParseClassError, StorageClass};
+use mooseng_core::class::{FileClass, ParseClassError};
 use mooseng_core::history::Retention;
 use mooseng_core::namespace::{
     Access, AttrChange, FileLock, HeldRange, InodeFlags, Limit, LockKind, LockOwner, LockRange, Name,
@@ -321,12 +321,12 @@ impl Syntax<Target> for Word {
     }
 }
 
-impl Syntax<StorageClass> for Word {
-    fn write(&self, class: &StorageClass, line: &mut String) {
+impl Syntax<FileClass> for Word {
+    fn write(&self, class: &FileClass, line: &mut String) {
         push(line, class);
     }
 
-    fn read(&self, words: &mut Words<'_>) -> Result<StorageClass, String> {
+    fn read(&self, words: &mut Words<'_>) -> Result<FileClass, String> {
         words
             .next("a storage class, such as `copies=2`")?
             .parse()

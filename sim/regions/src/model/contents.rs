@@ -27,9 +27,16 @@ pub fn registers<'a>(values: impl IntoIterator<Item = &'a Attribute>) -> Registe
 
 /// The bytes of a written range. They follow from its length, because a change does not contain them.
 pub fn pattern(length: u64) -> Vec<u8> {
-    let words = (0..length.div_ceil(8)).map(|index| mix((length << 32) + index));
+    let words = (0..length.div_ceil(8)).map(|index| match index % 64 {
+        // A quarter of a longer pattern is compressible.
+        3 | 48.. => u64::from_le_bytes(*MARKER),
+        _ => mix((length << 32) + index),
+    });
     words.flat_map(u64::to_le_bytes).take(length as usize).collect()
 }
+
+/// A text in each [`pattern`] of 32 bytes or more. No disk of an encrypted region may hold it.
+pub const MARKER: &[u8; 8] = b"CONTENTS";
 
 pub fn apply_write(bytes: &mut Vec<u8>, write: &FileWrite) {
     if let Some(hole) = write.hole {

@@ -38,6 +38,14 @@ const HISTORY_PROBES: [&str; 12] = [
     "slots are released",
 ];
 
+const TIER_PROBES: [&str; 5] = [
+    "a slice is rewritten",
+    "a compressed block is read",
+    "all slices rest in their stage",
+    "an old key is destroyed after a rewrite",
+    "an erased file cannot be read",
+];
+
 /// The probes that the sweep lacks, although even a short one must reach them.
 pub(super) fn missing_common(scenario: &str, tally: &Tally) -> Vec<&'static str> {
     let mut missing = match scenario {
@@ -48,6 +56,7 @@ pub(super) fn missing_common(scenario: &str, tally: &Tally) -> Vec<&'static str>
         "exports" => vec!["a hostile client gets a map in a view"],
         "regions" => vec!["a snapshot in a volume is compared with the model"],
         "history" => vec!["a clone, a restore and a rollback are checked"],
+        "tiers" => TIER_PROBES.to_vec(),
         "combined" => vec![
             "a host is removed",
             "a mount works until its export is revoked",

@@ -11,6 +11,7 @@ use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::SlotSet;
 use mooseng_sim_machine::lock;
+use mooseng_sim_model::contents::marked;
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -241,10 +242,11 @@ impl Files {
                 }
             }
             Some(bytes) => {
-                let is_striped = file == CODED && rng.chance(300_000);
+                let is_striped =
+                    file <= CODED + 1 && rng.chance(if file == CODED { 300_000 } else { 100_000 });
                 let length = if is_striped { 140_000 } else { rng.between(1, 20_000) as usize };
                 let offset = if rng.chance(300_000) { 0 } else { rng.below(30_000) as usize };
-                let data = rng.word().to_le_bytes().repeat(length.div_ceil(8));
+                let data = marked(rng.word(), length.div_ceil(8));
                 mount.write(handle, offset as u64, &data, WriteMode::default()).await?;
                 mount.fsync(handle).await?;
                 bytes.resize(bytes.len().max(offset + data.len()), 0);

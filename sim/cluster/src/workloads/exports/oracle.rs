@@ -244,6 +244,7 @@ impl Oracle {
         let may_pass = match op {
             Op::GrantSlices { .. } | Op::AbandonSlices { .. } => true,
             Op::Compact { replaced, .. } => replaced.iter().all(|old| self.job_slices.contains(&old.slice)),
+            Op::Rewrite { old, .. } => self.job_slices.contains(old),
             Op::StoreInline { places, .. } => places.iter().all(|old| self.job_slices.contains(&old.inline)),
             _ => false,
         };

@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Default)]
 pub(super) struct Origins {
     slices: BTreeMap<SliceId, SliceOrigins>,
+    /// The first ID of each slice that a rewrite has stored.
+    first_ids: BTreeMap<SliceId, SliceId>,
     shared_starts: BTreeMap<InodeId, (u64, InodeId)>,
 }
 
@@ -24,7 +26,7 @@ impl Origins {
         match op {
             Op::Commit { inode, slices, extents, .. } | Op::Compact { inode, slices, extents, .. } => {
                 for info in slices {
-                    self.slices.entry(info.slice).or_default().length = info.length.into();
+                    self.slices.entry(info.slice).or_default().length = info.plain_length.into();
                 }
                 extents.iter().for_each(|extent| self.add(state.original_of(*inode), extent));
             }
@@ -32,12 +34,16 @@ impl Origins {
                 state.extents().filter(|(of, _)| of == inode).for_each(|(of, extent)| self.add(of, &extent));
             }
             Op::StoreInline { slice, places } => {
-                let mut stored = SliceOrigins { length: slice.length.into(), ..SliceOrigins::default() };
+                let mut stored =
+                    SliceOrigins { length: slice.plain_length.into(), ..SliceOrigins::default() };
                 for place in places {
                     let (ranges, at) = (self.slices[&place.inline].ranges.iter(), u64::from(place.offset));
                     stored.ranges.extend(ranges.map(|(from, to, file)| (at + from, at + to, *file)));
                 }
                 self.slices.insert(slice.slice, stored);
+            }
+            Op::Rewrite { old, slice } => {
+                self.first_ids.insert(slice.slice, self.first_ids.get(old).copied().unwrap_or(*old));
             }
             _ => {}
         }
@@ -60,7 +66,8 @@ impl Origins {
 
     /// The first byte of a slice that no visible file has ever had. A pending slice has none.
     pub(super) fn hidden_byte(&self, slice: SliceId, is_visible: impl Fn(InodeId) -> bool) -> Option<u64> {
-        let SliceOrigins { length, ranges } = self.slices.get(&slice)?;
+        let SliceOrigins { length, ranges } =
+            self.slices.get(self.first_ids.get(&slice).unwrap_or(&slice))?;
         let visible = ranges.iter().filter(|(_, _, file)| is_visible(*file));
         let end = visible.fold(0, |end: u64, (from, to, _)| if *from <= end { end.max(*to) } else { end });
         (end < *length).then_some(end)

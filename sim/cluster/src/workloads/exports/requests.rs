@@ -142,11 +142,12 @@ impl Draw<'_> {
                 terms: CommitTerms::default(),
             },
             6 => Op::Compact { inode, replaced: extents.clone(), slices: vec![new], extents },
+            7 if self.rng.below(2) == 0 => Op::Rewrite { old: slice, slice: new },
             7 => Op::StoreInline { slice: new, places: vec![InlinePlace { inline: slice, offset: 0 }] },
             8 => Op::AbandonSlices { slices: vec![slice] },
             9 => Op::Punch { inode, offset: 1, length: 1 },
             10 if self.rng.below(2) == 0 => Op::Lengthen { inode, size: 10_000 },
-            10 => Op::SetClass { inode, class: StorageClass::default() },
+            10 => Op::SetClass { inode, class: StorageClass::default().into() },
             _ => Op::CopyRange {
                 source: self.inode(IdKind::File),
                 source_view: View::Live,

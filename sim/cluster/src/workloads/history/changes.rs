@@ -9,6 +9,7 @@ use mooseng_core::namespace::{
     Answer, AttrChange, FileKind, Name, Op, Refusal, RenameMode, Target, XattrMode, XattrName,
 };
 use mooseng_core::random::Rng;
+use mooseng_sim_model::contents::marked;
 use mooseng_sim_model::testing::{mkdir_in, name};
 use mooseng_sim_plan::acls;
 use rand_chacha::ChaCha8Rng;
@@ -129,7 +130,7 @@ impl Client {
             result = result.and(if rng.chance(150_000) {
                 self.mount.reserve(ROOT, handle, offset, length, Reserve::Punch).await.map(drop)
             } else {
-                let bytes = rng.word().to_le_bytes().repeat(length as usize / 8);
+                let bytes = marked(rng.word(), length as usize / 8);
                 self.mount.write(handle, offset, &bytes, WriteMode::default()).await.map(drop)
             });
         }

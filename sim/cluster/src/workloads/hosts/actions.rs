@@ -96,6 +96,7 @@ impl HostsRun<'_, '_> {
         let found = |env: Env| async move {
             let mut founding = Founding::new(&env, StateConfig::default(), CERTIFICATES)?;
             founding.cluster = CLUSTER;
+            founding.encrypt()?;
             let (number, principal) = founding.add_host(&description, Some(address))?;
             let (chunk, token) = (founding.add_disk(number, "data")?, founding.add_token(uses, HOUR)?);
             founding.write(env, number, journal).await?;

@@ -192,7 +192,7 @@ impl Host {
 
     fn master_key_store(&self) -> MasterKeyStore {
         let files = self.files.clone();
-        MasterKeyStore::new(move |key| {
+        MasterKeyStore::new(move |key, _| {
             let mut files = lock(&files);
             let metadata = files.enrolment.as_mut().and_then(|enrolment| enrolment.metadata.as_mut());
             metadata.expect("the host has a metadata server").1 = key;

@@ -68,7 +68,8 @@ async fn execute(mount: &Mount, parent: InodeId, text: &str, action: Action) -> 
         written.and(mount.fsync(handle).await)
     } else {
         let name = XattrName::new("user.a").expect("a valid name");
-        let value = pattern(ATTRIBUTE_BYTES).into();
+        // Attributes are not encrypted, so they must lack the marker.
+        let value = pattern(ATTRIBUTE_BYTES).to_ascii_lowercase().into();
         mount
             .change(ROOT, &Op::SetXattr { inode: attr.inode, name, value, mode: XattrMode::Set })
             .await

@@ -17,6 +17,7 @@ use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use mooseng_sim_machine::{Simulated, lock};
 use mooseng_sim_oracle::queues::Surroundings;
+use mooseng_sim_plan::tiers::staged_class;
 use mooseng_sim_regions::model::{Tree, is_directory, pattern};
 use mooseng_sim_regions::{any_entry, any_place, name};
 use mooseng_volume::{Mode, Place};
@@ -129,8 +130,9 @@ impl<'a> User<'a> {
     /// Storage classes are regional. Every second region has erasure coding, if its chunk servers suffice.
     async fn set_class(&self) -> Result<(), FsError> {
         let is_striped = self.region.site.0 % 2 == 1 && self.region.plan.topology.chunk_servers >= 3;
-        let class = if is_striped { "ec=2+1" } else { "copies=2" };
-        let op = Op::SetClass { inode: self.volume.id.root(), class: class.parse().expect("a valid class") };
+        let plain = if is_striped { "ec=2+1" } else { "copies=2" }.parse().expect("a valid class");
+        let class = if self.region.plan.workloads.stages { staged_class() } else { plain };
+        let op = Op::SetClass { inode: self.volume.id.root(), class };
         self.mount.change(ROOT, &op).await.map(drop)
     }
 

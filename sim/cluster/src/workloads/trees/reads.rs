@@ -5,6 +5,7 @@ use mooseng_client::mount::{AccessMode, FsError, HandleId};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, FileKind, Name, Refusal};
 use mooseng_core::random::mix;
+use mooseng_sim_model::contents::MARKER;
 use mooseng_sim_model::testing::name;
 use mooseng_sim_oracle::queues::{PREFIX, Subject, Value};
 use std::collections::BTreeMap;
@@ -17,7 +18,7 @@ pub(super) const SAVED: &str = "saved";
 pub(super) fn contents(file: InodeId) -> Vec<u8> {
     let word = mix(file.raw());
     let words = if word.is_multiple_of(24) { 9_000 } else { 1 + word % 300 };
-    (0..words).flat_map(|at| (word ^ at).to_le_bytes()).collect()
+    (0..words).flat_map(|at| if at == 1 { *MARKER } else { (word ^ at).to_le_bytes() }).collect()
 }
 
 impl User {
