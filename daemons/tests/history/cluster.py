@@ -16,6 +16,7 @@ from harness import Writer, run, wait_until
 
 BINARY = os.path.abspath(sys.argv[1])
 MIB = 1 << 20
+LARGE_MIB = int(os.environ.get("MOOSENG_MIB", 256))
 
 
 def shell(script, directory):
@@ -41,17 +42,18 @@ def check_equal(source, target):
 
 
 class Cluster(contextlib.ExitStack):
-    def start(self, *options, chunk_mib=None, shared_mib=None):
+    def start(self, *options, chunks=3, chunk_mib=None, shared_mib=None):
         """Returns the mount point."""
         self.root = Path(self.enter_context(tempfile.TemporaryDirectory(dir="/var/tmp")))
         # The trash gives way on a full disk, and that of the computer may be full.
         self.tmpfs(self.root, 16_000)
         if shared_mib:
             self.tmpfs(self.root / "data", shared_mib)
-        for server in range(101, 104) if chunk_mib else ():
+        for server in range(101, 101 + chunks) if chunk_mib else ():
             self.tmpfs(self.root / f"data/chunk-{server}", chunk_mib)
-        self.up = self.spawn("up", "--data", self.root / "data", "--chunks", "3", "--groups", "4", "--mount", "none", *options)
-        wait_until("all chunk servers have reported", lambda: "3 of 3 alive" in self.attempt("status").stdout)
+        options = "--chunks", str(chunks), "--groups", "4", "--mount", "none", *options
+        self.up = self.spawn("up", "--data", self.root / "data", *options)
+        wait_until("all chunk servers have reported", lambda: f"{chunks} of {chunks} alive" in self.attempt("status").stdout)
         # In a PID namespace, this is not the default, as it is on a host.
         os.environ["MOOSENG_MOUNT_SYNCFS"] = "true"
         self.point = self.mount("m")
