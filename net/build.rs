@@ -13,6 +13,7 @@ use std::path::PathBuf;
 const FILES: &[&str] = &[
     "mooseng/v1/admin.proto",
     "mooseng/v1/backup.proto",
+    "mooseng/v1/buckets.proto",
     "mooseng/v1/chunk.proto",
     "mooseng/v1/cluster.proto",
     "mooseng/v1/drain.proto",
@@ -21,6 +22,7 @@ const FILES: &[&str] = &[
     "mooseng/v1/history.proto",
     "mooseng/v1/hosts.proto",
     "mooseng/v1/exports.proto",
+    "mooseng/v1/keys.proto",
     "mooseng/v1/level.proto",
     "mooseng/v1/log.proto",
     "mooseng/v1/metadata.proto",

@@ -5,7 +5,7 @@ use protox::prost_reflect::{DescriptorPool, MethodDescriptor};
 use std::error::Error;
 use std::path::PathBuf;
 
-const FILES: [&str; 12] = [
+const FILES: [&str; 13] = [
     "admin",
     "cluster",
     "drain",
@@ -13,6 +13,7 @@ const FILES: [&str; 12] = [
     "groups",
     "history",
     "hosts",
+    "keys",
     "metadata",
     "slot_moves",
     "telemetry",

@@ -51,6 +51,9 @@ pub const MOUNT_PROBES: &[&str] = &[
 
 /// The other probes that `swarm` need not reach, each with the reason.
 pub const PROBES_ELSEWHERE: &[(&str, &str)] = &[
+    ("a slice is rewritten", "the scenario `tiers` reaches it"),
+    ("an object is read", "the scenario `tiers` reaches it"),
+    ("a compressed block is read", "the scenario `tiers` reaches it"),
     ("a write waits until old data are saved", "the scenario `history` reaches it"),
     ("a range is copied from a view", "the scenario `history` reaches it"),
     ("bytes are copied from a view", "the scenario `history` reaches it"),

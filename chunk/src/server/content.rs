@@ -8,14 +8,14 @@ use mooseng_core::identity::Principal;
 use mooseng_storage::StoreError;
 use mooseng_storage::store::PartUpload;
 
-pub(super) enum ContentCheck {
+pub(crate) enum ContentCheck {
     /// The writer may replace the data of any file anyway.
     Trusted,
     Verify(PartVerifier),
 }
 
 impl ContentCheck {
-    pub(super) fn new(writer: &Principal, cross_checksum: Bytes, index: u8) -> Result<Self, StoreError> {
+    pub(crate) fn new(writer: &Principal, cross_checksum: Bytes, index: u8) -> Result<Self, StoreError> {
         if cross_checksum.is_empty() && !is_restricted(writer) {
             return Ok(Self::Trusted);
         }
@@ -23,7 +23,7 @@ impl ContentCheck {
         verifier.map(Self::Verify).ok_or(StoreError::Mismatch)
     }
 
-    pub(super) async fn of_bytes(self, env: &Env, part: Bytes) -> Result<ContentId, StoreError> {
+    pub(crate) async fn of_bytes(self, env: &Env, part: Bytes) -> Result<ContentId, StoreError> {
         let Self::Verify(verifier) = self else { return Ok(ContentId::TRUSTED) };
         env.compute(part.len(), move || verifier.update(&part).finish()).await.ok_or(StoreError::Mismatch)
     }

@@ -50,6 +50,7 @@ macro_rules! contract_cases {
                 invalid_paths_are_errors;
             extent: an_extent_lies_within_its_file, an_extent_reports_its_length;
             identity: a_certificate_holds_its_claims, only_the_master_key_opens_a_secret,
+                a_block_opens_only_unchanged_and_in_its_place, only_its_class_key_opens_a_slice,
                 an_inconsistent_credential_is_not_adopted;
             task: a_spawned_task_runs, spawned_tasks_run_concurrently, compute_returns_the_result,
                 rng_streams_differ, a_note_changes_nothing;

@@ -91,6 +91,7 @@ impl Stop {
             obstacles.push("the voters are changing".to_owned());
         }
         let away = self.away(survey);
+        obstacles.extend(crate::buckets::stop_obstacles(report, &self.chunk_servers, &away));
         if !obstacles.is_empty() && !away.is_empty() {
             obstacles.push(format!("already down or in maintenance: {}", numbered("chunk server", &away)));
         }

@@ -19,6 +19,7 @@ pub mod fsck;
 mod groups;
 mod health;
 mod hosts;
+mod keys;
 mod locks;
 mod maintenance;
 mod namespace;
@@ -68,6 +69,7 @@ use mooseng_net::proto::exports::ExportsHandler;
 use mooseng_net::proto::groups::{GroupsHandler, LayoutHandler};
 use mooseng_net::proto::history::HistoryHandler;
 use mooseng_net::proto::hosts::HostsHandler;
+use mooseng_net::proto::keys::KeysHandler;
 use mooseng_net::proto::metadata::MetadataHandler;
 use mooseng_net::proto::raft::RaftHandler;
 use mooseng_net::proto::recovery::RecoveryHandler;
@@ -206,9 +208,10 @@ async fn start_and_serve(env: Env, config: MetaServerConfig) -> Result<(), MetaS
         upgrade: upgrade::UpgradeState::new(&env),
         gateway_reports: volumes::GatewayReports::default(),
         scheduled_attempts: Mutex::default(),
-        authority: hosts::AuthorityState::new(config.master_keys.clone(), config.certificates.report_window),
+        authority: hosts::AuthorityState::new(config.certificates.report_window),
         config,
     });
+    server.known_groups.keys().set_master_keys(server.config.master_keys.clone());
     server.known_groups.memory().set_budget(server.config.memory_budget.unwrap_or(0));
     env.spawn("services", rpc::serve(env.clone(), listener, services(&server), rpc_config, admission));
     env.spawn("maintenance", maintenance::run(server.clone(), GroupId::ROOT));
@@ -249,6 +252,7 @@ fn services(server: &Arc<MetaServer>) -> impl rpc::Handler + use<> {
     let rare = (rare, SupportHandler::new(support::SupportService { server: server.clone() }));
     let rare = (rare, ViewsHandler::new(views::ViewsService { server: server.clone() }));
     let rare = (rare, HistoryHandler::new(snapshots::HistoryService { server: server.clone() }));
+    let rare = (rare, KeysHandler::new(keys::KeysService { server: server.clone() }));
     (raft, (metadata, rare))
 }
 

@@ -11,6 +11,7 @@ mod delegations;
 pub mod exports;
 mod groups;
 mod housekeeping;
+pub mod keys;
 pub mod leases;
 pub mod locks;
 mod multimap;

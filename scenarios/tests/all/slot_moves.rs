@@ -293,7 +293,12 @@ fn a_lease_of_the_new_owner_does_not_vouch_for_older_buffered_data() {
     };
     cluster.testbed.wait(2);
     cluster.stat(cluster.client.clone(), inode).expect("a new lease");
-    let slices = vec![SliceInfo::stored(slice, class, 1, vec![Some(ServerId(100)), Some(ServerId(101))])];
+    let slices = vec![SliceInfo::stored(
+        slice,
+        class.plain().unwrap(),
+        1,
+        vec![Some(ServerId(100)), Some(ServerId(101))],
+    )];
     let extents = vec![FileExtent { offset: 0, length: 1, slice, slice_offset: 0 }];
     let terms = CommitTerms { version: Some(version), delegated_since, ..CommitTerms::default() };
     let outcome = cluster.change(cluster.client.clone(), Op::Commit { inode, slices, extents, mtime, terms });

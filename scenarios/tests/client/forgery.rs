@@ -142,8 +142,9 @@ impl Client {
         let mut info = SliceInfo::stored(slice, layout.class(), layout.length(), servers);
         info.digest = sum.map(|sum| sum.digest());
         if attack == Attack::WrongClass {
-            info.class = format!("copies={}", sent.len()).parse().unwrap();
-            info.length = layout.part_bytes_max();
+            let class = format!("copies={}", sent.len()).parse().unwrap();
+            let claimed = SliceInfo::stored(slice, class, layout.part_bytes_max(), info.parts);
+            return SliceInfo { digest: info.digest, ..claimed };
         }
         info
     }

@@ -13,6 +13,7 @@
 //! has no global state, so simulations can run in parallel threads.
 
 mod bench;
+pub mod bucket;
 mod buggify;
 mod clock;
 mod config;

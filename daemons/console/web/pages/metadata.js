@@ -35,7 +35,7 @@ function slots(loads) {
 
 export default function metadata() {
   const { groups, health } = state.live;
-  const reasons = health.reasons.filter(({ topic }) => !["chunk servers", "data", "regions"].includes(topic));
+  const reasons = health.reasons.filter(({ topic }) => !["chunk servers", "data", "buckets", "regions"].includes(topic));
   return [
     reasons.length > 0 && h(".notices", reasons.slice(0, 5).map(({ level, text }) => notice(level.toLowerCase(), text))),
     card("Raft groups", null, groups.length ? table("groups", groups, columns(), ({ group }) => group) : empty("No metadata server answers.")),

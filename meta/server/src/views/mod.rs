@@ -190,6 +190,9 @@ impl Views for ViewsService {
         let map_offset = if let Query::Map { offset, .. } = asked.query { Some(offset) } else { None };
         let read = |asked| Box::pin(server.read_view(group, source, asked));
         let (answer, index) = server.until_decided(source.requester, asked, read).await?;
+        if let Err(Separation::Mixed { file, .. } | Separation::FromLaterBytes { file, .. }) = &answer {
+            Box::pin(server.refuse_erased(group, *file, map_offset.unwrap_or(0))).await?;
+        }
         let mut answer = answer.map_err(|separation| server.demand_separation(group, separation))?;
         if let (Some(offset), Ok(map)) = (map_offset, &mut answer.outcome) {
             Box::pin(server.complete_map(offset, map)).await?;

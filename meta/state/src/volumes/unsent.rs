@@ -269,7 +269,7 @@ impl Volume<'_> {
         self.resize(file, length.into())?;
         let slice = self.allocate_slice()?;
         let class = self.view().class_of(file);
-        self.state.make_live(&SliceInfo { inline, ..SliceInfo::stored(slice, class, length, Vec::new()) });
+        self.state.make_live(&SliceInfo::inline(slice, class, inline));
         let result = self.put(Space::File(file), FileExtent { offset: 0, length, slice, slice_offset: 0 });
         self.state.release(slice);
         result

@@ -100,8 +100,8 @@ impl WriteTrial {
         self.driver.sleep(SLACK).await;
         self.source.lock().listed.extend(late);
         let slice = ModelSlice::new(&mut self.driver, StorageClass::default(), 1);
-        ensure!(!self.store.is_full(slice.class), "a lack of servers counts as a lack of space");
-        let result = self.store.write_slice(slice.id, slice.class, slice.bytes).await;
+        ensure!(!self.store.is_full(slice.class.into()), "a lack of servers counts as a lack of space");
+        let result = self.store.write_slice(slice.id, slice.class.into(), slice.bytes).await;
         self.observe_calls().await;
         result.map_err(|error| format!("new servers are listed, but {error}"))
     }
@@ -122,7 +122,7 @@ impl WriteTrial {
             }
         }
         // A client that finds the cluster full asks for a new list.
-        let is_urgent = self.driver.one_in(2) && self.store.is_full(StorageClass::default());
+        let is_urgent = self.driver.one_in(2) && self.store.is_full(StorageClass::default().into());
         self.driver
             .sleep(BACKOFF_MAX + SLACK + if is_urgent { Duration::ZERO } else { self.table_age })
             .await;
@@ -216,13 +216,13 @@ impl WriteTrial {
             (self.preferred(parts), self.servers(has_space), self.driver.now());
         let is_full = with_space.len() < needed.min(self.peers.count as usize);
         ensure!(
-            self.store.is_full(slice.class) == is_full,
+            self.store.is_full(slice.class.into()) == is_full,
             "is_full is wrong for {with_space:?} and {class}"
         );
         self.driver
             .log
             .step(|| format!("write {length} bytes as {class} to {preferred:?} with {:?}", self.faults));
-        let result = self.store.write_slice(slice.id, class, slice.bytes.clone()).await;
+        let result = self.store.write_slice(slice.id, class.into(), slice.bytes.clone()).await;
         let took = self.driver.now().since(began);
         let called: Servers = self.observe_calls().await.iter().map(|call| call.server).collect();
         ensure!(called.is_subset(&with_space), "a full server is among {called:?}");
@@ -343,7 +343,7 @@ impl WriteTrial {
         ]);
         self.source.lock().refusal = Some(reply.clone());
         let slice = ModelSlice::new(&mut self.driver, info.class, 1);
-        let written = self.store.write_slice(slice.id, slice.class, slice.bytes).await;
+        let written = self.store.write_slice(slice.id, slice.class.into(), slice.bytes).await;
         for (error, expected) in
             [(written.err(), of_write), (self.store.read(info, 0, 1).await.err(), of_read)]
         {

@@ -120,7 +120,7 @@ impl Workload {
         let length = (*rng.pick(&[1, 1, 2, 5]) << 20) * u32::from(data) + u32::from(one_in(rng, 6));
         let mut info = SliceInfo::stored(slice, class, length, parts);
         if L::TAKES_INLINE_DATA && one_in(rng, 20) {
-            info = SliceInfo { length: 1, parts: Vec::new(), inline: vec![0].into(), ..info };
+            info = SliceInfo::inline(slice, class.into(), vec![0].into());
         }
         let offset = self.sequence * CHUNK_BYTES;
         let extents = vec![FileExtent { offset, length: info.length, slice, slice_offset: 0 }];

@@ -161,7 +161,7 @@ impl<'a> Cluster<'a> {
             tune(&mut config);
             self.run(client, async move {
                 let mount = needed(Mount::open(&env, config).await)?;
-                let class = StorageClass::copies(1).expect("a valid class");
+                let class = StorageClass::copies(1).expect("a valid class").into();
                 needed(mount.change(ROOT, &Op::SetClass { inode: InodeId::ROOT, class }).await)?;
                 Ok(Arc::new(mount))
             })

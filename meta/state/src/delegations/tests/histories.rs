@@ -82,6 +82,7 @@ fn draw(state: &State, session: SessionId, rng: &mut ChaCha8Rng, time: WallTime)
                 bytes: vec![1_u8; rng.below(700) as usize].into(),
                 mtime: WallTime(time.0 - rng.below(20) as i64),
                 clear_set_id: rng.chance(500_000),
+                key: None,
             };
             return LocalChange { caller, time, action: LocalAction::Append(append) };
         }

@@ -86,7 +86,9 @@ impl Workload {
             }
             9 => Op::RemoveXattr { inode, name: xattr },
             10 => Op::Lengthen { inode, size: rng.below(1_000) },
-            11 => Op::SetClass { inode, class: StorageClass::copies(number as u8).unwrap_or_default() },
+            11 => {
+                Op::SetClass { inode, class: StorageClass::copies(number as u8).unwrap_or_default().into() }
+            }
             _ => Op::SetFlags {
                 inode,
                 flags: if rng.one_in(4) { InodeFlags::IMMUTABLE } else { InodeFlags::NONE },
