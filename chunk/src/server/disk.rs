@@ -51,6 +51,15 @@ pub(super) struct ChunkShared {
 }
 
 impl ChunkShared {
+    /// Logs that the disk is ready. Call this only once the process listens.
+    pub(super) fn log_ready(&self) {
+        self.env.note(Event::Info(format!(
+            "{} stores {} parts",
+            self.config.server,
+            self.store.usage().parts
+        )));
+    }
+
     /// Opens the store on the disk of `env`, and starts its tasks. Reports the progress to `disks`.
     pub(super) async fn open(
         disks: &Disks,
@@ -64,7 +73,6 @@ impl ChunkShared {
         let progress = |percent| _ = disks.set(identity.server, DiskPhase::Opening { percent });
         progress(0);
         let store = identity::open_store(&env, &config, &progress).await?;
-        env.note(Event::Info(format!("{} stores {} parts", config.server, store.usage().parts)));
         let disk = Arc::new(Self {
             env: env.clone(),
             repair_gate: RepairGate::new(config.repair_bytes_per_second, config.repair_share_percent),

@@ -72,6 +72,11 @@ async fn start_and_serve(env: Env, mut config: ChunkServerConfig) -> Result<(), 
     }
     let listener =
         env.net().listen(&config.address).await.map_err(|error| ChunkServerError(error.to_string()))?;
+    for (_, phase) in disks.phases() {
+        if let DiskPhase::Open(disk) = phase {
+            disk.log_ready();
+        }
+    }
     if let Some(list) = &config.disks {
         supervisor::start(disks.clone(), list.clone());
     }

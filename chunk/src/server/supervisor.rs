@@ -123,7 +123,10 @@ impl DiskSupervisor {
                 sleep(&env, SCAN_POLL_PAUSE).await;
             }
             match ChunkShared::open(&self.disks, env.clone(), config, identity, Some(halted.clone())).await {
-                Ok(disk) => _ = self.disks.set(self.server, DiskPhase::Open(disk)),
+                Ok(disk) => {
+                    disk.log_ready();
+                    self.disks.set(self.server, DiskPhase::Open(disk));
+                }
                 Err(error) => return error.0,
             }
             pending().await

@@ -447,7 +447,7 @@ fn invalid_hosts_are_rejected_before_anything_is_written() {
         ),
         (
             &["cluster", "init", "--name", "a", "--address", "a", "--port", "9431"],
-            "disk: each server needs its own ",
+            "chunk-port: is the metadata server's; ",
         ),
         (&["node", "join", "mooseng1.9c1f"], "token: is incomplete; "),
         (&["format"], "unrecognized subcommand 'format'"),
