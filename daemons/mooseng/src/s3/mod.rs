@@ -39,8 +39,9 @@ impl S3Bucket {
             .with_access_key_id(&access.secret.access_key_id)
             .with_secret_access_key(&access.secret.secret_access_key)
             .with_allow_http(true)
-            // Callers retry, through another chunk server if there is one.
-            .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
+            // A pooled connection may have been closed, as MinIO does after a refused put. After any longer failure,
+            // callers retry through another chunk server.
+            .with_retry(RetryConfig { max_retries: 2, ..RetryConfig::default() })
             .with_http_connector(Transport::new(access.uses_tls())?);
         if let Some(endpoint) = &access.endpoint {
             builder = builder.with_endpoint(endpoint);
