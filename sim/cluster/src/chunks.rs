@@ -123,7 +123,7 @@ impl ChunkServers {
     }
 
     /// Writes each server's identity to its disk before faults begin. A server would claim any unformatted
-    /// disk that is swapped in.
+    /// disk that is swapped in. A server with several disks formats none.
     pub(super) fn format(&self, sim: &mut Sim) {
         for (node, config) in self.nodes.iter().zip(&self.configs) {
             let identity = Identity { cluster: CLUSTER, server: config.server };

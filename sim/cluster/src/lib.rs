@@ -114,7 +114,8 @@ impl<'a> ClusterRun<'a> {
             servers.format(&mut sim, plan);
         }
         let chunk_servers = ChunkServers::add(&mut sim, plan, Site::FIRST, &servers.addresses());
-        if plan.has_temporary_disk_swaps() {
+        // A server with several disks formats none.
+        if plan.has_temporary_disk_swaps() || plan.shared_host().is_some() {
             chunk_servers.format(&mut sim);
         }
         drop(sim.take_stats());
