@@ -49,6 +49,7 @@ pub(super) const LEVEL_TOO_LOW: Denied = Denied::Refused(
 pub(super) const STORE_FIRST: Denied =
     Denied::Refused(Code::StoreFirst, "store the data on chunk servers first");
 
+#[expect(clippy::large_enum_variant, reason = "a box would cost each change an allocation")]
 pub enum FileRequest {
     Volume {
         volume: VolumeId,
