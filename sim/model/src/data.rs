@@ -160,15 +160,7 @@ impl Model {
                 reasons.extend(too_few_parts(slices));
                 reasons
             }
-            Op::StoreInline { slice, places } => {
-                let one_slot = places.iter().all(|place| place.inline.slot() == slice.slice.slot());
-                let few = (1..=1_024).contains(&places.len());
-                let mut reasons =
-                    require(one_slot && few && !slice.parts.is_empty() && is_valid_slice(slice));
-                reasons.extend(self.not_pending(session, [slice.slice].into_iter()));
-                reasons.extend(too_few_parts(std::slice::from_ref(slice)));
-                reasons
-            }
+            Op::StoreInline { slice, places } => self.inline_refusals(session, slice, places),
             Op::Rewrite { old, slice } => self.rewrite_refusals(session, *old, slice),
             Op::Punch { inode, offset, length } => {
                 let mut reasons = self.file_refusals(*inode);
@@ -191,6 +183,21 @@ impl Model {
             Op::SetAccessTimes { times } => require((1..=READS_MAX).contains(&times.len())),
             _ => unreachable!("{operation:?} is not a data operation"),
         }
+    }
+
+    fn inline_refusals(
+        &self,
+        session: Option<SessionId>,
+        slice: &NewSlice,
+        places: &[InlinePlace],
+    ) -> Vec<Refusal> {
+        let one_slot = places.iter().all(|place| place.inline.slot() == slice.slice.slot());
+        let few = (1..=1_024).contains(&places.len());
+        let is_valid = one_slot && few && !slice.parts.is_empty() && is_valid_slice(slice);
+        let mut reasons = Vec::from_iter((!is_valid).then_some(Refusal::Invalid));
+        reasons.extend(self.not_pending(session, [slice.slice].into_iter()));
+        reasons.extend(too_few_parts(std::slice::from_ref(slice)));
+        reasons
     }
 
     fn rewrite_refusals(&self, session: Option<SessionId>, old: SliceId, new: &NewSlice) -> Vec<Refusal> {
