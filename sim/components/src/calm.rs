@@ -46,7 +46,7 @@ const TIMEOUT: Duration = Duration::from_secs(100);
 /// For elections, registrations and the first inventories.
 const START: Duration = Duration::from_secs(4);
 const READS_EACH: u64 = 60;
-const SLICE_PAGES: u64 = 128;
+const SLICE_PAGES: u64 = 64;
 
 fn failure(error: impl Debug) -> String {
     format!("{error:?} without a fault")
@@ -101,7 +101,9 @@ fn start_cluster(trial: &mut Trial, groups: u16, hosts: u16) -> Checked<(NodeId,
         config.cluster = Some(CLUSTER);
         config.metadata = metadata.clone();
         config.is_spinning = true;
-        config.store = StoreConfig::spinning();
+        // A simulated disk keeps whole segments in memory.
+        config.store =
+            StoreConfig { segment_bytes: 1 << 20, small_bytes_max: 1 << 18, ..StoreConfig::spinning() };
         let node = trial.add_node(name);
         trial.sim.set_spinning(node);
         trial.sim.certify(node, Principal::chunk(config.server));

@@ -71,6 +71,7 @@ const CALM_SEEDS: u64 = 4;
 const SLOW_COMPONENTS: &[&str] = &[
     "cached-reads",
     "group-outage",
+    "host-disks",
     "lock-calls",
     "lost-session",
     "maintenance-loop",
