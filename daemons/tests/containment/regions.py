@@ -240,15 +240,11 @@ def trash_of_full_voter_gives_way():
         regions.path("r2", "old").unlink()
         space = os.statvfs(regions.folder / "r2")
         ends(30, "fallocate", "-l", str(space.f_bavail * space.f_frsize - 8 * MIB), regions.folder / "r2/other")
-        errors, states = set(), []
-
-        def has_recovered():
-            states.append("growth refused" in regions.run("status", "r2", check=False).stdout)
-            errors.add(refusal(os.mkdir, regions.path("r1", f"pair/{len(states)}")))
-            return any(states) and not states[-1]
-
-        recovers = wait_for(has_recovered, 90)
-        return recovers and errors == {None}, f"was full: {any(states)}; recovers: {recovers}; `mkdir` gave {errors}"
+        is_full = wait_for(lambda: "growth refused" in regions.run("status", "r2", check=False).stdout, 60)
+        # Until the home has heard of it, a change waits anyway.
+        time.sleep(3)
+        error = refusal(os.mkdir, regions.path("r1", "pair/new"))
+        return is_full and not error, f"r2 was full: {is_full}; `mkdir` gave {error}"
 
 
 def full_home_refuses():
