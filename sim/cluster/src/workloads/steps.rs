@@ -71,6 +71,10 @@ impl Workload for Steps {
         if run.plan.budget == FaultBudget::Beyond || names.is_empty() {
             return;
         }
+        // Its loss would be that of two disks.
+        if let Some((host, _)) = run.plan.shared_host() {
+            names.retain(|name| *name != format!("chunk-{host}"));
+        }
         for number in 0..tolerated_losses(run) as u64 {
             let lost = random::once(run.plan.seed, "server lost in the end", 0, number) % names.len() as u64;
             let node = names.remove(lost as usize);
