@@ -190,6 +190,11 @@ impl Bucket for Connection {
             lock(&self.store.faults).late.push(put);
             return Err(failure());
         }
+        // The first put also has a duplicate, which arrives only at the end of the run.
+        if lock(&self.store.faults).late.is_empty() {
+            let due = self.env.true_time() + Duration::from_secs(86_400);
+            lock(&self.store.faults).late.push((due, name.to_owned(), (bytes.clone(), tag.to_owned())));
+        }
         let result = objects.create(name, bytes, tag).await;
         self.travel().await;
         if fate == Fate::Garbled { Err(failure()) } else { result }
