@@ -40,6 +40,14 @@ pub fn unfinished(root: &State, state: &State, is_aged: bool) -> Vec<String> {
     let classes = root.classes();
     let check = |info: &SliceInfo| {
         let definition = classes.definition(info.format.class);
+        // The age decides where the slices of a redefined stage go, so they wait for clocks that agree.
+        if let Some(definition) = definition
+            && !is_aged
+            && definition.stages.len() > 1
+            && check_stage(definition, info, false).is_err()
+        {
+            return Ok(());
+        }
         let key = root.current_key(definition.and_then(|definition| definition.key.as_ref()));
         if info.format.key != key {
             return Err(format!("lacks the key version {key:?}"));
