@@ -23,9 +23,11 @@ impl Plan {
 
     fn find_shared_host(&self) -> Option<(u32, u32)> {
         let workloads = self.workloads;
-        // These stop chunk servers or call them by their nodes' names.
+        // These stop chunk servers, cut them off, or call them by their nodes' names.
         let needs_nodes = workloads.hosts
+            || workloads.backups
             || workloads.bucket
+            || workloads.exports
             || workloads.health_report
             || workloads.has_volumes()
             || workloads.disaster != Disaster::None
