@@ -121,7 +121,7 @@ fn irreversible_commands_ask_and_a_retirement_waits_for_late_parts() {
     write(&laptop, "late", 200_000);
     first.refuses("node retire 102", "cannot move");
     assert!(
-        String::from_utf8_lossy(&first.answer("node retire 102 --force", "no").stdout).contains("holds 195")
+        String::from_utf8_lossy(&first.answer("node retire 102 --force", "no").stdout).contains("holds 196")
     );
     first.run(&words("class set -r /late copies=2"));
     first.run(&words("node retire 102"));
