@@ -502,6 +502,6 @@ mod tests {
             inode.set_class(class);
             assert_eq!((inode.class(), inode.flags(), inode.version()), (class, flags, version));
         }
-        assert_eq!(inode.version(), 1 + 2 * 32 * 33);
+        assert_eq!(inode.version(), 1 + (1 << CLASS_BITS));
     }
 }
