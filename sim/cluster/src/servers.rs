@@ -590,7 +590,9 @@ pub(super) fn server_config(plan: &Plan, number: u32) -> MetaServerConfig {
     config.maintenance.repair_slices_max = data.repair_slices_max as usize;
     config.maintenance.slices_max = data.checked_slices_max as usize;
     config.maintenance.inventory_max = data.inventory_parts_max;
-    config.maintenance.listing_rest_max = Duration::from_secs(2);
+    if plan.workloads.bucket {
+        config.maintenance.listing_rest_max = Duration::from_secs(2);
+    }
     config.maintenance.grace = Duration::from_millis(data.grace_ms);
     config.compaction.pause = Duration::from_millis(data.compaction_idle_ms * 10);
     config.compaction.live_permille = data.compaction_live_permille;
