@@ -115,18 +115,28 @@ fn start_cluster(trial: &mut Trial, groups: u16, hosts: u16) -> Checked<(NodeId,
     Ok((client, SessionConfig::new(metadata)))
 }
 
+#[derive(Debug)]
+struct SentBytes {
+    all: u64,
+    to_mounts: u64,
+}
+
 /// Four times the hosts, groups and idle mounts may send five times the bytes.
 fn compare_traffic(trial: &mut Trial) -> Checked {
     let count = *trial.rng.pick(&[4, 5, 6]);
     let small = idle_bytes(trial, count)?;
     trial.nodes.iter().try_for_each(|node| kill(trial, *node))?;
     let large = idle_bytes(trial, 4 * count)?;
-    ensure!(large <= 5 * small, "{count} of each send {small} bytes, but four times as many send {large}");
+    // In clusters this small, the heartbeats of groups would hide what the mounts fetch.
+    ensure!(
+        large.all <= 5 * small.all && large.to_mounts <= 5 * small.to_mounts,
+        "{count} of each send {small:?}, but four times as many send {large:?}"
+    );
     Ok(())
 }
 
 /// The bytes that a new cluster with so many hosts, mounts and groups beside the root sends in 10 s.
-fn idle_bytes(trial: &mut Trial, count: u16) -> Checked<u64> {
+fn idle_bytes(trial: &mut Trial, count: u16) -> Checked<SentBytes> {
     let (client, config) = start_cluster(trial, 1 + count, count)?;
     let env = trial.sim.env(client);
     let opening = async move {
@@ -138,10 +148,14 @@ fn idle_bytes(trial: &mut Trial, count: u16) -> Checked<u64> {
     };
     let _mounts = trial.sim.run(client, TIMEOUT, opening).ok_or("mounting hangs")??;
     trial.sim.run_for(START);
-    let before = trial.sim.stats().frame_bytes;
+    let all_before = trial.sim.stats().frame_bytes;
+    let to_mounts_before = trial.sim.bytes_sent_to(client);
     trial.sim.run_for(Duration::from_secs(10));
-    let bytes = trial.sim.stats().frame_bytes - before;
-    trial.log.step(|| format!("{count} of each send {bytes} bytes"));
+    let bytes = SentBytes {
+        all: trial.sim.stats().frame_bytes - all_before,
+        to_mounts: trial.sim.bytes_sent_to(client) - to_mounts_before,
+    };
+    trial.log.step(|| format!("{count} of each send {bytes:?}"));
     Ok(bytes)
 }
 

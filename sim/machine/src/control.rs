@@ -124,6 +124,11 @@ impl Control {
         self.shared.lock().stats()
     }
 
+    /// The bytes of all frames that have been sent to a node.
+    pub fn bytes_sent_to(&self, node: NodeId) -> u64 {
+        self.shared.lock().network.links_to(node).map(|link| link.sent_bytes).sum()
+    }
+
     /// The rolling hash over everything that happened.
     pub fn trace_hash(&self) -> u128 {
         self.shared.lock().trace.hash()

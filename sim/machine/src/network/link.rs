@@ -17,6 +17,7 @@ pub(crate) struct Link {
     rng: TimedRng,
     /// Frames sent so far.
     sent: u64,
+    pub(crate) sent_bytes: u64,
     /// Numbers of active faults that cut and that clog the link.
     pub(crate) cuts: u32,
     pub(crate) clogs: u32,
@@ -79,6 +80,7 @@ impl Link {
             Some(bytes_per_second) => picoseconds_per_byte(bytes_per_second).max(self.picoseconds_per_byte),
             None => self.picoseconds_per_byte,
         };
+        self.sent_bytes += bytes;
         let begins = self.busy_until.max(now);
         self.busy_until = begins + bytes.saturating_mul(rate) / 1_000;
         self.busy_until - now + self.arrival(now, config)

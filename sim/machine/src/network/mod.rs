@@ -74,6 +74,10 @@ impl Network {
         &mut self.links[source.0 as usize][target.0 as usize]
     }
 
+    pub(crate) fn links_to(&self, target: NodeId) -> impl Iterator<Item = &Link> {
+        self.links.iter().map(move |links| &links[target.0 as usize])
+    }
+
     pub(crate) fn links_mut(&mut self) -> impl Iterator<Item = &mut Link> {
         self.links.iter_mut().flatten()
     }
