@@ -39,6 +39,10 @@ fn invalid(line: impl Into<String>) -> Status {
     Status::new(Code::Invalid, line.into())
 }
 
+fn changed() -> Status {
+    Status::overloaded("the keys have changed meanwhile")
+}
+
 fn still_needed(KeyVersionStatus { name, version, replaced, .. }: &KeyVersionStatus, used: KeyUse) -> Status {
     let remedy = if used.held_slices == used.slices {
         "only backups hold them, so take a new backup and release the older ones".to_owned()
@@ -130,7 +134,7 @@ impl MetaServer {
             Reply::Refused(Refusal::NoSpace) => Err(invalid(format!(
                 "a cluster keeps at most {KEY_VERSIONS_MAX} key versions; remove some with `mooseng key destroy`"
             ))),
-            _ => Err(Status::overloaded("the keys have changed meanwhile")),
+            _ => Err(changed()),
         }
     }
 
@@ -191,9 +195,12 @@ impl Keys for KeysService {
         let previous = KeyVersion::from_raw(request.previous);
         let (_, root) = server.confirmed_state().await?;
         let tool = server.env.authority();
-        let command =
-            KeyCommand::draw(&root, tool, &server.master_keys(), name.clone(), previous, request.rewrite);
+        let command = KeyCommand::draw(&root, tool, &server.master_keys(), name.clone(), previous);
         server.commit_keys(command.map_err(|error| server.unusable_master_key(error))?).await?;
+        let added = server.confirmed_state().await?.1.key_after(&name, previous).ok_or_else(changed)?;
+        // A recovery may find only a copy of the root group from before this.
+        server.spread_key_changes().await?;
+        server.commit_keys(KeyCommand::Activate { version: added, rewrites: request.rewrite }).await?;
         server.spread_key_changes().await?;
         let version = server.confirmed_state().await?.1.current_key(Some(&name));
         Ok(AddKeyVersionReply { version: version.ok_or_else(|| unknown_key(&name))?.to_raw() })

@@ -19,7 +19,6 @@ use mooseng_meta_state::command::{
     BackupCommand, CommandKind, GroupCommand, ModeChange, RebalanceChange, Reply,
 };
 use mooseng_meta_state::exports::AccessKeys;
-use mooseng_meta_state::keys::KeyCommand;
 use mooseng_meta_state::{Field, HeldBackups, RebalancePhase, State};
 use mooseng_net::convert;
 use mooseng_net::disks::{DiskLists, ListedDisk};
@@ -102,10 +101,6 @@ fn differences(state: &State, root: &ListHeartbeatsReply, lists: &DiskLists) -> 
     let held = HeldBackups { map_index: root.index, backups: root.backups.iter().copied().collect() };
     if state.has_ended_backups(&held) {
         commands.push(CommandKind::Groups(GroupCommand::EndBackups(held)));
-    }
-    // Last, because the leader refuses it while its replica of the root group lags.
-    if state.key_changes() < root.key_changes {
-        commands.push(CommandKind::Keys(KeyCommand::Require { changes: root.key_changes }));
     }
     commands
 }
@@ -286,10 +281,15 @@ impl MetaServer {
                 adopt(&state, registry, &root, &lists, self.env.clock().now());
             }
         });
-        for command in differences(&state, &root, &lists) {
+        let updates = self.keyring().keys.updates_for(&state, root.key_changes);
+        let keys = updates.iter().flatten().cloned().map(CommandKind::Keys);
+        for command in [differences(&state, &root, &lists), keys.collect()].concat() {
             if !matches!(handle.propose(command).await, Ok((Reply::Done, _))) {
                 return Err(Status::new(Code::Unavailable, "the group has not logged its chunk servers yet"));
             }
+        }
+        if updates.is_none() {
+            return Err(Status::new(Code::Unavailable, "this server does not have the newest keys yet"));
         }
         Ok(())
     }

@@ -106,10 +106,12 @@ impl Founding {
     /// Creates the key `default`, so that no data are ever stored without a key.
     pub fn encrypt(&mut self) -> Result<(), MetaServerError> {
         let stored = std::slice::from_ref(&self.master_key);
-        let command =
-            KeyCommand::draw(&self.state, self.env.authority(), stored, KeyName::default(), None, false)?;
-        self.state.apply_keys(self.env.clock().wall(), &command);
-        assert!(self.state.has_default_key(), "a new cluster has space for a key");
+        let command = KeyCommand::draw(&self.state, self.env.authority(), stored, KeyName::default(), None)?;
+        let time = self.env.clock().wall();
+        self.state.apply_keys(time, &command);
+        let version =
+            self.state.key_after(&KeyName::default(), None).expect("a new cluster has space for a key");
+        self.state.apply_keys(time, &KeyCommand::Activate { version, rewrites: false });
         Ok(())
     }
 
@@ -148,7 +150,7 @@ impl Founding {
         let others = (2..=u64::from(self.groups)).map(GroupId);
         let others = others.map(|group| {
             let mut state = State::of_group(state, group, self.groups);
-            state.require_key_changes(self.state.key_changes());
+            state.inherit_keys(&self.state);
             (group, state)
         });
         let states = [(FIRST_GROUP, self.state.clone())].into_iter().chain(others).collect();

@@ -12,6 +12,7 @@ pub use super::relink::Relinked;
 use super::snapshots::{Coverage, reconcile};
 use super::{generation, relink};
 use crate::command::SlotCommand;
+use crate::keys::SurvivingKeys;
 use crate::owner_quota::renew_caps;
 use crate::quota::count_again;
 use crate::slots::steps;
@@ -71,6 +72,8 @@ pub struct Regrouped {
     pub missing_slots: usize,
     pub relinked: Relinked,
     pub dropped_snapshots: Vec<SnapshotRecord>,
+    /// The key versions from other groups that the master key of the root group's copy does not open.
+    pub keys_of_other_masters: u64,
 }
 
 /// Without a number of `groups`, the cluster gets as many as it had.
@@ -91,6 +94,9 @@ pub fn regroup(mut copies: Vec<GroupCopy>, groups: Option<u16>, now: WallTime) -
     let mut states = empty_groups(&copies, groups);
     let shares = shares(&copies, &states[0]);
     let coverage = coverage(&copies, unmoved, &shares);
+    // An older copy without slots must not bring an erased key back.
+    let sources = copies.iter().zip(&shares).filter(|(_, share)| !share.is_empty());
+    let keys = SurvivingKeys::of(sources.map(|(copy, _)| &copy.state));
     let used = deal_slots(copies, shares, &mut states);
     let dropped_snapshots = reconcile(&mut states, &coverage, is_one_backup);
     for state in &mut states {
@@ -103,7 +109,7 @@ pub fn regroup(mut copies: Vec<GroupCopy>, groups: Option<u16>, now: WallTime) -
     count_again(&mut states);
     renew_caps(&mut states);
     recount_loans(&mut states);
-    crate::keys::number_lost_versions(&mut states);
+    let keys_of_other_masters = keys.unite(&mut states);
     for state in &mut states {
         state.end_saving();
         if let Some((index, time)) = backup {
@@ -112,7 +118,7 @@ pub fn regroup(mut copies: Vec<GroupCopy>, groups: Option<u16>, now: WallTime) -
     }
 
     let missing_slots = usize::from(SLOTS) - used.iter().map(|copy| copy.slots).sum::<usize>();
-    Ok(Regrouped { states, used, missing_slots, relinked, dropped_snapshots })
+    Ok(Regrouped { states, used, missing_slots, relinked, dropped_snapshots, keys_of_other_masters })
 }
 
 fn newest(copies: &[GroupCopy], generation: u64, group: GroupId) -> Option<usize> {

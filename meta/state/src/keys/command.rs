@@ -3,6 +3,7 @@
 use super::{KeyCounters, KeyRecord, SealedKey};
 use crate::command::Reply;
 use crate::{State, fields};
+use mooseng_core::id::GroupId;
 use mooseng_core::key::{KeyName, KeyVersion};
 use mooseng_core::namespace::Refusal;
 use mooseng_core::time::WallTime;
@@ -13,21 +14,27 @@ pub const KEY_VERSIONS_MAX: usize = 4_096;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum KeyCommand {
-    /// Adds a version if `previous` is the current one. `rewrites` marks the versions up to that as replaced.
-    Add { name: KeyName, previous: Option<KeyVersion>, rewrites: bool, secret: SealedKey },
+    /// Adds a pending version if `previous` is the current one, and the key has no pending one.
+    Add { name: KeyName, previous: Option<KeyVersion>, secret: SealedKey },
+    /// Makes a version current, once all groups have its copy. `rewrites` marks the earlier ones as replaced.
+    Activate { version: KeyVersion, rewrites: bool },
     /// Stores the same secrets under the newest master key.
     Reseal(BTreeMap<KeyVersion, SealedKey>),
     /// Refused unless the keys are as the leader has checked them, after that many `changes`.
     Destroy { versions: BTreeSet<KeyVersion>, changes: u64 },
     /// From here on, a leader of the group seals only if it knows this many changes. So does the one that proposes it.
     Require { changes: u64 },
+    /// Updates the copies of another group than the root, as of that many `changes`. `None` marks a destroyed version.
+    Copy { changes: u64, records: BTreeMap<KeyVersion, Option<KeyRecord>> },
 }
 
 fields!(enum KeyCommand {
-    1 => Add { name, previous, rewrites, secret },
+    1 => Add { name, previous, secret },
     2 => Reseal(secrets),
     3 => Destroy { versions, changes },
     4 => Require { changes },
+    5 => Activate { version, rewrites },
+    6 => Copy { changes, records },
 });
 
 impl State {
@@ -38,26 +45,34 @@ impl State {
                 self.require_key_changes(*changes);
                 return Reply::Done;
             }
-            KeyCommand::Add { name, previous, rewrites, secret } => {
+            KeyCommand::Copy { changes, records } => {
+                if self.group() != GroupId::ROOT && *changes >= self.key_changes() {
+                    self.copy_keys(records);
+                }
+                return Reply::Done;
+            }
+            KeyCommand::Add { name, previous, secret } => {
                 let record = KeyRecord {
                     name: name.clone(),
                     created: time,
                     is_replaced: false,
+                    is_pending: true,
                     secret: secret.clone(),
                 };
                 if let Err(refusal) = self.add_key_version(record, *previous) {
                     return Reply::Refused(refusal);
                 }
+            }
+            KeyCommand::Activate { version, rewrites } => {
+                let record = self.key_versions.change(version, |record| record.is_pending = false);
+                let Some(name) = record.map(|record| record.name.clone()) else {
+                    return Reply::Refused(Refusal::Conflict);
+                };
                 if *rewrites {
-                    self.mark_replaced(name, *previous);
+                    self.mark_replaced(&name, *version);
                 }
             }
-            KeyCommand::Reseal(secrets) => {
-                let master = self.master_key_number();
-                for (version, secret) in secrets.iter().filter(|(_, secret)| secret.master == master) {
-                    self.key_versions.change(version, |record| record.secret = secret.clone());
-                }
-            }
+            KeyCommand::Reseal(secrets) => self.reseal_keys(secrets),
             KeyCommand::Destroy { versions, changes } => {
                 if *changes != self.key_changes() {
                     return Reply::Refused(Refusal::Conflict);
@@ -71,16 +86,18 @@ impl State {
         Reply::Done
     }
 
-    pub fn require_key_changes(&mut self, changes: u64) {
+    pub(super) fn require_key_changes(&mut self, changes: u64) {
         if changes > self.key_changes() {
             self.key_counters.insert((), KeyCounters { changes, ..self.counters_of_keys() });
         }
     }
 
     fn add_key_version(&mut self, record: KeyRecord, previous: Option<KeyVersion>) -> Result<(), Refusal> {
-        let current = self.current_key(Some(&record.name));
-        if current != previous {
-            return if current > previous { Ok(()) } else { Err(Refusal::NotFound) };
+        if self.key_after(&record.name, previous).is_some() {
+            return Ok(());
+        }
+        if self.current_key(Some(&record.name)) != previous {
+            return Err(Refusal::NotFound);
         }
         // A rotation of the CA has begun since the leader sealed it.
         if record.secret.master != self.master_key_number() {
@@ -99,11 +116,30 @@ impl State {
         Ok(())
     }
 
-    fn mark_replaced(&mut self, name: &KeyName, last: Option<KeyVersion>) {
-        for version in
-            Vec::from_iter(self.versions_of(name.as_str()).filter(|version| Some(*version) <= last))
+    fn mark_replaced(&mut self, name: &KeyName, successor: KeyVersion) {
+        for version in Vec::from_iter(self.versions_of(name.as_str()).filter(|version| *version < successor))
         {
             self.key_versions.change(&version, |record| record.is_replaced = true);
+        }
+    }
+
+    fn reseal_keys(&mut self, secrets: &BTreeMap<KeyVersion, SealedKey>) {
+        let master = self.master_key_number();
+        for (version, secret) in secrets.iter().filter(|(_, secret)| secret.master == master) {
+            let record = self.key_versions.change(version, |record| record.secret = secret.clone());
+            // The old master key may be in other hands, so the next version must have a new secret.
+            if record.is_some_and(|record| record.is_pending) {
+                self.key_versions.remove(version);
+            }
+        }
+    }
+
+    fn copy_keys(&mut self, records: &BTreeMap<KeyVersion, Option<KeyRecord>>) {
+        for (version, record) in records {
+            match record {
+                Some(record) => self.key_versions.insert(*version, record.clone()),
+                None => self.key_versions.remove(version),
+            };
         }
     }
 }

@@ -197,10 +197,9 @@ impl KeyCommand {
         stored: &[MasterKey],
         name: KeyName,
         previous: Option<KeyVersion>,
-        rewrites: bool,
     ) -> Result<Self, IdentityError> {
         let secret = seal_key(root, tool, stored, &ClassKey(tool.create_slice_key().0))?;
-        Ok(Self::Add { name, previous, rewrites, secret })
+        Ok(Self::Add { name, previous, secret })
     }
 
     /// Seals some of [`State::keys_to_reseal`] anew.

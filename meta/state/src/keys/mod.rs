@@ -1,10 +1,11 @@
-//! The keys of encryption at rest. Only the root group has them, sealed under the master key. The leader of any group
+//! The keys of encryption at rest. The root group has them, sealed under the master key. The leader of any group
 //! reads them from its server's replica of the root group, which may lag.
 //!
 //! So each group logs how many *changes* of keys its leader must know before it seals anything. Once all groups have
 //! logged a rotation, no slot gains a slice of the earlier versions. A count of zero then allows their destruction.
 
 mod command;
+mod copies;
 mod keyring;
 mod usage;
 
@@ -12,8 +13,9 @@ mod usage;
 mod tests;
 
 pub use command::{KEY_VERSIONS_MAX, KeyCommand};
+pub(crate) use copies::SurvivingKeys;
 pub use keyring::{KeyError, Keyring};
-pub use usage::{KeyUses, number_lost_versions};
+pub use usage::KeyUses;
 
 use crate::store::field::keyed_records;
 use crate::{State, StateTable, fields};
@@ -30,6 +32,8 @@ pub struct KeyRecord {
     pub created: WallTime,
     /// Workers rewrite its slices.
     pub is_replaced: bool,
+    /// Some group may lack its copy, so no data get it yet. Only the newest version of a key can be pending.
+    pub is_pending: bool,
     pub secret: SealedKey,
 }
 
@@ -48,7 +52,7 @@ pub(crate) struct KeyCounters {
     last_version: u32,
 }
 
-fields!(struct KeyRecord { name, created, is_replaced, secret });
+fields!(struct KeyRecord { name, created, is_replaced, is_pending, secret });
 fields!(struct SealedKey { master, bytes });
 fields!(struct KeyCounters { changes, last_version });
 
@@ -118,7 +122,10 @@ impl ClassKeys {
     pub fn check_destruction(&self, versions: &BTreeSet<KeyVersion>) -> Result<(), String> {
         let active = self.active();
         // An earlier version must not become the current one again.
-        let kept = self.versions.iter().filter(|(version, _)| !versions.contains(*version));
+        let kept = self
+            .versions
+            .iter()
+            .filter(|(version, record)| !record.is_pending && !versions.contains(*version));
         let current =
             BTreeSet::from_iter(kept.filter_map(|(_, record)| self.newest.get(&record.name).copied()));
         for version in versions.iter().filter(|version| !self.is_destroyed(**version)) {
@@ -139,7 +146,7 @@ impl ClassKeys {
 impl State {
     pub fn class_keys(&self) -> ClassKeys {
         let mut newest = BTreeMap::new();
-        for (version, record) in self.key_versions.iter() {
+        for (version, record) in self.key_versions.iter().filter(|(_, record)| !record.is_pending) {
             newest.insert(record.name.clone(), *version);
         }
         let mut classes = BTreeMap::new();
@@ -167,8 +174,18 @@ impl State {
         self.versions_of(KeyName::DEFAULT).next().is_some()
     }
 
+    /// The version of a key that follows `previous`. It may be pending.
+    pub fn key_after(&self, name: &KeyName, previous: Option<KeyVersion>) -> Option<KeyVersion> {
+        let mut versions = self.key_versions.iter().filter(|(_, record)| record.name == *name);
+        versions.find(|(version, _)| Some(**version) > previous).map(|(version, _)| *version)
+    }
+
+    /// Omits a pending one.
     fn versions_of<'a>(&'a self, name: &'a str) -> impl Iterator<Item = KeyVersion> + 'a {
-        let versions = self.key_versions.iter().filter(move |(_, record)| record.name.as_str() == name);
+        let versions = self
+            .key_versions
+            .iter()
+            .filter(move |(_, record)| record.name.as_str() == name && !record.is_pending);
         versions.map(|(version, _)| *version)
     }
 

@@ -10,7 +10,7 @@ use crate::{StateConfig, check};
 use mooseng_core::class::{ClassDefinition, Since};
 use mooseng_core::delegation::{LocalAction, LocalAppend, LocalChange};
 use mooseng_core::env::Authority;
-use mooseng_core::id::{InodeId, ServerId, SessionId};
+use mooseng_core::id::{GroupId, InodeId, ServerId, SessionId};
 use mooseng_core::identity::records::{CLEAR_KEY_END, Records};
 use mooseng_core::identity::{Certificate, MasterKey};
 use mooseng_core::key::SliceSecret;
@@ -22,19 +22,30 @@ const NEW: [MasterKey; 1] = [MasterKey([2; 32])];
 const SESSION: SessionId = SessionId(1);
 const TEXT: &[u8] = b"a secret text";
 
-fn draw(state: &State, key: &str, rewrites: bool) -> CommandKind {
+fn draw(state: &State, key: &str) -> CommandKind {
     let key: KeyName = key.parse().unwrap();
     let previous = state.current_key(Some(&key));
-    CommandKind::Keys(KeyCommand::draw(state, &TOOL, &OLD, key, previous, rewrites).unwrap())
+    CommandKind::Keys(KeyCommand::draw(state, &TOOL, &OLD, key, previous).unwrap())
+}
+
+/// Adds a pending version.
+fn begin(state: &mut State, key: &str) -> KeyVersion {
+    let name: KeyName = key.parse().unwrap();
+    // The second is a retry.
+    for command in [draw(state, key), draw(state, key)] {
+        assert_eq!(apply_next(state, command), Reply::Done);
+    }
+    state.key_after(&name, state.current_key(Some(&name))).unwrap()
 }
 
 fn add(state: &mut State, key: &str, rewrites: bool) -> KeyVersion {
-    let command = draw(state, key, rewrites);
-    // The second is a retry.
-    for command in [command.clone(), command] {
+    let late = draw(state, key);
+    let version = begin(state, key);
+    for command in [CommandKind::Keys(KeyCommand::Activate { version, rewrites }), late] {
         assert_eq!(apply_next(state, command), Reply::Done);
     }
-    state.current_key(Some(&key.parse().unwrap())).unwrap()
+    assert_eq!(state.current_key(Some(&key.parse().unwrap())), Some(version));
+    version
 }
 
 fn define(state: &mut State, key: Option<&str>) -> FileClass {
@@ -209,34 +220,82 @@ fn a_rotation_of_the_ca_waits_until_the_new_master_key_opens_all_keys() {
         |state: &State| [OLD, NEW].map(|stored| Keyring::new(state.class_keys(), &TOOL, &stored).locked());
     let (mut state, file) = with_file();
     state.found_authority(authority(&OLD[0]));
-    assert!(KeyCommand::draw(&state, &TOOL, &NEW, KeyName::default(), None, false).is_err());
+    assert!(KeyCommand::draw(&state, &TOOL, &NEW, KeyName::default(), None).is_err());
     add(&mut state, "default", false);
     let (kind, _) = commit(&mut state, file, FileClass::default());
     seal_and_apply(&mut state, kind);
-    let late = draw(&state, "late", false);
+    let late = draw(&state, "late");
+    let pending = begin(&mut state, "default");
     let sealed_master_key = TOOL.seal(&OLD[0], &NEW[0].0).unwrap();
-    let begin = HostCommand::BeginRotation { steps: 0, next: authority(&NEW[0]), sealed_master_key };
-    apply_next(&mut state, CommandKind::Hosts(begin));
+    let rotation = HostCommand::BeginRotation { steps: 0, next: authority(&NEW[0]), sealed_master_key };
+    apply_next(&mut state, CommandKind::Hosts(rotation));
     assert_eq!(apply_next(&mut state, late), Reply::Refused(Refusal::Conflict));
     add(&mut state, "acme", false);
-    assert_eq!((advance(&mut state), locked(&state)), (RotationStage::Announced, [0, 1]));
+    assert_eq!((advance(&mut state), locked(&state)), (RotationStage::Announced, [0, 2]));
 
     let reseal = KeyCommand::reseal(&state, &TOOL, &OLD).unwrap();
     apply_next(&mut state, CommandKind::Keys(reseal));
+    assert!(state.class_keys().is_destroyed(pending));
     assert_eq!((advance(&mut state), locked(&state)), (RotationStage::Reissuing, [0, 0]));
     advance(&mut state);
     assert_eq!((advance(&mut state), locked(&state)), (RotationStage::Idle, [2, 0]));
     assert_eq!(opened(&state, &Keyring::new(state.class_keys(), &TOOL, &NEW), file).unwrap()[0].inline, TEXT);
 }
 
+fn follow(state: &mut State, root: &State) {
+    for command in root.class_keys().updates_for(state, root.key_changes()).unwrap() {
+        assert_eq!(apply_next(state, CommandKind::Keys(command)), Reply::Done);
+    }
+    assert_eq!(root.class_keys().updates_for(state, root.key_changes()), Some(Vec::new()));
+}
+
 #[test]
-fn a_recovery_never_reuses_the_number_of_a_version_that_it_has_lost() {
+fn each_group_copies_a_version_before_data_get_it_and_drops_it_when_it_is_destroyed() {
+    let [mut root, mut other] =
+        [1, 2].map(|group| State::of_group(StateConfig::default(), GroupId(group), 2));
+    let lagging = root.class_keys();
+    let version = begin(&mut root, "acme");
+    assert_eq!(root.current_key(Some(&"acme".parse().unwrap())), None);
+    assert_eq!(lagging.updates_for(&other, root.key_changes()), None);
+    let late = root.class_keys().updates_for(&other, root.key_changes()).unwrap();
+    follow(&mut other, &root);
+    assert!(restore(image(&other)).unwrap().key_versions.get(&version).is_some());
+
+    let changes = root.key_changes();
+    apply_next(&mut root, CommandKind::Keys(KeyCommand::Destroy { versions: [version].into(), changes }));
+    follow(&mut other, &root);
+    for command in late {
+        apply_next(&mut other, CommandKind::Keys(command));
+    }
+    assert!(other.key_versions.is_empty());
+}
+
+/// A file with data of one version, and a root group from before that version.
+fn with_older_root() -> ([State; 2], InodeId, KeyVersion) {
     let (mut newer, file) = with_file();
-    let lost = add(&mut newer, "default", false);
+    let version = add(&mut newer, "default", false);
     let (kind, _) = commit(&mut newer, file, FileClass::default());
     seal_and_apply(&mut newer, kind);
-    let mut states = [State::new(StateConfig::default()), newer];
-    number_lost_versions(&mut states);
+    ([State::new(StateConfig::default()), newer], file, version)
+}
+
+#[test]
+fn a_recovery_takes_a_needed_version_from_another_group() {
+    let (states, file, version) = with_older_root();
+    let mut pending = states[0].clone();
+    pending.key_versions = states[1].key_versions.clone();
+    pending.key_versions.change(&version, |record| record.is_pending = true);
+    for mut states in [[pending, states[1].clone()], states] {
+        assert_eq!(SurvivingKeys::of(&states).unite(&mut states), 0);
+        assert_eq!(states[0].current_key(None), Some(version));
+        assert_eq!(opened(&states[1], &keyring(&states[0]), file).unwrap()[0].inline, TEXT);
+    }
+}
+
+#[test]
+fn a_recovery_never_reuses_the_number_of_a_version_that_it_has_lost() {
+    let (mut states, _, lost) = with_older_root();
+    SurvivingKeys::of(&states[..1]).unite(&mut states);
     assert!(states[0].class_keys().is_destroyed(lost));
     assert!(add(&mut states[0], "default", false) > lost);
 }

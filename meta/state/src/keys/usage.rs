@@ -1,6 +1,6 @@
 //! Counts the slices that need each key version.
 
-use super::{ClassKeys, KeyCounters};
+use super::ClassKeys;
 use crate::State;
 use mooseng_core::key::KeyVersion;
 use mooseng_net::proto::keys::{KeyReport, KeyUse, KeyVersionStatus};
@@ -41,7 +41,8 @@ impl ClassKeys {
             sum.include(*used);
         }
         let active = self.active();
-        report.versions.extend(self.versions.iter().map(|(version, record)| KeyVersionStatus {
+        let versions = self.versions.iter().filter(|(_, record)| !record.is_pending);
+        report.versions.extend(versions.map(|(version, record)| KeyVersionStatus {
             name: record.name.to_string(),
             version: version.to_raw(),
             created: record.created.0,
@@ -52,16 +53,4 @@ impl ClassKeys {
         }));
         report
     }
-}
-
-/// Prepares the groups of a new generation, the root group first. If its copy is older than another, slices may have
-/// versions that it lacks. Those count as destroyed, so their readers do not wait, and no new key gets their numbers.
-pub fn number_lost_versions(states: &mut [State]) {
-    let used = states.iter().flat_map(|state| state.key_use().into_keys());
-    let last_version = used.filter(|raw| *raw != KeyVersion::PUBLIC.to_raw()).max().unwrap_or(0);
-    let Some((root, others)) = states.split_first_mut() else { return };
-    if last_version > root.counters_of_keys().last_version {
-        root.key_counters.insert((), KeyCounters { changes: root.key_changes() + 1, last_version });
-    }
-    others.iter_mut().for_each(|state| state.require_key_changes(root.key_changes()));
 }

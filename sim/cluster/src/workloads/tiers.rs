@@ -22,7 +22,7 @@ use mooseng_sim_machine::{Fault, NodeId, lock};
 use mooseng_sim_model::contents::MARKER;
 use mooseng_sim_oracle::queues::Property;
 use mooseng_sim_oracle::tiers::{self, KEYS, SEALED, STAGES};
-use mooseng_sim_plan::{Disaster, Encryption, Knobs, NodeRole, Plan};
+use mooseng_sim_plan::{Encryption, Knobs, NodeRole, Plan};
 use operator::{Operator, Step};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -78,11 +78,10 @@ impl Workload for Tiers {
         });
     }
 
-    fn program(&self, run: &ClusterRun<'_>, machine: usize) -> Option<Program> {
+    fn program(&self, _: &ClusterRun<'_>, machine: usize) -> Option<Program> {
         let operator = self.operators[0].clone();
         let program = move |env: &Env| operator.start(env);
-        // A recovery from old copies loses the keys that are newer than those.
-        (machine == 0 && run.plan.workloads.disaster != Disaster::LostQuorum).then(|| Arc::new(program) as _)
+        (machine == 0).then(|| Arc::new(program) as _)
     }
 
     fn start(&mut self, run: &mut ClusterRun<'_>) {

@@ -54,7 +54,7 @@ impl Plan {
             }
         }
         self.workloads.encryption = kinds[rng.weighted(&[4, 1, u32::from(self.workloads.stages)])];
-        if self.workloads.disaster == Disaster::LostQuorum {
+        if self.workloads.disaster == Disaster::LostQuorum && self.workloads.encryption == Encryption::None {
             self.workloads.encryption = Encryption::FromStart;
         }
         let has_bucket = random::stream(self.seed, "plan: bucket", 0, 0).chance(600_000);

@@ -23,6 +23,8 @@ use tokio::net::TcpStream;
 
 /// How long an old metadata server has to accept a connection.
 const CONNECT_MAX: Duration = Duration::from_secs(2);
+const OTHER_MASTER_KEY: &str =
+    "from before or after a `ca rotate`; unless master.key has the key of that time, their data are LOST";
 pub(in crate::cli) const NEXT_STEPS: &str = "next: start this server and then the others, mount again, check your files, and run `mooseng cluster confirm`";
 
 pub(in crate::cli) fn flag(name: &'static str, help: &'static str) -> Arg {
@@ -143,7 +145,7 @@ fn exports(plan: &Regrouped) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// The slices whose key version was erased, or is newer than the copy of the root group.
+/// The slices whose key version is destroyed in all copies.
 fn keyless_slices(plan: &Regrouped) -> u64 {
     let uses = Vec::from_iter(plan.states.iter().map(|state| state.key_use()));
     let erased = plan.states[0].class_keys().report(&uses, true).erased.unwrap_or_default();
@@ -170,7 +172,8 @@ fn lines(plan: &Regrouped) -> Vec<String> {
     ));
     for (number, noun, what) in [
         (*missing_slots as u64, "slot", "given up"),
-        (keyless_slices(plan), "slice", "unreadable: this copy of group 1 lacks their key"),
+        (keyless_slices(plan), "slice", "unreadable: their key is destroyed"),
+        (plan.keys_of_other_masters, "key version", OTHER_MASTER_KEY),
         (relinked.dropped_names, "name", "dropped"),
         (relinked.corrected_inodes, "inode", "given another link count or parent"),
     ] {
@@ -206,6 +209,7 @@ fn to_json(plan: &Regrouped) -> Value {
         "inodes": inodes(plan),
         "missing_slots": plan.missing_slots,
         "keyless_slices": keyless_slices(plan),
+        "keys_of_other_masters": plan.keys_of_other_masters,
         "dropped_names": plan.relinked.dropped_names,
         "corrected_inodes": plan.relinked.corrected_inodes,
         "dropped_snapshots": dropped_snapshots(plan).map(|[path, name]| json!({"path": path, "name": name})).collect::<Value>(),

@@ -24,7 +24,7 @@ use mooseng_net::proto::drain::{DrainClient, SetLabelsRequest};
 use mooseng_sim_machine::{Simulated, lock};
 use mooseng_sim_oracle::queues::Property;
 use mooseng_sim_plan::tiers::staged_class;
-use mooseng_sim_plan::{Encryption, NodeRole, Plan};
+use mooseng_sim_plan::{Disaster, Encryption, NodeRole, Plan};
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -116,7 +116,9 @@ impl Operator {
     }
 
     async fn take_turn(&self, env: &Env, rng: &mut ChaCha8Rng) -> Step {
-        let stages = u32::from(self.plan.workloads.stages);
+        // The script of a recovery waits for the end of all repairs, which new labels would start again.
+        let is_recovery = self.plan.workloads.disaster == Disaster::LostQuorum;
+        let stages = u32::from(self.plan.workloads.stages && !is_recovery);
         let keys = u32::from(self.plan.workloads.encryption != Encryption::None);
         match rng.weighted(&[stages, stages, 2 * keys]) {
             0 => return self.define(env, rng).await,
