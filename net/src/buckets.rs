@@ -26,7 +26,7 @@ pub struct ListedBucket {
 
 fields!(struct ListedBucket { label, servers });
 
-/// The bucket that takes the slices of a pool. If two have the label, one is a mistake or an impostor, so neither does.
+/// The bucket that takes the slices of a pool. While a label passes to another bucket, two may have it, and neither does.
 pub fn bucket_of(buckets: &ListedBuckets, pool: Option<Label>) -> Option<ServerId> {
     let mut labelled = buckets.iter().filter(|(_, listed)| Some(listed.label) == pool);
     let (bucket, _) = labelled.next()?;

@@ -42,17 +42,6 @@ pub fn judge(report: &LeaderReport) -> Option<Topic> {
     let mut topic = Topic { name: "buckets", facts: Vec::new(), reasons: Vec::new() };
     for bucket in shown(report) {
         judge_bucket(&mut topic, bucket);
-        let is_twin = |other: &BucketHealth| other.label == bucket.label && !other.servers.is_empty();
-        if is_twin(bucket) && shown(report).filter(|other| is_twin(other)).count() > 1 {
-            let servers =
-                numbered("chunk server", &Vec::from_iter(bucket.servers.iter().map(|one| one.server)));
-            let text = format!(
-                "{} of {servers} shares the label {} with another bucket, so neither gets data; run `mooseng node \
-                 remove-bucket` for the wrong one",
-                bucket.url, bucket.label
-            );
-            topic.reasons.push((Level::Warning, text));
-        }
     }
     for class in definitions(report).0.values() {
         if let Some(label) = class.stages.iter().find(|stage| stage.is_bucket()).and_then(|stage| stage.pool)
@@ -175,9 +164,6 @@ mod tests {
         assert_eq!(levels(&report(0, &[Unreachable])), [Level::Warning]);
         assert_eq!(levels(&report(9, &[Unreachable])), [Level::Error, Level::Warning]);
         assert_eq!(levels(&report(9, &[])), [Level::Error]);
-        let mut twins = report(9, &[Serving]);
-        twins.buckets.extend_from_within(..);
-        assert_eq!(levels(&twins), [Level::Warning; 2]);
     }
 
     #[test]

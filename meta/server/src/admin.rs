@@ -4,10 +4,12 @@ use super::chunk_servers::leads;
 use super::health::{RECORDS_MAX, members};
 use crate::MetaServer;
 use mooseng_core::class::FileClass;
-use mooseng_core::id::{InodeId, SessionId};
+use mooseng_core::id::{InodeId, ServerId, SessionId};
 use mooseng_core::label::Label;
+use mooseng_core::namespace::Refusal;
 use mooseng_core::setting::Setting;
 use mooseng_meta_service::request::ReadRequest;
+use mooseng_meta_state::BUCKET_SERVERS_MAX;
 use mooseng_meta_state::command::{ClassCommand, CommandKind, RebalanceChange, Reply};
 use mooseng_net::classes::put_classes;
 use mooseng_net::convert;
@@ -16,8 +18,8 @@ use mooseng_net::proto::admin::{
     FindFilesReply, FindFilesRequest, FindReferencesReply, FindReferencesRequest, HealthReply, HealthRequest,
     ListClassesReply, ListClassesRequest, ListHoldingsReply, ListHoldingsRequest, ListOwnersReply,
     ListOwnersRequest, ListQuotasReply, ListQuotasRequest, ListSessionsReply, ListSessionsRequest,
-    ListSettingsReply, ListSettingsRequest, SetOwnerQuotaReply, SetOwnerQuotaRequest, SetRebalanceReply,
-    SetRebalanceRequest, SetSettingReply, SetSettingRequest,
+    ListSettingsReply, ListSettingsRequest, SetBucketReply, SetBucketRequest, SetOwnerQuotaReply,
+    SetOwnerQuotaRequest, SetRebalanceReply, SetRebalanceRequest, SetSettingReply, SetSettingRequest,
 };
 use mooseng_net::proto::groups::ask_leader_request::Question;
 use mooseng_net::rpc::{Call, Code, Status};
@@ -139,6 +141,30 @@ impl Admin for AdminService {
     async fn list_classes(&self, _: Call, _: ListClassesRequest) -> Result<ListClassesReply, Status> {
         self.confirm_leadership().await?;
         Ok(ListClassesReply { classes: put_classes(&self.server.leading().await?.2.classes()) })
+    }
+
+    async fn set_bucket(&self, _: Call, request: SetBucketRequest) -> Result<SetBucketReply, Status> {
+        let invalid = |line: String| Status::new(Code::Invalid, line);
+        let label = request.label.parse::<Label>().map_err(|error| invalid(format!("label: {error}")))?;
+        if request.servers.len() > BUCKET_SERVERS_MAX {
+            return Err(invalid(format!("servers: at most {BUCKET_SERVERS_MAX}")));
+        }
+        let servers = request.servers.into_iter().map(ServerId).collect();
+        let command = match request.bucket.map(ServerId) {
+            Some(bucket) => ClassCommand::AddBucket { label, bucket, servers },
+            None => ClassCommand::RemoveBucket { label, servers },
+        };
+        Err(invalid(match self.server.group()?.propose(CommandKind::Classes(command)).await?.0 {
+            Reply::Done => return Ok(SetBucketReply {}),
+            Reply::Refused(Refusal::Conflict) => format!(
+                "label: {label} is another bucket; run `mooseng node remove-bucket {label}` on its hosts, or choose \
+                 another label"
+            ),
+            Reply::Refused(Refusal::NoSpace) => {
+                "too many buckets, or servers of this one; remove some".to_owned()
+            }
+            _ => "bucket, servers: name a bucket, and at least one chunk server".to_owned(),
+        }))
     }
 
     async fn set_rebalance(

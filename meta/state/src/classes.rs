@@ -4,8 +4,10 @@ use crate::command::Reply;
 use crate::store::field::keyed_records;
 use crate::{SliceTime, State, fields};
 use mooseng_core::class::{CLASSES_MAX, ClassDefinition, ClassId, Classes};
-use mooseng_core::id::SliceId;
+use mooseng_core::id::{ServerId, SliceId};
+use mooseng_core::label::Label;
 use mooseng_core::namespace::Refusal;
+use std::collections::BTreeSet;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ClassCommand {
@@ -13,11 +15,23 @@ pub enum ClassCommand {
     Define(ClassDefinition),
     /// Raises the times of slices that mounts have read. Any group applies this.
     Renew(Vec<(SliceId, SliceTime)>),
+    /// Lets chunk servers serve the bucket that stages name by this label.
+    AddBucket {
+        label: Label,
+        bucket: ServerId,
+        servers: BTreeSet<ServerId>,
+    },
+    RemoveBucket {
+        label: Label,
+        servers: BTreeSet<ServerId>,
+    },
 }
 
 fields!(enum ClassCommand {
     1 => Define(definition),
     2 => Renew(times),
+    3 => AddBucket { label, bucket, servers },
+    4 => RemoveBucket { label, servers },
 });
 keyed_records! { 24 => ClassDefinition: ClassId, }
 
@@ -65,6 +79,10 @@ impl State {
                 self.classes.insert(id, definition.clone());
                 self.note_key_change();
             }
+            ClassCommand::AddBucket { label, bucket, servers } => {
+                return self.add_bucket(*label, *bucket, servers);
+            }
+            ClassCommand::RemoveBucket { label, servers } => return self.remove_bucket(*label, servers),
             ClassCommand::Renew(times) => {
                 for &(slice, time) in times {
                     let stored = self.stored_id(slice);

@@ -210,6 +210,7 @@ tables::state! {
         pub(crate) key_versions: StateTable<crate::keys::KeyRecord>,
         /// One record, once the cluster has had a key.
         pub(crate) key_counters: StateTable<crate::keys::KeyCounters>,
+        pub(crate) buckets: StateTable<crate::chunk_servers::buckets::BucketRecord>,
     }
     // Derived from the tables, so neither hashed nor in an image.
     indexes {

@@ -67,7 +67,7 @@ fn may_call(role: Role, method: &str) -> Option<bool> {
         ("Admin", "ListSessions" | "ListSettings" | "ListClasses") => &[Operator, Reader, Console],
         ("SlotMoves", "Transfer") => &[Meta],
         ("Layout" | "SlotMoves", _) => &[Operator],
-        ("Admin", "SetOwnerQuota" | "ListOwners") => &[Operator],
+        ("Admin", "SetOwnerQuota" | "ListOwners" | "SetBucket") => &[Operator],
         ("Admin", "SetSetting" | "DefineClass" | "SetRebalance" | "ListQuotas") => &[Operator],
         ("Admin", "ListHoldings" | "FindReferences") | ("Support", _) => &[Operator],
         ("Metadata", "Recalls" | "WaitForLock") => &[Mount, Operator],

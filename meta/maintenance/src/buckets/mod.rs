@@ -39,9 +39,11 @@ pub struct BucketRegistry {
 }
 
 impl BucketRegistry {
-    /// Replaces the reports of a chunk server. Returns the valid ones, with the numbers of their buckets.
+    /// Replaces the reports of a chunk server. Returns those that are valid and that an operator has asked for, with
+    /// the numbers of their buckets.
     pub fn record<'a>(
         &mut self,
+        root: &State,
         server: ServerId,
         address: &str,
         reports: &'a [BucketReport],
@@ -51,9 +53,12 @@ impl BucketRegistry {
         let mut valid = Vec::new();
         for report in reports.iter().take(BUCKETS_MAX) {
             let (Ok(label), Some(access)) = (report.label.parse(), report.access.clone()) else { continue };
+            let bucket = ServerId::of_bucket(&report.token);
+            if !root.may_serve_bucket(server, label, bucket) {
+                continue;
+            }
             let is_line = |text: &str| text.len() <= TEXT_BYTES_MAX && !text.contains(char::is_control);
             if is_line(&report.url) && is_line(&access.error) && report.damaged.len() <= DAMAGED_OBJECTS_MAX {
-                let bucket = ServerId::of_bucket(&report.token);
                 let url = report.url.clone();
                 let heard = Heard { bucket, label, url, access, address: Address::new(address), expires };
                 self.heard.entry(server).or_default().push(heard);
@@ -127,5 +132,37 @@ pub(crate) fn add_health(total: &mut Vec<BucketHealth>, share: &[BucketHealth]) 
         sum.objects = sum.objects.saturating_add(share.objects);
         sum.bytes = sum.bytes.saturating_add(share.bytes);
         sum.damaged = sum.damaged.saturating_add(share.damaged);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use mooseng_meta_state::StateConfig;
+    use mooseng_meta_state::command::{ClassCommand, CommandKind};
+    use mooseng_meta_state::fixtures::{apply_next, at_second};
+    use mooseng_net::proto::buckets::BucketState;
+
+    #[test]
+    fn only_the_named_servers_serve_a_label_and_only_with_its_bucket() {
+        let mut root = State::new(StateConfig::default());
+        let label = "cloud".parse().unwrap();
+        let order = ClassCommand::AddBucket {
+            label,
+            bucket: ServerId::of_bucket("real"),
+            servers: [ServerId(1)].into(),
+        };
+        apply_next(&mut root, CommandKind::Classes(order));
+        for (server, token, counts) in
+            [(1, "real", true), (1, "own", false), (2, "own", false), (2, "real", false)]
+        {
+            let access = Some(BucketAccess { state: BucketState::Serving.into(), ..Default::default() });
+            let reports =
+                [BucketReport { token: token.into(), label: "cloud".into(), access, ..Default::default() }];
+            let mut registry = BucketRegistry::default();
+            let accepted = registry.record(&root, ServerId(server), "a:1", &reports, at_second(3));
+            assert_eq!(accepted.len(), usize::from(counts), "{server} with {token}");
+            assert_eq!(registry.is_served(Some(label), at_second(1)), counts);
+        }
     }
 }

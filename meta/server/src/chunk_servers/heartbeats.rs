@@ -226,7 +226,7 @@ fn record_buckets(
     let mut records = request.disks.iter().filter_map(|report| state.chunk_server(ServerId(report.server)));
     let Some(own) = records.find(|record| record.process.0 == request.process) else { return Vec::new() };
     let expires = now + registry.config().silent_after;
-    let reports = registry.buckets.record(own.process, &own.address, &request.buckets, expires);
+    let reports = registry.buckets.record(state, own.process, &own.address, &request.buckets, expires);
     for (bucket, report) in &reports {
         for slice in report.damaged.iter().filter_map(|slice| convert::slice("damaged", *slice).ok()) {
             record_damage(state, registry, PartId { slice, index: 0 }, *bucket, now);

@@ -1,5 +1,6 @@
 //! What the state knows about chunk servers, and what the operator has ordered for them.
 
+pub(crate) mod buckets;
 pub(crate) mod domains;
 pub(crate) mod mode;
 pub(crate) mod mode_command;

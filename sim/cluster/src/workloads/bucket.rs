@@ -9,7 +9,7 @@ use crate::{CONVERGE_STEP, ClusterRun};
 use futures::FutureExt;
 use mooseng_chunk::{BucketConfig, BucketIdentity, BucketList};
 use mooseng_core::env::Env;
-use mooseng_core::id::SliceId;
+use mooseng_core::id::{ServerId, SliceId};
 use mooseng_core::random::{self, Rng};
 use mooseng_meta_state::{SliceState, State};
 use mooseng_sim_machine::bucket::{Outage, SimBucket};
@@ -43,6 +43,10 @@ impl RunBucket {
         Self { store, identity: claimed.expect("the bucket is empty") }
     }
 
+    pub(crate) fn number(&self) -> ServerId {
+        self.identity.number()
+    }
+
     /// The buckets of one process.
     pub(crate) fn list(&self, env: &Env) -> BucketList {
         let list = BucketList::default();
@@ -72,7 +76,7 @@ impl RunBucket {
         }
         let stored = self.slices();
         let missing = lock(&run.record.states).values().find_map(|state| {
-            let mut expected = state.slices_on(self.identity.number(), None);
+            let mut expected = state.slices_on(self.number(), None);
             expected.find(|slice| state.owns_slot(slice.slot()) && !stored.contains(slice))
         });
         if let Some(slice) = missing

@@ -1,10 +1,10 @@
 //! `mooseng node add-bucket` and `remove-bucket`: let this host's chunk server serve a bucket, or end that.
 
 use super::hosts::leader_health;
-use crate::cli::client::{ClientSettings, run_client, run_without_credential};
+use crate::cli::client::{ClientSettings, run_client};
 use crate::cli::consent::Consent;
 use crate::cli::failure::CliError;
-use crate::cli::host::{self, BucketFile, HostFiles, disk_files, failure_at, sync_ancestors};
+use crate::cli::host::{BucketFile, HostFiles, disk_files, failure_at, sync_ancestors};
 use crate::cli::leader::Leader;
 use crate::cli::output::{escaped, print_line};
 use crate::cli::process::create_dir;
@@ -20,9 +20,10 @@ use mooseng_core::label::Label;
 use mooseng_machine::RealEnv;
 use mooseng_meta_state::hosts::chunk_process;
 use mooseng_net::buckets::BUCKETS_MAX;
-use mooseng_net::proto::admin::LeaderReport;
+use mooseng_net::proto::admin::{LeaderReport, SetBucketRequest};
 use mooseng_net::proto::buckets::{BucketServerHealth, BucketState};
 use mooseng_net::proto::cluster::{ClusterClient, StatusReply, StatusRequest};
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::PathBuf;
@@ -93,6 +94,16 @@ impl Target {
         status.await
     }
 
+    /// Lets the chunk servers serve this bucket under the label, or none. Only an operator may order that.
+    async fn order(&mut self, label: Label, bucket: Option<u64>) -> Result<(), CliError> {
+        let servers: BTreeSet<u64> = match self.server {
+            Some(own) => [own].into(),
+            None => self.report().await?.chunk_servers.iter().map(|disk| disk.process).collect(),
+        };
+        let request = SetBucketRequest { label: label.to_string(), bucket, servers: Vec::from_iter(servers) };
+        self.leader.call(async |admin, deadline| admin.set_bucket(&request, deadline).await).await.map(drop)
+    }
+
     async fn wait_until_served(&mut self, bucket: u64) -> Result<(), CliError> {
         loop {
             let report = self.report().await?;
@@ -125,10 +136,16 @@ fn with_target(
     }
     let _lock = files.lock()?;
     let config = files.load()?;
-    run_without_credential(async |env| {
-        let leader = host::leader(&env, &files, &config)?;
+    run_client(settings, async |env, settings| {
+        let leader = Leader::new(&env, settings);
         let server = Some(chunk_process(config.number).0);
-        command(Target { env, leader, directory: files.path("buckets"), server }).await
+        let mut target = Target { env, leader, directory: files.path("buckets"), server };
+        if ClusterId(target.status().await?.cluster) != config.cluster {
+            return Err(CliError::Other(
+                "credential: is from another cluster than this host; choose one with --credential".into(),
+            ));
+        }
+        command(target).await
     })
 }
 
@@ -152,6 +169,7 @@ pub(super) fn add(options: &AddBucketOptions, settings: ClientSettings) -> Resul
             )));
         }
         let identity = claim(&mut target, &bucket, options).await?;
+        target.order(label, Some(identity.number().0)).await?;
         create_dir(&target.directory, 0o700)?;
         write_secret(&path, BucketFile::text(&identity, access).as_bytes()).map_err(failure_at(&path))?;
         sync_ancestors(&target.directory)?;
@@ -230,6 +248,7 @@ pub(super) fn remove(options: &BucketOptions, settings: ClientSettings) -> Resul
                 options.consent.ask(&effect).await?;
             }
         }
+        target.order(label, None).await?;
         fs::remove_file(&path).map_err(failure_at(&path))?;
         sync_ancestors(&target.directory)?;
         print_line(format_args!("this host no longer serves {label}; no object was deleted"))

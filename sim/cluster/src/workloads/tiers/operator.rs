@@ -7,12 +7,12 @@ use crate::record::RunRecord;
 use crate::roster::Roster;
 use crate::servers::{self, versions};
 use crate::site::Site;
-use crate::workloads::bucket;
+use crate::workloads::bucket::{self, RunBucket};
 use futures::FutureExt;
 use mooseng_client::{Session, SessionConfig};
 use mooseng_core::class::{ClassDefinition, Since};
 use mooseng_core::env::{Env, sleep};
-use mooseng_core::id::{GroupId, InodeId};
+use mooseng_core::id::{GroupId, InodeId, ServerId};
 use mooseng_core::key::{KeyName, KeyVersion};
 use mooseng_core::namespace::Op;
 use mooseng_core::probe;
@@ -20,6 +20,7 @@ use mooseng_core::random::{self, Rng};
 use mooseng_net::classes;
 use mooseng_net::hosts::LeaderRoute;
 use mooseng_net::keys::KeyClient;
+use mooseng_net::proto::admin::{AdminClient, SetBucketRequest};
 use mooseng_net::proto::drain::{DrainClient, SetLabelsRequest};
 use mooseng_sim_machine::{Simulated, lock};
 use mooseng_sim_oracle::queues::Property;
@@ -50,6 +51,7 @@ pub(super) struct Operator {
     monitor: Arc<Monitor>,
     roster: Roster,
     session: SessionConfig,
+    bucket: Option<ServerId>,
 }
 
 impl Operator {
@@ -68,6 +70,11 @@ impl Operator {
             monitor: run.monitor.clone(),
             roster: run.roster.clone(),
             session,
+            bucket: if site == Site::FIRST {
+                run.chunk_servers.bucket.as_ref().map(RunBucket::number)
+            } else {
+                None
+            },
         }
     }
 
@@ -77,6 +84,7 @@ impl Operator {
 
     pub(super) async fn set_up(self: Arc<Self>, env: Env) -> Step {
         let rng = &mut stream(&env);
+        self.add_bucket(&env).await?;
         if self.plan.workloads.encryption == Encryption::FromStart {
             self.create_keys(&env).await?;
         }
@@ -197,6 +205,15 @@ impl Operator {
         for name in self.key_names() {
             self.keys(env).create(&name).await?;
         }
+        Ok(())
+    }
+
+    async fn add_bucket(&self, env: &Env) -> Step {
+        let Some(bucket) = self.bucket else { return Ok(()) };
+        let servers = (1..=self.plan.topology.chunk_servers).map(|number| server_id(number).0).collect();
+        let request = &SetBucketRequest { label: bucket::LABEL.to_owned(), bucket: Some(bucket.0), servers };
+        let call = |channel, end| async move { AdminClient::new(channel).set_bucket(request, end).await };
+        self.route(env).call(call).await?;
         Ok(())
     }
 
