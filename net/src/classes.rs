@@ -5,9 +5,13 @@ use crate::hosts::{LeaderError, LeaderRoute};
 use crate::proto::admin::{AdminClient, DefineClassRequest, ListClassesRequest, NamedClass};
 use mooseng_core::class::{ClassDefinition, Classes, FileClass, Since, Stage};
 
-/// Defines a class, or replaces the definition with this name. The leader does not compare it with the disks.
-pub async fn define(route: &mut LeaderRoute, definition: &ClassDefinition) -> Result<FileClass, LeaderError> {
-    let request = &DefineClassRequest { definition: Some(definition.into()) };
+/// Defines a class, or replaces the definition with this name. `force` is as in [`DefineClassRequest`].
+pub async fn define(
+    route: &mut LeaderRoute,
+    definition: &ClassDefinition,
+    force: bool,
+) -> Result<FileClass, LeaderError> {
+    let request = &DefineClassRequest { definition: Some(definition.into()), force };
     let call =
         |channel, deadline| async move { AdminClient::new(channel).define_class(request, deadline).await };
     convert::file_class("class", route.call(call).await?.class).map_err(refused)

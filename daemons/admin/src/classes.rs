@@ -1,15 +1,15 @@
-//! The storage classes with the data in each stage, what holds them up, and whether the cluster can satisfy one.
+//! The storage classes with the data in each stage, and what holds them up.
 
 use crate::pools::{Pool, pools};
-use crate::tolerance::{check_class, check_in_pool};
 use crate::verdict::Level;
 use crate::words::{count, human_size, long_duration};
 use mooseng_core::class::{ClassDefinition, Classes, FileClass, SliceFormat, Stage};
 use mooseng_net::classes::take_classes;
 use mooseng_net::proto::admin::LeaderReport;
-use mooseng_net::proto::cluster::ChunkServersReply;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+
+pub use mooseng_meta_state::check_file_class;
 
 /// Rewrites without progress for this long are a warning.
 const STALL_MS_MAX: u64 = 3_600_000;
@@ -185,68 +185,13 @@ pub fn warnings(report: &LeaderReport) -> Vec<(Level, String)> {
     lines
 }
 
-/// Checks that the cluster can store files of a class.
-pub fn check_file_class(
-    class: FileClass,
-    classes: &Classes,
-    disks: &ChunkServersReply,
-    is_forced: bool,
-) -> Result<(), String> {
-    match (class, classes.definition(class)) {
-        (FileClass::Plain(redundancy), _) => check_class(redundancy, &disks.servers, is_forced),
-        // The operator has accepted its risks with the definition, and its later stages can wait.
-        (_, Some(definition)) => definition
-            .stages
-            .iter()
-            .take(1)
-            .try_for_each(|stage| check_stage(stage, disks, true))
-            .map_err(|why| format!("class: {why}")),
-        (_, None) => Err(format!("class: {class} is not defined; see `mooseng class ls`")),
-    }
-}
-
-/// Checks that each stage has its disks and, unless forced, that it survives a host and a rack, and that the class keeps
-/// its key.
-pub fn check_definition(
-    new: &ClassDefinition,
-    classes: &Classes,
-    disks: &ChunkServersReply,
-    is_forced: bool,
-) -> Result<(), String> {
-    for (number, stage) in (1..).zip(&new.stages) {
-        check_stage(stage, disks, is_forced).map_err(|why| format!("stage {number}: {why}"))?;
-    }
-    let old = classes.0.values().find(|old| old.name == new.name);
-    match old.and_then(|old| old.key.as_ref()) {
-        Some(key) if new.key.is_none() && !is_forced => Err(format!(
-            "key: the data of {} would no longer be encrypted with {key}; add `--key {key}`, or accept that with --force",
-            new.name
-        )),
-        _ => Ok(()),
-    }
-}
-
-fn check_stage(stage: &Stage, disks: &ChunkServersReply, is_forced: bool) -> Result<(), String> {
-    let is_bucket = |label: &str| disks.buckets.values().any(|bucket| bucket == label);
-    match (stage.redundancy, stage.pool) {
-        (Some(redundancy), Some(label)) if is_bucket(label.as_str()) => {
-            Err(format!("{label} is a bucket, which supplies the redundancy; leave out {redundancy}"))
-        }
-        (Some(redundancy), pool) => check_in_pool(redundancy, pool, &disks.servers, is_forced),
-        (None, Some(label)) if !is_bucket(label.as_str()) => Err(format!(
-            "no chunk server serves a bucket {label}; run `mooseng node add-bucket`, or add copies=N or ec=K+M for disks"
-        )),
-        (None, _) => Ok(()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use mooseng_core::class::{ClassId, Since};
     use mooseng_net::classes::put_classes;
     use mooseng_net::proto::admin::{ChunkServerHealth, FormatUsage};
-    use mooseng_net::proto::cluster::{ChunkServerLiveness, ChunkServerStatus};
+    use mooseng_net::proto::cluster::ChunkServerLiveness;
 
     fn media(stages: &[&str], key: Option<&str>) -> ClassDefinition {
         ClassDefinition::parse("media", stages, Since::Write, key).unwrap()
@@ -254,32 +199,6 @@ mod tests {
 
     fn only(definition: ClassDefinition) -> Classes {
         Classes([(ClassId::new(1).unwrap(), definition)].into())
-    }
-
-    #[test]
-    fn a_definition_must_fit_its_pools_and_keep_its_key() {
-        let servers = (1..).zip([("a", "fast"), ("a", "fast"), ("b", "")]).map(|(server, (host, labels))| {
-            ChunkServerStatus {
-                server,
-                address: format!("{host}:1"),
-                labels: labels.into(),
-                ..Default::default()
-            }
-        });
-        let disks = ChunkServersReply { servers: servers.collect(), ..Default::default() };
-        let old = only(media(&["copies=2"], Some("acme")));
-        for (stage, phrase, may_be_forced) in [
-            ("after=1d copies=2 on=hdd", "stage 2: no disk has the label hdd", false),
-            ("after=1d on=fast", "no chunk server serves a bucket fast", false),
-            ("after=1d ec=2+1 on=fast", "but pool fast has 2 disks", false),
-            ("after=1d copies=2 on=fast", "the loss of one host", true),
-            ("after=1d copies=2 on=ssd", "add `--key acme`", true),
-        ] {
-            let check =
-                |is_forced| check_definition(&media(&["copies=2", stage], None), &old, &disks, is_forced);
-            assert!(check(false).unwrap_err().contains(phrase), "{:?}", check(false));
-            assert_eq!(check(true).is_ok(), may_be_forced, "{stage}");
-        }
     }
 
     #[test]

@@ -8,9 +8,10 @@ use mooseng_core::id::{InodeId, ServerId, SessionId};
 use mooseng_core::label::Label;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::setting::Setting;
+use mooseng_meta_maintenance::disk_lists::statuses;
 use mooseng_meta_service::request::ReadRequest;
-use mooseng_meta_state::BUCKET_SERVERS_MAX;
 use mooseng_meta_state::command::{ClassCommand, CommandKind, RebalanceChange, Reply};
+use mooseng_meta_state::{BUCKET_SERVERS_MAX, check_definition};
 use mooseng_net::classes::put_classes;
 use mooseng_net::convert;
 use mooseng_net::proto::admin::{
@@ -126,6 +127,9 @@ impl Admin for AdminService {
         let definition = convert::required("definition", request.definition)?.parse().map_err(invalid)?;
         self.confirm_leadership().await?;
         let (handle, _, state) = self.server.leading().await?;
+        let now = self.server.env.clock().now();
+        let disks = self.server.with_registry(|registry| statuses(&state, registry, now));
+        check_definition(&state, &definition, &disks, request.force).map_err(invalid)?;
         state.admit_class(&definition).map_err(invalid)?;
         let (reply, _) =
             handle.propose(CommandKind::Classes(ClassCommand::Define(definition.clone()))).await?;

@@ -43,6 +43,7 @@ mod tests;
 pub use backup::slot_backups::HeldBackups;
 pub use check::{CrossCheck, Defect, check, defects, union};
 pub use chunk_servers::buckets::BUCKET_SERVERS_MAX;
+pub use chunk_servers::class_check::{check_definition, check_file_class};
 pub use chunk_servers::domains::{Dependence, FailureDomains, ServerPlace, Tolerance};
 pub use chunk_servers::mode::{Maintenance, ServerMode};
 pub use chunk_servers::part_index::ClassTotal;

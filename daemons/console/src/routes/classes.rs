@@ -6,7 +6,7 @@ use crate::error::{ConsoleError, Result};
 use crate::forecast::find_class;
 use crate::sign_in::User;
 use axum::Json;
-use mooseng_admin::classes::{check_definition, check_file_class};
+use mooseng_admin::classes::check_file_class;
 use mooseng_core::class::{ClassDefinition, Since};
 use mooseng_core::namespace::Op;
 use mooseng_net::classes::{define, list};
@@ -40,11 +40,7 @@ async fn define_class(user: User, Json(new): Json<NewDefinition>) -> Result<Json
     let since = new.since.as_deref().map_or(Ok(Since::Write), str::parse).map_err(ConsoleError::Invalid)?;
     let definition = ClassDefinition::parse(&new.name, &new.stages, since, new.key.as_deref())
         .map_err(ConsoleError::Invalid)?;
-    let mut leader = user.leader();
-    let classes = list(&mut leader).await?;
-    let disks = call!(leader, ClusterClient::chunk_servers, ChunkServersRequest::default())?;
-    check_definition(&definition, &classes, &disks, new.force).map_err(ConsoleError::Invalid)?;
-    define(&mut leader, &definition).await?;
+    define(&mut user.leader(), &definition, new.force).await?;
     Ok(done(&user, format!("defined the class {}", definition.name)))
 }
 
@@ -66,7 +62,7 @@ async fn set_class(user: User, Json(new): Json<NewClass>) -> Result<Json<Done>> 
     let classes = list(&mut user.leader()).await?;
     let class = find_class(&classes, &new.class)?;
     let disks = call!(user.leader(), ClusterClient::chunk_servers, ChunkServersRequest::default())?;
-    check_file_class(class, &classes, &disks, new.force).map_err(ConsoleError::Invalid)?;
+    check_file_class(class, &classes, &disks.servers, new.force).map_err(ConsoleError::Invalid)?;
     let tree = open(&user).await?;
     let changed = tree.change(&new.path, |inode| Op::SetClass { inode, class }).await;
     tree.close().await;

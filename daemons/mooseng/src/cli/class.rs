@@ -10,9 +10,9 @@ use super::ns::path::NsPath;
 use super::ns::{Namespace, with_namespace};
 use super::output::print_line;
 use clap::{ArgMatches, Command, Subcommand};
-use mooseng_admin::classes::check_file_class;
 use mooseng_core::class::{ParseClassError, StorageClass};
 use mooseng_core::namespace::Op;
+use mooseng_meta_state::check_file_class;
 use serde_json::json;
 
 #[derive(Subcommand)]
@@ -95,7 +95,7 @@ async fn execute(namespace: &Namespace, subcommand: PathCommand) -> Result<(), C
             let classes = namespace.classes().await?;
             let class = classes.parse(&class).map_err(|why| CliError::Other(format!("class: {why}")))?;
             let disks = namespace.session.chunk_servers().await?;
-            check_file_class(class, &classes, &disks, force).map_err(CliError::Other)?;
+            check_file_class(class, &classes, &disks.servers, force).map_err(CliError::Other)?;
             if recursive {
                 tree::convert(namespace, &path, class, !no_wait).await?;
             } else {

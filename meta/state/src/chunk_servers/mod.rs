@@ -1,6 +1,7 @@
 //! What the state knows about chunk servers, and what the operator has ordered for them.
 
 pub(crate) mod buckets;
+pub(crate) mod class_check;
 pub(crate) mod domains;
 pub(crate) mod mode;
 pub(crate) mod mode_command;

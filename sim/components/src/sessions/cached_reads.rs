@@ -74,7 +74,7 @@ impl Driver<'_> {
         );
         let mount = self.mounts[WRITER].clone();
         self.cluster.run(WRITER, async move {
-            let class = needed(mooseng_net::classes::define(&mut route, &definition).await)?;
+            let class = needed(mooseng_net::classes::define(&mut route, &definition, true).await)?;
             needed(mount.change(ROOT, &Op::SetClass { inode: InodeId::ROOT, class }).await).map(drop)
         })
     }

@@ -6,7 +6,7 @@ use crate::cli::leader::Leader;
 use crate::cli::ns::with_namespace;
 use crate::cli::output::{human_size, or_dash, print_line, table};
 use clap::Args;
-use mooseng_admin::classes::{ClassSummary, check_definition, ratio, summaries};
+use mooseng_admin::classes::{ClassSummary, ratio, summaries};
 use mooseng_admin::words::silent_groups;
 use mooseng_core::class::{ClassDefinition, Since};
 use mooseng_machine::stderr;
@@ -36,9 +36,7 @@ pub(super) fn define(settings: ClientSettings, options: &DefineOptions) -> Resul
     let new = ClassDefinition::parse(name, stages, *since, key.as_deref()).map_err(CliError::Other)?;
     with_namespace(settings, async |namespace| {
         let classes = namespace.classes().await?;
-        let disks = namespace.session.chunk_servers().await?;
-        check_definition(&new, &classes, &disks, *force).map_err(CliError::Other)?;
-        mooseng_net::classes::define(namespace.leader().route(), &new).await?;
+        mooseng_net::classes::define(namespace.leader().route(), &new, *force).await?;
         print_line(match classes.0.values().find(|old| old.name == *name) {
             None => format!("defined {name}; use it with `mooseng class set -r PATH {name}`"),
             Some(old) if *old == new => format!("{name} has this definition already"),

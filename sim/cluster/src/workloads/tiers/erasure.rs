@@ -37,7 +37,7 @@ impl Operator {
         let mut keys = self.keys(env);
         let version = keys.create(&key).await?;
         let definition = ClassDefinition::parse(NAME, &["copies=2 lz4"], Since::Write, Some(NAME))?;
-        let class = classes::define(&mut self.route(env), &definition).await?;
+        let class = classes::define(&mut self.route(env), &definition, true).await?;
         let writer = self.mount(env).await?;
         let directory = writer.change_inode(ROOT, &mkdir_in(InodeId::ROOT, NAME)).boxed().await?.inode;
         writer.change(ROOT, &Op::SetClass { inode: directory, class }).boxed().await?;

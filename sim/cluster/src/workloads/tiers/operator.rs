@@ -18,7 +18,7 @@ use mooseng_core::namespace::Op;
 use mooseng_core::probe;
 use mooseng_core::random::{self, Rng};
 use mooseng_net::classes;
-use mooseng_net::hosts::LeaderRoute;
+use mooseng_net::hosts::{LeaderError, LeaderRoute};
 use mooseng_net::keys::KeyClient;
 use mooseng_net::proto::admin::{AdminClient, SetBucketRequest};
 use mooseng_net::proto::drain::{DrainClient, SetLabelsRequest};
@@ -93,6 +93,7 @@ impl Operator {
         }
         self.label(&env, rng).await?;
         self.define(&env, rng).await?;
+        self.define_without_disks(&env).await?;
         if self.plan.topology.mounts {
             let session = Session::open(&self.as_operator(&env), self.session(&env)).boxed().await?;
             session
@@ -220,9 +221,18 @@ impl Operator {
     async fn define(&self, env: &Env, rng: &mut ChaCha8Rng) -> Step {
         let definition = self.draw_definition(rng);
         self.trace(|| format!("defines {definition:?}"));
-        let class = classes::define(&mut self.route(env), &definition).await?;
+        let class = classes::define(&mut self.route(env), &definition, true).await?;
         assert_eq!(class, staged_class(), "a class keeps its number");
         Ok(())
+    }
+
+    async fn define_without_disks(&self, env: &Env) -> Step {
+        let definition = ClassDefinition::parse(NAME, &["copies=2 on=absent"], Since::Write, None)?;
+        match classes::define(&mut self.route(env), &definition, true).await {
+            Err(LeaderError::Refused(_)) => Ok(()),
+            Err(error) => Err(error.into()),
+            Ok(_) => Err("a class is defined on a pool without disks".into()),
+        }
     }
 
     /// Each stage survives the loss of one disk. The last one may never be due.
