@@ -2,7 +2,7 @@
 
 use crate::cluster::{self, Cluster};
 use crate::error::Result;
-use crate::forecast::{Capacity, CapacityPlan, Kept, forecast};
+use crate::forecast::{Capacity, CapacityPlan, Kept, Spared, forecast};
 use crate::otlp::Collector;
 use crate::processes::Processes;
 use crate::recorder;
@@ -169,6 +169,10 @@ impl Console {
         let view = self.cluster.recent(self.now_ms()).await;
         history.extend(view.complete_space());
         let classes = mooseng_admin::classes::definitions(&view.report);
-        Ok(Capacity { kept: Kept::of(&view.report), ..forecast(history, plan, &classes)? })
+        Ok(Capacity {
+            kept: Kept::of(&view.report),
+            spared: Spared::of(&view.report),
+            ..forecast(history, plan, &classes)?
+        })
     }
 }

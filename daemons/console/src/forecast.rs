@@ -1,6 +1,7 @@
 //! Predicts when the chunk servers will be full. Pure.
 
 use crate::error::{ConsoleError, Result};
+use mooseng_admin::buckets;
 use mooseng_core::class::{Classes, FileClass, StorageClass};
 use mooseng_net::proto::admin::{HistoryReport, LeaderReport};
 use serde::{Deserialize, Serialize};
@@ -61,6 +62,25 @@ impl Kept {
     }
 }
 
+/// The data that take no space on the disks.
+#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+pub struct Spared {
+    /// The bytes in each bucket, by its label.
+    pub buckets: BTreeMap<String, u64>,
+    /// Without redundancy.
+    pub compression_saves_bytes: u64,
+}
+
+impl Spared {
+    pub(crate) fn of(report: &LeaderReport) -> Option<Self> {
+        let saved = report.formats.iter().map(|usage| usage.plain_bytes.saturating_sub(usage.stored_bytes));
+        report.silent_groups.is_empty().then(|| Self {
+            buckets: buckets::shown(report).map(|bucket| (buckets::name(bucket), bucket.bytes)).collect(),
+            compression_saves_bytes: saved.fold(0, u64::saturating_add),
+        })
+    }
+}
+
 #[derive(Clone, Debug, Default, Serialize, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub struct CapacityPlan {
@@ -82,6 +102,8 @@ pub struct Capacity {
     pub planned_full_at: Option<i64>,
     /// Null while a group does not answer.
     pub kept: Option<Kept>,
+    /// Null while a group does not answer.
+    pub spared: Option<Spared>,
     pub pools: Vec<PoolForecast>,
 }
 
@@ -153,6 +175,7 @@ pub(crate) fn forecast(history: Vec<Space>, plan: &CapacityPlan, classes: &Class
         planned_full_at: full_at(&history, planned_growth, plan.add_bytes.unwrap_or(0)),
         history,
         kept: None,
+        spared: None,
         pools,
     })
 }
@@ -160,6 +183,8 @@ pub(crate) fn forecast(history: Vec<Space>, plan: &CapacityPlan, classes: &Class
 #[cfg(test)]
 mod tests {
     use super::*;
+    use mooseng_net::proto::admin::FormatUsage;
+    use mooseng_net::proto::buckets::BucketHealth;
 
     /// Two copies of 10 more bytes each day, on 1,000 bytes.
     fn history(days: u64) -> Vec<Space> {
@@ -181,6 +206,20 @@ mod tests {
         let capacity = forecast(history, &plan, &Classes::default()).unwrap();
         assert_eq!(capacity.pools[0].full_at, Some(30 * DAY_SECONDS));
         assert_eq!([capacity.full_at, capacity.planned_full_at], [50, 80].map(|day| Some(day * DAY_SECONDS)));
+    }
+
+    #[test]
+    fn buckets_and_compression_count_only_with_all_groups() {
+        let usage = |stored_bytes| FormatUsage { plain_bytes: 100, stored_bytes, ..Default::default() };
+        let mut report = LeaderReport {
+            buckets: vec![BucketHealth { label: "cloud".into(), objects: 1, bytes: 7, ..Default::default() }],
+            formats: vec![usage(30), usage(116)],
+            ..Default::default()
+        };
+        let spared = Spared::of(&report).unwrap();
+        assert_eq!((spared.buckets["cloud"], spared.compression_saves_bytes), (7, 70));
+        report.silent_groups.push(2);
+        assert!(Spared::of(&report).is_none());
     }
 
     #[test]

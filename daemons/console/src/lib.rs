@@ -19,7 +19,7 @@ mod views;
 
 pub use console::{Console, ConsoleConfig};
 pub use error::ConsoleError;
-pub use forecast::{Capacity, CapacityPlan, Kept, PoolForecast};
+pub use forecast::{Capacity, CapacityPlan, Kept, PoolForecast, Spared};
 pub use otlp::Collector;
 pub use records::{Event, EventFilter, Trace, TraceFilter};
 pub use service::{Question, Top, TopRow};

@@ -6,7 +6,7 @@ use super::failure::CliError;
 use super::output::{human_size, long_duration, print_line};
 use crate::settings::{ByteSize, FromText};
 use clap::{ArgMatches, Args, Command};
-use mooseng_console::{Capacity, CapacityPlan, Kept, PoolForecast, Question};
+use mooseng_console::{Capacity, CapacityPlan, Kept, PoolForecast, Question, Spared};
 use mooseng_core::time::WallTime;
 use mooseng_machine::calendar::utc;
 use serde_json::json;
@@ -49,6 +49,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         if capacity.pools.len() > 1 {
             capacity.pools.iter().map(describe_pool).try_for_each(print_line)?;
         }
+        capacity.spared.iter().flat_map(describe_spared).try_for_each(print_line)?;
         capacity.kept.iter().map(describe_kept).try_for_each(print_line)
     })
 }
@@ -58,6 +59,18 @@ fn describe_pool(pool: &PoolForecast) -> String {
     let forecast =
         pool.growth_bytes_per_day.map(|growth| format!(", {}; {}", trend(growth), full_on(pool.full_at)));
     format!("pool {}: {used} of {total} used{}", pool.label, forecast.unwrap_or_default())
+}
+
+fn describe_spared(spared: &Spared) -> Vec<String> {
+    let bucket = |(label, bytes): (&String, &u64)| format!("bucket {label}: {} used", human_size(*bytes));
+    let mut lines = Vec::from_iter(spared.buckets.iter().map(bucket));
+    if spared.compression_saves_bytes > 0 {
+        lines.push(format!(
+            "compression saves {}, without redundancy",
+            human_size(spared.compression_saves_bytes)
+        ));
+    }
+    lines
 }
 
 fn trend(growth: f64) -> String {
