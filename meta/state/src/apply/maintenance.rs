@@ -18,7 +18,7 @@ pub(super) fn raise_level(state: &mut State, level: Level) -> Reply {
     Reply::Done
 }
 
-/// Registers a disk, or updates its record. Its labels stay.
+/// Registers a disk, or updates its record. Its labels stay, and a new disk gets those of its host.
 pub(super) fn register(
     state: &mut State,
     server: ServerId,
@@ -40,7 +40,8 @@ pub(super) fn register(
         return Reply::Refused(Refusal::NoSpace);
     }
     let rack = plant!("rack-name-truncated", rack, rack.get(..4).unwrap_or(rack));
-    let labels = state.chunk_server(server).map(|known| known.labels).unwrap_or_default();
+    let labels =
+        state.chunk_server(server).map_or_else(|| state.labels_of_new_disk(process), |known| known.labels);
     let record = ChunkServerRecord { process, kind, labels, address: address.into(), rack: rack.into() };
     state.chunk_servers.insert(server, record);
     Reply::Done
