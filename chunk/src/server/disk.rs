@@ -46,6 +46,8 @@ pub(super) struct ChunkShared {
     pub(super) is_stalled: AtomicBool,
     pub(super) scrubs: AtomicU64,
     pub(super) scrubbed_bytes: AtomicU64,
+    /// When the first scrub pass began, since 1970.
+    pub(super) scrub_began_seconds: AtomicU64,
     /// When the last scrub pass ended, since 1970; 0 if none has.
     pub(super) scrub_ended_seconds: AtomicU64,
 }
@@ -92,6 +94,7 @@ impl ChunkShared {
             is_stalled: AtomicBool::new(false),
             scrubs: AtomicU64::new(0),
             scrubbed_bytes: AtomicU64::new(0),
+            scrub_began_seconds: AtomicU64::new(0),
             scrub_ended_seconds: AtomicU64::new(0),
         });
         if disk.config.metadata.is_empty() {

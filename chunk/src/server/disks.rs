@@ -47,6 +47,7 @@ impl DiskPhase {
             Self::Opening { percent } => condition.opened_percent = *percent,
             Self::Stalled => {}
             Self::Open(disk) => {
+                condition.scrub_began_seconds = disk.scrub_began_seconds.load(Ordering::Relaxed);
                 condition.scrub_ended_seconds = disk.scrub_ended_seconds.load(Ordering::Relaxed)
             }
             Self::Failed(why) => condition.fault.push_str(&why[..why.floor_char_boundary(FAULT_BYTES_MAX)]),

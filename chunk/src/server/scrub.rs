@@ -41,8 +41,7 @@ pub(super) async fn run(server: Arc<ChunkShared>) {
         position = next;
         let has_ended = position == ScrubPosition::START;
         if has_ended {
-            let seconds = u64::try_from(clock.wall().0 / 1_000_000_000).unwrap_or(0);
-            server.scrub_ended_seconds.store(seconds, Ordering::Relaxed);
+            server.scrub_ended_seconds.store(wall_seconds(&server), Ordering::Relaxed);
             server.scrubs.fetch_add(1, Ordering::Relaxed);
         }
         // Restarts during the pause must not repeat only the end of the pass.
@@ -75,21 +74,37 @@ async fn verify(server: &ChunkShared, parts: &[PartInfo]) -> Result<(), StoreErr
     Ok(())
 }
 
-/// Without a readable file, a new pass begins.
+fn wall_seconds(server: &ChunkShared) -> u64 {
+    u64::try_from(server.env.clock().wall().0 / 1_000_000_000).unwrap_or(0)
+}
+
+/// Without a readable file, a first pass begins.
 async fn load(server: &ChunkShared) -> ScrubPosition {
     let saved = SmallFile::SCRUB.read(&server.env, decode).await.ok().flatten();
-    let (ended_seconds, position) = saved.unwrap_or((0, ScrubPosition::START));
+    let (began_seconds, ended_seconds, position) =
+        saved.unwrap_or((wall_seconds(server), 0, ScrubPosition::START));
+    server.scrub_began_seconds.store(began_seconds, Ordering::Relaxed);
     server.scrub_ended_seconds.store(ended_seconds, Ordering::Relaxed);
+    // Frequent restarts must not keep that pass from becoming overdue. On an empty disk, it ends at once.
+    if saved.is_none() && server.store.usage().parts > 0 {
+        save(server, position).await;
+    }
     position
 }
 
-fn decode(body: &[u8]) -> Option<(u64, ScrubPosition)> {
-    let (ended_seconds, position) = body.split_first_chunk()?;
-    Some((u64::from_le_bytes(*ended_seconds), ScrubPosition::decode(position)?))
+fn decode(body: &[u8]) -> Option<(u64, u64, ScrubPosition)> {
+    let (began_seconds, rest) = body.split_first_chunk()?;
+    let (ended_seconds, position) = rest.split_first_chunk()?;
+    Some((
+        u64::from_le_bytes(*began_seconds),
+        u64::from_le_bytes(*ended_seconds),
+        ScrubPosition::decode(position)?,
+    ))
 }
 
 async fn save(server: &ChunkShared, position: ScrubPosition) {
-    let mut body = server.scrub_ended_seconds.load(Ordering::Relaxed).to_le_bytes().to_vec();
+    let mut body = server.scrub_began_seconds.load(Ordering::Relaxed).to_le_bytes().to_vec();
+    body.extend(server.scrub_ended_seconds.load(Ordering::Relaxed).to_le_bytes());
     body.extend(position.encode());
     if let Err(error) = SmallFile::SCRUB.write(&server.env, &body).await {
         server.env.note(Event::Note(format!("cannot save the position of the scrub: {error}")));

@@ -40,3 +40,9 @@ pub fn fault(disk: &ChunkServerHealth) -> Option<&str> {
 pub fn scrub_ended_seconds(disk: &ChunkServerHealth) -> Option<u64> {
     Some(disk.condition.as_ref()?.scrub_ended_seconds).filter(|seconds| *seconds > 0)
 }
+
+/// When its last scrub pass ended, or else when its first one began.
+pub fn unscrubbed_since_seconds(disk: &ChunkServerHealth) -> Option<u64> {
+    let began = disk.condition.as_ref()?.scrub_began_seconds;
+    scrub_ended_seconds(disk).or((began > 0).then_some(began))
+}

@@ -1,7 +1,7 @@
 //! Judges the disks of chunk servers that have several: one line for each faulty disk, or one for a silent host.
 
 use super::Topic;
-use crate::disks::{kind_of, labels_of, scrub_ended_seconds};
+use crate::disks::{kind_of, labels_of, scrub_ended_seconds, unscrubbed_since_seconds};
 use crate::survey::Survey;
 use crate::words::{count, human_duration};
 use mooseng_net::proto::admin::{ChunkServerHealth, LeaderReport};
@@ -80,12 +80,13 @@ pub(super) fn reported_problem(disk: &ChunkServerHealth) -> Option<String> {
 
 pub(super) fn judge_scrubs(topic: &mut Topic, survey: &Survey, report: &LeaderReport) {
     let ages = report.chunk_servers.iter().filter_map(|disk| {
-        Some((survey.time_seconds.saturating_sub(scrub_ended_seconds(disk)?) / DAY_SECONDS, disk))
+        Some((survey.time_seconds.saturating_sub(unscrubbed_since_seconds(disk)?) / DAY_SECONDS, disk))
     });
     let overdue = Vec::from_iter(ages.filter(|(days, _)| *days >= SCRUB_AGE_DAYS_MAX));
     if let Some((days, disk)) = overdue.iter().max_by_key(|(days, _)| *days) {
+        let event = if scrub_ended_seconds(disk).is_some() { "ended its last" } else { "began its first" };
         topic.warn(format!(
-            "the scrub of {} is overdue, so damage may go unnoticed: server {} {} ended its last one {days} days ago; \
+            "the scrub of {} is overdue, so damage may go unnoticed: server {} {} {event} one {days} days ago; \
              raise the rate with `mooseng set scrub.rate RATE`",
             count(overdue.len() as u64, "disk"),
             disk.server,

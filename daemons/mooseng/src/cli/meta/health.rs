@@ -302,7 +302,7 @@ fn disk_metrics(metrics: &mut Metrics, report: &LeaderReport) {
         let count = all().filter(|disk| disks::trouble(disk) == Some(state)).count();
         metrics.gauge(&format!("mooseng_cluster_disks_{state}"), [count as u64]);
     }
-    let oldest = all().filter_map(disks::scrub_ended_seconds).min();
+    let oldest = all().filter_map(disks::unscrubbed_since_seconds).min();
     metrics.gauge("mooseng_cluster_oldest_scrub_timestamp_seconds", oldest);
 }
 

@@ -114,6 +114,10 @@ fn an_old_scrub_and_a_label_without_workers_are_warnings() {
             survey.time_seconds = 9 + days * 86_400;
         });
     }
+    check(Level::Warning, "began its first one 30 days ago", |survey| {
+        report(survey).chunk_servers[0].condition.get_or_insert_default().scrub_began_seconds = 9;
+        survey.time_seconds = 9 + 30 * 86_400;
+    });
     check(Level::Healthy, "3 alive", |survey| report(survey).workers_label = "ssd".into());
     check(Level::Warning, "no worker compacts", |survey| report(survey).workers_label = "safe".into());
 }
