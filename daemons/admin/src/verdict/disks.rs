@@ -64,6 +64,11 @@ pub(super) fn reported_problem(disk: &ChunkServerHealth) -> Option<String> {
     let lost = if disk.liveness() == ChunkServerLiveness::Lost { "is lost, and " } else { "" };
     let problem = match condition.state() {
         DiskState::Unspecified | DiskState::Serving => return None,
+        // The store may hang before it can report a stall.
+        DiskState::Opening if !lost.is_empty() => format!(
+            "has read only {} % of {path}; if that does not grow, check the disk and the kernel's log; {retire}",
+            condition.opened_percent
+        ),
         DiskState::Opening => {
             format!("is opening {path}, and has read {} %; wait for it", condition.opened_percent)
         }

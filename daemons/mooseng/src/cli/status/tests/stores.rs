@@ -95,6 +95,14 @@ fn a_faulty_disk_of_a_running_server_is_named_with_its_path() {
 }
 
 #[test]
+fn a_disk_that_never_opens_has_a_remedy() {
+    check(Level::Warning, "if that does not grow, check the disk", |survey| {
+        set_liveness(survey, ChunkServerLiveness::Lost);
+        report(survey).chunk_servers[0].condition.get_or_insert_default().set_state(DiskState::Opening);
+    });
+}
+
+#[test]
 fn a_silent_host_has_one_line() {
     check(Level::Warning, "with 24 disks has been silent", |survey| {
         set_liveness(survey, ChunkServerLiveness::Silent);
