@@ -5,6 +5,7 @@ pub mod buckets;
 pub mod ca;
 pub mod classes;
 pub mod conflicts;
+mod disk_replies;
 pub mod disks;
 pub mod groups;
 pub mod history;

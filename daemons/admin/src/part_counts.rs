@@ -11,6 +11,11 @@ use std::time::Duration;
 const PAUSE_PER_DISK: Duration = Duration::from_millis(15);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
+/// The pause between two looks at all disks.
+pub(crate) fn pause_for(disks: usize) -> Duration {
+    PAUSE_MAX.min(PAUSE_PER_DISK * disks as u32)
+}
+
 #[derive(Default)]
 pub(crate) struct PartCounts {
     /// The number of each disk's parts, and their size.
@@ -33,7 +38,7 @@ impl PartCounts {
         if report.slices.is_some() && !lacks_parts && !rebalance::is_running(report) {
             self.disks =
                 disks.iter().map(|disk| (disk.server, (disk.parts_expected, disk.part_bytes))).collect();
-            self.valid_until = now + PAUSE_MAX.min(PAUSE_PER_DISK * disks.len() as u32);
+            self.valid_until = now + pause_for(disks.len());
         }
     }
 

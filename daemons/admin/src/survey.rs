@@ -1,6 +1,7 @@
 //! Collects the replies of all servers. One address is enough: a metadata server names the others, and the leader
 //! names the chunk servers.
 
+use crate::disk_replies::DiskReplies;
 use crate::part_counts::PartCounts;
 use crate::regions::Regions;
 use futures::future::join_all;
@@ -124,17 +125,29 @@ pub struct Surveyor {
     /// It makes the leader finish its count of slices, and search for an incomplete file.
     is_thorough: bool,
     parts: Mutex<PartCounts>,
+    disks: Mutex<DiskReplies>,
 }
 
 impl Surveyor {
     /// One that is cheap enough to repeat each second.
     pub fn light(env: &RealEnv, timeout: Duration) -> Self {
         let channels = Channels::new(env.handle(), ChannelConfig::default());
-        Self { env: env.clone(), channels, timeout, is_thorough: false, parts: Mutex::default() }
+        Self {
+            env: env.clone(),
+            channels,
+            timeout,
+            is_thorough: false,
+            parts: Mutex::default(),
+            disks: Mutex::default(),
+        }
     }
 
     fn parts(&self) -> MutexGuard<'_, PartCounts> {
         self.parts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn disks(&self) -> MutexGuard<'_, DiskReplies> {
+        self.disks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn leader_channel(&self, survey: &Survey) -> Option<Channel> {
@@ -143,10 +156,15 @@ impl Surveyor {
         leaders.max().map(|(_, address)| self.channels.to(address))
     }
 
+    /// `count` is the number of all disks.
     async fn ask_chunk_server(
         &self,
         chunk: &ChunkServerHealth,
+        count: usize,
     ) -> Option<(u64, Result<ChunkStatusReply, CallError>)> {
+        if let Some(reply) = self.disks().reuse(chunk, self.env.clock().now()) {
+            return Some((chunk.server, Ok(reply)));
+        }
         let ask = async |timeout| {
             let channel =
                 self.channels.to_server(&Address::new(chunk.address.as_str()), ServerId(chunk.process));
@@ -157,7 +175,13 @@ impl Surveyor {
         match chunk.liveness() {
             // The leader knows why it would not answer.
             _ if crate::disks::trouble(chunk).is_some() => None,
-            ChunkServerLiveness::Alive => Some((chunk.server, ask(self.timeout).await)),
+            ChunkServerLiveness::Alive => {
+                let result = ask(self.timeout).await;
+                if let Ok(reply) = &result {
+                    self.disks().keep(chunk.server, reply, count, self.env.clock().now());
+                }
+                Some((chunk.server, result))
+            }
             ChunkServerLiveness::Silent | ChunkServerLiveness::Lost => {
                 Some((chunk.server, Ok(ask(LOST_TIMEOUT).await.ok()?)))
             }
@@ -181,8 +205,10 @@ impl Surveyor {
             survey.disregard_replaced();
             addresses = survey.unasked();
         }
-        let chunks = survey.report().into_iter().flat_map(|report| &report.chunk_servers);
-        let replies = join_all(Vec::from_iter(chunks.map(|chunk| self.ask_chunk_server(chunk)))).await;
+        let chunks = survey.report().map_or(&[][..], |report| &report.chunk_servers[..]);
+        let replies =
+            join_all(Vec::from_iter(chunks.iter().map(|chunk| self.ask_chunk_server(chunk, chunks.len()))))
+                .await;
         survey.chunks = replies.into_iter().flatten().collect();
         if request.brief {
             self.parts().fill_in(&mut survey);
