@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared as SharedFuture};
 use mooseng_core::class::CHUNK_BYTES;
-use mooseng_core::env::sleep;
+use mooseng_core::env::{Env, sleep};
 use mooseng_core::extent::{SIZE_MAX, chunk_of};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Op, Refusal};
@@ -83,6 +83,22 @@ struct Stream {
     has_expiry_task: bool,
 }
 
+type BlockRead = SharedFuture<BoxFuture<'static, Result<Bytes, FileError>>>;
+
+/// Runs each read in a task. Tasks start in any order, and a spinning disk would seek for each. So one task sends all.
+fn start_in_order(env: &Env, mut reads: Vec<BlockRead>) {
+    let Some(last) = reads.pop() else { return };
+    let spawner = env.clone();
+    env.spawn("read-ahead", async move {
+        for read in reads {
+            if read.clone().now_or_never().is_none() {
+                spawner.spawn("read-ahead", async move { drop(read.await) });
+            }
+        }
+        drop(last.await);
+    });
+}
+
 #[derive(Clone)]
 struct Block {
     from: u64,
@@ -91,7 +107,7 @@ struct Block {
     generation: u64,
     requested: Instant,
     is_used: bool,
-    bytes: SharedFuture<BoxFuture<'static, Result<Bytes, FileError>>>,
+    bytes: BlockRead,
     /// Reserves memory for as long as the bytes may be held.
     _permit: Arc<MemoryPermit>,
 }
@@ -277,6 +293,7 @@ impl OpenFile {
         let mut stream = self.stream();
         stream.read_at = now;
         stream.drop_needless(generation, oldest);
+        let mut reads = Vec::new();
         for (from, to) in stream.ahead.read(offset, length, size, mount.config.ahead_bytes_max) {
             // When memory is short, nothing is read ahead.
             let Some(permit) = mount.ahead.try_acquire(self.file.domain(), (to - from) as usize) else {
@@ -292,8 +309,7 @@ impl OpenFile {
             };
             let span = Span::begin(&mount.env, Family::Background, "read-ahead", Some(self.file.inode));
             let bytes = span.run(read.boxed()).boxed().shared();
-            let driven = bytes.clone();
-            mount.env.spawn("read-ahead", async move { drop(driven.await) });
+            reads.push(bytes.clone());
             stream.blocks.push_back(Block {
                 from,
                 to,
@@ -304,6 +320,7 @@ impl OpenFile {
                 _permit: permit,
             });
         }
+        start_in_order(&mount.env, reads);
         if !stream.blocks.is_empty() && !std::mem::replace(&mut stream.has_expiry_task, true) {
             self.drop_blocks_when_idle();
         }

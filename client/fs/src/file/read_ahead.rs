@@ -193,7 +193,8 @@ impl Sequential {
         // Prefetch at least half a window, or the rest of the file, to avoid many small requests.
         if target.saturating_sub(start) >= window / 2 || target == size {
             if window >= 2 * BLOCK_BYTES && target < size {
-                target -= target % BLOCK_BYTES;
+                // A full window then asks for one slice at a time. Each further one would cost two seeks.
+                target -= target % (window / 2 / BLOCK_BYTES * BLOCK_BYTES);
             }
             while start < target {
                 let end = (start + 1).next_multiple_of(BLOCK_BYTES).min(target);
@@ -270,6 +271,18 @@ mod tests {
         let blocks = (0..size).step_by(100_000).flat_map(|at| ahead.read(at, 100_000, size, WINDOW_MAX));
         let late: Vec<_> = blocks.filter(|(_, to)| *to > 2 * BLOCK_BYTES).collect();
         assert_eq!(late, (2..20).map(|at| (at * BLOCK_BYTES, (at + 1) * BLOCK_BYTES)).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn a_full_window_asks_for_whole_slices() {
+        let mut ahead = ReadAhead::default();
+        for at in 0..40 {
+            ahead.on_wait();
+            let blocks = ahead.read(at * BLOCK_BYTES, BLOCK_BYTES, 1 << 30, 8 * BLOCK_BYTES);
+            if let Some((from, _)) = blocks.first().filter(|_| at >= 20) {
+                assert_eq!((from % (4 * BLOCK_BYTES), blocks.len()), (0, 4));
+            }
+        }
     }
 
     /// Reads a page at each of these numbers, of 16,384. Returns the misses, and the prefetched pages.

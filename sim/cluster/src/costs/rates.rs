@@ -53,3 +53,15 @@ async fn write_and_read(env: Env) -> Result<SpinningRates, FsError> {
     }
     Ok(SpinningRates { write, read: rate_since(start) })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// With three seeks for each slice of 4 MiB, the rate would be 93 MB/s.
+    #[test]
+    fn a_large_read_takes_about_two_seeks_for_each_slice() {
+        let read = spinning_rates(1).unwrap().read;
+        assert!(read > 93, "{read} MB/s");
+    }
+}
