@@ -47,7 +47,7 @@ impl State {
             }
             KeyCommand::Copy { changes, records } => {
                 if self.group() != GroupId::ROOT && *changes >= self.key_changes() {
-                    self.copy_keys(records);
+                    self.update_key_copies(records);
                 }
                 return Reply::Done;
             }
@@ -134,7 +134,7 @@ impl State {
         }
     }
 
-    fn copy_keys(&mut self, records: &BTreeMap<KeyVersion, Option<KeyRecord>>) {
+    fn update_key_copies(&mut self, records: &BTreeMap<KeyVersion, Option<KeyRecord>>) {
         for (version, record) in records {
             match record {
                 Some(record) => self.key_versions.insert(*version, record.clone()),
