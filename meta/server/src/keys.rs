@@ -103,7 +103,7 @@ impl MetaServer {
         let extents = Vec::from_iter(state.extents_in(file, offset, offset.saturating_add(1)));
         let mut slices =
             Vec::from_iter(extents.iter().filter_map(|extent| state.resolve_slice(extent.slice)));
-        self.locate(&extents, 0, &mut slices).await?;
+        self.locate(&extents, extents.len(), &mut slices).await?;
         match slices
             .iter()
             .filter_map(|info| info.format.key)

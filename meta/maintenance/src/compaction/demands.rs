@@ -90,7 +90,9 @@ impl Planner {
         let mut mixed = ahead
             .take_while(|(inode, _)| inode.slot() == first.slot())
             .filter(|(inode, extent)| {
-                state.is_mixed_for(*inode, extent.slice) && !self.is_being_copied(*inode, now)
+                state.is_mixed_for(*inode, extent.slice)
+                    && self.can_read(state, extent.slice)
+                    && !self.is_being_copied(*inode, now)
             })
             .peekable();
         let inode = mixed.peek()?.0;

@@ -49,6 +49,8 @@ const RESCAN_DIVISOR: u64 = 64;
 const LIVE_PERMILLE_THOROUGH: u32 = 667;
 /// An object is copied out of its bucket only if its live share is below this.
 const LIVE_PERMILLE_IN_BUCKET: u32 = 100;
+/// Max borrowed slices that are remembered as erased.
+const ERASED_MAX: usize = 65_536;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CompactionConfig {
@@ -189,6 +191,8 @@ pub struct Planner {
     inline: inline::InlinePlanner,
     demands: demands::Demands,
     rules: StageRules,
+    /// Borrowed slices whose key is destroyed. Only their lenders know their key versions.
+    erased: BTreeSet<SliceId>,
     rewrites: Rewrites,
     /// Does a rewrite go before the next job for extents?
     is_turn_of_rewrites: bool,
@@ -220,6 +224,26 @@ impl Planner {
         } else if extents.is_empty() {
             self.inline.ended(class, slices);
         }
+    }
+
+    /// Removes the erased slices from a job, once their lenders have described them. A job with nothing else would fail
+    /// for ever, and each failure pauses a worker. So that one ends here.
+    pub fn omit_erased(&mut self, mut job: CompactionJob) -> Option<CompactionJob> {
+        if job.extents.is_empty() {
+            return Some(job);
+        }
+        for info in job.slices.extract_if(.., |info| self.rules.is_erased(info.format)) {
+            job.extents.retain(|extent| extent.slice != info.slice);
+            if self.erased.len() == ERASED_MAX {
+                self.erased.pop_first();
+            }
+            self.erased.insert(info.slice);
+        }
+        if job.extents.is_empty() {
+            self.finished(job.number);
+            return None;
+        }
+        Some(job)
     }
 
     /// Returns the next job for the worker with this session. If its last job is unfinished, the reply was
@@ -520,9 +544,10 @@ impl Planner {
 
     /// Not if its key is destroyed, or its bucket has an outage.
     fn can_read(&self, state: &State, slice: SliceId) -> bool {
-        state.resolve_record(slice).is_none_or(|live| {
-            !self.rewrites.is_in_silent_bucket(live) && !self.rules.is_erased(live.format())
-        })
+        match state.resolve_record(slice) {
+            Some(live) => !self.rewrites.is_in_silent_bucket(live) && !self.rules.is_erased(live.format()),
+            None => !self.erased.contains(&slice),
+        }
     }
 
     fn is_worth_copying(&self, live: SliceUse) -> bool {

@@ -440,3 +440,29 @@ fn a_demand_that_keeps_failing_leaves_every_third_job_to_other_work() {
     });
     assert_eq!(served, [3, 2, 2, 3, 2, 2].map(file));
 }
+
+#[test]
+fn a_job_omits_erased_slices_of_other_groups_and_no_later_one_takes_them() {
+    use mooseng_core::key::{KeyName, KeyVersion};
+    use mooseng_meta_state::keys::{KeyCommand, SealedKey};
+    let mut state = Files::new(1).state;
+    let version = KeyVersion::from_raw(1).unwrap();
+    let secret = SealedKey { master: 0, bytes: Default::default() };
+    state.apply_keys(WRITTEN, &KeyCommand::Add { name: KeyName::default(), previous: None, secret });
+    state.apply_keys(WRITTEN, &KeyCommand::Destroy { versions: [version].into(), changes: 1 });
+    let mut planner = Planner::new(SMALL);
+    planner.follow(Default::default(), &state.class_keys());
+    let [erased, readable] = [1, 2].map(|raw| SliceId::from_raw(raw).unwrap());
+    let extents = [extent(erased, 0, 10, 0), extent(readable, 10, 10, 0)];
+    let mut job = planner.job_of(&state, file(1), extents.into()).unwrap();
+    job.slices = [erased, readable]
+        .map(|slice| SliceInfo::stored(slice, StorageClass::default(), 100, Vec::new()))
+        .into();
+    job.slices[0].format.key = Some(version);
+
+    let rest = planner.omit_erased(job.clone()).unwrap();
+    assert_eq!((&rest.extents[..], &rest.slices[..]), (&extents[1..], &job.slices[1..]));
+    job.extents.truncate(1);
+    assert_eq!(planner.omit_erased(job), None);
+    assert_eq!(planner.job_of(&state, file(1), vec![extents[0]]), None);
+}

@@ -178,6 +178,9 @@ impl MetaServer {
             self.tables(group).planner.lock().unwrap_or_else(PoisonError::into_inner).finished(*number);
             job = None;
         }
+        job = job.and_then(|job| {
+            self.tables(group).planner.lock().unwrap_or_else(PoisonError::into_inner).omit_erased(job)
+        });
         if let Some(locked) = job.take_if(|job| self.open_job(&state_copy, job).is_err()) {
             self.tables(group).planner.lock().unwrap_or_else(PoisonError::into_inner).finished(locked.number);
         }
