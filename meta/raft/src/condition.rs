@@ -26,12 +26,12 @@ const SPEED_RATIO_MIN: u32 = 4;
 const HUNG_WRITE_MS: u32 = 4_000;
 
 pub fn is_impaired(condition: ServerCondition) -> bool {
-    condition.cut_off || condition.slow_disk
+    condition.cut_off || condition.slow_disk || condition.lacks_keys
 }
 
-/// Is a server's disk several times as fast as that of the other? A slow disk only counts against one that hangs.
+/// Is a server's disk several times as fast as that of the other? An impaired server only counts against a hung disk.
 pub fn is_much_faster(one: ServerCondition, other: ServerCondition) -> bool {
-    let is_fit = !one.cut_off && (!one.slow_disk || other.write_ms >= HUNG_WRITE_MS);
+    let is_fit = !one.cut_off && (!is_impaired(one) || other.write_ms >= HUNG_WRITE_MS);
     is_fit && one.write_ms.saturating_mul(SPEED_RATIO_MIN) <= other.write_ms
 }
 
@@ -97,6 +97,10 @@ impl Conditions {
             self.own.slow_disk = false;
             self.own.write_ms = 0;
         }
+    }
+
+    pub fn set_lacks_keys(&mut self, lacks_keys: bool) {
+        self.own.lacks_keys = lacks_keys;
     }
 
     /// Records for how long an unfinished write has waited.

@@ -1,12 +1,14 @@
-//! A rotation of the CA in a state that a restore can leave.
+//! A rotation of the CA in a state that a restore can leave, and servers with a wrong master key.
 
 use crate::testbed::{Testbed, name, node};
 use mooseng_core::env::Address;
 use mooseng_core::identity::{MasterKey, Principal};
+use mooseng_core::key::KeyName;
 use mooseng_meta_server::{CertificateConfig, Founding, MasterKeyStore};
 use mooseng_meta_state::StateConfig;
 use mooseng_meta_state::command::CommandKind;
 use mooseng_meta_state::hosts::{AuthorityRecord, HostCommand, NewHost, RotationStage};
+use mooseng_meta_state::keys::{KeyCommand, SealedKey};
 use mooseng_storage::JournalConfig;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -63,4 +65,27 @@ fn a_leader_with_the_old_master_key_stores_the_new_one_before_the_last_step() {
     });
     testbed.wait(10);
     assert_eq!(*stored.lock().expect("no panic"), NEW_KEY);
+}
+
+#[test]
+fn the_only_server_with_the_right_master_key_leads_all_groups() {
+    let master_key = |server: u64| MasterKey([server as u8; 32]);
+    let mut testbed = Testbed::with_groups(1, 3, None, 3);
+    for server in 1..=3 {
+        testbed.start_with(server, |config| config.master_keys = vec![master_key(server)]);
+    }
+    testbed.wait(5);
+    let leader = testbed.seen().leaders[&1];
+    let holder = leader % 3 + 1;
+    let env = testbed.sim.env(node(leader));
+    let secret =
+        SealedKey { master: 0, bytes: env.authority().seal(&master_key(holder), &NEW_KEY).expect("seal") };
+    let kind = CommandKind::Keys(KeyCommand::Add { name: KeyName::default(), previous: None, secret });
+    assert_eq!(testbed.call(leader, |handle| async move { handle.propose(kind).await.is_ok() }), Some(true));
+    testbed.wait(10);
+    // The balancer must not move them back.
+    for _ in 0..120 {
+        assert_eq!(Vec::from_iter(testbed.seen().leaders.values().copied()), [holder; 3]);
+        testbed.wait(1);
+    }
 }

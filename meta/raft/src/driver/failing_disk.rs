@@ -96,6 +96,10 @@ impl<M: StateMachine> RaftGroup<M> {
             self.hand_over_because("its disk is slow", self.ready_successor(), now);
         } else if self.disk_delays.shortage >= HAND_OVER_AFTER {
             self.hand_over_because("its disk is nearly full", self.ready_successor(), now);
+        } else if self.is_leader_without_keys() {
+            let is_fit = |voter: &ReplicaId| self.has_keys(*voter) && self.replica.has_committed_log(*voter);
+            let successor = self.successors().into_iter().find(is_fit);
+            self.hand_over_because("its master key does not open all keys", successor, now);
         }
     }
 

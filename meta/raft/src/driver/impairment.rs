@@ -53,6 +53,20 @@ impl<M: StateMachine> RaftGroup<M> {
         is_slow && self.leads() && self.are_other_disks_faster()
     }
 
+    /// Does this leader lack keys that another voter has? One suffices, because followers need no keys.
+    pub(super) fn is_leader_without_keys(&self) -> bool {
+        let lacks_keys = self.conditions.lock().own().lacks_keys;
+        lacks_keys
+            && self.leads()
+            && self.replica.members().voters().into_iter().any(|voter| self.has_keys(voter))
+    }
+
+    /// Could this other voter lead with all keys?
+    pub(super) fn has_keys(&self, voter: ReplicaId) -> bool {
+        voter != self.replica.id()
+            && self.condition_of(voter).is_some_and(|other| !other.lacks_keys && !other.cut_off)
+    }
+
     pub(super) fn are_other_disks_faster(&self) -> bool {
         let own = self.conditions.lock().own();
         plant!(

@@ -64,6 +64,7 @@ impl<M: StateMachine> RaftGroup<M> {
             && !self.is_disk_hung()
             && !self.is_cut_off_leader()
             && !self.is_slow_leader()
+            && !self.is_leader_without_keys()
             && !self.peers.has_news(self.replica.members())
     }
 

@@ -28,6 +28,8 @@ pub(crate) async fn check_all(server: Arc<MetaServer>) {
             && let Ok(view) = group.view_despite_load().await
         {
             let root = &view.answer.members;
+            let lacks_keys = server.keyring().locked() > 0;
+            server.conditions.lock().set_lacks_keys(lacks_keys);
             server.review_condition(root);
             let mut checks = Vec::new();
             for (_, peer) in root.iter() {

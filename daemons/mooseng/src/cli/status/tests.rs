@@ -214,7 +214,7 @@ fn a_computer_that_is_cut_off_claims_no_loss_of_the_quorum() {
 
 #[test]
 fn an_impaired_server_is_named() {
-    let slow = Some(ServerCondition { slow_disk: true, write_ms: 800, cut_off: false });
+    let slow = Some(ServerCondition { slow_disk: true, write_ms: 800, ..ServerCondition::default() });
     check(Level::Healthy, "needs 800 ms", |survey| {
         (0..3).for_each(|index| status(survey, index).condition = slow)
     });
