@@ -20,6 +20,7 @@ use futures::future::try_join_all;
 use futures::stream::{self, StreamExt};
 use mooseng_core::class::SliceTarget;
 use mooseng_core::env::{Env, sleep};
+use mooseng_core::event::Event;
 use mooseng_core::extent::{CompactionJob, FileExtent, GRANT_MAX, NewSlice, SliceInfo};
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::{Caller, InlinePlace, Op};
@@ -116,6 +117,9 @@ pub async fn run<L: JobSource>(env: Env, config: CompactorConfig, store: SliceSt
                     let unthrottled = (job.stores_inline() || awaited).then_some(config.pause_min);
                     let worked = env.clock().now().since(started);
                     pause = unthrottled.unwrap_or_else(|| config.pause(worked, bytes, bytes_dead));
+                }
+                Err(FileError::Io { what }) if job.rewrites => {
+                    env.note(Event::Note(format!("a rewrite has failed: {what}")));
                 }
                 // The leader delays further rewrites. Other jobs must not wait for a pool that has failed.
                 Err(_) if job.rewrites => {}

@@ -26,6 +26,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 const PAUSE_SLICES_MAX: u64 = 1_200_000;
 /// A format's pause after two jobs in a row have failed.
 const BACKOFF: Duration = Duration::from_secs(10);
+/// If all jobs of a format fail for longer, its slices may be unreadable. Then the pause between its counts doubles.
+const FAILING_TIME_MAX: Duration = Duration::from_secs(300);
+const FAILING_PAUSE_MAX: Duration = Duration::from_secs(1_200);
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RewriteReport {
@@ -73,6 +76,7 @@ struct Backlog {
     jobs_from: Option<SliceId>,
     /// Set while the last job has failed: when the next may begin.
     retry_at: Option<Instant>,
+    failing_since: Option<Instant>,
     waiting_since: Option<Instant>,
 }
 
@@ -181,9 +185,8 @@ impl Planner {
                 backlog.count(slices.by_ref().take(slices_max), rules, &rewrites.obstacles);
                 backlog.count_from = slices.next().map(|(slice, _)| slice);
                 if backlog.count_from.is_none() {
-                    backlog.due_bytes = std::mem::take(&mut backlog.counted);
-                    backlog.count_at =
-                        now + pause.max(Duration::from_millis(total.slices.min(PAUSE_SLICES_MAX)));
+                    let by_size = Duration::from_millis(total.slices.min(PAUSE_SLICES_MAX));
+                    backlog.end_count(pause.max(by_size), now);
                 }
             }
             let due =
@@ -200,6 +203,15 @@ impl Planner {
 impl Backlog {
     fn has_jobs(&self, now: Instant) -> bool {
         self.jobs_from.is_some() && self.retry_at <= Some(now)
+    }
+
+    fn end_count(&mut self, pause: Duration, now: Instant) {
+        self.due_bytes = std::mem::take(&mut self.counted);
+        if self.due_bytes == 0 {
+            self.failing_since = None;
+        }
+        let failing = now.since(self.failing_since.unwrap_or(now)).saturating_sub(FAILING_TIME_MAX);
+        self.count_at = now + pause.max(failing.min(FAILING_PAUSE_MAX));
     }
 
     fn count<'a>(
@@ -243,9 +255,11 @@ impl Rewrites {
             let Some(backlog) = self.backlogs.get_mut(&format) else { continue };
             if slices.iter().all(|slice| state.rewritable(*slice).is_some()) {
                 backlog.retry_at = Some(if backlog.retry_at.is_some() { now + BACKOFF } else { now });
+                backlog.failing_since.get_or_insert(now);
                 continue;
             }
             backlog.retry_at = None;
+            backlog.failing_since = None;
             backlog.waiting_since = None;
             backlog.due_bytes = backlog.due_bytes.saturating_sub(bytes);
         }

@@ -110,6 +110,20 @@ fn a_rewrite_waits_for_clocks_disks_and_repairs() {
 }
 
 #[test]
+fn a_slice_that_always_fails_is_tried_rarely_and_counts_as_a_stall() {
+    let mut tiers = Tiers::new(Since::Write);
+    let mut attempts = 0;
+    for _ in 0..200 {
+        if let Some(job) = tiers.round(Some(48), &ALL_SERVERS, false).1 {
+            tiers.planner.finished(job.number);
+            attempts += 1;
+        }
+    }
+    assert!((10..40).contains(&attempts), "{attempts}");
+    assert_eq!(tiers.round(Some(48), &ALL_SERVERS, false).0.stalled.as_secs(), 20_000);
+}
+
+#[test]
 fn compaction_keeps_the_stage() {
     let mut tiers = Tiers::new(Since::Write);
     tiers.work(48);
