@@ -5,7 +5,7 @@ use super::{ClassKeys, KeyCommand, SealedKey};
 use crate::State;
 use crate::command::CommandKind;
 use mooseng_core::class::FileClass;
-use mooseng_core::delegation::{LocalAction, LocalAppend, LocalBatch};
+use mooseng_core::delegation::{LocalAction, LocalBatch};
 use mooseng_core::env::Authority;
 use mooseng_core::id::InodeId;
 use mooseng_core::identity::{IdentityError, MasterKey};
@@ -144,16 +144,6 @@ impl Keyring {
         } else if let Some(plain) = secret.open_inline(tool, &info.inline, &wrapped) {
             info.inline = plain;
             info.key = None;
-        }
-        Ok(())
-    }
-
-    /// Turns a logged append back into the one that its mount has sent.
-    pub fn open_append(&self, tool: &dyn Authority, append: &mut LocalAppend) -> Result<(), KeyError> {
-        if let Some((version, wrapped)) = append.key {
-            let plain = self.secret(version)?.open_inline(tool, &append.bytes, &wrapped);
-            append.bytes = plain.ok_or(KeyError::Forged)?;
-            append.key = None;
         }
         Ok(())
     }
