@@ -142,7 +142,10 @@ impl RebuildTrial {
                 0 | 1 => fault = Some(PeerFault::new(driver.pick(&outages), u32::MAX)),
                 2 => fault = Some(PeerFault::new(Symptom::Reset, 1)),
                 3 => fault = Some(PeerFault::new(Symptom::DelayMs(60), u32::MAX)),
-                4 => source.server = driver.pick(&[0, SERVER]),
+                4 => {
+                    source.server = driver.pick(&[0, SERVER]);
+                    source.process = source.server;
+                }
                 _ => {}
             }
             let is_down = source.server == SERVER || fault.as_ref().is_some_and(PeerFault::is_lasting_outage);

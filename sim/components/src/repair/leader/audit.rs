@@ -274,8 +274,16 @@ fn is_request_for(order: &Order, request: &RebuildPartRequest) -> bool {
         process: server.0,
         capability: 0,
     };
-    // An order that keeps failing ranks last.
-    let level = if request.urgency >= 5_000 { 5 } else { order.reason as u32 };
+    let rank = match order.reason {
+        // An order that keeps failing ranks last.
+        _ if request.urgency >= 5_000 => 5_000,
+        Reason::Missing => 0,
+        Reason::Damaged => 1_000,
+        Reason::Draining => 2_000,
+        Reason::Crowded => 3_000,
+        Reason::Misplaced => 3_500,
+        Reason::Rebalance => 4_000,
+    };
     let expected = RebuildPartRequest {
         server: order.target.0,
         slice: order.slice.slice.raw(),
@@ -283,7 +291,7 @@ fn is_request_for(order: &Order, request: &RebuildPartRequest) -> bool {
         class: order.slice.class.to_raw(),
         slice_length: order.slice.length,
         sources: order.from.iter().map(source).collect(),
-        urgency: 1_000 * level + u32::from(order.spare),
+        urgency: rank + u32::from(order.spare),
         wait_ms_max: 5_000,
         ..Default::default()
     };
