@@ -4,12 +4,15 @@ use crate::FileStateMachine;
 use crate::sessions::awaited::{ATTACH_GRACE, AwaitedList};
 use crate::slots::handover::Handover;
 use crate::volumes::awaits_collection;
+use mooseng_core::capability::PrincipalId;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, SessionId};
+use mooseng_core::identity::Principal;
 use mooseng_core::{limit, plant, probe};
 use mooseng_meta_raft::machine::StateMachine;
 use mooseng_meta_state::command::{CommandKind, GroupCommand, SlotCommand};
 use std::cell::Cell;
+use std::collections::BTreeSet;
 
 /// Max session or inode ids in one command.
 const COMMAND_IDS_MAX: usize = 1_024;
@@ -83,6 +86,19 @@ impl FileStateMachine {
             || state.orphans_from(None).next().is_some_and(|orphan| orphan.volume().is_none())
             || self.volumes.has_timed_work(state)
             || !self.known_groups.slots().news_for(state, 1).is_empty()
+    }
+
+    /// Compaction workers open no files. They poll only some groups, so a wait for their reports would keep orphans for long.
+    pub(super) fn attach_workers(&mut self) {
+        if plant!("leader-waits-for-workers", false, true) {
+            return;
+        }
+        let state = &self.group.state;
+        for process in BTreeSet::from_iter(state.chunk_servers().map(|(_, disk)| disk.process)) {
+            for session in state.sessions_of(PrincipalId::of(&Principal::chunk(process))) {
+                self.opens.began(session, true);
+            }
+        }
     }
 
     /// A session may have come with a slot, or have stopped polling. The other groups send its client here.

@@ -383,6 +383,7 @@ impl StateMachine for FileStateMachine {
         self.contacts.lead(state.sessions(), now);
         self.opens.lead(term, state.sessions());
         self.leasing.table.lead(term, state.caching_sessions(), now);
+        self.attach_workers();
         self.share_lease_budget();
     }
 

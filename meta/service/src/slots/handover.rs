@@ -262,6 +262,7 @@ impl FileStateMachine {
                 self.opens.detach(session);
                 self.reply_to_poll(session);
             }
+            self.attach_workers();
         }
     }
 }
