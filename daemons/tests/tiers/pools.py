@@ -1,13 +1,22 @@
 """Pools: where parts go while a pool has space, while it is full, and after a change of labels."""
 import errno
 import os
+import re
 
 from cluster import MIB, write
 from harness import run, wait_until
 
+FILES = "loose/first", "loose/second", "exact/first"
+
 
 def holders(cluster):
     return {disk["server"] for disk in cluster.status()["chunk_servers"] if disk.get("parts", 1)}
+
+
+def assigned(cluster):
+    """The disks that the metadata name. Those that a part has left keep it until a leader has lasted a minute."""
+    shown = "".join(cluster.run("file info", f"/{path}") for path in FILES)
+    return {int(number) for number in re.findall(r"(?m)^(\d+) +127\.", shown)}
 
 
 def parts_follow_their_pool(cluster):
@@ -39,12 +48,13 @@ def parts_follow_their_pool(cluster):
 
     with cluster.faults():
         filler.unlink()
-        wait_until("the misplaced parts have returned", lambda: holders(cluster) == {101, 102})
+        wait_until("the misplaced parts have returned", lambda: assigned(cluster) == {101, 102})
         cluster.run("node label 103 fast")
         cluster.run("node label 102 fast --remove")
-        wait_until("the parts have followed the label", lambda: holders(cluster) == {101, 103})
+        wait_until("the parts have followed the label", lambda: assigned(cluster) == {101, 103})
+    wait_until("the other disks are empty", lambda: holders(cluster) == {101, 103})
     fresh = cluster.mount("fresh")
-    assert all((fresh / path).read_bytes() == data for path in ("loose/first", "loose/second", "exact/first"))
+    assert all((fresh / path).read_bytes() == data for path in FILES)
     cluster.run("fsck")
 
 

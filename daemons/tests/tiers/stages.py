@@ -50,7 +50,7 @@ def restore(cluster, backup):
     os.environ["MOOSENG_CREDENTIALS"] = str(data / "credentials")
     cluster.run(f"restore {backup} --data {data}/meta-1 --server 1 --listen 127.0.0.1:9421 --journal-segment 16MiB")
     cluster.up = cluster.spawn(*cluster.up.args[1:])
-    wait_until("the restore is confirmed", lambda: cluster.attempt("cluster confirm").returncode == 0)
+    wait_until("the restore is confirmed", lambda: cluster.attempt("cluster confirm --yes").returncode == 0)
     return cluster.mount("restored")
 
 
