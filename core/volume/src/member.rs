@@ -246,6 +246,9 @@ pub enum VolumeError {
     Uninvited,
     #[error("the region has no space; remove files, or see `mooseng status` there")]
     NoSpace,
+    /// The first range of a read whose key is destroyed. Unlike lost bytes, these are meant to go in all regions.
+    #[error("this member has erased these bytes with their key")]
+    Erased(ByteRange),
 }
 
 fields!(enum VolumeError {
@@ -261,4 +264,5 @@ fields!(enum VolumeError {
     10 => RolledBack,
     11 => Uninvited,
     12 => NoSpace,
+    13 => Erased(inner),
 });

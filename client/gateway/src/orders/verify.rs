@@ -11,7 +11,8 @@ use futures::future::try_join;
 use futures::stream::{FuturesUnordered, StreamExt};
 use mooseng_core::id::{InodeId, RegionId};
 use mooseng_volume::{
-    ByteRange, InodeDigest, OrderReply, PeerCall, PeerReply, Source, Version, VolumeQuery, VolumeReply,
+    ByteRange, InodeDigest, OrderReply, PeerCall, PeerReply, Source, Version, VolumeError, VolumeQuery,
+    VolumeReply,
 };
 use std::collections::BTreeSet;
 
@@ -117,7 +118,7 @@ async fn compare_data(
     Ok(different)
 }
 
-/// Returns the file if the bytes differ.
+/// Returns the file if the bytes differ, or if a member has lost them. Erased bytes are not compared.
 async fn compare_piece(
     volume: &Volume,
     region: RegionId,
@@ -126,9 +127,15 @@ async fn compare_piece(
     range: ByteRange,
 ) -> Result<Option<InodeId>, Failure> {
     let source = Source::File { file, version };
-    let known = Some(hash(volume.env(), volume.read(source, range).await?).await);
-    let reply = volume.call_peer(region, Lane::Bulk, PeerCall::Read { source, range, known }).await?;
-    Ok((reply != PeerReply::Same).then_some(file))
+    let asking = async {
+        let known = Some(hash(volume.env(), volume.read(source, range).await?).await);
+        volume.call_peer(region, Lane::Bulk, PeerCall::Read { source, range, known }).await
+    };
+    match asking.await {
+        Ok(PeerReply::Same) | Err(Failure::Volume(VolumeError::Erased(_))) => Ok(None),
+        Ok(_) | Err(Failure::Volume(VolumeError::Lost(_))) => Ok(Some(file)),
+        Err(failure) => Err(failure),
+    }
 }
 
 #[cfg(test)]

@@ -127,7 +127,7 @@ impl Volume {
     }
 
     /// The bytes travel only if they differ from `previous`. `Gone` means that no reachable member has them, and
-    /// `Lost` that one of those still needs them itself.
+    /// `Lost` that one of those still needs them itself. `Erased` takes precedence over both.
     pub(super) async fn fetch_piece(
         &self,
         suppliers: &Suppliers,
@@ -152,7 +152,10 @@ impl Volume {
                 Err(failure @ (Failure::Unavailable(_) | Failure::Volume(VolumeError::Busy))) => {
                     outcome = Some(failure)
                 }
-                Err(Failure::Volume(lost @ VolumeError::Lost(_))) => refusal = Some(lost),
+                Err(Failure::Volume(_)) if matches!(refusal, Some(VolumeError::Erased(_))) => {}
+                Err(Failure::Volume(lost @ (VolumeError::Lost(_) | VolumeError::Erased(_)))) => {
+                    refusal = Some(lost)
+                }
                 Err(Failure::Volume(_)) => refusal = refusal.or(Some(VolumeError::Gone)),
             }
         }

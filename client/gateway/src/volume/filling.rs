@@ -15,6 +15,17 @@ const FILLS_MAX: usize = 32;
 /// A resync starts again after this many rounds in which only bytes were left that no member has.
 const GONE_ROUNDS_MAX: u32 = 20;
 
+/// Why the member fetches bytes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Need {
+    Resync,
+    Deferred {
+        is_refusal_final: bool,
+    },
+    /// For a reader of a cache, or a repair.
+    Read,
+}
+
 pub(super) async fn run(volume: &Volume) {
     let mut gone_rounds = 0;
     loop {
@@ -36,10 +47,12 @@ async fn round(volume: &Volume, gone_rounds: &mut u32) -> Result<(), Failure> {
     suppliers.regions.retain(|region| volume.gateway.link(*region).is_ok());
     let own = &work.status;
     let has_deferred = !is_resync && own.progress.lacks_data && !is_cache(own, own.region);
-    let is_final = has_deferred && is_refusal_final(own, &volume.heard());
-    let fills = Vec::from_iter(
-        work.missing.iter().map(|missing| fill(volume, &suppliers, missing, is_resync, is_final)),
-    );
+    let need = match has_deferred {
+        true => Need::Deferred { is_refusal_final: is_refusal_final(own, &volume.heard()) },
+        false if is_resync => Need::Resync,
+        false => Need::Read,
+    };
+    let fills = Vec::from_iter(work.missing.iter().map(|missing| fill(volume, &suppliers, missing, need)));
     let mut results: Vec<Result<(), Failure>> =
         stream::iter(fills).buffer_unordered(FILLS_MAX).collect().await;
     if results.contains(&Ok(())) {
@@ -65,13 +78,7 @@ async fn round(volume: &Volume, gone_rounds: &mut u32) -> Result<(), Failure> {
     result
 }
 
-async fn fill(
-    volume: &Volume,
-    suppliers: &Suppliers,
-    missing: &Missing,
-    is_resync: bool,
-    is_final: bool,
-) -> Result<(), Failure> {
+async fn fill(volume: &Volume, suppliers: &Suppliers, missing: &Missing, need: Need) -> Result<(), Failure> {
     let Missing { source, range, class, has_previous } = *missing;
     // Otherwise each attempt would fetch the bytes again.
     if volume.gateway.store.is_full(class) {
@@ -83,18 +90,24 @@ async fn fill(
     };
     let reaches_all = || suppliers.regions.iter().all(|region| volume.reaches(*region));
     let asks_all = reaches_all();
-    let bytes = match volume.fetch_piece(suppliers, source, range, previous).await {
+    let fetched = volume.fetch_piece(suppliers, source, range, previous).await;
+    let lost = match fetched {
         // A newer image would lack these bytes, too.
-        Err(Failure::Volume(VolumeError::Lost(lost))) if is_resync && contains(range, lost) => {
-            if !asks_all || !reaches_all() {
-                return Err(Failure::unavailable(
-                    "only a silent region may still have some data; if it is lost, run `mooseng region remove`",
-                ));
-            }
-            return volume.command(VolumeCommand::MarkLost { source, range: lost }).await.map(drop);
+        Err(Failure::Volume(VolumeError::Lost(lost))) if need == Need::Resync => Some(lost),
+        Err(Failure::Volume(VolumeError::Erased(lost))) if need != Need::Read => Some(lost),
+        _ => None,
+    };
+    if let Some(lost) = lost.filter(|lost| contains(range, *lost)) {
+        if !asks_all || !reaches_all() {
+            return Err(Failure::unavailable(
+                "only a silent region may still have some data; if it is lost, run `mooseng region remove`",
+            ));
         }
+        return volume.command(VolumeCommand::MarkLost { source, range: lost }).await.map(drop);
+    }
+    let bytes = match fetched {
         // The region that had the deferred bytes is lost. The repair keeps looking for them.
-        Err(failure) if is_final && asks_all && reaches_all() => {
+        Err(failure) if need == (Need::Deferred { is_refusal_final: true }) && asks_all && reaches_all() => {
             let range = match failure {
                 Failure::Volume(VolumeError::Lost(lost)) if contains(range, lost) => lost,
                 Failure::Volume(VolumeError::Gone) => range,

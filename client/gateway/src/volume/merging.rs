@@ -104,8 +104,21 @@ impl Merger {
                 }
                 Ok(()) => has_stalled = true,
                 // The changes before the one without bytes can still be merged.
-                Err(Failure::Volume(VolumeError::Gone | VolumeError::Lost(_))) if count > 1 => {
+                Err(Failure::Volume(VolumeError::Gone | VolumeError::Lost(_) | VolumeError::Erased(_)))
+                    if count > 1 =>
+                {
                     transfer.changes_max = count / 2
+                }
+                // Lost bytes stop the merge, so that the older version stays. Erased ones must not stop other files.
+                Err(Failure::Volume(VolumeError::Erased(_))) => {
+                    self.merge_without_payloads(
+                        volume,
+                        Batch { changes: batch.changes[..1].to_vec(), ..batch },
+                    )
+                    .await?;
+                    if !self.merged.has(first) {
+                        return Err(Failure::unavailable("a change has arrived before its cause"));
+                    }
                 }
                 Err(failure) => {
                     note_failure(volume, first, &failure);
@@ -197,6 +210,11 @@ impl Merger {
         if batch.changes.is_empty() {
             return Err(Failure::unavailable("the chunk servers are full"));
         }
+        self.merge_without_payloads(volume, batch).await
+    }
+
+    /// The member fetches their bytes later.
+    async fn merge_without_payloads(&mut self, volume: &Volume, batch: Batch) -> Result<(), Failure> {
         let needed = batch.changes.iter().flat_map(|change| self.needed(change));
         let payloads = needed
             .map(|Needed { version, length, .. }| Payload { version, length, stored: Stored::default() })

@@ -65,7 +65,7 @@ fn may_propose(command: &VolumeCommand, is_operator: bool) -> bool {
     }
 }
 
-/// Reports data whose key is destroyed as lost. Otherwise the other regions would wait for them without end.
+/// Reports the data whose key is destroyed. Otherwise the other regions would wait for them without end.
 fn end_before_erased(reply: VolumeReply) -> VolumeReply {
     let VolumeReply::Map { mut stored, end } = reply else { return reply };
     let erased = stored.slices.iter().filter(|info| matches!(info.key, Some(SliceSecret::Wrapped(_))));
@@ -75,7 +75,7 @@ fn end_before_erased(reply: VolumeReply) -> VolumeReply {
     };
     let FileExtent { offset, length, .. } = stored.extents[count];
     if count == 0 {
-        return VolumeReply::Failed(VolumeError::Lost(ByteRange { offset, length: length.into() }));
+        return VolumeReply::Failed(VolumeError::Erased(ByteRange { offset, length: length.into() }));
     }
     stored.extents.truncate(count);
     VolumeReply::Map { stored, end: offset }
@@ -246,7 +246,7 @@ mod tests {
     use mooseng_volume::Stored;
 
     #[test]
-    fn a_map_ends_before_erased_data_and_then_reports_them_as_lost() {
+    fn a_map_ends_before_erased_data_and_then_reports_them() {
         let ids = [1, 2].map(|raw| SliceId::from_raw(raw).unwrap());
         let mut slices = ids.map(|slice| SliceInfo::inline(slice, Default::default(), "x".into()));
         slices[1].key = Some(SliceSecret::Wrapped(WrappedKey([0; 40])));
@@ -256,8 +256,8 @@ mod tests {
             end,
         };
         assert_eq!(end_before_erased(map(&extents, 9)), map(&extents[..1], 2));
-        let lost = VolumeError::Lost(ByteRange { offset: 2, length: 1 });
-        assert_eq!(end_before_erased(map(&extents[1..], 9)), VolumeReply::Failed(lost));
+        let erased = VolumeError::Erased(ByteRange { offset: 2, length: 1 });
+        assert_eq!(end_before_erased(map(&extents[1..], 9)), VolumeReply::Failed(erased));
     }
 
     #[test]
