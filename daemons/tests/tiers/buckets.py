@@ -101,8 +101,8 @@ def restic_in_a_bucket(cluster):
         store.wait_for_reason("it is unreachable")
         store.start(store.password)
         store.wait_for_bytes(0.95 * LARGE_MIB * MIB)
+    wait_until("the marked file is there", lambda: "bucket cloud" in cluster.run("file info /cold/marked"))
     assert subprocess.run(["grep", "-rqsF", MARKER.strip(), store.top / "data"]).returncode == 1
-    assert "bucket cloud" in cluster.run("file info /cold/marked")
     cluster.run("fsck --verify")
 
     second = cluster.mount("second")
@@ -131,6 +131,7 @@ def bucket_mistakes(cluster):
     cluster.check_refused("check the secret", f"node add-bucket cloud {URL}", *store.options)
     store.write_secret(store.password)
     store.add()
+    cluster.check_refused("label of a bucket", "node label 101 cloud")
     cluster.check_refused("another bucket", f"node add-bucket cloud {URL}o", *store.options)
     cluster.check_refused("has the label cloud", f"node add-bucket sky {URL}", *store.options)
     data = os.urandom(6 * MIB)

@@ -257,6 +257,10 @@ impl drain::Drain for DrainService {
                 "`{label}` follows the kind of a disk; set `kind` in its settings, or choose another label"
             )));
         }
+        let (_, root) = self.server.confirmed_state().await?;
+        if let Some(label) = labels.iter().find(|label| root.has_bucket(*label)) {
+            return Err(invalid(format!("`{label}` is the label of a bucket; choose another")));
+        }
         self.server.change_mode(server, ModeChange::Label(labels)).await?;
         Ok(SetLabelsReply {})
     }
