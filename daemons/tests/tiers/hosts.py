@@ -145,6 +145,7 @@ def a_host_outlives_its_first_disk(cluster):
     assert "disks/d0.toml" in cluster.run("node retire 102")
     (host.settings / "disks/d0.toml").unlink()
     wait_until("the disk is closed", lambda: subprocess.run(["flock", "-n", host.root / "d0", "true"]).returncode == 0)
+    cluster.check_refused("in a MooseNG mount", "node add-disk --yes --root", host.root, cluster.point / "disk")
     host.add_disks("new")
     host.wait_for_disks(["alive"] * 3)
 

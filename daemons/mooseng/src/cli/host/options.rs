@@ -269,6 +269,12 @@ pub(super) fn real_path(data: &Path) -> PathBuf {
 
 /// Refuses a data directory that the systemd units cannot use, if they will run the servers.
 pub(in crate::cli) fn check_usable(files: &HostFiles, data: &Path) -> Result<(), CliError> {
+    if data.ancestors().find(|above| above.exists()).is_some_and(mooseng_fuse::is_in_mount) {
+        return Err(CliError::Usage(format!(
+            "{}: is in a MooseNG mount; choose a directory on a disk",
+            data.display()
+        )));
+    }
     if !uses_systemd(files) {
         return Ok(());
     }
