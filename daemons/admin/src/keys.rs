@@ -3,9 +3,16 @@
 use crate::survey::Survey;
 use crate::words::{count, human_size};
 use mooseng_core::calendar::utc;
+use mooseng_core::extent::SliceInfo;
+use mooseng_core::key::SliceSecret;
 use mooseng_core::time::WallTime;
 use mooseng_net::proto::keys::{KeyReport, KeyUse, KeyVersionStatus};
 use serde_json::{Value, json};
+
+/// Is the key of a slice in a map destroyed? The leader unwraps all others.
+pub fn is_erased(slice: &SliceInfo) -> bool {
+    matches!(slice.key, Some(SliceSecret::Wrapped(_)))
+}
 
 pub fn state_name(status: &KeyVersionStatus) -> &'static str {
     match status.used {
@@ -56,7 +63,7 @@ pub(crate) fn facts(report: &KeyReport) -> Vec<String> {
         let slices = count(used.slices - used.held_slices, "slice");
         let size = human_size(used.bytes);
         facts.push(format!(
-            "{size} in {slices} are erased with their key; remove their files to free the space"
+            "{size} in {slices} are erased with their key; to free the space, remove the files of `mooseng file ls --unreadable`"
         ));
     }
     facts

@@ -180,9 +180,15 @@ impl MetaServer {
         state: State,
         request: FindFilesRequest,
     ) -> Result<FindFilesReply, Status> {
+        let lists_erased = request.filter() == FileFilter::Unreadable;
         let (wanted, from) = parse_search(request)?;
         let view = self.health_view(&state)?;
-        let find = move || health::find_files(&state, |info| wanted(&view, info), &from, RECORDS_MAX);
+        let keyring = self.keyring();
+        let is_listed = move |info: &SliceInfo| {
+            let is_erased = info.format.key.is_some_and(|version| keyring.keys.is_destroyed(version));
+            (lists_erased && is_erased) || wanted(&view, info)
+        };
+        let find = move || health::find_files(&state, is_listed, &from, RECORDS_MAX);
         let found = self.env.compute(RECORDS_MAX * RECORD_BYTES, find).await;
         let next = found.next.map(|position| TreePosition { visits: position.to_bytes() });
         Ok(FindFilesReply {

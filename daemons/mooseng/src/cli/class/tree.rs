@@ -8,6 +8,7 @@ use crate::cli::ns::path::NsPath;
 use crate::cli::ns::{Namespace, attr_of, unexpected_reply};
 use crate::cli::output::{count, escaped, human_size};
 use futures::future::join_all;
+use mooseng_admin::keys::is_erased;
 use mooseng_core::class::FileClass;
 use mooseng_core::env::sleep;
 use mooseng_core::id::{InodeId, SliceId};
@@ -195,8 +196,9 @@ impl Conversion<'_> {
     }
 
     async fn measure(&self, path: &NsPath, attr: &Attr) -> Result<Counts, CliError> {
-        // An inline slice has the class that its file had.
-        let is_converted = |info: &SliceInfo| self.class.may_share(info.format.class, info.plain_length);
+        // An inline slice has the class that its file had. No worker can convert an erased one.
+        let is_converted =
+            |info: &SliceInfo| is_erased(info) || self.class.may_share(info.format.class, info.plain_length);
         let mut counts = Counts::default();
         let mut offset = 0;
         while offset < attr.size {

@@ -4,6 +4,7 @@ use super::FileInfo;
 use crate::cli::ns::Namespace;
 use crate::cli::output::{count, escaped, human_size, liveness_name, or_dash, table};
 use mooseng_admin::classes::ratio;
+use mooseng_admin::keys::is_erased;
 use mooseng_core::blocks::Codec;
 use mooseng_core::class::SliceFormat;
 use mooseng_core::extent::SliceInfo;
@@ -79,6 +80,10 @@ impl FileInfo {
     }
 
     fn redundancy_line(&self) -> Option<String> {
+        let erased = self.slices.values().filter(|slice| is_erased(slice)).count();
+        if erased > 0 {
+            return Some(format!("{} cannot be read: the key is destroyed", count(erased as u64, "slice")));
+        }
         let spare = |slice: &SliceInfo| self.parts_alive(slice).checked_sub(slice.class.data().into());
         // A bucket supplies its own redundancy.
         let counted = self.stored_slices().filter(|slice| !slice.format.in_bucket || spare(slice).is_none());
