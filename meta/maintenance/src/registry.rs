@@ -7,13 +7,13 @@
 use crate::batch::SliceIds;
 use crate::buckets::BucketRegistry;
 use crate::trash::DiskPressure;
-use mooseng_core::class::Classes;
+use mooseng_core::class::{Classes, StorageClass};
 use mooseng_core::id::{GroupId, PartId, ServerId, SliceId, Slot};
 use mooseng_core::label::Label;
-use mooseng_core::placement::spare_bytes_min;
+use mooseng_core::placement::{host_of, spare_bytes_min};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
-use mooseng_meta_state::{Maintenance, ServerMode, SliceSets, State};
+use mooseng_meta_state::{ChunkServerRecord, Maintenance, ServerMode, SliceSets, State};
 use mooseng_net::proto::cluster::{DiskCondition, DiskState};
 use mooseng_net::proto::groups::DamageReceipt;
 use std::collections::{BTreeMap, BTreeSet};
@@ -428,13 +428,33 @@ impl Registry {
 
     /// Can so many disks of the pool take parts that could also stay where they are?
     pub fn pool_has_space(&self, state: &State, pool: Option<Label>, parts: u8, now: Instant) -> bool {
-        let suitable = state.chunk_servers().filter(|(server, record)| {
-            record.is_in(pool)
-                && self.has_spare_space(*server)
-                && self.liveness(*server, now) == ServerLiveness::Alive
-                && !state.server_mode(*server).is_draining()
-        });
+        let suitable = disks_of_pool(state, pool).filter(|(server, _)| self.takes_parts(*server, now));
         suitable.take(parts.into()).count() == usize::from(parts)
+    }
+
+    /// Would a new slice in the pool depend on one host, only because disks of other hosts are silent or full?
+    pub(crate) fn pool_lacks_hosts(
+        &self,
+        state: &State,
+        pool: Option<Label>,
+        class: StorageClass,
+        now: Instant,
+    ) -> bool {
+        let survives_host = |is_usable: &dyn Fn(ServerId) -> bool| {
+            let mut hosts = BTreeMap::<&str, u8>::new();
+            let usable = disks_of_pool(state, pool).filter(|(server, _)| is_usable(*server));
+            let counted = usable.filter(|(_, disk)| {
+                let parts = hosts.entry(host_of(disk.address.as_str())).or_default();
+                *parts = parts.saturating_add(1);
+                *parts <= class.parity()
+            });
+            counted.take(class.parts().into()).count() == usize::from(class.parts())
+        };
+        !survives_host(&|server| self.takes_parts(server, now)) && survives_host(&|_| true)
+    }
+
+    fn takes_parts(&self, server: ServerId, now: Instant) -> bool {
+        self.has_spare_space(server) && self.liveness(server, now) == ServerLiveness::Alive
     }
 
     pub(crate) fn has_spare_space(&self, server: ServerId) -> bool {
@@ -447,6 +467,11 @@ impl Registry {
     pub fn space(&self, server: ServerId) -> ServerSpace {
         self.heartbeats.get(&server).map_or(ServerSpace::default(), |latest| latest.space)
     }
+}
+
+fn disks_of_pool(state: &State, pool: Option<Label>) -> impl Iterator<Item = (ServerId, &ChunkServerRecord)> {
+    let in_pool = state.chunk_servers().filter(move |(_, disk)| disk.is_in(pool));
+    in_pool.filter(|(server, _)| !state.server_mode(*server).is_draining())
 }
 
 #[cfg(test)]

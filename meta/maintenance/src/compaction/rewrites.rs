@@ -6,7 +6,7 @@
 use super::stages::StageRules;
 use super::{CompactionConfig, Planner};
 use crate::registry::{Registry, ServerLiveness};
-use mooseng_core::class::{Classes, FileClass, STAGES_MAX, SliceFormat, SliceTarget};
+use mooseng_core::class::{Classes, FileClass, STAGES_MAX, SliceFormat, SliceTarget, StorageClass};
 use mooseng_core::extent::CompactionJob;
 use mooseng_core::id::{InodeId, ServerId, SliceId};
 use mooseng_core::label::Label;
@@ -87,14 +87,30 @@ struct Obstacles {
     silent: BTreeSet<ServerId>,
     /// Whether each pool has space for a slice with so many parts.
     space: BTreeMap<(Option<Label>, u8), bool>,
+    /// Whether a slice would depend on one host of each pool, until others have returned.
+    lacks_hosts: BTreeMap<(Option<Label>, StorageClass), bool>,
 }
 
 impl Obstacles {
     fn permit(&self, live: &Live, target: &SliceTarget) -> bool {
-        let parts = target.format.redundancy.for_length(live.plain_length).parts();
+        let class = target.format.redundancy.for_length(live.plain_length);
         let readable = live.servers.iter().flatten().filter(|server| !self.silent.contains(server));
-        self.space.get(&(target.pool, parts)) == Some(&true)
+        self.space.get(&(target.pool, class.parts())) == Some(&true)
+            && self.lacks_hosts.get(&(target.pool, class)) != Some(&true)
             && readable.count() >= usize::from(live.class.data())
+    }
+
+    fn survey_pool(&mut self, state: &State, registry: &Registry, target: &SliceTarget, now: Instant) {
+        let pool = target.pool;
+        for class in [0, u32::MAX].map(|length| target.format.redundancy.for_length(length)) {
+            self.space.entry((pool, class.parts())).or_insert_with(|| match target.format.in_bucket {
+                true => registry.buckets.is_served(pool, now),
+                false => registry.pool_has_space(state, pool, class.parts(), now),
+            });
+            self.lacks_hosts
+                .entry((pool, class))
+                .or_insert_with(|| registry.pool_lacks_hosts(state, pool, class, now));
+        }
     }
 }
 
@@ -166,18 +182,12 @@ impl Planner {
             false => registry.liveness(*server, now) != ServerLiveness::Alive,
         };
         let silent = state.servers_with_parts().filter(is_silent).collect();
-        rewrites.obstacles = Obstacles { is_repairing, silent, space: BTreeMap::new() };
+        rewrites.obstacles = Obstacles { is_repairing, silent, ..Obstacles::default() };
         let pause = stage_pause(&rules.classes).unwrap_or(PAUSE_MAX).min(config.pause);
         let slices_max = config.scan_max.div_ceil(totals.len().max(1));
         for (format, total) in totals {
             for target in (0..STAGES_MAX as u8).filter_map(|stage| rules.target(format.class, stage)) {
-                for parts in [0, u32::MAX].map(|length| target.format.redundancy.for_length(length).parts()) {
-                    let has_space = || match target.format.in_bucket {
-                        true => registry.buckets.is_served(target.pool, now),
-                        false => registry.pool_has_space(state, target.pool, parts, now),
-                    };
-                    rewrites.obstacles.space.entry((target.pool, parts)).or_insert_with(has_space);
-                }
+                rewrites.obstacles.survey_pool(state, registry, &target, now);
             }
             let backlog = rewrites.backlogs.entry(format).or_default();
             if now >= backlog.count_at {

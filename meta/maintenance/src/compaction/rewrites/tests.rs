@@ -110,6 +110,17 @@ fn a_rewrite_waits_for_clocks_disks_and_repairs() {
 }
 
 #[test]
+fn a_rewrite_waits_while_all_its_parts_would_be_on_one_host() {
+    let mut tiers = Tiers::new(Since::Write);
+    for server in ALL_SERVERS {
+        let address = format!("host{}:1", server % 2).into();
+        tiers.cluster.state.chunk_servers.change(&ServerId(server), |disk| disk.address = address);
+    }
+    assert_eq!(tiers.round(Some(48), &[1, 3, 5], false).1, None);
+    assert_eq!(tiers.work(48), Some(3));
+}
+
+#[test]
 fn a_slice_that_always_fails_is_tried_rarely_and_counts_as_a_stall() {
     let mut tiers = Tiers::new(Since::Write);
     let mut attempts = 0;
