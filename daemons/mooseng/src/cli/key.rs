@@ -153,7 +153,8 @@ fn erasure_effect(subject: &str, chosen: &[&KeyVersionStatus], is_complete: bool
     chosen.iter().filter_map(|status| status.used).for_each(|used| sum.include(used));
     let bound = if is_complete { "" } else { "at least " };
     format!(
-        "This destroys {subject}, and makes {bound}{} in {} unreadable for good, also in snapshots and the trash.",
+        "This destroys {subject}, and makes {bound}{} in {} unreadable for good, also in snapshots and the trash, \
+         and in files that were moved or cloned to other directories.",
         human_size(sum.bytes),
         count(sum.slices, "slice")
     )
