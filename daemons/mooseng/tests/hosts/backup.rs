@@ -294,6 +294,9 @@ fn fsck_names_the_files_whose_parts_are_damaged_or_missing() {
         },
     );
     let text = String::from_utf8(call(&site, &["fsck"]).stdout).expect("UTF-8");
-    assert!(text.starts_with("ERROR\n") && text.contains("\n  remedy: bring the servers back"), "{text}");
+    assert!(
+        text.starts_with("ERROR\n") && text.contains("\n  remedy: bring the disks or the bucket back"),
+        "{text}"
+    );
     assert_eq!(run(&["fsck", "--fast"]).status.code(), Some(3));
 }

@@ -48,13 +48,15 @@ impl FindingKind {
             Self::Metadata => {
                 "copy the affected files elsewhere, and report this bug; keep your older backups"
             }
-            Self::Unreadable => "bring the servers back with their disks, or replace the files from a copy",
+            Self::Unreadable => "bring the disks or the bucket back, or replace the files from a copy",
             Self::Degraded => {
                 "the cluster rebuilds the parts; if this stays, check the disks and `mooseng status`"
             }
             Self::Backup => "take a new backup with `mooseng backup FILE`, and release the older ones",
             Self::Repaired => "the damaged parts are no longer in use; check the disks of those servers",
-            Self::Server => "start the server, or wait until its parts are rebuilt elsewhere",
+            Self::Server => {
+                "`mooseng status` says how to bring it back; the parts of a lost disk are rebuilt elsewhere"
+            }
         }
     }
 }
@@ -143,7 +145,9 @@ impl Findings {
             }
         }
         for (server, parts) in servers {
-            let text = format!("chunk server {} does not answer; parts not checked: {parts}", server.0);
+            let holder =
+                if server.is_bucket() { "a bucket".to_owned() } else { format!("chunk server {}", server.0) };
+            let text = format!("{holder} does not answer; parts not checked: {parts}");
             self.add(FindingKind::Server, None, text);
         }
     }

@@ -34,6 +34,11 @@ impl fmt::Display for PartFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unassigned => write!(f, "is not stored yet"),
+            Self::Missing(server) if server.is_bucket() => write!(f, "is missing in its bucket"),
+            Self::Damaged(server) if server.is_bucket() => write!(f, "is damaged in its bucket"),
+            Self::Unreachable(server) if server.is_bucket() => {
+                write!(f, "is in a bucket, which does not answer")
+            }
             Self::Missing(server) => write!(f, "is missing on server {}", server.0),
             Self::Damaged(server) => write!(f, "is damaged on server {}", server.0),
             Self::Unreachable(server) => write!(f, "is on server {}, which does not answer", server.0),
