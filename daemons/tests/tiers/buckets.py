@@ -145,6 +145,7 @@ def bucket_mistakes(cluster):
     wait_until("the new secret works", lambda: not store.reasons())
     cluster.run("node remove-bucket cloud --yes", store.options[0])
     store.wait_for_reason("start a chunk server that has its secret")
+    assert "NOT that bucket" in cluster.attempt(f"node add-bucket cloud {URL}o", *store.options).stdout
     store.add()
 
     cluster.run("class define cold copies=2")

@@ -109,7 +109,8 @@ impl BucketRegistry {
                 health.label = heard.label.to_string();
                 health.url.clone_from(&heard.url);
             }
-            if now < heard.expires {
+            // An operator may have removed it since its last heartbeat.
+            if now < heard.expires && state.may_serve_bucket(server, heard.label, heard.bucket) {
                 let access = Some(heard.access.clone());
                 health.servers.push(BucketServerHealth {
                     server: server.0,
@@ -163,6 +164,10 @@ mod tests {
             let accepted = registry.record(&root, ServerId(server), "a:1", &reports, at_second(3));
             assert_eq!(accepted.len(), usize::from(counts), "{server} with {token}");
             assert_eq!(registry.is_served(Some(label), at_second(1)), counts);
+            let mut later = root.clone();
+            let removal = ClassCommand::RemoveBucket { label, servers: [ServerId(server)].into() };
+            apply_next(&mut later, CommandKind::Classes(removal));
+            assert!(registry.health(&later, at_second(1)).iter().all(|bucket| bucket.servers.is_empty()));
         }
     }
 }

@@ -216,6 +216,19 @@ async fn claim(
             "label: {label} is another bucket, at {url}; check the URL and the endpoint, or choose another label"
         )));
     }
+    let mut unserved = report.buckets.iter().filter(|one| one.objects > 0 && one.servers.is_empty());
+    if known.is_empty()
+        && report.buckets.iter().all(|one| Some(one.bucket) != found)
+        && let Some(other) = unserved.find(|one| ["", label.as_str()].contains(&one.label.as_str()))
+    {
+        let effect = format!(
+            "No host serves a bucket with {} of data, and {} is NOT that bucket. If that had the label {label}, answer no \
+             and check the URL: one label cannot serve both.",
+            human_size(other.bytes),
+            options.url
+        );
+        options.bucket.consent.ask(&effect).await?;
+    }
     let status = target.status().await?;
     if found.is_some() && known.is_empty() && status.generation > 0 {
         let effect = "This cluster was restored. It will DELETE the objects that it does not need, also if the \
