@@ -177,6 +177,11 @@ impl Identity {
         })
     }
 
+    /// Decodes the first copy in the contents of the file, for a caller that cannot lock the directory.
+    pub fn peek(contents: &[u8]) -> Option<Self> {
+        Self::decode(contents.get(..ROLE_AT)?).ok()
+    }
+
     /// The contents of the file.
     fn image(&self, role: Role) -> Vec<u8> {
         let mut copy = self.encode();

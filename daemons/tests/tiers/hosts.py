@@ -146,6 +146,11 @@ def a_host_outlives_its_first_disk(cluster):
     (host.settings / "disks/d0.toml").unlink()
     wait_until("the disk is closed", lambda: subprocess.run(["flock", "-n", host.root / "d0", "true"]).returncode == 0)
     cluster.check_refused("in a MooseNG mount", "node add-disk --yes --root", host.root, cluster.point / "disk")
+    identity = host.root / "d1/identity"
+    own = identity.read_bytes()
+    identity.write_bytes((host.root / "d2/identity").read_bytes())
+    cluster.check_refused("mount the disk of server", "node add-disk --yes --root", host.root, host.root / "d1")
+    identity.write_bytes(own)
     host.add_disks("new")
     host.wait_for_disks(["alive"] * 3)
 

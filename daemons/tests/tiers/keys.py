@@ -136,7 +136,7 @@ def keys_erase_one_customer(cluster):
     assert "key is destroyed" in cluster.run("file info /acme/large")
     wait_until("a later small write reaches the chunk servers", lambda: keys(cluster)["versions"][-1]["used"]["bytes"])
     assert (fresh / "acme/new").read_bytes() == marked(100)
-    cluster.run("class set -r /acme copies=2 --wait")
+    cluster.run("class set -r /acme copies=2")
     cluster.run("snapshot rm /acme before")
     cluster.check_all_returns()
 

@@ -50,6 +50,22 @@ pub(in crate::cli) async fn create_if_missing(
     formatted.map_err(|error| CliError::Other(format!("{}: {error}", data.display())))
 }
 
+/// Refuses the store of another server. Leaves an unreadable identity to the server, which can use the second copy.
+pub(in crate::cli) fn check_owner(data: &Path, expected: Identity) -> Result<(), CliError> {
+    match std::fs::read(data.join("identity")).ok().and_then(|contents| Identity::peek(&contents)) {
+        Some(found) if found != expected => {
+            let cluster = if found.cluster == expected.cluster { "" } else { " of another cluster" };
+            Err(CliError::Other(format!(
+                "{}: has the store of server {}{cluster}; mount the disk of server {} there",
+                data.display(),
+                found.server.0,
+                expected.server.0
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
 fn confirm_loss(data: &Path, server: ServerId) -> Result<(), CliError> {
     let place = sign_of_missing_disk(data).map(|sign| format!(", and {sign}")).unwrap_or_default();
     print_line(format_args!(

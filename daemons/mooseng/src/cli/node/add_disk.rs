@@ -127,7 +127,9 @@ fn check(
     options: &AddDiskOptions,
 ) -> Result<Option<ServerId>, CliError> {
     match config.disks.iter().find(|(other, _)| other.name == disk.name || other.data == disk.data) {
-        Some((other, server)) if other.name == disk.name && other.data == disk.data => Ok(Some(*server)),
+        Some((other, server)) if other.name == disk.name && other.data == disk.data => {
+            stores::check_owner(&disk.data, config.identity(*server)).map(|()| Some(*server))
+        }
         Some((DiskPlan { name, data }, _)) => Err(CliError::Other(format!(
             "disk: {name} exists, at {}; choose another name and directory. If it is retired, {}",
             data.display(),
