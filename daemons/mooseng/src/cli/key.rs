@@ -73,7 +73,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             KeyCommand::Rotate { name, rewrite } => {
                 let version = client.rotate(&name, rewrite).await?;
                 let old = if rewrite {
-                    "`mooseng key ls` shows how the others follow"
+                    "`mooseng key ls` shows how the others follow. Then take a backup: one that is not held cannot read them"
                 } else {
                     "the others keep theirs"
                 };
