@@ -177,7 +177,7 @@ pub fn warnings(report: &LeaderReport) -> Vec<(Level, String)> {
     if report.rewrites_stalled_ms >= STALL_MS_MAX {
         let line = format!(
             "rewrites have made no progress for {}; `mooseng class ls` shows which are due; they wait for repairs, for \
-             space, and for a worker, whose errors are in the logs of the chunk servers",
+             space, which `mooseng backup --release` may free, and for a worker, whose errors are in the logs of the chunk servers",
             long_duration(report.rewrites_stalled_ms)
         );
         lines.push((Level::Warning, line));

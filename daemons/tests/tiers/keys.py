@@ -8,7 +8,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from cluster import LARGE_MIB, MIB, check_equal, shell, write
+from cluster import LARGE_MIB, MIB, age, check_equal, shell, write
 from harness import Writer, run, wait_until
 
 MARKER = b"no disk may have this line\n"
@@ -141,6 +141,24 @@ def keys_erase_one_customer(cluster):
     cluster.check_all_returns()
 
 
+def keys_spare_the_trash(cluster):
+    """A backup holds the old parts, so a rewrite of all data would fill the disks."""
+    point = cluster.start(chunks=2, chunk_mib=1_200)
+    cluster.run("key create default")
+    for number in range(36):
+        write(point / str(number), marked(16 * MIB))
+    age(point)
+    shell("rm 0 1 2 3; sync .", point)
+    cluster.run("backup", cluster.root / "backup")
+    before = cluster.stored_bytes()
+    cluster.run("key rotate default --rewrite")
+    wait_until("the rewrite has begun", lambda: cluster.stored_bytes() > before + 200 * MIB)
+    time.sleep(30)
+    assert cluster.status()["trash"]["files"] == 4 and keys(cluster)["versions"][0]["state"] == "rewriting"
+    cluster.run("backup --release --yes")
+    wait_for_state(cluster, 1, "unused")
+
+
 def keys_wait_for_the_master_key(cluster):
     point, path = start_encrypted(cluster), cluster.root / "data/credentials/master.key"
 
@@ -190,4 +208,5 @@ def keys_of_a_new_host(cluster):
     assert not (found := files_with(MARKER, root / "var", root / "old", root / "new")), found
 
 
-CASES = [keys_rotate_under_load, keys_follow_their_format, keys_erase_one_customer, keys_wait_for_the_master_key, keys_of_a_new_host]
+CASES = [keys_rotate_under_load, keys_follow_their_format, keys_erase_one_customer]
+CASES += [keys_spare_the_trash, keys_wait_for_the_master_key, keys_of_a_new_host]

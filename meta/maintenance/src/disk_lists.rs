@@ -2,7 +2,7 @@
 //!
 //! Thousands of callers ask each second, so they share one result for a moment. It never lags behind the state.
 
-use crate::registry::{Registry, ServerLiveness, ServerSpace};
+use crate::registry::{Registry, ServerLiveness, ServerSpace, ample_bytes_min};
 use mooseng_core::env::Address;
 use mooseng_core::id::ServerId;
 use mooseng_core::placement::{FREE_BYTES_MIN, spare_bytes_min};
@@ -94,13 +94,15 @@ fn table(root: &State, registry: &Registry, before: &DiskTable, now: Instant) ->
 
 fn exception(root: &State, registry: &Registry, server: ServerId, now: Instant) -> DiskException {
     let ServerSpace { total, free, .. } = registry.space(server);
-    let reached = [FREE_BYTES_MIN, crate::repair::FREE_BYTES_MIN].into_iter().find(|bytes| free >= *bytes);
+    let reached = [spare_bytes_min(total), FREE_BYTES_MIN, crate::repair::FREE_BYTES_MIN]
+        .into_iter()
+        .find(|bytes| free >= *bytes);
     let liveness = registry.liveness(server, now);
     let mode = root.server_mode(server);
     DiskException {
         is_silent: liveness != ServerLiveness::Alive,
         is_lost: liveness == ServerLiveness::Lost,
-        free: (free < spare_bytes_min(total)).then_some(reached.unwrap_or(0)),
+        free: (free < ample_bytes_min(total)).then_some(reached.unwrap_or(0)),
         drain: mode.drain,
         maintenance_ms: mode.maintenance.map_or(0, |maintenance| maintenance.left_ms),
         sealed: mode.sealed,

@@ -10,7 +10,7 @@ use crate::trash::DiskPressure;
 use mooseng_core::class::{Classes, StorageClass};
 use mooseng_core::id::{GroupId, PartId, ServerId, SliceId, Slot};
 use mooseng_core::label::Label;
-use mooseng_core::placement::{host_of, spare_bytes_min};
+use mooseng_core::placement::{FREE_BYTES_MIN, host_of, spare_bytes_min};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::{ChunkServerRecord, Maintenance, ServerMode, SliceSets, State};
@@ -432,6 +432,22 @@ impl Registry {
         suitable.take(parts.into()).count() == usize::from(parts)
     }
 
+    /// Like [`Self::pool_has_space`], for a rewrite. If a backup holds the old parts, a rewrite frees nothing. It must
+    /// then stop before the trash gives way.
+    pub(crate) fn pool_takes_rewrites(
+        &self,
+        state: &State,
+        pool: Option<Label>,
+        parts: u8,
+        now: Instant,
+    ) -> bool {
+        let is_ample = |space: ServerSpace| space.free >= ample_bytes_min(space.total);
+        let suitable = disks_of_pool(state, pool).filter(|(server, _)| {
+            self.takes_parts(*server, now) && (state.held_count() == 0 || is_ample(self.space(*server)))
+        });
+        suitable.take(parts.into()).count() == usize::from(parts)
+    }
+
     /// Would a new slice in the pool depend on one host, only because disks of other hosts are silent or full?
     pub(crate) fn pool_lacks_hosts(
         &self,
@@ -444,7 +460,7 @@ impl Registry {
             let mut hosts = BTreeMap::<&str, u8>::new();
             let usable = disks_of_pool(state, pool).filter(|(server, _)| is_usable(*server));
             let counted = usable.filter(|(_, disk)| {
-                let parts = hosts.entry(host_of(disk.address.as_str())).or_default();
+                let parts = hosts.entry(host_of(&disk.address)).or_default();
                 *parts = parts.saturating_add(1);
                 *parts <= class.parity()
             });
@@ -467,6 +483,11 @@ impl Registry {
     pub fn space(&self, server: ServerId) -> ServerSpace {
         self.heartbeats.get(&server).map_or(ServerSpace::default(), |latest| latest.space)
     }
+}
+
+/// About 15 % of a disk. The trash gives way only below 10 %.
+pub(crate) fn ample_bytes_min(total: u64) -> u64 {
+    spare_bytes_min(total) + FREE_BYTES_MIN + total / 7
 }
 
 fn disks_of_pool(state: &State, pool: Option<Label>) -> impl Iterator<Item = (ServerId, &ChunkServerRecord)> {

@@ -105,7 +105,7 @@ impl Obstacles {
         for class in [0, u32::MAX].map(|length| target.format.redundancy.for_length(length)) {
             self.space.entry((pool, class.parts())).or_insert_with(|| match target.format.in_bucket {
                 true => registry.buckets.is_served(pool, now),
-                false => registry.pool_has_space(state, pool, class.parts(), now),
+                false => registry.pool_takes_rewrites(state, pool, class.parts(), now),
             });
             self.lacks_hosts
                 .entry((pool, class))
