@@ -101,7 +101,7 @@ def restic_in_a_bucket(cluster):
         store.wait_for_reason("it is unreachable")
         store.start(store.password)
         store.wait_for_bytes(0.95 * LARGE_MIB * MIB)
-    wait_until("the marked file is there", lambda: "bucket cloud" in cluster.run("file info /cold/marked"))
+    wait_until("the marked file is there", lambda: "bucket cloud" in cluster.run("file info -v /cold/marked"))
     assert subprocess.run(["grep", "-rqsF", MARKER.strip(), store.top / "data"]).returncode == 1
     cluster.run("fsck --verify")
 
