@@ -138,7 +138,7 @@ def test_classes_and_owners(cluster, operator):
     expect(operator.row("user 4711")).to_contain_text("full")
     operator.check("owners", LOOKS[1:2])
     cluster.run("quota", "rm", "--user", "4711")
-    assert 4711 not in [owner["id"] for owner in cluster.api.get("owners")["owners"]]
+    wait_until("all groups have dropped the limit", lambda: all(one["id"] != 4711 for one in cluster.api.get("owners")["owners"]))
 
 
 def test_actions_on_files_and_clients(cluster, operator):

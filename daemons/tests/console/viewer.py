@@ -65,7 +65,8 @@ class Viewer:
         if dialog.is_visible():
             command = dialog.locator("code").inner_text()
             dialog.get_by_role("button", name="Done").click()
-        return shlex.split(command)[1:]
+        # Unlike bash, shlex does not know $'…'.
+        return shlex.split(command.replace(" $'", " '"))[1:]
 
     def wait_for_charts(self):
         expect(self.page.locator("[aria-busy]")).to_have_count(0)
