@@ -40,6 +40,10 @@ pub fn unfinished(root: &State, state: &State, is_aged: bool) -> Vec<String> {
     let classes = root.classes();
     let check = |info: &SliceInfo| {
         let definition = classes.definition(info.format.class);
+        let key = root.current_key(definition.and_then(|definition| definition.key.as_ref()));
+        if info.format.key != key {
+            return Err(format!("lacks the key version {key:?}"));
+        }
         // The age decides where the slices of a redefined stage go, so they wait for clocks that agree.
         if let Some(definition) = definition
             && !is_aged
@@ -47,10 +51,6 @@ pub fn unfinished(root: &State, state: &State, is_aged: bool) -> Vec<String> {
             && check_stage(definition, info, false).is_err()
         {
             return Ok(());
-        }
-        let key = root.current_key(definition.and_then(|definition| definition.key.as_ref()));
-        if info.format.key != key {
-            return Err(format!("lacks the key version {key:?}"));
         }
         definition
             .map_or(Ok(()), |definition| check_pool(root, info, check_stage(definition, info, is_aged)?))

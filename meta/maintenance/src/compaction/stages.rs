@@ -68,7 +68,17 @@ impl StageRules {
             self.classes.definition(format.class).filter(|definition| definition.stages.len() > 1);
         let Some(definition) = definition else { return Some(0) };
         let is_redefined = self.is_redefined(format);
-        let Some(now) = self.time else { return (!is_redefined).then_some(format.stage) };
+        let Some(now) = self.time else {
+            // A new key must not wait for the clocks. The slice counts as just old enough for its stage.
+            let stage = definition.stages.iter().take(usize::from(format.stage) + 1).next_back()?;
+            let may_move = !is_redefined || self.keys.needs_new_key(format.class, format.key);
+            let same = if is_redefined {
+                definition.stage_for(stage.after, live.plain_length)
+            } else {
+                format.stage
+            };
+            return may_move.then_some(same);
+        };
         let age = live.time.age(now);
         let by_age = definition.stage_for(age, live.plain_length);
         // The margin keeps a new leader with a slower clock from moving slices back.

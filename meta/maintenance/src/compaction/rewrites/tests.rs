@@ -5,9 +5,11 @@ use crate::compaction::ReadHistory;
 use crate::repair::tests::Cluster;
 use mooseng_core::class::{ClassDefinition, Since};
 use mooseng_core::id::SessionId;
+use mooseng_core::key::{KeyName, KeyVersion};
 use mooseng_core::namespace::{Answer, CommitTerms, FileExtent, Op};
 use mooseng_meta_state::command::{ClassCommand, CommandKind, Reply};
 use mooseng_meta_state::fixtures::{apply_next, create, mutate, rewrite};
+use mooseng_meta_state::keys::{KeyCommand, SealedKey};
 
 const STAGES: [&str; 3] = ["copies=2", "after=2d copies=3", "after=10d copies=4"];
 const ALL_SERVERS: [u64; 6] = [1, 2, 3, 4, 5, 6];
@@ -107,6 +109,22 @@ fn a_rewrite_waits_for_clocks_disks_and_repairs() {
     assert_eq!(wait(Some(48), &[3, 4, 5, 6], false), (100, 100));
     assert_eq!(wait(Some(48), &ALL_SERVERS, true), (100, 200));
     assert_eq!(tiers.work(48), Some(3));
+}
+
+#[test]
+fn a_redefined_stage_waits_for_the_clocks_unless_it_needs_a_key() {
+    let mut tiers = Tiers::new(Since::Write);
+    define(&mut tiers.cluster.state, &["copies=3", "after=2d copies=4"], Since::Write);
+    assert_eq!(tiers.round(None, &ALL_SERVERS, false).1, None);
+    let secret = SealedKey { master: 0, bytes: Default::default() };
+    let state = &mut tiers.cluster.state;
+    state.apply_keys(at_hour(0), &KeyCommand::Add { name: KeyName::default(), previous: None, secret });
+    state.apply_keys(
+        at_hour(0),
+        &KeyCommand::Activate { version: KeyVersion::from_raw(1).unwrap(), rewrites: false },
+    );
+    let target = tiers.round(None, &ALL_SERVERS, false).1.unwrap().target;
+    assert!(target.is_sealed && target.format.stage == 0);
 }
 
 #[test]
