@@ -235,6 +235,9 @@ def trash_of_full_voter_gives_way():
         regions.run("volume create /pair --mode strong --regions r1,r2")
         wait_for(lambda: regions.run("volume join /pair", "r2", check=False).returncode == 0, 30)
         regions.sync("/pair")
+        if os.environ.get("MOOSENG_SNAPSHOTS"):
+            # Only the trash may hold the file: a snapshot does not give way.
+            regions.run("snapshot schedule / --off --yes", "r2")
         write(regions.path("r2", "old"), os.urandom(100 * MIB))
         time.sleep(6)
         regions.path("r2", "old").unlink()
