@@ -3,6 +3,8 @@
 
 #[path = "build/modules.rs"]
 mod modules;
+#[path = "build/noted.rs"]
+mod noted;
 #[path = "build/services.rs"]
 mod services;
 
@@ -12,6 +14,7 @@ use std::path::PathBuf;
 
 const FILES: &[&str] = &[
     "mooseng/v1/admin.proto",
+    "mooseng/v1/audit.proto",
     "mooseng/v1/backup.proto",
     "mooseng/v1/buckets.proto",
     "mooseng/v1/chunk.proto",
@@ -22,10 +25,12 @@ const FILES: &[&str] = &[
     "mooseng/v1/history.proto",
     "mooseng/v1/hosts.proto",
     "mooseng/v1/exports.proto",
+    "mooseng/v1/feed.proto",
     "mooseng/v1/keys.proto",
     "mooseng/v1/level.proto",
     "mooseng/v1/log.proto",
     "mooseng/v1/metadata.proto",
+    "mooseng/v1/metalogger.proto",
     "mooseng/v1/namespace.proto",
     "mooseng/v1/raft.proto",
     "mooseng/v1/recovery.proto",

@@ -36,6 +36,8 @@ pub struct ExportRule {
     pub denied: Operations,
     /// The mount may read the trash and snapshots.
     pub history: bool,
+    /// The audit log gets the opens that reach a metadata server.
+    pub audit: bool,
 }
 
 /// A directory that one principal may mount. It never changes: another rule needs another principal.
@@ -71,6 +73,7 @@ impl Default for ExportRule {
             gid: ANONYMOUS_ID,
             denied: Operations::default(),
             history: false,
+            audit: false,
         }
     }
 }
@@ -131,6 +134,9 @@ impl fmt::Display for ExportRule {
         }
         if self.history {
             f.write_str(" history")?;
+        }
+        if self.audit {
+            f.write_str(" audit")?;
         }
         if !self.denied.is_empty() {
             write!(f, " deny={}", self.denied)?;

@@ -3,6 +3,10 @@
 //! `1d=7` keeps the first snapshot of each of the last seven UTC days that have one. *First* and *last* follow the
 //! snapshots' numbers, not their times. So a snapshot of a wrong clock leaves in its turn, and none expires by age.
 
+mod points;
+
+pub use points::PointSchedule;
+
 use crate::calendar::utc;
 use crate::codec::{Field, Reader, Sink};
 use crate::history::{Snapshot, SnapshotNumber};
@@ -55,10 +59,13 @@ impl Schedule {
 
     /// Does a current period lack a scheduled snapshot? `snapshots` are those of the schedule's root.
     pub fn is_due(&self, snapshots: &[Snapshot], now: WallTime) -> bool {
-        self.0.keys().any(|seconds| {
-            let mut scheduled = snapshots.iter().filter(|snapshot| snapshot.is_scheduled);
-            scheduled.all(|snapshot| period_of(snapshot.time, *seconds) != period_of(now, *seconds))
-        })
+        let scheduled = snapshots.iter().filter(|snapshot| snapshot.is_scheduled);
+        self.lacks_period(scheduled.map(|snapshot| snapshot.time), now)
+    }
+
+    fn lacks_period(&self, times: impl Iterator<Item = WallTime> + Clone, now: WallTime) -> bool {
+        let lacks = |seconds| times.clone().all(|time| period_of(time, seconds) != period_of(now, seconds));
+        self.0.keys().copied().any(lacks)
     }
 
     /// The first start of a period after `time`.
@@ -77,12 +84,17 @@ impl Schedule {
         own.sort_by_key(|snapshot| {
             plant!("schedule-trusts-the-clock", i64::from(snapshot.number.0), snapshot.time.0)
         });
-        let mut surplus = BTreeSet::from_iter(own.iter().map(|snapshot| snapshot.number));
+        self.surplus_of(&Vec::from_iter(own.iter().map(|snapshot| (snapshot.number, snapshot.time))))
+    }
+
+    /// `taken` has numbers with their times, oldest first.
+    fn surplus_of<N: Ord + Copy>(&self, taken: &[(N, WallTime)]) -> BTreeSet<N> {
+        let mut surplus = BTreeSet::from_iter(taken.iter().map(|(number, _)| *number));
         for (seconds, count) in &self.0 {
             let mut periods = BTreeSet::new();
-            let firsts = own.iter().filter(|snapshot| periods.insert(period_of(snapshot.time, *seconds)));
-            for kept in Vec::from_iter(firsts).iter().rev().take(*count as usize) {
-                surplus.remove(&kept.number);
+            let firsts = taken.iter().filter(|(_, time)| periods.insert(period_of(*time, *seconds)));
+            for (kept, _) in Vec::from_iter(firsts).iter().rev().take(*count as usize) {
+                surplus.remove(kept);
             }
         }
         surplus
@@ -115,19 +127,23 @@ fn parse_period(text: &str) -> Option<(u32, u32)> {
     Some((parse_seconds(period)?, count.parse().ok()?))
 }
 
+fn parse_counts(text: &str) -> Result<BTreeMap<u32, u32>, String> {
+    let mut counts = BTreeMap::new();
+    for part in text.split(',') {
+        let (seconds, count) =
+            parse_period(part).ok_or("write PERIOD=COUNT with the unit s, m, h or d, such as 1h=24,1d=7")?;
+        if counts.insert(seconds, count).is_some() {
+            return Err("name each period only once".to_owned());
+        }
+    }
+    Ok(counts)
+}
+
 impl FromStr for Schedule {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let mut counts = BTreeMap::new();
-        for part in text.split(',') {
-            let (seconds, count) = parse_period(part)
-                .ok_or("write PERIOD=COUNT with the unit s, m, h or d, such as 1h=24,1d=7")?;
-            if counts.insert(seconds, count).is_some() {
-                return Err("name each period only once".to_owned());
-            }
-        }
-        Self::new(counts)
+        Self::new(parse_counts(text)?)
     }
 }
 

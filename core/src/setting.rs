@@ -1,6 +1,7 @@
 //! What an operator can set: cluster-wide values, and the drain of a chunk server.
 
 use crate::label::Label;
+use crate::schedule::PointSchedule;
 
 /// For how many backups a cluster holds the data by default, and at most.
 pub const BACKUPS_HELD: u64 = 3;
@@ -21,19 +22,22 @@ pub enum Setting {
     BackupsHeld = 5,
     /// Only the workers of hosts with a disk of this label get jobs. The value is [`Label::to_raw`].
     WorkersLabel = 6,
+    /// Which restore points the cluster holds. The value is [`PointSchedule::to_raw`].
+    PointsKeep = 7,
     /// Has no effect. It is all that the format level for tests adds, so other clusters refuse it.
     Test = 255,
 }
 
 impl Setting {
     /// The settings that operators see.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::RepairRate,
         Self::ScrubRate,
         Self::RepairShare,
         Self::Voters,
         Self::BackupsHeld,
         Self::WorkersLabel,
+        Self::PointsKeep,
     ];
 
     pub fn name(self) -> &'static str {
@@ -44,6 +48,7 @@ impl Setting {
             Self::Voters => "metadata.voters",
             Self::BackupsHeld => "backups.held",
             Self::WorkersLabel => "workers.label",
+            Self::PointsKeep => "points.keep",
             Self::Test => "test.level",
         }
     }
@@ -71,7 +76,7 @@ impl Setting {
             Self::RepairShare => (1, "would stop repair"),
             Self::Voters => (3, "would survive no failure"),
             Self::BackupsHeld => (1, "would make every backup useless"),
-            Self::WorkersLabel | Self::Test => (0, "has no effect"),
+            Self::WorkersLabel | Self::PointsKeep | Self::Test => (0, "has no effect"),
         }
     }
 
@@ -93,6 +98,9 @@ impl Setting {
             }
             Self::WorkersLabel if Label::from_raw(value).is_none() => {
                 Err(format!("{name}: {value} stands for no label; use `mooseng set {name} LABEL`"))
+            }
+            Self::PointsKeep if PointSchedule::from_raw(value).is_none() => {
+                Err(format!("{name}: {value} stands for no schedule; use `mooseng set {name} 10m=6,1h=24`"))
             }
             _ => Ok(()),
         }

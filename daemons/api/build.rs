@@ -5,11 +5,12 @@ use protox::prost_reflect::{DescriptorPool, MethodDescriptor};
 use std::error::Error;
 use std::path::PathBuf;
 
-const FILES: [&str; 13] = [
+const FILES: [&str; 14] = [
     "admin",
     "cluster",
     "drain",
     "exports",
+    "feed",
     "groups",
     "history",
     "hosts",

@@ -124,6 +124,48 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations: {summary: "Data that no snapshot needs have kept their space for {{ $value }} s. Run `mooseng status`."}
+      - alert: MooseNGMetaloggerSilent
+        expr: mooseng_cluster_metalogger_silent > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $value }} metaloggers are silent, and archive nothing. Run `mooseng status`."}
+      - alert: MooseNGMetaloggerBehind
+        expr: mooseng_cluster_metalogger_behind > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "The archives of {{ $value }} metaloggers are over 5 s behind. Run `mooseng status`."}
+      - alert: MooseNGFeedBehind
+        expr: mooseng_cluster_metalogger_feed_behind > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "The events of {{ $value }} metaloggers are over a minute late. Run `mooseng status`."}
+      - alert: MooseNGArchiveGap
+        expr: max_over_time(mooseng_cluster_metalogger_gap[1h]) > 0
+        labels: {severity: warning}
+        annotations: {summary: "A metalogger has missed changes, so programs that follow it must scan their trees. Run `mooseng status`."}
+      - alert: MooseNGReplayStopped
+        expr: mooseng_cluster_metalogger_replay_stopped > 0
+        labels: {severity: warning}
+        annotations: {summary: "The replay of a metalogger has stopped, or has found a different hash. Run `mooseng status`."}
+      - alert: MooseNGMetaloggerDiskFull
+        expr: mooseng_cluster_metalogger_disk_full > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations: {summary: "The disk of a metalogger is full. Run `mooseng status`."}
+      - alert: MooseNGMetaloggerFailing
+        expr: mooseng_cluster_metalogger_failing > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "A task of a metalogger keeps failing. Run `mooseng status`."}
+      - alert: MooseNGHookBehind
+        expr: mooseng_cluster_hook_behind > 0
+        labels: {severity: warning}
+        annotations: {summary: "A hook is over 10 minutes behind. Run `mooseng status`."}
+      - alert: MooseNGNoRecentRestorePoint
+        expr: mooseng_cluster_point_overdue > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "No metalogger can take the next restore point. Run `mooseng status`."}
       - alert: MooseNGMountLostChanges
         expr: increase(mooseng_mount_lost_changes_total[1h]) > 0
         labels: {severity: critical}

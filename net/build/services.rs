@@ -2,10 +2,13 @@
 //! the trait, and a client.
 
 use crate::modules::snake_case;
+use crate::noted::describer;
 use prost_build::{Comments, Method, Service, ServiceGenerator};
 use protox::prost_reflect::{DescriptorPool, MethodDescriptor};
 use std::collections::BTreeMap;
 use std::error::Error;
+
+const ROLES: &str = "Meta Chunk Mount Operator Reader Console Gateway Metalogger Auditor Region";
 
 /// A method's options, as defined in `options.proto`.
 #[derive(Clone)]
@@ -18,6 +21,8 @@ struct Options {
     /// Expressions of the type `Roles`.
     callers: String,
     served_by: String,
+    /// An expression of the type `Option<Describe>`.
+    noted: String,
 }
 
 /// The options of every method, by service and method.
@@ -58,7 +63,18 @@ impl Options {
         let served_by = served_by.as_str().filter(|text| !text.is_empty()).unwrap_or("meta");
         let needs =
             |option: &str| format!("{} needs a valid `{option}`: see options.proto", method.full_name());
+        let noted = pool.get_extension_by_name("mooseng.v1.noted").ok_or("no option noted")?;
+        let noted = if values.has_extension(&noted) {
+            let describer = describer(&method.input(), value("noted")?.as_str().unwrap_or_default());
+            format!(
+                "Some({})",
+                describer.map_err(|field| format!("{}; `{field}` is no field", needs("noted")))?
+            )
+        } else {
+            "None".to_owned()
+        };
         let options = Self {
+            noted,
             callers: value("callers")?.as_str().and_then(roles).ok_or_else(|| needs("callers"))?,
             served_by: roles(served_by).ok_or_else(|| needs("served_by"))?,
             number: value("number")?.as_u32().unwrap_or(0),
@@ -83,9 +99,7 @@ fn roles(list: &str) -> Option<String> {
         return Some("mooseng_core::identity::Roles::ANYONE".to_owned());
     }
     let role = |word: &str| {
-        let name = ["Meta", "Chunk", "Mount", "Operator", "Reader", "Console", "Gateway", "Region"]
-            .into_iter()
-            .find(|name| name.to_lowercase() == word)?;
+        let name = ROLES.split(' ').find(|name| name.to_lowercase() == word)?;
         Some(format!("mooseng_core::identity::Role::{name}"))
     };
     let roles: Vec<String> = list.split(' ').map(role).collect::<Option<_>>()?;
@@ -126,13 +140,14 @@ fn write_methods(service: &Service, methods: &[(&Method, Options)], text: &mut S
     for (method, options) in methods {
         text.push_str(&format!(
             "    pub static {}: Method = Method {{ number: {}, name: \"{name}.{}\", one_way: {}, \
-             callers: {}, served_by: {} }};\n",
+             callers: {}, served_by: {}, noted: {} }};\n",
             constant(method),
             options.number,
             method.proto_name,
             options.one_way,
             options.callers,
             options.served_by,
+            options.noted,
         ));
     }
     let all: Vec<String> = methods.iter().map(|(method, _)| format!("&{}", constant(method))).collect();

@@ -13,6 +13,7 @@ pub mod holdings;
 pub mod hosts;
 pub mod keys;
 pub mod memory;
+pub mod metaloggers;
 pub mod process;
 pub mod proto;
 pub mod rpc;

@@ -39,7 +39,7 @@ pub use admission::{Admission, Load};
 pub use channel::Channel;
 pub use channels::Channels;
 pub use config::{Capacity, ChannelConfig, ServerConfig};
-pub use method::{Call, CallReply, Handler, Incoming, Method, decode_request};
+pub use method::{Call, CallReply, Describe, Handler, Incoming, Method, decode_request};
 pub use payload::Payload;
 pub use revoked::{REMOVED, REVOKED_EXPORTS_MAX, Revoked};
 pub use server::serve;

@@ -66,6 +66,24 @@ impl Orders {
         reply
     }
 
+    /// Describes an order that changes something and does not run yet. The text has no secret.
+    pub(crate) fn describe_new(&self, order: &Order) -> Option<String> {
+        if lock(&self.0).get(&order.to_bytes()).is_some_and(|(_, task)| !task.has_ended()) {
+            return None;
+        }
+        match order {
+            Order::Sync(_) | Order::Verify { .. } => None,
+            Order::Join { name, .. } => Some(format!("Join {{ name: {name:?} }}")),
+            Order::Trust { .. }
+            | Order::Edit(_)
+            | Order::Configure { .. }
+            | Order::RemoveMember { .. }
+            | Order::Promote { .. }
+            | Order::Resync { .. }
+            | Order::Stay(_) => Some(format!("{order:?}")),
+        }
+    }
+
     fn start(&self, gateway: &Arc<Gateway>, key: Bytes, order: Order) -> Option<Arc<Running>> {
         let wanted_until = gateway.now() + UNASKED_MAX;
         let mut all = lock(&self.0);

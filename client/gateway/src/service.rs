@@ -114,7 +114,8 @@ impl wire::Gateway for Service {
     async fn operate(&self, call: Call, _: BodyOnly, body: Bytes) -> Result<(BodyOnly, Body), Status> {
         let order: Order = decode(&body)?;
         // Only the leader knows which operators are revoked. The order also needs a view that is newer than itself.
-        let check = FederationRequest::CheckOperator(call.claims()?.principal.name().to_owned());
+        let name = call.claims()?.principal.name().to_owned();
+        let check = FederationRequest::CheckOperator { name, order: self.orders.describe_new(&order) };
         let reply = match self.gateway.federate(check).await {
             Ok(_) => self.orders.ask(&self.gateway, order).await,
             Err(failure) => OrderReply::Failed(failure.into_decision()?),

@@ -23,14 +23,27 @@ pub enum Role {
     Console,
     /// Exchanges the changes of volumes with other regions.
     Gateway,
+    /// Archives the logs of all groups, takes backups, and serves events.
+    Metalogger,
+    /// Reads events and the audit log, and nothing else.
+    Auditor,
     /// A gateway of another region. No certificate has this role: the CA that verified the peer decides it.
     Region,
 }
 
 impl Role {
     /// The roles that a certificate can have.
-    pub const ALL: [Role; 7] =
-        [Role::Meta, Role::Chunk, Role::Mount, Role::Operator, Role::Reader, Role::Console, Role::Gateway];
+    pub const ALL: [Role; 9] = [
+        Role::Meta,
+        Role::Chunk,
+        Role::Mount,
+        Role::Operator,
+        Role::Reader,
+        Role::Console,
+        Role::Gateway,
+        Role::Metalogger,
+        Role::Auditor,
+    ];
 
     pub fn as_str(self) -> &'static str {
         match self {
@@ -41,6 +54,8 @@ impl Role {
             Role::Reader => "reader",
             Role::Console => "console",
             Role::Gateway => "gateway",
+            Role::Metalogger => "metalogger",
+            Role::Auditor => "auditor",
             Role::Region => "region",
         }
     }
@@ -56,7 +71,9 @@ impl FromStr for Role {
     fn from_str(text: &str) -> Result<Self, IdentityError> {
         let found = Role::ALL.into_iter().find(|role| role.as_str() == text);
         found.ok_or_else(|| {
-            IdentityError::new("role: must be meta, chunk, mount, operator, reader, console or gateway")
+            IdentityError::new(
+                "role: must be meta, chunk, mount, operator, reader, console, gateway, metalogger or auditor",
+            )
         })
     }
 }

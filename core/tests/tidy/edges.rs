@@ -19,6 +19,7 @@ pub(crate) const LIBRARIES: &[&str] = &[
     "mooseng-meta-service",
     "mooseng-meta-maintenance",
     "mooseng-meta-server",
+    "mooseng-meta-logger",
 ];
 
 /// The folder of each crate, and the crates directly below it. It may import these, and all that they may import.
@@ -38,12 +39,13 @@ const EDGES: &[(&str, &[&str])] = &[
     ("meta/service", &["meta/state"]),
     ("meta/maintenance", &["meta/state"]),
     ("meta/server", &["meta/service", "meta/maintenance"]),
+    ("meta/logger", &["meta/server"]),
     ("sim/machine", &["net"]),
     ("sim/model", &["core"]),
     ("sim/regions", &["meta/merge", "meta/regions"]),
     ("sim/plan", &["sim/machine", "sim/model", "chunk"]),
     ("sim/oracle", &["sim/plan", "client/fs", "meta/maintenance"]),
-    ("sim/cluster", &["sim/oracle", "sim/regions", "meta/server", "client/gateway"]),
+    ("sim/cluster", &["sim/oracle", "sim/regions", "meta/logger", "client/gateway"]),
     ("sim/components", &["sim/cluster"]),
     ("scenarios", &["sim/components"]),
     ("daemons/machine", &["net", "storage"]),
@@ -52,7 +54,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("daemons/api", &["daemons/machine"]),
     ("benches/suite", &["daemons/machine"]),
     ("daemons/console", &["daemons/admin", "daemons/api", "client/fs", "benches/suite"]),
-    ("daemons/mooseng", &["daemons/fuse", "daemons/console", "chunk", "meta/server", "client/gateway"]),
+    ("daemons/mooseng", &["daemons/fuse", "daemons/console", "chunk", "meta/logger", "client/gateway"]),
     ("benches", &["daemons/mooseng"]),
 ];
 

@@ -183,7 +183,11 @@ pub enum FederationRequest {
     /// A gateway shows that it lives.
     Report(GatewayReport),
     /// Like `Get`, but fails if the operator of this name is revoked.
-    CheckOperator(String),
+    CheckOperator {
+        name: String,
+        /// For the audit log: the order that the operator begins, if it changes something.
+        order: Option<String>,
+    },
     /// Like `Get`, but fails if this region has a snapshot or a schedule in the volume.
     CheckNoSnapshot(VolumeId),
 }
@@ -192,7 +196,7 @@ fields!(enum FederationRequest {
     1 => Get,
     2 => Command(inner),
     3 => Report(inner),
-    4 => CheckOperator(inner),
+    4 => CheckOperator { name, order },
     5 => CheckNoSnapshot(inner),
 });
 

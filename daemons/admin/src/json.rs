@@ -36,6 +36,8 @@ pub fn report(survey: &Survey, verdict: &Verdict) -> Value {
         "snapshots": totals.map(history::snapshots_json),
         "keys": survey.report().and_then(|report| report.keys.as_ref()).map(crate::keys::to_json),
         "backup": survey.report().and_then(backup),
+        "metaloggers": survey.report().map(crate::metaloggers::to_json),
+        "points": survey.report().map(crate::metaloggers::points_json),
         "rebalance": survey.report().and_then(rebalance::to_json),
         "regions": survey.regions.to_json(),
         "ca_rotation": survey.report().and_then(|report| report.rotation.as_ref()).map(ca::to_json),

@@ -13,6 +13,7 @@ pub mod holders;
 pub mod json;
 pub mod keys;
 pub mod local;
+pub mod metaloggers;
 pub mod owners;
 mod part_counts;
 pub mod paths;

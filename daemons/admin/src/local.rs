@@ -4,6 +4,8 @@
 pub const ADDRESS: &str = "127.0.0.1";
 /// A host's name is this prefix and its number.
 pub const NAME_PREFIX: &str = "local";
+/// The name of the metalogger of `mooseng up`.
+pub const METALOGGER: &str = "up";
 
 /// Whether `mooseng up` has created this host. `cluster init` may use the same address.
 pub fn is_own_host(name: &str, address: &str) -> bool {

@@ -44,7 +44,7 @@ pub struct PoolForecast {
     pub full_at: Option<i64>,
 }
 
-/// What the trash and the snapshots keep. The bytes are without redundancy.
+/// What the trash, snapshots and backups keep. The bytes are without redundancy.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
 pub struct Kept {
     pub trash_files: u64,
@@ -52,13 +52,17 @@ pub struct Kept {
     pub snapshots: u64,
     pub snapshot_bytes: u64,
     pub schedules: u64,
+    /// What only backups and restore points hold.
+    #[serde(default)]
+    pub backup_bytes: u64,
 }
 
 impl Kept {
     pub(crate) fn of(report: &LeaderReport) -> Option<Self> {
         let HistoryReport { trash_files, trash_bytes, snapshots, snapshot_bytes, schedules, .. } =
             mooseng_admin::history::totals(report)?;
-        Some(Self { trash_files, trash_bytes, snapshots, snapshot_bytes, schedules })
+        let backup_bytes = report.backup.unwrap_or_default().held_bytes;
+        Some(Self { trash_files, trash_bytes, snapshots, snapshot_bytes, schedules, backup_bytes })
     }
 }
 

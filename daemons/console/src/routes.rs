@@ -1,5 +1,5 @@
-//! The routes, in three circles: for anyone, for users who are signed in, and for operators. The circle's layer checks
-//! the caller before a handler reads the request.
+//! The routes, in circles: for anyone, for all who are signed in, for readers, for auditors, and for operators. The
+//! circle's layer checks the caller before a handler reads the request.
 
 /// Calls a method of the metadata leader.
 macro_rules! call {
@@ -12,6 +12,7 @@ macro_rules! call {
 mod access;
 mod actions;
 mod assets;
+mod audit_log;
 pub(crate) mod bench;
 mod classes;
 mod conflicts;
@@ -31,10 +32,11 @@ use crate::sign_in::User;
 use axum::extract::{DefaultBodyLimit, FromRequestParts, Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, header};
-use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::{Extension, Json, Router};
 use mooseng_api::http::Peer;
+use mooseng_core::identity::Role;
 use serde::Serialize;
 use std::sync::Arc;
 use utoipa::ToSchema;
@@ -66,9 +68,12 @@ pub(crate) fn router(console: &Arc<Console>) -> Router {
         .merge(holders::routes())
         .merge(bench::routes())
         .merge(conflicts::routes());
-    let for_users = state::routes().merge(history::routes()).merge(login::routes()).merge(openapi::routes());
+    let for_readers = state::routes().merge(history::routes());
+    let for_users = login::routes().merge(openapi::routes()).merge(audit_log::list_routes());
     let api = for_operators
-        .route_layer(from_fn(require_operator))
+        .route_layer(from_fn_with_state(Role::Operator, require_role))
+        .merge(for_readers.route_layer(from_fn_with_state(Role::Reader, require_role)))
+        .merge(audit_log::search_routes().route_layer(from_fn_with_state(Role::Auditor, require_role)))
         .merge(for_users)
         .route_layer(from_fn_with_state(console.clone(), require_sign_in))
         .merge(login::public_routes());
@@ -114,9 +119,19 @@ async fn require_sign_in(
     Ok(next.run(request).await)
 }
 
-async fn require_operator(user: User, request: Request, next: Next) -> Result<Response> {
-    if !user.is_operator() {
-        return Err(ConsoleError::Denied("a reader may not do this; sign in as an operator".to_owned()));
+/// An operator may use every route.
+async fn require_role(
+    State(role): State<Role>,
+    user: User,
+    request: Request,
+    next: Next,
+) -> Result<Response> {
+    if ![role, Role::Operator].contains(&user.role()) {
+        let line = match user.role() {
+            Role::Auditor => "an auditor may only search the audit log; sign in as an operator",
+            _ => "a reader may not do this; sign in as an operator",
+        };
+        return Err(ConsoleError::Denied(line.to_owned()));
     }
     Ok(next.run(request).await)
 }

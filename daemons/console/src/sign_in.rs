@@ -114,8 +114,8 @@ impl User {
         lock(&self.console.sign_ins).0.remove(&self.hash);
     }
 
-    pub(crate) fn is_operator(&self) -> bool {
-        self.sign_in.claims.principal.role() == Role::Operator
+    pub(crate) fn role(&self) -> Role {
+        self.sign_in.claims.principal.role()
     }
 
     pub(crate) fn leader(&self) -> LeaderRoute {

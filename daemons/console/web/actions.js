@@ -196,8 +196,8 @@ export const addHost = () =>
 export const addUser = () =>
   confirm({
     title: "Add a user",
-    effect: "An operator may do everything. A reader changes nothing, and sees no file names.",
-    fields: [input("name", "Name", { required: true }), menu("role", "Role", [["reader", "Reader"], ["operator", "Operator"]])],
+    effect: "An operator may do everything. A reader changes nothing, and sees no file names. An auditor reads the audit log, with all file names, and nothing else.",
+    fields: [input("name", "Name", { required: true }), menu("role", "Role", [["reader", "Reader"], ["auditor", "Auditor"], ["operator", "Operator"]])],
     verb: "Create token",
     command: ({ role, name }) => `credential token ${quoted(`${role}/${name || "NAME"}`)}`,
     call: ({ role, name }) => ["POST", "tokens", { admits: `${role}/${name}` }],

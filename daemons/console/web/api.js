@@ -59,6 +59,8 @@ export async function connect() {
   } catch {
     return retry();
   }
+  // An auditor does not see the state of the cluster.
+  if (state.user.auditor) return redraw();
   const socket = new WebSocket(`${location.origin.replace("http", "ws")}/api/v1/live`, ["mooseng", localStorage.token]);
   socket.onclose = retry;
   socket.onmessage = ({ data }) => {

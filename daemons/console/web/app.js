@@ -1,6 +1,7 @@
 // The frame around all pages: sign-in, navigation, search, time range and theme.
 
 import { connect, forgetUnused, request } from "./api.js";
+import { auditLog } from "./audit.js";
 import { h, render } from "./dom.js";
 import { clock, dateTime, duration, sentence } from "./format.js";
 import bench from "./pages/bench.js";
@@ -36,7 +37,7 @@ const STALE_SECONDS = 5;
 
 const theme = () => localStorage.theme ?? (matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light");
 const brand = () => [h("img", { src: "/icon.svg", alt: "", width: 28, height: 28 }), "MooseNG"];
-const isAllowed = (page) => state.user.operator || !page.needsOperator;
+const isAllowed = (page) => (state.user.auditor ? page.path === "events" : state.user.operator || !page.needsOperator);
 
 function switchTheme() {
   localStorage.theme = theme() === "dark" ? "light" : "dark";
@@ -108,6 +109,11 @@ function frame() {
       h(".toast", { role: "status" }, state.toast)));
 }
 
+function auditorFrame() {
+  document.title = "Audit log · MooseNG";
+  return h(".frame", navigation(PAGES.find(isAllowed)), h("header", h("h1", "Audit log")), h("main.stack", auditLog()));
+}
+
 function welcome() {
   if (state.signedOut == null) return h("main.welcome", h("h1.brand", brand()), h("p.muted", { "aria-busy": "true" }, "Connecting…"));
   document.querySelector("dialog").close();
@@ -136,7 +142,8 @@ async function start() {
 
 addEventListener("redraw", () => {
   document.documentElement.dataset.theme = theme();
-  render(document.querySelector("#app"), state.signedOut == null && state.live ? frame() : welcome());
+  const signedIn = state.signedOut == null && (state.user?.auditor ? auditorFrame : state.live && frame);
+  render(document.querySelector("#app"), (signedIn || welcome)());
   forgetUnused();
 });
 addEventListener("popstate", redraw);

@@ -118,6 +118,11 @@ impl RealEnv {
         Self::assemble(RealDisk::open_within(data, LOCK_WAIT)?, Arc::new(halt))
     }
 
+    /// For a command that only reads a data directory, even while its server runs.
+    pub fn for_reading(data: &Path) -> Result<Self, StartError> {
+        Self::assemble(RealDisk::open_for_reading(data)?, Arc::new(log_and_exit))
+    }
+
     /// For a stateless process: every disk operation fails.
     pub fn without_disk() -> Result<Self, StartError> {
         Self::assemble(RealDisk::absent(), Arc::new(log_and_exit))

@@ -217,7 +217,8 @@ fn invalid_config_files_are_rejected() {
     let directory = TempDir::fresh();
     let file = directory.path().join("mooseng.toml");
     let path = file.to_str().expect("UTF-8");
-    let sections = "use [node], [meta], [chunk], [mount], [client], [up], [console], [gateway]";
+    let sections =
+        "use [node], [meta], [chunk], [mount], [client], [up], [console], [gateway], [metalogger], [watch]";
     let kinds = "use a string, an integer, true or false, or a list of strings";
     for (text, expected) in [
         (&b"[up\n"[..], format!("{path}: line 1: unclosed table, expected `]`; correct that line")),

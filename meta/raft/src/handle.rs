@@ -5,6 +5,7 @@ use super::disk_space::SpaceLevel;
 use super::hash_vote::HashReport;
 use super::inbox::{Full, Inbox, Lane};
 use super::members::{Members, Newcomer, Template};
+use super::replica::CommittedEntry;
 use futures::channel::oneshot;
 use mooseng_core::env::Address;
 use mooseng_core::id::{ReplicaId, ServerId};
@@ -151,6 +152,11 @@ pub enum Input<S, R> {
     Copy {
         reply: Responder<Box<(GroupView, S)>>,
     },
+    ReadLog {
+        after: u64,
+        bytes_max: u64,
+        reply: Responder<Vec<CommittedEntry>>,
+    },
     /// A server, which may be this one, is reachable at this address.
     Announced {
         server: ServerId,
@@ -216,6 +222,11 @@ impl<S, R> GroupHandle<S, R> {
     /// Like [`Self::view`], but never refused because of the requests of clients.
     pub async fn view_despite_load(&self) -> Result<GroupView, Denied> {
         self.ask(Lane::Report, |reply| Input::View { reply }).await
+    }
+
+    /// Returns consecutive applied entries from `after + 1`, or none if the replica does not have that one.
+    pub async fn read_log(&self, after: u64, bytes_max: u64) -> Result<Vec<CommittedEntry>, Denied> {
+        self.ask(Lane::Report, |reply| Input::ReadLog { after, bytes_max, reply }).await
     }
 
     /// Returns the status and a cheap copy-on-write clone of the current state.

@@ -27,6 +27,7 @@ pub mod recent_hashes;
 pub mod records;
 pub mod recovery;
 pub mod replica;
+pub mod retention;
 pub mod stream;
 pub mod wire;
 

@@ -86,6 +86,11 @@ impl RaftLog {
         self.entries.iter()
     }
 
+    /// The entries after `index`, as far as they are not compacted.
+    pub fn after(&self, index: u64) -> impl Iterator<Item = &Entry> {
+        self.entries.range((index.clamp(self.base.0, self.last()) - self.base.0) as usize..)
+    }
+
     /// Appends consecutive entries, first truncating the log at their start.
     pub fn append(&mut self, entries: Vec<Entry>) {
         let Some(first) = entries.first() else { return };

@@ -75,6 +75,10 @@ pub(crate) fn is_region_name(name: &str) -> bool {
 }
 
 impl Member {
+    pub fn region_of(&self, id: MemberId) -> Option<RegionId> {
+        self.roster.members.get(&id).map(|enrolled| enrolled.peer.region)
+    }
+
     /// Whether changes or requests of a region can still arrive.
     pub fn has_member_in(&self, region: RegionId) -> bool {
         self.roster.members.values().any(|enrolled| enrolled.peer.region == region)

@@ -11,6 +11,7 @@ use mooseng_meta_maintenance::registry::RegistryConfig;
 use mooseng_meta_maintenance::repair::RepairHook;
 use mooseng_meta_raft::driver::DriverConfig;
 use mooseng_meta_raft::members::ADDRESS_BYTES_MAX;
+use mooseng_meta_raft::retention::RetentionConfig;
 use mooseng_meta_service::{ApplyHook, FileServiceConfig, FileServiceHandle};
 use mooseng_meta_state::StateConfig;
 use mooseng_net::process::ProcessConfig;
@@ -55,6 +56,7 @@ pub struct MetaServerConfig {
     pub master_key_store: Option<MasterKeyStore>,
     pub certificates: CertificateConfig,
     pub driver: DriverConfig,
+    pub retention: RetentionConfig,
     pub files: FileServiceConfig,
     pub journal: JournalConfig,
     pub channel: rpc::ChannelConfig,
@@ -119,6 +121,7 @@ impl MetaServerConfig {
             master_key_store: None,
             certificates: CertificateConfig::default(),
             driver: DriverConfig::default(),
+            retention: RetentionConfig::default(),
             files: FileServiceConfig::default(),
             journal: JournalConfig::default(),
             channel: rpc::ChannelConfig::default(),

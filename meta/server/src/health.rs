@@ -47,6 +47,8 @@ impl MetaServer {
         (own.server, own.term) = (self.identity.server.0, group.answer.term);
         (own.changing_voters, own.rotation) = (group.is_changing_voters, rotation);
         own.classes = mooseng_net::classes::put_classes(&state.classes());
+        own.metaloggers = self.metaloggers(&state);
+        own.time = self.env.clock().wall().0;
         own.owner_quotas = state.owner_caps().count() as u64;
         own.owners_over_limit = state.owners_over_limit() as u64;
         own.lost_and_found = handle.lost_and_found().await.unwrap_or_default();
@@ -82,7 +84,8 @@ impl MetaServer {
             misplaced: tables.misplaced().clone(),
             bytes: state.usage().stored,
             bytes_dead: state.usage().dead,
-            backup: Some(crate::backup::service::report(&state, self.env.clock().wall())),
+            backup: Some(crate::backup::service::report(&state, &registry.trash, self.env.clock().wall())),
+            points: state.points().map(|(index, point)| HeldBackup { index, time: point.time.0 }).collect(),
             held_backups: state
                 .confirmed_backups()
                 .map(|(index, time)| HeldBackup { index, time: time.0 })

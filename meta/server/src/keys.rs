@@ -45,7 +45,9 @@ fn changed() -> Status {
 
 fn still_needed(KeyVersionStatus { name, version, replaced, .. }: &KeyVersionStatus, used: KeyUse) -> Status {
     let remedy = if used.held_slices == used.slices {
-        "only backups hold them, so take a new backup and release the older ones".to_owned()
+        "only backups or restore points hold them, so take a new backup and release the older ones; wait until the \
+         points have expired, or release them with `mooseng set points.keep off`"
+            .to_owned()
     } else if *replaced {
         "wait until `mooseng key ls` shows that they are rewritten; if they stay, see `mooseng status`"
             .to_owned()

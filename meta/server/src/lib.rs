@@ -8,6 +8,7 @@
 //! This module has no Raft, namespace or session logic. It forwards requests to the group's task.
 
 mod admin;
+mod audit;
 pub mod backup;
 mod chunk_servers;
 mod cluster;
@@ -22,6 +23,7 @@ mod hosts;
 mod keys;
 mod locks;
 mod maintenance;
+mod metaloggers;
 mod namespace;
 mod quota;
 mod replicas;
@@ -59,9 +61,11 @@ use mooseng_meta_maintenance::registry::Registry;
 use mooseng_meta_raft::condition::SharedConditions;
 use mooseng_meta_raft::disk_space::DiskUsage;
 use mooseng_meta_raft::quiescence::SharedPresence;
+use mooseng_meta_raft::retention::SharedRetention;
 use mooseng_meta_service::leases::LeaseBudget;
 use mooseng_meta_service::{FileServiceHandle, KnownGroups};
 use mooseng_net::proto::admin::AdminHandler;
+use mooseng_net::proto::audit::AuditChainsHandler;
 use mooseng_net::proto::backup::BackupHandler;
 use mooseng_net::proto::cluster::ClusterHandler;
 use mooseng_net::proto::drain::DrainHandler;
@@ -71,6 +75,7 @@ use mooseng_net::proto::history::HistoryHandler;
 use mooseng_net::proto::hosts::HostsHandler;
 use mooseng_net::proto::keys::KeysHandler;
 use mooseng_net::proto::metadata::MetadataHandler;
+use mooseng_net::proto::metalogger::MetaloggersHandler;
 use mooseng_net::proto::raft::RaftHandler;
 use mooseng_net::proto::recovery::RecoveryHandler;
 use mooseng_net::proto::regions::VolumesHandler;
@@ -115,6 +120,8 @@ struct MetaServer {
     lease_budget: Arc<LeaseBudget>,
     presence: SharedPresence,
     conditions: SharedConditions,
+    retention: SharedRetention,
+    metalogger_state: metaloggers::MetaloggerState,
     /// The members of the root group.
     addresses: Mutex<BTreeMap<ServerId, Address>>,
     /// Held from reading the placement of a group until its change is logged.
@@ -138,6 +145,7 @@ struct MetaServer {
     authority: hosts::AuthorityState,
     gateway_reports: volumes::GatewayReports,
     scheduled_attempts: Mutex<snapshots::ScheduledAttempts>,
+    notes: audit::Notes,
 }
 
 impl MetaServer {
@@ -191,6 +199,8 @@ async fn start_and_serve(env: Env, config: MetaServerConfig) -> Result<(), MetaS
         lease_budget: Arc::new(LeaseBudget::new(config.files.leases_max)),
         presence: SharedPresence::default(),
         conditions: SharedConditions::default(),
+        retention: SharedRetention::new(config.retention),
+        metalogger_state: metaloggers::MetaloggerState::new(&env),
         addresses: Mutex::default(),
         placing: futures::lock::Mutex::new(()),
         slot_loads: Mutex::default(),
@@ -208,6 +218,7 @@ async fn start_and_serve(env: Env, config: MetaServerConfig) -> Result<(), MetaS
         upgrade: upgrade::UpgradeState::new(&env),
         gateway_reports: volumes::GatewayReports::default(),
         scheduled_attempts: Mutex::default(),
+        notes: audit::Notes::start(&env, config.server).await,
         authority: hosts::AuthorityState::new(config.certificates.report_window),
         config,
     });
@@ -252,8 +263,10 @@ fn services(server: &Arc<MetaServer>) -> impl rpc::Handler + use<> {
     let rare = (rare, SupportHandler::new(support::SupportService { server: server.clone() }));
     let rare = (rare, ViewsHandler::new(views::ViewsService { server: server.clone() }));
     let rare = (rare, HistoryHandler::new(snapshots::HistoryService { server: server.clone() }));
+    let rare = (rare, MetaloggersHandler::new(metaloggers::MetaloggersService { server: server.clone() }));
     let rare = (rare, KeysHandler::new(keys::KeysService { server: server.clone() }));
-    (raft, (metadata, rare))
+    let rare = (rare, AuditChainsHandler::new(audit::ChainsService { server: server.clone() }));
+    audit::Noting { server: server.clone(), services: (raft, (metadata, rare)) }
 }
 
 /// Reads and checks the data directory's identity. An empty directory is initialized only if `join` is set.

@@ -97,7 +97,9 @@ impl FileStateMachine {
 
     /// Ends overdue barriers, and reports the end of a drain.
     pub(super) fn resume_barriers(&mut self) {
-        self.barriers.backup_until.take_if(|until| self.group.now() >= *until);
+        self.barriers
+            .backup_until
+            .take_if(|until| self.group.now() >= *until && plant!("barrier-waits-for-its-end", true, false));
         let Some(barrier) = &mut self.barriers.snapshot else { return };
         let is_drained = self.group.state.intents.is_empty() && !self.transactions.is_preparing();
         let is_drained = plant!("barrier-ignores-intents", is_drained, true);

@@ -5,6 +5,7 @@
 //! uses no clock, randomness, network or disk.
 
 pub mod apply;
+pub mod audit;
 pub mod backup;
 mod check;
 mod chunk_servers;
@@ -13,6 +14,7 @@ pub mod command;
 mod config;
 pub mod data;
 pub mod delegations;
+pub mod deltas;
 pub mod exports;
 pub mod fixtures;
 pub mod groups;

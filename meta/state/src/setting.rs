@@ -21,6 +21,7 @@ impl State {
             Some(value) => self.settings.insert(setting, SettingValue(value)),
             None => self.settings.remove(&setting),
         };
+        self.follow_point_schedule();
         Reply::Done
     }
 }
@@ -61,7 +62,7 @@ mod tests {
         let mut state = restore(image(&state)).unwrap();
         assert_eq!(
             Setting::ALL.map(|setting| state.setting(setting)),
-            [Some(4 << 20), None, None, None, None, None]
+            [Some(4 << 20), None, None, None, None, None, None]
         );
         assert_eq!((set(&mut state, None), state.setting(Setting::RepairRate)), (Reply::Done, None));
     }

@@ -161,6 +161,7 @@ tables::state! {
         /// One record, once the leader has drawn keys.
         pub(crate) access_keys: StateTable<AccessKeys>,
         pub(crate) backups: StateTable<BackupRecord>,
+        pub(crate) points: StateTable<crate::backup::points::Point>,
         pub(crate) generation: StateTable<Generation>,
         pub(crate) settings: StateTable<SettingValue>,
         pub(crate) classes: StateTable<ClassDefinition>,
@@ -211,6 +212,7 @@ tables::state! {
         /// One record, once the cluster has had a key.
         pub(crate) key_counters: StateTable<crate::keys::KeyCounters>,
         pub(crate) buckets: StateTable<crate::chunk_servers::buckets::BucketRecord>,
+        pub(crate) chains: StateTable<crate::audit::ChainRecord>,
     }
     // Derived from the tables, so neither hashed nor in an image.
     indexes {

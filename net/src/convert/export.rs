@@ -15,8 +15,8 @@ enums! {
 }
 
 impl From<ExportRule> for proto::ExportRule {
-    fn from(ExportRule { writable, squash, uid, gid, denied, history }: ExportRule) -> Self {
-        Self { writable, squash: squash.put(), uid, gid, denied: denied.bits(), history }
+    fn from(ExportRule { writable, squash, uid, gid, denied, history, audit }: ExportRule) -> Self {
+        Self { writable, squash: squash.put(), uid, gid, denied: denied.bits(), history, audit }
     }
 }
 
@@ -24,10 +24,10 @@ impl TryFrom<proto::ExportRule> for ExportRule {
     type Error = Malformed;
 
     fn try_from(rule: proto::ExportRule) -> Result<Self, Malformed> {
-        let proto::ExportRule { writable, squash, uid, gid, denied, history } = rule;
+        let proto::ExportRule { writable, squash, uid, gid, denied, history, audit } = rule;
         let denied = Operations::new(denied)
             .ok_or_else(|| Malformed::new("rule.denied", "has an unknown operation"))?;
-        Ok(Self { writable, squash: Field::take("rule.squash", squash)?, uid, gid, denied, history })
+        Ok(Self { writable, squash: Field::take("rule.squash", squash)?, uid, gid, denied, history, audit })
     }
 }
 

@@ -29,7 +29,8 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 /// The roles that serve calls.
-const LISTENERS: Roles = Roles::of(&[Role::Meta, Role::Chunk, Role::Console, Role::Gateway, Role::Region]);
+const LISTENERS: Roles =
+    Roles::of(&[Role::Meta, Role::Chunk, Role::Console, Role::Gateway, Role::Metalogger, Role::Region]);
 /// A channel measures its round trip at most this often, and only by calls that take no time to transfer.
 const ROUND_TRIP_INTERVAL: Duration = Duration::from_millis(100);
 const ROUND_TRIP_BYTES_MAX: usize = 64 << 10;
@@ -215,6 +216,9 @@ fn check_server(peer: &Claims, roles: Roles, server: Option<ServerId>) -> Result
     if !roles.admits(Some(peer)) {
         if roles == Roles::of(&[Role::Console]) {
             return Err(format!("not a console, but {principal}"));
+        }
+        if roles == Roles::of(&[Role::Metalogger]) {
+            return Err(format!("not a metalogger, but {principal}"));
         }
         if roles.contains(Role::Gateway) && !roles.contains(Role::Meta) {
             return Err(format!("not a gateway, but {principal}"));

@@ -224,9 +224,11 @@ impl<H: Handler> ServerConnection<H> {
                     callers: self.handler.callers(method),
                     high_priority: self.handler.is_high_priority(method),
                 };
-                dispatcher
-                    .on_frame(self.env.clock().now(), received, access, force_overload)
-                    .map_err(CloseReason::ProtocolError)
+                let action = dispatcher.on_frame(self.env.clock().now(), received, access, force_overload);
+                if let Some(denial) = dispatcher.take_denial() {
+                    self.handler.on_denied(denial.method, &denial.call, &denial.status);
+                }
+                action.map_err(CloseReason::ProtocolError)
             }
             Some(Err(NetError::Malformed { what })) => Err(CloseReason::ProtocolError(what)),
             Some(Ok(None) | Err(_)) | None => Err(CloseReason::Done),

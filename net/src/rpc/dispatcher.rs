@@ -41,6 +41,14 @@ pub(super) struct Dispatcher {
     one_way_next: u64,
     last_received: Instant,
     drain_until: Option<Instant>,
+    denial: Option<Box<Denial>>,
+}
+
+/// A call that was refused for its caller's role.
+pub(super) struct Denial {
+    pub(super) method: u32,
+    pub(super) call: Call,
+    pub(super) status: Status,
 }
 
 /// An admitted call. If it is aborted, its result is discarded.
@@ -79,6 +87,7 @@ impl Dispatcher {
             one_way_next: CALL_NUMBER_END,
             last_received: now,
             drain_until: None,
+            denial: None,
         }
     }
 
@@ -98,9 +107,12 @@ impl Dispatcher {
         match head.kind {
             Kind::Call if plant!("method-open-to-all", !is_allowed, false) => {
                 probe!("rpc call denied");
-                Ok(FrameAction::Send(refuse(head.number, &self.denial(callers))))
+                Ok(FrameAction::Send(refuse(head.number, self.deny(now, head.method, callers))))
             }
-            Kind::Notify if !is_allowed => Ok(FrameAction::Nothing),
+            Kind::Notify if !is_allowed => {
+                self.deny(now, head.method, callers);
+                Ok(FrameAction::Nothing)
+            }
             Kind::Call => {
                 let small = received.head.len() + received.body.len() <= HIGH_PRIORITY_BYTES_MAX;
                 let class =
@@ -127,9 +139,19 @@ impl Dispatcher {
         self.who.as_ref()
     }
 
-    fn denial(&self, callers: Roles) -> Status {
+    /// The denial of the last frame.
+    pub(super) fn take_denial(&mut self) -> Option<Box<Denial>> {
+        self.denial.take()
+    }
+
+    fn deny(&mut self, now: Instant, method: u32, callers: Roles) -> &Status {
         let who = self.who.as_ref().map_or("an anonymous caller".to_owned(), |who| who.principal.to_string());
-        Status::new(Code::Denied, format!("{who} may not do this; use a credential with the role {callers}"))
+        let message = format!("{who} may not do this; use a credential with the role {callers}");
+        let call = Call { peer: self.peer.clone(), who: self.who.clone(), deadline: now };
+        &self
+            .denial
+            .insert(Box::new(Denial { method, call, status: Status::new(Code::Denied, message) }))
+            .status
     }
 
     fn on_call(

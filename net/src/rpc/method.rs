@@ -19,7 +19,7 @@ use std::future::Future;
 use std::sync::LazyLock;
 
 /// A method of a service. Its number is assigned in the .proto file and never changes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, Debug)]
 pub struct Method {
     pub number: u32,
     /// `Service.Method`.
@@ -29,16 +29,29 @@ pub struct Method {
     pub callers: Roles,
     /// The roles of the servers to which a caller may send it.
     pub served_by: Roles,
+    /// Set if the audit log gets an operator's call.
+    pub noted: Option<Describe>,
 }
+
+/// Turns an encoded request into the text of its note. `None`: this request changes nothing.
+pub type Describe = fn(Bytes) -> Option<String>;
+
+impl PartialEq for Method {
+    fn eq(&self, other: &Self) -> bool {
+        self.number == other.number && self.name == other.name
+    }
+}
+
+impl Eq for Method {}
 
 impl Method {
     /// A method outside the .proto files, which every server may serve to every principal.
     pub const fn open(number: u32, name: &'static str, one_way: bool) -> Self {
-        Self { number, name, one_way, callers: Roles::AUTHENTICATED, served_by: Roles::SERVERS }
+        Self { number, name, one_way, callers: Roles::AUTHENTICATED, served_by: Roles::SERVERS, noted: None }
     }
 
     /// Finds a method of the .proto files.
-    pub(super) fn numbered(number: u32) -> Option<&'static Method> {
+    pub fn numbered(number: u32) -> Option<&'static Method> {
         static ALL: LazyLock<BTreeMap<u32, &Method>> =
             LazyLock::new(|| METHODS.concat().into_iter().map(|method| (method.number, method)).collect());
         ALL.get(&number).copied()
@@ -124,6 +137,9 @@ pub trait Handler: Clone + Send + Sync + 'static {
 
     /// Who may call the method. Other calls never reach [`Handler::handle`].
     fn callers(&self, method: u32) -> Roles;
+
+    /// Learns of a call that was refused for its caller's role. A pair of handlers does not pass this on.
+    fn on_denied(&self, _method: u32, _call: &Call, _status: &Status) {}
 
     fn handle(
         &self,

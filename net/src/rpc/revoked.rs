@@ -33,6 +33,10 @@ impl Revoked {
         self.contains_any([Some(caller), None])
     }
 
+    pub fn has_principal(&self, principal: &Principal) -> bool {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).contains(principal)
+    }
+
     pub(super) fn contains_any(&self, callers: [Option<&Claims>; 2]) -> bool {
         let set = self.0.read().unwrap_or_else(PoisonError::into_inner);
         let mut principals = callers.iter().flatten().map(|caller| &caller.principal);

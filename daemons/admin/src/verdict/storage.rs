@@ -280,12 +280,14 @@ pub(super) fn judge_backup(topic: &mut Topic, backup: &BackupReport) {
              then run `mooseng cluster confirm`".to_owned());
     }
     let age = human_duration(backup.age_ms);
+    // Restore points share the held slices, so their line has the sum.
+    let holding = |verb| if backup.points > 0 { String::new() } else { format!(" and {verb} {held}") };
     if backup.count > 1 {
         let oldest = human_duration(backup.oldest_age_ms);
-        topic.facts.push(format!("{} backups are {age} to {oldest} old and hold {held}", backup.count));
+        topic.facts.push(format!("{} backups are {age} to {oldest} old{}", backup.count, holding("hold")));
     } else if backup.index != 0 {
-        topic.facts.push(format!("the newest backup is {age} old and holds {held}"));
-    } else if backup.held_slices > 0 && !backup.running {
+        topic.facts.push(format!("the newest backup is {age} old{}", holding("holds")));
+    } else if backup.held_slices > 0 && !backup.running && backup.points == 0 {
         topic.facts.push(format!("freeing {held} that a backup held"));
     }
     if backup.running || backup.unfinished {
@@ -296,5 +298,9 @@ pub(super) fn judge_backup(topic: &mut Topic, backup: &BackupReport) {
         topic.warn(format!(
             "{slices} of backups cannot be read; take a new one with `mooseng backup FILE`, and release the others"
         ));
+    } else if backup.held_unreadable > 0 && backup.points > 0 {
+        topic
+            .facts
+            .push(format!("{} of restore points cannot be read", count(backup.held_unreadable, "slice")));
     }
 }

@@ -64,6 +64,12 @@ pub(super) fn space_remedy(report: &LeaderReport) -> String {
             count(backup.count.into(), "backup"),
             human_size(backup.held_bytes)
         )
+    } else if backup.points > 0 && backup.held_bytes > 0 {
+        format!(
+            "add space, or remove files: they keep their space, {} now, until a metalogger replaces the last restore \
+             point, or you run `mooseng set points.keep off`",
+            human_size(backup.held_bytes)
+        )
     } else if let Some(history) = report.history.filter(|history| history.snapshots > 0) {
         let held = human_size(history.snapshot_bytes);
         format!("add space, or remove files and snapshots, which hold {held}; see `mooseng snapshot ls`")

@@ -5,10 +5,11 @@ use super::status;
 use futures::FutureExt;
 use mooseng_core::env::{Address, Body, Received};
 use mooseng_core::id::GroupId;
-use mooseng_core::identity::Claims;
+use mooseng_core::identity::{Claims, Role};
 use mooseng_machine::RealEnv;
 use mooseng_net::proto::admin::{HealthReply, admin_methods};
 use mooseng_net::proto::cluster::{ClusterClient, StatusRequest};
+use mooseng_net::proto::metalogger::{ListMetaloggersRequest, MetaloggersClient};
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code, Method, decode_request};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
@@ -25,7 +26,7 @@ const HOPS_MAX: usize = 3;
 pub(super) struct Proxy {
     pub(super) client: Claims,
     local: Channel,
-    /// Cached channel to the last known leader.
+    /// Cached channel to the last known leader, or to a metalogger.
     leader: Arc<Mutex<Option<Channel>>>,
     env: RealEnv,
 }
@@ -55,6 +56,14 @@ impl Proxy {
     async fn forward(&self, method: &'static Method, request: Bytes) -> Result<Received, CallError> {
         let deadline = self.env.clock().now() + CALL_TIMEOUT;
         let mut channel = self.local.clone();
+        if method.served_by.contains(Role::Metalogger) && !method.served_by.contains(Role::Meta) {
+            let list = MetaloggersClient::new(channel)
+                .list_metaloggers(&ListMetaloggersRequest {}, deadline)
+                .await?;
+            let address = mooseng_net::metaloggers::addresses(&list).into_iter().next();
+            let absent = || CallError::Unreachable("no metalogger with a feed is known".to_owned());
+            channel = self.channel_to(&address.ok_or_else(absent)?);
+        }
         for _ in 0..HOPS_MAX {
             let reply = channel.call(method, request.clone(), Body::Empty, deadline).await;
             let Some(leader) = reply.as_ref().err().and_then(leader_of) else { return reply };

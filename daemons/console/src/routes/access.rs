@@ -162,7 +162,7 @@ async fn tokens(user: User) -> Result<Json<Vec<ListedToken>>> {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct NewToken {
-    /// `host`, `with-metadata`, `chunks-only`, `operator/NAME` or `reader/NAME`.
+    /// `host`, `with-metadata`, `chunks-only`, `operator/NAME`, `reader/NAME` or `auditor/NAME`.
     #[schema(example = "reader/anna")]
     admits: String,
 }
@@ -175,10 +175,13 @@ async fn create_token(user: User, Json(new): Json<NewToken>) -> Result<Json<Done
         ("host", _) => (Kind::Hosts(true), "node join"),
         ("with-metadata", _) => (Kind::MetadataHosts(MetadataHosts {}), "node join"),
         ("chunks-only", _) => (Kind::Hosts(false), "node join"),
-        (_, Ok(Role::Operator | Role::Reader)) => (Kind::Client(new.admits), "credential fetch"),
+        (_, Ok(Role::Operator | Role::Reader | Role::Auditor)) => {
+            (Kind::Client(new.admits), "credential fetch")
+        }
         _ => {
             return Err(ConsoleError::Invalid(
-                "admits: use host, with-metadata, chunks-only, operator/NAME or reader/NAME".to_owned(),
+                "admits: use host, with-metadata, chunks-only, operator/NAME, reader/NAME or auditor/NAME"
+                    .to_owned(),
             ));
         }
     };

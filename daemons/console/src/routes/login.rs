@@ -6,6 +6,7 @@ use crate::error::Result;
 use crate::sign_in::{User, redeem};
 use axum::Json;
 use axum::extract::State;
+use mooseng_core::identity::Role;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use utoipa::ToSchema;
@@ -28,6 +29,8 @@ struct Token {
 struct Identity {
     principal: String,
     operator: bool,
+    /// An auditor may only search the audit log.
+    auditor: bool,
     expires_ms: i64,
 }
 
@@ -42,7 +45,8 @@ async fn sign_in(State(console): State<Arc<Console>>, Json(link): Json<Token>) -
 async fn identity(user: User) -> Json<Identity> {
     Json(Identity {
         principal: user.sign_in.claims.principal.to_string(),
-        operator: user.is_operator(),
+        operator: user.role() == Role::Operator,
+        auditor: user.role() == Role::Auditor,
         expires_ms: user.sign_in.claims.validity.not_after.0 / 1_000_000,
     })
 }

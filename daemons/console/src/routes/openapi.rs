@@ -9,7 +9,7 @@ use utoipa_axum::routes;
 
 const ERRORS: [(&str, &str); 4] = [
     ("401", "The sign-in is missing, has ended or was revoked"),
-    ("403", "This needs an operator"),
+    ("403", "The user's role may not do this"),
     ("4XX", "The request is wrong; the line says what helps"),
     ("503", "The cluster or a database does not answer; a change may still take effect"),
 ];

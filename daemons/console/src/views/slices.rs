@@ -35,6 +35,9 @@ pub(crate) struct Slices {
     /// The time of the last complete backup.
     backup_ms: Option<i64>,
     backup_running: bool,
+    /// The restore points, as in `mooseng status --json`.
+    #[schema(value_type = Object)]
+    points: serde_json::Value,
     /// Null while a group does not answer.
     kept: Option<Kept>,
     /// An early purge of the trash, a missed schedule, or a sweep that is behind.
@@ -87,6 +90,7 @@ pub(crate) fn of(report: &LeaderReport) -> Slices {
         class_warnings: mooseng_admin::classes::warnings(report).into_iter().map(|(_, text)| text).collect(),
         backup_ms: backup.filter(|backup| backup.index != 0).map(|backup| backup.time / 1_000_000),
         backup_running: backup.is_some_and(|backup| backup.running),
+        points: mooseng_admin::metaloggers::points_json(report),
         kept: Kept::of(report),
         keys: report.keys.as_ref().map(mooseng_admin::keys::to_json),
         history_warnings: history::warnings(report).into_iter().map(|warning| warning.text).collect(),

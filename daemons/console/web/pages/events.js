@@ -1,9 +1,11 @@
-// State changes, and what users have done in the console. The newest page follows new events.
+// State changes, and what users have done in the console. The newest page follows new events. A second tab has the
+// audit log.
 
 import { resource } from "../api.js";
+import { auditLog } from "../audit.js";
 import { h } from "../dom.js";
 import { dateTime } from "../format.js";
-import { changed, parameter } from "../state.js";
+import { changed, link, parameter, state } from "../state.js";
 import { badge, card, choice, empty, filter, loaded, newestFirst, prose, table } from "../widgets.js";
 
 const LIMIT = 50;
@@ -23,7 +25,7 @@ function list(events) {
   ];
 }
 
-export default function events() {
+function clusterEvents() {
   const [show, text, before, from, to] = ["show", "q", "before", "from", "to"].map(parameter);
   const filters = { text, before, from, to, trouble: show === "trouble", limit: LIMIT };
   const found = resource(show === "audit" ? "audit" : "events", filters, before ? Infinity : 1);
@@ -33,4 +35,11 @@ export default function events() {
       h(".buttons", h("a.button", { href: changed({ before: before ? null : next }) }, before ? "Follow" : "Pause"))),
     card(from ? "In the chosen time" : "Newest first", !before && !from && badge("healthy", "following"), loaded(found, list)),
   ];
+}
+
+export default function events(tab) {
+  const isAudit = tab === "audit";
+  if (!state.user.operator) return isAudit ? empty("The audit log has file names, so it needs the sign-in of an operator or an auditor.") : clusterEvents();
+  const item = (text, path, isCurrent) => h("a", { href: link(path), "aria-current": isCurrent && "page" }, text);
+  return [h(".tabs", item("Cluster", "/events", !isAudit), item("Audit log", "/events/audit", isAudit)), isAudit ? auditLog() : clusterEvents()];
 }

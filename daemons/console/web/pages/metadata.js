@@ -1,4 +1,4 @@
-// The Raft groups with their leaders, lag and load, and the load of each slot.
+// The Raft groups with their leaders, lag and load, the metaloggers, and the load of each slot.
 
 import { moveLeader } from "../actions.js";
 import { resource } from "../api.js";
@@ -6,6 +6,7 @@ import { drawing, key } from "../charts.js";
 import { h } from "../dom.js";
 import { number, size } from "../format.js";
 import { chart, series } from "../history.js";
+import { metaloggers } from "../metaloggers.js";
 import { state } from "../state.js";
 import { action, actionColumn, badge, card, empty, loaded, notice, serverLink, table } from "../widgets.js";
 
@@ -39,6 +40,7 @@ export default function metadata() {
   return [
     reasons.length > 0 && h(".notices", reasons.slice(0, 5).map(({ level, text }) => notice(level.toLowerCase(), text))),
     card("Raft groups", null, groups.length ? table("groups", groups, columns(), ({ group }) => group) : empty("No metadata server answers.")),
+    metaloggers(),
     h(".columns",
       card("Load by slot", key("accent", "requests"), loaded(resource("slots", {}, 3), slots)),
       h(".stack", chart("Operations per second", series("meta")), chart("Latency", series("meta")))),

@@ -24,6 +24,7 @@ function reason({ level, topic, text }) {
   return notice(level.toLowerCase(), server ? text.replace(/server \d+/, serverName(source)) : text.replace(hint, ""),
     find && state.user.operator && button("Show files", "/files", { find }),
     text.includes("`mooseng snapshot ") && state.user.operator && button("Show snapshots", "/files", { show: "snapshots" }),
+    topic === "metalogger" && button("Show metaloggers", "/metadata"),
     server && button("Show server", `/servers/${source}`),
     server?.state === "lost" && action("Retire", () => retire(server)),
     isDown && server.maintenance_ms_left == null && action("Start maintenance", () => startMaintenance(server)));

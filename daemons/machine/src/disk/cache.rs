@@ -71,6 +71,7 @@ impl CacheLocation {
                 gate: Default::default(),
                 failures: SyncFailures::default(),
                 protected: Mutex::default(),
+                is_read_only: false,
             }));
         }
         Err(io::Error::other("in use by too many processes"))

@@ -48,6 +48,8 @@ pub struct RealDisk {
 struct Root {
     path: PathBuf,
     directory: File,
+    /// Another process may own the directory. Its files are opened only for reading.
+    is_read_only: bool,
     gate: Gate,
     failures: SyncFailures,
     /// The entries of the directory that were closed to other users.
@@ -90,13 +92,8 @@ impl RealDisk {
 
     /// Like [`Self::open`], but blocks for up to `lock_wait` while another process has the lock.
     pub(super) fn open_within(path: &Path, lock_wait: Duration) -> Result<Self, StartError> {
-        let refuse =
-            |what: String, remedy| StartError::Data { path: path.display().to_string(), what, remedy };
-        let directory = open_directory(path).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => refuse("does not exist".to_owned(), "create it, or choose another"),
-            io::ErrorKind::NotADirectory => refuse("is not a directory".to_owned(), "specify a directory"),
-            _ => refuse(error.to_string(), "give this user read and write access"),
-        })?;
+        let refuse = |what, remedy| unusable(path, what, remedy);
+        let directory = open_data_directory(path)?;
         lock_within(&directory, lock_wait).map_err(|error| match error {
             rustix::io::Errno::WOULDBLOCK => refuse(
                 "in use by another process".to_owned(),
@@ -107,16 +104,26 @@ impl RealDisk {
         sync_ancestors(path).map_err(|error| {
             refuse(format!("cannot sync the directories above it: {error}"), "check the disk")
         })?;
+        Ok(Self::on(path, directory, false))
+    }
+
+    /// Opens an existing directory without a lock, to read its files.
+    pub(super) fn open_for_reading(path: &Path) -> Result<Self, StartError> {
+        Ok(Self::on(path, open_data_directory(path)?, true))
+    }
+
+    fn on(path: &Path, directory: File, is_read_only: bool) -> Self {
         // After a lazy unmount, `path` leads to the file system below the disk.
         let pinned = descriptor_path(&directory);
         let root = Root {
             path: if pinned.is_dir() { pinned } else { path.to_owned() },
             directory,
+            is_read_only,
             gate: Gate::default(),
             failures: SyncFailures::default(),
             protected: Mutex::default(),
         };
-        Ok(Self { root: Some(Arc::new(root)), pool: ThreadPool::new(IO_THREADS_MAX) })
+        Self { root: Some(Arc::new(root)), pool: ThreadPool::new(IO_THREADS_MAX) }
     }
 
     /// A disk on which every operation fails.
@@ -151,6 +158,22 @@ impl RealDisk {
     }
 }
 
+fn unusable(path: &Path, what: String, remedy: &'static str) -> StartError {
+    StartError::Data { path: path.display().to_string(), what, remedy }
+}
+
+fn open_data_directory(path: &Path) -> Result<File, StartError> {
+    open_directory(path).map_err(|error| match error.kind() {
+        io::ErrorKind::NotFound => {
+            unusable(path, "does not exist".to_owned(), "create it, or choose another")
+        }
+        io::ErrorKind::NotADirectory => {
+            unusable(path, "is not a directory".to_owned(), "specify a directory")
+        }
+        _ => unusable(path, error.to_string(), "give this user read and write access"),
+    })
+}
+
 fn lock_within(directory: &File, wait: Duration) -> rustix::io::Result<()> {
     let started = Instant::now();
     loop {
@@ -172,7 +195,9 @@ impl Root {
     /// Closes an entry of the directory to other users at its first use: a copy from another disk may have any mode.
     /// The directory itself keeps its mode, because an operator may have named a wrong one, such as /var.
     fn protect(&self, name: &str) {
-        if !self.protected.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned()) {
+        if self.is_read_only
+            || !self.protected.lock().unwrap_or_else(PoisonError::into_inner).insert(name.to_owned())
+        {
             return;
         }
         let path = self.path.join(name);
@@ -277,7 +302,7 @@ impl Disk for RealDisk {
         let opening = self.run(path, move |root, path| {
             let full_path = root.full_path(path)?;
             let mut options = OpenOptions::new();
-            options.read(true).write(true).create_new(mode == OpenMode::New).mode(FILE_MODE);
+            options.read(true).write(!root.is_read_only).create_new(mode == OpenMode::New).mode(FILE_MODE);
             let file = options.open(full_path).map_err(|error| disk_error(path, &error))?;
             let inode = file.metadata().map_err(|error| disk_error(path, &error))?.ino();
             if mode == OpenMode::New {

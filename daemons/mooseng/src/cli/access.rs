@@ -31,7 +31,7 @@ enum AccessCommand {
         /// A directory of the cluster
         path: NsPath,
         /// ro (the default) or rw; squash=root (the default), all or none; uid=NUMBER and gid=NUMBER for squashed
-        /// users; history, for the trash and snapshots; deny=OPERATIONS, such as deny=unlink:rmdir
+        /// users; history, for the trash and snapshots; audit, to log opens; deny=OPERATIONS, such as deny=unlink:rmdir
         options: Vec<String>,
     },
     /// List the exports
@@ -92,6 +92,7 @@ fn parse_rule(options: &[String]) -> Result<ExportRule, String> {
         match option.split_once('=') {
             None if option == "ro" || option == "rw" => rule.writable = option == "rw",
             None if option == "history" => rule.history = true,
+            None if option == "audit" => rule.audit = true,
             Some(("squash", text)) => {
                 let squash = Squash::ALL.into_iter().find(|squash| squash.as_str() == text);
                 rule.squash =
@@ -104,7 +105,7 @@ fn parse_rule(options: &[String]) -> Result<ExportRule, String> {
             }
             _ => {
                 return Err(format!(
-                    "{option}: unknown option; use ro, rw, history, squash=, uid=, gid= or deny=A:B (with colons)"
+                    "{option}: unknown option; use ro, rw, history, audit, squash=, uid=, gid= or deny=A:B (with colons)"
                 ));
             }
         }
@@ -156,7 +157,7 @@ async fn grant(leader: &mut Leader, name: String, path: &NsPath, options: &[Stri
     ))
 }
 
-async fn list(leader: &mut Leader) -> Result<Vec<(Export, ExportStatus)>, CliError> {
+pub(super) async fn list(leader: &mut Leader) -> Result<Vec<(Export, ExportStatus)>, CliError> {
     let mut all = Vec::<(Export, ExportStatus)>::new();
     loop {
         let after = all.last().map(|(last, _)| last.principal.to_string()).unwrap_or_default();
@@ -214,6 +215,7 @@ fn export_json((export, status): &(Export, ExportStatus)) -> Value {
         "removed": status.removed,
         "writable": export.rule.writable,
         "history": export.rule.history,
+        "audit": export.rule.audit,
         "squash": export.rule.squash.as_str(),
         "uid": export.rule.uid,
         "gid": export.rule.gid,

@@ -79,7 +79,11 @@ fn trend(growth: f64) -> String {
 
 fn describe_kept(kept: &Kept) -> String {
     let [trash, snapshots] = [kept.trash_bytes, kept.snapshot_bytes].map(human_size);
-    format!("the trash holds {trash} and snapshots hold {snapshots}, without redundancy")
+    let line = format!("the trash holds {trash} and snapshots hold {snapshots}, without redundancy");
+    match kept.backup_bytes {
+        0 => line,
+        bytes => format!("{line}\nbackups and restore points hold {}, without redundancy", human_size(bytes)),
+    }
 }
 
 fn full_on(time: Option<i64>) -> String {

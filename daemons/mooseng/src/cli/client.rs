@@ -26,7 +26,7 @@ pub(super) static SECTION: Section = Section {
     ],
 };
 
-const ROLES: [Role; 2] = [Role::Operator, Role::Reader];
+pub(super) const ROLES: [Role; 3] = [Role::Operator, Role::Reader, Role::Auditor];
 const TIMEOUT_MIN: Duration = Duration::from_millis(1);
 
 #[derive(Clone)]

@@ -43,7 +43,7 @@ enum KeyCommand {
     },
     /// Destroy a version of a key, or all its versions
     ///
-    /// The command refuses while a file, the trash, a snapshot or a held backup needs one of them.
+    /// The command refuses while a file, the trash, a snapshot, a held backup or a restore point needs one of them.
     Destroy {
         /// The key
         name: KeyName,

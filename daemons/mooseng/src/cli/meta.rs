@@ -5,6 +5,7 @@ mod changes;
 mod classes;
 mod health;
 mod memory;
+mod metaloggers;
 mod regions;
 mod replaced;
 

@@ -5,6 +5,8 @@
 #![allow(clippy::disallowed_methods, reason = "the CLI uses real files, processes and environment variables")]
 
 mod access;
+mod archive;
+mod audit;
 mod backup;
 mod bench;
 mod ca;
@@ -36,6 +38,7 @@ mod manual;
 mod master_keys;
 mod members_file;
 mod meta;
+mod metalogger;
 mod mount;
 mod new_store;
 mod node;
@@ -65,6 +68,7 @@ mod upgrade;
 mod user;
 mod volume;
 mod wan;
+mod watch;
 
 use crate::settings::{RoleSettings, Section, SettingsError};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -75,7 +79,7 @@ use mount::{fstab, umount};
 use std::ffi::OsString;
 
 /// Every section that the configuration file may have.
-const SECTIONS: [&Section; 8] = [
+const SECTIONS: [&Section; 10] = [
     &host::SECTION,
     &meta::SECTION,
     &chunk::SECTION,
@@ -84,6 +88,8 @@ const SECTIONS: [&Section; 8] = [
     &up::SECTION,
     &console::SECTION,
     &gateway::SECTION,
+    &metalogger::SECTION,
+    &watch::SECTION,
 ];
 
 type Subcommand = (fn() -> Command, fn(&ArgMatches) -> Result<(), CliError>);
@@ -94,11 +100,13 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (meta::command, meta::run),
     (chunk::command, chunk::run),
     (gateway::command, gateway::run),
+    (metalogger::command, metalogger::run),
     (mount::command, mount::run),
     (status::command, status::run),
     (console::command, console::run),
     (top::command, top::run),
     (events::command, events::run),
+    (watch::command, watch::run),
     (trace::command, trace::run),
     (report::command, report::run),
     (capacity::command, capacity::run),
@@ -123,8 +131,10 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (session::command, session::run),
     (profile::command, profile::run),
     (access::command, access::run),
+    (audit::command, audit::run),
     (fsck::command, fsck::run),
     (backup::command, backup::run),
+    (archive::command, archive::run),
     (restore::command, restore::run),
     (upgrade::command, upgrade::run),
     (credential::command, credential::run),

@@ -1,5 +1,6 @@
-//! `mooseng restore`: starts new metadata groups from a backup, in an empty data directory.
+//! `mooseng restore`: starts new metadata groups from a backup or an archive, in an empty data directory.
 
+mod archived;
 mod credentials;
 mod node;
 pub(super) mod old_cluster;
@@ -24,13 +25,15 @@ one for its chunk servers: `mooseng node token --for NODE`, and there `mooseng n
 
 pub(super) fn command() -> Command {
     let command = Command::new("restore")
-        .about("Create a cluster's first metadata server from a backup, after all others are lost")
-        .after_help("All changes since the backup are lost, and all mounts must be mounted again.")
+        .about(
+            "Create a cluster's first metadata server from a backup or an archive, after all others are lost",
+        )
+        .after_help("All later changes are lost, and all mounts must be mounted again.")
         .arg(plan::flag(
             "force",
             "Restore even if a program listens at the address of an old metadata server",
         ));
-    meta::SECTION.flags(plan::with_options(command).mut_arg("file", |file| file.required(true)))
+    meta::SECTION.flags(archived::with_options(plan::with_options(command)))
 }
 
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
@@ -43,11 +46,14 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         return Err(settings.invalid("listen", "is a wildcard address", remedy).into());
     }
     let mut sources = Sources { cluster: config.cluster, ..Sources::default() };
-    plan::add_files(&mut sources, matches)?;
+    let point = archived::add_sources(&mut sources, matches, BootClock.wall())?;
     let cluster = sources.cluster.expect("clap requires a file");
     let voter = FirstVoter { identity: Identity { cluster, server: config.server }, address };
     let members = std::mem::take(&mut sources.members);
-    let new = plan::build(sources, matches, BootClock.wall())?;
+    let mut new = plan::build(sources, matches, BootClock.wall())?;
+    if let Some(point) = point {
+        point.access.revoke_again(&mut new.states[0], config.server, BootClock.wall());
+    }
     let root = &new.states[0];
     let missing = credentials::find_missing(root, config.server, credential::configured(&settings)?)?;
     let has_authority = missing.is_some();

@@ -7,6 +7,7 @@ use super::output::{escaped, human_size, print_line, table};
 use crate::settings::{ByteSize, FromText, Percent};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use mooseng_core::label::Label;
+use mooseng_core::schedule::PointSchedule;
 use mooseng_core::setting::{BACKUPS_HELD, Setting};
 use mooseng_net::proto::admin::{ClusterSetting, ListSettingsRequest, SetSettingRequest};
 use serde_json::Value;
@@ -20,7 +21,8 @@ Settings:
   scrub.rate       How fast each chunk server verifies its parts; overrides its --scrub-rate
   metadata.voters  How many metadata servers vote, 3 or 5; the others stand by
   backups.held     For how many backups the cluster keeps the data of removed and overwritten files
-  workers.label    Only hosts with a disk of this label compact and rewrite files, and so see their data";
+  workers.label    Only hosts with a disk of this label compact and rewrite files, and so see their data
+  points.keep      Which restore points of the metaloggers the cluster keeps the data of, such as 10m=6,1h=24, or `off`";
 
 pub(super) fn command() -> Command {
     let value = Arg::new("value").value_name("VALUE");
@@ -67,6 +69,10 @@ fn parse(setting: Setting, text: &str) -> Result<ClusterSetting, String> {
         let label = text.parse::<Label>().map_err(|error| format!("{name}: {error}"))?;
         return Ok(ClusterSetting { name, value: Some(label.to_raw()) });
     }
+    if setting == Setting::PointsKeep {
+        let schedule = text.parse::<PointSchedule>().map_err(|error| format!("{name}: {error}"))?;
+        return Ok(ClusterSetting { name, value: Some(schedule.to_raw()) });
+    }
     let (value, example) = if setting == Setting::RepairShare {
         (Percent::from_text(text).map(|Percent(number)| number), Percent::FORM)
     } else if matches!(setting, Setting::Voters | Setting::BackupsHeld) {
@@ -86,6 +92,9 @@ fn json_value(entry: &ClusterSetting) -> Value {
     if entry.name == Setting::WorkersLabel.name() {
         return entry.value.and_then(Label::from_raw).map(|label| label.to_string()).into();
     }
+    if entry.name == Setting::PointsKeep.name() {
+        return entry.value.and_then(PointSchedule::from_raw).map(|schedule| schedule.to_string()).into();
+    }
     entry.value.into()
 }
 
@@ -96,6 +105,9 @@ fn row(ClusterSetting { name, value }: ClusterSetting) -> [String; 2] {
         _ if name == Setting::WorkersLabel.name() => value
             .and_then(Label::from_raw)
             .map_or(format!("{DEFAULT} (all hosts)"), |label| label.to_string()),
+        _ if name == Setting::PointsKeep.name() => value
+            .and_then(PointSchedule::from_raw)
+            .map_or(format!("{DEFAULT} ({})", PointSchedule::default()), |schedule| schedule.to_string()),
         None if is_voters => format!("{DEFAULT} (3, or 5 from seven hosts on)"),
         None if is_backups => format!("{DEFAULT} ({BACKUPS_HELD})"),
         Some(count) if is_voters || is_backups => count.to_string(),

@@ -18,7 +18,20 @@ use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code, Method};
 use prost::Message;
 
 /// What each role may call, independently of the .proto files. `Service.` stands for all its methods.
-const RIGHTS: [(Role, &str); 7] = [
+const RIGHTS: [(Role, &str); 9] = [
+    (
+        Role::Metalogger,
+        "AuditChains. \
+         Metaloggers. Backup.OpenImage Backup.ReadImage Backup.LocateSlices Backup.EndBarrier Cluster.Status \
+         Backup.MarkPoint Backup.ChangePoint \
+         Hosts.Join Hosts.Renew Hosts.CheckAuthorities Consoles.ListConsoles",
+    ),
+    (
+        Role::Auditor,
+        "Audit. AuditChains.ListChain \
+         Feed. Metaloggers.ListMetaloggers Cluster.Status Hosts.Join Hosts.Renew Hosts.CheckAuthorities \
+         Consoles.ListConsoles Consoles.CreateSignIn",
+    ),
     (
         Role::Gateway,
         "Cluster.Status Cluster.ChunkServers Chunk.Put Chunk.Read Chunk.ReadMany Chunk.ReportBad \
@@ -30,7 +43,7 @@ const RIGHTS: [(Role, &str); 7] = [
         Role::Meta,
         "Raft. Chunk. Cluster.Status Cluster.ChunkServers Cluster.JoinReplica Admin.Health Hosts.Join Hosts.Renew \
          Hosts.WallClock Hosts.AnnounceAddress Process. Upgrade.AskRestart Hosts.CheckAuthorities Hosts.SaveMasterKey \
-         Groups. SlotMoves.Transfer Consoles.ListConsoles Volumes.DescribeRegion",
+         Groups. SlotMoves.Transfer Metaloggers.ListMetaloggers Consoles.ListConsoles Volumes.DescribeRegion",
     ),
     (
         Role::Chunk,
@@ -46,25 +59,29 @@ const RIGHTS: [(Role, &str); 7] = [
     ),
     (
         Role::Operator,
-        "Metadata. Views. Admin. Drain. Keys. Support. Layout. SlotMoves.MoveSlots SlotMoves.Balance \
+        "Audit. AuditChains.ListChain \
+         Feed. Metadata. Views. Admin. Drain. Keys. Support. Layout. SlotMoves.MoveSlots SlotMoves.Balance \
          Cluster.Status Cluster.ChunkServers Cluster.RemoveReplica Cluster.TransferLeader Chunk.Put \
          Chunk.Read Chunk.ReadMany Chunk.ReportBad Chunk.Status Chunk.Inventory Hosts.Join Hosts.Renew Hosts.AddDisk \
          Hosts.CheckAuthorities Hosts.RotateAuthority Hosts.RotationStatus Hosts.ListIdentities \
          Hosts.ListHosts Hosts.CreateToken Hosts.RevokeIdentity Hosts.RemoveHost Exports.GrantExport \
-         Exports.ListExports Exports.RevokeExport Backup. History. Upgrade.UpgradeStatus Upgrade.FinishUpgrade \
-         Consoles.ListConsoles Consoles.CertifyConsole Consoles.CreateSignIn Volumes.",
+         Exports.ListExports Exports.RevokeExport History. Upgrade.UpgradeStatus Upgrade.FinishUpgrade \
+         Backup.OpenImage Backup.ReadImage Backup.ChangeBackup Backup.EndBarrier Backup.LocateSlices \
+         Consoles.ListConsoles Consoles.CertifyConsole Consoles.CreateSignIn Volumes. Metaloggers.ListMetaloggers",
     ),
     (
         Role::Reader,
         "Cluster.Status Cluster.ChunkServers Admin.Health Admin.ListSessions Chunk.Status Hosts.Join Hosts.Renew \
          Hosts.AddDisk Hosts.ListHosts Hosts.CheckAuthorities Hosts.RotationStatus Upgrade.UpgradeStatus \
-         Admin.ListSettings Admin.ListClasses Consoles.ListConsoles Consoles.CreateSignIn Volumes.DescribeRegion",
+         Admin.ListSettings Admin.ListClasses Consoles.ListConsoles Consoles.CreateSignIn Volumes.DescribeRegion \
+         Metaloggers.ListMetaloggers",
     ),
     (
         Role::Console,
         "Cluster.Status Cluster.ChunkServers Admin.Health Admin.ListSessions Admin.ListSettings Chunk.Status \
          Hosts.Join Hosts.ListHosts Hosts.RotationStatus Upgrade.UpgradeStatus Consoles.ListConsoles \
-         Admin.ListClasses Consoles.AnnounceConsole Consoles.RedeemSignIn Volumes.DescribeRegion",
+         Admin.ListClasses Consoles.AnnounceConsole Consoles.RedeemSignIn Volumes.DescribeRegion \
+         Metaloggers.ListMetaloggers",
     ),
 ];
 

@@ -81,7 +81,8 @@ async fn reflection_lists_services(channel: Channel) {
     own.sort_unstable();
     assert_eq!(
         own.join(" "),
-        "Admin Cluster Consoles Drain Exports History Hosts Keys Layout Metadata SlotMoves Upgrade Views"
+        "Admin Audit AuditChains Cluster Consoles Drain Exports Feed History Hosts Keys Layout Metadata \
+         Metaloggers SlotMoves Upgrade Views"
     );
 }
 

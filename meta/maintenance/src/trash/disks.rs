@@ -64,6 +64,9 @@ pub struct DiskPressure {
     free: u64,
     freed_by: Instant,
     reclaimable: Option<u64>,
+    is_short: bool,
+    /// When restore points have last given way.
+    released_at: Option<Instant>,
 }
 
 impl DiskPressure {
@@ -81,13 +84,35 @@ impl DiskPressure {
         self.reclaimable
     }
 
+    /// Are the disks that a new slice needs 90 % full?
+    pub fn is_short(&self) -> bool {
+        self.is_short
+    }
+
+    /// How many of the oldest restore points must go now: half of them after each `delay`, and all if writers wait.
+    /// The last one stays.
+    pub fn points_to_release(&mut self, points: usize, delay: Duration, now: Instant) -> usize {
+        if !self.is_short || points < 2 {
+            return 0;
+        }
+        if self.demanded.is_some() {
+            return points - 1;
+        }
+        if self.released_at.is_some_and(|at| now < at + delay) {
+            return 0;
+        }
+        self.released_at = Some(now);
+        points / 2
+    }
+
     /// `servers` may take new parts, and a slice needs `parts` of them. Purged space is free after `delay`.
     pub fn update(&mut self, servers: &[ServerSpace], parts: usize, delay: Duration, now: Instant) {
         self.groups.retain(|_, (_, heard)| now < *heard + REPORT_AGE_MAX);
         self.demanded.take_if(|(_, last)| now >= *last + DEMAND_LIFETIME);
         let bytes = self.groups.values().fold(0, |sum, (trash, _)| trash.bytes.saturating_add(sum));
-        let wanted =
-            wanted_bytes(servers, if self.demanded.is_some() { servers.len() } else { parts }, bytes);
+        let parts = if self.demanded.is_some() { servers.len() } else { parts };
+        let wanted = wanted_bytes(servers, parts, bytes);
+        self.is_short = wanted_bytes(servers, parts, u64::MAX) > 0;
         // Under a limit of 0, a removal frees its space as if there were no trash. A trickle of them prolongs no wait.
         let is_off = self.owner_bytes_max == Some(0) && self.demanded.is_some();
         if bytes > 0 && !is_off && self.peak.is_none_or(|(peak, at)| bytes >= peak || now >= at + delay) {

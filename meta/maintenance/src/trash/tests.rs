@@ -50,6 +50,19 @@ fn limit(pressure: &mut DiskPressure, second: u64, bytes: u64, free: [i64; 3]) -
 }
 
 #[test]
+fn restore_points_give_way_by_halves_except_the_last() {
+    let pressure = &mut DiskPressure::default();
+    let mut released = |second, points, free| {
+        limit(pressure, second, 0, [free; 3]);
+        pressure.points_to_release(points, Duration::from_secs(10), at_second(second))
+    };
+    assert_eq!([released(0, 30, 1_000), released(1, 30, 900), released(2, 15, 900)], [0, 15, 0]);
+    assert_eq!([released(11, 15, 900), released(21, 1, 0)], [7, 0]);
+    pressure.demand(at_second(22));
+    assert_eq!(pressure.points_to_release(8, Duration::from_secs(10), at_second(22)), 7);
+}
+
+#[test]
 fn the_limit_waits_for_purged_space_and_spares_a_small_trash() {
     let pressure = &mut DiskPressure::default();
     assert_eq!(limit(pressure, 0, 5_000, [1_000; 3]), None);

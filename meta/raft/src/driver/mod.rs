@@ -21,6 +21,7 @@ mod peers;
 mod persisting;
 mod proposals;
 mod quiescing;
+mod readers;
 mod reads;
 pub mod snapshots;
 mod space;
@@ -41,6 +42,7 @@ use super::members::MEMBERS_MAX;
 use super::quiescence::SharedPresence;
 use super::recent_hashes::RecentHashes;
 use super::replica::{LeaderRefusal, Replica};
+use super::retention::{Progress, SharedRetention};
 use failing_disk::DiskDelays;
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
@@ -78,6 +80,7 @@ pub struct GroupInit<S> {
     pub uncertain: Option<UncertainTail>,
     pub presence: SharedPresence,
     pub conditions: SharedConditions,
+    pub retention: SharedRetention,
 }
 
 /// One replica with its state, journal and peers. A [`StateMachine`] owns it.
@@ -105,6 +108,9 @@ pub struct RaftGroup<M: StateMachine> {
     uncertain: Option<UncertainTail>,
     presence: SharedPresence,
     conditions: SharedConditions,
+    retention: SharedRetention,
+    /// What `retention` knows of this replica.
+    published: Option<Progress>,
     /// For how long this replica has led although large packets reach no majority.
     cut_off_for: Duration,
     activity: Activity,
@@ -144,6 +150,8 @@ impl<M: StateMachine> RaftGroup<M> {
             uncertain: init.uncertain,
             presence: init.presence,
             conditions: init.conditions,
+            retention: init.retention,
+            published: None,
             cut_off_for: Duration::ZERO,
             activity: Activity::Busy,
             ticks: 0,
@@ -294,12 +302,14 @@ impl<M: StateMachine> RaftGroup<M> {
         }
     }
 
-    fn loads(&self, in_flight: usize) -> [Load; 3] {
+    fn loads(&self, in_flight: usize) -> [Load; 4] {
         let requests_max = self.config.requests_max;
+        let retention = self.retention.lock();
         [
             ("queued requests", self.inbox.waiting(Lane::Request), requests_max),
             ("queued messages", self.inbox.waiting(Lane::Message), self.config.messages_max),
             ("changes in flight", in_flight, requests_max),
+            ("bytes retained for readers", retention.bytes() as usize, retention.bytes_max() as usize),
         ]
         .map(|(what, value, limit)| Load { what, value: value as u64, limit: limit as u64 })
     }

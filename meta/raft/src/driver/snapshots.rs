@@ -296,6 +296,7 @@ impl<M: StateMachine> RaftGroup<M> {
     /// Called when the journal record that points to the snapshot is durable.
     pub(super) fn checkpoint_durable(&mut self, index: u64, position: u64) {
         self.snapshots.taking = false;
+        self.retain_for_readers(index.saturating_sub(self.config.log_trailing_entries));
         self.replica.compacted(index, position, self.config.log_trailing_entries);
         self.release();
         if plant!("no-sweep-after-serving-a-snapshot", true, self.snapshots.served.is_none()) {

@@ -94,6 +94,7 @@ fn end<M: StateMachine>(mut machine: M) -> Members {
     let group = machine.group();
     group.inbox.close();
     group.presence.lock().remove(group.replica.group());
+    group.retention.lock().remove(group.replica.group());
     let members = group.replica.members().clone();
     let env = group.env.clone();
     let bytes = group.snapshots.state_bytes();
@@ -240,6 +241,7 @@ fn input<M: StateMachine>(machine: &mut M, input: Input<M::State, M::Request>) {
         Input::Copy { reply } => {
             drop(reply.send(Ok(Box::new((view(machine), machine.group().state.clone())))))
         }
+        Input::ReadLog { after, bytes_max, reply } => drop(reply.send(Ok(group.read_log(after, bytes_max)))),
         Input::Announced { server, address } => group.on_announcement(server, address),
         Input::Serving { index } => group.snapshots.serving(index, now),
         Input::SnapshotDamaged { index } => group.snapshots.mark_damaged(index),
@@ -283,6 +285,7 @@ async fn pump<M: StateMachine>(machine: &mut M) {
             break;
         }
     }
+    machine.group().publish_progress();
     machine.group().report_unreachable();
     machine.group().snapshot_if_due();
 }

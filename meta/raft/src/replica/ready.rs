@@ -158,6 +158,16 @@ impl Replica {
         self.node.advance_apply_to(last);
     }
 
+    /// The applied entries after `index` that the log still has, as they were applied.
+    pub fn applied_entries(&self, index: u64) -> impl Iterator<Item = CommittedEntry> {
+        let applied = self.node.store().after(index).take_while(move |entry| entry.index <= self.applied);
+        applied.map(|entry| {
+            let is_command = entry.get_entry_type() == EntryType::EntryNormal;
+            let data = if is_command { entry.data.clone() } else { Bytes::new() };
+            CommittedEntry { index: entry.index, term: entry.term, context: entry.context.clone(), data }
+        })
+    }
+
     /// Dry-runs a membership change, because raft-rs cannot undo one. `None` if it is invalid.
     pub(super) fn members_after(&self, change: &ConfChangeV2, newcomers: &[Newcomer]) -> Option<Members> {
         self.members.after(&dry_run(&mut self.node.raft.prs().clone(), change)?, newcomers)

@@ -1,5 +1,6 @@
 //! Calls the `Backup` service of whichever metadata server leads.
 
+use super::barrier::Paused;
 use bytes::Bytes;
 use futures::future::{Either, join_all, select};
 use mooseng_core::env::{Address, Env, sleep};
@@ -162,15 +163,18 @@ impl LeaderClient {
     /// Pauses a group, and opens its image under the number of `first`.
     pub(super) async fn begin_cut(
         &self,
-        (group, server): &(GroupId, Address),
+        group: GroupId,
+        server: Address,
         first: &ImageDownload,
-    ) -> Result<ImageDownload, BackupError> {
-        let (hold, group) = (first.info.held, put_group(*group));
+    ) -> Result<Paused<ImageDownload>, BackupError> {
+        let (hold, group) = (first.info.held, put_group(group));
         let barrier = Some(BarrierRequest { backup: hold.then_some(first.info.index) });
         let request = OpenImageRequest { hold, group, image: first.next.image, barrier };
-        let client = self.client(server);
+        let client = self.client(&server);
         let reply = self.call_in_barrier(|deadline| client.open_image(&request, deadline)).await;
-        Ok(ImageDownload::new(server.clone(), group, reply.map_err(|error| failed(server, &error))?))
+        let image =
+            ImageDownload::new(server.clone(), group, reply.map_err(|error| failed(&server, &error))?);
+        Ok((image.share.clone(), image))
     }
 
     pub(super) async fn end_barrier(
@@ -185,7 +189,7 @@ impl LeaderClient {
 
     /// The calls for all groups arrive at once, so a busy server may admit only some. After any other error, a retry
     /// would come too late.
-    async fn call_in_barrier<T, F>(&self, call: impl Fn(Instant) -> F) -> Result<T, CallError>
+    pub(super) async fn call_in_barrier<T, F>(&self, call: impl Fn(Instant) -> F) -> Result<T, CallError>
     where
         F: Future<Output = Result<T, CallError>>,
     {
@@ -199,7 +203,7 @@ impl LeaderClient {
         call(deadline).await
     }
 
-    fn client(&self, server: &Address) -> BackupClient {
+    pub(super) fn client(&self, server: &Address) -> BackupClient {
         BackupClient::new(self.channels.to(server))
     }
 
@@ -259,7 +263,10 @@ impl LeaderClient {
     }
 
     /// Tries one server after another until the timeout.
-    async fn call<T, F>(&mut self, call: impl Fn(BackupClient, Instant) -> F) -> Result<T, BackupError>
+    pub(super) async fn call<T, F>(
+        &mut self,
+        call: impl Fn(BackupClient, Instant) -> F,
+    ) -> Result<T, BackupError>
     where
         F: Future<Output = Result<T, CallError>>,
     {

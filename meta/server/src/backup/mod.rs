@@ -9,6 +9,8 @@ pub(crate) mod images;
 mod leader;
 pub(crate) mod new_generation;
 pub(crate) mod next_journal;
+mod point_calls;
+pub mod points;
 pub(crate) mod replaced;
 pub(crate) mod revocations;
 pub(crate) mod service;
@@ -125,6 +127,8 @@ pub(crate) async fn open_images(
                         .map(|image| image.info.terms.first().copied().unwrap_or(0))
                         .collect(),
                     time: images[0].info.time,
+                    groups: images.iter().map(|image| image.next.group).collect(),
+                    indexes: images.iter().map(|image| image.info.index).collect(),
                     ..first.info
                 };
                 return Ok((info, images));

@@ -31,14 +31,22 @@ pub struct Sources {
 impl Sources {
     /// Adds the contents of a file, or of a data directory.
     pub fn add(&mut self, source: &str, info: &ImageInfo, states: Vec<State>) -> Result<(), MetaServerError> {
-        let cluster = ClusterId(info.cluster);
-        if *self.cluster.get_or_insert(cluster) != cluster {
+        let backup = (info.survivor == 0).then_some((info.index, WallTime(info.time)));
+        let copies = states.into_iter().zip(&info.terms);
+        let copies =
+            copies.map(|(state, &term)| GroupCopy { state, term, backup, source: source.to_owned() });
+        let members = info.members.iter().cloned().collect();
+        self.join(source, Self { cluster: Some(ClusterId(info.cluster)), members, copies: copies.collect() })
+    }
+
+    pub fn join(&mut self, source: &str, other: Self) -> Result<(), MetaServerError> {
+        if let Some(cluster) = other.cluster
+            && *self.cluster.get_or_insert(cluster) != cluster
+        {
             return Err(MetaServerError(format!("{source}: is of {cluster}; use a backup of this cluster")));
         }
-        self.members.extend(info.members.iter().cloned());
-        let backup = (info.survivor == 0).then_some((info.index, WallTime(info.time)));
-        for (state, &term) in states.into_iter().zip(&info.terms) {
-            let copy = GroupCopy { state, term, backup, source: source.to_owned() };
+        self.members.extend(other.members);
+        for copy in other.copies {
             if !self.copies.iter().any(|other| other.supersedes(&copy)) {
                 self.copies.retain(|other| !copy.supersedes(other));
                 self.copies.push(copy);

@@ -1,13 +1,16 @@
 //! The `Backup` service: images of the state, and the steps of a backup.
 
 use super::images::{ImageReader, REPLACE_AFTER, SharedImage};
+use super::point_calls;
 use crate::MetaServer;
 use crate::chunk_servers::addresses;
 use crate::fsck::SLICES_MAX;
 use mooseng_core::env::Body;
 use mooseng_core::id::GroupId;
+use mooseng_core::identity::Role;
 use mooseng_core::random::Rng;
 use mooseng_core::time::WallTime;
+use mooseng_meta_maintenance::trash::DiskPressure;
 use mooseng_meta_raft::stream::CHUNK_BYTES;
 use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_state::command::{BackupCommand, CommandKind, GroupCommand, Reply};
@@ -15,8 +18,9 @@ use mooseng_meta_state::{Field, State};
 use mooseng_net::convert;
 use mooseng_net::proto::backup::{
     Backup, BackupReport, BackupStep, BarrierRequest, ChangeBackupReply, ChangeBackupRequest,
-    EndBarrierRequest, GroupShare, ImageInfo, LocateSlicesReply, LocateSlicesRequest, OpenImageReply,
-    OpenImageRequest, ReadImageReply, ReadImageRequest, ServerAddress,
+    ChangePointReply, ChangePointRequest, EndBarrierRequest, GroupShare, ImageInfo, LocateSlicesReply,
+    LocateSlicesRequest, MarkPointRequest, OpenImageReply, OpenImageRequest, PointMark, ReadImageReply,
+    ReadImageRequest, ServerAddress,
 };
 use mooseng_net::rpc::{Call, Code, Status};
 use std::collections::BTreeSet;
@@ -39,11 +43,12 @@ impl MetaServer {
     }
 }
 
-pub(crate) fn report(state: &State, now: WallTime) -> BackupReport {
+pub(crate) fn report(state: &State, disks: &DiskPressure, now: WallTime) -> BackupReport {
     let backups = Vec::from_iter(state.confirmed_backups());
     let age_ms =
         |backup: &(u64, WallTime)| u64::try_from(now.0.saturating_sub(backup.1.0) / 1_000_000).unwrap_or(0);
     let (index, time) = backups.last().copied().unwrap_or_default();
+    let points = Vec::from_iter(state.points().map(|(number, point)| (number, point.time)));
     BackupReport {
         index,
         time: time.0,
@@ -56,6 +61,11 @@ pub(crate) fn report(state: &State, now: WallTime) -> BackupReport {
         held_bytes: state.usage().held,
         held_unreadable: 0,
         unfinished: state.has_unfinished_backup(),
+        points: points.len() as u32,
+        point_age_ms: points.last().map_or(0, age_ms),
+        oldest_point_age_ms: points.first().map_or(0, age_ms),
+        point_period_ms: point_calls::period_ms(state),
+        points_short_of_space: disks.is_short() && !points.is_empty(),
     }
 }
 
@@ -74,7 +84,7 @@ async fn begin(root: &FileServiceHandle) -> Result<u64, Status> {
 }
 
 /// Pauses a group, and returns its state.
-async fn barrier(handle: &FileServiceHandle, backup: Option<u64>) -> Result<State, Status> {
+pub(super) async fn barrier(handle: &FileServiceHandle, backup: Option<u64>) -> Result<State, Status> {
     handle.propose(CommandKind::Groups(GroupCommand::Barrier { backup })).await?;
     let (_, state) = handle.copy().await?;
     if backup.is_some_and(|backup| !state.is_held_by(backup)) {
@@ -83,7 +93,7 @@ async fn barrier(handle: &FileServiceHandle, backup: Option<u64>) -> Result<Stat
     Ok(state)
 }
 
-fn share(state: &State) -> GroupShare {
+pub(super) fn share(state: &State) -> GroupShare {
     let others =
         (state.group() == GroupId::ROOT).then(|| state.ready_groups().skip(1).map(|group| group.0).collect());
     let counted =
@@ -97,7 +107,11 @@ fn share(state: &State) -> GroupShare {
 }
 
 impl Backup for BackupService {
-    async fn open_image(&self, _: Call, request: OpenImageRequest) -> Result<OpenImageReply, Status> {
+    async fn open_image(&self, call: Call, request: OpenImageRequest) -> Result<OpenImageReply, Status> {
+        let holds = request.hold || request.barrier.is_some_and(|barrier| barrier.backup.is_some());
+        if holds && call.who.is_some_and(|who| who.principal.role() == Role::Metalogger) {
+            return Err(Status::new(Code::Denied, "hold: only an operator's backup holds its data"));
+        }
         let MetaServer { env, config, identity, .. } = &*self.server;
         let (group, _) = self.server.named_group(request.group)?;
         let (handle, view, state) = self.server.confirmed(group).await?;
@@ -128,6 +142,8 @@ impl Backup for BackupService {
             terms: vec![view.answer.term],
             survivor: 0,
             unconfirmed: !state.may_delete_parts(),
+            groups: Vec::new(),
+            indexes: Vec::new(),
         };
         let now = env.clock().now();
         let image = match request.image {
@@ -184,12 +200,20 @@ impl Backup for BackupService {
             BackupStep::Abort => BackupCommand::Abort { index },
             BackupStep::Release => BackupCommand::Release { index: (index != 0).then_some(index) },
             BackupStep::ConfirmGeneration => BackupCommand::ConfirmGeneration { generation: index },
-            BackupStep::Unspecified | BackupStep::Begin | BackupStep::Free => {
+            BackupStep::Unspecified | BackupStep::Begin | BackupStep::Free | BackupStep::Point => {
                 return Err(Status::new(Code::Invalid, "step: must be confirm, complete, abort or release"));
             }
         };
         let (reply, _) = self.server.group()?.propose(CommandKind::Backup(command)).await?;
         Ok(ChangeBackupReply { done: reply == Reply::Done })
+    }
+
+    async fn mark_point(&self, _: Call, request: MarkPointRequest) -> Result<PointMark, Status> {
+        self.server.mark_point(request).await
+    }
+
+    async fn change_point(&self, _: Call, request: ChangePointRequest) -> Result<ChangePointReply, Status> {
+        self.server.change_point(request).await
     }
 
     async fn locate_slices(

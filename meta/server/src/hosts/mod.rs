@@ -54,7 +54,7 @@ fn invalid(error: IdentityError) -> Status {
 }
 
 impl MetaServer {
-    async fn commit_hosts(&self, command: HostCommand) -> Result<ServerId, Status> {
+    pub(crate) async fn commit_hosts(&self, command: HostCommand) -> Result<ServerId, Status> {
         match self.group()?.propose(CommandKind::Hosts(command)).await? {
             (Reply::Hosts(result), _) => Ok(result?),
             (other, _) => Err(Status::new(Code::Internal, format!("unexpected reply {other:?}"))),

@@ -1,9 +1,11 @@
-//! The leader's work for backups: aborts one that was abandoned, and ends the holds of those that are over.
+//! The leader's work for backups and restore points: aborts one that was abandoned, and ends the holds of those that are over.
 
 use super::MaintenanceRound;
+use super::trash::DELAY_ROUNDS;
 use mooseng_core::event::Event;
 use mooseng_core::probe;
 use mooseng_core::time::Instant;
+use mooseng_meta_state::backup::points::PointCommand;
 use mooseng_meta_state::command::{BackupCommand, CommandKind, GroupCommand};
 
 impl MaintenanceRound<'_> {
@@ -18,6 +20,25 @@ impl MaintenanceRound<'_> {
         if is_due && self.handle.propose(CommandKind::Backup(BackupCommand::Abort { index })).await.is_ok() {
             probe!("an abandoned backup is aborted");
             self.server.env.note(Event::Note(format!("aborted the unfinished backup of log index {index}")));
+        }
+    }
+
+    /// Aborts an abandoned restore point, and releases the oldest ones if the disks are nearly full.
+    pub(super) async fn release_points(&self) {
+        let propose = |step| self.handle.propose(CommandKind::Backup(BackupCommand::Point(step)));
+        if let Some(number) = self.state.abandoned_point(self.server.env.clock().wall()) {
+            let _ = propose(PointCommand::Abort { number }).await;
+        }
+        let config = &self.server.config.maintenance;
+        let delay = config.grace + DELAY_ROUNDS * config.pause;
+        let points = Vec::from_iter(self.state.points().map(|(number, _)| number));
+        let count = self
+            .tables
+            .with_registry(|registry| registry.trash.points_to_release(points.len(), delay, self.now()));
+        if count > 0 && propose(PointCommand::Release { before: points[count] }).await.is_ok() {
+            let line =
+                format!("the disks are nearly full, so the oldest restore points ({count}) are released");
+            self.server.env.note(Event::Info(line));
         }
     }
 

@@ -172,6 +172,7 @@ pub(super) async fn run(server: Arc<MetaServer>, group: GroupId) {
         if group == GroupId::ROOT {
             round.count_down().await;
             round.end_abandoned_seals().await;
+            round.release_points().await;
             round.end_backups().await;
         }
         round.abort_abandoned_backup(unattended).await;

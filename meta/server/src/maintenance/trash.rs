@@ -18,7 +18,7 @@ use std::time::Duration;
 /// Upper bound on an item's share of a log entry.
 const ITEM_BYTES_MAX: usize = 64;
 /// A purge, the deletion of its parts and the reports of both take this many rounds, besides the grace period.
-const DELAY_ROUNDS: u32 = 10;
+pub(super) const DELAY_ROUNDS: u32 = 10;
 /// A group's reports reach a new leader within this time.
 const FIRST_REPORTS_WITHIN: Duration = Duration::from_secs(2);
 

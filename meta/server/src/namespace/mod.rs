@@ -71,6 +71,9 @@ impl MetadataService {
         let send = |request| read_at(group.clone(), session, request, requester.clone());
         let asked = request.inode_in_volume();
         let (reply, attach_term) = self.server.until_decided(requester.as_deref(), request, send).await?;
+        if let ReadReply::Outcome(outcome, ..) = &reply {
+            self.server.note_request(call, requester.as_deref(), outcome);
+        }
         self.server.await_safe_read(&group, asked, &reply, call.deadline).await?;
         Ok((reply, attach_term))
     }
@@ -202,6 +205,10 @@ impl Metadata for MetadataService {
         if let Some(requester) = &requester {
             self.admit(&call, requester).await?;
             nonce = requester.own_nonce(nonce);
+        } else if call.claims()?.principal.role() == mooseng_core::identity::Role::Operator {
+            // The audit log names the operator.
+            let operator = mooseng_core::capability::PrincipalId::of(&call.claims()?.principal);
+            nonce = mooseng_meta_state::exports::owned_nonce(operator, nonce);
         }
         if request.predecessor != 0 && self.is_restored_since(SessionId(request.predecessor)).await? {
             return Ok(OpenSessionReply { restored: true, ..OpenSessionReply::default() });
@@ -209,6 +216,7 @@ impl Metadata for MetadataService {
         let kind = CommandKind::OpenSession { nonce, caches: request.caches };
         match self.server.group()?.propose(kind).await? {
             (Reply::Session { session }, index) => {
+                self.server.note_session(&call, session);
                 self.describe(session, call, request.client);
                 let lifetime_ms = milliseconds(self.server.config.files.session_lifetime);
                 let export = requester.and_then(|requester| requester.export()).as_ref().map(Into::into);
@@ -315,6 +323,9 @@ impl Metadata for MetadataService {
         };
         if done.reply == Reply::UnknownSession {
             return Err(self.server.refuse_session(session).await);
+        }
+        if let Reply::Outcome { outcome, .. } = &done.reply {
+            self.server.note_request(&call, requester.as_deref(), outcome);
         }
         let has_lost_locks = matches!(done.reply, Reply::Outcome { outcome: Err(Refusal::LocksLost), .. });
         let mut reply = mutate_reply(done, requester.as_deref())?;

@@ -263,6 +263,7 @@ fn new_service(
         segment_bytes: server.config.journal.segment_bytes,
         presence: server.presence.clone(),
         conditions: server.conditions.clone(),
+        retention: server.retention.clone(),
         uncertain,
     };
     FileStateMachine::new(

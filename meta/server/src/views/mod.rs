@@ -194,6 +194,7 @@ impl Views for ViewsService {
             Box::pin(server.refuse_erased(group, *file, map_offset.unwrap_or(0))).await?;
         }
         let mut answer = answer.map_err(|separation| server.demand_separation(group, separation))?;
+        server.note_request(&call, source.requester, &answer.outcome);
         if let (Some(offset), Ok(map)) = (map_offset, &mut answer.outcome) {
             Box::pin(server.complete_map(offset, map)).await?;
         }

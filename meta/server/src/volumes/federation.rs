@@ -60,7 +60,7 @@ fn may_request(caller: &Principal, request: &FederationRequest) -> bool {
                 | SetRate { .. }
                 | TakeOver
         ),
-        FederationRequest::Get | FederationRequest::CheckOperator(_) => true,
+        FederationRequest::Get | FederationRequest::CheckOperator { .. } => true,
         FederationRequest::CheckNoSnapshot(_) => false,
     }
 }
@@ -112,7 +112,7 @@ impl MetaServer {
                 return Ok(FederationReply::Failed(VolumeError::Refused(HAS_SNAPSHOTS.to_owned())));
             }
             FederationRequest::Get | FederationRequest::CheckNoSnapshot(_) => None,
-            FederationRequest::CheckOperator(name) => {
+            FederationRequest::CheckOperator { name, .. } => {
                 if state.revoked().any(|one| one.role() == Role::Operator && one.name() == name) {
                     return Ok(FederationReply::Failed(VolumeError::Refused(REMOVED.to_owned())));
                 }

@@ -52,6 +52,9 @@ impl FileStateMachine {
         if requester.is_undecided() {
             return Some(Err(Denied::Overloaded));
         }
+        if op.inodes()[0] != Some(unused_inode(op)) {
+            requester.set_note(checked.err().and_then(|_| gate.note_of_change(session, caller, op)));
+        }
         match checked.err()? {
             // These depend on the state, so another attempt may have passed. Then the log must decide: whichever
             // attempt is applied first gives the reply to both.
@@ -89,6 +92,7 @@ impl FileStateMachine {
         };
         let Some(gate) = gate else { return Some(ReadReply::UnknownSession) };
         let checked = gate.read(read.session, &mut read.request);
+        requester.set_note(gate.note_of_read(read.session, &read.request, checked));
         if let (Ok(()), ReadRequest::Query { query: Query::Map { inode, offset, length }, .. }) =
             (checked, &mut read.request)
         {

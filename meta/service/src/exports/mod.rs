@@ -5,6 +5,7 @@
 
 mod confinement;
 mod gate;
+mod notes;
 mod operations;
 mod requester;
 mod trash_tag;

@@ -12,6 +12,7 @@ use mooseng_meta_state::Nonce;
 use mooseng_meta_state::exports::AccessKeys;
 use mooseng_meta_state::exports::reach::{Reached, Undecided};
 use mooseng_meta_state::exports::residence::MoveTime;
+use mooseng_net::proto::audit::AuditNote;
 use mooseng_net::proto::exports::{Capability, Proofs};
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -28,6 +29,8 @@ pub struct Requester {
     pub(super) tags: BTreeMap<Tagged, u64>,
     admitted: Mutex<Admitted>,
     verdicts: Mutex<Verdicts>,
+    /// What the audit log gets for this request, without its outcome.
+    note: Mutex<Option<Box<AuditNote>>>,
 }
 
 /// What the server knows of directories in other groups: from its cache, and from climbs for this request.
@@ -67,6 +70,7 @@ impl Requester {
             tags: proofs.into_iter().flat_map(Proofs::tags).collect(),
             admitted: Mutex::default(),
             verdicts: Mutex::default(),
+            note: Mutex::default(),
         })
     }
 
@@ -122,6 +126,15 @@ impl Requester {
 
     pub(crate) fn take_out_of_reach(&self) -> Vec<InodeId> {
         self.admitted().out_of_reach.take().unwrap_or_default()
+    }
+
+    pub(super) fn set_note(&self, note: Option<AuditNote>) {
+        *self.note.lock().unwrap_or_else(PoisonError::into_inner) = note.map(Box::new);
+    }
+
+    /// The note of the last check by a gate.
+    pub fn take_note(&self) -> Option<Box<AuditNote>> {
+        self.note.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
     pub fn export(&self) -> Option<Export> {

@@ -9,7 +9,7 @@ use super::{Gate, Requester, operations};
 use mooseng_core::capability::Tagged;
 use mooseng_core::export::{Export, ExportRule};
 use mooseng_core::history::{Snapshot, View};
-use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::id::{IdKind, InodeId, SessionId};
 use mooseng_core::namespace::{Access, Answer, Attr, Caller, FileExtent, Outcome, Query, Refusal};
 use mooseng_core::time::WallTime;
 use mooseng_core::{plant, probe};
@@ -80,10 +80,13 @@ impl ViewAnswer {
 impl ViewQuery {
     /// Without a gate, the caller has an operator's credential.
     pub fn answer(mut self, state: &State, gate: Option<&Gate<'_>>) -> Result<ViewAnswer, Separation> {
-        if let Some(gate) = gate
-            && let Err(refusal) = gate.admit_view(&mut self)
-        {
-            return Ok(ViewAnswer::of(Err(refusal)));
+        if let Some(gate) = gate {
+            let refusal = gate.admit_view(&mut self).err();
+            let note = refusal.and_then(|_| gate.note_of_query(SessionId(0), &self.caller, &self.query));
+            gate.requester.set_note(note);
+            if let Some(refusal) = refusal {
+                return Ok(ViewAnswer::of(Err(refusal)));
+            }
         }
         let gate = gate.filter(|gate| !gate.export.is_some_and(Export::shows_everything));
         let inode = self.query.inode();

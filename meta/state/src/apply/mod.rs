@@ -131,6 +131,7 @@ fn dispatch(state: &mut State, (index, term): (u64, u64), command: &Command) -> 
         }
         CommandKind::ServerMode { server, change } => set_mode::change(state, *server, *change),
         CommandKind::SetSetting { setting, value } => state.apply_setting(*setting, *value),
+        CommandKind::Chain(report) => state.apply_chain(command.time, report),
         CommandKind::Classes(step) => state.apply_classes(step),
         CommandKind::Rebalance(change) => state.apply_rebalance(*change),
         CommandKind::ForgetSlices { slices } => maintenance::forget(state, slices),
@@ -177,6 +178,10 @@ pub fn request_has_to_wait(
 pub fn execute(state: &mut State, ctx: &ApplyContext<'_>, op: &Op) -> Outcome {
     trash::refuse_hidden(state, op)?;
     flags::check_data_change(state, op)?;
+    run_rule(state, ctx, op).inspect(|_| state.report_op(ctx, op))
+}
+
+fn run_rule(state: &mut State, ctx: &ApplyContext<'_>, op: &Op) -> Outcome {
     match op {
         Op::Mkdir { .. }
         | Op::Create { .. }

@@ -1,5 +1,8 @@
 //! The commands of backups, and their encoding. The parent module applies them.
 
+use super::points::PointCommand;
+use crate::Field;
+use bytes::Bytes;
 use mooseng_core::id::SliceId;
 use mooseng_net::convert::{Malformed, slice};
 use mooseng_net::proto::backup::{self as proto, BackupStep};
@@ -32,6 +35,7 @@ pub enum BackupCommand {
     Free {
         slices: Vec<SliceId>,
     },
+    Point(PointCommand),
 }
 
 impl From<&BackupCommand> for proto::BackupCommand {
@@ -46,8 +50,12 @@ impl From<&BackupCommand> for proto::BackupCommand {
                 (BackupStep::ConfirmGeneration, *generation, &[][..])
             }
             BackupCommand::Free { slices } => (BackupStep::Free, 0, &slices[..]),
+            BackupCommand::Point(step) => {
+                return Self { step: BackupStep::Point as i32, point: step.to_bytes(), ..Self::default() };
+            }
         };
-        Self { step: step as i32, index, slices: slices.iter().map(|slice| slice.raw()).collect() }
+        let slices = slices.iter().map(|slice| slice.raw()).collect();
+        Self { step: step as i32, index, slices, point: Bytes::new() }
     }
 }
 
@@ -66,6 +74,12 @@ impl TryFrom<proto::BackupCommand> for BackupCommand {
             BackupStep::Free => {
                 let slices = command.slices.into_iter().map(|raw| slice("backup.slices", raw));
                 Self::Free { slices: slices.collect::<Result<_, _>>()? }
+            }
+            BackupStep::Point => {
+                let step = PointCommand::from_bytes(&command.point);
+                Self::Point(
+                    step.map_err(|_| Malformed::new("backup.point", "is no step of a restore point"))?,
+                )
             }
             BackupStep::Unspecified => return Err(Malformed::new("backup.step", "missing or unknown")),
         })

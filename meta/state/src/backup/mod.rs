@@ -10,10 +10,11 @@
 //! I. Such a slice is *held*: it stays in the table of live slices with one reference, so repair, drains and the
 //! inventory scan treat it like any other. A backup therefore costs nothing per slice until files change.
 //!
-//! The root group keeps the stages, and `slot_backups` has the counters.
+//! The root group keeps the stages, and `slot_backups` has the counters. Restore [`points`] hold slices in the same way.
 
 pub(crate) mod command;
 pub mod generation;
+pub mod points;
 pub mod regroup;
 mod relink;
 pub(crate) mod slot_backups;
@@ -112,10 +113,10 @@ impl State {
     }
 
     pub fn held_backups(&self) -> HeldBackups {
-        HeldBackups {
-            map_index: self.applied(),
-            backups: self.backups.iter().map(|(index, _)| *index).collect(),
-        }
+        let backups = self.backups.iter().map(|(index, _)| *index);
+        let points = self.points.iter().map(|(number, _)| *number);
+        let points = points.filter(|_| plant!("point-holds-nothing", true, false));
+        HeldBackups { map_index: self.applied(), backups: backups.chain(points).collect() }
     }
 
     /// Holds a slice that has just lost its last extent, if a backup needs it. An inline slice is in the backup.
@@ -172,6 +173,15 @@ impl State {
         }
     }
 
+    /// Ends the holds that the lost history may have released, after the restore of a point.
+    fn hold_nothing(&mut self) {
+        self.backups = StateTable::default();
+        self.end_backups(&HeldBackups { map_index: u64::MAX, backups: [].into() });
+        for (slice, _) in self.held.clone().iter() {
+            self.free(*slice);
+        }
+    }
+
     /// Applies a step of a backup. A step that names a backup in the wrong stage is refused.
     pub(crate) fn apply_backup(&mut self, time: WallTime, command: &BackupCommand) -> Reply {
         let is_confirmed = |index| self.confirmed_backups().any(|(other, _)| other == index);
@@ -187,6 +197,9 @@ impl State {
             }
             BackupCommand::Release { index } => {
                 self.release_backups(|other| index.is_none_or(|index| index == other));
+            }
+            BackupCommand::Point(ref step) => {
+                return self.apply_point(time, step).map_or_else(Reply::Refused, |()| Reply::Done);
             }
             BackupCommand::Free { ref slices } => slices.iter().for_each(|slice| self.free(*slice)),
             BackupCommand::ConfirmGeneration { generation } if generation == self.generation() => {

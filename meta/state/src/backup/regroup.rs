@@ -30,7 +30,7 @@ pub struct GroupCopy {
     pub state: State,
     /// The term of its last log entry.
     pub term: u64,
-    /// The root group's log index and the time of its backup, if it is from one.
+    /// The root group's log index and the time of its backup or restore point, if it is from one.
     pub backup: Option<(u64, WallTime)>,
     /// Where it was found, for the operator.
     pub source: String,
@@ -83,6 +83,7 @@ pub fn regroup(mut copies: Vec<GroupCopy>, groups: Option<u16>, now: WallTime) -
     let root = copies.first().filter(|copy| copy.state.group() == GroupId::ROOT);
     let root = root.ok_or("there is no copy of group 1; add the file of another server, or a backup")?;
     let backup = root.backup;
+    let is_point = backup.is_some_and(|(index, _)| root.state.points.get(&index).is_some());
     let groups = groups.unwrap_or(root.state.ready_groups().count() as u16);
     if !(1..=GROUPS_MAX).contains(&groups.into()) {
         return Err(format!("groups: must be 1 to {GROUPS_MAX}"));
@@ -112,8 +113,10 @@ pub fn regroup(mut copies: Vec<GroupCopy>, groups: Option<u16>, now: WallTime) -
     let keys_of_other_masters = keys.unite(&mut states);
     for state in &mut states {
         state.end_saving();
-        if let Some((index, time)) = backup {
-            state.hold_only(index, time);
+        match backup {
+            Some(_) if is_point => state.hold_nothing(),
+            Some((index, time)) => state.hold_only(index, time),
+            None => {}
         }
     }
 
@@ -253,6 +256,7 @@ fn forget_old_groups(state: &mut State) {
     }
     state.ended_tenures = Default::default();
     state.ended_directories = Default::default();
+    state.points = Default::default();
     state.added_groups = Default::default();
     state.placed_leaders = Default::default();
     state.placements = Default::default();

@@ -150,6 +150,7 @@ fn encode_kind(kind: &CommandKind) -> proto::command_record::Kind {
         CommandKind::Groups(command) => Kind::Groups(command.to_bytes()),
         CommandKind::Undo(command) => Kind::Undo(command.to_bytes()),
         CommandKind::Keys(command) => Kind::Keys(command.to_bytes()),
+        CommandKind::Chain(report) => Kind::Chain(report.to_bytes()),
         CommandKind::Classes(command) => Kind::Classes(command.to_bytes()),
         CommandKind::Volume(step) => Kind::Volume(step.to_bytes()),
         CommandKind::PurgeTrash { items, reason } => Kind::PurgeTrash((*reason, items.clone()).to_bytes()),
@@ -251,6 +252,7 @@ fn decode_kind(kind: proto::command_record::Kind) -> Result<CommandKind, Malform
         Kind::Groups(bytes) => CommandKind::Groups(field("groups", &bytes)?),
         Kind::Undo(bytes) => CommandKind::Undo(field("undo", &bytes)?),
         Kind::Keys(bytes) => CommandKind::Keys(field("keys", &bytes)?),
+        Kind::Chain(bytes) => CommandKind::Chain(field("chain", &bytes)?),
         Kind::Classes(bytes) => CommandKind::Classes(field("classes", &bytes)?),
         Kind::Volume(bytes) => CommandKind::Volume(field("volume", &bytes)?),
         Kind::PurgeTrash(bytes) => {

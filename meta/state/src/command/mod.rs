@@ -55,6 +55,7 @@ pub enum CommandKind {
     Undo(UndoCommand),
     Keys(KeyCommand),
     Classes(ClassCommand),
+    Chain(Box<crate::audit::ChainReport>),
     Federation(Box<FederationCommand>),
     /// Raises the format level, unless it is that high already.
     RaiseLevel {

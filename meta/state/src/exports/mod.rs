@@ -21,6 +21,7 @@ pub const EXPORTS_MAX: usize = 16_384;
 const WRITABLE: u8 = 1;
 const DENIES: u8 = 2;
 const HISTORY: u8 = 4;
+const AUDIT: u8 = 8;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ExportCommand {
@@ -66,9 +67,17 @@ impl AccessKeys {
     }
 }
 
-/// The principal that has opened a session. The leader writes it into the nonce, except for operators.
+/// The principal that has opened a session. The leader writes it into the nonce.
 pub fn owner_of(nonce: &Nonce) -> PrincipalId {
     PrincipalId(u64::from_be_bytes(std::array::from_fn(|at| nonce[at])))
+}
+
+/// The inverse of [`owner_of`]. The other half depends on all bytes of the client's nonce.
+pub fn owned_nonce(owner: PrincipalId, nonce: Nonce) -> Nonce {
+    let mut owned = [0; 16];
+    owned[..8].copy_from_slice(&owner.0.to_be_bytes());
+    owned[8..].copy_from_slice(&blake3::hash(&nonce).as_bytes()[..8]);
+    owned
 }
 
 impl State {
@@ -239,7 +248,8 @@ impl StateRecord for ExportRecord {
         let denies = !rule.denied.is_empty();
         sink.u8((u8::from(rule.writable) * WRITABLE)
             | (u8::from(denies) * DENIES)
-            | (u8::from(rule.history) * HISTORY));
+            | (u8::from(rule.history) * HISTORY)
+            | (u8::from(rule.audit) * AUDIT));
         if denies {
             sink.u32(rule.denied.bits());
         }
@@ -270,6 +280,7 @@ impl StateRecord for ExportRecord {
             gid: reader.u32("gid")?,
             denied,
             history,
+            audit: flags & AUDIT != 0,
         };
         let revoked = Some(reader.count("epoch of a revocation")?).filter(|epoch| *epoch != 0);
         Ok((PrincipalId::of(&principal), Self { export: Export { principal, root, path, rule }, revoked }))
@@ -322,6 +333,7 @@ mod tests {
                 gid: 8,
                 denied: Operations::new(denied).unwrap(),
                 history: denied != 0,
+                audit: denied == 0,
             },
         };
         let (old, new) = (export("a.1", Squash::All, 0), export("a.2", Squash::None, 0x180));

@@ -142,15 +142,21 @@ impl State {
         if self.is_removed(group) {
             return None;
         }
-        let AddedGroup { founders, created, level, .. } = self.added_groups.get(&group)?;
+        let founders = &self.added_groups.get(&group)?.founders;
         let (replica, _) =
             founders.iter().find(|(replica, member)| member.server == server && *replica == root_replica)?;
+        Some((replica, founders.clone(), self.first_state(group)?))
+    }
+
+    /// The state in which an added group began, even if it is removed by now.
+    pub fn first_state(&self, group: GroupId) -> Option<State> {
+        let AddedGroup { founders, created, level, .. } = self.added_groups.get(&group)?;
         let mut state = self.of_added_group(group, *created);
         state.config.level = *level;
         let unused = founders.iter().map(|(replica, _)| replica.0.saturating_add(1));
         state.scalars.next_replica = unused.fold(state.scalars.next_replica, u64::max);
         state.inherit_generation(self);
-        Some((replica, founders.clone(), state))
+        Some(state)
     }
 
     pub(crate) fn apply_layout(&mut self, command: &LayoutCommand) -> Result<(), Refusal> {

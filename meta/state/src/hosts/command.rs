@@ -101,7 +101,7 @@ pub enum HostRefusal {
     TokenForHost,
     #[error("token: admits a mount; use it with `mooseng mount`")]
     TokenForMount,
-    #[error("token: admits an operator or a reader; use it with `mooseng credential fetch`")]
+    #[error("token: admits neither a host nor a mount; use it with `mooseng credential fetch`")]
     TokenForPerson,
     #[error(
         "token: is not for this host; one that has joined before needs its old name, and `mooseng node token --for NODE`"

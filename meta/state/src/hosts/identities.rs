@@ -75,6 +75,19 @@ impl State {
         valid
     }
 
+    /// The metaloggers that have got a certificate and are not revoked, sorted by name.
+    pub fn metaloggers(&self) -> impl Iterator<Item = &Principal> {
+        let clients = self.certified.iter().map(|(principal, _)| principal);
+        clients.filter(|principal| principal.role() == Role::Metalogger && self.admits(principal))
+    }
+
+    /// Finds a principal that this root group has a record of.
+    pub fn principal_with(&self, id: PrincipalId) -> Option<Principal> {
+        let of_hosts = self.hosts().flat_map(|(number, host)| host.principals(number));
+        let clients = self.certified.iter().map(|(principal, _)| principal).chain(self.revoked());
+        of_hosts.chain(clients.cloned()).find(|principal| PrincipalId::of(principal) == id)
+    }
+
     fn admits(&self, client: &Principal) -> bool {
         !self.is_revoked(client)
             && (client.role() != Role::Mount || self.export(PrincipalId::of(client)).is_some())

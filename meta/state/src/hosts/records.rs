@@ -78,7 +78,7 @@ pub struct RevokedPrincipal;
 #[derive(Clone)]
 pub(crate) struct InvitedPrincipal;
 
-/// The newest certificate of a mount, an operator or a reader.
+/// The newest certificate of a client, such as a mount or an operator.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct CertifiedClient {
     /// The number of CAs before the one that has signed it.

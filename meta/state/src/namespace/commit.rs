@@ -3,12 +3,14 @@
 
 use super::plan::{EntryChange, NewInode, TreeChange};
 use crate::apply::ApplyContext;
+use crate::deltas::{Delta, DeltaEdit};
 use crate::trash::RemovedEntry;
 use crate::{Amount, Edit, EntryRecord, Fact, IntentId, Keyed, State, SymlinkTarget};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::Refusal;
 use mooseng_core::namespace::rules::links::{NameChange, links_gained};
 use mooseng_core::plant;
+use mooseng_volume::Place;
 use std::collections::BTreeMap;
 
 impl State {
@@ -80,6 +82,7 @@ impl State {
             emit(inode, edit);
         }
         change.edits(&names, emit);
+        self.begin_delta(|| Delta::of(ctx, change.delta_edits()));
         Ok(remote)
     }
 }
@@ -96,6 +99,16 @@ impl TreeChange<'_> {
             }
         }
         names
+    }
+
+    fn delta_edits(&self) -> Vec<DeltaEdit> {
+        let mut edits = Vec::from_iter(self.created.as_ref().map(|created| DeltaEdit::Created(created.id)));
+        for entry in &self.entries {
+            let place = Place { directory: entry.key.directory, name: entry.name.clone() };
+            edits.extend(entry.old.map(|inode| DeltaEdit::Unlinked(inode, place.clone())));
+            edits.extend(entry.new.map(|(inode, kind)| DeltaEdit::Linked(inode, kind, place)));
+        }
+        edits
     }
 
     /// The entry whose inode gets no other name instead. It is always in the group that decides the change.

@@ -145,6 +145,8 @@ macro_rules! state {
             pub(crate) last_changes: Option<Arc<Vec<(VolumeId, Change)>>>,
             /// The same for a batch of local changes.
             pub(crate) last_batch: Option<Arc<[AppliedChange]>>,
+            /// `None` unless a change feed reads them.
+            pub(crate) deltas: Option<Vec<crate::deltas::Delta>>,
             /// Credit pays for the change that is being applied, so no limit on space refuses it.
             pub(crate) is_prepaid: bool,
             /// That change is late, and no quota of an owner refuses it.
@@ -170,6 +172,7 @@ macro_rules! state {
                     backups_ended_at: 0,
                     last_changes: None,
                     last_batch: None,
+                    deltas: None,
                     is_prepaid: false,
                     spares_owners: false,
                     disposal: Disposal::default(),

@@ -19,7 +19,8 @@ pub(crate) fn execute(
         return crate::apply::execute(state, ctx, op);
     }
     if let Op::CopyRange { .. } = op {
-        return crate::data::copy_across_groups(state, ctx, op, &footprint.held, transaction);
+        let outcome = crate::data::copy_across_groups(state, ctx, op, &footprint.held, transaction);
+        return outcome.inspect(|_| state.report_op(ctx, op));
     }
     let mut view = state.clone();
     footprint.held.iter().for_each(|(_, fact)| view.assume(fact));

@@ -177,6 +177,7 @@ impl Volume<'_> {
             return Ok(Some(Step::Clear { purpose, step: ClearStep::Names { directory: inode, path } }));
         }
         self.unlink(inode, &place)?;
+        self.report_rebuild();
         if !self.view().is_removed(inode) {
             return Ok(None);
         }

@@ -6,12 +6,13 @@ use super::queue::Step;
 use super::records::{Number, Table};
 use super::trash::Removals;
 use super::{Volume, is_root, is_unplaced, malformed, require};
+use crate::deltas::{Delta, DeltaEdit};
 use crate::{EntryLookup, Inode, Orphan, State, SymlinkTarget};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::FileKind;
 use mooseng_core::namespace::rules::links::NameChange;
 use mooseng_core::time::WallTime;
-use mooseng_volume::{Node, Place, TreeEdit, VolumeError};
+use mooseng_volume::{Attribute, Node, Place, TreeEdit, VolumeError};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How far above the limit for programs an inode counts its own links. One operation cannot use up this margin.
@@ -44,11 +45,13 @@ impl Volume<'_> {
     pub(super) fn apply_edits(&mut self, edits: &[TreeEdit]) -> Result<BTreeSet<InodeId>, VolumeError> {
         let mut edited = EditedInodes::new();
         let mut removals = Removals::of(edits);
+        self.state.begin_delta(|| Delta { time: self.time, ..Delta::default() });
         for edit in edits {
             if let Some((inode, place)) = removals.before(edit) {
                 self.trash(inode, place);
             }
             self.apply_edit(edit, &mut edited)?;
+            self.report_edit(edit);
         }
         // A union can move more files than a log entry can list as recalled. That alters only their directories.
         edited.retain(|id, edited| id.kind() == IdKind::Directory || !edited.is_only_moved());
@@ -126,6 +129,28 @@ impl Volume<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Names are reported where they change.
+    fn report_edit(&mut self, edit: &TreeEdit) {
+        let reported = match *edit {
+            TreeEdit::Create { inode, .. } => DeltaEdit::Created(inode),
+            TreeEdit::Set { inode, value: Attribute::Mtime(_) | Attribute::Ctime(_), .. } => {
+                DeltaEdit::Touched(inode)
+            }
+            TreeEdit::Set { inode, .. } => DeltaEdit::Altered(inode),
+            TreeEdit::Write(ref write) => DeltaEdit::Written(write.file),
+            TreeEdit::Undo { file, .. } | TreeEdit::Fork { copy: file, .. } => DeltaEdit::Written(file),
+            TreeEdit::Link { .. }
+            | TreeEdit::Unlink { .. }
+            | TreeEdit::RemoveDirectory { .. }
+            | TreeEdit::Alias { .. } => return,
+        };
+        self.state.add_to_delta(|| reported);
+    }
+
+    pub(super) fn report_rebuild(&mut self) {
+        self.state.add_to_delta(|| DeltaEdit::Rebuilt(self.id));
     }
 
     /// If `target` gets trash from another place, it counts as moved, too.
@@ -261,6 +286,7 @@ impl Volume<'_> {
         }
         self.state.forget_orphan(id);
         self.state.add_entry(key, &place.name, id, record.kind);
+        self.state.add_to_delta(|| DeltaEdit::Linked(id, record.kind, place.clone()));
         self.count_links(NameChange::added(place.directory, id).counted_in(), 1);
         Ok(())
     }
@@ -281,6 +307,7 @@ impl Volume<'_> {
             return Err(malformed("a removed name does not exist"));
         };
         self.state.remove_entry(key);
+        self.state.add_to_delta(|| DeltaEdit::Unlinked(id, place.clone()));
         if is_directory {
             self.state.before_subtree_change(place.directory);
             self.state.inodes.change(&id, |record| record.set_parent(id));

@@ -386,6 +386,10 @@ impl Volume<'_> {
         if self.state.shortage.take().is_some() {
             return Err(VolumeError::Busy);
         }
+        for delta in self.state.deltas.iter_mut().flatten() {
+            delta.session = None;
+            delta.region = Some(region);
+        }
         Ok(if outcome.is_ok() { altered } else { BTreeSet::new() })
     }
 

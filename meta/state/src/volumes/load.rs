@@ -73,6 +73,7 @@ impl Volume<'_> {
     }
 
     pub(super) fn note_resync(&mut self) {
+        self.report_rebuild();
         let position = self.state.ownership(self.id.slot()).position(self.state.applied());
         self.set_number(Number::ResyncedAt, position);
         let snapshot = self.state.snapshot_numbers(Some(self.id)).current;
@@ -154,7 +155,9 @@ impl Volume<'_> {
         {
             self.remove_xattrs(inode);
         }
-        self.apply_edits(edits).map(drop)
+        self.apply_edits(edits)?;
+        self.report_rebuild();
+        Ok(())
     }
 
     /// Each part but a value's first must follow a full one, or no removal would find it.

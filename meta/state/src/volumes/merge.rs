@@ -12,7 +12,7 @@ use mooseng_core::extent::COMMIT_EXTENTS_MAX;
 use mooseng_core::id::InodeId;
 use mooseng_core::plant;
 use mooseng_meta_regions::{Member, Verdict};
-use mooseng_volume::{Batch, Change, Effect, FileWrite, Payload, Phase, Version, VolumeError};
+use mooseng_volume::{Batch, Change, Effect, FileWrite, MemberId, Payload, Phase, Version, VolumeError};
 use std::collections::BTreeSet;
 
 /// An entry merges no further change once the merge rules have read this many records.
@@ -116,6 +116,7 @@ impl Volume<'_> {
                     let merged = mooseng_meta_merge::merge(self, &context(member), change)?;
                     work = work.saturating_add(merged.work);
                     altered.extend(self.apply_edits(&merged.edits)?);
+                    self.report_maker(member, change);
                     if self.queue_rest_of_merge() || merged.edits.len() > LISTED_EDITS_MAX {
                         altered.insert(self.id.held_file());
                     }
@@ -129,12 +130,24 @@ impl Volume<'_> {
         Ok(altered)
     }
 
+    /// The last delta is that of this change. It may answer a request of this region.
+    fn report_maker(&mut self, member: &Member, change: &Change) {
+        let Some(delta) = self.state.deltas.as_mut().and_then(|deltas| deltas.last_mut()) else { return };
+        match change.origin.as_ref().map(|origin| origin.request) {
+            Some(request) if request.region == self.region => delta.session = Some(request.session),
+            Some(request) => delta.region = Some(request.region),
+            None if change.id.member == MemberId::HOME => delta.region = Some(change.epoch.home),
+            None => delta.region = member.region_of(change.id.member),
+        }
+    }
+
     /// Ends this entry's work if the merge rules have more to do, and returns true then.
     fn queue_rest_of_merge(&mut self) -> bool {
         let is_unfinished = self.state.is_merging(self.id);
         if is_unfinished {
             self.steps.push_front(Step::Merge);
             self.work_left = 0;
+            self.report_rebuild();
         }
         is_unfinished
     }
@@ -146,6 +159,7 @@ impl Volume<'_> {
             let merged = mooseng_meta_merge::resume(volume, &context(member))?;
             volume.apply_edits(&merged.edits)
         })?;
+        self.report_rebuild();
         self.queue_rest_of_merge();
         Ok(())
     }

@@ -27,7 +27,7 @@ enum CredentialCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Create a token for an operator, a reader or a gateway
+    /// Create a token for an operator, a reader, an auditor, a gateway or a metalogger
     Token {
         /// Such as operator/anna or reader/grafana
         #[arg(value_parser = parse_person)]
@@ -40,11 +40,11 @@ enum CredentialCommand {
     Fetch {
         /// From `credential token`; `-` reads it from standard input
         token: String,
-        /// The new file [default: operator.pem, reader.pem or gateway.pem in /etc/mooseng]
+        /// The new file [default: ROLE.pem in /etc/mooseng, such as operator.pem]
         #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
         out: Option<PathBuf>,
     },
-    /// Make all servers refuse an operator, a reader or a gateway, for good
+    /// Make all servers refuse an operator, a reader, an auditor, a gateway or a metalogger, for good
     Revoke {
         /// Such as operator/anna. After a restore, also a host or server that `node ls` lacks, such as meta/8
         #[arg(value_parser = parse_revocable)]
@@ -64,8 +64,10 @@ fn parse_revocable(text: &str) -> Result<Principal, String> {
 
 fn parse_person(text: &str) -> Result<Principal, String> {
     match text.split_once('/') {
-        Some(("operator" | "reader" | "gateway", _)) => text.parse().map_err(|error| format!("{error}")),
-        _ => Err("use operator/NAME, reader/NAME or gateway/NAME".to_owned()),
+        Some(("operator" | "reader" | "auditor" | "gateway" | "metalogger", _)) => {
+            text.parse().map_err(|error| format!("{error}"))
+        }
+        _ => Err("use operator/NAME, reader/NAME, auditor/NAME, gateway/NAME or metalogger/NAME".to_owned()),
     }
 }
 

@@ -16,6 +16,11 @@ use serde_json::{Value, json};
 const ID_BYTES: usize = 8;
 
 pub(super) async fn run(leader: &mut Leader, as_json: bool) -> Result<(), CliError> {
+    let all = all(leader).await?;
+    if as_json { print_line(format_args!("{:#}", to_json(&all))) } else { print_line(to_text(&all)) }
+}
+
+pub(in crate::cli) async fn all(leader: &mut Leader) -> Result<ListIdentitiesReply, CliError> {
     let mut all = page(leader, String::new()).await?;
     while let Some(last) = all.credentials.last() {
         let more = page(leader, last.principal.clone()).await?.credentials;
@@ -24,7 +29,7 @@ pub(super) async fn run(leader: &mut Leader, as_json: bool) -> Result<(), CliErr
         }
         all.credentials.extend(more);
     }
-    if as_json { print_line(format_args!("{:#}", to_json(&all))) } else { print_line(to_text(&all)) }
+    Ok(all)
 }
 
 /// The hash of the token with this ID.
@@ -66,11 +71,11 @@ fn to_json(all: &ListIdentitiesReply) -> Value {
     json!({ "credentials": credentials.collect::<Value>(), "tokens": tokens.collect::<Value>() })
 }
 
-fn id(token: &TokenStatus) -> String {
+pub(in crate::cli) fn id(token: &TokenStatus) -> String {
     to_hex(token.hash.get(..ID_BYTES).unwrap_or_default())
 }
 
-fn admits(token: &TokenStatus) -> String {
+pub(in crate::cli) fn admits(token: &TokenStatus) -> String {
     match token.grant.as_ref().and_then(|grant| grant.kind.as_ref()) {
         Some(Kind::Hosts(true)) => "hosts".to_owned(),
         Some(Kind::Hosts(false)) => "hosts, chunks only".to_owned(),

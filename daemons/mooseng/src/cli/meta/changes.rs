@@ -1,6 +1,7 @@
 //! Turns changes of the cluster's health into events. Pure: it compares each report with the one before.
 
 use crate::cli::output::{count, escaped};
+use mooseng_admin::metaloggers::{self, Trouble};
 use mooseng_admin::{history, rebalance};
 use mooseng_machine::LogEvent;
 use mooseng_machine::LogLevel::{Error, Info, Warning};
@@ -30,6 +31,8 @@ struct LeaderChanges {
     rebalance: Option<(u64, bool)>,
     /// The kinds of the present warnings about the trash and snapshots.
     history: BTreeSet<&'static str>,
+    /// The present warnings about metaloggers, with their names.
+    metaloggers: BTreeSet<(Trouble, String)>,
 }
 
 impl HealthChanges {
@@ -60,6 +63,7 @@ impl HealthChanges {
                 self.leading.data(report, &mut events);
                 self.leading.rebalance(report, &mut events);
                 self.leading.history(report, &mut events);
+                self.leading.metaloggers(report, &mut events);
             }
             None => self.leading = LeaderChanges::default(),
         }
@@ -139,6 +143,17 @@ impl LeaderChanges {
         if is_news {
             events
                 .extend(rebalance::describe(report).map(|message| LogEvent::new(Info, "rebalance", message)));
+        }
+    }
+
+    fn metaloggers(&mut self, report: &LeaderReport, events: &mut Vec<LogEvent>) {
+        let before = std::mem::take(&mut self.metaloggers);
+        for warning in metaloggers::warnings(report) {
+            let key = (warning.trouble, warning.metalogger);
+            if !before.contains(&key) {
+                events.push(LogEvent::new(Warning, warning.trouble.name(), warning.text));
+            }
+            self.metaloggers.insert(key);
         }
     }
 

@@ -233,6 +233,7 @@ fn cluster_metrics(health: &HealthReply) -> Metrics {
     history_metrics(&mut metrics, report);
     super::buckets::add_metrics(&mut metrics, report);
     super::classes::add_metrics(&mut metrics, report);
+    super::metaloggers::add_metrics(&mut metrics, report);
     key_metrics(&mut metrics, report);
     mode_metrics(&mut metrics, report);
     disk_metrics(&mut metrics, report);

@@ -9,7 +9,8 @@ use toml::Table;
 pub(super) const MARK: &str = "[removed]";
 
 /// Words that begin like this have a slash, but are principals, a server's own files, or plain language.
-const HARMLESS: &str = "meta/ chunk/ mount/ operator/ reader/ console/ gateway/ region/ store/ journal/ group- \
+const HARMLESS: &str = "meta/ chunk/ mount/ operator/ reader/ console/ gateway/ region/ metalogger/ \
+    auditor/ store/ journal/ group- \
                         /etc/mooseng/ http:// https:// input/output Input/output I/O status= KiB/s MiB/s GiB/s";
 /// logger(1) continues a longer line in the next one.
 const SPLIT_LINE_BYTES: usize = 1_000;

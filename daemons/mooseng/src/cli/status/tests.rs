@@ -2,6 +2,7 @@
 
 mod history;
 mod keys;
+mod metaloggers;
 mod regions;
 mod stores;
 
@@ -172,7 +173,10 @@ fn check(level: Level, phrase: &str, fault: impl FnOnce(&mut Survey)) {
             continue;
         }
         if let Some(unit) = command.strip_prefix("systemctl start ") {
-            assert!(["mooseng-meta", "mooseng-chunk"].contains(&unit), "{command:?}");
+            assert!(["mooseng-meta", "mooseng-chunk", "mooseng-metalogger"].contains(&unit), "{command:?}");
+            continue;
+        }
+        if ["journalctl -u mooseng-metalogger", "systemctl status mooseng-hook@thumbs"].contains(&command) {
             continue;
         }
         let command = command.replace(" PATH", " /a");

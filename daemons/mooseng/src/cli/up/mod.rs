@@ -13,6 +13,7 @@ mod formed;
 mod founding;
 mod groups;
 mod logs;
+mod metalogger;
 mod regions;
 mod stores;
 mod supervisor;
@@ -77,6 +78,7 @@ pub(super) static SECTION: Section = Section {
         LOST_AFTER,
         REMOTE_DIRECTORIES,
         console::CONSOLE,
+        metalogger::METALOGGER,
         WRITE_BEHIND,
         key(
             "mount",
@@ -223,6 +225,7 @@ struct Cluster {
     remote_directories: Option<u8>,
     /// The flags that choose the ports of the console, if there is one.
     console: Option<Vec<String>>,
+    has_metalogger: bool,
 }
 
 impl Cluster {
@@ -276,6 +279,7 @@ impl Cluster {
             metadata_budget: metadata_budget(settings, servers)?,
             mount,
             console,
+            has_metalogger: settings.get(metalogger::METALOGGER.name)?,
         })
     }
 
@@ -377,7 +381,8 @@ impl Cluster {
     fn provide_credentials(&self, gateways: Vec<Principal>) -> Result<(), CliError> {
         let metadata = self.voters.iter().map(|peer| Principal::meta(peer.server));
         let servers = metadata.chain(self.chunks.iter().map(|peer| Principal::chunk(peer.server)));
-        credentials::keep(&self.data, self.id.unwrap_or(ClusterId(0)), servers.chain(gateways).collect())?;
+        let principals = servers.chain(gateways).chain(self.has_metalogger.then(metalogger::principal));
+        credentials::keep(&self.data, self.id.unwrap_or(ClusterId(0)), principals.collect())?;
         credentials::publish(&self.data, self.voters.iter().chain(&self.chunks).map(|peer| &peer.address))
     }
 
@@ -450,7 +455,8 @@ impl Cluster {
             self.server_spec(&program, "chunk", peer, &flags)
         });
         let mount = self.mount.iter().map(|place| Ok(self.mount_spec(place, &program)));
-        metadata.chain(chunks).chain(mount).chain(self.console_spec(&program).map(Ok)).collect()
+        let others = self.console_spec(&program).into_iter().chain(self.metalogger_spec(&program));
+        metadata.chain(chunks).chain(mount).chain(others.map(Ok)).collect()
     }
 
     /// Empty if the servers serve no HTTP.

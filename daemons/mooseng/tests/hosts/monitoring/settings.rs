@@ -21,7 +21,7 @@ fn a_setting_reaches_running_and_restarted_chunk_servers_until_it_is_reset() {
     assert_eq!(
         cluster.json(&["set"]),
         json!({ "repair.rate": null, "scrub.rate": null, "repair.share": null, "metadata.voters": null,
-            "backups.held": null, "workers.label": null })
+            "backups.held": null, "workers.label": null, "points.keep": null })
     );
 
     assert!(stdout(cluster.run(&["node", "label", "101", "safe", "a"])).ends_with(", a, safe\n"));
@@ -46,7 +46,7 @@ fn a_setting_reaches_running_and_restarted_chunk_servers_until_it_is_reset() {
     assert_eq!(
         cluster.json(&["set"]),
         json!({ "repair.rate": 200 << 20, "scrub.rate": 2 << 20, "repair.share": 40, "metadata.voters": null,
-            "backups.held": null, "workers.label": null })
+            "backups.held": null, "workers.label": null, "points.keep": null })
     );
     cluster.expect_metric("mooseng_chunk_scrub_limit_bytes_per_second 2097152");
 

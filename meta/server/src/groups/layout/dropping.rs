@@ -85,6 +85,12 @@ impl MetaServer {
                 .as_ref()
                 .is_some_and(|(leader, _)| view.silence(*leader, self.env.clock().now()).is_none())
         };
+        if self.known_groups.is_removed(group)
+            && self.retention.lock().holds_removed(group, self.env.clock().now())
+        {
+            probe!("the replica of a removed group waits for a reader");
+            return None;
+        }
         let handle = self.replicas.serving(group).ok()?;
         let view = handle.view_despite_load().await.ok()?;
         let replica = view.answer.replica?;

@@ -1,0 +1,75 @@
+//! `mooseng audit access`: who has access now. It needs no metalogger.
+
+use super::rows::Format;
+use crate::cli::failure::CliError;
+use crate::cli::leader::Leader;
+use crate::cli::output::path_text;
+use crate::cli::{access, credential, session};
+use mooseng_core::calendar::utc;
+use mooseng_core::identity::{Principal, Role};
+use mooseng_core::time::WallTime;
+use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
+
+#[derive(Default)]
+struct Holder {
+    /// The rule and the path of its export.
+    export: Option<(String, String)>,
+    expires: Option<i64>,
+    sessions: u64,
+    peers: BTreeSet<String>,
+}
+
+pub(super) async fn run(leader: &mut Leader, format: Format) -> Result<(), CliError> {
+    let identities = credential::ls::all(leader).await?;
+    let mut holders = BTreeMap::<String, Holder>::new();
+    for one in identities.credentials {
+        holders.entry(one.principal).or_default().expires = one.expires;
+    }
+    for (export, _) in access::list(leader).await?.into_iter().filter(|(_, status)| !status.revoked) {
+        let shown = (export.rule.to_string(), path_text(&export.path));
+        holders.entry(export.principal.to_string()).or_default().export = Some(shown);
+    }
+    for status in session::list(leader).await? {
+        let holder = holders.entry(status.principal).or_default();
+        holder.sessions += 1;
+        holder.peers.extend(status.peer.rsplit_once(':').map(|(host, _)| host.to_owned()));
+    }
+    let time = |nanos: Option<i64>| Value::from(nanos.map(|nanos| utc(WallTime(nanos))));
+    let mut rows = Vec::new();
+    for (principal, holder) in holders {
+        let (access, path) = match holder.export {
+            Some((rule, path)) => (rule, Some(path)),
+            None => (rights(&principal).to_owned(), None),
+        };
+        let peers = Vec::from_iter(holder.peers).join(" ");
+        let expires = time(holder.expires);
+        rows.push([
+            principal.into(),
+            access.into(),
+            path.into(),
+            expires,
+            holder.sessions.into(),
+            peers.into(),
+        ]);
+    }
+    for token in &identities.tokens {
+        let name = format!("token {}", credential::ls::id(token));
+        let access = format!("admits {}", credential::ls::admits(token));
+        rows.push([name.into(), access.into(), Value::Null, time(Some(token.expires)), 0.into(), "".into()]);
+    }
+    format.print(["principal", "access", "path", "expires", "sessions", "peers"], rows)
+}
+
+fn rights(principal: &str) -> &'static str {
+    match principal.parse::<Principal>().map(|principal| principal.role()) {
+        Ok(Role::Operator | Role::Meta) => "everything",
+        Ok(Role::Chunk) => "the data that it stores or rewrites",
+        Ok(Role::Gateway | Role::Region) => "all shared volumes",
+        Ok(Role::Metalogger) => "all metadata",
+        Ok(Role::Auditor) => "events and the audit log",
+        Ok(Role::Reader | Role::Console) => "the status",
+        Ok(Role::Mount) => "nothing: it has no export",
+        Err(_) => "unknown: the session has not described itself yet",
+    }
+}

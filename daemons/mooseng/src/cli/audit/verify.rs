@@ -1,0 +1,67 @@
+//! `mooseng audit verify`: checks the event files of each metalogger against the hashes in the root group.
+
+use super::{Metalogger, metaloggers};
+use crate::cli::client::ClientSettings;
+use crate::cli::failure::CliError;
+use crate::cli::leader::Leader;
+use crate::cli::output::{count, print_line};
+use mooseng_core::calendar::utc;
+use mooseng_core::time::WallTime;
+use mooseng_machine::RealEnv;
+use mooseng_meta_logger::audit::{Verdict, verify};
+use mooseng_net::proto::admin::AdminClient;
+use mooseng_net::proto::audit::{AuditChainsClient, ListChainRequest};
+
+pub(super) async fn run(
+    env: &RealEnv,
+    settings: &ClientSettings,
+    since: Option<WallTime>,
+    wanted: Option<&str>,
+) -> Result<(), CliError> {
+    let list = async |admin: AdminClient, deadline| {
+        AuditChainsClient::new(admin.channel().clone())
+            .list_chain(&ListChainRequest::default(), deadline)
+            .await
+    };
+    let marks = Leader::new(env, settings.clone()).call(list).await?.marks;
+    let check = async |metalogger: &Metalogger| {
+        let principal = format!("metalogger/{}", metalogger.name);
+        let own = marks.iter().filter(|mark| mark.principal == principal).cloned().collect();
+        let verdict = verify(env, metalogger.client()?, own, since, settings.timeout).await;
+        verdict.map_err(|error| metalogger.failed(error))
+    };
+    let mut is_intact = true;
+    for metalogger in metaloggers(env, settings, wanted).await? {
+        let verdict = check(&metalogger).await;
+        is_intact &= verdict.as_ref().is_ok_and(|verdict| verdict.problems.is_empty());
+        let lines = match verdict {
+            Ok(verdict) if verdict.problems.is_empty() => vec![summary(&verdict, since.is_some())],
+            Ok(verdict) => verdict.problems,
+            Err(error) => {
+                print_line(error)?;
+                continue;
+            }
+        };
+        lines
+            .iter()
+            .try_for_each(|line| print_line(format_args!("metalogger {}: {line}", metalogger.name)))?;
+    }
+    if is_intact { Ok(()) } else { Err(CliError::Reported { exit_code: 1 }) }
+}
+
+fn summary(verdict: &Verdict, is_partial: bool) -> String {
+    let start = utc(verdict.start.unwrap_or_default());
+    let mut line = format!(
+        "intact: {} in {} since {start}",
+        count(verdict.rounds, "round"),
+        count(verdict.files, "file")
+    );
+    match verdict.proven_until {
+        Some(time) => line += &format!("; the cluster confirms them up to {}", utc(time)),
+        None => line += "; the cluster has no hash of them",
+    }
+    if verdict.earlier_marks > 0 && !is_partial {
+        line += "; earlier files have expired or were removed";
+    }
+    line
+}

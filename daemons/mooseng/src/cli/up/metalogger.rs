@@ -1,0 +1,33 @@
+//! The metalogger of a cluster on one computer.
+
+use super::supervisor::ProcessSpec;
+use super::{Cluster, credentials};
+use crate::settings::{SWITCH, SettingKey, key};
+use mooseng_core::identity::Principal;
+use std::ffi::OsString;
+use std::path::Path;
+
+pub(super) const METALOGGER: SettingKey =
+    key("metalogger", SWITCH, Some("false"), "Also run a metalogger, in `metalogger` of the data directory");
+
+pub(super) fn principal() -> Principal {
+    format!("metalogger/{}", mooseng_admin::local::METALOGGER).parse().expect("a valid principal")
+}
+
+impl Cluster {
+    pub(super) fn metalogger_spec(&self, program: &Path) -> Option<ProcessSpec> {
+        let (servers, parent) = (self.addresses(), std::process::id().to_string());
+        let fixed = ["metalogger", "--metadata", &servers, "--parent", &parent];
+        let mut arguments = Vec::from(fixed.map(OsString::from));
+        arguments.extend(["--data".into(), self.data.join("metalogger").into()]);
+        arguments.extend(["--credential".into(), credentials::path(&self.data, &principal()).into()]);
+        self.has_metalogger.then(|| ProcessSpec {
+            name: "metalogger".to_owned(),
+            program: program.to_owned(),
+            arguments,
+            log: self.data.join("metalogger.log"),
+            stop_first: false,
+            optional: true,
+        })
+    }
+}

@@ -1,0 +1,130 @@
+//! The service `Audit`. It keeps nothing between calls, and each call reads a bounded amount.
+
+use super::reporting::mark_of;
+use super::search::{Piece, Search, gap, next_piece};
+use crate::events::{Cursor, EventFile, EventStore, list_files};
+use bytes::Bytes;
+use mooseng_core::env::{DiskError, Env, OpenMode};
+use mooseng_net::proto::audit::{
+    Audit, ReadAuditReply, ReadAuditRequest, SearchAuditReply, SearchAuditRequest,
+};
+use mooseng_net::rpc::{Call, Code, Status};
+use std::ops::Range;
+
+const PIECE_BYTES: u64 = 1 << 20;
+const PIECES_MAX: usize = 4;
+/// A file covers an hour. The rest allows for the clocks of the metadata servers.
+const FILE_SPAN_NANOS: i64 = 65 * 60 * 1_000_000_000;
+
+#[derive(Clone)]
+pub struct AuditService {
+    env: Env,
+    store: EventStore,
+}
+
+fn unavailable(error: DiskError) -> Status {
+    Status::new(Code::Unavailable, error.to_string())
+}
+
+/// Events may come late, so only the start of a period can exclude a file.
+fn is_before(file: &EventFile, since: i64) -> bool {
+    file.hour.0.saturating_add(FILE_SPAN_NANOS) <= since
+}
+
+impl AuditService {
+    pub fn new(env: Env, store: EventStore) -> Self {
+        Self { env, store }
+    }
+
+    async fn read(&self, file: &EventFile, offset: u64, length: u64) -> Result<Bytes, DiskError> {
+        self.env.disk().open(&file.path(), OpenMode::Existing).await?.read_at(offset, length as usize).await
+    }
+
+    /// Returns the matching lines of a piece, and the position after them.
+    async fn scan(
+        &self,
+        search: &Search,
+        file: &EventFile,
+        piece: Range<u64>,
+        is_backward: bool,
+    ) -> Result<(Vec<String>, u64), Status> {
+        let length = piece.end - piece.start;
+        let far_end = if is_backward { file.start } else { file.end() };
+        let bytes = match self.read(file, piece.start - file.start, length).await {
+            Ok(bytes) if bytes.len() as u64 == length => bytes,
+            Ok(_) | Err(DiskError::NotFound { .. }) => {
+                return Ok((vec![gap(file.hour, &format!("{} is gone or cut short", file.path()))], far_end));
+            }
+            Err(error) => return Err(unavailable(error)),
+        };
+        let is_cut = far_end != if is_backward { piece.start } else { piece.end };
+        let (search, time) = (search.clone(), file.hour);
+        let scan = move || search.scan(Piece { bytes: &bytes, is_cut, time });
+        let (lines, consumed) = self.env.compute(length as usize, scan).await;
+        Ok((lines, if is_backward { piece.end - consumed as u64 } else { piece.start + consumed as u64 }))
+    }
+}
+
+impl Audit for AuditService {
+    async fn search_audit(&self, _: Call, request: SearchAuditRequest) -> Result<SearchAuditReply, Status> {
+        let invalid = |line: String| Status::new(Code::Invalid, line);
+        let (is_backward, since) = (request.newest_first, request.since);
+        let head = self.store.head().cursor;
+        let mut position = match request.after.parse::<Cursor>() {
+            _ if request.after.is_empty() => {
+                if is_backward {
+                    head.offset
+                } else {
+                    0
+                }
+            }
+            Ok(after) if after.feed == head.feed => after.offset,
+            _ => {
+                return Err(invalid("after: is not from this metalogger; begin the search again".to_owned()));
+            }
+        };
+        let search = Search::new(request).map_err(invalid)?;
+        let mut files = self.store.files();
+        let oldest = files.first().filter(|oldest| oldest.start > 0 && (1..oldest.hour.0).contains(&since));
+        let expiry = oldest.map(|oldest| gap(oldest.hour, "earlier events have expired"));
+        files.retain(|file| !is_before(file, since));
+        if is_backward {
+            files.reverse();
+        }
+        let mut lines = Vec::from_iter(expiry.clone().filter(|_| !is_backward && position == 0));
+        for _ in 0..PIECES_MAX {
+            let piece_of =
+                |file: &EventFile| next_piece(file.start..file.end(), position, is_backward, PIECE_BYTES);
+            let Some((file, piece)) = files.iter().find_map(|file| Some((file, piece_of(file)?))) else {
+                lines.extend(expiry.filter(|_| is_backward));
+                return Ok(SearchAuditReply { lines, next: String::new() });
+            };
+            let (found, reached) = self.scan(&search, file, piece, is_backward).await?;
+            position = reached;
+            lines.extend(found);
+            if !lines.is_empty() {
+                break;
+            }
+        }
+        Ok(SearchAuditReply { lines, next: Cursor { offset: position, ..head }.to_string() })
+    }
+
+    async fn read_audit(&self, _: Call, request: ReadAuditRequest) -> Result<ReadAuditReply, Status> {
+        let head = self.store.head();
+        let newest = Some(mark_of(head));
+        // The files as they are on the disk, without a round that is being written.
+        let mut files = list_files(&self.env).await.map_err(unavailable)?;
+        files.retain(|file| file.start < head.cursor.offset);
+        let skipped = files.iter().take_while(|file| is_before(file, request.since)).count();
+        for file in files.iter().skip(skipped.min(files.len().saturating_sub(1))) {
+            let offset = if file.name == request.file { request.offset } else { 0 };
+            let length = file.length.min(head.cursor.offset - file.start).saturating_sub(offset);
+            if file.name < request.file || length == 0 {
+                continue;
+            }
+            let data = self.read(file, offset, length.min(PIECE_BYTES)).await.map_err(unavailable)?;
+            return Ok(ReadAuditReply { file: file.name.clone(), start: file.start, data, newest });
+        }
+        Ok(ReadAuditReply { newest, ..ReadAuditReply::default() })
+    }
+}

@@ -1,0 +1,124 @@
+//! The index from inodes to their names, in the order of the feed. Pure.
+
+use super::round::PATH_BYTES_MAX;
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::FileKind;
+use mooseng_meta_state::State;
+use mooseng_volume::Place;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A directory, and a name in it.
+type Link = (InodeId, Box<[u8]>);
+
+struct Named {
+    /// The least of its names, so that the choice does not depend on the history.
+    first: Link,
+    kind: FileKind,
+    links: u32,
+}
+
+#[derive(Default)]
+pub(super) struct Names {
+    inodes: BTreeMap<InodeId, Named>,
+    further: BTreeSet<(InodeId, Link)>,
+}
+
+fn link_of(place: &Place) -> Link {
+    (place.directory, place.name.as_bytes().into())
+}
+
+impl Names {
+    /// The names of a backup. A transaction counts from its decision, as in the feed.
+    pub(super) fn of(states: &[State]) -> Self {
+        let mut names = Self::default();
+        for state in states {
+            let state = state.with_names_of(states.iter().flat_map(State::commit_records));
+            for (key, entry) in state.entries.iter() {
+                names.insert(entry.inode(), entry.kind(), (key.directory, entry.name().into()));
+            }
+        }
+        names
+    }
+
+    pub(super) fn add(&mut self, inode: InodeId, kind: FileKind, place: &Place) {
+        self.insert(inode, kind, link_of(place));
+    }
+
+    fn insert(&mut self, inode: InodeId, kind: FileKind, mut link: Link) {
+        let named = match self.inodes.entry(inode) {
+            Entry::Vacant(vacant) => {
+                vacant.insert(Named { first: link, kind, links: 1 });
+                return;
+            }
+            Entry::Occupied(occupied) => occupied.into_mut(),
+        };
+        if link < named.first {
+            std::mem::swap(&mut link, &mut named.first);
+        }
+        named.links += u32::from(link != named.first && self.further.insert((inode, link)));
+    }
+
+    pub(super) fn remove(&mut self, inode: InodeId, place: &Place) {
+        let Some(named) = self.inodes.get_mut(&inode) else { return };
+        let link = link_of(place);
+        if link != named.first {
+            named.links -= u32::from(self.further.remove(&(inode, link)));
+            return;
+        }
+        let next = self.further.range((inode, link)..).next().filter(|(other, _)| *other == inode).cloned();
+        let Some(next) = next else {
+            self.inodes.remove(&inode);
+            return;
+        };
+        self.further.remove(&next);
+        named.first = next.1;
+        named.links -= 1;
+    }
+
+    pub(super) fn links(&self, inode: InodeId) -> u32 {
+        self.inodes.get(&inode).map_or(0, |named| named.links)
+    }
+
+    pub(super) fn kind(&self, inode: InodeId) -> Option<FileKind> {
+        let named = self.inodes.get(&inode).map(|named| named.kind);
+        named.or((inode == InodeId::ROOT).then_some(FileKind::Directory))
+    }
+
+    /// `None` for an inode without a name, and in a volume that is not attached. A path that is too long for a line
+    /// is cut, but stays too long.
+    pub(super) fn path(&self, inode: InodeId) -> Option<Vec<u8>> {
+        let links = Vec::from_iter(self.ascent(inode));
+        if links.last().map_or(inode, |link| link.0) != InodeId::ROOT {
+            return None;
+        }
+        let mut path = Vec::new();
+        for (_, name) in links.into_iter().rev() {
+            path.push(b'/');
+            path.extend_from_slice(name);
+            if path.len() > PATH_BYTES_MAX {
+                break;
+            }
+        }
+        Some(if path.is_empty() { b"/".to_vec() } else { path })
+    }
+
+    pub(super) fn path_in(&self, directory: InodeId, name: &[u8]) -> Option<Vec<u8>> {
+        let mut path = self.path(directory)?;
+        if directory != InodeId::ROOT {
+            path.push(b'/');
+        }
+        path.extend_from_slice(name);
+        Some(path)
+    }
+
+    pub(super) fn is_at_or_below(&self, directory: InodeId, top: InodeId) -> bool {
+        directory == top || self.ascent(directory).any(|link| link.0 == top)
+    }
+
+    /// The names from an inode upwards. It ends even in a cycle.
+    fn ascent(&self, inode: InodeId) -> impl Iterator<Item = &Link> {
+        let first = |inode| self.inodes.get(&inode).map(|named| &named.first);
+        std::iter::successors(first(inode), move |link| first(link.0)).take(self.inodes.len())
+    }
+}

@@ -1,0 +1,131 @@
+//! What a server adds to the audit log: notes of what is in no log, and the hashes that metaloggers report.
+//!
+//! No call waits for a note. Only their count is on the disk, so that a restart leaves a loss with a number.
+
+mod chains;
+mod noting;
+mod ring;
+
+pub(crate) use chains::ChainsService;
+pub(crate) use noting::Noting;
+
+use crate::MetaServer;
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::channel::mpsc;
+use mooseng_core::checksum::crc32c;
+use mooseng_core::env::{DiskError, Env, OpenMode, sleep};
+use mooseng_core::id::{ServerId, SessionId};
+use mooseng_core::identity::Role;
+use mooseng_core::namespace::{Outcome, Refusal};
+use mooseng_core::random::Rng;
+use mooseng_meta_service::exports::Requester;
+use mooseng_net::proto::audit::{AuditNote, NoteKind, NotePage, NotePosition, NotesRequest};
+use mooseng_net::rpc::Call;
+use ring::NoteRing;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// The file with the next note's number (8 bytes) and its CRC (4). It is never synced.
+const COUNTER_FILE: &str = "notes";
+const COUNTER_PAUSE: Duration = Duration::from_millis(100);
+
+pub(crate) struct Notes {
+    ring: Arc<Mutex<NoteRing>>,
+    /// Wakes the task that saves the counter.
+    changed: Mutex<mpsc::Sender<()>>,
+}
+
+impl Notes {
+    pub(crate) async fn start(env: &Env, server: ServerId) -> Self {
+        let run = env.rng("notes", 0).word();
+        let next = read_counter(env).await.unwrap_or(0);
+        let ring = Arc::new(Mutex::new(NoteRing::new(NotePosition { server: server.0, run, next })));
+        let (changed, changes) = mpsc::channel(0);
+        env.spawn("notes counted", keep_counter(env.clone(), ring.clone(), changes));
+        Self { ring, changed: Mutex::new(changed) }
+    }
+
+    fn push(&self, note: AuditNote) {
+        lock(&self.ring).push(note);
+        let _ = lock(&self.changed).try_send(());
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn encode_counter(next: u64) -> Bytes {
+    let number = next.to_le_bytes();
+    [&number[..], &crc32c(&number).to_le_bytes()].concat().into()
+}
+
+async fn read_counter(env: &Env) -> Option<u64> {
+    let file = env.disk().open(COUNTER_FILE, OpenMode::Existing).await.ok()?;
+    let bytes = file.read_at(0, 12).await.ok()?;
+    let next = u64::from_le_bytes(*bytes.first_chunk()?);
+    (encode_counter(next) == bytes && next < u64::MAX / 2).then_some(next)
+}
+
+async fn keep_counter(env: Env, ring: Arc<Mutex<NoteRing>>, mut changes: mpsc::Receiver<()>) {
+    while changes.next().await.is_some() {
+        let next = lock(&ring).next();
+        // After a failure, the next restart only reports too small a loss.
+        let _ = write_counter(&env, next).await;
+        sleep(&env, COUNTER_PAUSE).await;
+    }
+}
+
+async fn write_counter(env: &Env, next: u64) -> Result<(), DiskError> {
+    let file = match env.disk().open(COUNTER_FILE, OpenMode::Existing).await {
+        Err(DiskError::NotFound { .. }) => env.disk().open(COUNTER_FILE, OpenMode::New).await?,
+        opened => opened?,
+    };
+    file.write_at(0, encode_counter(next)).await
+}
+
+/// The start of each note about a call.
+fn note_of(call: &Call, kind: NoteKind, action: &str) -> AuditNote {
+    AuditNote {
+        kind: kind.into(),
+        principal: call.who.as_ref().map(|who| who.principal.to_string()).unwrap_or_default(),
+        peer: call.peer.to_string(),
+        action: action.to_owned(),
+        ..AuditNote::default()
+    }
+}
+
+impl MetaServer {
+    fn note(&self, note: AuditNote) {
+        self.notes.push(AuditNote { time: self.env.clock().wall().0, ..note });
+    }
+
+    pub(crate) fn notes_since(&self, request: NotesRequest) -> NotePage {
+        lock(&self.notes.ring).page(&request.positions, self.env.clock().wall().0)
+    }
+
+    /// Notes a mount's request if its export has refused it, or wants its opens.
+    pub(crate) fn note_request(&self, call: &Call, requester: Option<&Requester>, outcome: &Outcome) {
+        let Some(note) = requester.and_then(Requester::take_note) else { return };
+        let kind = match outcome {
+            Ok(_) if note.kind() == NoteKind::Open => NoteKind::Open,
+            // An earlier attempt has passed, or the mount repeats it in another group.
+            Ok(_) | Err(Refusal::Conflict) => return,
+            Err(_) => NoteKind::Denied,
+        };
+        let AuditNote { kind, principal, peer, .. } = note_of(call, kind, "");
+        let error = outcome.as_ref().err().map(Refusal::to_string).unwrap_or_default();
+        self.note(AuditNote { kind, principal, peer, error, ..*note });
+    }
+
+    /// The log has the changes of an operator's session. Only this note tells whose session it is.
+    pub(crate) fn note_session(&self, call: &Call, session: SessionId) {
+        if call.who.as_ref().is_some_and(|who| who.principal.role() == Role::Operator) {
+            self.note(AuditNote {
+                session: session.0,
+                ..note_of(call, NoteKind::Call, "Metadata.OpenSession")
+            });
+        }
+    }
+}
