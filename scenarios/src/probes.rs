@@ -51,6 +51,16 @@ pub const MOUNT_PROBES: &[&str] = &[
 
 /// The other probes that `swarm` need not reach, each with the reason.
 pub const PROBES_ELSEWHERE: &[(&str, &str)] = &[
+    ("a reader fetches retained log entries", "the scenario `metalogger` reaches it"),
+    ("a server evicts log entries that a reader lacks", "the scenario `metalogger` reaches it"),
+    ("the replica of a removed group waits for a reader", "needs a removal while a metalogger lags"),
+    ("no replica has the entries that a metalogger needs", "the scenario `metalogger` reaches it"),
+    ("an archive has a gap", "the scenario `metalogger` reaches it"),
+    (
+        "a metalogger shortens its archive on a full disk",
+        "needs a full disk while the archive has several backups",
+    ),
+    ("the feed reads dropped entries again", "needs a backlog beyond the feed's memory"),
     ("a slice is rewritten", "the scenario `tiers` reaches it"),
     ("an object is read", "the scenario `tiers` reaches it"),
     ("a compressed block is read", "the scenario `tiers` reaches it"),

@@ -53,6 +53,8 @@ const OF_CLUSTERS: &[Scenario] = &[
     row("history", Drawn, Plan::history),
     // Stages, codecs and keys, beside the workloads of `history`, `cluster`, `write-behind`, `backup` or `regions`.
     row("tiers", Drawn, Plan::tiers),
+    // Metaloggers with their own faults, beside slot moves, write-behind, new groups, volumes or a disaster.
+    row("metalogger", Drawn, Plan::metalogger),
     // A new group starts from the last of three metadata servers, and the others return.
     row("recover", Several, Plan::recover),
     // Backups and `fsck` under faults, then the loss of all metadata servers and a restore.
@@ -123,6 +125,7 @@ const WITH_SNAPSHOTS: &[&str] = &[
     "exports",
     "group-exports",
     "write-behind",
+    "metalogger",
     "recover",
     "backup",
     "group-backup",
@@ -136,6 +139,26 @@ const WITH_SNAPSHOTS: &[&str] = &[
 
 /// Some seeds of these have stages or keys, like some of [`WITH_SNAPSHOTS`].
 const WITH_TIERS: &[&str] = &["history", "hosts", "regions", "large-regions"];
+
+/// Metaloggers run in some seeds of these scenarios.
+const WITH_METALOGGERS: &[&str] = &[
+    "swarm",
+    "cluster",
+    "mounts",
+    "races",
+    "write-behind",
+    "history",
+    "tiers",
+    "recover",
+    "backup",
+    "group-backup",
+    "groups",
+    "layout",
+    "replicas",
+    "slots",
+    "regions",
+    "mixed",
+];
 
 struct Scenario {
     name: &'static str,
@@ -174,6 +197,11 @@ pub fn scenarios() -> Vec<&'static str> {
 
 /// Generates the plan for one of the [`scenarios`] and a seed, before its [`variation`](crate::variation).
 pub fn draw(scenario: &str, seed: u64) -> Plan {
+    let plan = draw_without_metaloggers(scenario, seed);
+    if WITH_METALOGGERS.contains(&scenario) { plan.with_some_metaloggers() } else { plan }
+}
+
+fn draw_without_metaloggers(scenario: &str, seed: u64) -> Plan {
     let plan = match find(scenario) {
         Some(row) if WITH_SNAPSHOTS.contains(&scenario) => {
             (row.draw)(seed).with_trash().with_some_snapshots().with_some_tiers()
@@ -193,7 +221,7 @@ fn one_of(scenarios: &[&str], seed: u64) -> Plan {
     match scenarios[seed as usize % scenarios.len()] {
         // The callers add steps and faults that no script bears.
         "mounts" => mounts(seed),
-        scenario => draw(scenario, seed),
+        scenario => draw_without_metaloggers(scenario, seed),
     }
 }
 

@@ -90,6 +90,7 @@ async fn new_group(env: &Env) -> RaftGroup<Counter> {
     let init = GroupInit {
         presence: Default::default(),
         conditions: Default::default(),
+        retention: Default::default(),
         replica: Replica::new(group, *recovered, false, config.group.clone(), env.clock().now()),
         state: Sum(0),
         manifest: None,

@@ -38,6 +38,7 @@ fn plans_with_workloads_are_valid_and_round_trip_through_text() {
         "write-behind",
         "history",
         "tiers",
+        "metalogger",
     ] {
         for seed in 0..100 {
             let plan = draw(scenario, seed);

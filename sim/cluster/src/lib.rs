@@ -51,6 +51,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use trace::TraceRecorder;
 use workloads::Workload;
+use workloads::metalogger::Loggers;
 use workloads::spares::Operator;
 
 /// The cluster must recover within this time after healing.
@@ -89,6 +90,7 @@ struct ClusterRun<'a> {
     operator: Arc<Operator>,
     chunk_servers: ChunkServers,
     compactors: Option<Arc<Compactors>>,
+    loggers: Option<Arc<Loggers>>,
     roster: Roster,
     /// The nodes of all clients. The operator works on the first.
     machines: Vec<NodeId>,
@@ -164,6 +166,7 @@ impl<'a> ClusterRun<'a> {
             operator,
             chunk_servers,
             compactors: compactors.flatten(),
+            loggers: None,
             roster: Roster::default(),
             machines,
             clients,

@@ -43,10 +43,12 @@ struct MonitorState {
     version_changed: BTreeSet<String>,
     /// Running replicas that cannot yet rule out that their log lost its tail.
     uncertain: BTreeSet<(NodeName, GroupId)>,
+    /// A replica has taken a snapshot, and so may have dropped log entries.
+    has_compacted: bool,
     healed: bool,
     /// Empty unless the run is traced.
     file_operations: Vec<Line>,
-    /// The gateways, and all nodes outside the first region.
+    /// The gateways, the metaloggers with their watcher, and all nodes outside the first region.
     regional_names: BTreeMap<NodeId, NodeName>,
     /// The monitors of the other regions, by their first node.
     regions: BTreeMap<NodeId, Arc<Monitor>>,
@@ -111,6 +113,10 @@ impl Monitor {
 
     pub(super) fn has_uncertain_tail(&self) -> bool {
         !self.lock().uncertain.is_empty()
+    }
+
+    pub(super) fn has_compacted(&self) -> bool {
+        self.lock().has_compacted
     }
 
     /// Since when no fault has been active, if none is now.
@@ -224,6 +230,9 @@ impl Monitor {
 
     fn region_of(&self, node: NodeId) -> Option<(Arc<Self>, NodeId)> {
         let inner = self.lock();
+        if inner.regional_names.get(&node).copied().is_some_and(is_bystander) {
+            return None;
+        }
         let (first, monitor) = inner.regions.range(..=node).next_back()?;
         Some((monitor.clone(), NodeId(node.0 - first.0)))
     }
@@ -248,6 +257,9 @@ impl Monitor {
         let at = observation.time;
         let member = observation.node.map(|node| self.member(node));
         match (&observation.event, member) {
+            (_, Some(member)) if is_bystander(member) => {}
+            (SimEvent::Machine(MachineEvent::Fault(fault) | MachineEvent::FaultOver(fault)), _)
+                if fault.nodes().iter().any(|name| name.parse().is_ok_and(is_bystander)) => {}
             (SimEvent::Logic(event), Some(member)) => self.on_logic_event(at, member, event),
             (SimEvent::Machine(event), member) => self.on_machine_event(at, member, event),
             _ => {}
@@ -285,6 +297,9 @@ impl Monitor {
         }
         if let Event::Cleared { group, .. } | Event::Fenced { group, .. } = event {
             self.lock().uncertain.remove(&(node, *group));
+        }
+        if let Event::SnapshotTaken { .. } = event {
+            self.lock().has_compacted = true;
         }
         if let Event::MapsFull { .. } = event {
             self.record.count_map_denial();
@@ -405,6 +420,11 @@ impl Monitor {
             }
         }
     }
+}
+
+/// The judge never learns what happens to these nodes, so that it excuses nothing.
+fn is_bystander(node: NodeName) -> bool {
+    matches!(node, NodeName::Logger(_) | NodeName::Watcher)
 }
 
 /// How the oracles classify a fault.

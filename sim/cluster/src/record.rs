@@ -37,6 +37,8 @@ pub(super) struct RunRecord {
     pub(super) empties_trash: AtomicBool,
     /// The key version whose files the operator has erased.
     pub(super) erased_key: Mutex<Option<KeyVersion>>,
+    /// The root group as the operator has restored it from an archive.
+    pub(super) restored_root: Mutex<Option<State>>,
     inner: Mutex<RecordState>,
     /// Wakes the run loop after a violation or a change to the fault schedule.
     wakeup: AtomicBool,
@@ -86,6 +88,7 @@ impl RunRecord {
             states: Mutex::default(),
             empties_trash: AtomicBool::new(false),
             erased_key: Mutex::default(),
+            restored_root: Mutex::default(),
             served: Mutex::default(),
             queues: Mutex::default(),
             owner_quotas: Mutex::default(),

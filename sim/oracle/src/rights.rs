@@ -40,7 +40,7 @@ pub enum Outcome {
 
 /// May the role call the method? `None` if the table does not have the method.
 fn may_call(role: Role, method: &str) -> Option<bool> {
-    use Role::{Chunk, Console, Gateway, Meta, Mount, Operator, Reader};
+    use Role::{Auditor, Chunk, Console, Gateway, Meta, Metalogger, Mount, Operator, Reader};
     let roles: &[Role] = match method.split_once('.')? {
         ("Raft" | "Groups", _)
         | ("Cluster", "JoinReplica")
@@ -49,16 +49,28 @@ fn may_call(role: Role, method: &str) -> Option<bool> {
         ("Cluster", "RemoveReplica" | "TransferLeader") | ("Admin", "FindFiles" | "EvictSession") => {
             &[Operator]
         }
+        ("Backup", "OpenImage" | "ReadImage" | "LocateSlices" | "EndBarrier") => &[Operator, Metalogger],
+        ("Backup", "MarkPoint" | "ChangePoint") => &[Metalogger],
+        ("Metaloggers", "ListMetaloggers") => &[Meta, Operator, Reader, Console, Metalogger, Auditor],
+        ("Metaloggers", "ReadLog" | "AnnounceMetalogger") => &[Metalogger],
         ("Drain" | "Backup", _) | ("Hosts", "CreateToken" | "RevokeIdentity" | "RemoveHost") => &[Operator],
         ("Hosts", "Join") | ("Consoles", "ListConsoles") => &Role::ALL,
         ("Consoles", "AnnounceConsole" | "RedeemSignIn") => &[Console],
         ("Consoles", "CertifyConsole") => &[Operator],
-        ("Hosts", "AddDisk") | ("Consoles", "CreateSignIn") => &[Operator, Reader],
+        ("Hosts", "AddDisk") => &[Operator, Reader],
+        ("Consoles", "CreateSignIn") => &[Operator, Reader, Auditor],
         ("Hosts", "WallClock" | "AnnounceAddress" | "SaveMasterKey") => &[Meta],
-        ("Hosts", "Renew" | "CheckAuthorities") => &[Meta, Chunk, Mount, Operator, Reader, Gateway],
+        ("Hosts", "Renew" | "CheckAuthorities") => {
+            &[Meta, Chunk, Mount, Operator, Reader, Gateway, Metalogger, Auditor]
+        }
         ("Hosts", "RotateAuthority" | "ListIdentities") => &[Operator],
         ("Hosts", "ListHosts" | "RotationStatus") => &[Operator, Reader, Console],
-        ("Cluster", "Status" | "ChunkServers") => &Role::ALL,
+        ("Cluster", "Status") => &Role::ALL,
+        ("Cluster", "ChunkServers") => &[Meta, Chunk, Mount, Operator, Reader, Console, Gateway],
+        ("Feed", _) => &[Operator, Auditor],
+        ("Audit", _) => &[Operator, Auditor],
+        ("AuditChains", "ListChain") => &[Operator, Metalogger, Auditor],
+        ("AuditChains", "ReportChain") => &[Metalogger],
         ("Keys", _) => &[Operator],
         ("Views", _) => &[Mount, Operator],
         ("Exports", "GetCapability") => &[Chunk, Mount, Gateway],

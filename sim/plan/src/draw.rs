@@ -26,6 +26,7 @@ mod late_client;
 mod layout;
 mod limits;
 mod long_cut;
+mod metalogger;
 mod mixed;
 mod mounts;
 mod moves;

@@ -27,7 +27,9 @@ pub use fault::{Milestone, OperationTrigger, PlannedFault, When, renamed};
 pub use knobs::{Differences, Knobs, Topology};
 pub use member::{NodeName, NodeRole};
 pub use path::{Base, StepPath};
-pub use selection::{Disaster, Encryption, FsckRuns, Pressure, Volumes, Workloads};
+pub use selection::{
+    Disaster, Encryption, FsckRuns, Metaloggers, Pressure, RestoreSource, Volumes, Workloads,
+};
 pub use text::{BadPlan, GROUPS_MAX};
 pub use upgrade::{UpgradeAction, UpgradeKnobs, UpgradeStep};
 pub use weights::Weights;

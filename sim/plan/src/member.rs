@@ -11,6 +11,10 @@ pub enum NodeName {
     /// A chunk server.
     Chunk(u32),
     Client(u32),
+    /// A metalogger.
+    Logger(u32),
+    /// The host of those who read from the metaloggers.
+    Watcher,
     /// A gateway, or any node outside the first region. See [`NodeName::in_region`].
     Regional {
         region: u32,
@@ -68,6 +72,8 @@ impl fmt::Display for NodeName {
             NodeName::Server(number) => write!(f, "meta-{number}"),
             NodeName::Chunk(number) => write!(f, "chunk-{number}"),
             NodeName::Client(number) => write!(f, "client-{number}"),
+            NodeName::Logger(number) => write!(f, "logger-{number}"),
+            NodeName::Watcher => write!(f, "watcher"),
             NodeName::Regional { region, role, number } => write!(f, "r{region}-{}-{number}", role.as_str()),
         }
     }
@@ -86,6 +92,8 @@ impl FromStr for NodeName {
             ("meta", Some(number)) => Ok(NodeName::Server(number)),
             ("chunk", Some(number)) => Ok(NodeName::Chunk(number)),
             ("client", Some(number)) => Ok(NodeName::Client(number)),
+            ("logger", Some(number)) => Ok(NodeName::Logger(number)),
+            _ if name == "watcher" => Ok(NodeName::Watcher),
             _ => {
                 Err(format!("there is no node `{name}`: nodes are `meta-1`, `chunk-3`, `client-2` and so on"))
             }

@@ -43,6 +43,31 @@ pub struct Workloads {
     pub fsck: FsckRuns,
     /// All chunk servers stop in the end, and the health report must name every file with data.
     pub health_report: bool,
+    pub metaloggers: Metaloggers,
+}
+
+/// The metaloggers of the first region. They change no file, so they also go with steps.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Metaloggers {
+    pub count: u32,
+    /// How many faults hit them. These are not among the plan's faults, because they excuse nothing in the cluster.
+    pub faults: u32,
+    /// The servers retain little for them, and their archives have small files and forget soon.
+    pub small_limits: bool,
+    pub restore: RestoreSource,
+}
+
+/// What the operator restores in the disaster `lost-metadata`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RestoreSource {
+    #[default]
+    Backup,
+    /// A restore point of an archive.
+    Point,
+    /// All that an archive has.
+    Latest,
 }
 
 /// When an operator creates the key `default`. From then on, it rotates that key and destroys old versions.
@@ -256,6 +281,7 @@ impl Plan {
     pub(super) fn check_workloads(&self) -> Result<(), String> {
         self.check_history()?;
         self.check_tiers()?;
+        self.check_metaloggers()?;
         if !self.workloads.is_scripted() {
             return Ok(());
         }

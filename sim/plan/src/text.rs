@@ -331,6 +331,9 @@ impl Plan {
                 NodeName::Server(number) => number <= servers,
                 NodeName::Chunk(number) => number <= self.topology.chunk_servers,
                 NodeName::Client(number) => number as usize <= self.client_machines(),
+                NodeName::Logger(_) | NodeName::Watcher => {
+                    return Err(format!("`{name}` has its own faults: set workloads.metaloggers.faults"));
+                }
                 node @ NodeName::Regional { region, role, .. } => {
                     self.workloads.has_volumes()
                         && region <= self.topology.regions

@@ -38,6 +38,7 @@ const SEEDS: &[(&str, u64, u64)] = &[
     ("write-behind", 24, 600),
     ("history", 16, 400),
     ("tiers", 6, 400),
+    ("metalogger", 8, 240),
     ("recover", 10, 90),
     ("backup", 10, 60),
     ("group-backup", 3, 16),

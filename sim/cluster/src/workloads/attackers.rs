@@ -73,7 +73,9 @@ impl Attackers {
         };
         // The workload `regions` attacks gateways.
         let has_server = |method: &Method| {
-            !method.served_by.contains(Role::Console) && !method.served_by.contains(Role::Gateway)
+            [Role::Console, Role::Gateway, Role::Metalogger]
+                .iter()
+                .all(|role| !method.served_by.contains(*role))
         };
         let methods: Vec<&'static Method> = METHODS
             .concat()

@@ -1,6 +1,6 @@
 //! A mount changes files while an operator takes backups and runs `fsck`, under faults. In the disaster
 //! `lost-metadata`, parts then move, all metadata servers are lost, and the operator restores the last backup into any
-//! number of groups, often after trying an older one.
+//! number of groups, often after trying an older one. With a metalogger, it restores the archive instead.
 //!
 //! A restore breaks the guarantees that the usual oracles check, so this workload has its own:
 //!
@@ -12,6 +12,7 @@
 //! | `old-mount` | A mount from before the restore changes nothing. |
 //! | `fsck` | It reports no fault that does not exist, and is clean after repair. |
 
+mod archive;
 mod files;
 mod ids;
 mod operator;
@@ -30,13 +31,14 @@ use mooseng_core::random::{self, Rng};
 use mooseng_core::time::Instant;
 
 use mooseng_meta_server::{self as server, FirstVoter, Sources};
-use mooseng_meta_state::backup::regroup::{Regrouped, regroup};
+use mooseng_meta_state::backup::regroup::{GroupCopy, Regrouped, regroup};
 use mooseng_meta_state::{SliceState, State, check};
 use mooseng_sim_machine::{Fault, NodeId};
 use mooseng_sim_oracle::Promise;
 use mooseng_sim_oracle::data::stored_id;
-use mooseng_sim_plan::{Disaster, NodeName, Topology};
+use mooseng_sim_plan::{Disaster, NodeName, RestoreSource, Topology};
 use mooseng_storage::{Identity, generation};
+pub(super) use operator::check_one_instant;
 use operator::{Operator, Saved};
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeSet;
@@ -56,6 +58,14 @@ const WAIT_STEP: Duration = Duration::from_millis(500);
 
 /// The oracle that has failed, and why.
 type Failure = (&'static str, String);
+
+/// What the operator restores, and the trees that it may show.
+struct Attempt {
+    copies: Vec<GroupCopy>,
+    trees: Vec<Tree>,
+    /// Otherwise each file may be from another of those trees.
+    is_one_instant: bool,
+}
 
 struct Backups {
     rng: ChaCha8Rng,
@@ -181,11 +191,17 @@ impl BackupRun<'_, '_> {
             tried.insert(0, self.own.rng.pick(&self.own.saved).clone());
         }
         self.move_parts()?;
+        let has_archive = self.cluster.plan.workloads.metaloggers.restore != RestoreSource::Backup;
+        let loggers = self.cluster.loggers.clone();
+        let attempts = match &loggers {
+            Some(loggers) if has_archive => self.stop_and_read_archive(loggers)?,
+            _ => tried.iter().map(|saved| saved.attempt(&old_mount)).collect(),
+        };
         let mut tree = Tree::new();
-        for (round, saved) in (0..).zip(&tried) {
-            self.restore(saved)?;
+        for (round, Attempt { copies, trees, is_one_instant }) in (0..).zip(attempts) {
+            self.restore(copies)?;
             let mount = self.mount(self.new_group(), round + 1)?;
-            self.read_files(&mount, &old_mount.trees_between(saved.began, saved.opened))?;
+            self.read_files(&mount, trees, is_one_instant)?;
             let stale = old_mount.clone();
             self.finish("old-mount", async move { stale.check_fenced().await })?;
             self.change_files(&mount)?;
@@ -196,9 +212,13 @@ impl BackupRun<'_, '_> {
             }
         }
         self.confirm(self.new_group())?;
+        if let Some(loggers) = &loggers {
+            loggers.check_archives(self.cluster);
+            loggers.end_points(self.cluster);
+        }
         self.check_collected()?;
         let mount = self.mount(self.new_group(), 9)?;
-        self.read_files(&mount, &[tree])
+        self.read_files(&mount, vec![tree], true)
     }
 
     fn old_group(&self) -> RangeInclusive<u32> {
@@ -299,7 +319,7 @@ impl BackupRun<'_, '_> {
         Ok(())
     }
 
-    /// No backup may run for ever, and the held slices must be those of the newest ones.
+    /// No backup may run for ever, and the held slices must be those of the newest ones, or of restore points.
     fn check_held(&mut self) -> Result<(), Failure> {
         let needs = |backup: &State, slice| {
             matches!(backup.slice_state(slice), SliceState::Live | SliceState::Pending(_))
@@ -310,8 +330,11 @@ impl BackupRun<'_, '_> {
             if let Some(index) = states[0].running_backup() {
                 return Err(("held", format!("the abandoned backup at index {index} still runs")));
             }
-            let backups =
+            let mut backups =
                 run.own.operator.states_of_held_backups(&states[0]).map_err(|what| ("held", what))?;
+            if let Some(loggers) = &run.cluster.loggers {
+                backups.extend(loggers.states_of_points(&states[0]).map_err(|what| ("held", what))?);
+            }
             for (slice, _) in states.iter().flat_map(|state| state.held_from(None)) {
                 if !backups.iter().any(|backup| needs(backup, slice)) {
                     return Err(("held", format!("{slice} is held, but no backup needs it")));
@@ -344,7 +367,7 @@ impl BackupRun<'_, '_> {
     }
 
     /// All metadata servers stop. Servers with empty disks take their place.
-    fn restore(&mut self, saved: &Saved) -> Result<(), Failure> {
+    fn restore(&mut self, copies: Vec<GroupCopy>) -> Result<(), Failure> {
         self.kill(self.old_group());
         self.kill(self.new_group());
         self.cluster.record.fork_history();
@@ -354,8 +377,7 @@ impl BackupRun<'_, '_> {
         }
         let first = members[0].clone();
         let node = self.cluster.sim.node(&first.node.to_string()).expect("the node was added");
-        let mut sources = Sources::default();
-        saved.add_to(&mut sources);
+        let sources = Sources { copies, ..Sources::default() };
         let new = self.regroup(node, sources).map_err(|what| ("restored", what))?;
         let voter =
             FirstVoter { identity: Identity { cluster: CLUSTER, server: first.id }, address: first.address };
@@ -388,11 +410,13 @@ impl BackupRun<'_, '_> {
         })
     }
 
-    /// Reads all files. They must equal one of these trees.
-    fn read_files(&mut self, files: &Arc<Files>, candidates: &[Tree]) -> Result<(), Failure> {
+    /// Reads all files. They must equal one of these trees, together or each by itself.
+    fn read_files(&mut self, files: &Arc<Files>, trees: Vec<Tree>, together: bool) -> Result<(), Failure> {
         self.wait_for_repair(self.new_group()).map_err(|(_, what)| ("restored", what))?;
-        let (reader, candidates) = (files.clone(), candidates.to_vec());
-        self.finish("restored", async move { reader.adopt_one_of(&candidates).await })
+        let reader = files.clone();
+        self.finish("restored", async move {
+            if together { reader.adopt_one_of(&trees).await } else { reader.adopt_mixture(&trees, &[]).await }
+        })
     }
 
     /// A chunk server obeys the old group until it has heard from the new one.

@@ -13,6 +13,7 @@ mod health;
 mod history;
 mod hosts;
 pub(crate) mod layout;
+pub(crate) mod metalogger;
 mod old_names;
 mod racks;
 pub(crate) mod regions;
@@ -77,6 +78,8 @@ pub(super) const ALL: &[fn(&mut ClusterRun<'_>) -> Selected] = &[
     spares::select,
     layout::select,
     slot_moves::select,
+    // Its restore points are released before anybody expects their data to go.
+    metalogger::select,
     // Its class and keys exist before the first write, and its rewrites end before the workers stop.
     tiers::select,
     bucket::select,
@@ -93,6 +96,9 @@ pub(super) const ALL: &[fn(&mut ClusterRun<'_>) -> Selected] = &[
     borders::select,
     racks::select,
     fsck::select,
+    metalogger::feed::select,
+    metalogger::hooks::select,
+    metalogger::audit::select,
     tolerance::select,
     health::select,
 ];

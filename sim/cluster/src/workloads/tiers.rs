@@ -224,7 +224,8 @@ impl Tiers {
         };
         for operator in &self.operators {
             let names = NodeRole::ALL.into_iter().flat_map(|role| run.plan.nodes_in(operator.site.0, role));
-            for node in names.filter_map(|name| run.sim.node(&name)) {
+            let loggers = run.loggers.iter().flat_map(|loggers| &loggers.all).map(|logger| logger.node);
+            for node in names.filter_map(|name| run.sim.node(&name)).chain(loggers) {
                 for (word, what) in &secrets {
                     if let Some(path) = run.sim.find_on_disk(node, word) {
                         operator.fail(SEALED, format!("{} has {what} in {path}", run.sim.name(node)));

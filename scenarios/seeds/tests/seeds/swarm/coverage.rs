@@ -57,6 +57,7 @@ pub(super) fn missing_common(scenario: &str, tally: &Tally) -> Vec<&'static str>
         "regions" => vec!["a snapshot in a volume is compared with the model"],
         "history" => vec!["a clone, a restore and a rollback are checked"],
         "tiers" => TIER_PROBES.to_vec(),
+        "metalogger" => vec!["a restore point is complete", "a restore point releases an older one"],
         "combined" => vec![
             "a host is removed",
             "a mount works until its export is revoked",
@@ -112,6 +113,12 @@ fn probes(scenario: &str) -> Vec<&'static str> {
             [CLUSTER_PROBES, &of_workloads].concat()
         }
         "mounts" => MOUNT_PROBES.to_vec(),
+        "metalogger" => vec![
+            "a reader fetches retained log entries",
+            "a server evicts log entries that a reader lacks",
+            "no replica has the entries that a metalogger needs",
+            "an archive has a gap",
+        ],
         "drains" => vec![
             "a part leaves a draining server",
             "a part moves to an emptier server",

@@ -1,6 +1,7 @@
 //! An operator who takes backups and runs `fsck`. Some backups die or hit a full disk.
 
-use super::PROMISE;
+use super::files::Files;
+use super::{Attempt, PROMISE};
 use crate::ClusterRun;
 use crate::monitor::Monitor;
 use crate::roster::Roster;
@@ -16,7 +17,7 @@ use mooseng_core::visits::uncounted;
 use mooseng_meta_server::Sources;
 use mooseng_meta_server::backup::{self, BackupError, BackupTarget, LeaderClient};
 use mooseng_meta_server::fsck::{self, FindingKind, PartFault};
-use mooseng_meta_state::backup::regroup::{Regrouped, Relinked, regroup};
+use mooseng_meta_state::backup::regroup::{GroupCopy, Regrouped, Relinked, regroup};
 use mooseng_meta_state::{CrossCheck, State, check, union};
 use mooseng_net::proto::backup::ImageInfo;
 use mooseng_net::rpc::{ChannelConfig, Channels};
@@ -50,6 +51,18 @@ impl Saved {
     pub(super) fn add_to(&self, sources: &mut Sources) {
         sources.add("backup", &self.info, self.states.clone()).expect("there is one cluster");
     }
+
+    pub(super) fn attempt(&self, files: &Files) -> Attempt {
+        let mut sources = Sources::default();
+        self.add_to(&mut sources);
+        let trees = files.trees_between(self.began, self.opened);
+        Attempt { copies: sources.copies, trees, is_one_instant: true }
+    }
+}
+
+/// Restores the copies of a backup or a restore point in memory.
+pub(crate) fn check_one_instant(copies: Vec<GroupCopy>) -> Result<(), String> {
+    check_regrouped(&regroup(copies, Some(2), TRIAL_TIME)?, true).map(drop)
 }
 
 /// Checks that new groups form one tree. Copies of one instant must not have needed a repair.
@@ -110,7 +123,7 @@ impl Target<'_> {
             Saved { info, states, is_published: false, is_complete: false, began: self.began, opened };
         let mut sources = Sources::default();
         saved.add_to(&mut sources);
-        check_regrouped(&regroup(sources.copies, Some(2), TRIAL_TIME)?, true)?;
+        check_one_instant(sources.copies)?;
         Ok(saved)
     }
 

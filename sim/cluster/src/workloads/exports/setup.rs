@@ -63,6 +63,7 @@ pub(super) async fn prepare(env: Env, oracle: SharedOracle, variant: u64) -> Tre
         gid: 600,
         denied: Operations::default(),
         history,
+        audit: true,
     };
     let squash = [Squash::Root, Squash::All][variant as usize % 2];
     let drawn = Operation::ALL

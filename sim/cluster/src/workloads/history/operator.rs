@@ -134,18 +134,22 @@ impl Client {
         Ok(())
     }
 
-    /// A restore brings back the snapshots of its backup. A recovery may drop any, but changes none.
+    /// A restore brings back the snapshots of its backup or archive. A recovery may drop any, but changes none.
     async fn read_listed(&mut self, rng: &mut ChaCha8Rng) -> Turn {
         let has_one_history = self.scene.monitor.record.has_one_history();
         let is_recovered = self.scene.workloads.disaster == Disaster::LostQuorum;
-        let required = match (has_one_history, is_recovered) {
-            (true, _) => self.existing(),
-            (false, true) => Vec::new(),
-            (false, false) => self.past().snapshots.in_newest_backup().cloned().collect(),
+        let archived = mooseng_sim_machine::lock(&self.scene.monitor.record.restored_root).clone();
+        let required: Vec<_> = match (has_one_history, is_recovered, archived) {
+            (true, ..) => self.existing().into_iter().map(|taken| taken.snapshot).collect(),
+            (false, true, _) => Vec::new(),
+            (false, false, Some(root)) => root.catalog().all().collect(),
+            (false, false, None) => {
+                self.past().snapshots.in_newest_backup().map(|taken| taken.snapshot.clone()).collect()
+            }
         };
         let listed =
             Vec::from_iter(self.snapshots.list(None).await?.into_iter().map(|listed| listed.snapshot));
-        for Taken { snapshot, .. } in required {
+        for snapshot in required {
             require(INSTANT, listed.contains(&snapshot), || format!("{snapshot:?} is not among {listed:?}"))?;
         }
         for snapshot in listed {

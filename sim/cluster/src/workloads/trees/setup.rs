@@ -91,6 +91,7 @@ async fn grant(env: &Env, config: &MountConfig, name: &str, path: &str) -> Princ
         gid: OWNER,
         denied: Operations::default(),
         history: false,
+        audit: false,
     };
     let request =
         &GrantExportRequest { name: name.to_owned(), path: path.to_owned().into(), rule: Some(rule.into()) };
