@@ -8,7 +8,7 @@ import requests
 from cluster import SECRET, Api, wait_until
 from playwright.sync_api import expect
 
-FOR_READERS = "audit capacity events groups live login openapi.json series servers sessions slices slots status traces".split()
+FOR_READERS = "audit capacity events groups live login metaloggers openapi.json series servers sessions slices slots status traces".split()
 
 
 def routes(cluster):

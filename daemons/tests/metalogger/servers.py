@@ -1,0 +1,48 @@
+"""The metadata servers: they keep entries for an absent metalogger, list a dead one, and limit the two roles."""
+import os
+import signal
+
+from archive import check_complete, report
+from harness import wait_until
+
+
+def servers_keep_unfetched_entries(cluster):
+    """The writes exceed the journal between two Raft snapshots, but not what a server keeps."""
+    point = cluster.start()
+    logger = cluster.metalogger("--no-feed")
+    logger.catch_up()
+    logger.kill()
+    snapshots = lambda: set(cluster.root.glob("data/meta-*/group-*/*"))
+    before = snapshots()
+    with (point / "log").open("wb", buffering=0) as file:
+        for _ in range(3_000):
+            os.pwrite(file.fileno(), os.urandom(60_000), 0)
+            os.fsync(file.fileno())
+    wait_until("the servers have compacted their logs", lambda: len(before - snapshots()) >= 3)
+    logger.start()
+    check_complete(cluster, logger)
+
+
+def a_dead_metalogger_is_listed_until_it_is_revoked(cluster):
+    cluster.start()
+    logger = cluster.metalogger("--no-feed")
+    report(cluster)
+    logger.kill()
+    for server in 1, 2, 3:
+        os.kill(cluster.server_pid(server), signal.SIGKILL)
+    states = lambda: [(one["name"], one["state"]) for one in cluster.status().get("metaloggers") or ()]
+    wait_until("it is silent", lambda: states() == [("logger", "silent")])
+    cluster.run("credential revoke metalogger/logger --yes")
+    wait_until("status is quiet", lambda: cluster.attempt("status").returncode == 0)
+    assert states() == []
+
+
+def the_two_roles_can_do_nothing_else(cluster):
+    cluster.start()
+    auditor, logger = cluster.credential("auditor/eva"), cluster.credential("metalogger/one")
+    for credential in auditor, logger:
+        for words in "trash ls /", "session ls", "group add", "credential token operator/eva", "snapshot create / one":
+            cluster.check_refused("may not", f"{words} --credential", credential)
+
+
+CASES = [servers_keep_unfetched_entries, a_dead_metalogger_is_listed_until_it_is_revoked, the_two_roles_can_do_nothing_else]
