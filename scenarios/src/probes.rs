@@ -55,7 +55,6 @@ pub const PROBES_ELSEWHERE: &[(&str, &str)] = &[
     ("a server evicts log entries that a reader lacks", "the scenario `metalogger` reaches it"),
     ("the replica of a removed group waits for a reader", "needs a removal while a metalogger lags"),
     ("no replica has the entries that a metalogger needs", "the scenario `metalogger` reaches it"),
-    ("an archive has a gap", "the scenario `metalogger` reaches it"),
     (
         "a metalogger shortens its archive on a full disk",
         "needs a full disk while the archive has several backups",
