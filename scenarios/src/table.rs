@@ -204,7 +204,9 @@ pub fn draw(scenario: &str, seed: u64) -> Plan {
 fn draw_without_metaloggers(scenario: &str, seed: u64) -> Plan {
     let plan = match find(scenario) {
         Some(row) if WITH_SNAPSHOTS.contains(&scenario) => {
-            (row.draw)(seed).with_trash().with_some_snapshots().with_some_tiers()
+            let plan = (row.draw)(seed).with_trash();
+            // Volumes take their own snapshots.
+            if plan.workloads.has_volumes() { plan } else { plan.with_some_snapshots() }.with_some_tiers()
         }
         Some(row) if WITH_TIERS.contains(&scenario) => (row.draw)(seed).with_trash().with_some_tiers(),
         Some(row) => (row.draw)(seed).with_trash(),
