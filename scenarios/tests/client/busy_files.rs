@@ -22,7 +22,8 @@ fn reader_gets_a_lease() -> bool {
     world.run(0, |hosts| async move {
         let host = &hosts[0];
         host.pause(100).await;
-        let leased = timeout(&host.env, Duration::from_millis(700), host.mount.wait_for_lease(host.files[0]));
+        // The leader refuses for 500 ms, and the turn then lasts up to 500 ms.
+        let leased = timeout(&host.env, Duration::from_secs(1), host.mount.wait_for_lease(host.files[0]));
         matches!(leased.await, Ok(Ok(())))
     })
 }
