@@ -12,7 +12,7 @@ use mooseng_sim_plan::{NodeName, Plan};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-enum Moment {
+enum Onset {
     Now,
     Barrier,
     Operation(OperationKind, Timing),
@@ -21,7 +21,7 @@ enum Moment {
 struct Drawn {
     /// Its place in the time that the faults last.
     permille: u32,
-    moment: Moment,
+    onset: Onset,
     node: String,
     fault: Fault,
 }
@@ -45,7 +45,7 @@ fn draw_all(plan: &Plan) -> Vec<Drawn> {
     if plan.has_only_metalogger_faults() && !all.is_empty() {
         let node = NodeName::Logger(1).to_string();
         let fault = Fault::Pause { node: node.clone(), for_ms: Some(3_000) };
-        all[0] = Drawn { permille: 200, moment: Moment::Barrier, node, fault };
+        all[0] = Drawn { permille: 200, onset: Onset::Barrier, node, fault };
     }
     all.sort_by_key(|drawn| drawn.permille);
     all
@@ -68,15 +68,15 @@ fn draw(plan: &Plan, rng: &mut impl Rng) -> Drawn {
         11 => Fault::SyncFails { node, prefix: String::new() },
         _ => Fault::DiskFull { node, free_bytes: *rng.pick(&[0, 0, 8 << 10]), for_ms },
     };
-    let moment = match (&fault, rng.below(3)) {
-        (Fault::Crash { .. } | Fault::Kill { .. }, 1 | 2) => Moment::Operation(
+    let onset = match (&fault, rng.below(3)) {
+        (Fault::Crash { .. } | Fault::Kill { .. }, 1 | 2) => Onset::Operation(
             *rng.pick(&[Write, Sync, Sync, SyncDir, Names]),
             *rng.pick(&[Timing::Before, Timing::During, Timing::After]),
         ),
-        (_, 0) => Moment::Now,
-        _ => Moment::Barrier,
+        (_, 0) => Onset::Now,
+        _ => Onset::Barrier,
     };
-    Drawn { permille: rng.below(900) as u32, moment, node: name, fault }
+    Drawn { permille: rng.below(900) as u32, onset, node: name, fault }
 }
 
 impl Injector {
@@ -92,15 +92,15 @@ impl Injector {
     pub(super) async fn run(self: Arc<Self>, env: Env, end: Instant) {
         let span = end.since(env.true_time());
         let mut waited = Duration::ZERO;
-        for Drawn { permille, moment, node, fault } in &self.drawn {
+        for Drawn { permille, onset, node, fault } in &self.drawn {
             let due = span * *permille / 1_000;
             sleep(&env, due.saturating_sub(waited)).await;
             waited = due;
-            match *moment {
+            match *onset {
                 _ if self.monitor.is_healed() => return,
-                Moment::Now => self.inject(fault),
-                Moment::Barrier => lock(&self.at_barrier).push(fault.clone()),
-                Moment::Operation(kind, timing) => {
+                Onset::Now => self.inject(fault),
+                Onset::Barrier => lock(&self.at_barrier).push(fault.clone()),
+                Onset::Operation(kind, timing) => {
                     let (node, faults) = (node.clone(), vec![fault.clone()]);
                     let trigger = Trigger { node, kind, count: 1, timing, prefix: String::new(), faults };
                     self.control.arm(trigger).expect("the node was added");
