@@ -22,7 +22,7 @@ const PAUSE_FACTOR_MAX: u32 = 32;
 pub(crate) struct Archiver {
     context: Context,
     events: Option<EventStore>,
-    /// Whoever holds it sees no change of the archive's progress.
+    /// The archive's progress changes only under this lock.
     writer: Mutex<Writer>,
     shared: std::sync::Mutex<Shared>,
     /// When the first periodic backup is due.

@@ -26,7 +26,7 @@ const TIDY_PAUSE: Duration = Duration::from_secs(1);
 /// What one server knows of the metaloggers.
 pub(crate) struct MetaloggerState {
     announcements: Mutex<Announcements>,
-    /// A server that nobody reads has no task for that.
+    /// Set by the first `ReadLog`, which starts the task that tidies the retention.
     is_tidied: AtomicBool,
 }
 
