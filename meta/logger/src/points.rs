@@ -66,7 +66,7 @@ async fn attempt(context: &Context, pause: &mut Duration) -> Result<(), BackupEr
     // A metalogger that lags would keep the other one from taking the point.
     wait_for_archive(context, &marks).await?;
     let Some(point) = points::begin(leader).await? else { return Ok(()) };
-    let taken = take(context, leader, &others, point).await;
+    let taken = take(context, leader, point).await;
     if taken.is_err() {
         points::abort(leader, point).await;
     }
@@ -87,15 +87,10 @@ async fn newest_backup(env: &Env) -> u64 {
     Backup::open(env, *number).await.map_or(0, |backup| backup.info.index)
 }
 
-async fn take(
-    context: &Context,
-    leader: &mut LeaderClient,
-    others: &[u64],
-    point: u64,
-) -> Result<(), BackupError> {
+async fn take(context: &Context, leader: &mut LeaderClient, point: u64) -> Result<(), BackupError> {
     let gaps = || context.status(|status| status.archived.gaps);
     let gaps_before = gaps();
-    let marks = points::cut(leader, others, point).await?;
+    let marks = points::cut(leader, point).await?;
     if plant!("point-completes-before-the-archive", true, false) {
         wait_for_archive(context, &marks).await?;
     }

@@ -126,6 +126,8 @@ struct MetaServer {
     addresses: Mutex<BTreeMap<ServerId, Address>>,
     /// Held from reading the placement of a group until its change is logged.
     placing: futures::lock::Mutex<()>,
+    /// Held while the barrier of a backup or a restore point runs.
+    barrier_turn: Arc<futures::lock::Mutex<()>>,
     slot_loads: Mutex<SlotLoads>,
     snapshot_queue: Mutex<snapshots::SnapshotQueue>,
     open_diffs: Mutex<snapshots::OpenDiffs>,
@@ -203,6 +205,7 @@ async fn start_and_serve(env: Env, config: MetaServerConfig) -> Result<(), MetaS
         metalogger_state: metaloggers::MetaloggerState::new(&env),
         addresses: Mutex::default(),
         placing: futures::lock::Mutex::new(()),
+        barrier_turn: Arc::default(),
         slot_loads: Mutex::default(),
         snapshot_queue: Mutex::default(),
         open_diffs: Mutex::default(),

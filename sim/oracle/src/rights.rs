@@ -49,7 +49,7 @@ fn may_call(role: Role, method: &str) -> Option<bool> {
         ("Cluster", "RemoveReplica" | "TransferLeader") | ("Admin", "FindFiles" | "EvictSession") => {
             &[Operator]
         }
-        ("Backup", "OpenImage" | "ReadImage" | "LocateSlices" | "EndBarrier") => &[Operator, Metalogger],
+        ("Backup", "OpenImage" | "ReadImage" | "LocateSlices" | "RunBarrier") => &[Operator, Metalogger],
         ("Backup", "MarkPoint" | "ChangePoint") => &[Metalogger],
         ("Metaloggers", "ListMetaloggers") => &[Meta, Operator, Reader, Console, Metalogger, Auditor],
         ("Metaloggers", "ReadLog" | "AnnounceMetalogger") => &[Metalogger],

@@ -22,7 +22,7 @@ const RIGHTS: [(Role, &str); 9] = [
     (
         Role::Metalogger,
         "AuditChains. \
-         Metaloggers. Backup.OpenImage Backup.ReadImage Backup.LocateSlices Backup.EndBarrier Cluster.Status \
+         Metaloggers. Backup.OpenImage Backup.ReadImage Backup.LocateSlices Backup.RunBarrier Cluster.Status \
          Backup.MarkPoint Backup.ChangePoint \
          Hosts.Join Hosts.Renew Hosts.CheckAuthorities Consoles.ListConsoles",
     ),
@@ -66,7 +66,7 @@ const RIGHTS: [(Role, &str); 9] = [
          Hosts.CheckAuthorities Hosts.RotateAuthority Hosts.RotationStatus Hosts.ListIdentities \
          Hosts.ListHosts Hosts.CreateToken Hosts.RevokeIdentity Hosts.RemoveHost Exports.GrantExport \
          Exports.ListExports Exports.RevokeExport History. Upgrade.UpgradeStatus Upgrade.FinishUpgrade \
-         Backup.OpenImage Backup.ReadImage Backup.ChangeBackup Backup.EndBarrier Backup.LocateSlices \
+         Backup.OpenImage Backup.ReadImage Backup.ChangeBackup Backup.RunBarrier Backup.LocateSlices \
          Consoles.ListConsoles Consoles.CertifyConsole Consoles.CreateSignIn Volumes. Metaloggers.ListMetaloggers",
     ),
     (

@@ -1,83 +1,172 @@
 //! The *barrier* of a backup: opens an image of each group, so that all show the same instant.
 //!
 //! ```text
-//! operator                           the leader of each group
-//! OpenImage -----------------------> log: Barrier; holds back all proposals
-//!           <----------------------- the image, and the hash of its records
-//! when all have replied: EndBarrier ---> confirms that it leads; goes on
-//!           <----------------------- the hash of its records
+//! the root group's leader            the leader of each group
+//! Check ---------------------------> confirms that it leads
+//! Pause ---------------------------> log: Barrier; holds back all proposals
+//!       <--------------------------- the image, and the hash of its records
+//! when all have replied: End ------> confirms that it leads; goes on
+//!       <--------------------------- the hash of its records
 //! ```
 //!
-//! If no hash has changed, all groups had these states between the two rounds. The comparison protects the backup; the
-//! pause only lets it succeed. A restore point takes the same way, with a mark in place of each image.
+//! If no hash has changed, all groups had these states between the last two rounds. The comparison protects the backup;
+//! the pause only lets it succeed. A restore point takes the same way, with a mark in place of each image.
 
-use super::leader::ImageDownload;
-use super::{BackupError, LeaderClient};
+use super::BackupError;
+use super::service::{pause, share};
+use crate::MetaServer;
 use futures::FutureExt;
+use futures::channel::oneshot;
+use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use mooseng_core::env::Address;
+use mooseng_core::env::{sleep, timeout};
 use mooseng_core::id::{GroupId, SLOTS};
 use mooseng_core::{limit, plant};
-use mooseng_net::proto::backup::GroupShare;
+use mooseng_net::convert::{self, put_group};
+use mooseng_net::proto::backup::barrier_round::Round;
+use mooseng_net::proto::backup::{BarrierReply, BarrierRequest, BarrierRound, OpenImageRequest, PausedGroup};
+use mooseng_net::proto::groups::ask_leader_request::Question;
+use mooseng_net::rpc::{Code, Status};
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
 /// Max groups that are called at once.
-const CUT_CALLS_MAX: usize = 64;
+const CALLS_MAX: usize = 64;
+/// After this time, a pause has ended by itself.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
+/// The calls for all groups arrive at once, so a busy server may admit only some. It gets each this many more times.
+const RETRIES: u32 = 20;
+const RETRY_PAUSE: Duration = Duration::from_millis(5);
 
-/// The share of a paused group, and what the caller wants of that state.
-pub(super) type Paused<T> = (GroupShare, T);
+impl MetaServer {
+    /// Runs the barrier in a task of its own, which goes on if the caller dies. One barrier runs at a time.
+    pub(super) async fn start_barrier(
+        self: &Arc<Self>,
+        request: BarrierRequest,
+    ) -> Result<BarrierReply, Status> {
+        let (_, _, root) = self.confirmed(GroupId::ROOT).await?;
+        let busy = || Status::overloaded("another barrier is running");
+        let turn = self.barrier_turn.try_lock_owned().ok_or_else(busy)?;
+        let others = share(&root).other_groups;
+        let server = self.clone();
+        let (sender, result) = oneshot::channel();
+        self.env.spawn("barrier", async move {
+            let groups = server.pause_all(&others, request).await;
+            drop(turn);
+            let _ = sender.send(groups);
+        });
+        Ok(match result.await.map_err(|_| busy())? {
+            Ok(groups) => BarrierReply { groups, failure: String::new() },
+            Err(BackupError(failure)) => BarrierReply { groups: Vec::new(), failure },
+        })
+    }
 
-/// Replaces the root group's first image. The result begins with the root group.
-pub(super) async fn open_images(
-    leader: &LeaderClient,
-    first: &ImageDownload,
-) -> Result<Vec<ImageDownload>, BackupError> {
-    run(leader, &first.share.other_groups, |group, server| leader.begin_cut(group, server, first)).await
+    async fn pause_all(
+        &self,
+        others: &[u64],
+        request: BarrierRequest,
+    ) -> Result<Vec<PausedGroup>, BackupError> {
+        let groups = Vec::from_iter([GroupId::ROOT].into_iter().chain(others.iter().copied().map(GroupId)));
+        let calls = |round| Vec::from_iter(groups.iter().map(|group| self.call_round(*group, round)));
+        // No group pauses while another has no leader.
+        all(calls(Round::Check(true))).await?;
+        let paused = all(calls(Round::Pause(request))).await;
+        // Every pause ends, even if some calls fail.
+        let ends = calls(Round::End(true)).into_iter().map(|call| call.map(Ok).boxed());
+        let ended = all(Vec::from_iter(ends)).await?;
+        let paused = paused?;
+        let mut shares = Vec::new();
+        for (before, after) in paused.iter().zip(ended) {
+            let after = after?.share;
+            if plant!("cut-does-not-compare-hashes", before.share != after, false) {
+                return Err(BackupError("the groups did not all pause at once; see `mooseng status`".into()));
+            }
+            shares.push(after.unwrap_or_default());
+        }
+        let slots: u64 = shares.iter().map(|share| u64::from(share.slots)).sum();
+        // Each volume begins in the root group, so that group knows all that have moved.
+        let expected = u64::from(SLOTS) + u64::from(shares[0].moved_volumes);
+        let is_complete = slots == expected && shares[0].other_groups == others;
+        if !is_complete {
+            return Err(BackupError("slots are moving or groups are being added; try again".into()));
+        }
+        Ok(paused)
+    }
+
+    /// Calls the leader of a group, which may be this server.
+    fn call_round(&self, group: GroupId, round: Round) -> BoxFuture<'_, Result<PausedGroup, BackupError>> {
+        let round = BarrierRound { round: Some(round) };
+        let attempts = async move {
+            for _ in 0..=RETRIES {
+                if let Ok(reply) = self.answer_round(group, round).await {
+                    return Some(reply);
+                }
+                if let Ok(reply) = self.ask_group(group, Question::Barrier(round)).await {
+                    return reply.paused;
+                }
+                sleep(&self.env, RETRY_PAUSE).await;
+            }
+            None
+        };
+        Box::pin(async move {
+            let failure = match timeout(&self.env, ROUND_TIMEOUT, attempts).await {
+                Ok(Some(reply)) if reply.failure.is_empty() => return Ok(reply),
+                Ok(Some(reply)) => reply.failure,
+                _ => "no leader answered; see `mooseng status`".into(),
+            };
+            Err(BackupError(failure).in_group(group))
+        })
+    }
+
+    /// Fails if another server or another attempt may succeed. Any other failure is in the reply.
+    pub(crate) async fn answer_round(
+        &self,
+        group: GroupId,
+        round: BarrierRound,
+    ) -> Result<PausedGroup, Status> {
+        let (handle, view, _) = self.leading_group(group, self.replica(group)?).await?;
+        let mut reply = PausedGroup::default();
+        let result = async {
+            match convert::required("round", round.round)? {
+                Round::Check(_) => drop(self.confirmed(group).await?),
+                Round::Pause(BarrierRequest { backup, image: 0 }) => {
+                    let mark = self.mark(&pause(&handle, backup).await?);
+                    reply.share.clone_from(&mark.share);
+                    reply.mark = Some(mark);
+                }
+                Round::Pause(barrier) => {
+                    let request =
+                        OpenImageRequest { hold: false, group: put_group(group), image: barrier.image };
+                    let image = self.open_image(request, Some(barrier)).await?;
+                    reply.share.clone_from(&image.share);
+                    reply.image = Some(image);
+                    let address = view.leader.and_then(|(_, address)| address);
+                    reply.server = address.as_ref().unwrap_or(&self.config.address).to_string();
+                }
+                Round::End(_) => {
+                    let confirmed = self.confirmed(group).await;
+                    handle.end_barrier();
+                    reply.share = Some(share(&confirmed?.2));
+                }
+            }
+            Ok::<(), Status>(())
+        };
+        match Box::pin(result).await {
+            Ok(()) => Ok(reply),
+            Err(status) if status.code == Code::Overloaded => Err(status),
+            Err(status) => Ok(PausedGroup { failure: status.message, ..PausedGroup::default() }),
+        }
+    }
 }
 
-/// Calls `pause` for the leaders of the root group and of the `others`. Returns the results in that order.
-pub(super) async fn run<T, F>(
-    leader: &LeaderClient,
-    others: &[u64],
-    pause: impl Fn(GroupId, Address) -> F,
-) -> Result<Vec<T>, BackupError>
-where
-    F: Future<Output = Result<Paused<T>, BackupError>>,
-{
-    let groups = Vec::from_iter([GroupId::ROOT].into_iter().chain(others.iter().copied().map(GroupId)));
-    // No group pauses while another has no leader.
-    let servers = all(&groups, groups.iter().map(|group| leader.find_leader(*group)).collect()).await?;
-    let leaders = Vec::from_iter(groups.iter().copied().zip(servers));
-    let pauses = Vec::from_iter(leaders.iter().map(|(group, server)| pause(*group, server.clone())));
-    let paused = all(&groups, pauses).await;
-    // Every pause ends, even if some calls fail.
-    let ended = all(&groups, leaders.iter().map(|one| leader.end_barrier(one).map(Ok)).collect()).await?;
-    let (before, results): (Vec<_>, Vec<_>) = paused?.into_iter().unzip();
-    let shares = ended.into_iter().collect::<Result<Vec<_>, _>>()?;
-    let is_unchanged = before == shares;
-    if plant!("cut-does-not-compare-hashes", !is_unchanged, false) {
-        return Err(BackupError("the groups did not all pause at once; see `mooseng status`".into()));
+/// Returns the results in the order of the calls. The first failure ends the others.
+async fn all<T>(calls: Vec<BoxFuture<'_, Result<T, BackupError>>>) -> Result<Vec<T>, BackupError> {
+    let mut numbered = Vec::new();
+    for (number, call) in calls.into_iter().enumerate() {
+        numbered.push(async move { Ok((number, call.await?)) });
     }
-    let slots: u64 = shares.iter().map(|share| u64::from(share.slots)).sum();
-    // Each volume begins in the root group, so that group knows all that have moved.
-    let expected = u64::from(SLOTS) + u64::from(shares[0].moved_volumes);
-    let is_complete = slots == expected && shares[0].other_groups == others;
-    if !is_complete {
-        return Err(BackupError("slots are moving or groups are being added; try again".into()));
-    }
-    Ok(results)
-}
-
-/// Makes one call for each group, and returns the results in order. The first failure ends the others.
-async fn all<T>(
-    groups: &[GroupId],
-    calls: Vec<impl Future<Output = Result<T, BackupError>>>,
-) -> Result<Vec<T>, BackupError> {
-    let mut named = Vec::new();
-    for (&group, call) in groups.iter().zip(calls) {
-        named.push(async move { Ok((group, call.await.map_err(|error| error.in_group(group))?)) });
-    }
-    let results: BTreeMap<GroupId, T> =
-        stream::iter(named).buffer_unordered(limit!(CUT_CALLS_MAX, 1)).try_collect().await?;
+    let results: BTreeMap<usize, T> =
+        stream::iter(numbered).buffer_unordered(limit!(CALLS_MAX, 1)).try_collect().await?;
     Ok(results.into_values().collect())
 }

@@ -1,6 +1,5 @@
 //! Calls the `Backup` service of whichever metadata server leads.
 
-use super::barrier::Paused;
 use bytes::Bytes;
 use futures::future::{Either, join_all, select};
 use mooseng_core::env::{Address, Env, sleep};
@@ -12,8 +11,8 @@ use mooseng_net::convert::put_group;
 use mooseng_net::proto::admin::list_holdings_request::Subject;
 use mooseng_net::proto::admin::{AdminClient, Holding, ListHoldingsRequest};
 use mooseng_net::proto::backup::{
-    BackupClient, BackupStep, BarrierRequest, ChangeBackupRequest, EndBarrierRequest, GroupShare, ImageInfo,
-    LocateSlicesReply, LocateSlicesRequest, OpenImageReply, OpenImageRequest, ReadImageRequest,
+    BackupClient, BackupStep, BarrierRequest, ChangeBackupRequest, GroupShare, ImageInfo, LocateSlicesReply,
+    LocateSlicesRequest, OpenImageReply, OpenImageRequest, PausedGroup, ReadImageRequest,
 };
 use mooseng_net::rpc::route::{Miss, Route};
 use mooseng_net::rpc::{CallError, Channels};
@@ -26,10 +25,6 @@ use std::time::Duration;
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Work on a whole state counts as this many bytes, which puts it on another thread.
 pub(crate) const STATE_COST_BYTES: usize = 1 << 20;
-const CUT_TIMEOUT: Duration = Duration::from_secs(1);
-/// An overloaded server gets a call of a barrier this many more times. The pauses are short, because clients wait.
-const CUT_RETRIES: u32 = 20;
-const CUT_RETRY_PAUSE: Duration = Duration::from_millis(5);
 
 /// Why a backup or a check has failed: one line for an operator.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -153,54 +148,39 @@ impl LeaderClient {
         Ok(ImageDownload::new(self.route.current().clone(), request.group, reply))
     }
 
-    pub(super) async fn find_leader(&self, group: GroupId) -> Result<Address, BackupError> {
-        let mut client =
-            Self::new(&self.env, self.channels.clone(), self.route.members().to_vec(), self.timeout);
-        client.locate(group, &[]).await?;
-        Ok(client.route.current().clone())
-    }
-
-    /// Pauses a group, and opens its image under the number of `first`.
-    pub(super) async fn begin_cut(
-        &self,
-        group: GroupId,
-        server: Address,
+    /// Replaces the root group's first image by one of each group, all from one instant. The root group comes first.
+    pub(super) async fn cut_images(
+        &mut self,
         first: &ImageDownload,
-    ) -> Result<Paused<ImageDownload>, BackupError> {
-        let (hold, group) = (first.info.held, put_group(group));
-        let barrier = Some(BarrierRequest { backup: hold.then_some(first.info.index) });
-        let request = OpenImageRequest { hold, group, image: first.next.image, barrier };
-        let client = self.client(&server);
-        let reply = self.call_in_barrier(|deadline| client.open_image(&request, deadline)).await;
-        let image =
-            ImageDownload::new(server.clone(), group, reply.map_err(|error| failed(&server, &error))?);
-        Ok((image.share.clone(), image))
-    }
-
-    pub(super) async fn end_barrier(
-        &self,
-        (group, server): &(GroupId, Address),
-    ) -> Result<GroupShare, BackupError> {
-        let request = EndBarrierRequest { group: put_group(*group) };
-        let client = self.client(server);
-        let reply = self.call_in_barrier(|deadline| client.end_barrier(&request, deadline)).await;
-        reply.map_err(|error| failed(server, &error).in_group(*group))
-    }
-
-    /// The calls for all groups arrive at once, so a busy server may admit only some. After any other error, a retry
-    /// would come too late.
-    pub(super) async fn call_in_barrier<T, F>(&self, call: impl Fn(Instant) -> F) -> Result<T, CallError>
-    where
-        F: Future<Output = Result<T, CallError>>,
-    {
-        let deadline = self.env.clock().now() + CUT_TIMEOUT;
-        for _ in 0..CUT_RETRIES {
-            match call(deadline).await {
-                Err(CallError::Overloaded) => sleep(&self.env, CUT_RETRY_PAUSE).await,
-                result => return result,
-            }
+    ) -> Result<Vec<ImageDownload>, BackupError> {
+        // This waits for elections, and finds a way to each server that will have an image.
+        for group in first.share.other_groups.iter().copied().map(GroupId) {
+            self.locate(group, &[]).await.map_err(|error| error.in_group(group))?;
         }
-        call(deadline).await
+        let backup = first.info.held.then_some(first.info.index);
+        let paused = self.run_barrier(BarrierRequest { backup, image: first.next.image }).await?;
+        let others = paused[0].share.clone().unwrap_or_default().other_groups;
+        let groups = [put_group(GroupId::ROOT)].into_iter().chain(others);
+        let mut images = Vec::new();
+        for (group, paused) in groups.zip(paused) {
+            images.push(ImageDownload::new(
+                Address::new(paused.server),
+                group,
+                paused.image.unwrap_or_default(),
+            ));
+        }
+        Ok(images)
+    }
+
+    /// The result begins with the root group.
+    pub(super) async fn run_barrier(
+        &mut self,
+        request: BarrierRequest,
+    ) -> Result<Vec<PausedGroup>, BackupError> {
+        let request = &request;
+        let reply =
+            self.call(|client, deadline| async move { client.run_barrier(request, deadline).await }).await?;
+        if reply.groups.is_empty() { Err(BackupError(reply.failure)) } else { Ok(reply.groups) }
     }
 
     pub(super) fn client(&self, server: &Address) -> BackupClient {

@@ -109,12 +109,12 @@ pub(crate) async fn open_images(
     leader: &mut LeaderClient,
     hold: bool,
 ) -> Result<(ImageInfo, Vec<ImageDownload>), BackupError> {
-    let (mut request, end) =
-        (OpenImageRequest { hold, ..OpenImageRequest::default() }, leader.env.clock().now() + leader.timeout);
+    let mut request = OpenImageRequest { hold, ..OpenImageRequest::default() };
+    let end = leader.env.clock().now() + leader.timeout;
     loop {
         let first = leader.open_image(&request).await?;
         let began = leader.env.clock().now();
-        match barrier::open_images(leader, &first).await {
+        match leader.cut_images(&first).await {
             Ok(images) => {
                 let sum = |field: fn(&ImageInfo) -> u64| {
                     images.iter().map(|image| field(&image.info)).fold(0, u64::saturating_add)
@@ -175,7 +175,8 @@ async fn download(
     target: &mut impl BackupTarget,
 ) -> Result<(), BackupError> {
     target.previous().map_or(Ok(()), |previous| check_successor(&previous, info))?;
-    let (mut encoder, mut unsynced) = (Encoder::default(), 0);
+    let mut encoder = Encoder::default();
+    let mut unsynced = 0;
     target.append(encoder.header(info)).await?;
     let mut attended = leader.env.clock().now();
     while images.iter().any(|image| !image.is_finished) {

@@ -1,6 +1,6 @@
 //! The leaders' side of restore points. [`super::points`] makes these calls.
 
-use super::service::{barrier, share};
+use super::service::share;
 use crate::MetaServer;
 use mooseng_core::id::GroupId;
 use mooseng_core::time::WallTime;
@@ -38,32 +38,33 @@ impl MetaServer {
         self.tables(GroupId::ROOT).with_registry(|registry| registry.trash.is_short())
     }
 
-    /// Without a point, it asks no quorum, so a quiescent group stays quiescent.
+    /// Asks no quorum, so a quiescent group stays quiescent.
     pub(super) async fn mark_point(&self, request: MarkPointRequest) -> Result<PointMark, Status> {
         let (group, handle) = self.named_group(request.group)?;
-        let state = match request.point {
-            Some(point) => barrier(&handle, Some(point)).await?,
-            None => self.leading_group(group, handle).await?.2,
-        };
+        Ok(self.mark(&self.leading_group(group, handle).await?.2))
+    }
+
+    pub(super) fn mark(&self, state: &State) -> PointMark {
+        let group = state.group();
         let now = self.env.clock().wall();
         let newest = state.points().last();
         let plan = (group == GroupId::ROOT).then(|| PointPlan {
             due: state.is_point_due(now),
             short_of_space: self.is_short_of_disks(),
-            period_ms: period_ms(&state),
+            period_ms: period_ms(state),
             newest: newest.map_or(0, |(number, _)| number),
             contents: newest.map_or(0, |(_, point)| point.contents),
         });
-        Ok(PointMark {
-            group: request.group,
+        PointMark {
+            group: convert::put_group(group),
             index: state.applied(),
             hash: state.hash().to_bytes(),
             contents: state.contents_hash(),
             holds_slices: state.held_count() > 0,
             time: now.0,
-            share: Some(share(&state)),
+            share: Some(share(state)),
             plan,
-        })
+        }
     }
 
     pub(super) async fn change_point(&self, request: ChangePointRequest) -> Result<ChangePointReply, Status> {

@@ -2,17 +2,16 @@
 
 pub use super::point_calls::contents;
 
-use super::{BackupError, LeaderClient, barrier};
-use mooseng_core::env::Address;
+use super::{BackupError, LeaderClient};
 use mooseng_core::id::GroupId;
 use mooseng_net::convert::put_group;
 use mooseng_net::proto::backup::{
-    BackupStep, ChangePointReply, ChangePointRequest, MarkPointRequest, PointMark,
+    BackupStep, BarrierRequest, ChangePointReply, ChangePointRequest, MarkPointRequest, PointMark,
 };
 
 /// Asks a group's leader how far it is. That pauses nothing.
 pub async fn look(leader: &mut LeaderClient, group: GroupId) -> Result<PointMark, BackupError> {
-    let request = &MarkPointRequest { group: put_group(group), point: None };
+    let request = &MarkPointRequest { group: put_group(group) };
     let mark = leader.call(|client, deadline| async move { client.mark_point(request, deadline).await });
     mark.await.map_err(|error| error.in_group(group))
 }
@@ -29,21 +28,9 @@ pub async fn begin(leader: &mut LeaderClient) -> Result<Option<u64>, BackupError
 }
 
 /// Runs the barrier. Returns the marks of one instant, the root group's first.
-pub async fn cut(leader: &LeaderClient, others: &[u64], point: u64) -> Result<Vec<PointMark>, BackupError> {
-    barrier::run(leader, others, |group, server| pause(leader, group, server, point)).await
-}
-
-async fn pause(
-    leader: &LeaderClient,
-    group: GroupId,
-    server: Address,
-    point: u64,
-) -> Result<barrier::Paused<PointMark>, BackupError> {
-    let request = MarkPointRequest { group: put_group(group), point: Some(point) };
-    let client = leader.client(&server);
-    let mark = leader.call_in_barrier(|deadline| client.mark_point(&request, deadline)).await;
-    let mark = mark.map_err(|error| BackupError(format!("{server}: {error}")))?;
-    Ok((mark.share.clone().unwrap_or_default(), mark))
+pub async fn cut(leader: &mut LeaderClient, point: u64) -> Result<Vec<PointMark>, BackupError> {
+    let paused = leader.run_barrier(BarrierRequest { backup: Some(point), image: 0 }).await?;
+    Ok(Vec::from_iter(paused.into_iter().map(|group| group.mark.unwrap_or_default())))
 }
 
 /// An archive must have the entries up to the marks durably. Returns false if the point was aborted.

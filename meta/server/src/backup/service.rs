@@ -17,10 +17,10 @@ use mooseng_meta_state::command::{BackupCommand, CommandKind, GroupCommand, Repl
 use mooseng_meta_state::{Field, State};
 use mooseng_net::convert;
 use mooseng_net::proto::backup::{
-    Backup, BackupReport, BackupStep, BarrierRequest, ChangeBackupReply, ChangeBackupRequest,
-    ChangePointReply, ChangePointRequest, EndBarrierRequest, GroupShare, ImageInfo, LocateSlicesReply,
-    LocateSlicesRequest, MarkPointRequest, OpenImageReply, OpenImageRequest, PointMark, ReadImageReply,
-    ReadImageRequest, ServerAddress,
+    Backup, BackupReport, BackupStep, BarrierReply, BarrierRequest, ChangeBackupReply, ChangeBackupRequest,
+    ChangePointReply, ChangePointRequest, GroupShare, ImageInfo, LocateSlicesReply, LocateSlicesRequest,
+    MarkPointRequest, OpenImageReply, OpenImageRequest, PointMark, ReadImageReply, ReadImageRequest,
+    ServerAddress,
 };
 use mooseng_net::rpc::{Call, Code, Status};
 use std::collections::BTreeSet;
@@ -84,7 +84,7 @@ async fn begin(root: &FileServiceHandle) -> Result<u64, Status> {
 }
 
 /// Pauses a group, and returns its state.
-pub(super) async fn barrier(handle: &FileServiceHandle, backup: Option<u64>) -> Result<State, Status> {
+pub(super) async fn pause(handle: &FileServiceHandle, backup: Option<u64>) -> Result<State, Status> {
     handle.propose(CommandKind::Groups(GroupCommand::Barrier { backup })).await?;
     let (_, state) = handle.copy().await?;
     if backup.is_some_and(|backup| !state.is_held_by(backup)) {
@@ -106,27 +106,28 @@ pub(super) fn share(state: &State) -> GroupShare {
     }
 }
 
-impl Backup for BackupService {
-    async fn open_image(&self, call: Call, request: OpenImageRequest) -> Result<OpenImageReply, Status> {
-        let holds = request.hold || request.barrier.is_some_and(|barrier| barrier.backup.is_some());
-        if holds && call.who.is_some_and(|who| who.principal.role() == Role::Metalogger) {
-            return Err(Status::new(Code::Denied, "hold: only an operator's backup holds its data"));
-        }
-        let MetaServer { env, config, identity, .. } = &*self.server;
-        let (group, _) = self.server.named_group(request.group)?;
-        let (handle, view, state) = self.server.confirmed(group).await?;
-        let tables = self.server.tables(group);
+impl MetaServer {
+    /// With a `barrier`, it pauses the group first.
+    pub(super) async fn open_image(
+        &self,
+        request: OpenImageRequest,
+        barrier: Option<BarrierRequest>,
+    ) -> Result<OpenImageReply, Status> {
+        let MetaServer { env, config, identity, .. } = self;
+        let (group, _) = self.named_group(request.group)?;
+        let (handle, view, state) = self.confirmed(group).await?;
+        let tables = self.tables(group);
         let replaced = tables.images().close(request.image);
-        self.server.close_images(replaced).await;
+        self.close_images(replaced).await;
         if tables.images().is_full(env.clock().now()) {
             // A barrier would retry `Overloaded` while the other groups pause.
             return Err(Status::new(Code::Unavailable, "too many backups and checks are running"));
         }
-        let state = match request.barrier {
-            Some(BarrierRequest { backup }) => barrier(&handle, backup).await?,
+        let state = match barrier {
+            Some(BarrierRequest { backup, .. }) => pause(&handle, backup).await?,
             None => state,
         };
-        let is_begun = request.hold && request.barrier.is_none() && group == GroupId::ROOT;
+        let is_begun = request.hold && barrier.is_none() && group == GroupId::ROOT;
         let index = if is_begun { begin(&handle).await? } else { state.applied() };
         let share = Some(share(&state));
         let info = ImageInfo {
@@ -150,19 +151,38 @@ impl Backup for BackupService {
             0 => env.rng("image", now.as_nanos() ^ info.index.rotate_left(32)).word(),
             chosen => chosen,
         };
-        let backup = request.barrier.and_then(|barrier| barrier.backup).unwrap_or(info.index);
+        let backup = barrier.and_then(|barrier| barrier.backup).unwrap_or(info.index);
         let reader = ImageReader::new(state, config.driver.image_chunk_bytes);
         let closed = tables.images().open(image, reader, backup, now);
-        self.server.close_images(closed).await;
+        self.close_images(closed).await;
         let idle_ms = config.maintenance.image_idle_max.min(REPLACE_AFTER).as_millis() as u64;
         Ok(OpenImageReply { image, info: Some(info), share, idle_ms })
     }
+}
 
-    async fn end_barrier(&self, _: Call, request: EndBarrierRequest) -> Result<GroupShare, Status> {
-        let (group, handle) = self.server.named_group(request.group)?;
-        let confirmed = self.server.confirmed(group).await;
-        handle.end_barrier();
-        Ok(share(&confirmed?.2))
+fn check_hold(call: &Call, holds: bool) -> Result<(), Status> {
+    if holds && is_metalogger(call) {
+        return Err(Status::new(Code::Denied, "hold: only an operator's backup holds its data"));
+    }
+    Ok(())
+}
+
+fn is_metalogger(call: &Call) -> bool {
+    call.who.as_ref().is_some_and(|who| who.principal.role() == Role::Metalogger)
+}
+
+impl Backup for BackupService {
+    async fn open_image(&self, call: Call, request: OpenImageRequest) -> Result<OpenImageReply, Status> {
+        check_hold(&call, request.hold)?;
+        self.server.open_image(request, None).await
+    }
+
+    async fn run_barrier(&self, call: Call, request: BarrierRequest) -> Result<BarrierReply, Status> {
+        check_hold(&call, request.image != 0 && request.backup.is_some())?;
+        if request.image == 0 && !is_metalogger(&call) {
+            return Err(Status::new(Code::Invalid, "image: name the number of an open image"));
+        }
+        self.server.start_barrier(request).await
     }
 
     async fn read_image(&self, _: Call, request: ReadImageRequest) -> Result<(ReadImageReply, Body), Status> {

@@ -224,6 +224,10 @@ impl Groups for GroupsService {
             let snapshots = self.server.answer_about_snapshots(GroupId(request.group), call).await?;
             return Ok(AskLeaderReply { snapshots, ..AskLeaderReply::default() });
         }
+        if let Some(Question::Barrier(round)) = request.question {
+            let paused = Some(self.server.answer_round(GroupId(request.group), round).await?);
+            return Ok(AskLeaderReply { paused, ..AskLeaderReply::default() });
+        }
         self.server.answer(request).await
     }
 }

@@ -6,7 +6,7 @@
 //! | `archive` | An archive keeps what it has synced, catches up after healing, and replays to the cluster's hashes. |
 //! | `gaps` | Each gap has a cause. |
 //! | `points` | An archive has the entries of a complete point. They yield one instant, whose data the cluster holds. |
-//! | `no-wait` | Without other faults, no change takes longer than the pauses of barriers. |
+//! | `no-wait` | Without other faults, no change takes over half a second. |
 //!
 //! The modules `feed`, `hooks` and `audit` are workloads of their own. `backup` restores from the archive.
 

@@ -12,8 +12,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const PAUSE: Duration = Duration::from_millis(100);
-/// A group pauses for a second if a metalogger falls silent amid its barrier.
-const BARRIER_MAX: Duration = Duration::from_secs(1);
 const CHANGE_MAX: Duration = Duration::from_millis(500);
 
 pub(super) fn start(run: &mut ClusterRun<'_>, node: NodeId) {
@@ -21,29 +19,25 @@ pub(super) fn start(run: &mut ClusterRun<'_>, node: NodeId) {
         return;
     }
     let config = MountConfig::new(run.servers.session_config(run.plan, usize::MAX));
-    let limit = CHANGE_MAX + BARRIER_MAX * run.plan.workloads.metaloggers.count;
-    let (env, monitor) = (run.sim.env(node), run.monitor.clone());
+    let env = run.sim.env(node);
+    let monitor = run.monitor.clone();
     run.sim.spawn(node, "timed changes", async move {
-        if let Err(what) = keep_changing(&env, config, &monitor, limit).await {
+        if let Err(what) = keep_changing(&env, config, &monitor).await {
             monitor.record.fail("no-wait", Promise(6), what);
         }
     });
 }
 
-async fn keep_changing(
-    env: &Env,
-    config: MountConfig,
-    monitor: &Arc<Monitor>,
-    limit: Duration,
-) -> Result<(), String> {
+async fn keep_changing(env: &Env, config: MountConfig, monitor: &Arc<Monitor>) -> Result<(), String> {
     let mount = Mount::open(env, config).await.map_err(|error| format!("mount: {error}"))?;
-    let (parent, name) = (InodeId::ROOT, Name::new("timed").expect("a valid name"));
+    let parent = InodeId::ROOT;
+    let name = Name::new("timed").expect("a valid name");
     let create = Op::Create { parent, name: name.clone(), mode: 0o644, umasked: 0, uid: 0, gid: 0 };
     let ops = [create, Op::Unlink { parent, name }];
     while !monitor.is_healed() {
         for op in &ops {
-            let ended = timeout(env, limit, mount.change(&Caller::ROOT, op)).await;
-            let changed = ended.map_err(|_| format!("a change waits for over {limit:?}"))?;
+            let ended = timeout(env, CHANGE_MAX, mount.change(&Caller::ROOT, op)).await;
+            let changed = ended.map_err(|_| format!("a change waits for over {CHANGE_MAX:?}"))?;
             changed.map_err(|error| format!("a change fails: {error}"))?;
             sleep(env, PAUSE).await;
         }
