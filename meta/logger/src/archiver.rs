@@ -135,7 +135,8 @@ impl Archiver {
                     return config.backup_pause;
                 }
                 Origin::OtherCluster => {
-                    let (archive, servers) = (ClusterId(request.cluster), ClusterId(reply.cluster));
+                    let archive = ClusterId(request.cluster);
+                    let servers = ClusterId(reply.cluster);
                     shared.refusal = Some(StartError::OtherCluster { archive, servers });
                     return config.backup_pause;
                 }

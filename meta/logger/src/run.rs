@@ -72,8 +72,10 @@ async fn follow_members(
         for server in context.members.get() {
             let Entry::Vacant(vacant) = tokens.entry(server.clone()) else { continue };
             let token = vacant.insert(Arc::default()).clone();
-            let (own, archiver, events, revoked) =
-                (context.clone(), archiver.clone(), events.clone(), revoked.clone());
+            let own = context.clone();
+            let archiver = archiver.clone();
+            let events = events.clone();
+            let revoked = revoked.clone();
             context.env.spawn("metadata server", async move {
                 let announcing = announce_to(&own, &server, events.as_ref(), &revoked);
                 select(pin!(archiver.fetch_from(&server)), pin!(announcing)).await;

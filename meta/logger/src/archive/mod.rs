@@ -88,7 +88,7 @@ impl Listing {
     }
 }
 
-async fn remove_if_exists(env: &Env, path: &str) -> Result<(), DiskError> {
+pub(crate) async fn remove_if_exists(env: &Env, path: &str) -> Result<(), DiskError> {
     match env.disk().remove(path).await {
         Err(DiskError::NotFound { .. }) => Ok(()),
         result => result,

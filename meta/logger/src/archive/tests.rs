@@ -92,7 +92,9 @@ fn a_power_cut_at_any_sync_loses_no_acknowledged_entry_and_changes_no_closed_log
             |host: &Host| host.sim.files(host.node, DIRECTORY)[&FileKind::ClosedLog.path(1)].bytes.clone();
         let before = closed(&host);
         let faults = vec![Fault::Crash { node: "a".into(), restart_ms: Some(10) }];
-        let (kind, timing, count) = (OperationKind::Sync, Timing::During, 1 + seed as u32 % 10);
+        let kind = OperationKind::Sync;
+        let timing = Timing::During;
+        let count = 1 + seed as u32 % 10;
         host.sim
             .arm(Trigger { node: "a".into(), kind, count, timing, prefix: String::new(), faults })
             .unwrap();
@@ -131,7 +133,8 @@ fn the_writer_goes_on_after_a_full_disk() {
 #[test]
 fn damage_is_named_after_the_records_before_it() {
     let flip = |offset| FileEdit::Write { offset, bytes: vec![0xff] };
-    let (closed, open) = (FileKind::ClosedLog.path(2), FileKind::OpenLog.path(3));
+    let closed = FileKind::ClosedLog.path(2);
+    let open = FileKind::OpenLog.path(3);
     for (path, edit, last) in [
         (&closed, FileEdit::Remove, 4),
         (&closed, FileEdit::Resize(0), 4),

@@ -130,7 +130,8 @@ impl Writer {
         }
         let bytes = frame::encode(self.end, records);
         let length = bytes.len() as u64;
-        let (offset, bytes) = (self.end.offset, bytes.into());
+        let offset = self.end.offset;
+        let bytes = bytes.into();
         plant!("archive-does-not-sync", file.write_durably(offset, bytes), file.write_at(offset, bytes))
             .await?;
         self.has_remains = false;

@@ -51,7 +51,9 @@ impl NoteInbox {
     pub fn resume(&self, stored: &Value) {
         let position = |text: &Value| {
             let mut numbers = text.as_str()?.split('.').map(|number| u64::from_str_radix(number, 16).ok());
-            let (server, run, next) = (numbers.next()??, numbers.next()??, numbers.next()??);
+            let server = numbers.next()??;
+            let run = numbers.next()??;
+            let next = numbers.next()??;
             plant!("notes-fetched-twice", Some((server, NotePosition { server, run, next })), None)
         };
         let taken = BTreeMap::from_iter(stored.as_array().into_iter().flatten().filter_map(position));

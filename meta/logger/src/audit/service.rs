@@ -58,7 +58,8 @@ impl AuditService {
             Err(error) => return Err(unavailable(error)),
         };
         let is_cut = far_end != if is_backward { piece.start } else { piece.end };
-        let (search, time) = (search.clone(), file.hour);
+        let search = search.clone();
+        let time = file.hour;
         let scan = move || search.scan(Piece { bytes: &bytes, is_cut, time });
         let (lines, consumed) = self.env.compute(length as usize, scan).await;
         Ok((lines, if is_backward { piece.end - consumed as u64 } else { piece.start + consumed as u64 }))
@@ -68,7 +69,8 @@ impl AuditService {
 impl Audit for AuditService {
     async fn search_audit(&self, _: Call, request: SearchAuditRequest) -> Result<SearchAuditReply, Status> {
         let invalid = |line: String| Status::new(Code::Invalid, line);
-        let (is_backward, since) = (request.newest_first, request.since);
+        let is_backward = request.newest_first;
+        let since = request.since;
         let head = self.store.head().cursor;
         let mut position = match request.after.parse::<Cursor>() {
             _ if request.after.is_empty() => {
@@ -91,12 +93,17 @@ impl Audit for AuditService {
         if is_backward {
             files.reverse();
         }
-        let mut lines = Vec::from_iter(expiry.clone().filter(|_| !is_backward && position == 0));
+        let mut lines = Vec::new();
+        if !is_backward && position == 0 {
+            lines.extend(expiry.clone());
+        }
         for _ in 0..PIECES_MAX {
             let piece_of =
                 |file: &EventFile| next_piece(file.start..file.end(), position, is_backward, PIECE_BYTES);
             let Some((file, piece)) = files.iter().find_map(|file| Some((file, piece_of(file)?))) else {
-                lines.extend(expiry.filter(|_| is_backward));
+                if is_backward {
+                    lines.extend(expiry);
+                }
                 return Ok(SearchAuditReply { lines, next: String::new() });
             };
             let (found, reached) = self.scan(&search, file, piece, is_backward).await?;

@@ -3,6 +3,7 @@
 use super::cursor::Cursor;
 use super::reading::Next;
 use super::store::EventStore;
+use crate::archive::remove_if_exists;
 use mooseng_core::calendar::parse_utc;
 use mooseng_core::env::{DiskError, Env, OpenMode};
 use mooseng_core::time::WallTime;
@@ -50,10 +51,7 @@ impl Names {
     async fn save(&self, env: &Env) -> Result<(), DiskError> {
         let lines = self.0.iter().map(|(name, (cursor, time))| format!("{name} {cursor} {}\n", time.0));
         let text: String = lines.collect();
-        match env.disk().remove(NEW_PATH).await {
-            Ok(()) | Err(DiskError::NotFound { .. }) => {}
-            Err(error) => return Err(error),
-        }
+        remove_if_exists(env, NEW_PATH).await?;
         env.disk().open(NEW_PATH, OpenMode::New).await?.write_durably(0, text.into()).await?;
         env.disk().rename(NEW_PATH, PATH).await?;
         env.disk().sync_dir("").await

@@ -4,6 +4,7 @@ use super::cursor::Cursor;
 use super::files::{DIRECTORY, EventFile, HOUR_NANOS, LineReader, list_files};
 use super::names::Names;
 use super::round::{Chain, Head, Round};
+use crate::archive::remove_if_exists;
 use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::lock::Mutex as TaskMutex;
@@ -230,10 +231,7 @@ impl EventStore {
             }
             synced.files[0].path()
         };
-        match self.env.disk().remove(&path).await {
-            Ok(()) | Err(DiskError::NotFound { .. }) => {}
-            Err(error) => return Err(error),
-        }
+        remove_if_exists(&self.env, &path).await?;
         self.synced().files.pop_front();
         // Otherwise a crash could keep this file and lose a later one, which would look like tampering.
         self.env.disk().sync_dir(DIRECTORY).await?;

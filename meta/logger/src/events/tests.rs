@@ -90,7 +90,8 @@ fn a_power_cut_keeps_whole_rounds_and_the_chain() {
         let faults = vec![Fault::Crash { node: "a".into(), restart_ms: Some(10) }];
         // The first sync is that of the recovery.
         let count = 2 + seed as u32 % 3;
-        let (kind, timing) = (OperationKind::Sync, Timing::During);
+        let kind = OperationKind::Sync;
+        let timing = Timing::During;
         host.sim
             .arm(Trigger { node: "a".into(), kind, count, timing, prefix: "events/0".into(), faults })
             .unwrap();

@@ -3,7 +3,7 @@
 use super::derive::Feed;
 use super::start::{Stored, choose};
 use crate::Context;
-use crate::archive::{ArchiveError, Backup, Gap, Listing, Reader, Record};
+use crate::archive::{ArchiveError, Backup, Gap, Reader, Record, prune};
 use crate::events::EventStore;
 use crate::replay::ReplayError;
 use mooseng_core::env::{DiskError, sleep, timeout};
@@ -86,11 +86,8 @@ struct Driver {
 impl Driver {
     /// Leaves out the backups before `first`, and those whose header is unreadable.
     async fn find_backup(&self, first: u64) -> Option<Backup> {
-        let env = &self.context.env;
-        let mut backups = Vec::new();
-        for number in Listing::read(env).await.ok()?.backups.into_iter().filter(|number| *number >= first) {
-            backups.extend(Backup::open(env, number).await);
-        }
+        let mut backups = prune::backups(&self.context.env).await.ok()?;
+        backups.retain(|backup| backup.number >= first);
         choose(&backups, self.stored.as_ref()).cloned()
     }
 

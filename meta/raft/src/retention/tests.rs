@@ -37,7 +37,7 @@ fn kept(retention: &Retention, group: GroupId) -> Vec<CommittedEntry> {
 fn entries_stay_until_the_slowest_reader_has_them() {
     let mut retention = with_limit_of(100);
     retention.keep(ONE, entries(1..=2));
-    assert_eq!(retention.bytes(), 0, "nobody reads");
+    assert_eq!(retention.bytes(), 0, "there is no reader");
     retention.hear(&reader("a"), &[(ONE, 4)], at(0));
     retention.hear(&reader("b"), &[(ONE, 8)], at(0));
     retention.keep(ONE, entries(3..=9));
@@ -110,7 +110,7 @@ fn a_call_waits_only_for_its_own_groups() {
 fn a_removed_group_waits_a_minute_if_it_has_readers() {
     let mut retention = Retention::default();
     retention.publish(TWO, Progress { applied: 5, leads: false });
-    assert!(!retention.holds_removed(TWO, at(10)), "nobody reads");
+    assert!(!retention.holds_removed(TWO, at(10)), "there is no reader");
     retention.hear(&reader("a"), &[(TWO, 4)], at(10));
     assert!(retention.holds_removed(TWO, at(10)) && retention.holds_removed(TWO, at(69)));
     assert!(!retention.holds_removed(TWO, at(70)));

@@ -40,7 +40,8 @@ pub(super) async fn read(
     let running = server.retention.lock().progress();
     for (group, progress) in running.into_iter().filter(|(group, _)| server.replicas.serving(*group).is_ok())
     {
-        let (applied, leads) = (progress.applied, progress.leads);
+        let applied = progress.applied;
+        let leads = progress.leads;
         logs.insert(group, GroupLog { group: group.0 as u32, applied, leads, ..GroupLog::default() });
     }
     // Notes take their part of the message.

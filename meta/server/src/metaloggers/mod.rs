@@ -99,7 +99,8 @@ impl Metaloggers for MetaloggersService {
         call: Call,
         request: AnnounceMetaloggerRequest,
     ) -> Result<AnnounceMetaloggerReply, Status> {
-        let (server, sender) = (&self.server, call.claims()?);
+        let server = &self.server;
+        let sender = call.claims()?;
         let report = announcements::checked(convert::required("report", request.report)?)?;
         let now = server.env.clock().now();
         let is_due = server.metalogger_state.announcements().insert(&sender.principal, report, now);

@@ -91,7 +91,9 @@ pub(super) fn select(run: &mut ClusterRun<'_>) -> Selected {
     });
     run.servers.configure(|config| process::limit_retention(plan, &mut config.retention));
     let faults = Arc::new(faults::Injector::new(run));
-    let (followed, injector, record) = (loggers.clone(), faults.clone(), run.record.clone());
+    let followed = loggers.clone();
+    let injector = faults.clone();
+    let record = run.record.clone();
     run.servers.watch(Arc::new(move |_, command, _, state, _| {
         if lock(&followed.past_states).follow(record.now(), &command.kind, state) {
             injector.on_command(&command.kind);
@@ -120,7 +122,9 @@ impl Workload for Metaloggers {
         let watcher = self.loggers.watcher;
         let env = run.sim.env(watcher);
         let keep = *random::stream(run.plan.seed, "points", 0, 0).pick(&["1s=2", "1s=2,4s=8", "3s=1"]);
-        let (loggers, own, monitor) = (self.loggers.clone(), env.clone(), run.monitor.clone());
+        let loggers = self.loggers.clone();
+        let own = env.clone();
+        let monitor = run.monitor.clone();
         run.sim.spawn(watcher, "points.keep", async move {
             while loggers.set_points(&own, keep).await.is_err() && !monitor.is_healed() {
                 mooseng_core::env::sleep(&own, WAIT_STEP).await;

@@ -46,7 +46,7 @@ enum AuditCommand {
         #[command(flatten)]
         format: Format,
     },
-    /// Check that nobody has changed or truncated the audit log
+    /// Check that the audit log is unchanged and complete
     Verify {
         /// Leave out what is older, such as 7d or 2027-03-01
         #[arg(long, value_name = "TIME", value_parser = search::parse_period_end)]

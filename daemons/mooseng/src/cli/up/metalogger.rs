@@ -16,7 +16,8 @@ pub(super) fn principal() -> Principal {
 
 impl Cluster {
     pub(super) fn metalogger_spec(&self, program: &Path) -> Option<ProcessSpec> {
-        let (servers, parent) = (self.addresses(), std::process::id().to_string());
+        let servers = self.addresses();
+        let parent = std::process::id().to_string();
         let fixed = ["metalogger", "--metadata", &servers, "--parent", &parent];
         let mut arguments = Vec::from(fixed.map(OsString::from));
         arguments.extend(["--data".into(), self.data.join("metalogger").into()]);

@@ -66,7 +66,8 @@ impl Workload for Audit {
     fn start(&mut self, run: &mut ClusterRun<'_>) {
         let env = run.sim.env(self.loggers.watcher);
         let mut rng = random::stream(run.plan.seed, "audited calls", 0, 0);
-        let (loggers, answered) = (self.loggers.clone(), self.answered.clone());
+        let loggers = self.loggers.clone();
+        let answered = self.answered.clone();
         run.sim.spawn(self.loggers.watcher, "audited calls", async move {
             let observer = channels_of(&env, "metalogger/observer", loggers.channel);
             let callers = [OPERATOR, READER].map(|name| (name, channels_of(&env, name, loggers.channel)));

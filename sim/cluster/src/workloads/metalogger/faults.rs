@@ -101,7 +101,8 @@ impl Injector {
                 Onset::Now => self.inject(fault),
                 Onset::Barrier => lock(&self.at_barrier).push(fault.clone()),
                 Onset::Operation(kind, timing) => {
-                    let (node, faults) = (node.clone(), vec![fault.clone()]);
+                    let node = node.clone();
+                    let faults = vec![fault.clone()];
                     let trigger = Trigger { node, kind, count: 1, timing, prefix: String::new(), faults };
                     self.control.arm(trigger).expect("the node was added");
                 }

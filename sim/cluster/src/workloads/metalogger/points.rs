@@ -35,7 +35,8 @@ impl Loggers {
     /// Releases all points, so that the checks at rest can demand their space back.
     pub(crate) fn end_points(self: &Arc<Self>, run: &mut ClusterRun<'_>) {
         let ended = self.eventually(run, |run| {
-            let (loggers, env) = (self.clone(), run.sim.env(self.watcher));
+            let loggers = self.clone();
+            let env = run.sim.env(self.watcher);
             let set = run
                 .run_task(self.watcher, 2 * CALL_MAX, async move { loggers.set_points(&env, "off").await });
             set.ok_or("`set points.keep off` hangs")?

@@ -62,9 +62,13 @@ impl Logger {
 
     pub(super) fn install(&self, run: &mut ClusterRun<'_>, loggers: &Loggers) {
         let config = config(run.plan, loggers, self);
-        let (logger, record, control) = (self.clone(), run.record.clone(), run.sim.control().clone());
+        let logger = self.clone();
+        let record = run.record.clone();
+        let control = run.sim.control().clone();
         run.sim.install(self.node, move |env| {
-            let (logger, record, control) = (logger.clone(), record.clone(), control.clone());
+            let logger = logger.clone();
+            let record = record.clone();
+            let control = control.clone();
             let context = Context::new(&env, config.clone());
             async move {
                 logger.follow(&env, &context, record);
@@ -87,7 +91,8 @@ impl Logger {
         let earlier = self.archived().into_iter().rfind(|archived| !archived.positions.is_empty());
         lock(&self.contexts).push(context.clone());
         let Some(earlier) = earlier else { return };
-        let (name, context) = (self.name, context.clone());
+        let name = self.name;
+        let context = context.clone();
         env.spawn("durability", async move {
             context.until(|status| !status.archived.positions.is_empty()).await;
             let found = context.status(|status| status.archived.clone());
