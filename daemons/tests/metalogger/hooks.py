@@ -214,8 +214,7 @@ def the_hooks_of_the_manual_work(cluster):
 def python_follows_by_grpc(cluster):
     """MOOSENG_PYTHON names an interpreter with grpcio and grpcio-reflection."""
     python = os.environ.get("MOOSENG_PYTHON", sys.executable)
-    if subprocess.run([python, "-c", "import grpc_reflection"]).returncode != 0:
-        return print("LEFT OUT: python_follows_by_grpc: pip install grpcio grpcio-reflection")
+    run(python, "-c", "import grpc_reflection")
     top, logger = start(cluster, "--grpc-port", "9521")
     example = python, MANUAL / "watch.py", "127.0.0.1:9522"
     follower = Follower(cluster, *example, cluster.credential("auditor/a"), "/in", "oldest")

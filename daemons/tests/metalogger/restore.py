@@ -93,6 +93,8 @@ def points_restore_a_database(cluster):
     writer = Writer(commit, sleep_seconds=0.2)
     with cluster.faults():
         writer.wait_for_progress(3)
+        # The rows within a second of a point may be on either side of it.
+        time.sleep(1)
         first = next_point(cluster, logger)
         wait_until("a backup succeeds", lambda: cluster.attempt("backup", cluster.root / "a.backup").returncode == 0)
         writer.wait_for_progress(3)
@@ -235,7 +237,7 @@ def points_disturb_nothing(cluster):
 def points_give_way_on_full_disks(cluster):
     """The last point is replaced although none is due. Without a metalogger, the operator releases the last one."""
     point, data = cluster.start(chunks=2, chunk_mib=700), os.urandom(16 * MIB)
-    cluster.run("set points.keep 2s=60")
+    cluster.run("set points.keep 2s=4")
     logger = cluster.metalogger()
 
     def fits(name):
@@ -264,7 +266,7 @@ def points_give_way_on_full_disks(cluster):
         next_point(cluster, logger)
     count = fill_and_remove(lambda: (replace_soon(), cluster.run("set points.keep 1d=2")))
     wait_until("the space has returned", lambda: cluster.stored_bytes() < 2 * 16 * MIB)
-    cluster.run("set points.keep 2s=60")
+    cluster.run("set points.keep 2s=4")
     assert fill_and_remove(lambda: (replace_soon(), logger.kill())) >= count - 2
     time.sleep(GARBAGE_SECONDS)
     assert not fits("late") and "points.keep off" in cluster.attempt("status").stdout
