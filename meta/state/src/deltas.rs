@@ -80,7 +80,12 @@ impl State {
             Subject::Attributes | Subject::Xattr(_) | Subject::Quota => vec![DeltaEdit::Altered(inode)],
             _ => return,
         };
-        deltas.push(Delta::of(ctx, edits));
+        let mut delta = Delta::of(ctx, edits);
+        // A mount commits the buffered writes of all its users in its own name.
+        if matches!(op, Op::Commit { .. }) {
+            delta.uid = None;
+        }
+        deltas.push(delta);
     }
 
     /// A copy whose directory entries also show the transactions that other groups have committed. It is only good for
