@@ -41,7 +41,8 @@ impl Search {
 
     fn matches(&self, event: &Event) -> bool {
         let SearchAuditRequest { path, uid, principal, since, until, .. } = &self.request;
-        let is_in_period = event.time.0 >= *since && (*until == 0 || event.time.0 < *until);
+        let start = event.since.map_or(event.time, |start| start.min(event.time));
+        let is_in_period = event.time.0 >= *since && (*until == 0 || start.0 < *until);
         let is_below = path.is_empty() || event.op == EventOp::Lost || event.is_below(path);
         let rest = event.principal.as_ref().and_then(|whole| whole.strip_prefix(principal.as_str()));
         let is_wanted = (uid.is_none() || event.uid == *uid)
@@ -139,6 +140,16 @@ mod tests {
             assert_eq!(search(&file, request.clone(), piece_bytes).concat(), "123456789");
             let request = SearchAuditRequest { newest_first: true, ..request };
             assert_eq!(search(&file, request, piece_bytes).concat(), "987654321");
+        }
+    }
+
+    #[test]
+    fn a_period_within_a_gap_shows_it() {
+        let gap = Event::new("gap".into(), WallTime(9_000_000), EventOp::Gap);
+        let file = Event { since: Some(WallTime(3_000_000)), ..gap }.to_json() + "\n";
+        for (until, found) in [(3_000_000, 0), (4_000_000, 1)] {
+            let request = SearchAuditRequest { since: 1, until, ..SearchAuditRequest::default() };
+            assert_eq!(search(&file, request, 1_000).len(), found);
         }
     }
 

@@ -87,7 +87,7 @@ impl Audit for AuditService {
         };
         let search = Search::new(request).map_err(invalid)?;
         let mut files = self.store.files();
-        let oldest = files.first().filter(|oldest| oldest.start > 0 && (1..oldest.hour.0).contains(&since));
+        let oldest = files.first().filter(|oldest| oldest.start > 0 && !is_before(oldest, since));
         let expiry = oldest.map(|oldest| gap(oldest.hour, "earlier events have expired"));
         files.retain(|file| !is_before(file, since));
         if is_backward {

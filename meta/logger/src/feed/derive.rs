@@ -24,6 +24,8 @@ pub(super) struct Feed {
     pub(super) logs: Logs,
     pub(super) names: Names,
     pub(super) round: Round,
+    /// The time of the newest entry that it has applied.
+    pub(super) time: WallTime,
     generation: u64,
     /// The entries up to these have their lines in the store.
     stored: Positions,
@@ -37,6 +39,7 @@ impl Feed {
     pub(super) fn new(states: Vec<State>, generation: u64, stored: Positions) -> Self {
         Self {
             names: Names::of(&states),
+            time: states.iter().map(State::time).max().unwrap_or_default(),
             logs: Logs::new(states),
             round: Round::default(),
             generation,
@@ -47,11 +50,11 @@ impl Feed {
     }
 
     /// Gives up the entries between the stored positions and the backup.
-    pub(super) fn add_gap(&mut self, time: WallTime, reason: String) {
+    pub(super) fn add_gap(&mut self, since: WallTime, time: WallTime, reason: String) {
         self.is_resuming = false;
         let entries = self.positions().values().fold(0, |sum: u64, index| sum.wrapping_add(*index));
         let gap = Event::new(format!("{}.0.{entries}.0", self.generation), time, EventOp::Gap);
-        self.round.add(Event { path: Some(b"/".to_vec()), detail: Some(reason), ..gap });
+        self.round.add(Event { path: Some(b"/".to_vec()), since: Some(since), detail: Some(reason), ..gap });
     }
 
     pub(super) fn is_resuming(&self) -> bool {
@@ -87,6 +90,7 @@ impl Feed {
     }
 
     fn add(&mut self, step: &Step) {
+        self.time = self.time.max(step.command.time);
         let mut events = Vec::new();
         for delta in &step.deltas {
             events.extend(changes::events(&mut self.names, &delta.edits).into_iter().map(|event| Event {

@@ -1,13 +1,14 @@
 //! Reads the archive for the feed, stores its rounds, and starts it anew after a failure.
 
 use super::derive::Feed;
+use super::event::{Event, EventOp};
 use super::start::{Stored, choose};
 use crate::Context;
 use crate::archive::{ArchiveError, Backup, Gap, Reader, Record, prune};
 use crate::events::EventStore;
 use crate::replay::ReplayError;
 use mooseng_core::env::{DiskError, sleep, timeout};
-use mooseng_core::time::Instant;
+use mooseng_core::time::{Instant, WallTime};
 use mooseng_core::{limit, probe};
 use mooseng_meta_state::command::DecodeError;
 use mooseng_net::proto::metalogger::MetaloggerProblemKind as Problem;
@@ -42,7 +43,8 @@ pub async fn run(context: Context, store: EventStore) {
     let reason =
         if stored.is_some() { "the archive no longer has the next entries" } else { "the feed begins" };
     let now = context.env.clock().now();
-    let mut driver = Driver { context, store, stored, stored_at: now, reason: reason.into() };
+    let complete_until = store.head().time;
+    let mut driver = Driver { context, store, stored, stored_at: now, complete_until, reason: reason.into() };
     driver.context.until(|status| !status.archived.positions.is_empty()).await;
     let mut first_backup = 0;
     let mut disk_errors = 0;
@@ -79,7 +81,8 @@ struct Driver {
     store: EventStore,
     stored: Option<Stored>,
     stored_at: Instant,
-    /// What the next gap says.
+    /// Where the next gap begins, and what it says.
+    complete_until: WallTime,
     reason: String,
 }
 
@@ -147,6 +150,7 @@ impl Driver {
             }
         };
         if !feed.is_resuming() {
+            self.complete_until = feed.time;
             self.store_round(backup, &mut feed).await;
         }
         stop
@@ -162,7 +166,7 @@ impl Driver {
         if self.stored.as_ref().is_some_and(|stored| stored.covers(backup)) {
             probe!("the feed resumes");
         } else {
-            feed.add_gap(backup.time(), self.reason.clone());
+            feed.add_gap(self.complete_until, backup.time(), self.reason.clone());
             self.store_round(backup, &mut feed).await;
         }
         Ok(feed)
@@ -206,7 +210,10 @@ impl Driver {
         let Self { context, store, .. } = &*self;
         context.notes.name_operators(feed.round.events_mut());
         let (noted, notes) = context.notes.take(context.env.clock().now(), |inode| feed.names.path(inode));
-        noted.into_iter().for_each(|line| feed.round.add(line));
+        for line in noted {
+            let since = (line.op == EventOp::Lost).then(|| store.head().time);
+            feed.round.add(Event { since, ..line });
+        }
         let stored = Stored::new(backup, &feed.positions(), notes);
         let positions = serde_json::to_value(&stored).expect("it has only strings and numbers");
         let lines = std::mem::take(&mut feed.round).into_lines();

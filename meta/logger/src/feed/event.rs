@@ -77,6 +77,8 @@ pub struct Event {
     pub id: String,
     /// The JSON form keeps milliseconds.
     pub time: WallTime,
+    /// The missing lines of a `gap` or `lost` may be as old as this.
+    pub since: Option<WallTime>,
     pub op: EventOp,
     pub path: Option<Vec<u8>>,
     /// The old path of a rename.
@@ -161,6 +163,8 @@ struct Line {
     cursor: Option<String>,
     id: String,
     time: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    since: Option<String>,
     op: EventOp,
     #[serde(skip_serializing_if = "Option::is_none")]
     path: Option<String>,
@@ -206,6 +210,7 @@ impl Line {
             cursor: event.cursor.clone(),
             id: event.id.clone(),
             time: utc(event.time),
+            since: event.since.map(utc),
             op: event.op,
             path: event.path.as_ref().map(text),
             path_hex: event.path.as_ref().and_then(hex),
@@ -236,6 +241,7 @@ impl Line {
             cursor: self.cursor,
             id: self.id,
             time: parse_utc(&self.time)?,
+            since: self.since.as_deref().and_then(parse_utc),
             op: self.op,
             path: bytes(self.path, self.path_hex)?,
             from: bytes(self.from, self.from_hex)?,
