@@ -14,6 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Max passes over the moves of one change. Each takes those that are possible by then.
 const PASSES_MAX: usize = 16;
+/// Max further names of a file that get an event of its contents or attributes.
+const FURTHER_NAMES_MAX: usize = 63;
 
 /// An inode loses a name, gains one, or both.
 struct Move<'a> {
@@ -175,8 +177,19 @@ impl Steps<'_> {
         }
     }
 
+    /// Each name gets the event, because a consumer may see only one of them.
     fn add(&mut self, op: EventOp, inode: InodeId) {
         self.events.push(Event { path: self.names.path(inode), ..self.event(op, inode) });
+        let further = Vec::from_iter(self.names.further(inode));
+        let (named, left) = further.split_at(further.len().min(FURTHER_NAMES_MAX));
+        let paths = named.iter().map(|(directory, name)| self.names.path_in(*directory, name));
+        let events = Vec::from_iter(paths.map(|path| Event { path, ..self.event(op, inode) }));
+        let directories = BTreeSet::from_iter(left.iter().map(|(directory, _)| *directory));
+        let top = directories.into_iter().reduce(|top, directory| self.names.common_ancestor(top, directory));
+        self.events.extend(events);
+        if let Some(top) = top {
+            self.add_gap(top, "a file with many names has changed");
+        }
     }
 
     fn add_gap(&mut self, top: InodeId, reason: &str) {

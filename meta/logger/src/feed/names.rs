@@ -9,7 +9,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A directory, and a name in it.
-type Link = (InodeId, Box<[u8]>);
+pub(super) type Link = (InodeId, Box<[u8]>);
 
 struct Named {
     /// The least of its names, so that the choice does not depend on the history.
@@ -103,6 +103,13 @@ impl Names {
         Some(if path.is_empty() { b"/".to_vec() } else { path })
     }
 
+    /// The names of a file besides that of [`Self::path`], each with its directory.
+    pub(super) fn further(&self, inode: InodeId) -> impl Iterator<Item = &Link> {
+        let first = self.inodes.get(&inode).map(|named| (inode, named.first.clone()));
+        let after = first.into_iter().flat_map(|first| self.further.range(first..));
+        after.take_while(move |(other, _)| *other == inode).map(|(_, link)| link)
+    }
+
     pub(super) fn path_in(&self, directory: InodeId, name: &[u8]) -> Option<Vec<u8>> {
         let mut path = self.path(directory)?;
         if directory != InodeId::ROOT {
@@ -114,6 +121,12 @@ impl Names {
 
     pub(super) fn is_at_or_below(&self, directory: InodeId, top: InodeId) -> bool {
         directory == top || self.ascent(directory).any(|link| link.0 == top)
+    }
+
+    pub(super) fn common_ancestor(&self, one: InodeId, other: InodeId) -> InodeId {
+        let upwards = |start| [start].into_iter().chain(self.ascent(start).map(|link| link.0));
+        let above_one = BTreeSet::from_iter(upwards(one));
+        upwards(other).find(|directory| above_one.contains(directory)).unwrap_or(InodeId::ROOT)
     }
 
     /// The names from an inode upwards. It ends even in a cycle.

@@ -9,13 +9,28 @@ use std::collections::BTreeMap;
 const ROUND_BYTES_MAX: usize = 4 << 20;
 /// About what a line has besides its paths.
 const LINE_BYTES: usize = 256;
-/// Directories can be nested without limit. With two such paths, a line stays below 1 MiB in any encoding.
-pub(super) const PATH_BYTES_MAX: usize = 32 << 10;
+/// Max bytes of a path in a line. Directories can be nested without limit, so one user could otherwise fill the store fast.
+pub(super) const PATH_BYTES_MAX: usize = 8 << 10;
+/// Max bytes in a line for each byte of a path: an escape, and two hex digits.
+const ESCAPED_BYTES_MAX: usize = 8;
+
+/// About how many bytes a path takes in a line.
+fn encoded_bytes(path: &[u8]) -> usize {
+    let escapes = 5 * path.iter().filter(|byte| byte.is_ascii_control()).count();
+    let hex = if str::from_utf8(path).is_ok() { 0 } else { 2 * path.len() };
+    path.len() + escapes + hex
+}
 
 /// A round keeps only the last event of each of these.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Repeated {
-    Write { inode: Option<InodeId>, session: Option<u64>, uid: Option<u32>, region: Option<u8> },
+    Write {
+        inode: Option<InodeId>,
+        name: Option<Vec<u8>>,
+        session: Option<u64>,
+        uid: Option<u32>,
+        region: Option<u8>,
+    },
     Gap(Vec<u8>),
 }
 
@@ -37,7 +52,7 @@ impl Round {
 
     /// An event loses a path that is too long. A gap at the start of that path follows it.
     pub(super) fn add(&mut self, mut event: Event) {
-        let is_long = |path: &Vec<u8>| path.len() > PATH_BYTES_MAX;
+        let is_long = |path: &Vec<u8>| encoded_bytes(path) > PATH_BYTES_MAX;
         if !event.path.iter().chain(&event.from).any(is_long) {
             return self.push(event);
         }
@@ -46,8 +61,11 @@ impl Round {
         let gap = Event { detail: detail.clone(), ..Event::new(event.id.clone(), event.time, EventOp::Gap) };
         let is_in_feed = event.op.is_in_feed();
         self.push(Event { detail, ..event });
-        for (number, mut path) in paths.into_iter().enumerate().filter(|_| is_in_feed) {
-            path.truncate(PATH_BYTES_MAX);
+        if !is_in_feed {
+            return;
+        }
+        for (number, mut path) in paths.into_iter().enumerate() {
+            path.truncate(PATH_BYTES_MAX / ESCAPED_BYTES_MAX);
             path.truncate(path.iter().rposition(|byte| *byte == b'/').unwrap_or(0).max(1));
             self.push(Event { id: format!("{}.{number}", gap.id), path: Some(path), ..gap.clone() });
         }
@@ -55,8 +73,9 @@ impl Round {
 
     fn push(&mut self, event: Event) {
         let repeated = match event {
-            Event { op: EventOp::Write, inode, session, uid, region, .. } => {
-                Some(Repeated::Write { inode, session, uid, region })
+            Event { op: EventOp::Write, inode, links, session, uid, region, .. } => {
+                let name = links.and_then(|_| event.path.clone());
+                Some(Repeated::Write { inode, name, session, uid, region })
             }
             Event { op: EventOp::Gap, path: Some(ref path), .. } => Some(Repeated::Gap(path.clone())),
             // No consumer sees a volume that is not attached, and its attachment is a gap.
@@ -101,6 +120,14 @@ mod tests {
             ..Event::default()
         };
         assert_eq!(lines([("a", 1), ("b", 2), ("c", 1)].map(write)), [("b", 2), ("c", 1)].map(write));
+    }
+
+    #[test]
+    fn escapes_count_towards_the_length_of_a_path() {
+        let remove =
+            |name: &[u8]| Event { op: EventOp::Remove, path: Some(name.repeat(1_000)), ..Event::default() };
+        assert_eq!(lines([remove(b"/abc")]).len(), 1);
+        assert_eq!(lines([remove(b"/\xff\x01\x01")]).len(), 2);
     }
 
     #[test]

@@ -41,7 +41,7 @@ fn a_consumer_can_take_the_steps_in_their_order() {
         ("-a/a -b/b +a/b", "remove /b 0, rename /a /b", "/b /D/c"),
         ("-a/a +D/a -D/D +a/D", "exchange /a /D", "/D /a/c"),
         ("*w -a/a +w/a +a/x", "rename /a /x, create /a", "/x /D/c"),
-        ("+aDx ~a", "link /D/x 2, write /a 2", "/a /D/c"),
+        ("+aDx ~a", "link /D/x 2, write /a 2, write /D/x 2", "/a /D/c"),
         ("+a/x -a/a", "rename /a /x", "/x /D/c"),
         ("+t/t", "create /t, write /t", "/a /D/c"),
         ("-a/a +a/x -a/x +a/a", "", "/a /D/c"),
@@ -54,4 +54,14 @@ fn a_consumer_can_take_the_steps_in_their_order() {
         let found = ['a', 'c'].map(|file| String::from_utf8(names.path(inode(file)).unwrap()).unwrap());
         assert_eq!(found.join(" "), paths, "{script}");
     }
+}
+
+#[test]
+fn further_names_beyond_the_limit_lie_in_a_gap() {
+    let mut names = Names::default();
+    run(&mut names, "+a/a +D/D +EDE +FDF");
+    (0..FURTHER_NAMES_MAX).for_each(|number| _ = run(&mut names, &format!("+a/a{number}")));
+    assert!(!run(&mut names, "~a").contains("gap"));
+    run(&mut names, "+aEx +aFx");
+    assert!(run(&mut names, "~a").ends_with(", gap /D"));
 }
