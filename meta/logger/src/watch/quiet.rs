@@ -13,6 +13,8 @@ use std::time::Duration;
 pub const HOLD_MAX: Duration = Duration::from_secs(600);
 /// With more files, the one that has rested longest goes early.
 const FILES_MAX: usize = 65_536;
+/// Max names that are remembered for one file. The oldest go first.
+const NAMES_MAX: usize = 8;
 
 pub(super) struct Quiet {
     rest: Duration,
@@ -28,6 +30,8 @@ pub(super) struct Quiet {
 
 struct Held {
     event: Event,
+    /// The names that the file is known to have, the newest last.
+    paths: Vec<Vec<u8>>,
     /// Reading from this cursor yields the event again.
     before: String,
     rested_at: Instant,
@@ -101,13 +105,18 @@ impl Quiet {
             // The gap may hide a rename.
             (EventOp::Gap, _) => self.release_where(|_| true),
             // `link` and `unlink` are another way to rename.
-            (EventOp::Link, Some(held)) => held.event.path.clone_from(&event.path),
+            (EventOp::Link, Some(held)) => held.add(&event.path),
             (EventOp::Remove, Some(_)) if event.links.unwrap_or(0) == 0 => drop(self.remove(number)),
-            (EventOp::Remove, Some(held)) if held.event.path == event.path => self.release(number),
+            (EventOp::Remove, Some(held)) if held.paths == event.path.as_slice() => self.release(number),
+            (EventOp::Remove, Some(held)) => held.forget(&event.path),
             (EventOp::Rename, _) if event.is_exchange || event.kind == Some(FileKind::Directory) => {
                 self.held.values_mut().for_each(|held| held.follow(&event));
             }
-            (EventOp::Rename, Some(held)) => held.follow(&event),
+            // The file may return from outside the watched path, under a name that is unknown here.
+            (EventOp::Rename, Some(held)) => {
+                held.forget(&event.from);
+                held.add(&event.path);
+            }
             _ => {}
         }
         self.advance(&event);
@@ -121,10 +130,15 @@ impl Quiet {
     }
 
     fn hold(&mut self, event: Event, earlier: Option<u64>, now: Instant) {
-        let overdue_at = self.remove(earlier).map_or(now + HOLD_MAX, |held| held.overdue_at);
+        let earlier = self.remove(earlier);
+        let overdue_at = earlier.as_ref().map_or(now + HOLD_MAX, |held| held.overdue_at);
+        let paths = earlier.map(|held| held.paths).unwrap_or_default();
         let before = self.advance(&event);
         self.numbers.extend(event.inode.map(|inode| (inode, self.next_number)));
-        self.held.insert(self.next_number, Held { event, before, rested_at: now + self.rest, overdue_at });
+        let path = event.path.clone();
+        let mut held = Held { event, paths, before, rested_at: now + self.rest, overdue_at };
+        held.add(&path);
+        self.held.insert(self.next_number, held);
         self.next_number += 1;
         if self.held.len() > FILES_MAX {
             self.release(self.held.keys().next().copied());
@@ -138,8 +152,10 @@ impl Quiet {
     }
 
     fn release(&mut self, number: Option<u64>) {
-        if let Some(held) = self.remove(number) {
-            self.pass(held.event);
+        let Some(held) = self.remove(number) else { return };
+        let path = held.paths.into_iter().rfind(|path| is_at_or_below(path, &self.filter.path));
+        if path.is_some() {
+            self.pass(Event { path, ..held.event });
         }
     }
 
@@ -159,15 +175,26 @@ impl Quiet {
 }
 
 impl Held {
+    fn add(&mut self, path: &Option<Vec<u8>>) {
+        self.forget(path);
+        self.paths.extend(path.clone());
+        if self.paths.len() > NAMES_MAX {
+            self.paths.remove(0);
+        }
+    }
+
+    fn forget(&mut self, path: &Option<Vec<u8>>) {
+        self.paths.retain(|known| Some(known) != path.as_ref());
+    }
+
     fn follow(&mut self, rename: &Event) {
-        let (Some(path), Some(source), Some(target)) = (&mut self.event.path, &rename.from, &rename.path)
-        else {
-            return;
-        };
-        if is_at_or_below(path, source) {
-            *path = [&target[..], path.get(source.len()..).unwrap_or_default()].concat();
-        } else if rename.is_exchange && is_at_or_below(path, target) {
-            *path = [&source[..], path.get(target.len()..).unwrap_or_default()].concat();
+        let (Some(source), Some(target)) = (&rename.from, &rename.path) else { return };
+        for path in &mut self.paths {
+            if is_at_or_below(path, source) {
+                *path = [&target[..], path.get(source.len()..).unwrap_or_default()].concat();
+            } else if rename.is_exchange && is_at_or_below(path, target) {
+                *path = [&source[..], path.get(target.len()..).unwrap_or_default()].concat();
+            }
         }
     }
 }
@@ -236,6 +263,8 @@ mod tests {
             (&["rename /in/d /in/e exchange"], &["write /in/e/a 2"]),
             (&["link /in/b", "remove /in/d/a - linked"], &["write /in/b 3"]),
             (&["remove /in/d/a - linked"], &["write /in/d/a 1"]),
+            (&["link /in/b", "remove /in/b - linked"], &["write /in/d/a 3"]),
+            (&["rename /out /in/d/a", "rename /in/b /elsewhere"], &["write /in/b 3"]),
             (&["gap /"], &["write /in/d/a 1", "gap / 2"]),
             (&["rename /out /in/d/a"], &[]),
             (&["remove /in/d/a"], &[]),
