@@ -71,7 +71,21 @@ pub async fn follow(
     options: &WatchOptions,
     program: &mut dyn Program,
 ) -> Result<(), WatchError> {
-    let mut saved = begin(source, options).await?;
+    let mut cursor = begin(source, options).await?;
+    while let Some(moved) = follow_from(env, source, options, program, cursor).await? {
+        cursor = moved;
+    }
+    Ok(())
+}
+
+/// Returns the name's new cursor if an operator has moved it past a failing run.
+async fn follow_from(
+    env: &Env,
+    source: &mut Source,
+    options: &WatchOptions,
+    program: &mut dyn Program,
+    mut saved: String,
+) -> Result<Option<String>, WatchError> {
     let mut saved_at = env.clock().now();
     let mut quiet = Quiet::new(options.quiet, options.filter.clone(), saved.clone());
     let operations = Vec::from_iter(quiet.operations().iter().map(|operation| operation.name().to_owned()));
@@ -89,11 +103,14 @@ pub async fn follow(
         let events = quiet.take(events, reply.cursor, !reply.has_more, env.clock().now());
         let mut runs = events.chunks(EVENTS_MAX).peekable();
         while let Some(run) = runs.next() {
-            if !deliver(env, options, program, run).await {
-                return Ok(());
+            match deliver(env, source, options, program, run).await {
+                Delivery::Done => {}
+                Delivery::Closed => return Ok(None),
+                Delivery::Skipped(cursor) => return Ok(Some(cursor)),
             }
-            if let (Some(name), Some(_), Some(cursor)) =
-                (&options.name, runs.peek(), &run[run.len() - 1].cursor)
+            if let Some(name) = &options.name
+                && let Some(cursor) = &run[run.len() - 1].cursor
+                && runs.peek().is_some()
             {
                 source.save(name, cursor).await?;
             }
@@ -120,7 +137,10 @@ pub async fn begin(source: &mut Source, options: &WatchOptions) -> Result<String
     };
     let kept = listed.cursors.into_iter().find(|kept| kept.name == name);
     let cursor = match (from, kept) {
-        (None, Some(kept)) => return Ok(kept.cursor),
+        (None, Some(kept)) => {
+            source.saved = kept.cursor.parse().ok();
+            return Ok(kept.cursor);
+        }
         // The name may be at a metalogger that is lost.
         (None, None) => Cursor::NEW.to_string(),
         (Some(NOW), _) => listed.newest,
@@ -135,15 +155,28 @@ pub fn check_from(from: &str) -> Result<(), String> {
     if [NOW, OLDEST].contains(&from) { Ok(()) } else { from.parse::<Cursor>().map(drop) }
 }
 
-/// Repeats a run until it succeeds. Returns false if the program is closed.
-async fn deliver(env: &Env, options: &WatchOptions, program: &mut dyn Program, events: &[Event]) -> bool {
+enum Delivery {
+    Done,
+    Closed,
+    /// An operator has moved the name to this cursor.
+    Skipped(String),
+}
+
+/// Repeats a run until it succeeds.
+async fn deliver(
+    env: &Env,
+    source: &mut Source,
+    options: &WatchOptions,
+    program: &mut dyn Program,
+    events: &[Event],
+) -> Delivery {
     let mut pause = options.pause;
     loop {
         let late = || Outcome::Failed(format!("has not ended within {:?}", options.timeout));
         let outcome = timeout(env, options.timeout, program.run(events)).await;
         match outcome.unwrap_or_else(|_| plant!("hook-timeout-skips-events", late(), Outcome::Done)) {
-            Outcome::Done => return true,
-            Outcome::Closed => return false,
+            Outcome::Done => return Delivery::Done,
+            Outcome::Closed => return Delivery::Closed,
             Outcome::Failed(why) => {
                 env.note(LogLine::Note(format!(
                     "the program {why}; it gets the same events again in {pause:?}"
@@ -151,6 +184,11 @@ async fn deliver(env: &Env, options: &WatchOptions, program: &mut dyn Program, e
             }
         }
         sleep(env, pause).await;
+        if let Some(name) = &options.name
+            && let Some(cursor) = source.moved_cursor(name).await
+        {
+            return Delivery::Skipped(cursor);
+        }
         pause = (pause * 2).min(options.pause * PAUSE_FACTOR_MAX);
     }
 }

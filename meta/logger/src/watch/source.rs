@@ -43,6 +43,8 @@ pub struct Source {
     addresses: Vec<Address>,
     /// The metalogger in use, and one of its cursors.
     chosen: Option<(FeedClient, Option<Cursor>)>,
+    /// The cursor that the name had when this consumer last read or set it.
+    pub(super) saved: Option<Cursor>,
 }
 
 /// The replies of all metaloggers.
@@ -69,6 +71,7 @@ impl Source {
             servers: None,
             addresses,
             chosen: None,
+            saved: None,
         }
     }
 
@@ -160,9 +163,26 @@ impl Source {
 
     pub(super) async fn save(&mut self, name: &str, cursor: &str) -> Result<(), WatchError> {
         let request = &SetCursorRequest { name: name.to_owned(), cursor: cursor.to_owned() };
-        self.call(|client, deadline| async move { client.set_cursor(request, deadline).await })
-            .await
-            .map(drop)
+        self.call(|client, deadline| async move { client.set_cursor(request, deadline).await }).await?;
+        self.saved = cursor.parse().ok();
+        Ok(())
+    }
+
+    /// The name's cursor, if another command has moved it forward. `None` also if the metalogger is silent.
+    pub(super) async fn moved_cursor(&mut self, name: &str) -> Option<String> {
+        let (client, _) = self.chosen.as_ref()?;
+        let deadline = self.env.clock().now() + LIST_TIMEOUT;
+        let reply = client.list_cursors(&ListCursorsRequest {}, deadline).await.ok()?;
+        let kept = reply.cursors.into_iter().find(|kept| kept.name == name)?.cursor;
+        let cursor: Cursor = kept.parse().ok()?;
+        let has_moved = |saved: Cursor| {
+            saved == Cursor::NEW || (saved.feed == cursor.feed && saved.offset < cursor.offset)
+        };
+        if self.saved == Some(cursor) || !self.saved.is_none_or(has_moved) {
+            return None;
+        }
+        self.saved = Some(cursor);
+        Some(kept)
     }
 
     /// Ends a name at all metaloggers.
