@@ -4,6 +4,7 @@ use crate::archive::{self, check_log};
 use crate::restore::playback::Playback;
 use crate::restore::{self, RestoreError};
 use mooseng_core::env::Env;
+use mooseng_core::time::WallTime;
 use std::collections::BTreeSet;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -17,6 +18,10 @@ pub struct Verdict {
     pub gaps: u64,
     /// One line for each defect, which begins with its file.
     pub problems: Vec<String>,
+    /// An open log that is cut short may be a copy that was interrupted, or a log that is being written.
+    pub warnings: Vec<String>,
+    /// The time of the root group's last entry.
+    pub end: Option<WallTime>,
 }
 
 pub async fn run(env: &Env) -> Result<Verdict, RestoreError> {
@@ -25,8 +30,12 @@ pub async fn run(env: &Env) -> Result<Verdict, RestoreError> {
     let mut problems = BTreeSet::from_iter(listing.defects);
     // A metalogger that died while it pruned has left logs without their backup.
     let first = files.backups.first().copied().unwrap_or(0);
+    let mut warnings = Vec::new();
     for log in files.logs.iter().filter(|log| **log >= first) {
-        problems.extend(check_log(env, *log).await.err().map(|error| error.to_string()));
+        match check_log(env, *log).await {
+            Ok(warning) => warnings.extend(warning),
+            Err(error) => _ = problems.insert(error.to_string()),
+        }
     }
     let mut entries = 0;
     let mut confirmed = BTreeSet::new();
@@ -58,5 +67,7 @@ pub async fn run(env: &Env) -> Result<Verdict, RestoreError> {
         points: confirmed.len() as u64,
         gaps: listing.gaps.len() as u64,
         problems: problems.into_iter().collect(),
+        warnings,
+        end: listing.end,
     })
 }

@@ -99,9 +99,17 @@ fn to_json(listing: &Listing) -> Value {
 }
 
 fn print_verdict(verdict: &Verdict, is_json: bool) -> Result<(), CliError> {
-    let Verdict { files, entries, points, gaps, problems } = verdict;
+    let Verdict { files, entries, points, gaps, problems, warnings, end } = verdict;
     if is_json {
-        let value = json!({ "files": files, "entries": entries, "points": points, "gaps": gaps, "problems": problems });
+        let value = json!({
+            "files": files,
+            "entries": entries,
+            "points": points,
+            "gaps": gaps,
+            "end": end.map(utc),
+            "problems": problems,
+            "warnings": warnings,
+        });
         print_line(format_args!("{value:#}"))?;
     } else {
         print_line(if problems.is_empty() { "INTACT" } else { "DAMAGED" })?;
@@ -112,6 +120,10 @@ fn print_verdict(verdict: &Verdict, is_json: bool) -> Result<(), CliError> {
             count(*points, "restore point"),
             count(*gaps, "gap")
         ))?;
+        if let Some(end) = end {
+            print_line(format_args!("the last change of group 1 is from {}", utc(*end)))?;
+        }
+        warnings.iter().try_for_each(|warning| print_line(format_args!("warning: {warning}")))?;
         problems.iter().try_for_each(|problem| print_line(escaped(problem)))?;
     }
     if problems.is_empty() { Ok(()) } else { Err(CliError::Reported { exit_code: 1 }) }

@@ -101,14 +101,16 @@ impl Reader {
     }
 }
 
-/// Verifies the checksums of one log, and that it is whole.
-pub async fn check_log(env: &Env, log: u64) -> Result<(), ArchiveError> {
+/// Verifies the checksums of one log, and that it is whole. Returns a warning if the open log ends amid a record.
+pub async fn check_log(env: &Env, log: u64) -> Result<Option<String>, ArchiveError> {
     let file = LogFile::open(env, log).await?.ok_or_else(|| missing(log))?;
     let decoded = frame::decode(Mark { log, offset: 0 }, &file.read(0, None).await?);
+    let defect = file.defect(decoded.end as u64, decoded.tail);
     if file.may_end_with(decoded.tail) || (is_ended(&decoded) && decoded.tail == Tail::Nothing) {
-        return Ok(());
+        let why = "that is harmless only if the metalogger was writing it, so check when the archive ends";
+        return Ok((decoded.tail == Tail::Torn).then(|| format!("{defect}; {why}")));
     }
-    Err(file.defect(decoded.end as u64, decoded.tail))
+    Err(defect)
 }
 
 pub(super) fn is_ended(decoded: &Decoded) -> bool {
