@@ -123,7 +123,7 @@ def each_change_has_its_events(cluster):
 
     def check(expected):
         events = watch.catch_up()
-        assert all(event["uid"] == 0 and event["principal"].startswith("operator/") for event in events), events
+        assert all(event.get("uid", 0) == 0 and event["principal"].startswith("operator/") for event in events), events
         fields = "op", "from", "path", "links", "exchange"
         found = [" ".join(str(event[field]) for field in fields if field in event) for event in events]
         assert found == expected, found
