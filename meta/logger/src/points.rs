@@ -84,7 +84,8 @@ fn is_wanted(plan: &PointPlan, marks: &[PointMark], backup: u64) -> bool {
 async fn newest_backup(env: &Env) -> u64 {
     let listing = Listing::read(env).await.unwrap_or_default();
     let Some(number) = listing.backups.last() else { return 0 };
-    Backup::open(env, *number).await.map_or(0, |backup| backup.info.index)
+    let Ok(backup) = Backup::open(env, *number).await else { return 0 };
+    backup.positions().get(&GroupId::ROOT).copied().unwrap_or(0)
 }
 
 async fn take(context: &Context, leader: &mut LeaderClient, point: u64) -> Result<(), BackupError> {

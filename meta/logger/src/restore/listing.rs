@@ -6,7 +6,7 @@ use crate::archive::{Backup, Gap, Reader, Record};
 use mooseng_core::env::Env;
 use mooseng_core::id::GroupId;
 use mooseng_core::time::WallTime;
-use mooseng_meta_state::backup::points::Point;
+use mooseng_meta_state::backup::points::{GroupMark, Point};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -21,8 +21,9 @@ pub struct ListedPoint {
 
 impl ListedPoint {
     pub(crate) fn follows(&self, backup: &Backup) -> bool {
-        let root = self.point.marks.get(&GroupId::ROOT);
-        backup.info.generation == self.generation && root.is_some_and(|root| backup.info.index < root.index)
+        let positions = backup.positions();
+        let is_later = |(group, mark): (&GroupId, &GroupMark)| positions.get(group) < Some(&mark.index);
+        backup.info.generation == self.generation && self.point.marks.iter().all(is_later)
     }
 
     pub(crate) fn positions(&self) -> Positions {
