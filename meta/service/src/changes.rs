@@ -230,6 +230,12 @@ impl FileStateMachine {
         self.effects(&applied.effects, index, term);
         self.follow_slots(&command.kind, &applied.reply);
         self.follow_volumes(&command.kind, index);
+        let has_learned =
+            matches!(command.kind, CommandKind::Groups(GroupCommand::Slots(SlotCommand::Learn(_))));
+        if has_learned && self.group.is_ready_leader() {
+            // A split moves more slots than one entry can name.
+            self.learn_owners();
+        }
         if let Reply::NeedsAllowance(shortage) = &applied.reply
             && self.group.is_ready_leader()
         {

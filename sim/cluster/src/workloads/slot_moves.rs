@@ -143,8 +143,12 @@ fn check_moves_are_over(run: &ClusterRun<'_>) -> Result<(), String> {
         if let Some(id) = state.departure().map(|departure| departure.id).or(state.arriving()) {
             return Err(format!("{group} still has a record of {id:?}"));
         }
-        if Some(state.slot_table()) != states.values().next().map(State::slot_table) {
-            return Err(format!("{group} has another slot table than the root group"));
+        let Some(root) = states.values().next() else { continue };
+        if state.slot_table() != root.slot_table() {
+            let moved = state.slot_table().moved().chain(root.slot_table().moved());
+            let mut lines = moved.map(|(slot, _)| (slot, state.ownership(slot), root.ownership(slot)));
+            let line = lines.find(|(_, own, of_root)| own != of_root);
+            return Err(format!("{group} has another slot table than the root group: {line:?}"));
         }
     }
     Ok(())
