@@ -53,6 +53,7 @@ enum Purpose {
     Write,
     Revocation,
     View,
+    Secret,
 }
 
 /// Must this principal prove its rights? Operators and metadata servers may do everything anyway.
@@ -106,6 +107,11 @@ impl Key {
     /// Proves with the tag key that a leader has revoked an export.
     pub fn revocation_tag(&self, principal: PrincipalId) -> u64 {
         first_word(&self.mac(Purpose::Revocation, principal.0, 0))
+    }
+
+    /// Computes the secret of an export with the tag key. A broker authenticates the export's users by it.
+    pub fn secret(&self, principal: PrincipalId) -> Self {
+        Self(self.mac(Purpose::Secret, principal.0, 0))
     }
 
     /// Computes a capability with a server's key.

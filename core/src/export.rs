@@ -38,6 +38,8 @@ pub struct ExportRule {
     pub history: bool,
     /// The audit log gets the opens that reach a metadata server.
     pub audit: bool,
+    /// The mount's root may set quotas strictly below the export's directory.
+    pub quotas: bool,
 }
 
 /// A directory that one principal may mount. It never changes: another rule needs another principal.
@@ -49,6 +51,8 @@ pub struct Export {
     /// The path of `root` at the time of the grant.
     pub path: Bytes,
     pub rule: ExportRule,
+    /// The broker that may obtain certificates of `principal`.
+    pub broker: Option<Principal>,
 }
 
 impl Export {
@@ -56,6 +60,14 @@ impl Export {
     pub fn name(&self) -> &str {
         let name = self.principal.name();
         name.rsplit_once('.').map_or(name, |(name, _suffix)| name)
+    }
+
+    /// The rule and the broker, as `mooseng access grant` takes them.
+    pub fn options(&self) -> String {
+        match &self.broker {
+            Some(broker) => format!("{} --broker {}", self.rule, broker.name()),
+            None => self.rule.to_string(),
+        }
     }
 
     /// May its mount read every file of the cluster? Then it needs no tags for files.
@@ -74,6 +86,7 @@ impl Default for ExportRule {
             denied: Operations::default(),
             history: false,
             audit: false,
+            quotas: false,
         }
     }
 }
@@ -137,6 +150,9 @@ impl fmt::Display for ExportRule {
         }
         if self.audit {
             f.write_str(" audit")?;
+        }
+        if self.quotas {
+            f.write_str(" quotas")?;
         }
         if !self.denied.is_empty() {
             write!(f, " deny={}", self.denied)?;

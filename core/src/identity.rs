@@ -26,6 +26,16 @@ pub struct Claims {
     pub serial: u64,
 }
 
+impl Claims {
+    /// These bits of the serial number mark a sign-in. All our other certificates have the highest bit clear.
+    pub const SIGN_IN_BITS: u64 = 0xffff_ff00_0000_0000;
+
+    /// Is it from a console's sign-in or from a broker? Then it cannot be renewed, and its connections end with it.
+    pub fn is_sign_in(&self) -> bool {
+        self.serial & Self::SIGN_IN_BITS == Self::SIGN_IN_BITS
+    }
+}
+
 /// The certificate of a principal or of a CA. It is public.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Certificate(pub Bytes);

@@ -8,7 +8,7 @@ use protox::prost_reflect::{DescriptorPool, MethodDescriptor};
 use std::collections::BTreeMap;
 use std::error::Error;
 
-const ROLES: &str = "Meta Chunk Mount Operator Reader Console Gateway Metalogger Auditor Region";
+const ROLES: &str = "Meta Chunk Mount Operator Reader Console Gateway Metalogger Auditor Broker Region";
 
 /// A method's options, as defined in `options.proto`.
 #[derive(Clone)]

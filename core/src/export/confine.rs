@@ -60,9 +60,8 @@ impl ExportRule {
             Op::Compact { .. } | Op::StoreInline { .. } | Op::Rewrite { .. } => {
                 return Err(Refusal::NotPermitted);
             }
-            Op::SetQuota { .. } | Op::SetRetention { .. } | Op::PurgeTrash { .. } => {
-                return Err(Refusal::NotPermitted);
-            }
+            Op::SetQuota { .. } if !self.quotas => return Err(Refusal::NotPermitted),
+            Op::SetRetention { .. } | Op::PurgeTrash { .. } => return Err(Refusal::NotPermitted),
             _ => {}
         }
         Ok(())
@@ -81,6 +80,8 @@ impl LocalChange {
         let mut change = self.clone();
         let Some(rule) = rule else { return Ok(change) };
         match &mut change.action {
+            // Only the gate can tell whether the directory is below the export's root.
+            LocalAction::Op { op: Op::SetQuota { .. }, .. } => return Err(Refusal::NotPermitted),
             LocalAction::Op { op, .. } => rule.confine(&mut change.caller, op)?,
             LocalAction::Append(_) if !rule.writable => return Err(Refusal::ReadOnly),
             LocalAction::Append(_) => {
@@ -117,7 +118,7 @@ impl Operations {
             }),
             Op::Unlink { .. } => only(Operation::Unlink),
             Op::Rmdir { .. } => only(Operation::Rmdir),
-            Op::Rename { source_parent, source_name, target_parent, target_name, mode } => Self::those([
+            Op::Rename { source_parent, source_name, target_parent, target_name, mode, .. } => Self::those([
                 (mode.leaves_whiteout(), Operation::Mkdev),
                 (source_name != target_name, Operation::Rename),
                 (source_parent != target_parent, Operation::Move),

@@ -27,13 +27,15 @@ pub enum Role {
     Metalogger,
     /// Reads events and the audit log, and nothing else.
     Auditor,
+    /// Authenticates users in its own way, and obtains short certificates for them. It opens no file itself.
+    Broker,
     /// A gateway of another region. No certificate has this role: the CA that verified the peer decides it.
     Region,
 }
 
 impl Role {
     /// The roles that a certificate can have.
-    pub const ALL: [Role; 9] = [
+    pub const ALL: [Role; 10] = [
         Role::Meta,
         Role::Chunk,
         Role::Mount,
@@ -43,6 +45,7 @@ impl Role {
         Role::Gateway,
         Role::Metalogger,
         Role::Auditor,
+        Role::Broker,
     ];
 
     pub fn as_str(self) -> &'static str {
@@ -56,6 +59,7 @@ impl Role {
             Role::Gateway => "gateway",
             Role::Metalogger => "metalogger",
             Role::Auditor => "auditor",
+            Role::Broker => "broker",
             Role::Region => "region",
         }
     }
@@ -72,7 +76,7 @@ impl FromStr for Role {
         let found = Role::ALL.into_iter().find(|role| role.as_str() == text);
         found.ok_or_else(|| {
             IdentityError::new(
-                "role: must be meta, chunk, mount, operator, reader, console, gateway, metalogger or auditor",
+                "role: must be meta, chunk, mount, operator, reader, console, gateway, metalogger, auditor or broker",
             )
         })
     }
@@ -117,6 +121,12 @@ impl Principal {
     /// The operator that runs this console. Revoking it revokes the console, too.
     pub fn owner(&self) -> Option<Self> {
         (self.role == Role::Console).then(|| Self { role: Role::Operator, name: self.name.clone() })
+    }
+
+    /// The broker for which a user with this name can sign in: `broker/sso` for `reader/anna.sso`.
+    pub fn broker(&self) -> Option<Self> {
+        let (_user, broker) = self.name.rsplit_once('.')?;
+        Roles::BROKERED.contains(self.role).then(|| Self { role: Role::Broker, name: broker.into() })
     }
 
     pub fn role(&self) -> Role {
@@ -167,6 +177,8 @@ impl Roles {
     /// Every peer, with or without a certificate.
     pub const ANYONE: Roles = Roles(Self::AUTHENTICATED.0 | Self::ANONYMOUS_BIT);
     pub const SERVERS: Roles = Roles::of(&[Role::Meta, Role::Chunk]);
+    /// The roles that an operator can let a broker give.
+    pub const BROKERED: Roles = Roles::of(&[Role::Operator, Role::Reader, Role::Auditor]);
 
     pub const fn of(roles: &[Role]) -> Self {
         match roles {
@@ -177,6 +189,10 @@ impl Roles {
 
     pub fn intersection(self, other: Roles) -> Self {
         Self(self.0 & other.0)
+    }
+
+    pub fn iter(self) -> impl Iterator<Item = Role> {
+        Role::ALL.into_iter().chain([Role::Region]).filter(move |role| self.contains(*role))
     }
 
     pub fn contains(self, role: Role) -> bool {
@@ -195,8 +211,7 @@ impl Roles {
 /// Lists the roles, as in `mount or operator`.
 impl fmt::Display for Roles {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let roles = Role::ALL.into_iter().chain([Role::Region]).filter(|role| self.contains(*role));
-        f.write_str(&roles.map(Role::as_str).collect::<Vec<_>>().join(" or "))
+        f.write_str(&self.iter().map(Role::as_str).collect::<Vec<_>>().join(" or "))
     }
 }
 

@@ -14,8 +14,8 @@ use crate::exports::{AccessKeys, ExportRecord};
 use crate::groups::layout;
 use crate::groups::membership::{Membership, Owners};
 use crate::hosts::{
-    AuthorityRecord, CertifiedClient, DataPath, HostRecord, InvitedPrincipal, NextNumber, RevokedPrincipal,
-    RotationRecord, TokenRecord,
+    AuthorityRecord, BrokerRecord, CertifiedClient, DataPath, HostRecord, InvitedPrincipal, NextNumber,
+    RevokedPrincipal, RotationRecord, TokenRecord,
 };
 use crate::namespace::entry;
 use crate::namespace::inode_table::{InodeTable, OwnerSums};
@@ -169,6 +169,7 @@ tables::state! {
         pub(crate) rotation: StateTable<RotationRecord>,
         pub(crate) invited: StateTable<InvitedPrincipal>,
         pub(crate) certified: StateTable<CertifiedClient>,
+        pub(crate) brokers: StateTable<BrokerRecord>,
         pub(crate) data_paths: StateTable<DataPath>,
         /// One record, unless the state is vacant.
         pub(crate) membership: StateTable<Membership>,

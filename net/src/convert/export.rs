@@ -15,8 +15,8 @@ enums! {
 }
 
 impl From<ExportRule> for proto::ExportRule {
-    fn from(ExportRule { writable, squash, uid, gid, denied, history, audit }: ExportRule) -> Self {
-        Self { writable, squash: squash.put(), uid, gid, denied: denied.bits(), history, audit }
+    fn from(ExportRule { writable, squash, uid, gid, denied, history, audit, quotas }: ExportRule) -> Self {
+        Self { writable, squash: squash.put(), uid, gid, denied: denied.bits(), history, audit, quotas }
     }
 }
 
@@ -24,17 +24,19 @@ impl TryFrom<proto::ExportRule> for ExportRule {
     type Error = Malformed;
 
     fn try_from(rule: proto::ExportRule) -> Result<Self, Malformed> {
-        let proto::ExportRule { writable, squash, uid, gid, denied, history, audit } = rule;
+        let proto::ExportRule { writable, squash, uid, gid, denied, history, audit, quotas } = rule;
         let denied = Operations::new(denied)
             .ok_or_else(|| Malformed::new("rule.denied", "has an unknown operation"))?;
-        Ok(Self { writable, squash: Field::take("rule.squash", squash)?, uid, gid, denied, history, audit })
+        let squash = Field::take("rule.squash", squash)?;
+        Ok(Self { writable, squash, uid, gid, denied, history, audit, quotas })
     }
 }
 
 impl From<&Export> for proto::Export {
-    fn from(Export { principal, root, path, rule }: &Export) -> Self {
+    fn from(Export { principal, root, path, rule, broker }: &Export) -> Self {
         let principal = principal.to_string();
-        Self { principal, root: root.raw(), path: path.clone(), rule: Some((*rule).into()) }
+        let broker = broker.as_ref().map(Principal::to_string).unwrap_or_default();
+        Self { principal, root: root.raw(), path: path.clone(), rule: Some((*rule).into()), broker }
     }
 }
 
@@ -50,6 +52,7 @@ impl TryFrom<proto::Export> for Export {
             root: inode("export.root", export.root)?,
             path: export.path,
             rule: required("export.rule", export.rule)?.try_into()?,
+            broker: broker("export.broker", &export.broker)?,
         })
     }
 }
@@ -57,6 +60,15 @@ impl TryFrom<proto::Export> for Export {
 pub fn mount_principal(field: &'static str, text: &str) -> Result<Principal, Malformed> {
     let principal = text.parse().ok().filter(|principal: &Principal| principal.role() == Role::Mount);
     principal.ok_or_else(|| Malformed::new(field, "must be mount/NAME"))
+}
+
+/// `None` if the text is empty.
+pub fn broker(field: &'static str, text: &str) -> Result<Option<Principal>, Malformed> {
+    match text.parse::<Principal>() {
+        _ if text.is_empty() => Ok(None),
+        Ok(broker) if broker.role() == Role::Broker => Ok(Some(broker)),
+        _ => Err(Malformed::new(field, "must be broker/NAME")),
+    }
 }
 
 pub fn key(field: &'static str, bytes: &Bytes) -> Result<Key, Malformed> {

@@ -78,6 +78,11 @@ pub async fn keep_renewed(
     let mut renewal = Renewal { leader, store, principal, process, stored, validity, known };
     loop {
         renewal.reload().await;
+        // Only a new token replaces a sign-in.
+        if env.authority().read(&renewal.stored.certificate).is_ok_and(|claims| claims.is_sign_in()) {
+            sleep(&env, interval).await;
+            continue;
+        }
         renewal.ask_leader().await;
         if renewal.is_outdated() || is_due(renewal.validity, env.clock().wall()) {
             let failure = renewal.replace().await.err();

@@ -19,8 +19,8 @@ use mooseng_core::env::{
     Address, Body, Conn, Env, Frame, FrameReceiver, FrameSender, NetError, Received, timeout,
 };
 use mooseng_core::identity::{Claims, Role, Trust};
-use mooseng_core::probe;
 use mooseng_core::telemetry::{ServerTimes, Span};
+use mooseng_core::{plant, probe};
 use std::future::{Future, poll_fn};
 use std::pin::{Pin, pin};
 use std::sync::OnceLock;
@@ -209,6 +209,16 @@ impl<H: Handler> ServerConnection<H> {
         self.admission.revoked.contains_any([self.who.as_ref(), caller])
     }
 
+    /// Only the handshake checks the end of other certificates.
+    fn has_sign_in_ended(&self, caller: Option<&Claims>) -> bool {
+        let Some(caller) = caller.filter(|caller| caller.is_sign_in()) else { return false };
+        plant!(
+            "connection-outlives-its-sign-in",
+            caller.validity.has_expired(None, self.env.clock().wall()),
+            false
+        )
+    }
+
     fn on_frame(
         &self,
         dispatcher: &mut Dispatcher,
@@ -218,6 +228,7 @@ impl<H: Handler> ServerConnection<H> {
             // The caller learns the reason when it connects again.
             Some(Ok(Some(_))) if self.trust.is_withdrawn() => Err(CloseReason::Done),
             Some(Ok(Some(_))) if self.is_revoked(dispatcher.caller()) => Err(CloseReason::Done),
+            Some(Ok(Some(_))) if self.has_sign_in_ended(dispatcher.caller()) => Err(CloseReason::Done),
             Some(Ok(Some(received))) => {
                 let force_overload = self.env.buggify("rpc-server-overloaded");
                 let access = |method| Access {

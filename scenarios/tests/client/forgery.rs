@@ -87,8 +87,12 @@ impl Client {
 
     async fn with_export(operator: &Env) -> Self {
         let rule = ExportRule { writable: true, squash: Squash::None, ..ExportRule::default() };
-        let request =
-            &GrantExportRequest { name: "forger".into(), path: "/".into(), rule: Some(rule.into()) };
+        let request = &GrantExportRequest {
+            name: "forger".into(),
+            path: "/".into(),
+            rule: Some(rule.into()),
+            broker: String::new(),
+        };
         let mut route = LeaderRoute::new(operator, metadata_addresses(), ChannelConfig::default(), CALL_MAX);
         let reply = route
             .call(|channel, end| async move { ExportsClient::new(channel).grant_export(request, end).await });

@@ -120,6 +120,7 @@ impl Cluster {
             target_parent,
             target_name: name(text),
             mode,
+            expected: None,
         })
         .await;
     }
@@ -145,6 +146,7 @@ impl Cluster {
             name: rule.history.to_string(),
             path: path.into(),
             rule: Some(rule.into()),
+            broker: String::new(),
         };
         let grant =
             |channel, end| async move { ExportsClient::new(channel).grant_export(request, end).await };
@@ -191,7 +193,7 @@ fn a_copy_shares_the_slices_of_its_view_and_outlives_it() {
         let old = View::Snapshot(snapshot.number);
         cluster.write(home, "file", 8_192, &[2; BYTES]).await;
         cluster.wait(6).await;
-        cluster.change(Op::Unlink { parent: home, name: name("file") }).await;
+        cluster.change(Op::Unlink { parent: home, name: name("file"), expected: None }).await;
         cluster.wait(2).await;
         let mut copies = Vec::new();
         for (view, byte, parent) in [(old, 1, home), (old, 1, InodeId::ROOT), (View::Trash, 2, InodeId::ROOT)]
@@ -233,7 +235,7 @@ fn the_trash_shows_queued_removals_but_no_name_without_its_inode() {
         cluster.wait(6).await;
         for text in ["gone", "far"] {
             cluster.move_to(InodeId::ROOT, text, home).await;
-            cluster.change(Op::Unlink { parent: home, name: name(text) }).await;
+            cluster.change(Op::Unlink { parent: home, name: name(text), expected: None }).await;
             assert_eq!(read(mount, ROOT, View::Trash, home, text).await.unwrap(), text.as_bytes());
         }
         cluster.change(Op::PurgeTrash { directory: home, after: 0, last: 0, inodes: vec![gone] }).await;
@@ -244,7 +246,7 @@ fn the_trash_shows_queued_removals_but_no_name_without_its_inode() {
             let name = name(&number.to_string());
             mount.lookup(ROOT, home, name.clone()).await.unwrap();
             let began = cluster.env.clock().now();
-            cluster.change(Op::Unlink { parent: home, name }).await;
+            cluster.change(Op::Unlink { parent: home, name, expected: None }).await;
             queued += u32::from(cluster.env.clock().now() == began);
             let page = mount.list_view(ROOT, View::Trash, home, 0, 100).await.unwrap();
             assert_eq!(page.entries.len(), number + 2);
@@ -262,7 +264,7 @@ fn a_restore_reports_the_early_purge_of_another_group() {
         cluster.write(InodeId::ROOT, "far", 0, &vec![1; BYTES]).await;
         cluster.move_to(InodeId::ROOT, "far", home).await;
         cluster.wait(6).await;
-        cluster.change(Op::Unlink { parent: home, name: name("far") }).await;
+        cluster.change(Op::Unlink { parent: home, name: name("far"), expected: None }).await;
         for server in 1..=6 {
             let node = format!("chunk-{server}");
             cluster.control.apply(&Fault::DiskFull { node, free_bytes: 1 << 20, for_ms: None }).unwrap();
@@ -286,7 +288,7 @@ fn a_failed_restore_keeps_its_tree_after_an_early_purge() {
         let rule = ExportRule { writable: true, history: true, ..ExportRule::default() };
         let export = cluster.export_with("/home", rule).await;
         cluster.wait(6).await;
-        export.change(USER, &Op::Unlink { parent: tree, name: name("file") }).await.unwrap();
+        export.change(USER, &Op::Unlink { parent: tree, name: name("file"), expected: None }).await.unwrap();
         export.change(USER, &Op::Rmdir { parent: home, name: name("tree") }).await.unwrap();
         let files = MountFiles::new(&export, USER.clone());
         let top = files.at(View::Live, home).await.unwrap();
@@ -319,7 +321,7 @@ fn a_restore_that_would_push_its_source_out_does_not_begin() {
         let rule = ExportRule { writable: true, history: true, ..ExportRule::default() };
         let export = cluster.export_with("/home", rule).await;
         cluster.wait(6).await;
-        export.change(USER, &Op::Unlink { parent: home, name: name("file") }).await.unwrap();
+        export.change(USER, &Op::Unlink { parent: home, name: name("file"), expected: None }).await.unwrap();
         for server in 1..=6 {
             let node = format!("chunk-{server}");
             // The reserves of the store (64 MiB) and of the trash (128 MiB), the file, and a little.
@@ -411,9 +413,13 @@ fn an_export_sees_the_link_that_was_removed_after_the_last_write() {
         let inode = cluster.write(home, "file", 0, b"old").await;
         cluster.change(Op::Link { inode, parent: InodeId::ROOT, name: name("link") }).await;
         cluster.wait(6).await;
-        cluster.change(Op::Unlink { parent: InodeId::ROOT, name: name("link") }).await;
+        cluster.change(Op::Unlink { parent: InodeId::ROOT, name: name("link"), expected: None }).await;
         cluster.write(home, "file", 0, b"new").await;
-        cluster.mount.change(USER, &Op::Unlink { parent: home, name: name("file") }).await.unwrap();
+        cluster
+            .mount
+            .change(USER, &Op::Unlink { parent: home, name: name("file"), expected: None })
+            .await
+            .unwrap();
         assert_eq!(read(&export, USER, View::Trash, home, "file").await.unwrap(), b"new");
     });
 }
@@ -426,7 +432,11 @@ fn a_tag_in_the_trash_ends_with_its_removed_name() {
         let inode = cluster.write(InodeId::ROOT, "file", 0, b"public").await;
         cluster.change(Op::Link { inode, parent: home, name: name("link") }).await;
         cluster.wait(6).await;
-        cluster.mount.change(USER, &Op::Unlink { parent: home, name: name("link") }).await.unwrap();
+        cluster
+            .mount
+            .change(USER, &Op::Unlink { parent: home, name: name("link"), expected: None })
+            .await
+            .unwrap();
         assert_eq!(read(&export, USER, View::Trash, home, "link").await.unwrap(), b"public");
 
         cluster.write(InodeId::ROOT, "file", 0, b"secret").await;
@@ -436,7 +446,7 @@ fn a_tag_in_the_trash_ends_with_its_removed_name() {
             Err(Refusal::AccessDenied.into())
         );
         cluster.change(Op::PurgeTrash { directory: home, after: 0, last: 0, inodes: vec![inode] }).await;
-        cluster.change(Op::Unlink { parent: InodeId::ROOT, name: name("file") }).await;
+        cluster.change(Op::Unlink { parent: InodeId::ROOT, name: name("file"), expected: None }).await;
         assert_eq!(read(&cluster.mount, ROOT, View::Trash, InodeId::ROOT, "file").await.unwrap(), b"secret");
         assert_eq!(export.open_view(USER, View::Trash, inode, Access::READ).await.err(), Some(STALE));
     });
@@ -455,7 +465,11 @@ fn an_export_sees_only_the_past_from_after_a_directory_has_entered_it() {
         cluster.wait(6).await;
         for (text, source, moved) in [("before", InodeId::ROOT, "outer"), ("after", outer, "inner")] {
             cluster.snapshot(inner, text).await;
-            cluster.mount.change(USER, &Op::Unlink { parent: inner, name: name(text) }).await.unwrap();
+            cluster
+                .mount
+                .change(USER, &Op::Unlink { parent: inner, name: name(text), expected: None })
+                .await
+                .unwrap();
             cluster.wait(1).await;
             cluster.move_to(source, moved, home).await;
             cluster.wait(1).await;
@@ -486,13 +500,13 @@ fn an_old_tag_does_not_show_what_its_directory_loses_outside_the_export() {
         let inode = cluster.write(parent, "file", 0, b"public").await;
         cluster.change(Op::Link { inode, parent, name: name("link") }).await;
         cluster.wait(6).await;
-        cluster.mount.change(USER, &Op::Unlink { parent, name: name("link") }).await.unwrap();
+        cluster.mount.change(USER, &Op::Unlink { parent, name: name("link"), expected: None }).await.unwrap();
         assert_eq!(read(&export, USER, View::Trash, parent, "link").await.unwrap(), b"public");
 
         cluster.change(Op::PurgeTrash { directory: parent, after: 0, last: 0, inodes: vec![inode] }).await;
         cluster.move_to(home, "work", InodeId::ROOT).await;
         cluster.write(parent, "file", 0, b"secret").await;
-        cluster.change(Op::Unlink { parent, name: name("file") }).await;
+        cluster.change(Op::Unlink { parent, name: name("file"), expected: None }).await;
         cluster.wait(2).await;
         assert_eq!(export.open_view(USER, View::Trash, inode, Access::READ).await.err(), Some(STALE));
         cluster.move_to(InodeId::ROOT, "work", home).await;

@@ -40,7 +40,7 @@ pub enum Outcome {
 
 /// May the role call the method? `None` if the table does not have the method.
 fn may_call(role: Role, method: &str) -> Option<bool> {
-    use Role::{Auditor, Chunk, Console, Gateway, Meta, Metalogger, Mount, Operator, Reader};
+    use Role::{Auditor, Broker, Chunk, Console, Gateway, Meta, Metalogger, Mount, Operator, Reader};
     let roles: &[Role] = match method.split_once('.')? {
         ("Raft" | "Groups", _)
         | ("Cluster", "JoinReplica")
@@ -53,7 +53,8 @@ fn may_call(role: Role, method: &str) -> Option<bool> {
         ("Backup", "MarkPoint" | "ChangePoint") => &[Metalogger],
         ("Metaloggers", "ListMetaloggers") => &[Meta, Operator, Reader, Console, Metalogger, Auditor],
         ("Metaloggers", "ReadLog" | "AnnounceMetalogger") => &[Metalogger],
-        ("Drain" | "Backup", _) | ("Hosts", "CreateToken" | "RevokeIdentity" | "RemoveHost") => &[Operator],
+        ("Drain" | "Backup", _) | ("Hosts", "RevokeIdentity" | "RemoveHost") => &[Operator],
+        ("Hosts", "CreateToken") | ("Exports", "ListSecrets") => &[Operator, Broker],
         ("Hosts", "Join") | ("Consoles", "ListConsoles") => &Role::ALL,
         ("Consoles", "AnnounceConsole" | "RedeemSignIn") => &[Console],
         ("Consoles", "CertifyConsole") => &[Operator],
@@ -61,7 +62,7 @@ fn may_call(role: Role, method: &str) -> Option<bool> {
         ("Consoles", "CreateSignIn") => &[Operator, Reader, Auditor],
         ("Hosts", "WallClock" | "AnnounceAddress" | "SaveMasterKey") => &[Meta],
         ("Hosts", "Renew" | "CheckAuthorities") => {
-            &[Meta, Chunk, Mount, Operator, Reader, Gateway, Metalogger, Auditor]
+            &[Meta, Chunk, Mount, Operator, Reader, Gateway, Metalogger, Auditor, Broker]
         }
         ("Hosts", "RotateAuthority" | "ListIdentities") => &[Operator],
         ("Hosts", "ListHosts" | "RotationStatus") => &[Operator, Reader, Console],

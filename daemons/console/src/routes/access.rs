@@ -67,7 +67,7 @@ async fn exports(user: User) -> Result<Json<Vec<ListedExport>>> {
                 principal: export.principal.to_string(),
                 path: path_text(&export.path),
                 removed: status.removed,
-                options: export.rule.to_string(),
+                options: export.options(),
                 sessions: status.sessions,
             }));
         }
@@ -98,8 +98,12 @@ async fn grant_export(user: User, Json(new): Json<NewExport>) -> Result<Json<Don
         Squash::ALL.into_iter().find(|squash| squash.as_str() == new.squash.as_deref().unwrap_or("root"));
     let squash = squash.ok_or_else(|| ConsoleError::Invalid("squash: use root, all or none".to_owned()))?;
     let rule = ExportRule { writable: new.writable, history: new.history, squash, ..ExportRule::default() };
-    let request =
-        GrantExportRequest { name: new.name, path: path_bytes(&new.path)?.into(), rule: Some(rule.into()) };
+    let request = GrantExportRequest {
+        name: new.name,
+        path: path_bytes(&new.path)?.into(),
+        rule: Some(rule.into()),
+        broker: String::new(),
+    };
     let export = export_of(call!(user.leader(), ExportsClient::grant_export, request)?.export)?;
     let mut result = done(&user, format!("granted an export to {}", export.name()));
     let token = token_for(&user, Kind::Client(export.principal.to_string())).await?;
@@ -135,12 +139,13 @@ fn admitted_by(kind: &Kind) -> String {
         Kind::Readmission(host) => format!("host {host}"),
         Kind::SignIn(principal) => format!("a sign-in of {principal}"),
         Kind::Client(principal) => principal.clone(),
+        Kind::Brokered(grant) => format!("{} through {}", grant.user, grant.broker),
     }
 }
 
 async fn token_for(user: &User, kind: Kind) -> Result<String> {
     let grant = Some(TokenGrant { kind: Some(kind) });
-    let request = CreateTokenRequest { grant, uses: 1, lifetime_ms: TOKEN_LIFETIME_MS };
+    let request = CreateTokenRequest { grant, uses: 1, lifetime_ms: TOKEN_LIFETIME_MS, may: Vec::new() };
     Ok(call!(user.leader(), HostsClient::create_token, request)?.token)
 }
 

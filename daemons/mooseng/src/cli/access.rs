@@ -10,6 +10,8 @@ use bytes::Bytes;
 use clap::{ArgMatches, Command, Subcommand};
 use mooseng_client::ClientError;
 use mooseng_core::export::{ANONYMOUS_ID, Export, ExportRule, Operation, Operations, Squash};
+use mooseng_core::identity::{Principal, Role};
+use mooseng_fs::broker::BrokeredExport;
 use mooseng_net::proto::admin::AdminClient;
 use mooseng_net::proto::exports::{
     self as wire, ExportStatus, ExportsClient, GrantExportRequest, ListExportsRequest, RevokeExportRequest,
@@ -31,8 +33,20 @@ enum AccessCommand {
         /// A directory of the cluster
         path: NsPath,
         /// ro (the default) or rw; squash=root (the default), all or none; uid=NUMBER and gid=NUMBER for squashed
-        /// users; history, for the trash and snapshots; audit, to log opens; deny=OPERATIONS, such as deny=unlink:rmdir
+        /// users; history, for the trash and snapshots; audit, to log opens; quotas, to set quotas below the
+        /// directory; deny=OPERATIONS, such as deny=unlink:rmdir
         options: Vec<String>,
+        /// Print no token, and let this broker admit the clients, such as an S3 server
+        #[arg(long, value_name = "NAME", value_parser = parse_broker)]
+        broker: Option<Principal>,
+    },
+    /// Print the S3 keys of an export that has a broker, for a shell
+    Key {
+        /// The name that `access ls` shows
+        name: String,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
     },
     /// List the exports
     Ls {
@@ -58,7 +72,17 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     run_client(settings, async |env, settings| {
         let mut leader = Leader::new(&env, settings);
         match subcommand {
-            AccessCommand::Grant { name, path, options } => grant(&mut leader, name, &path, &options).await,
+            AccessCommand::Grant { name, path, options, broker } => {
+                let export = grant(&mut leader, name, &path, &options, broker).await?;
+                match &export.broker {
+                    Some(broker) => print_line(format_args!(
+                        "{broker} admits the clients of {0}; `mooseng access key {0}` prints its S3 keys",
+                        export.name()
+                    )),
+                    None => print_token(&mut leader, &export).await,
+                }
+            }
+            AccessCommand::Key { name, json } => print_key(&key(&mut leader, &name).await?, json),
             AccessCommand::Ls { json } => {
                 let mut exports = list(&mut leader).await?;
                 exports.retain(|(_, status)| !status.revoked);
@@ -84,6 +108,10 @@ fn export_of(export: Option<wire::Export>) -> Result<Export, CliError> {
     Ok(export.ok_or(ClientError::Refused { what: "malformed reply: export".to_owned() })?)
 }
 
+fn parse_broker(text: &str) -> Result<Principal, String> {
+    Principal::new(Role::Broker, text.strip_prefix("broker/").unwrap_or(text)).map_err(|error| error.0)
+}
+
 /// Reads options that are separated by spaces or commas.
 fn parse_rule(options: &[String]) -> Result<ExportRule, String> {
     let mut rule = ExportRule::default();
@@ -93,6 +121,7 @@ fn parse_rule(options: &[String]) -> Result<ExportRule, String> {
             None if option == "ro" || option == "rw" => rule.writable = option == "rw",
             None if option == "history" => rule.history = true,
             None if option == "audit" => rule.audit = true,
+            None if option == "quotas" => rule.quotas = true,
             Some(("squash", text)) => {
                 let squash = Squash::ALL.into_iter().find(|squash| squash.as_str() == text);
                 rule.squash =
@@ -105,13 +134,16 @@ fn parse_rule(options: &[String]) -> Result<ExportRule, String> {
             }
             _ => {
                 return Err(format!(
-                    "{option}: unknown option; use ro, rw, history, audit, squash=, uid=, gid= or deny=A:B (with colons)"
+                    "{option}: unknown option; use ro, rw, history, audit, quotas, squash=, uid=, gid= or deny=A:B (with colons)"
                 ));
             }
         }
     }
     if rule.squash == Squash::None && (rule.uid, rule.gid) != (ANONYMOUS_ID, ANONYMOUS_ID) {
         return Err("uid, gid: squash=none replaces no IDs; use squash=root or squash=all".to_owned());
+    }
+    if rule.quotas && (!rule.writable || rule.squashes()) {
+        return Err("quotas: only root sets a quota; add rw and squash=none".to_owned());
     }
     Ok(rule)
 }
@@ -126,11 +158,18 @@ fn parse_operations(text: &str) -> Result<Operations, String> {
     text.split(':').map(parse).collect()
 }
 
-async fn grant(leader: &mut Leader, name: String, path: &NsPath, options: &[String]) -> Result<(), CliError> {
+async fn grant(
+    leader: &mut Leader,
+    name: String,
+    path: &NsPath,
+    options: &[String],
+    broker: Option<Principal>,
+) -> Result<Export, CliError> {
     let rule = parse_rule(options).map_err(CliError::Usage)?;
     let names: Vec<&[u8]> = path.names().iter().map(|name| name.as_bytes()).collect();
     let path = Bytes::from([b"/", &names.join(&b'/')[..]].concat());
-    let request = GrantExportRequest { name, path, rule: Some(rule.into()) };
+    let broker = broker.map(|broker| broker.to_string()).unwrap_or_default();
+    let request = GrantExportRequest { name, path, rule: Some(rule.into()), broker };
     let reply =
         leader.call(async |admin, deadline| exports(&admin).grant_export(&request, deadline).await).await?;
     let export = export_of(reply.export)?;
@@ -140,8 +179,13 @@ async fn grant(leader: &mut Leader, name: String, path: &NsPath, options: &[Stri
             "deny: the leader is too old for it; run `mooseng access revoke {name}`, and upgrade the cluster"
         )));
     }
+    Ok(export)
+}
+
+async fn print_token(leader: &mut Leader, export: &Export) -> Result<(), CliError> {
     let grant = Some(TokenGrant { kind: Some(Kind::Client(export.principal.to_string())) });
-    let request = CreateTokenRequest { grant, uses: 1, lifetime_ms: TOKEN_HOURS * 3_600_000 };
+    let request =
+        CreateTokenRequest { grant, uses: 1, lifetime_ms: TOKEN_HOURS * 3_600_000, may: Vec::new() };
     let create = async |admin: AdminClient, deadline| {
         HostsClient::new(admin.channel().clone()).create_token(&request, deadline).await
     };
@@ -155,6 +199,38 @@ async fn grant(leader: &mut Leader, name: String, path: &NsPath, options: &[Stri
     print_line(format_args!(
         "on the client, within {TOKEN_HOURS} hours: mooseng mount --background {token} /mnt"
     ))
+}
+
+/// An export with its secret.
+pub(super) async fn key(leader: &mut Leader, name: &str) -> Result<BrokeredExport, CliError> {
+    let mut request = ListExportsRequest::default();
+    loop {
+        let list =
+            async |admin: AdminClient, deadline| exports(&admin).list_secrets(&request, deadline).await;
+        let page = leader.call(list).await?.exports;
+        if page.is_empty() {
+            return Err(CliError::Other(format!(
+                "{name} has no export with a broker; see `mooseng access ls`, and --broker of `mooseng access grant`"
+            )));
+        }
+        for listed in page {
+            let found = BrokeredExport::try_from(listed)
+                .map_err(|error| CliError::Other(format!("malformed reply: {error}")))?;
+            if found.export.name() == name {
+                return Ok(found);
+            }
+            request.after = found.export.principal.to_string();
+        }
+    }
+}
+
+fn print_key(export: &BrokeredExport, as_json: bool) -> Result<(), CliError> {
+    if as_json {
+        let keys = json!({ "access_key": export.access_key(), "secret_key": export.secret_key() });
+        return print_line(format_args!("{keys:#}"));
+    }
+    print_line(format_args!("export AWS_ACCESS_KEY_ID={}", export.access_key()))?;
+    print_line(format_args!("export AWS_SECRET_ACCESS_KEY={}", export.secret_key()))
 }
 
 pub(super) async fn list(leader: &mut Leader) -> Result<Vec<(Export, ExportStatus)>, CliError> {
@@ -202,7 +278,7 @@ fn lines(exports: &[(Export, ExportStatus)]) -> Vec<String> {
             String::from_utf8_lossy(&export.path),
             if status.removed { " (removed)" } else { "" }
         );
-        [export.name().to_owned(), export.rule.to_string(), status.sessions.to_string(), path]
+        [export.name().to_owned(), export.options(), status.sessions.to_string(), path]
     });
     table(["NAME", "OPTIONS", "SESSIONS", "PATH"], rows)
 }
@@ -216,6 +292,8 @@ fn export_json((export, status): &(Export, ExportStatus)) -> Value {
         "writable": export.rule.writable,
         "history": export.rule.history,
         "audit": export.rule.audit,
+        "quotas": export.rule.quotas,
+        "broker": export.broker.as_ref().map(Principal::name),
         "squash": export.rule.squash.as_str(),
         "uid": export.rule.uid,
         "gid": export.rule.gid,
@@ -235,7 +313,9 @@ mod tests {
         assert_eq!(parse("rw,squash=all uid=7 gid=8").unwrap().to_string(), "rw squash=all uid=7 gid=8");
         let denying = parse("squash=none deny=rmdir:unlink,deny=read").unwrap();
         assert_eq!(denying.to_string(), "ro squash=none deny=unlink:rmdir:read");
+        assert_eq!(parse("quotas rw squash=none").unwrap().to_string(), "rw squash=none quotas");
         for bad in [
+            "rw quotas",
             "deny=",
             "deny=rm",
             "deny=unlink,rmdir",

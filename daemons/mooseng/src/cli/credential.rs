@@ -5,17 +5,18 @@ mod command;
 pub(super) mod ls;
 
 pub(super) use command::{command, run};
+pub(super) use mooseng_fs::credentials::{directory, own_directory};
+pub(super) use mooseng_fs::renewal::{adopt, adopt_and_follow, follow};
 
 use super::failure::CliError;
 use super::{members_file, renewal, up};
-use crate::credentials::{self, CredentialError, LocalAuthority};
+use crate::credentials::{self, CredentialError, DIRECTORY_VARIABLE, LocalAuthority};
 use crate::settings::{RoleSettings, SettingKey, SettingsError, key};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use mooseng_core::env::{Address, Net, NetError, timeout};
-use mooseng_core::identity::{Credential, Principal, Role};
-use mooseng_machine::calendar::utc;
-use mooseng_machine::{LogLevel, RealEnv};
+use mooseng_core::identity::{Principal, Role};
+use mooseng_machine::RealEnv;
 use mooseng_net::rpc::route::MemberList;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -42,36 +43,16 @@ pub(super) const HOST_CREDENTIAL: SettingKey = key(
     "The credential of this server's host, which the server keeps renewed",
 );
 
-const DIRECTORY: &str = "/etc/mooseng";
-/// Names another directory.
-const DIRECTORY_VARIABLE: &str = "MOOSENG_CREDENTIALS";
-/// How often a server or mount reads its file again.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 /// A slower server is left to the command itself.
 const CHECK_MAX: Duration = Duration::from_secs(1);
-
-/// The directory with the default credentials.
-pub(super) fn directory() -> PathBuf {
-    std::env::var_os(DIRECTORY_VARIABLE).map_or(DIRECTORY.into(), PathBuf::from)
-}
 
 /// The file that the settings name, if any.
 pub(super) fn configured(settings: &RoleSettings) -> Result<Option<PathBuf>, SettingsError> {
     Ok(settings.find::<String>(CREDENTIAL.name)?.map(PathBuf::from))
 }
 
-/// The directory in which this user can save a credential.
-pub(super) fn own_directory() -> PathBuf {
-    let named = std::env::var_os(DIRECTORY_VARIABLE).map(PathBuf::from);
-    named.or_else(super::user::config_directory).unwrap_or_else(directory)
-}
-
 fn default_paths(roles: &[Role]) -> impl Iterator<Item = PathBuf> + Clone {
-    roles.iter().map(|role| {
-        let name = format!("{}.pem", role.as_str());
-        let own = own_directory().join(&name);
-        if own.exists() { own } else { directory().join(name) }
-    })
+    roles.iter().copied().map(credentials::default_path)
 }
 
 /// The file that selects a client's cluster: the configured one, or else the directory's, unless a flag or variable
@@ -122,13 +103,6 @@ pub(super) fn servers(settings: &RoleSettings, roles: &[Role]) -> Result<Vec<Add
     Ok(if found.is_empty() { configured } else { found })
 }
 
-/// Adopts a file, and returns what it held.
-pub(super) fn adopt(env: &RealEnv, path: &Path) -> Result<Credential, CredentialError> {
-    let credential = credentials::load(path)?;
-    env.net().adopt(&credential).map_err(|error| CredentialError::damaged(path, error))?;
-    Ok(credential)
-}
-
 /// Adopts a server's credential, which must be that of `principal`, follows its file, and keeps it renewed
 /// through these metadata servers.
 pub(super) fn adopt_for_server(
@@ -145,7 +119,7 @@ pub(super) fn adopt_for_server(
     if let Some(host) = settings.find::<String>(HOST_CREDENTIAL.name)? {
         // The server itself does not need it.
         match renewal::keep(env, Path::new(&host), servers, members) {
-            Ok(()) => credentials::protect(Path::new(&host)),
+            Ok(_) => credentials::protect(Path::new(&host)),
             Err(error) => mooseng_machine::stderr::log(error),
         }
     }
@@ -157,49 +131,6 @@ pub(super) fn adopt_for_server(
         }
         _ => Ok(()),
     }
-}
-
-/// Adopts a file now, and again whenever it holds a new credential of the same principal.
-pub(super) fn adopt_and_follow(env: &RealEnv, path: &Path) -> Result<(), CredentialError> {
-    adopt(env, path).map(|adopted| follow(env, path, adopted))
-}
-
-/// Adopts each later credential of the same principal in the file, and warns while the clock is outside its validity.
-pub(super) fn follow(env: &RealEnv, path: &Path, mut adopted: Credential) {
-    // A background mount leaves its working directory.
-    let (env, path) = (env.clone(), std::path::absolute(path).unwrap_or(path.to_owned()));
-    tokio::spawn(async move {
-        let mut last_warning = None;
-        loop {
-            let warning = clock_warning(&env);
-            if let Some(line) = warning.as_ref().filter(|_| warning != last_warning) {
-                env.log(LogLevel::Warning, CredentialError::new(&path, line));
-            }
-            last_warning = warning;
-            tokio::time::sleep(RELOAD_INTERVAL).await;
-            let file = path.clone();
-            let Ok(Ok(found)) = tokio::task::spawn_blocking(move || credentials::load(&file)).await else {
-                continue;
-            };
-            if found != adopted && is_same_principal(&env, &found) && env.net().adopt(&found).is_ok() {
-                env.log(LogLevel::Info, CredentialError::new(&path, "has changed; new connections use it"));
-                adopted = found;
-            }
-        }
-    });
-}
-
-fn is_same_principal(env: &RealEnv, credential: &Credential) -> bool {
-    let claims = env.authority().read(&credential.certificate).ok();
-    claims.map(|claims| claims.principal) == env.net().identity().map(|own| own.principal)
-}
-
-fn clock_warning(env: &RealEnv) -> Option<String> {
-    let validity = env.net().identity()?.validity;
-    let (from, to) = (utc(validity.not_before), utc(validity.not_after));
-    (!validity.contains(env.clock().wall())).then(|| {
-        format!("is valid from {from} to {to}, but not now; peers are judged as of {from}; correct the clock, or renew it")
-    })
 }
 
 /// Fails if a certificate prevents the connection to some of the servers, and none accepts it. Retries would not help.

@@ -159,9 +159,15 @@ fn serve(matches: &ArgMatches, redemption: Option<Redemption>) -> Result<(), Cli
     }
     let mut request = MountRequest::read(matches)?;
     let point: &PathBuf = matches.get_one("point").expect("a required argument");
+    let token = matches.get_one("source").and_then(|source: &MountSource| source.token.as_ref());
+    if let Some(token) = token
+        && token::renew(token, &request, point)?
+    {
+        return Ok(());
+    }
     let place = MountPoint::prepare(point)?;
     disk_cache::check_outside(&request, place.path())?;
-    if let Some(token) = matches.get_one("source").and_then(|source: &MountSource| source.token.as_ref()) {
+    if let Some(token) = token {
         return token::mount(token, &request, place.path(), matches.get_flag("background"));
     }
     request.config.session.client = Some(super::session::client_info("mount", Some(place.path())));

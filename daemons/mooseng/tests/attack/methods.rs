@@ -18,7 +18,12 @@ use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code, Method};
 use prost::Message;
 
 /// What each role may call, independently of the .proto files. `Service.` stands for all its methods.
-const RIGHTS: [(Role, &str); 9] = [
+const RIGHTS: [(Role, &str); 10] = [
+    (
+        Role::Broker,
+        "Cluster.Status Hosts.Join Hosts.Renew Hosts.CheckAuthorities Hosts.CreateToken Exports.ListSecrets \
+         Consoles.ListConsoles",
+    ),
     (
         Role::Metalogger,
         "AuditChains. \
@@ -65,7 +70,7 @@ const RIGHTS: [(Role, &str); 9] = [
          Chunk.Read Chunk.ReadMany Chunk.ReportBad Chunk.Status Chunk.Inventory Hosts.Join Hosts.Renew Hosts.AddDisk \
          Hosts.CheckAuthorities Hosts.RotateAuthority Hosts.RotationStatus Hosts.ListIdentities \
          Hosts.ListHosts Hosts.CreateToken Hosts.RevokeIdentity Hosts.RemoveHost Exports.GrantExport \
-         Exports.ListExports Exports.RevokeExport History. Upgrade.UpgradeStatus Upgrade.FinishUpgrade \
+         Exports.ListExports Exports.ListSecrets Exports.RevokeExport History. Upgrade.UpgradeStatus Upgrade.FinishUpgrade \
          Backup.OpenImage Backup.ReadImage Backup.ChangeBackup Backup.RunBarrier Backup.LocateSlices \
          Consoles.ListConsoles Consoles.CertifyConsole Consoles.CreateSignIn Volumes. Metaloggers.ListMetaloggers",
     ),

@@ -96,7 +96,8 @@ fn of_session(kind: &CommandKind, effect: Effect) -> Option<Event> {
 fn of_cluster(names: &Names, kind: &CommandKind) -> Option<Event> {
     Some(match kind {
         CommandKind::Export(ExportCommand::Grant(export)) => {
-            at(names, export.root, detailed("grant_export", format!("{}: {}", export.principal, export.rule)))
+            let detail = format!("{}: {}", export.principal, export.options());
+            at(names, export.root, detailed("grant_export", detail))
         }
         CommandKind::Export(ExportCommand::Revoke(principal)) => {
             detailed("revoke_export", principal.to_string())
@@ -124,6 +125,12 @@ fn of_hosts(command: &HostCommand) -> Option<Event> {
     Some(match command {
         HostCommand::CreateToken { grant: Grant::Client(principal) | Grant::SignIn(principal), .. } => {
             detailed("create_token", principal.to_string())
+        }
+        HostCommand::CreateToken { grant: Grant::Brokered { broker, user }, .. } => {
+            detailed("create_token", format!("{user} through {broker}"))
+        }
+        HostCommand::SetBroker { broker, may } => {
+            detailed("set_broker", format!("{broker} may give [{may}]"))
         }
         HostCommand::CreateToken { .. } => detailed("create_token", "for hosts".into()),
         HostCommand::DeleteToken { .. } => admin("delete_token"),

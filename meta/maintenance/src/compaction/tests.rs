@@ -353,7 +353,13 @@ fn with_exports_an_inline_job_has_a_new_slice_for_each_file() {
 
     let mut files = Files::new(2);
     let principal = "mount/anna.5f1c09ab".parse().unwrap();
-    let export = Export { principal, root: InodeId::ROOT, path: "/".into(), rule: ExportRule::default() };
+    let export = Export {
+        principal,
+        root: InodeId::ROOT,
+        path: "/".into(),
+        rule: ExportRule::default(),
+        broker: None,
+    };
     for command in [ExportCommand::RotateKeys { epoch: 1, key: Key([1; 32]) }, ExportCommand::Grant(export)] {
         apply_next(&mut files.state, CommandKind::Export(command));
     }

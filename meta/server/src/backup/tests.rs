@@ -111,6 +111,7 @@ fn only_a_genuine_revocation_ends_a_restored_export() {
         root: InodeId::ROOT,
         path: "/".into(),
         rule: Default::default(),
+        broker: None,
     };
     apply(&mut root, &ExportCommand::RotateKeys { epoch: 1, key: Key([1; 32]) });
     apply(&mut root, &ExportCommand::Grant(export.clone()));

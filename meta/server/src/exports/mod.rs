@@ -20,8 +20,9 @@ use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_meta_state::exports::{EXPORTS_MAX, ExportCommand, ExportRecord};
 use mooseng_net::convert;
 use mooseng_net::proto::exports::{
-    ExportStatus, Exports, GetCapabilityReply, GetCapabilityRequest, GrantExportReply, GrantExportRequest,
-    ListExportsReply, ListExportsRequest, Proofs, RevokeExportReply, RevokeExportRequest, ServerKeys,
+    ExportSecret, ExportStatus, Exports, GetCapabilityReply, GetCapabilityRequest, GrantExportReply,
+    GrantExportRequest, ListExportsReply, ListExportsRequest, ListSecretsReply, Proofs, RevokeExportReply,
+    RevokeExportRequest, ServerKeys,
 };
 use mooseng_net::proto::groups::RevokedExport;
 use mooseng_net::proto::groups::ask_leader_request::Question;
@@ -146,6 +147,20 @@ async fn resolve(server: &MetaServer, state: &State, path: &Bytes) -> Result<Ino
     Ok(at)
 }
 
+/// The next records after a principal, sorted.
+fn page<'a>(
+    state: &'a State,
+    after: &str,
+    is_listed: impl Fn(&ExportRecord) -> bool,
+) -> Vec<&'a ExportRecord> {
+    let after = after.parse::<Principal>().ok();
+    let mut records = Vec::from_iter(state.exports.iter().map(|(_, record)| record));
+    records.retain(|record| Some(&record.export.principal) > after.as_ref() && is_listed(record));
+    records.sort_unstable_by_key(|record| &record.export.principal);
+    records.truncate(PAGE_EXPORTS_MAX);
+    records
+}
+
 /// A directory of a group that does not answer counts as existing.
 async fn status(server: &MetaServer, state: &State, record: &ExportRecord) -> ExportStatus {
     let export = &record.export;
@@ -159,13 +174,21 @@ async fn status(server: &MetaServer, state: &State, record: &ExportRecord) -> Ex
 
 impl Exports for ExportsService {
     async fn grant_export(&self, _: Call, request: GrantExportRequest) -> Result<GrantExportReply, Status> {
-        let GrantExportRequest { name, path, rule } = request;
+        let GrantExportRequest { name, path, rule, broker } = request;
+        let broker = convert::broker("broker", &broker)?;
         let rule = ExportRule::try_from(convert::required("rule", rule)?)?;
         let principal = self.draw_principal(&name)?;
         let state = self.current().await?;
         let root = resolve(&self.server, &state, &path).await?;
+        if let Some(broker) = &broker
+            && !state.has_broker(broker)
+        {
+            return Err(invalid(format!(
+                "broker: is unknown or revoked; run `mooseng credential token {broker}`"
+            )));
+        }
         if let Some(export) = state.export_named(&name) {
-            if (export.root, &export.path, export.rule) != (root, &path, rule) {
+            if (export.root, &export.path, export.rule, &export.broker) != (root, &path, rule, &broker) {
                 return Err(invalid(format!("name: {name} has another export; revoke it first")));
             }
             return Ok(GrantExportReply { export: Some(export.into()) });
@@ -173,7 +196,7 @@ impl Exports for ExportsService {
         if state.keys().is_none() {
             self.propose(self.server.draw_key(1)).await?;
         }
-        let export = Export { principal, root, path, rule };
+        let export = Export { principal, root, path, rule, broker };
         match self.propose(ExportCommand::Grant(export.clone())).await? {
             Reply::Done => Ok(GrantExportReply { export: Some((&export).into()) }),
             Reply::Refused(Refusal::NoSpace) => Err(invalid(format!(
@@ -185,18 +208,29 @@ impl Exports for ExportsService {
 
     async fn list_exports(&self, _: Call, request: ListExportsRequest) -> Result<ListExportsReply, Status> {
         let state = self.current().await?;
-        let after = request.after.parse::<Principal>().ok();
-        let records =
-            state.exports.iter().filter(|(_, record)| Some(&record.export.principal) > after.as_ref());
-        let mut records: Vec<_> = records.collect();
-        records.sort_unstable_by_key(|(_, record)| &record.export.principal);
-        let page = Vec::from_iter(
-            records
-                .into_iter()
-                .take(PAGE_EXPORTS_MAX)
-                .map(|(_, record)| status(&self.server, &state, record)),
-        );
-        Ok(ListExportsReply { exports: join_all(page).await })
+        let records = page(&state, &request.after, |_| true);
+        let statuses = Vec::from_iter(records.into_iter().map(|record| status(&self.server, &state, record)));
+        Ok(ListExportsReply { exports: join_all(statuses).await })
+    }
+
+    async fn list_secrets(
+        &self,
+        call: Call,
+        request: ListExportsRequest,
+    ) -> Result<ListSecretsReply, Status> {
+        let caller = &call.claims()?.principal;
+        let state = self.current().await?;
+        let Some(keys) = state.keys() else { return Ok(ListSecretsReply::default()) };
+        let may_see = |broker: &Principal| caller.role() == Role::Operator || broker == caller;
+        let is_listed = |record: &ExportRecord| {
+            record.revoked.is_none() && record.export.broker.as_ref().is_some_and(may_see)
+        };
+        let with_secret = |ExportRecord { export, .. }: &ExportRecord| ExportSecret {
+            export: Some(export.into()),
+            secret: Bytes::copy_from_slice(&keys.tag_key.secret(PrincipalId::of(&export.principal)).0),
+        };
+        let exports = page(&state, &request.after, is_listed).into_iter().map(with_secret).collect();
+        Ok(ListSecretsReply { exports })
     }
 
     async fn revoke_export(

@@ -2,7 +2,7 @@
 
 use crate::MetaServer;
 use bytes::Bytes;
-use mooseng_core::identity::Claims;
+use mooseng_core::identity::{Claims, Role};
 use mooseng_core::time::Instant;
 use mooseng_meta_state::hosts::{self, Grant, HostCommand};
 use mooseng_meta_state::{LOCATION_BYTES_MAX, State};
@@ -140,8 +140,11 @@ impl Consoles for ConsolesService {
         };
         let hash = TokenSecret(convert::nonce("secret", &request.secret)?).hash();
         let (view, state) = self.server.confirmed_state().await?;
-        let Some(Grant::SignIn(user)) = state.tokens.get(&hash).map(|token| &token.grant) else {
-            return Err(refused());
+        let grant = &state.tokens.get(&hash).ok_or_else(refused)?.grant;
+        let user = match grant {
+            Grant::SignIn(user) => user,
+            Grant::Brokered { user, .. } if user.role() != Role::Mount => user,
+            _ => return Err(refused()),
         };
         let key_hash = blake3::hash(&request.request);
         let joiner = std::array::from_fn(|at| key_hash.as_bytes()[at]);
@@ -152,6 +155,9 @@ impl Consoles for ConsolesService {
         let certificate =
             self.server.signer(&view, &state).await?.sign_user(user.clone(), request.request)?;
         self.server.commit_hosts(command).await?;
+        if grant.broker().is_some() {
+            self.server.record_certificate(&state, &certificate).await?;
+        }
         Ok(certified(&state, certificate))
     }
 }

@@ -7,6 +7,7 @@ pub(crate) mod founding;
 pub(crate) mod reachability;
 mod rotation;
 mod signer;
+mod tokens;
 
 pub(super) use addresses::announce;
 pub(super) use departures::finish_departures;
@@ -18,23 +19,22 @@ use super::chunk_servers::addresses as member_addresses;
 use crate::MetaServer;
 use bytes::Bytes;
 use mooseng_core::capability::PrincipalId;
-use mooseng_core::env::Address;
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::{Certificate, Claims, IdentityError, Principal, Role};
-use mooseng_core::probe;
+use mooseng_core::{plant, probe};
 use mooseng_meta_state::State;
 use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_meta_state::hosts::{self, Grant, HostCommand, HostRecord, HostRefusal, NewHost, Stage};
 use mooseng_net::convert;
-use mooseng_net::hosts::{Token, TokenSecret, random_bytes};
+use mooseng_net::hosts::TokenSecret;
 use mooseng_net::proto::hosts::{
     AddDiskCommand, AddDiskReply, AddDiskRequest, AddressAnnouncement, CheckAuthoritiesReply,
-    CheckAuthoritiesRequest, CreateTokenCommand, CreateTokenReply, CreateTokenRequest, HostDisk, HostStage,
-    HostStatus, Hosts, JoinReply, JoinRequest, ListHostsReply, ListHostsRequest, ListIdentitiesReply,
-    ListIdentitiesRequest, RemoveHostReply, RemoveHostRequest, RenewReply, RenewRequest, RevokeIdentityReply,
-    RevokeIdentityRequest, RotateAuthorityReply, RotateAuthorityRequest, RotationStatusReply,
-    RotationStatusRequest, SaveMasterKeyReply, SaveMasterKeyRequest, WallClockReply, WallClockRequest,
-    hosts_command, revoke_identity_request,
+    CheckAuthoritiesRequest, CreateTokenReply, CreateTokenRequest, HostDisk, HostStage, HostStatus, Hosts,
+    JoinReply, JoinRequest, ListHostsReply, ListHostsRequest, ListIdentitiesReply, ListIdentitiesRequest,
+    RemoveHostReply, RemoveHostRequest, RenewReply, RenewRequest, RevokeIdentityReply, RevokeIdentityRequest,
+    RotateAuthorityReply, RotateAuthorityRequest, RotationStatusReply, RotationStatusRequest,
+    SaveMasterKeyReply, SaveMasterKeyRequest, WallClockReply, WallClockRequest, hosts_command,
+    revoke_identity_request,
 };
 use mooseng_net::rpc::{Call, Code, Status};
 use std::sync::Arc;
@@ -73,45 +73,25 @@ impl MetaServer {
             .await
             .map(drop)
     }
-
-    /// Commits a new token, and returns it with its secret.
-    pub(super) async fn create_token(&self, request: CreateTokenRequest) -> Result<Token, Status> {
-        let secret = TokenSecret(self.with_rng(random_bytes));
-        let CreateTokenRequest { grant, uses, lifetime_ms } = request;
-        let hash = Bytes::copy_from_slice(&secret.hash());
-        let command = CreateTokenCommand { hash, grant, uses, lifetime_ms }.try_into()?;
-        if matches!(command, HostCommand::CreateToken { grant: Grant::SignIn(_), .. }) {
-            return Err(Status::new(
-                Code::Invalid,
-                "grant: users create their own sign-ins; run `mooseng console login`",
-            ));
-        }
-        let (view, state) = self.confirmed_state().await?;
-        let signer = self.signer(&view, &state).await?;
-        self.commit_hosts(command).await?;
-        let servers = member_addresses(&view).into_iter().map(Address::new).collect();
-        Ok(Token { authority: self.env.authority().fingerprint(signer.authority()), secret, servers })
-    }
 }
 
 /// The client that a token admits, if it has the role that the caller needs.
-fn client_of(state: &State, hash: &[u8; 32], role: &str) -> Result<Principal, HostRefusal> {
-    match &state.tokens.get(hash).ok_or(HostRefusal::UnknownToken)?.grant {
-        Grant::Client(client) if client.role().as_str() == role => Ok(client.clone()),
-        Grant::Client(client) if role.is_empty() && client.role() != Role::Mount => Ok(client.clone()),
-        Grant::Client(client) => Err(HostRefusal::for_client(client)),
-        Grant::SignIn(_) => Err(HostRefusal::UnknownToken),
-        _ => Err(HostRefusal::TokenForHost),
+fn client_of(grant: &Grant, role: &str) -> Result<Principal, HostRefusal> {
+    let client = match grant {
+        Grant::Client(client) | Grant::Brokered { user: client, .. } => client,
+        Grant::SignIn(_) => return Err(HostRefusal::UnknownToken),
+        _ => return Err(HostRefusal::TokenForHost),
+    };
+    if client.role().as_str() == role || (role.is_empty() && client.role() != Role::Mount) {
+        return Ok(client.clone());
     }
+    Err(HostRefusal::for_client(client))
 }
 
 /// A sign-in must end after its hours, so it gets no further certificate.
 fn refuse_sign_in(caller: &Claims) -> Result<(), Status> {
-    if signer::is_sign_in(caller) {
-        return Err(Status::new(
-            Code::Denied,
-            "a sign-in cannot be extended; run `mooseng console login` again",
-        ));
+    if caller.is_sign_in() {
+        return Err(Status::new(Code::Denied, "a sign-in cannot be extended; sign in again"));
     }
     Ok(())
 }
@@ -161,8 +141,8 @@ impl Hosts for HostsService {
         let host = request.host.map(NewHost::try_from).transpose()?;
         let (view, state) = server.confirmed_state().await?;
         // A stranger gets no further than this, and so causes no log entry.
-        state.tokens.get(&hash).ok_or(HostRefusal::UnknownToken)?;
-        let client = host.is_none().then(|| client_of(&state, &hash, &request.role)).transpose()?;
+        let grant = &state.tokens.get(&hash).ok_or(HostRefusal::UnknownToken)?.grant;
+        let client = host.is_none().then(|| client_of(grant, &request.role)).transpose()?;
         let signer = server.signer(&view, &state).await?;
         let command = HostCommand::UseToken { hash, joiner, host };
         hosts::execute(&mut state.clone(), server.env.clock().wall(), &command)?;
@@ -179,7 +159,11 @@ impl Hosts for HostsService {
             ..JoinReply::default()
         };
         if let Some(client) = client {
-            reply.certificate = signer.sign(client, request.request)?;
+            reply.certificate = if plant!("brokered-certificate-lasts", grant.broker().is_some(), false) {
+                signer.sign_user(client, request.request)?
+            } else {
+                signer.sign(client, request.request)?
+            };
             server.record_certificate(&state, &reply.certificate).await?;
             return Ok(reply);
         }
@@ -238,6 +222,8 @@ impl Hosts for HostsService {
         call: Call,
         request: CheckAuthoritiesRequest,
     ) -> Result<CheckAuthoritiesReply, Status> {
+        // It could not follow a rotation, and so would hold that up.
+        refuse_sign_in(call.claims()?)?;
         let authorities = self.server.check_authorities(&call.claims()?.principal, request).await?;
         Ok(CheckAuthoritiesReply { authorities })
     }
@@ -266,8 +252,17 @@ impl Hosts for HostsService {
         self.server.save_master_key(request.steps, request.forget).await.map(|()| SaveMasterKeyReply {})
     }
 
-    async fn create_token(&self, _: Call, request: CreateTokenRequest) -> Result<CreateTokenReply, Status> {
-        Ok(CreateTokenReply { token: self.server.create_token(request).await?.to_string() })
+    async fn create_token(
+        &self,
+        call: Call,
+        request: CreateTokenRequest,
+    ) -> Result<CreateTokenReply, Status> {
+        let caller = &call.claims()?.principal;
+        let token = match caller.role() {
+            Role::Broker => self.server.create_brokered_token(caller, request).await?,
+            _ => self.server.create_token(request).await?,
+        };
+        Ok(CreateTokenReply { token: token.to_string() })
     }
 
     async fn revoke_identity(

@@ -24,8 +24,6 @@ use std::time::Duration;
 
 const DAY: Duration = Duration::from_secs(86_400);
 const SIGN_IN_LIFETIME: Duration = Duration::from_secs(8 * 3_600);
-/// These bits of the serial number mark the certificate of a sign-in. All our others have the highest bit clear.
-const SIGN_IN_BITS: u64 = 0xffff_ff00_0000_0000;
 const CLOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -140,7 +138,7 @@ impl Signer<'_> {
         let config =
             CertificateConfig { client_lifetime: SIGN_IN_LIFETIME, ..self.server.config.certificates };
         let mut claims = self.server.with_rng(|rng| config.claims(user, self.now, rng));
-        claims.serial |= SIGN_IN_BITS;
+        claims.serial |= Claims::SIGN_IN_BITS;
         self.certify(&claims, request, &[])
     }
 
@@ -153,10 +151,6 @@ impl Signer<'_> {
         );
         Ok(signed.map_err(invalid)?.0)
     }
-}
-
-pub(super) fn is_sign_in(claims: &Claims) -> bool {
-    claims.serial & SIGN_IN_BITS == SIGN_IN_BITS
 }
 
 pub(super) fn no_authority() -> Status {

@@ -102,10 +102,15 @@ impl<'a> Gate<'a> {
                 times.first().ok_or(Refusal::Stale)?;
             }
             Op::Batch(batch) => self.batch(batch)?,
+            // The quota of the export's own directory is the operator's.
+            Op::SetQuota { directory, .. } => {
+                if Some(self.state.alias_of(*directory).unwrap_or(*directory)) == self.root() {
+                    return Err(Refusal::NotPermitted);
+                }
+            }
             Op::Compact { .. }
             | Op::StoreInline { .. }
             | Op::Rewrite { .. }
-            | Op::SetQuota { .. }
             | Op::SetRetention { .. }
             | Op::PurgeTrash { .. } => {
                 return Err(Refusal::NotPermitted);
@@ -403,9 +408,12 @@ mod tests {
 
     /// Grants a squashed export of `/`, and returns its mount, which has no tags.
     fn grant_root(state: &mut State, name: &str) -> Requester {
+        grant_root_with(state, name, ExportRule { writable: true, ..ExportRule::default() })
+    }
+
+    fn grant_root_with(state: &mut State, name: &str, rule: ExportRule) -> Requester {
         let principal = format!("mount/{name}.5f1c09ab").parse().unwrap();
-        let rule = ExportRule { writable: true, ..ExportRule::default() };
-        let export = Export { principal, root: InodeId::ROOT, path: "/".into(), rule };
+        let export = Export { principal, root: InodeId::ROOT, path: "/".into(), rule, broker: None };
         assert_eq!(export.name(), name);
         let mount = Requester::new(&export.principal, None).unwrap();
         assert_eq!(apply_next(state, CommandKind::Export(ExportCommand::Grant(export))), Reply::Done);
@@ -435,19 +443,27 @@ mod tests {
     }
 
     #[test]
-    fn an_export_cannot_change_a_quota() {
-        let mut state = State::new(StateConfig::default());
+    fn an_export_changes_quotas_only_with_the_option_and_below_its_root() {
+        let mut state = batches::with_mounts();
         apply_next(
             &mut state,
             CommandKind::Export(ExportCommand::RotateKeys { epoch: 1, key: Key([1; 32]) }),
         );
-        let mount = grant_root(&mut state, "anna");
-        let mut op = Op::SetQuota { directory: InodeId::ROOT, limits: QuotaLimits::default() };
-        let mut caller = Caller::ROOT;
-        assert_eq!(
-            Gate::new(&state, &mount).unwrap().change(&mut caller, &mut op),
-            Err(Refusal::NotPermitted)
-        );
+        let plain = grant_root(&mut state, "anna");
+        let rule = ExportRule { writable: true, quotas: true, ..ExportRule::default() };
+        let trusted = grant_root_with(&mut state, "k8s", rule);
+        let mkdir =
+            Op::Mkdir { parent: InodeId::ROOT, name: name("d"), mode: 0o777, umasked: 0, uid: 0, gid: 0 };
+        let Ok(Answer::Attr(below)) = mutate(&mut state, SessionId(1), mkdir) else { panic!("no mkdir") };
+        for (mount, directory, expected) in [
+            (&plain, below.inode, Err(Refusal::NotPermitted)),
+            (&trusted, InodeId::ROOT, Err(Refusal::NotPermitted)),
+            (&trusted, below.inode, Ok(())),
+        ] {
+            let mut op = Op::SetQuota { directory, limits: QuotaLimits::default() };
+            let mut caller = Caller::ROOT;
+            assert_eq!(Gate::new(&state, mount).unwrap().change(&mut caller, &mut op), expected);
+        }
     }
 
     #[test]

@@ -17,11 +17,13 @@ use mooseng_net::proto::exports::export_command::Kind;
 
 /// Max exports, including those that were revoked in this epoch or the one before.
 pub const EXPORTS_MAX: usize = 16_384;
-/// Flags of an export's record. With `DENIES`, its denied operations follow.
+/// Flags of an export's record. With `DENIES`, its denied operations follow. With `BROKERED`, it ends with its broker.
 const WRITABLE: u8 = 1;
 const DENIES: u8 = 2;
 const HISTORY: u8 = 4;
 const AUDIT: u8 = 8;
+const QUOTAS: u8 = 16;
+const BROKERED: u8 = 32;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ExportCommand {
@@ -241,7 +243,7 @@ impl StateRecord for ExportRecord {
     const TABLE: u8 = 80;
 
     fn put<S: Sink>(&self, _: &PrincipalId, sink: &mut S) {
-        let Export { principal, root, path, rule } = &self.export;
+        let Export { principal, root, path, rule, broker } = &self.export;
         sink.bytes(principal.name().as_bytes());
         sink.u64(root.raw());
         sink.long(path);
@@ -249,7 +251,9 @@ impl StateRecord for ExportRecord {
         sink.u8((u8::from(rule.writable) * WRITABLE)
             | (u8::from(denies) * DENIES)
             | (u8::from(rule.history) * HISTORY)
-            | (u8::from(rule.audit) * AUDIT));
+            | (u8::from(rule.audit) * AUDIT)
+            | (u8::from(rule.quotas) * QUOTAS)
+            | (u8::from(broker.is_some()) * BROKERED));
         if denies {
             sink.u32(rule.denied.bits());
         }
@@ -257,12 +261,13 @@ impl StateRecord for ExportRecord {
         sink.u32(rule.uid);
         sink.u32(rule.gid);
         sink.u64(self.revoked.unwrap_or(0));
+        if let Some(broker) = broker {
+            sink.bytes(broker.name().as_bytes());
+        }
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<(PrincipalId, Self), &'static str> {
-        let name = std::str::from_utf8(reader.bytes("name of an export")?).ok();
-        let principal =
-            name.and_then(|name| Principal::new(Role::Mount, name).ok()).ok_or("name of an export")?;
+        let principal = take_principal(reader, Role::Mount, "name of an export")?;
         let root = InodeId::from_raw(reader.u64("root of an export")?).ok_or("root of an export")?;
         let path = Some(reader.long("path of an export")?).filter(|path| path.len() <= PATH_BYTES_MAX);
         let path = Bytes::copy_from_slice(path.ok_or("path of an export")?);
@@ -281,10 +286,23 @@ impl StateRecord for ExportRecord {
             denied,
             history,
             audit: flags & AUDIT != 0,
+            quotas: flags & QUOTAS != 0,
         };
         let revoked = Some(reader.count("epoch of a revocation")?).filter(|epoch| *epoch != 0);
-        Ok((PrincipalId::of(&principal), Self { export: Export { principal, root, path, rule }, revoked }))
+        let broker =
+            (flags & BROKERED != 0).then(|| take_principal(reader, Role::Broker, "broker")).transpose()?;
+        let export = Export { principal, root, path, rule, broker };
+        Ok((PrincipalId::of(&export.principal), Self { export, revoked }))
     }
+}
+
+fn take_principal(
+    reader: &mut Reader<'_>,
+    role: Role,
+    field: &'static str,
+) -> Result<Principal, &'static str> {
+    let name = std::str::from_utf8(reader.bytes(field)?).map_err(|_| field)?;
+    Principal::new(role, name).map_err(|_| field)
 }
 
 impl StateRecord for AccessKeys {
@@ -334,7 +352,9 @@ mod tests {
                 denied: Operations::new(denied).unwrap(),
                 history: denied != 0,
                 audit: denied == 0,
+                quotas: denied != 0,
             },
+            broker: (denied != 0).then(|| "broker/s3".parse().unwrap()),
         };
         let (old, new) = (export("a.1", Squash::All, 0), export("a.2", Squash::None, 0x180));
         let mut state = State::new(StateConfig::default());

@@ -1,23 +1,24 @@
 //! The commands that change hosts and tokens, their refusals, and their encoding. Requests and log records pass
 //! the same validation.
 
-use super::METADATA_HOSTS_MAX;
 use super::records::{AuthorityRecord, Grant, Joiner, USES_MAX};
+use super::{METADATA_HOSTS_MAX, brokers};
 use crate::LOCATION_BYTES_MAX;
 use bytes::Bytes;
 use mooseng_core::id::ServerId;
-use mooseng_core::identity::{Certificate, IdentityError, Principal, Role};
+use mooseng_core::identity::{Certificate, IdentityError, Principal, Role, Roles};
 use mooseng_core::time::WallTime;
 use mooseng_net::convert::{self, Malformed};
 use mooseng_net::proto::hosts::{
     AddDiskCommand, BeginRotationCommand, CertifyCommand, CreateTokenCommand, HostsCommand, JoiningHost,
-    SetDataPathCommand, TokenGrant, UseTokenCommand, hosts_command, token_grant,
+    SetBrokerCommand, SetDataPathCommand, TokenGrant, UseTokenCommand, hosts_command, token_grant,
 };
 use mooseng_net::rpc::{Code, Status};
 use std::time::Duration;
 
 const RACK_BYTES_MAX: usize = 64;
 const LIFETIME_MAX: Duration = Duration::from_secs(30 * 86_400);
+const BROKERED_LIFETIME_MAX: Duration = Duration::from_secs(3_600);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HostCommand {
@@ -45,6 +46,11 @@ pub enum HostCommand {
     SetDataPath {
         server: Principal,
         path: Box<str>,
+    },
+    /// Sets the roles that a broker may give.
+    SetBroker {
+        broker: Principal,
+        may: Roles,
     },
     Leave {
         host: ServerId,
@@ -115,6 +121,11 @@ pub enum HostRefusal {
     NameReserved,
     #[error("name: was revoked for good; choose another")]
     NameRevoked,
+    #[error(
+        "grant: this broker may not admit that client; see --broker of `mooseng access grant`, and --may of \
+         `mooseng credential token`"
+    )]
+    NotBrokered,
     #[error("host: is unknown; see `mooseng node ls`")]
     UnknownHost,
     #[error("host: is being removed, or was removed; it can join only as a new host, with empty directories")]
@@ -142,7 +153,8 @@ pub enum HostRefusal {
 
 impl From<HostRefusal> for Status {
     fn from(refusal: HostRefusal) -> Self {
-        Status::new(Code::Invalid, refusal.to_string())
+        let code = if refusal == HostRefusal::NotBrokered { Code::Denied } else { Code::Invalid };
+        Status::new(code, refusal.to_string())
     }
 }
 
@@ -188,6 +200,10 @@ impl From<&Grant> for TokenGrant {
             Grant::Readmission(host) => token_grant::Kind::Readmission(host.0),
             Grant::Client(principal) => token_grant::Kind::Client(principal.to_string()),
             Grant::SignIn(user) => token_grant::Kind::SignIn(user.to_string()),
+            Grant::Brokered { broker, user } => token_grant::Kind::Brokered(token_grant::Brokered {
+                broker: broker.to_string(),
+                user: user.to_string(),
+            }),
         };
         Self { kind: Some(kind) }
     }
@@ -206,15 +222,24 @@ impl TryFrom<CreateTokenCommand> for HostCommand {
             token_grant::Kind::Readmission(host) => Grant::Readmission(ServerId(host)),
             token_grant::Kind::Client(principal) => Grant::Client(principal.parse().map_err(invalid)?),
             token_grant::Kind::SignIn(user) => Grant::SignIn(user.parse().map_err(invalid)?),
+            token_grant::Kind::Brokered(token_grant::Brokered { broker, user }) => Grant::Brokered {
+                broker: broker.parse().map_err(invalid)?,
+                user: user.parse().map_err(invalid)?,
+            },
         };
-        let uses_max =
-            if matches!(grant, Grant::Replacement(_) | Grant::Readmission(_)) { 1 } else { USES_MAX };
+        let uses_max = match grant {
+            Grant::Replacement(_) | Grant::Readmission(_) | Grant::Brokered { .. } => 1,
+            _ => USES_MAX,
+        };
         if !(1..=uses_max).contains(&uses) {
             return Err(Malformed::new("uses", format!("use a number from 1 to {uses_max}")));
         }
         let lifetime = Duration::from_millis(lifetime_ms);
         if lifetime.is_zero() || lifetime > LIFETIME_MAX {
             return Err(Malformed::new("lifetime", "use a time from 1 ms to 30 days"));
+        }
+        if matches!(grant, Grant::Brokered { .. }) && lifetime > BROKERED_LIFETIME_MAX {
+            return Err(Malformed::new("lifetime", "a broker's token lasts at most an hour"));
         }
         Ok(Self::CreateToken { hash: array("hash", &hash)?, grant, uses, lifetime })
     }
@@ -241,6 +266,13 @@ impl TryFrom<hosts_command::Kind> for HostCommand {
                     return Err(Malformed::new("path", "use at most 255 bytes"));
                 }
                 Self::SetDataPath { server: principal.parse().map_err(invalid)?, path: path.into() }
+            }
+            Kind::SetBroker(SetBrokerCommand { broker, may }) => {
+                let broker = convert::required("broker", convert::broker("broker", &broker)?)?;
+                if broker.name().contains('.') {
+                    return Err(Malformed::new("name", "use no '.' in the name of a broker"));
+                }
+                Self::SetBroker { broker, may: brokers::parse_roles(may.iter().map(String::as_str))? }
             }
             Kind::Leave(host) => Self::Leave { host: ServerId(host) },
             Kind::Remove(host) => Self::Remove { host: ServerId(host) },
@@ -298,6 +330,10 @@ impl From<&HostCommand> for HostsCommand {
             HostCommand::AddDisk { host, name } => {
                 Kind::AddDisk(AddDiskCommand { host: host.0, name: name.to_string() })
             }
+            HostCommand::SetBroker { broker, may } => Kind::SetBroker(SetBrokerCommand {
+                broker: broker.to_string(),
+                may: brokers::role_names(*may),
+            }),
             HostCommand::Leave { host } => Kind::Leave(host.0),
             HostCommand::Remove { host } => Kind::Remove(host.0),
             HostCommand::RevokeAgain { principal } => Kind::RevokeAgain(principal.to_string()),

@@ -1,7 +1,7 @@
 //! Lists the tokens and credentials that are valid. Pure. The records of certificates admit and refuse no caller.
 
 use super::rules::check_grant;
-use super::{CertifiedClient, Grant, RotationStage, Stage};
+use super::{CertifiedClient, Grant, RotationStage, Stage, brokers};
 use crate::State;
 use bytes::Bytes;
 use mooseng_core::capability::PrincipalId;
@@ -11,15 +11,21 @@ use mooseng_net::proto::hosts::{CredentialStatus, TokenStatus};
 
 const ROTATION_STEPS: u64 = RotationStage::ALL.len() as u64;
 
-/// A new client also removes the records that can never be valid again.
-pub(super) fn certify(state: &mut State, principal: &Principal, expires: WallTime, steps: u64) {
+/// A new client also removes the records that can never be valid again, and the expired ones of brokers' users.
+pub(super) fn certify(
+    state: &mut State,
+    time: WallTime,
+    principal: &Principal,
+    expires: WallTime,
+    steps: u64,
+) {
     let has_new_signer =
         matches!(RotationStage::after(steps), RotationStage::Reissuing | RotationStage::Dropping);
     let new = CertifiedClient { authority: steps / ROTATION_STEPS + u64::from(has_new_signer), expires };
     let old = state.certified.get(principal).copied();
     if old.is_none() {
         for (other, record) in state.certified.clone().iter() {
-            if !state.accepts(other, record) {
+            if !state.accepts(other, record) || (record.expires < time && state.is_brokered_user(other)) {
                 state.certified.remove(other);
             }
         }
@@ -68,6 +74,7 @@ impl State {
                         .map(|export| String::from_utf8_lossy(&export.path).into())
                         .unwrap_or_default(),
                     expires: Some(record.expires.0),
+                    may: brokers::role_names(self.roles_of(principal)),
                 });
             }
         }

@@ -8,6 +8,7 @@
 //!
 //! A host's record is never deleted, and its numbers are never used again.
 
+mod brokers;
 mod command;
 mod identities;
 mod progress;
@@ -17,6 +18,7 @@ mod rules;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use brokers::BrokerRecord;
 pub use command::{HostCommand, HostRefusal, NewHost, check_name};
 pub use progress::RotationProgress;
 pub use records::{AuthorityRecord, Grant, HostRecord, Stage};
@@ -128,6 +130,7 @@ impl State {
         reserved_number(principal).is_none()
             && self.invited.get(principal).is_none()
             && !self.is_revoked(principal)
+            && !self.is_brokered_user(principal)
     }
 
     pub fn member_hosts(&self) -> impl Iterator<Item = (ServerId, &HostRecord)> {

@@ -167,7 +167,9 @@ fn required(state: &State) -> impl Iterator<Item = Principal> + '_ {
         }
         principals
     });
-    let is_mounted = |id: PrincipalId| state.export(id).is_some() && state.sessions_of(id).next().is_some();
+    // The certificates from a broker cannot follow a rotation. Their holders get new ones.
+    let is_renewed = |id: PrincipalId| state.export(id).is_some_and(|export| export.broker.is_none());
+    let is_mounted = move |id: PrincipalId| is_renewed(id) && state.sessions_of(id).next().is_some();
     let mounts = state.exports.iter().filter(move |(id, _)| is_mounted(**id));
     hosts.chain(mounts.map(|(_, record)| record.export.principal.clone()))
 }

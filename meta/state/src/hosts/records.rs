@@ -35,6 +35,18 @@ pub enum Grant {
     Client(Principal),
     /// A console, to act as this user for some hours.
     SignIn(Principal),
+    /// A client or a console, to act for some hours as this user or export of a broker.
+    Brokered {
+        broker: Principal,
+        user: Principal,
+    },
+}
+
+impl Grant {
+    /// The broker that has asked for it.
+    pub fn broker(&self) -> Option<&Principal> {
+        if let Self::Brokered { broker, .. } = self { Some(broker) } else { None }
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -97,7 +109,7 @@ pub(crate) struct NextNumber {
     pub(super) disk: u64,
 }
 
-fn text(reader: &mut Reader<'_>, field: &'static str) -> Result<Box<str>, &'static str> {
+pub(super) fn text(reader: &mut Reader<'_>, field: &'static str) -> Result<Box<str>, &'static str> {
     std::str::from_utf8(reader.bytes(field)?).map(Into::into).map_err(|_| field)
 }
 
@@ -105,7 +117,7 @@ fn array<const N: usize>(reader: &mut Reader<'_>, field: &'static str) -> Result
     reader.bytes(field)?.try_into().map_err(|_| field)
 }
 
-fn principal(reader: &mut Reader<'_>, field: &'static str) -> Result<Principal, &'static str> {
+pub(super) fn principal(reader: &mut Reader<'_>, field: &'static str) -> Result<Principal, &'static str> {
     text(reader, field)?.parse().map_err(|_| field)
 }
 
@@ -141,6 +153,11 @@ impl StateRecord for TokenRecord {
                 sink.u8(if matches!(self.grant, Grant::Client(_)) { 4 } else { 5 });
                 sink.bytes(principal.to_string().as_bytes());
             }
+            Grant::Brokered { broker, user } => {
+                sink.u8(7);
+                sink.bytes(broker.to_string().as_bytes());
+                sink.bytes(user.to_string().as_bytes());
+            }
         }
         sink.u32(self.uses);
         sink.u64(self.expires.0 as u64);
@@ -157,6 +174,7 @@ impl StateRecord for TokenRecord {
             4 => Grant::Client(principal(reader, field)?),
             5 => Grant::SignIn(principal(reader, field)?),
             6 => Grant::MetadataHosts,
+            7 => Grant::Brokered { broker: principal(reader, field)?, user: principal(reader, field)? },
             _ => return Err(field),
         };
         let (uses, expires) =

@@ -2,8 +2,8 @@
 
 use super::records::{DISKS_PER_HOST_MAX, Joiner};
 use super::{
-    DataPath, Grant, HostCommand, HostRecord, HostRefusal, InvitedPrincipal, NewHost, NextNumber,
-    RevokedPrincipal, Stage, TokenRecord, identities, reserved_number, rotation,
+    BrokerRecord, DataPath, Grant, HostCommand, HostRecord, HostRefusal, InvitedPrincipal, NewHost,
+    NextNumber, RevokedPrincipal, Stage, TokenRecord, brokers, identities, reserved_number, rotation,
 };
 use crate::State;
 use mooseng_core::id::ServerId;
@@ -16,6 +16,8 @@ use std::time::Duration;
 const TOKENS_MAX: usize = 1_000;
 /// A user's further sign-in token replaces the oldest, so that a reader cannot use up the limit above.
 const SIGN_INS_MAX: usize = 8;
+/// The same for all users of a broker. Its tokens do not count for `TOKENS_MAX`, and that does not stop it.
+const BROKER_TOKENS_MAX: usize = 256;
 /// Further operators and readers are admitted, but not recorded.
 const INVITED_MAX: usize = 4_096;
 /// These three count removed ones, too. They keep the list of revoked principals within one message.
@@ -52,12 +54,16 @@ pub fn execute(state: &mut State, time: WallTime, command: &HostCommand) -> Resu
         HostCommand::SetDataPath { server, path } => {
             state.data_paths.insert(server.clone(), DataPath(path.clone()));
         }
+        HostCommand::SetBroker { broker, may } => {
+            check_grant(state, &Grant::Client(broker.clone()))?;
+            state.brokers.insert(broker.clone(), BrokerRecord(*may));
+        }
         HostCommand::Leave { host } => leave(state, *host)?,
         HostCommand::Remove { host } => remove(state, *host)?,
         HostCommand::Revoke { principal } => revoke(state, principal)?,
         HostCommand::RevokeAgain { principal } => revoke_again(state, principal)?,
         HostCommand::Certify { principal, expires, steps } => {
-            identities::certify(state, principal, *expires, *steps)
+            identities::certify(state, time, principal, *expires, *steps)
         }
         HostCommand::BeginRotation { steps, next, sealed_master_key } => {
             rotation::begin(state, *steps, next, sealed_master_key)?;
@@ -129,6 +135,7 @@ pub(super) fn check_grant(state: &State, grant: &Grant) -> Result<(), HostRefusa
         }
         Grant::Client(principal) => check_client(principal),
         Grant::SignIn(_) => Ok(()),
+        Grant::Brokered { broker, user } => brokers::check(state, broker, user),
     }
 }
 
@@ -139,16 +146,21 @@ fn create_token(
     (grant, uses, lifetime): (&Grant, u32, Duration),
 ) -> Result<(), HostRefusal> {
     check_grant(state, grant)?;
-    if state.tokens.iter().filter(|(_, token)| token.expires > time).count() >= TOKENS_MAX {
+    brokers::check_capacity(state, time, grant)?;
+    let counted =
+        state.tokens.iter().filter(|(_, token)| token.expires > time && token.grant.broker().is_none());
+    if grant.broker().is_none() && counted.count() >= TOKENS_MAX {
         return Err(HostRefusal::TooMany("1,000 unexpired tokens"));
     }
     delete_tokens(state, |token| token.expires <= time);
-    if matches!(grant, Grant::SignIn(_)) {
-        let own = state.tokens.iter().filter(|(_, token)| token.grant == *grant);
-        let mut own: Vec<_> =
-            own.map(|(hash, token)| (token.joiners.is_empty(), token.expires, *hash)).collect();
-        own.sort_unstable();
-        own.iter().rev().skip(SIGN_INS_MAX - 1).for_each(|(.., hash)| drop(state.tokens.remove(hash)));
+    match grant {
+        Grant::SignIn(_) => evict_tokens(state, SIGN_INS_MAX, |other| other == grant),
+        Grant::Brokered { broker, .. } => {
+            // One user cannot displace the tokens of all others.
+            evict_tokens(state, BROKER_TOKENS_MAX / 4, |other| other == grant);
+            evict_tokens(state, BROKER_TOKENS_MAX, |other| other.broker() == Some(broker));
+        }
+        _ => {}
     }
     if let Grant::Client(principal) = grant
         && principal.role() != Role::Mount
@@ -161,6 +173,14 @@ fn create_token(
         state.tokens.insert(*hash, TokenRecord { grant: grant.clone(), uses, expires, joiners: Vec::new() });
     }
     Ok(())
+}
+
+/// Leaves fewer than `count_max` tokens of a kind. It deletes the used ones first, and then the oldest.
+fn evict_tokens(state: &mut State, count_max: usize, is_of_kind: impl Fn(&Grant) -> bool) {
+    let own = state.tokens.iter().filter(|(_, token)| is_of_kind(&token.grant));
+    let mut own: Vec<_> = own.map(|(hash, token)| (token.joiners.is_empty(), token.expires, *hash)).collect();
+    own.sort_unstable();
+    own.iter().rev().skip(count_max - 1).for_each(|(.., hash)| drop(state.tokens.remove(hash)));
 }
 
 fn use_token(
@@ -196,9 +216,13 @@ fn admit(
     // A nonce may have joined under several tokens. A retry must get the newest host, which its token has created.
     let earlier = state.hosts().filter(|(_, host)| host.joiner == joiner).map(|(number, _)| number).max();
     match (grant, host, earlier) {
-        (Grant::Client(_) | Grant::SignIn(_), None, _) => check_grant(state, grant).map(|()| ServerId(0)),
+        (Grant::Client(_) | Grant::SignIn(_) | Grant::Brokered { .. }, None, _) => {
+            check_grant(state, grant).map(|()| ServerId(0))
+        }
         (Grant::SignIn(_), Some(_), _) => Err(HostRefusal::UnknownToken),
-        (Grant::Client(principal), Some(_), _) => Err(HostRefusal::for_client(principal)),
+        (Grant::Client(user) | Grant::Brokered { user, .. }, Some(_), _) => {
+            Err(HostRefusal::for_client(user))
+        }
         (_, None, _) => Err(HostRefusal::TokenForHost),
         (Grant::Readmission(number), Some(host), _) => {
             let is_meant =

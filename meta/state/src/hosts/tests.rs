@@ -298,3 +298,37 @@ fn tokens_and_credentials_are_listed_while_they_are_valid() {
     assert_eq!(listed(&cluster, 9), ["reader/renewed"]);
     assert!(listed(&cluster, 10).is_empty());
 }
+
+#[test]
+fn a_broker_admits_only_its_own_users_and_displaces_only_its_own_tokens() {
+    use mooseng_core::identity::Roles;
+    let mut cluster = Cluster::new();
+    let broker: Principal = "broker/sso".parse().unwrap();
+    let brokered = |user: &str| Grant::Brokered { broker: broker.clone(), user: user.parse().unwrap() };
+    cluster
+        .apply(HostCommand::SetBroker { broker: broker.clone(), may: Roles::of(&[Role::Reader]) })
+        .unwrap();
+    cluster.apply(HostCommand::Revoke { principal: "reader/eve.sso".parse().unwrap() }).unwrap();
+    for (user, expected) in [
+        ("reader/anna.sso", Ok(0)),
+        ("reader/anna", Err(HostRefusal::NotBrokered)),
+        ("reader/anna.other", Err(HostRefusal::NotBrokered)),
+        ("operator/anna.sso", Err(HostRefusal::NotBrokered)),
+        ("broker/anna.sso", Err(HostRefusal::NotBrokered)),
+        ("mount/anna.sso", Err(HostRefusal::NotBrokered)),
+        ("reader/eve.sso", Err(HostRefusal::NameRevoked)),
+    ] {
+        assert_eq!(cluster.join(brokered(user), "", "a", None), expected, "{user}");
+    }
+    let mut create = |number: u16, grant| {
+        let hash = *blake3::hash(&number.to_le_bytes()).as_bytes();
+        let command = HostCommand::CreateToken { hash, grant, uses: 1, lifetime: Duration::from_secs(60) };
+        execute(&mut cluster.state, WallTime(0), &command).unwrap();
+    };
+    create(0, Grant::MetadataHosts);
+    (1..1_100).for_each(|number| create(number, brokered(&format!("reader/u{number}.sso"))));
+    create(1_100, Grant::MetadataHosts);
+    assert_eq!(cluster.state.tokens.len(), 2 + 256);
+    cluster.apply(HostCommand::Revoke { principal: broker.clone() }).unwrap();
+    assert_eq!(cluster.state.valid_tokens(WallTime(0)).len(), 2);
+}

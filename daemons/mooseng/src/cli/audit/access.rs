@@ -27,7 +27,7 @@ pub(super) async fn run(leader: &mut Leader, format: Format) -> Result<(), CliEr
         holders.entry(one.principal).or_default().expires = one.expires;
     }
     for (export, _) in access::list(leader).await?.into_iter().filter(|(_, status)| !status.revoked) {
-        let shown = (export.rule.to_string(), path_text(&export.path));
+        let shown = (export.options(), path_text(&export.path));
         holders.entry(export.principal.to_string()).or_default().export = Some(shown);
     }
     for status in session::list(leader).await? {
@@ -68,6 +68,7 @@ fn rights(principal: &str) -> &'static str {
         Ok(Role::Gateway | Role::Region) => "all shared volumes",
         Ok(Role::Metalogger) => "all metadata",
         Ok(Role::Auditor) => "events and the audit log",
+        Ok(Role::Broker) => "certificates for its exports and users",
         Ok(Role::Reader | Role::Console) => "the status",
         Ok(Role::Mount) => "nothing: it has no export",
         Err(_) => "unknown: the session has not described itself yet",

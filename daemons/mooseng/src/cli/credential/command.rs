@@ -5,17 +5,17 @@ use crate::cli::client::{parse_subcommand, run_client, run_without_credential, w
 use crate::cli::consent::Consent;
 use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
-use crate::cli::node::hosts::{call, invitation, parse_lifetime};
+use crate::cli::node::hosts::{call, invite, parse_lifetime, token_request};
 use crate::cli::output::print_line;
 use crate::cli::redeem::{parse_token, redeem};
 use crate::credentials::LocalAuthority;
 use clap::{ArgMatches, Command, Subcommand, ValueHint};
 use mooseng_core::env::Authority;
-use mooseng_core::identity::Principal;
+use mooseng_core::identity::{Principal, Role};
 use mooseng_machine::X509;
 use mooseng_meta_state::hosts::Grant;
 use mooseng_net::hosts::{Enrolment, LeaderError};
-use mooseng_net::proto::hosts::{RevokeIdentityRequest, revoke_identity_request};
+use mooseng_net::proto::hosts::{CreateTokenRequest, RevokeIdentityRequest, revoke_identity_request};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ enum CredentialCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Create a token for an operator, a reader, an auditor, a gateway or a metalogger
+    /// Create a token for an operator, a reader, an auditor, a gateway, a metalogger or a broker
     Token {
         /// Such as operator/anna or reader/grafana
         #[arg(value_parser = parse_person)]
@@ -35,6 +35,9 @@ enum CredentialCommand {
         /// For how long the token is valid
         #[arg(long, value_name = "TIME", default_value = "24h", value_parser = parse_lifetime)]
         lifetime: Duration,
+        /// The roles that a broker may give its users, from now on [default: none]
+        #[arg(long, value_name = "ROLES", value_delimiter = ',', value_parser = ["reader", "auditor", "operator"])]
+        may: Vec<String>,
     },
     /// Exchange a token for a credential file
     Fetch {
@@ -43,8 +46,11 @@ enum CredentialCommand {
         /// The new file [default: ROLE.pem in /etc/mooseng, such as operator.pem]
         #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
         out: Option<PathBuf>,
+        /// The token is from `access grant`, and the credential is for a program that uses the library
+        #[arg(long)]
+        export: bool,
     },
-    /// Make all servers refuse an operator, a reader, an auditor, a gateway or a metalogger, for good
+    /// Make all servers refuse an operator, a reader, an auditor, a gateway, a metalogger or a broker, for good
     Revoke {
         /// Such as operator/anna. After a restore, also a host or server that `node ls` lacks, such as meta/8
         #[arg(value_parser = parse_revocable)]
@@ -64,10 +70,13 @@ fn parse_revocable(text: &str) -> Result<Principal, String> {
 
 fn parse_person(text: &str) -> Result<Principal, String> {
     match text.split_once('/') {
-        Some(("operator" | "reader" | "auditor" | "gateway" | "metalogger", _)) => {
+        Some(("operator" | "reader" | "auditor" | "gateway" | "metalogger" | "broker", _)) => {
             text.parse().map_err(|error| format!("{error}"))
         }
-        _ => Err("use operator/NAME, reader/NAME, auditor/NAME, gateway/NAME or metalogger/NAME".to_owned()),
+        _ => {
+            Err("use operator/NAME, reader/NAME, auditor/NAME, gateway/NAME, metalogger/NAME or broker/NAME"
+                .to_owned())
+        }
     }
 }
 
@@ -84,12 +93,18 @@ pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         CredentialCommand::Ls { json } => {
             run_client(settings, async |env, settings| ls::run(&mut Leader::new(&env, settings), json).await)
         }
-        CredentialCommand::Fetch { token, out } => fetch(&token, out, settings.timeout),
-        CredentialCommand::Token { principal, lifetime } => run_client(settings, async |env, settings| {
-            let (leader, grant) = (&mut Leader::new(&env, settings), Grant::Client(principal.clone()));
-            let words = invitation(leader, &grant, (1, lifetime), "mooseng credential fetch").await?;
-            print_line(format_args!("on the computer of {principal}, {words}"))
-        }),
+        CredentialCommand::Fetch { token, out, export } => {
+            fetch(&token, export.then_some(Role::Mount), out, settings.timeout)
+        }
+        CredentialCommand::Token { principal, lifetime, may } => {
+            run_client(settings, async |env, settings| {
+                let grant = Grant::Client(principal.clone());
+                let request = CreateTokenRequest { may, ..token_request(&grant, 1, lifetime) };
+                let words =
+                    invite(&mut Leader::new(&env, settings), &request, "mooseng credential fetch").await?;
+                print_line(format_args!("on the computer of {principal}, {words}"))
+            })
+        }
         CredentialCommand::Revoke { principal, force, consent } => {
             run_client(settings, async |env, settings| {
                 consent
@@ -106,7 +121,7 @@ pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     }
 }
 
-fn fetch(token: &str, out: Option<PathBuf>, timeout: Duration) -> Result<(), CliError> {
+fn fetch(token: &str, role: Option<Role>, out: Option<PathBuf>, timeout: Duration) -> Result<(), CliError> {
     let token = parse_token(token)?;
     let unused = |path: PathBuf| match path.exists() {
         true => Err(CliError::Other(format!(
@@ -126,7 +141,7 @@ fn fetch(token: &str, out: Option<PathBuf>, timeout: Duration) -> Result<(), Cli
         None => unused(directory().join(LocalAuthority::file_name(&principal(enrolment)?))),
     };
     run_without_credential(async |env| {
-        let (enrolment, path, redemption) = redeem(&env, (&token, None), &parent, target, timeout).await?;
+        let (enrolment, path, redemption) = redeem(&env, (&token, role), &parent, target, timeout).await?;
         redemption.finish();
         print_line(format_args!(
             "the credential of {} is saved in {}",

@@ -47,7 +47,14 @@ async fn page(leader: &mut Leader, after: String) -> Result<ListIdentitiesReply,
 fn to_text(all: &ListIdentitiesReply) -> String {
     let credentials = all.credentials.iter().map(|one| {
         let expires = or_dash(one.expires.map(time));
-        [one.principal.clone(), or_dash(present(&one.host)), expires, or_dash(present(&one.export))]
+        let may =
+            if one.may.is_empty() { String::new() } else { format!(" (may give {})", one.may.join(",")) };
+        [
+            format!("{}{may}", one.principal),
+            or_dash(present(&one.host)),
+            expires,
+            or_dash(present(&one.export)),
+        ]
     });
     let tokens =
         all.tokens.iter().map(|one| [id(one), one.uses_left.to_string(), time(one.expires), admits(one)]);
@@ -63,6 +70,7 @@ fn to_json(all: &ListIdentitiesReply) -> Value {
             "host": present(&one.host),
             "expires": one.expires.map(time),
             "export": present(&one.export),
+            "may": one.may,
         })
     });
     let tokens = all.tokens.iter().map(|one| {
@@ -84,6 +92,7 @@ pub(in crate::cli) fn admits(token: &TokenStatus) -> String {
         Some(Kind::Readmission(host)) => format!("host {host} again"),
         Some(Kind::Client(principal)) => principal.clone(),
         Some(Kind::SignIn(user)) => format!("a sign-in of {user}"),
+        Some(Kind::Brokered(grant)) => format!("{} through {}", grant.user, grant.broker),
         None => "unknown".to_owned(),
     }
 }

@@ -117,7 +117,7 @@ pub(super) fn absolute(path: PathBuf) -> PathBuf {
 }
 
 fn state_directory(settings: &RoleSettings) -> Result<PathBuf, SettingsError> {
-    match crate::cli::user::state_directory() {
+    match mooseng_fs::user::state_directory() {
         Some(own) if settings.is_default("state") => Ok(own),
         _ => settings.get("state"),
     }

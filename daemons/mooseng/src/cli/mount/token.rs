@@ -1,12 +1,12 @@
 //! `mooseng mount TOKEN MOUNTPOINT`: exchanges a token for a credential, saves that, and mounts.
-//! Until it has mounted, the command can be repeated on this computer.
+//! Until it has mounted, the command can be repeated on this computer. On a running mount, it renews the credential.
 
 use super::super::client::run_without_credential;
 use super::super::failure::CliError;
 use super::super::output::{escaped, print_line};
 use super::super::{credential, redeem};
-use super::background;
 use super::request::MountRequest;
+use super::{background, origin};
 use crate::credentials;
 use mooseng_client::{Session, SessionConfig};
 use mooseng_core::env::{Address, Authority};
@@ -14,7 +14,40 @@ use mooseng_core::identity::{Credential, Role};
 use mooseng_machine::{X509, stderr};
 use mooseng_net::hosts::{Enrolment, Token};
 use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+fn credential_path(configured: Option<PathBuf>) -> PathBuf {
+    let path = configured.unwrap_or_else(|| credential::own_directory().join("mount.pem"));
+    std::path::absolute(&path).unwrap_or(path)
+}
+
+/// Replaces the credential of the mount at `point`, which then adopts it. False if no mount with that file runs there.
+/// It does not look at `point` itself, because a mount whose credential has expired does not answer.
+pub(super) fn renew(token: &Token, request: &MountRequest, point: &Path) -> Result<bool, CliError> {
+    let path = credential_path(credential::configured(&request.settings)?);
+    let mounted = std::path::absolute(point).ok().and_then(|point| {
+        let mounted = mooseng_fuse::locate(&point).filter(|mounted| mounted.point == point)?;
+        origin::ask(&mounted.device)
+    });
+    if mounted.is_none_or(|origin| origin.credential != path) {
+        return Ok(false);
+    }
+    let shown = point.display();
+    let target = |enrolment: &Enrolment| match holds_same_principal(&path, &enrolment.credential) {
+        true => Ok(path.clone()),
+        false => Err(CliError::Other(format!(
+            "token: is for another export than {shown} shows; umount that first"
+        ))),
+    };
+    run_without_credential(async |env| {
+        let directory = path.parent().unwrap_or(&path);
+        let redeemed = redeem::redeem(&env, (token, Some(Role::Mount)), directory, target, request.timeout);
+        let (_, _, redemption) = redeemed.await?;
+        redemption.finish();
+        print_line(format_args!("the credential of the mount at {shown} is renewed"))
+    })?;
+    Ok(true)
+}
 
 /// With the setting `credential`, saves the credential there, and leaves the default one as it is.
 pub(super) fn mount(
@@ -24,8 +57,7 @@ pub(super) fn mount(
     detaches: bool,
 ) -> Result<(), CliError> {
     let configured = credential::configured(&request.settings)?;
-    let path = configured.clone().unwrap_or_else(|| credential::own_directory().join("mount.pem"));
-    let path = std::path::absolute(&path).unwrap_or(path);
+    let path = credential_path(configured.clone());
     let target = |enrolment: &Enrolment| {
         let earlier = path.with_extension("pem.old");
         // A repetition must not replace the kept file by the credential of the first attempt.

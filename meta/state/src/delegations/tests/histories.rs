@@ -65,12 +65,19 @@ fn draw(state: &State, session: SessionId, rng: &mut ChaCha8Rng, time: WallTime)
             let kind = *rng.pick(&[FileKind::Regular, FileKind::Fifo, FileKind::BlockDevice]);
             Op::Mknod { parent, name, kind, mode, umasked, rdev: 3, uid, gid }
         }
-        4 | 5 => Op::Unlink { parent, name },
+        4 | 5 => Op::Unlink { parent, name, expected: None },
         6 => Op::Rmdir { parent, name },
         7 => Op::Link { inode, parent: target_parent, name: target_name },
         8 | 9 => {
             let mode = *rng.pick(&[RenameMode::Replace, RenameMode::Keep]);
-            Op::Rename { source_parent: parent, source_name: name, target_parent, target_name, mode }
+            Op::Rename {
+                source_parent: parent,
+                source_name: name,
+                target_parent,
+                target_name,
+                mode,
+                expected: None,
+            }
         }
         10 => Op::SetAttr { inode, change: attr_change(rng) },
         11 => Op::SetXattr { inode, name: xattr, value: acl(rng), mode: XattrMode::Create },
@@ -140,8 +147,13 @@ fn predictions_are_exact_with_and_without_a_quota() {
 fn predictions_are_exact_for_a_squashed_export() {
     let (mut state, directory) = with_directory();
     let rule = ExportRule { writable: true, ..ExportRule::default() };
-    let export =
-        Export { principal: "mount/a.1".parse().unwrap(), root: InodeId::ROOT, path: "/".into(), rule };
+    let export = Export {
+        principal: "mount/a.1".parse().unwrap(),
+        root: InodeId::ROOT,
+        path: "/".into(),
+        rule,
+        broker: None,
+    };
     let nonce = (u128::from(PrincipalId::of(&export.principal).0) << 64).to_be_bytes();
     for command in [ExportCommand::RotateKeys { epoch: 1, key: Key([1; 32]) }, ExportCommand::Grant(export)] {
         apply_next(&mut state, CommandKind::Export(command));

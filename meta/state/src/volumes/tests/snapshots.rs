@@ -99,7 +99,7 @@ fn a_hidden_file_that_is_created_again_is_saved_in_steps() {
     let node = region.state.view(volume()).node(inode).unwrap();
     region.command(snapshot(1)).unwrap();
     region.state.config.trash_age_min = 0;
-    region.run(&Op::Unlink { parent: root(), name: name("f") }).unwrap();
+    region.run(&Op::Unlink { parent: root(), name: name("f"), expected: None }).unwrap();
     assert!(region.state.hide_if_trashed(inode));
 
     let member = region.state.volume_member(volume()).unwrap();
@@ -128,7 +128,8 @@ fn a_merged_move_brings_no_snapshot_into_an_export() {
     for region in [first, second] {
         let has_always_had_it = |root| {
             let principal = "mount/anna.5f1c09ab".parse().unwrap();
-            let export = Export { principal, root, path: "/".into(), rule: ExportRule::default() };
+            let export =
+                Export { principal, root, path: "/".into(), rule: ExportRule::default(), broker: None };
             Residence::of(moved).advance(&region.state, &export).since == MoveTime::MIN
         };
         assert_eq!([root(), home].map(has_always_had_it), [true, false]);

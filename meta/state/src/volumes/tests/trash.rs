@@ -21,7 +21,7 @@ fn a_merge_fills_the_trash_and_a_resync_empties_it() {
         first.run(&mkdir(root(), "d")).unwrap();
         let directory = first.find(root(), "d");
         first.run(&rename(root(), "f", directory, "f")).unwrap();
-        first.run(&Op::Unlink { parent: directory, name: name("f") }).unwrap();
+        first.run(&Op::Unlink { parent: directory, name: name("f"), expected: None }).unwrap();
         first.run(&Op::Rmdir { parent: root(), name: name("d") }).unwrap();
         first.sync(&mut second);
         for (region, records) in [(&mut first, 4), (&mut second, records)] {
@@ -42,7 +42,7 @@ fn what_a_merge_brings_back_leaves_the_trash() {
     first.run(&mkdir(root(), "d")).unwrap();
     first.sync(&mut second);
     let directory = first.find(root(), "d");
-    first.run(&Op::Unlink { parent: root(), name: name("f") }).unwrap();
+    first.run(&Op::Unlink { parent: root(), name: name("f"), expected: None }).unwrap();
     first.run(&Op::Rmdir { parent: root(), name: name("d") }).unwrap();
     assert_eq!(first.state.trashed_inodes().count(), 2);
     second.write(file, 0, b"O");
@@ -62,12 +62,13 @@ fn a_union_brings_no_trash_into_an_export() {
         second.pull(&first);
         let [home, other] = ["home", "other"].map(|text| second.find(root(), text));
         second.create(other, "secret", b"bytes");
-        second.run(&Op::Unlink { parent: other, name: name("secret") }).unwrap();
+        second.run(&Op::Unlink { parent: other, name: name("secret"), expected: None }).unwrap();
         first.run(&rename(root(), "other", root(), "home")).unwrap();
         first.sync(&mut second);
 
         let principal = "mount/anna.5f1c09ab".parse().unwrap();
-        let export = Export { principal, root: home, path: "/".into(), rule: ExportRule::default() };
+        let export =
+            Export { principal, root: home, path: "/".into(), rule: ExportRule::default(), broker: None };
         let parent = second.find(root(), "home");
         let secret = Query::Lookup { parent, name: name("secret") };
         let is_shown = |since: MoveTime| {
@@ -93,7 +94,7 @@ fn union_keeps_trash() -> bool {
     for _ in 0..5 {
         second.create(younger, "a", b"bytes");
         newest_first.insert(0, second.find(younger, "a"));
-        second.run(&Op::Unlink { parent: younger, name: name("a") }).unwrap();
+        second.run(&Op::Unlink { parent: younger, name: name("a"), expected: None }).unwrap();
     }
     first.sync(&mut second);
     let directory = second.find(root(), "d");

@@ -64,6 +64,7 @@ pub(super) async fn prepare(env: Env, oracle: SharedOracle, variant: u64) -> Tre
         denied: Operations::default(),
         history,
         audit: true,
+        quotas: false,
     };
     let squash = [Squash::Root, Squash::All][variant as usize % 2];
     let drawn = Operation::ALL
@@ -152,8 +153,12 @@ pub(super) async fn grant(
     oracle: &SharedOracle,
 ) -> Export {
     let name = format!("{client:?}").replace(['(', ')'], "");
-    let request =
-        &GrantExportRequest { name, path: format!("/{}", area.name()).into(), rule: Some(rule.into()) };
+    let request = &GrantExportRequest {
+        name,
+        path: format!("/{}", area.name()).into(),
+        rule: Some(rule.into()),
+        broker: String::new(),
+    };
     let reply =
         call(env, oracle, |client, deadline| async move { client.grant_export(request, deadline).await })
             .await;
@@ -179,6 +184,7 @@ pub(super) async fn move_out(env: &Env, oracle: &SharedOracle) {
         target_parent: InodeId::ROOT,
         target_name: name("moved"),
         mode: RenameMode::Keep,
+        expected: None,
     };
     let session = Session::open(env, session_config(oracle)).await.expect("a calm cluster");
     let outcome = session.mutate(&op).await.expect("a calm cluster").outcome;

@@ -178,6 +178,7 @@ impl HostsRun<'_, '_> {
             grant: Some(grant.into()),
             uses: 1,
             lifetime_ms: lifetime.as_millis() as u64,
+            may: Vec::new(),
         };
         let mut leader = self.route(&self.operator(), STEP_MAX);
         let reply = self.finish(async move {

@@ -5,6 +5,7 @@
 //! Host N runs on the nodes `meta-N` and `chunk-N`. The operator and the thieves run on `client-1`.
 
 mod actions;
+mod broker;
 mod groups;
 mod host;
 mod model;
@@ -106,7 +107,8 @@ impl Workload for Hosts {
         self.script(run, |run| {
             run.check_removed()?;
             run.revoke_beside_hung_disk()?;
-            run.steal()
+            run.steal()?;
+            run.attack_as_broker()
         });
     }
 

@@ -8,6 +8,7 @@
 //! | `outage` | an outage of the whole cluster locks no host out, and revives no expired certificate for long |
 //! | `rotation` | a rotation waits for each member, and makes the old CA, master key and tokens useless |
 //! | `standbys` | in every group, a standby replaces a dead voter: in time, not early, and not during maintenance |
+//! | `brokers` | a broker gets only what the operator has allowed it, and only for hours |
 //! | `removed` | a removed host is refused everywhere |
 //! | `voters` | voters are odd in number, reachable, admitted, spread over racks, and replaced by their successors |
 

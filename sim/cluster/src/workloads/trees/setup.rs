@@ -92,9 +92,14 @@ async fn grant(env: &Env, config: &MountConfig, name: &str, path: &str) -> Princ
         denied: Operations::default(),
         history: false,
         audit: false,
+        quotas: false,
     };
-    let request =
-        &GrantExportRequest { name: name.to_owned(), path: path.to_owned().into(), rule: Some(rule.into()) };
+    let request = &GrantExportRequest {
+        name: name.to_owned(),
+        path: path.to_owned().into(),
+        rule: Some(rule.into()),
+        broker: String::new(),
+    };
     let mut route = LeaderRoute::new(env, config.session.servers.clone(), config.session.channel, CALL_MAX);
     loop {
         let call = |channel, end| async move { ExportsClient::new(channel).grant_export(request, end).await };

@@ -226,7 +226,7 @@ fn a_retry_gets_the_first_outcome_with_or_without_inline_bytes() {
 fn a_removed_file_leaves_no_inline_slice() {
     let (mut shard, _, _) = two_files();
     for name in ["f", "g"] {
-        shard.run(3, Op::Unlink { parent: InodeId::ROOT, name: named(name) }).unwrap();
+        shard.run(3, Op::Unlink { parent: InodeId::ROOT, name: named(name), expected: None }).unwrap();
     }
     shard.collect();
     let file =
@@ -278,7 +278,7 @@ fn is_mixed_after_a_deletion(before: impl Fn(&mut Shard), between: impl Fn(&mut 
 fn a_deleted_slice_may_be_of_any_file_unless_its_job_began_after_the_first_export() {
     let grant = |shard: &mut Shard| {
         let (principal, rule) = ("mount/a.1".parse().unwrap(), ExportRule::default());
-        let export = Export { principal, root: InodeId::ROOT, path: "/".into(), rule };
+        let export = Export { principal, root: InodeId::ROOT, path: "/".into(), rule, broker: None };
         for command in
             [ExportCommand::RotateKeys { epoch: 1, key: Key([1; 32]) }, ExportCommand::Grant(export)]
         {

@@ -1,0 +1,72 @@
+//! Creates the tokens that operators and brokers ask for.
+
+use super::member_addresses;
+use crate::MetaServer;
+use bytes::Bytes;
+use mooseng_core::env::Address;
+use mooseng_core::identity::{Principal, Role};
+use mooseng_meta_state::hosts::{self, Grant, HostCommand, HostRefusal};
+use mooseng_net::hosts::{Token, TokenSecret, random_bytes};
+use mooseng_net::proto::hosts::token_grant::{Brokered, Kind};
+use mooseng_net::proto::hosts::{
+    CreateTokenCommand, CreateTokenRequest, SetBrokerCommand, TokenGrant, hosts_command,
+};
+use mooseng_net::rpc::{Code, Status};
+
+impl MetaServer {
+    /// Commits an operator's token, and returns it with its secret.
+    pub(super) async fn create_token(&self, request: CreateTokenRequest) -> Result<Token, Status> {
+        let CreateTokenRequest { grant, uses, lifetime_ms, may } = request;
+        let (secret, command) = self.draw_token(grant, uses, lifetime_ms)?;
+        let invalid = |line: &str| Err(Status::new(Code::Invalid, line));
+        match &command {
+            HostCommand::CreateToken { grant: Grant::SignIn(_) | Grant::Brokered { .. }, .. } => {
+                return invalid("grant: users create their own sign-ins; run `mooseng console login`");
+            }
+            HostCommand::CreateToken { grant: Grant::Client(broker), .. }
+                if broker.role() == Role::Broker =>
+            {
+                let set =
+                    hosts_command::Kind::SetBroker(SetBrokerCommand { broker: broker.to_string(), may });
+                self.commit_hosts(set.try_into()?).await?;
+            }
+            _ if !may.is_empty() => return invalid("may: only a broker gives roles; leave it out"),
+            _ => {}
+        }
+        self.commit_token(secret, command).await
+    }
+
+    pub(super) async fn create_brokered_token(
+        &self,
+        broker: &Principal,
+        request: CreateTokenRequest,
+    ) -> Result<Token, Status> {
+        let Some(TokenGrant { kind: Some(Kind::Client(user)) }) = request.grant else {
+            return Err(HostRefusal::NotBrokered.into());
+        };
+        let grant = TokenGrant { kind: Some(Kind::Brokered(Brokered { broker: broker.to_string(), user })) };
+        let (secret, command) = self.draw_token(Some(grant), request.uses, request.lifetime_ms)?;
+        self.commit_token(secret, command).await
+    }
+
+    fn draw_token(
+        &self,
+        grant: Option<TokenGrant>,
+        uses: u32,
+        lifetime_ms: u64,
+    ) -> Result<(TokenSecret, HostCommand), Status> {
+        let secret = TokenSecret(self.with_rng(random_bytes));
+        let hash = Bytes::copy_from_slice(&secret.hash());
+        Ok((secret, CreateTokenCommand { hash, grant, uses, lifetime_ms }.try_into()?))
+    }
+
+    async fn commit_token(&self, secret: TokenSecret, command: HostCommand) -> Result<Token, Status> {
+        let (view, state) = self.confirmed_state().await?;
+        let signer = self.signer(&view, &state).await?;
+        // A request that is refused must cause no log entry.
+        hosts::execute(&mut state.clone(), self.env.clock().wall(), &command)?;
+        self.commit_hosts(command).await?;
+        let servers = member_addresses(&view).into_iter().map(Address::new).collect();
+        Ok(Token { authority: self.env.authority().fingerprint(signer.authority()), secret, servers })
+    }
+}
