@@ -104,7 +104,14 @@ impl BusyState {
         let [source_name, target_name] = names;
         let (source_parent, target_parent) = (self.directory(number), self.directory(number));
         let mode = RenameMode::Replace;
-        self.mutate(Op::Rename { source_parent, source_name, target_parent, target_name, mode });
+        self.mutate(Op::Rename {
+            source_parent,
+            source_name,
+            target_parent,
+            target_name,
+            mode,
+            expected: None,
+        });
     }
 }
 

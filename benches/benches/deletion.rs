@@ -97,7 +97,7 @@ fn scattered(extents: u64) -> (TimedState, InodeId) {
 }
 
 fn remove(timed: &mut TimedState, inode: InodeId) {
-    timed.mutate(Op::Unlink { parent: InodeId::ROOT, name: name() });
+    timed.mutate(Op::Unlink { parent: InodeId::ROOT, name: name(), expected: None });
     timed.apply(CommandKind::Collect { orphans: vec![inode] });
 }
 

@@ -4,6 +4,7 @@
 mod access_time;
 mod acl;
 mod caller;
+mod expected;
 mod lock;
 mod name;
 mod permission;
@@ -15,6 +16,7 @@ mod xattr;
 pub use access_time::{ACCESS_TIMES_MAX, AccessTime};
 pub use acl::{ACL_ENTRIES_MAX, Acl, AclKind, AclSummary};
 pub use caller::{Access, CALLER_GROUPS_MAX, Caller, SET_GID, SET_UID, without_set_id};
+pub use expected::ExpectedEntry;
 pub use lock::{
     FILE_LOCKS_MAX, FileLock, HeldRange, LockKind, LockOwner, LockRange, SESSION_LOCKS_MAX, held_in,
     set_range,
@@ -180,6 +182,7 @@ pub enum Op<Node = InodeId> {
     Unlink {
         parent: Node,
         name: Name,
+        expected: Option<ExpectedEntry>,
     },
     Rmdir {
         parent: Node,
@@ -191,6 +194,8 @@ pub enum Op<Node = InodeId> {
         target_parent: Node,
         target_name: Name,
         mode: RenameMode,
+        /// What the target name must lead to.
+        expected: Option<ExpectedEntry>,
     },
     Link {
         inode: Node,
@@ -359,15 +364,18 @@ impl<Node> Op<Node> {
             Op::CreateUnnamed { parent, mode, umasked, uid, gid } => {
                 Op::CreateUnnamed { parent: node(parent), mode, umasked, uid, gid }
             }
-            Op::Unlink { parent, name } => Op::Unlink { parent: node(parent), name },
+            Op::Unlink { parent, name, expected } => Op::Unlink { parent: node(parent), name, expected },
             Op::Rmdir { parent, name } => Op::Rmdir { parent: node(parent), name },
-            Op::Rename { source_parent, source_name, target_parent, target_name, mode } => Op::Rename {
-                source_parent: node(source_parent),
-                source_name,
-                target_parent: node(target_parent),
-                target_name,
-                mode,
-            },
+            Op::Rename { source_parent, source_name, target_parent, target_name, mode, expected } => {
+                Op::Rename {
+                    source_parent: node(source_parent),
+                    source_name,
+                    target_parent: node(target_parent),
+                    target_name,
+                    mode,
+                    expected,
+                }
+            }
             Op::Link { inode, parent, name } => Op::Link { inode: node(inode), parent: node(parent), name },
             Op::SetAttr { inode, change } => Op::SetAttr { inode: node(inode), change },
             Op::GrantSlices { inode, count } => Op::GrantSlices { inode: node(inode), count },

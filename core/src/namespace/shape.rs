@@ -3,7 +3,9 @@
 
 #![deny(clippy::wildcard_enum_match_arm)]
 
-use super::{AccessTime, AclKind, AttrChange, FileExtent, InodeFlags, Name, Op, RenameMode, XattrName};
+use super::{
+    AccessTime, AclKind, AttrChange, ExpectedEntry, FileExtent, InodeFlags, Name, Op, RenameMode, XattrName,
+};
 use crate::delegation::LocalBatch;
 use crate::history::View;
 use crate::id::{InodeId, Slot, VolumeId};
@@ -16,6 +18,8 @@ pub struct Shape<'a> {
     pub inodes: [Option<InodeId>; 2],
     /// The directory entries that it adds or removes. A rename's source comes first.
     pub names: [Option<(InodeId, &'a Name)>; 2],
+    /// The condition on the last of `names`.
+    pub expected: Option<ExpectedEntry>,
     /// The slot whose group executes or coordinates it: the first inode's or, for a rename, the target parent's.
     pub slot: Slot,
     /// Full memory or a full disk refuses it. Commits do not count: their slices are already granted and written.
@@ -111,14 +115,18 @@ impl Op {
             | Op::Mknod { parent, name, .. } => Subject::NewFile.at(*parent, name).growing().local(),
             Op::CreateUnnamed { parent, .. } => Subject::UnnamedFile.of(*parent).growing(),
             Op::Link { inode, parent, name } => Subject::Link.at(*parent, name).and(*inode).growing().local(),
-            Op::Unlink { parent, name } | Op::Rmdir { parent, name } => {
+            Op::Unlink { parent, name, expected: None } | Op::Rmdir { parent, name } => {
                 Subject::Removal.at(*parent, name).local()
             }
-            Op::Rename { source_parent, source_name, target_parent, target_name, mode } => Shape {
+            Op::Unlink { parent, name, expected } => {
+                Shape { expected: *expected, ..Subject::Removal.at(*parent, name) }
+            }
+            Op::Rename { source_parent, source_name, target_parent, target_name, mode, expected } => Shape {
                 inodes: [Some(*source_parent), Some(*target_parent)],
                 names: [Some((*source_parent, source_name)), Some((*target_parent, target_name))],
                 grows: mode.leaves_whiteout(),
-                may_be_local: matches!(mode, RenameMode::Replace | RenameMode::Keep),
+                expected: *expected,
+                may_be_local: matches!(mode, RenameMode::Replace | RenameMode::Keep) && expected.is_none(),
                 ..Subject::Rename.of(*target_parent)
             },
             Op::SetAttr { inode, change: AttrChange { size: Some(size), .. } } => {
@@ -255,6 +263,7 @@ impl<'a> Subject<'a> {
             subject: self,
             inodes: [None, None],
             names: [None, None],
+            expected: None,
             slot,
             grows: false,
             may_be_local: false,

@@ -193,7 +193,11 @@ impl Filesystem for Adapter {
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
         let _span = self.trace("unlink", parent);
-        let op = self.mount.entry_key(parent, name).map(|(parent, name)| Op::Unlink { parent, name });
+        let op = self.mount.entry_key(parent, name).map(|(parent, name)| Op::Unlink {
+            parent,
+            name,
+            expected: None,
+        });
         self.serve_removal(request, op, reply);
     }
 
@@ -238,7 +242,7 @@ impl Filesystem for Adapter {
             let (source_parent, source_name) = self.mount.entry_key(parent, name)?;
             let (target_parent, target_name) = self.mount.entry_key(newparent, newname)?;
             let mode = rename_mode(flags).ok_or(Refusal::Invalid)?;
-            Ok(Op::Rename { source_parent, source_name, target_parent, target_name, mode })
+            Ok(Op::Rename { source_parent, source_name, target_parent, target_name, mode, expected: None })
         };
         self.serve_removal(request, op(), reply);
     }

@@ -8,7 +8,7 @@ use crate::proto::namespace as proto;
 use mooseng_core::history::Retention;
 use mooseng_core::namespace::{
     Access, AccessTime, AclKind, AclSummary, Attr, AttrChange, CALLER_GROUPS_MAX, Caller, CommitTerms,
-    FileKind, FileLock, InodeFlags, NewTime, Op, Query, RenameMode, SliceInfo, XattrMode,
+    ExpectedEntry, FileKind, FileLock, InodeFlags, NewTime, Op, Query, RenameMode, SliceInfo, XattrMode,
 };
 use mooseng_core::time::WallTime;
 
@@ -19,9 +19,9 @@ oneof! {
         "create_unnamed" => CreateUnnamed { parent, mode, umasked, uid, gid }
         "symlink" => Symlink { parent, name, target, uid, gid }
         "mknod" => Mknod { parent, name, kind, mode, umasked, rdev, uid, gid }
-        "unlink" => Unlink { parent, name }
+        "unlink" => Unlink { parent, name, expected }
         "rmdir" => Rmdir { parent, name }
-        "rename" => Rename { source_parent, source_name, target_parent, target_name, mode }
+        "rename" => Rename { source_parent, source_name, target_parent, target_name, mode, expected }
         "link" => Link { inode, parent, name }
         "set_attr" => SetAttr { inode, change }
         "grant_slices" => GrantSlices { inode, count }
@@ -132,6 +132,27 @@ fields! {
     FileLock as Option<proto::FileLock>: |lock| Some(lock.into()), |field, wire| required(field, wire)?.try_into();
     SliceInfo as Option<proto::SliceInfo>:
         |info| Some(info.put()), |field, wire| Field::take(field, required(field, wire)?);
+}
+
+impl Field<Option<proto::ExpectedEntry>> for Option<ExpectedEntry> {
+    fn put(&self) -> Option<proto::ExpectedEntry> {
+        self.map(|expected| match expected {
+            ExpectedEntry::Free => proto::ExpectedEntry::default(),
+            ExpectedEntry::File { inode, size, mtime } => {
+                proto::ExpectedEntry { inode: Some(inode.raw()), size, mtime: mtime.0 }
+            }
+        })
+    }
+
+    fn take(field: &'static str, wire: Option<proto::ExpectedEntry>) -> Result<Self, Malformed> {
+        let Some(proto::ExpectedEntry { inode, size, mtime }) = wire else { return Ok(None) };
+        Ok(Some(match inode {
+            None => ExpectedEntry::Free,
+            Some(inode) => {
+                ExpectedEntry::File { inode: Field::take(field, inode)?, size, mtime: WallTime(mtime) }
+            }
+        }))
+    }
 }
 
 impl From<&Attr> for proto::Attr {

@@ -14,8 +14,9 @@ use mooseng_core::id::{GroupId, IdKind, InodeId, ServerId, SessionId, SliceId, S
 use mooseng_core::key::SliceSecret;
 use mooseng_core::namespace::{
     Access, AccessTime, AclKind, AclSummary, Answer, Attr, AttrChange, Caller, CommitTerms, DirEntry,
-    FileExtent, FileKind, FileLock, HeldRange, InlinePlace, InodeFlags, LockKind, LockOwner, LockRange, Name,
-    NewTime, Op, Outcome, Query, Refusal, RenameMode, SliceInfo, Target, XattrMode, XattrName,
+    ExpectedEntry, FileExtent, FileKind, FileLock, HeldRange, InlinePlace, InodeFlags, LockKind, LockOwner,
+    LockRange, Name, NewTime, Op, Outcome, Query, Refusal, RenameMode, SliceInfo, Target, XattrMode,
+    XattrName,
 };
 use mooseng_core::owner::Owner;
 use mooseng_core::random::{Rng, stream};
@@ -171,6 +172,12 @@ fn access_time(rng: &mut ChaCha8Rng) -> AccessTime {
     AccessTime { inode, atime, seen_version, seen_atime: time(rng) }
 }
 
+fn expected(rng: &mut ChaCha8Rng) -> Option<ExpectedEntry> {
+    let file =
+        ExpectedEntry::File { inode: inode(rng), size: rng.word(), mtime: WallTime(rng.word() as i64) };
+    *rng.pick(&[None, Some(ExpectedEntry::Free), Some(file)])
+}
+
 fn op(rng: &mut ChaCha8Rng) -> Op {
     let (mode, uid, gid) = (rng.below(0o10000) as u16, rng.word() as u32, rng.word() as u32);
     let umasked = !mode & 0o777;
@@ -178,7 +185,7 @@ fn op(rng: &mut ChaCha8Rng) -> Op {
         23 => Op::CreateUnnamed { parent: inode(rng), mode, umasked, uid, gid },
         0 => Op::Mkdir { parent: inode(rng), name: name(rng), mode, umasked, uid, gid },
         1 => Op::Create { parent: inode(rng), name: name(rng), mode, umasked, uid, gid },
-        2 => Op::Unlink { parent: inode(rng), name: name(rng) },
+        2 => Op::Unlink { parent: inode(rng), name: name(rng), expected: expected(rng) },
         3 => Op::Rmdir { parent: inode(rng), name: name(rng) },
         4 => Op::Rename {
             source_parent: inode(rng),
@@ -186,6 +193,7 @@ fn op(rng: &mut ChaCha8Rng) -> Op {
             target_parent: inode(rng),
             target_name: name(rng),
             mode: *rng.pick(&MODES),
+            expected: expected(rng),
         },
         5 => Op::Link { inode: inode(rng), parent: inode(rng), name: name(rng) },
         6 => Op::GrantSlices { inode: inode(rng), count: rng.word() as u32 },
@@ -394,6 +402,7 @@ fn errors_name_the_invalid_field() {
             target_parent: parent,
             target_name: name.clone(),
             mode,
+            expected: None,
         }));
         assert_eq!(Op::try_from(rename).unwrap_err().field, "rename.mode");
     }

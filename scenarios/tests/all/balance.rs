@@ -212,7 +212,7 @@ fn a_follower_without_memory_stops_growth_in_all_its_groups_but_no_deletion() {
     let count = (0..1_000).find(|number| is_refused(cluster.change(create(chain[1], &long_name(*number)))));
     assert!(is_refused(cluster.change(create(chain[0], "file"))));
     for number in 0..count.expect("the budget ends") {
-        let unlink = Op::Unlink { parent: chain[1], name: file_name(&long_name(number)) };
+        let unlink = Op::Unlink { parent: chain[1], name: file_name(&long_name(number)), expected: None };
         assert!(matches!(cluster.change(unlink), Ok(Ok(_))));
     }
     cluster.testbed.wait(1);

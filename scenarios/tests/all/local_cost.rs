@@ -51,7 +51,7 @@ fn cost(groups: u16, has_quota: bool) -> [f64; 3] {
     };
     let (before, names) = (totals(&testbed), (0..FILES).map(|number| number.to_string()));
     let creates = names.clone().map(|name| create(parent, &name));
-    for op in creates.chain(names.map(|name| Op::Unlink { parent, name: file_name(&name) })) {
+    for op in creates.chain(names.map(|name| Op::Unlink { parent, name: file_name(&name), expected: None })) {
         change(&mut testbed, op).outcome.expect("a change");
     }
     std::array::from_fn(|kind| (totals(&testbed)[kind] - before[kind]) as f64 / f64::from(2 * FILES))
@@ -84,7 +84,8 @@ fn rename_time(remote_percent: u8, caches: bool) -> Duration {
         mutate(&mut testbed, &client, create(source_parent, &name)).outcome.expect("a file");
         let (source_name, target_name, began) = (file_name(&name), file_name(&name), testbed.sim.now());
         let (target_parent, mode) = (InodeId::ROOT, RenameMode::Replace);
-        let rename = Op::Rename { source_parent, source_name, target_parent, target_name, mode };
+        let rename =
+            Op::Rename { source_parent, source_name, target_parent, target_name, mode, expected: None };
         mutate(&mut testbed, &client, rename).outcome.expect("a rename");
         testbed.sim.now().since(began)
     }));

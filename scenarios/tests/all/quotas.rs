@@ -130,6 +130,7 @@ impl Tree {
             target_parent,
             target_name: name(text),
             mode,
+            expected: None,
         })
         .err()
     }
@@ -227,7 +228,7 @@ fn a_file_of_another_group_grows_only_within_the_quota() {
     assert_eq!([resize(&mut tree, 101), tree.rename("file", 0, 1)], [None, EXCEEDED]);
     assert_eq!([resize(&mut tree, 50), tree.rename("file", 0, 1)], [None, None]);
     assert_eq!([resize(&mut tree, 101), resize(&mut tree, 100)], [EXCEEDED, None]);
-    tree.change(Op::Unlink { parent: tree.path[1], name: name("file") }).expect("unlink");
+    tree.change(Op::Unlink { parent: tree.path[1], name: name("file"), expected: None }).expect("unlink");
     assert_eq!(resize(&mut tree, 101), EXCEEDED);
 }
 
@@ -239,8 +240,15 @@ fn a_new_or_renamed_directory_is_limited_at_once() {
     tree.path.push(made.expect("mkdir"));
     assert_eq!(tree.fill(4), 2);
     let (source_name, target_name, mode) = (name("new"), name("renamed"), RenameMode::Replace);
-    tree.change(Op::Rename { source_parent: parent, source_name, target_parent: parent, target_name, mode })
-        .expect("rename");
+    tree.change(Op::Rename {
+        source_parent: parent,
+        source_name,
+        target_parent: parent,
+        target_name,
+        mode,
+        expected: None,
+    })
+    .expect("rename");
     assert_eq!(tree.fill(4), 0);
 }
 

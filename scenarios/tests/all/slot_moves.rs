@@ -80,8 +80,11 @@ impl Cluster {
 
     /// The operator unlinks the file. Does it outlast a renewal of all sessions?
     fn survives_unlink(&mut self, inode: InodeId) -> bool {
-        self.change(self.operator.clone(), Op::Unlink { parent: InodeId::ROOT, name: file_name("file") })
-            .expect("unlink");
+        self.change(
+            self.operator.clone(),
+            Op::Unlink { parent: InodeId::ROOT, name: file_name("file"), expected: None },
+        )
+        .expect("unlink");
         self.testbed.wait(RENEWAL);
         self.stat(self.operator.clone(), inode).is_ok()
     }

@@ -115,6 +115,7 @@ impl Cluster {
             target_parent: target.0,
             target_name: file_name(target.1),
             mode: RenameMode::Replace,
+            expected: None,
         };
         self.change(op).expect("a rename");
     }

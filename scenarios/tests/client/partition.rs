@@ -21,7 +21,14 @@ async fn mkdir(host: &Host, parent: InodeId, name: String) -> Result<InodeId, Fs
 
 pub(crate) async fn rename(host: &Host, source: &'static str, target: &'static str) -> Result<(), FsError> {
     let ((source_parent, source_name), (target_parent, target_name)) = (in_root(source), in_root(target));
-    let op = Op::Rename { source_parent, source_name, target_parent, target_name, mode: RenameMode::Replace };
+    let op = Op::Rename {
+        source_parent,
+        source_name,
+        target_parent,
+        target_name,
+        mode: RenameMode::Replace,
+        expected: None,
+    };
     host.mount.change(&Caller::ROOT, &op).await.map(drop)
 }
 

@@ -283,7 +283,8 @@ fn a_removed_file_is_deleted_despite_a_deferred_close() {
         let (mut world, inode) = with_a_deferred_close();
         world.run(remover, |hosts| async move {
             let mount = &hosts[remover].mount;
-            let unlink = Op::Unlink { parent: InodeId::ROOT, name: Name::new("log").unwrap() };
+            let unlink =
+                Op::Unlink { parent: InodeId::ROOT, name: Name::new("log").unwrap(), expected: None };
             mount.change(&Caller::ROOT, &unlink).await.unwrap();
             hosts[remover].pause(5_000).await;
             assert!(mount.getattr(&Caller::ROOT, inode).await.is_err());

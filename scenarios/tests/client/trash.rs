@@ -53,7 +53,12 @@ impl User {
     }
 
     async fn unlink(&self, text: &str) {
-        self.session.mutate(&Op::Unlink { parent: ROOT, name: name(text) }).await.unwrap().outcome.unwrap();
+        self.session
+            .mutate(&Op::Unlink { parent: ROOT, name: name(text), expected: None })
+            .await
+            .unwrap()
+            .outcome
+            .unwrap();
     }
 
     async fn is_in_trash(&self, text: &str) -> bool {

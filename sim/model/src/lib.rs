@@ -17,6 +17,7 @@
 
 pub mod acl;
 mod class;
+mod condition;
 pub mod contents;
 mod data;
 mod listing;
@@ -224,7 +225,9 @@ impl Model {
         if observed == Some(&Err(Refusal::NotPending)) && self.may_be_committed(operation) {
             return Ok(());
         }
-        if observed == Some(&Err(Refusal::Conflict)) && self.may_conflict(operation) {
+        if observed == Some(&Err(Refusal::Conflict))
+            && (self.may_conflict(operation) || self.meets_condition(operation).is_none())
+        {
             return Ok(());
         }
         match (self.quota_verdict(key, caller, operation), observed) {

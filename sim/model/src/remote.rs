@@ -19,7 +19,7 @@ impl Model {
         };
         let spans = match change {
             Op::Link { inode, .. } => is_remote(*inode),
-            Op::Unlink { parent, name } | Op::Rmdir { parent, name } => leads_away(parent, name),
+            Op::Unlink { parent, name, .. } | Op::Rmdir { parent, name } => leads_away(parent, name),
             Op::Rename { source_parent, source_name, target_parent, target_name, .. } => {
                 is_remote(*source_parent)
                     || leads_away(source_parent, source_name)

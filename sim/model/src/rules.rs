@@ -22,6 +22,14 @@ impl Model {
         caller: &Caller,
         operation: &Op,
     ) -> Vec<Refusal> {
+        let reasons = self.rule_refusals(session, caller, operation);
+        if reasons.is_empty() && self.meets_condition(operation) == Some(false) {
+            return vec![Refusal::Conflict];
+        }
+        reasons
+    }
+
+    fn rule_refusals(&self, session: Option<SessionId>, caller: &Caller, operation: &Op) -> Vec<Refusal> {
         let mut reasons = match operation {
             Op::Mkdir { parent, name, uid, gid, .. }
             | Op::Create { parent, name, uid, gid, .. }
@@ -32,7 +40,7 @@ impl Model {
             Op::CreateUnnamed { parent, uid, gid, .. } => {
                 self.create_refusals(caller, operation, *parent, None, (*uid, *gid))
             }
-            Op::Unlink { parent, name } => self.unlink_refusals(caller, *parent, name, |child| {
+            Op::Unlink { parent, name, .. } => self.unlink_refusals(caller, *parent, name, |child| {
                 if self.is_directory(child) { vec![Refusal::IsDirectory] } else { vec![] }
             }),
             Op::Rmdir { parent, name } => {
@@ -42,7 +50,7 @@ impl Model {
                     _ => vec![],
                 })
             }
-            Op::Rename { source_parent, source_name, target_parent, target_name, mode } => {
+            Op::Rename { source_parent, source_name, target_parent, target_name, mode, .. } => {
                 let mut reasons = self.directory_refusals(*source_parent, |_| vec![]);
                 reasons.extend(self.directory_refusals(*target_parent, |_| vec![]));
                 if reasons.is_empty() {
@@ -327,13 +335,13 @@ impl Model {
                 let node = ModelNode { rdev: if device { *rdev } else { 0 }, ..node };
                 Some(self.create(key, caller, *parent, name, (node, *umasked)))
             }
-            Op::Unlink { parent, name } | Op::Rmdir { parent, name } => {
+            Op::Unlink { parent, name, .. } | Op::Rmdir { parent, name } => {
                 let parent = self.live(*parent);
                 let child = self.remove_entry(parent, name).child;
                 self.drop_name(parent, child);
                 None
             }
-            Op::Rename { source_parent, source_name, target_parent, target_name, mode } => {
+            Op::Rename { source_parent, source_name, target_parent, target_name, mode, .. } => {
                 let source = self.side(*source_parent, source_name);
                 let target = self.side(*target_parent, target_name);
                 if source.child != target.child {

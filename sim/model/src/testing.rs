@@ -57,7 +57,14 @@ pub fn root_tree() -> TreeDump {
 
 pub fn rename(source: (InodeId, &str), target: (InodeId, &str), mode: RenameMode) -> Op {
     let (source_name, target_name) = (name(source.1), name(target.1));
-    Op::Rename { source_parent: source.0, source_name, target_parent: target.0, target_name, mode }
+    Op::Rename {
+        source_parent: source.0,
+        source_name,
+        target_parent: target.0,
+        target_name,
+        mode,
+        expected: None,
+    }
 }
 
 pub fn replace(source: (InodeId, &str), target: (InodeId, &str)) -> Op {
@@ -65,7 +72,7 @@ pub fn replace(source: (InodeId, &str), target: (InodeId, &str)) -> Op {
 }
 
 pub fn unlink(parent: InodeId, child: &str) -> Op {
-    Op::Unlink { parent, name: name(child) }
+    Op::Unlink { parent, name: name(child), expected: None }
 }
 
 pub fn mkdir_in(parent: InodeId, child: &str) -> Op {

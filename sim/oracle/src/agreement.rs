@@ -6,9 +6,9 @@ use mooseng_core::history::View;
 use mooseng_core::id::{IdKind, InodeId, ServerId, SessionId, SliceId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{
-    Access, AccessTime, AclKind, Answer, Attr, AttrChange, Caller, CommitTerms, FileExtent, FileKind,
-    InlinePlace, InodeFlags, Name, NewSlice, NewTime, Op, Outcome, Query, RenameMode, Target, XattrMode,
-    XattrName,
+    Access, AccessTime, AclKind, Answer, Attr, AttrChange, Caller, CommitTerms, ExpectedEntry, FileExtent,
+    FileKind, InlinePlace, InodeFlags, Name, NewSlice, NewTime, Op, Outcome, Query, Refusal, RenameMode,
+    Target, XattrMode, XattrName,
 };
 use mooseng_core::plant;
 use mooseng_core::random::{self, Rng};
@@ -145,7 +145,7 @@ impl OpGenerator {
             14..=19 => self.data_op(),
             0..=2 => Op::Mkdir { parent: self.id(), name: self.name(), mode, umasked: 0, uid, gid },
             3..=4 => Op::Create { parent: self.id(), name: self.name(), mode, umasked: 0, uid, gid },
-            5 => Op::Unlink { parent: self.id(), name: self.name() },
+            5 => Op::Unlink { parent: self.id(), name: self.name(), expected: None },
             6 => Op::Rmdir { parent: self.id(), name: self.name() },
             7 => Op::Link { inode: self.id(), parent: self.id(), name: self.name() },
             8 => Op::SetAttr { inode: self.id(), change: self.attributes(mode) },
@@ -171,6 +171,7 @@ impl OpGenerator {
                     RenameMode::Whiteout,
                     RenameMode::KeepWhiteout,
                 ]),
+                expected: None,
             },
         }
     }
@@ -396,6 +397,53 @@ fn rewrite(rng: &mut impl Rng, generator: &OpGenerator, state: &State) -> Option
     Some(Op::Rewrite { old: old.slice, slice })
 }
 
+/// Gives a rename or an unlink a condition. It is true, or differs from the truth in one respect.
+fn with_condition(rng: &mut impl Rng, state: &State, mut op: Op) -> Option<Op> {
+    let (Op::Unlink { parent, name, expected }
+    | Op::Rename { target_parent: parent, target_name: name, expected, .. }) = &mut op
+    else {
+        return None;
+    };
+    let found = state.find(*parent, name).ok().and_then(|(_, inode)| state.attr(inode));
+    let mut attr = found.or(state.attr(InodeId::ROOT))?;
+    match rng.below(8) {
+        0 => attr.inode = InodeId::ROOT,
+        1 => attr.size += 1,
+        2 => attr.mtime = WallTime(attr.mtime.0 + 1),
+        _ => {}
+    }
+    let is_free = rng.chance(if found.is_some() { 150_000 } else { 700_000 });
+    *expected = Some(if is_free { ExpectedEntry::Free } else { ExpectedEntry::from(&attr) });
+    Some(op)
+}
+
+/// Returns how many conditions have failed, or the first disagreement.
+fn agree_on_conditions(seed: u64) -> Result<u32, String> {
+    let mut shard = RealShard::new(StateConfig::default());
+    let mut model =
+        Model::new(ModelLimits { links_max: StateConfig::default().links_max, numbers_max: u64::MAX });
+    let mut generator = OpGenerator::new(random::stream(seed, "agreement on conditions", 0, 0));
+    let mut failed = 0;
+    for number in 1..=400 {
+        let plain = generator.op();
+        let op = with_condition(&mut generator.rng, &shard.state, plain.clone()).unwrap_or(plain);
+        let caller = generator.caller();
+        let outcome = shard.change(&caller, &op);
+        model
+            .apply_as(Some(shard.session), &caller, number, &op, Some(&outcome))
+            .map_err(|why| format!("{op:?} by {caller:?} gave {outcome:?}, not {why}"))?;
+        generator.learn(&op, &outcome);
+        failed += u32::from(op.removes_names() && outcome == Err(Refusal::Conflict));
+    }
+    Ok(failed)
+}
+
+#[test]
+fn the_model_and_the_system_agree_on_conditions() {
+    let failed: u32 = (0..30).map(|seed| agree_on_conditions(seed).unwrap()).sum();
+    assert!(failed > 10, "{failed}");
+}
+
 /// Compares the ACLs of an inode, and a user's permissions on it.
 fn check_acls(state: &State, model: &mut Model, generator: &mut OpGenerator) -> Result<(), String> {
     let (inode, caller) = (generator.id(), generator.caller());
@@ -566,7 +614,7 @@ fn with_leases(check: impl Fn(&mut LeaseTable, &ClientChange<'_>, &State) -> boo
     let mut leases = LeaseTable::new(LeasesConfig::default(), 0);
     leases.lead(1, [SessionId(2)].into_iter(), Instant::ZERO);
     let name = Name::new(&b"a"[..]).expect("a valid name");
-    let op = Op::Unlink { parent: InodeId::ROOT, name };
+    let op = Op::Unlink { parent: InodeId::ROOT, name, expected: None };
     check(&mut leases, &ClientChange { session: SessionId(1), op: &op, given_up: 0, dropped: &[] }, &state)
 }
 

@@ -304,6 +304,7 @@ mod tests {
             target_parent: directory(2),
             target_name: name("a"),
             mode: RenameMode::Replace,
+            expected: None,
         };
         let number = script.call(0, CallInput::Change(rename));
         script.wait(Duration::from_secs(seconds));

@@ -154,10 +154,10 @@ impl InodeTimes {
                 self.create(op, attr, now);
             }
             Op::Link { inode, parent, name } => _ = self.bind((parent, name), Some(*inode), now),
-            Op::Unlink { parent, name } | Op::Rmdir { parent, name } => {
+            Op::Unlink { parent, name, .. } | Op::Rmdir { parent, name } => {
                 _ = self.bind((parent, name), None, now)
             }
-            Op::Rename { source_parent, source_name, target_parent, target_name, mode } => {
+            Op::Rename { source_parent, source_name, target_parent, target_name, mode, .. } => {
                 let (source, target) = ((source_parent, source_name), (target_parent, target_name));
                 let [moved, replaced] =
                     [source, target].map(|(parent, name)| self.names.get(&(*parent, name.clone())).copied());

@@ -9,7 +9,7 @@ pub(super) use text::{read_duration, write_duration};
 use super::path::StepPath;
 use mooseng_core::history::View;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{AttrChange, Caller, FileLock, Name, Op, Query, RenameMode};
+use mooseng_core::namespace::{AttrChange, Caller, ExpectedEntry, FileLock, Name, Op, Query, RenameMode};
 use mooseng_core::setting::{Drain, Setting};
 use std::time::Duration;
 
@@ -145,7 +145,7 @@ impl Action {
     }
 
     pub fn unlink(at: StepPath) -> Self {
-        Self::on_entry(at, |parent, name| Op::Unlink { parent, name })
+        Self::on_entry(at, |parent, name| Op::Unlink { parent, name, expected: None })
     }
 
     pub fn link(inode: StepPath, at: StepPath) -> Self {
@@ -153,8 +153,21 @@ impl Action {
     }
 
     pub fn rename(source: StepPath, target: StepPath, mode: RenameMode) -> Self {
+        Self::rename_if(source, target, mode, None)
+    }
+
+    pub fn rename_if_free(source: StepPath, target: StepPath) -> Self {
+        Self::rename_if(source, target, RenameMode::Replace, Some(ExpectedEntry::Free))
+    }
+
+    fn rename_if(
+        source: StepPath,
+        target: StepPath,
+        mode: RenameMode,
+        expected: Option<ExpectedEntry>,
+    ) -> Self {
         let ((source_parent, source_name), (target_parent, target_name)) = (entry(&source), entry(&target));
-        Action::Change(Op::Rename { source_parent, source_name, target_parent, target_name, mode })
+        Action::Change(Op::Rename { source_parent, source_name, target_parent, target_name, mode, expected })
     }
 
     pub fn setattr(inode: StepPath, change: AttrChange) -> Self {

@@ -440,7 +440,7 @@ fn listings_are_cached_by_page_and_serve_negative_lookups_when_complete() {
 fn a_local_change_invalidates_only_affected_entries() {
     let (mut table, parent, child) = with_a_file();
     insert(&mut table, &lookup(parent, "b"), found(file(9)), &[parent, file(9)]);
-    let op = Op::Unlink { parent, name: name("a") };
+    let op = Op::Unlink { parent, name: name("a"), expected: None };
     let changing = table.begin(&op);
     assert_eq!((changing.epoch, &changing.touched[..]), (EPOCH, &[child, parent][..]));
     for query in [lookup(parent, "a"), Query::GetAttr { inode: parent }, Query::GetAttr { inode: child }] {
@@ -462,7 +462,7 @@ fn a_local_change_invalidates_only_affected_entries() {
 /// with the reply.
 fn piggybacked_attr(recalled: bool) -> Option<Outcome> {
     let (mut table, parent, _) = with_a_file();
-    let op = Op::Unlink { parent, name: name("a") };
+    let op = Op::Unlink { parent, name: name("a"), expected: None };
     let changing = table.begin(&op);
     if recalled {
         recall(&mut table, 10, &[parent]);
@@ -533,7 +533,7 @@ fn an_inode_recalled_during_a_change_is_not_cached() {
 fn replies_to_concurrent_changes_are_not_cached() {
     let (mut table, parent, _) = with_a_file();
     let make = Op::Create { parent, name: name("new"), mode: 0o600, umasked: 0, uid: 0, gid: 0 };
-    let remove = Op::Unlink { parent, name: name("new") };
+    let remove = Op::Unlink { parent, name: name("new"), expected: None };
     let (making, removing) = (table.begin(&make), table.begin(&remove));
     let created = answered(found(file(20)), 20);
     table.finish_change(removing, &remove, &answered(Ok(Answer::Done), 21), &granted(&[]));
@@ -591,6 +591,7 @@ fn a_parent_is_cached_until_the_directory_may_have_moved() {
         target_parent: directory(50),
         target_name: name("moved"),
         mode: RenameMode::Replace,
+        expected: None,
     });
     assert_eq!(parent_of(&mut table, &Caller::ROOT, queried), None, "this client moves it");
 }
@@ -605,6 +606,7 @@ fn a_rename_invalidates_both_names() {
         target_parent: parent,
         target_name: name("b"),
         mode: RenameMode::Replace,
+        expected: None,
     };
     let changing = table.begin(&op);
     assert_eq!(changing.touched, [child, file(9), parent]);
@@ -618,7 +620,7 @@ fn a_rename_invalidates_both_names() {
 #[test]
 fn an_abandoned_change_ends_the_epoch() {
     let (mut table, parent, child) = with_a_file();
-    let op = Op::Unlink { parent, name: name("a") };
+    let op = Op::Unlink { parent, name: name("a"), expected: None };
     let changing = table.begin(&op);
     table.not_sent(changing);
     assert_eq!(poll_state(&table).0, EPOCH, "nothing was sent");
@@ -740,7 +742,7 @@ fn a_reply_from_before_a_recall_is_not_cached() {
 #[test]
 fn an_unlink_drops_its_name_when_it_begins() {
     let (mut table, parent, _) = with_a_file();
-    table.begin(&Op::Unlink { parent, name: name("a") });
+    table.begin(&Op::Unlink { parent, name: name("a"), expected: None });
     assert!(cached(&mut table, &lookup(parent, "a")).is_none());
 }
 

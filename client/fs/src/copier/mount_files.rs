@@ -313,6 +313,7 @@ impl Files for MountFiles<'_> {
             target_parent: directory.inode,
             target_name: to.clone(),
             mode: if replaces { RenameMode::Replace } else { RenameMode::Keep },
+            expected: None,
         };
         self.change(op).await
     }
@@ -320,7 +321,12 @@ impl Files for MountFiles<'_> {
     async fn remove(&self, directory: &MountNode, name: &Name, is_directory: bool) -> Result<(), FsError> {
         let parent = directory.inode;
         let name = name.clone();
-        self.change(if is_directory { Op::Rmdir { parent, name } } else { Op::Unlink { parent, name } }).await
+        self.change(if is_directory {
+            Op::Rmdir { parent, name }
+        } else {
+            Op::Unlink { parent, name, expected: None }
+        })
+        .await
     }
 
     async fn sync(&self, directory: &MountNode) -> Result<(), FsError> {

@@ -71,7 +71,7 @@ mod tests {
             [RETRY_PAUSE, RETRY_PAUSE, FINAL_FOR].map(|idle| count(grow, Err(Refusal::QuotaExceeded), idle));
         assert_eq!(counts, [15, 0, 15]);
         count(
-            &Op::Unlink { parent: InodeId::ROOT, name: Name::new("a").unwrap() },
+            &Op::Unlink { parent: InodeId::ROOT, name: Name::new("a").unwrap(), expected: None },
             Ok(Answer::Done),
             RETRY_PAUSE,
         );

@@ -54,6 +54,21 @@ impl Mount {
     pub async fn sync_directory(&self, directory: InodeId) -> Result<(), FsError> {
         Ok(self.sessions.sync_queue(directory).await?)
     }
+
+    /// Waits until no queued change affects the answers to these queries. It reports no loss: the caller compares
+    /// [`WriteBehindStats::late_changes`] before its queries and after this call.
+    pub async fn commit_answers(&self, queries: &[Query]) -> Result<(), FsError> {
+        let mut flushes = Vec::new();
+        self.sessions.for_each_queue(|queue| {
+            if queries.iter().any(|query| queue.precedes(query)) {
+                flushes.push(queue.flush());
+            }
+        });
+        for flush in flushes {
+            self.sessions.wait_for_flush(flush).await?;
+        }
+        Ok(())
+    }
 }
 
 impl MountSessions {

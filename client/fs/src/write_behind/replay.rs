@@ -222,7 +222,7 @@ impl Replay {
         {
             let Some(target) = second else {
                 let (parent, name) = saved.place;
-                let mut request = late.with_op(Op::Unlink { parent, name });
+                let mut request = late.with_op(Op::Unlink { parent, name, expected: None });
                 request.terms.source = self.id_of(subject);
                 return Some(request);
             };

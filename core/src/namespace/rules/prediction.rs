@@ -84,7 +84,7 @@ fn changed(attr: Attr, ctime: WallTime) -> Attr {
 impl Predictor<'_> {
     fn operation(&self, op: &Op) -> Option<Prediction> {
         match op {
-            Op::Unlink { parent, name } => self.unlink(*parent, name),
+            Op::Unlink { parent, name, .. } => self.unlink(*parent, name),
             Op::Rmdir { parent, name } => self.rmdir(*parent, name),
             Op::Rename { .. } => self.rename(op),
             Op::Link { inode, parent, name } => self.link(*inode, *parent, name),
@@ -179,7 +179,7 @@ impl Predictor<'_> {
     }
 
     fn rename(&self, op: &Op) -> Option<Prediction> {
-        let Op::Rename { source_parent, source_name, target_parent, target_name, mode } = op else {
+        let Op::Rename { source_parent, source_name, target_parent, target_name, mode, .. } = op else {
             return None;
         };
         let source = self.directory(*source_parent)?;

@@ -284,9 +284,10 @@ fn a_hostile_client_reaches_nothing_outside(mounted: &Mounted, laptop: &Laptop) 
             assert!(stale(session.query(&query).await.map(|reply| reply.outcome)), "{query:?}");
         }
         let name = Name::new("diary").expect("a name");
-        for op in
-            [Op::Link { inode: diary, parent: anna, name: name.clone() }, Op::Unlink { parent: bob, name }]
-        {
+        for op in [
+            Op::Link { inode: diary, parent: anna, name: name.clone() },
+            Op::Unlink { parent: bob, name, expected: None },
+        ] {
             assert!(stale(session.mutate(&op).await.map(|reply| reply.outcome)), "{op:?}");
         }
         let below = Query::ReadDir { directory: inode("home/anna/closed/below"), cookie: 0, limit: 9 };

@@ -200,7 +200,7 @@ fn the_walk_continues_when_its_directory_is_removed() {
     directories.iter().for_each(|directory| _ = file(&mut cluster, *directory, "f", &[at_risk]));
     let first = find(&cluster, SliceHealth::AtRisk, &TreePosition::default(), 2);
     let index = usize::from(first.paths[0][1] - b'a');
-    let unlink = Op::Unlink { parent: directories[index], name: name("f") };
+    let unlink = Op::Unlink { parent: directories[index], name: name("f"), expected: None };
     for op in [unlink, Op::Rmdir { parent: InodeId::ROOT, name: name(names[index]) }] {
         assert!(mutate(&mut cluster.state, SessionId(1), op).is_ok());
     }
@@ -242,6 +242,7 @@ fn thousands_of_inodes_in_another_group_take_a_few_calls() {
             target_parent: InodeId::ROOT,
             target_name: name(&text),
             mode: RenameMode::Keep,
+            expected: None,
         };
         mutate(&mut source, SessionId(1), rename).unwrap();
     }

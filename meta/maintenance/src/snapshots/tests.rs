@@ -75,6 +75,7 @@ fn a_record_is_judged_by_all_its_names_at_each_snapshot() {
         target_parent: InodeId::ROOT,
         target_name: name("moved"),
         mode: RenameMode::Keep,
+        expected: None,
     };
     mutate(state, SessionId(1), rename).unwrap();
     let second = take(state, tree);

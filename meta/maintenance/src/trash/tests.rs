@@ -18,7 +18,10 @@ fn the_owner_with_the_most_gives_way() {
         let inode = create(&mut state, InodeId::ROOT, "file");
         overwrite(&mut state, inode);
         let change = AttrChange { uid: Some(uid), ..AttrChange::default() };
-        for op in [Op::SetAttr { inode, change }, Op::Unlink { parent: InodeId::ROOT, name: name("file") }] {
+        for op in [
+            Op::SetAttr { inode, change },
+            Op::Unlink { parent: InodeId::ROOT, name: name("file"), expected: None },
+        ] {
             mutate(&mut state, SessionId(1), op).unwrap();
         }
         apply_next(&mut state, CommandKind::Collect { orphans: vec![inode] });

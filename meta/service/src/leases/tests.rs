@@ -75,7 +75,14 @@ fn state() -> (State, InodeId, InodeId, InodeId) {
 fn rename(directory: InodeId, source: &str, target: &str) -> Op {
     let (source_name, target_name) = (name(source), name(target));
     let (source_parent, target_parent) = (directory, directory);
-    Op::Rename { source_parent, source_name, target_parent, target_name, mode: RenameMode::Replace }
+    Op::Rename {
+        source_parent,
+        source_name,
+        target_parent,
+        target_name,
+        mode: RenameMode::Replace,
+        expected: None,
+    }
 }
 
 fn set_xattr(inode: InodeId) -> Op {
@@ -106,7 +113,8 @@ fn a_change_waits_until_the_lease_is_returned() {
     let (state, directory, a, _) = state();
     let mut leases = two_sessions();
     assert_eq!(leases.grant(TWO, [directory, a], 100, at(10)).inodes, [directory, a]);
-    let change = Change::track(&mut leases, ONE, Op::Unlink { parent: directory, name: name("a") });
+    let change =
+        Change::track(&mut leases, ONE, Op::Unlink { parent: directory, name: name("a"), expected: None });
     assert!(!change.may_propose(&mut leases, &state, 20));
     assert_eq!(leases.take_unnotified().into_iter().collect::<Vec<_>>(), [TWO]);
     let recalls = leases.answer(TWO, at(20));
@@ -390,7 +398,8 @@ fn changes_of_one_name_keep_their_order() {
     let (mut state, directory, a, b) = state();
     let mut leases = two_sessions();
     let first = Change::track(&mut leases, ONE, rename(directory, "a", "b"));
-    let second = Change::track(&mut leases, TWO, Op::Unlink { parent: directory, name: name("b") });
+    let second =
+        Change::track(&mut leases, TWO, Op::Unlink { parent: directory, name: name("b"), expected: None });
     assert!(!second.may_propose(&mut leases, &state, 0));
     assert!(first.may_propose(&mut leases, &state, 0));
     assert!(!second.may_propose(&mut leases, &state, 0));
@@ -525,7 +534,7 @@ fn ending_a_session_releases_its_leases() {
 #[test]
 fn a_change_touches_its_inodes_and_the_targets_of_its_names() {
     let (state, directory, a, b) = state();
-    let unlink = |text: &str| Op::Unlink { parent: directory, name: name(text) };
+    let unlink = |text: &str| Op::Unlink { parent: directory, name: name(text), expected: None };
     assert_eq!(touched(&state, &unlink("a")), sorted(&[directory, a]));
     assert_eq!(touched(&state, &unlink("none")), [directory]);
     let rmdir = Op::Rmdir { parent: InodeId::ROOT, name: name("d") };

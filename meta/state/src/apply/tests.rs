@@ -4,6 +4,7 @@ mod access_time;
 mod acl;
 mod bounds;
 mod data;
+mod expected;
 mod flags;
 mod lock;
 mod model;

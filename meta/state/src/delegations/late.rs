@@ -118,7 +118,7 @@ impl State {
 
     /// Records the name that a successful change has removed, in all ended tenures of its directory but its own.
     pub(crate) fn record_removed_name(&mut self, op: &Op, own_tenure: Option<u64>) {
-        let (Op::Unlink { parent, name }
+        let (Op::Unlink { parent, name, .. }
         | Op::Rmdir { parent, name }
         | Op::Rename { source_parent: parent, source_name: name, .. }) = op
         else {

@@ -118,7 +118,7 @@ fn a_late_file_gets_its_reserved_id_once() {
         let create = Op::Create { parent, name: name(text), mode: 0o644, umasked: 0, uid: 0, gid: 0 };
         let terms = LateTerms { tenure, created: Some(id), ..LateTerms::default() };
         let Ok(Answer::Attr(attr)) = late(&mut state, create, terms) else { panic!("{text} is refused") };
-        mutate(&mut state, RIVAL, Op::Unlink { parent, name: name(text) }).unwrap();
+        mutate(&mut state, RIVAL, Op::Unlink { parent, name: name(text), expected: None }).unwrap();
         attr.inode == id
     };
     assert!(!gets_id("of-another-tenure", tenure + 1));
@@ -131,7 +131,7 @@ fn a_late_change_spares_files_that_its_program_has_not_seen() {
     let (mut state, parent) = with_directory();
     let [seen, own, other] = ["seen", "own", "other"].map(|text| Some(create(&mut state, parent, text)));
     let terms = |source, target| LateTerms { source, target, version: 1, ..LateTerms::default() };
-    let unlink = Op::Unlink { parent, name: name("other") };
+    let unlink = Op::Unlink { parent, name: name("other"), expected: None };
     assert_eq!(late(&mut state, unlink, terms(seen, None)), Err(Refusal::NotFound));
     let rename = Op::Rename {
         source_parent: parent,
@@ -139,6 +139,7 @@ fn a_late_change_spares_files_that_its_program_has_not_seen() {
         target_parent: parent,
         target_name: name("other"),
         mode: RenameMode::Replace,
+        expected: None,
     };
     assert_eq!(late(&mut state, rename.clone(), terms(own, seen)), Err(Refusal::Exists));
     assert_eq!(late(&mut state, rename.clone(), terms(own, None)), Err(Refusal::Exists));
@@ -164,11 +165,12 @@ fn a_late_change_neither_destroys_nor_exposes_a_changed_file() {
         target_parent: parent,
         target_name: name("file"),
         mode: RenameMode::Replace,
+        expected: None,
     };
     let chown = Op::SetAttr { inode: file, change: AttrChange { uid: Some(7), ..AttrChange::default() } };
     let seen = LateTerms { version: 1, ..LateTerms::default() };
     for (op, terms) in [
-        (Op::Unlink { parent, name: name("file") }, LateTerms { source: Some(file), ..seen }),
+        (Op::Unlink { parent, name: name("file"), expected: None }, LateTerms { source: Some(file), ..seen }),
         (rename, LateTerms { source: Some(own), target: Some(file), ..seen }),
         (chmod(file, 0o664), seen),
         (chown, seen),
@@ -189,7 +191,7 @@ fn an_exclusive_late_name_conflicts_only_if_another_mount_has_had_it() {
     apply_next(&mut state, CommandKind::CloseSession { session: HOLDER });
     let mut state = restore(image(&state)).unwrap();
     mutate(&mut state, RIVAL, create_op(parent, "lock")).unwrap();
-    mutate(&mut state, RIVAL, Op::Unlink { parent, name: name("lock") }).unwrap();
+    mutate(&mut state, RIVAL, Op::Unlink { parent, name: name("lock"), expected: None }).unwrap();
     let plain = LateTerms { tenure, version: 1, ..LateTerms::default() };
     let exclusive = LateTerms { is_exclusive: true, ..plain };
     assert_eq!(late(&mut state, create_op(parent, "lock"), exclusive), Err(Refusal::Conflict));
@@ -199,7 +201,7 @@ fn an_exclusive_late_name_conflicts_only_if_another_mount_has_had_it() {
             panic!("refused")
         };
         let terms = LateTerms { source: Some(own.inode), ..plain };
-        late(&mut state, Op::Unlink { parent, name: name("own") }, terms).unwrap();
+        late(&mut state, Op::Unlink { parent, name: name("own"), expected: None }, terms).unwrap();
     }
 }
 

@@ -43,7 +43,7 @@ fn populated(files: u64) -> State {
                 let target = Target::new(vec![b't'; rng.between(1, 4_095) as usize]).unwrap();
                 Op::Symlink { parent, name, target, uid: 3, gid: 4 }
             }
-            _ => Op::Unlink { parent, name: before.clone() },
+            _ => Op::Unlink { parent, name: before.clone(), expected: None },
         };
         if let Op::Create { name, .. } | Op::Symlink { name, .. } = &op {
             before = name.clone();
@@ -325,7 +325,7 @@ fn written_twice() -> Vec<CommandKind> {
     let attribute = XattrName::new(&b"user.a"[..]).unwrap();
     let value = Bytes::from_static(b"v");
     let set_xattr = Op::SetXattr { inode, name: attribute, value, mode: XattrMode::Set };
-    kinds.extend((5..).zip([create, Op::Unlink { parent, name }, set_xattr]).map(mutate));
+    kinds.extend((5..).zip([create, Op::Unlink { parent, name, expected: None }, set_xattr]).map(mutate));
     kinds
 }
 

@@ -4,7 +4,9 @@ use super::{create, link, rename, unlink};
 use crate::apply::ApplyContext;
 use crate::{EntryKey, Inode, Keyed, State};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Acl, Answer, FileKind, Name, Op, Outcome, Refusal, Target};
+use mooseng_core::namespace::{
+    Acl, Answer, ExpectedEntry, FileKind, Name, Op, Outcome, Refusal, Shape, Target,
+};
 use mooseng_core::plant;
 
 pub(crate) type Planned<'a> = Result<(Answer, TreeChange<'a>), Refusal>;
@@ -52,6 +54,22 @@ pub(crate) fn execute(state: &mut State, ctx: &ApplyContext<'_>, op: &Op) -> Out
 }
 
 pub(crate) fn plan<'a>(state: &State, ctx: &ApplyContext<'_>, op: &'a Op) -> Planned<'a> {
+    // The rule comes first, so a caller without permission learns nothing from a condition.
+    let planned = run_rule(state, ctx, op)?;
+    check_expected(state, op)?;
+    Ok(planned)
+}
+
+fn check_expected(state: &State, op: &Op) -> Result<(), Refusal> {
+    let Shape { expected: Some(expected), names: [source, target], .. } = op.shape() else { return Ok(()) };
+    let found = match target.or(source).and_then(|(parent, name)| state.find(parent, name).ok()) {
+        Some((_, inode)) => ExpectedEntry::from(&state.linked_inode(inode)?.attr(inode)),
+        None => ExpectedEntry::Free,
+    };
+    if plant!("condition-is-ignored", found == expected, true) { Ok(()) } else { Err(Refusal::Conflict) }
+}
+
+fn run_rule<'a>(state: &State, ctx: &ApplyContext<'_>, op: &'a Op) -> Planned<'a> {
     match op {
         Op::Mkdir { parent, name, mode, umasked, uid, gid } => {
             create::directory(state, ctx, *parent, name, (*mode, *umasked, *uid, *gid))
@@ -65,9 +83,9 @@ pub(crate) fn plan<'a>(state: &State, ctx: &ApplyContext<'_>, op: &'a Op) -> Pla
         Op::Mknod { parent, name, kind, mode, umasked, rdev, uid, gid } => {
             create::node(state, ctx, *parent, name, (*kind, *rdev), (*mode, *umasked, *uid, *gid))
         }
-        Op::Unlink { parent, name } => unlink::file(state, ctx, *parent, name),
+        Op::Unlink { parent, name, .. } => unlink::file(state, ctx, *parent, name),
         Op::Rmdir { parent, name } => unlink::directory(state, ctx, *parent, name),
-        Op::Rename { source_parent, source_name, target_parent, target_name, mode } => {
+        Op::Rename { source_parent, source_name, target_parent, target_name, mode, .. } => {
             let source = (*source_parent, source_name);
             let target = (*target_parent, target_name);
             rename::rename(state, ctx, source, target, *mode)

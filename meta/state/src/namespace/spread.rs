@@ -82,6 +82,7 @@ mod tests {
                 target_parent: InodeId::ROOT,
                 target_name: name(&format!("file {number}")),
                 mode: RenameMode::Keep,
+                expected: None,
             };
             mutate(&mut state, SESSION, rename).unwrap();
             file.slot()

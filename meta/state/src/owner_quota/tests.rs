@@ -42,7 +42,7 @@ fn an_inode_counts_once_until_it_is_collected() {
     assert_eq!(refusal(&mut state, give(inode, 100)), None);
     assert_eq!(refusal(&mut state, Op::Link { inode, parent, name: name("link") }), None);
     for text in ["file", "link"] {
-        assert_eq!(refusal(&mut state, Op::Unlink { parent, name: name(text) }), None);
+        assert_eq!(refusal(&mut state, Op::Unlink { parent, name: name(text), expected: None }), None);
     }
     let mut state = restore(image(&state)).unwrap();
     assert_eq!((state.owner_use(ANNA), state.owners_over_limit()), (OwnerUse { bytes: 100, inodes: 1 }, 1));

@@ -90,7 +90,7 @@ impl State {
 
     /// A guess would not do: the weight of a directory includes the allowances below it.
     fn claims_for_rename(&self, op: &Op, plan: &Plan) -> Option<Vec<Claim>> {
-        let Op::Rename { source_parent, source_name, target_parent, target_name, mode } = op else {
+        let Op::Rename { source_parent, source_name, target_parent, target_name, mode, .. } = op else {
             return None;
         };
         self.directory(*target_parent).ok()?;

@@ -27,7 +27,7 @@ fn user(uid: u32) -> Caller {
 }
 
 fn unlink(parent: InodeId, text: &str) -> Op {
-    Op::Unlink { parent, name: name(text) }
+    Op::Unlink { parent, name: name(text), expected: None }
 }
 
 fn inode_of(answer: Answer) -> InodeId {
@@ -169,6 +169,7 @@ fn only_young_files_and_moves_skip_the_trash() {
         target_parent: ROOT,
         target_name: name(target),
         mode,
+        expected: None,
     };
     create(&mut group.state, ROOT, "young");
     create(&mut group.state, ROOT, "a");
@@ -314,6 +315,7 @@ fn the_last_save_of_an_old_file_stays_although_it_is_young() {
             target_parent: ROOT,
             target_name: name("file"),
             mode: RenameMode::Replace,
+            expected: None,
         });
         inode
     });

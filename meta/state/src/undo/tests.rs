@@ -21,7 +21,12 @@ fn temporary_files_and_access_times_save_nothing() {
     state.inodes.change(&file, |record| record.atime = WallTime(99));
     let temporary = create(&mut state, InodeId::ROOT, "temporary");
     overwrite(&mut state, temporary);
-    mutate(&mut state, SESSION, Op::Unlink { parent: InodeId::ROOT, name: name("temporary") }).unwrap();
+    mutate(
+        &mut state,
+        SESSION,
+        Op::Unlink { parent: InodeId::ROOT, name: name("temporary"), expected: None },
+    )
+    .unwrap();
     assert_eq!(Vec::from_iter(state.all_undo_records().map(|(key, ..)| key.inode)), [InodeId::ROOT]);
     assert_eq!(state.saved_values.len() + state.saved_ranges.len(), 0);
 }
@@ -96,7 +101,8 @@ fn a_fragmented_file_is_saved_in_steps_before_its_deletion() {
     state.raise_snapshot_number(None, FIRST);
     let map = Query::Map { inode, offset: 0, length: 100 };
     let before = query(&state, FIRST, &Caller::ROOT, &map).unwrap();
-    mutate(&mut state, SESSION, Op::Unlink { parent: InodeId::ROOT, name: name("file") }).unwrap();
+    mutate(&mut state, SESSION, Op::Unlink { parent: InodeId::ROOT, name: name("file"), expected: None })
+        .unwrap();
     for _ in 0..6 {
         assert!(state.is_orphan(inode));
         state.deletable = 4;

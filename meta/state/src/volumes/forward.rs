@@ -224,7 +224,7 @@ impl Volume<'_> {
                 return Err(Refusal::NotPermitted);
             }
         }
-        if let Op::Rename { source_parent, source_name, target_parent, target_name, mode } = op
+        if let Op::Rename { source_parent, source_name, target_parent, target_name, mode, .. } = op
             && matches!(mode, RenameMode::Replace | RenameMode::Whiteout)
         {
             let source = self.state.find(*source_parent, source_name).map(|(_, inode)| inode.kind());

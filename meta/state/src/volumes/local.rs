@@ -282,7 +282,11 @@ impl Volume<'_> {
     fn judge(&mut self, member: &Member, call: &Call<'_>) -> Outcome {
         let view = self.view();
         let next = self.state.next_id(0, IdKind::File, self.id.slot());
-        let Shape { subject, inodes, .. } = call.op.shape();
+        let Shape { subject, inodes, expected, .. } = call.op.shape();
+        // During a cut, the condition could hold in two regions.
+        if expected.is_some() && member.mode == Mode::Convergent {
+            return Err(Refusal::Unsupported);
+        }
         let empties = subject == Subject::Contents(ContentChange::Resize(0))
             && inodes[0].is_some_and(|file| view.size_of(file).is_ok_and(|size| size > 0));
         // A full backlog takes no new name, so the removals that pass it are bounded.

@@ -103,9 +103,10 @@ fn plan(
         target_parent: wanted.directory,
         target_name: wanted.name.clone(),
         mode,
+        expected: None,
     };
     let remove = match inode.kind() {
-        IdKind::File => Op::Unlink { parent: place.directory, name: place.name.clone() },
+        IdKind::File => Op::Unlink { parent: place.directory, name: place.name.clone(), expected: None },
         IdKind::Directory => Op::Rmdir { parent: place.directory, name: place.name.clone() },
     };
     match (kind, keep) {

@@ -122,6 +122,7 @@ impl Client {
             target_parent: target.0,
             target_name: name(target.1),
             mode: RenameMode::Keep,
+            expected: None,
         };
         let Some(outcome) = self.change(op).await else { return };
         assert_eq!(outcome, Ok(Answer::Done), "{} to {}", source.1, target.1);

@@ -131,7 +131,16 @@ impl StepRunner<'_> {
         let found = self.query(Query::Parent { directory }).await?;
         let Ok(Answer::Parent(source_parent)) = found.outcome else { return Err(StepError::Absent) };
         let (source_name, target_name, mode) = (name.clone(), name.clone(), RenameMode::Replace);
-        Ok(self.change(Op::Rename { source_parent, source_name, target_parent, target_name, mode }).await?)
+        Ok(self
+            .change(Op::Rename {
+                source_parent,
+                source_name,
+                target_parent,
+                target_name,
+                mode,
+                expected: None,
+            })
+            .await?)
     }
 
     async fn compact(&self, inode: InodeId) -> Result<Answered, StepError> {

@@ -97,11 +97,14 @@ async fn names(meter: &mut Meter, writer: &Mount, reader: &Mount) -> Result<(), 
         target_parent: parent,
         target_name: name("new"),
         mode: RenameMode::Replace,
+        expected: None,
     };
     meter.count("rename", writer.change(root, &rename)).await?;
     let link = Op::Link { inode: file.inode, parent, name: name("link") };
     meter.count("link", writer.change(root, &link)).await?;
-    meter.count("unlink", writer.change(root, &Op::Unlink { parent, name: name("link") })).await?;
+    meter
+        .count("unlink", writer.change(root, &Op::Unlink { parent, name: name("link"), expected: None }))
+        .await?;
 
     meter.count("lookup by another mount", reader.lookup(root, parent, name("new"))).await?;
     meter.count("lookup, cached", reader.lookup(root, parent, name("new"))).await?;
@@ -114,7 +117,10 @@ async fn names(meter: &mut Meter, writer: &Mount, reader: &Mount) -> Result<(), 
     meter.count("list a directory", list).await?;
     meter.count("chmod, with a recall", chmod(0o644)).await?;
     meter
-        .count("unlink, with a recall", writer.change(root, &Op::Unlink { parent, name: name("new") }))
+        .count(
+            "unlink, with a recall",
+            writer.change(root, &Op::Unlink { parent, name: name("new"), expected: None }),
+        )
         .await?;
     let rmdir = Op::Rmdir { parent: InodeId::ROOT, name: name("directory") };
     meter.count("rmdir", writer.change(root, &rmdir)).await.map(drop)
@@ -145,7 +151,10 @@ async fn contents(
     reader.release(handle).await?;
     let empty = AttrChange { size: Some(0), ..AttrChange::default() };
     meter.count("truncate, with a recall", writer.setattr(root, file.inode, None, empty)).await?;
-    writer.change(root, &Op::Unlink { parent: InodeId::ROOT, name: name("file") }).await.map(drop)
+    writer
+        .change(root, &Op::Unlink { parent: InodeId::ROOT, name: name("file"), expected: None })
+        .await
+        .map(drop)
 }
 
 pub(super) fn writing() -> AccessMode {

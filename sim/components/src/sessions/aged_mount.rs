@@ -51,7 +51,7 @@ pub(super) fn play(trial: &mut Trial) -> Checked {
         ensure!(mount.is_delegated(handle), "a new file gets no delegation");
         needed(mount.release(handle).await)
     })?;
-    removals.push(Op::Unlink { parent: InodeId::ROOT, name: name(0) });
+    removals.push(Op::Unlink { parent: InodeId::ROOT, name: name(0), expected: None });
     let at = cluster.trial.rng.index(2);
     while let Some(op) = cluster.trial.rng.remove_any(&mut removals) {
         let mount = mounts[at].clone();
@@ -81,7 +81,7 @@ async fn add(mount: SharedMount, number: usize, is_directory: bool) -> Checked<O
     }
     let (_, handle) = needed(mount.create(ROOT, NewFile::plain(parent, name(number)), READ_WRITE).await)?;
     needed(mount.release(handle).await)?;
-    Ok(Op::Unlink { parent, name: name(number) })
+    Ok(Op::Unlink { parent, name: name(number), expected: None })
 }
 
 fn check_leases(cluster: &mut Cluster<'_>, mounts: &[SharedMount], leases_max: usize) -> Checked {

@@ -104,7 +104,7 @@ fn draw_call(cluster: &mut Cluster<'_>, parents: [InodeId; 2], weights: &[u32], 
     let any = *rng.pick(&[inode, inode, parent]);
     match rng.weighted(weights) {
         0 => Call::Create(parent, number),
-        1 => Call::Change(Op::Unlink { parent, name }),
+        1 => Call::Change(Op::Unlink { parent, name, expected: None }),
         2 => Call::Change(Op::SetAttr {
             inode: any,
             change: AttrChange { gid: Some(1), ..AttrChange::default() },

@@ -102,7 +102,7 @@ async fn remove(session: Session, parent: InodeId, opened: Option<InodeId>) -> C
         let (_, hold) = needed(session.open_inode_as(ROOT, file, Access::WRITE, true).await)?;
         session.release(hold.ok_or("the open is refused")?);
     }
-    change(session, Op::Unlink { parent, name: name(0) }).await.map(drop)
+    change(session, Op::Unlink { parent, name: name(0), expected: None }).await.map(drop)
 }
 
 impl Attacker {

@@ -164,6 +164,7 @@ impl Driver {
                     target_parent: parent,
                     target_name,
                     mode,
+                    expected: None,
                 };
                 (op, vec![source, target], vec![0, source, target])
             }

@@ -192,7 +192,7 @@ fn mark_ancestors_unstable(
 /// The names that an operation may remove, rebind or look up.
 fn affected_names(operation: &Operation) -> Vec<(InodeId, &Name)> {
     match &operation.input {
-        CallInput::Change(Op::Rmdir { parent, name } | Op::Unlink { parent, name })
+        CallInput::Change(Op::Rmdir { parent, name } | Op::Unlink { parent, name, .. })
         | CallInput::Query(Query::Lookup { parent, name }) => vec![(*parent, name)],
         CallInput::Change(Op::Rename { source_parent, source_name, target_parent, target_name, .. }) => {
             vec![(*source_parent, source_name), (*target_parent, target_name)]

@@ -57,7 +57,7 @@ impl Removal {
 /// The name that an operation removes or replaces.
 fn lost_name(op: &Op) -> Option<(InodeId, &Name)> {
     match op {
-        Op::Unlink { parent, name } | Op::Rmdir { parent, name } => Some((*parent, name)),
+        Op::Unlink { parent, name, .. } | Op::Rmdir { parent, name } => Some((*parent, name)),
         Op::Rename { mode: RenameMode::Exchange, .. } => None,
         Op::Rename { target_parent, target_name, .. } => Some((*target_parent, target_name)),
         _ => None,

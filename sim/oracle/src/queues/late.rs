@@ -173,7 +173,8 @@ impl QueueOracles {
 
 /// The file that a change takes away, or the inode that it may open to other users.
 fn harmed_by(op: &Op, before: &State) -> Option<InodeId> {
-    if let Op::Unlink { parent, name } | Op::Rename { target_parent: parent, target_name: name, .. } = op {
+    if let Op::Unlink { parent, name, .. } | Op::Rename { target_parent: parent, target_name: name, .. } = op
+    {
         return before.find(*parent, name).ok().map(|(_, inode)| inode);
     }
     let old = before.attr(op.inodes()[0]?)?;

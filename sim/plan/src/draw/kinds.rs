@@ -40,7 +40,15 @@ pub(crate) const SESSION: &[Kind<SessionStep>] = &[
     ("unlink", 8, |draw| Action::unlink(draw.named())),
     ("rmdir", 8, |draw| rmdir(draw.named())),
     ("rename", 14, |draw| Action::rename(draw.named(), draw.named(), RenameMode::Replace)),
-    ("rename-keep", 3, |draw| Action::rename(draw.named(), draw.named(), RenameMode::Keep)),
+    ("rename-keep", 3, |draw| {
+        let source = draw.named();
+        let target = draw.named();
+        if draw.rng.chance(500_000) {
+            Action::rename_if_free(source, target)
+        } else {
+            Action::rename(source, target, RenameMode::Keep)
+        }
+    }),
     ("exchange", 4, |draw| Action::rename(draw.named(), draw.named(), RenameMode::Exchange)),
     ("link", 8, |draw| Action::link(draw.linked(), draw.named())),
     ("setattr", 6, |draw| Action::setattr(draw.any_inode(), draw.change())),

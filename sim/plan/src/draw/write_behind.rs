@@ -46,7 +46,7 @@ fn with_steps(seed: u64, weights: Weights, rng: &mut impl Rng) -> Plan {
     plan
 }
 
-fn with_trees(seed: u64, rng: &mut impl Rng) -> Plan {
+pub(super) fn with_trees(seed: u64, rng: &mut impl Rng) -> Plan {
     let mut plan = Plan { schedules: vec![rng.word()], ..Plan::quiet("write-behind", seed) };
     plan.workloads.trees = true;
     plan.workloads.owner_quota = random::stream(seed, "plan: owner quota", 0, 0).chance(300_000);

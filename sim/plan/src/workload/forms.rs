@@ -7,7 +7,7 @@ use super::syntax::{
 };
 use super::{Action, MODE_DIRECTORY, MODE_FILE};
 use mooseng_core::history::View;
-use mooseng_core::namespace::{FileKind, Op, Query, RenameMode, XattrMode};
+use mooseng_core::namespace::{ExpectedEntry, FileKind, Op, Query, RenameMode, XattrMode};
 use mooseng_core::setting::{Drain, Setting};
 use std::fmt;
 
@@ -71,27 +71,31 @@ forms! { Op<StepPath> {
         parent: Parent, name: Last, kind: Is(FileKind::CharDevice), mode: OctalMode(MODE_FILE), umasked: Umasked,
         rdev: Number("rdev", 0), uid: Hidden, gid: Hidden,
     }
-    "unlink" => Unlink { parent: Parent, name: Last }
+    "unlink" => Unlink { parent: Parent, name: Last, expected: Is(None) }
     "rmdir" => Rmdir { parent: Parent, name: Last }
     "rename" => Rename {
         source_parent: Parent, source_name: Last, target_parent: Parent, target_name: Last,
-        mode: Is(RenameMode::Replace),
+        mode: Is(RenameMode::Replace), expected: Is(None),
     }
     "rename-keep" => Rename {
         source_parent: Parent, source_name: Last, target_parent: Parent, target_name: Last,
-        mode: Is(RenameMode::Keep),
+        mode: Is(RenameMode::Keep), expected: Is(None),
+    }
+    "rename-if-free" => Rename {
+        source_parent: Parent, source_name: Last, target_parent: Parent, target_name: Last,
+        mode: Is(RenameMode::Replace), expected: Is(Some(ExpectedEntry::Free)),
     }
     "exchange" => Rename {
         source_parent: Parent, source_name: Last, target_parent: Parent, target_name: Last,
-        mode: Is(RenameMode::Exchange),
+        mode: Is(RenameMode::Exchange), expected: Is(None),
     }
     "rename-whiteout" => Rename {
         source_parent: Parent, source_name: Last, target_parent: Parent, target_name: Last,
-        mode: Is(RenameMode::Whiteout),
+        mode: Is(RenameMode::Whiteout), expected: Is(None),
     }
     "rename-keep-whiteout" => Rename {
         source_parent: Parent, source_name: Last, target_parent: Parent, target_name: Last,
-        mode: Is(RenameMode::KeepWhiteout),
+        mode: Is(RenameMode::KeepWhiteout), expected: Is(None),
     }
     "link" => Link { inode: FullPath, parent: Parent, name: Last }
     "setattr" => SetAttr { inode: FullPath, change: Attributes }

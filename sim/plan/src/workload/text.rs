@@ -110,6 +110,7 @@ mod tests {
             "7ms: readdir / page=3 within 2ms",
             "350us: rename /a @3/b",
             "rename-keep /a /b",
+            "rename-if-free /a /b",
             "exchange /a /b",
             "link @4 /c",
             "setattr @4 mode=4755 uid=4294967295 gid=0 size=18446744073709551615 atime=-5 mtime=7",

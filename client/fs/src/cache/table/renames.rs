@@ -10,7 +10,7 @@ impl CacheTable {
     /// The inode that a rename will move, if the cache shows that the source name goes away. It stays if the target is
     /// another link to the same inode.
     pub(super) fn moved_by(&self, op: &Op) -> Option<InodeId> {
-        let Op::Rename { source_parent, source_name, target_parent, target_name, mode } = op else {
+        let Op::Rename { source_parent, source_name, target_parent, target_name, mode, .. } = op else {
             return None;
         };
         // In a volume, another region's change of one parent may overtake its recall.

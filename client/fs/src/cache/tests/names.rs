@@ -3,7 +3,14 @@
 use super::*;
 
 fn rename(source_parent: InodeId, target_parent: InodeId, mode: RenameMode) -> Op {
-    Op::Rename { source_parent, source_name: name("a"), target_parent, target_name: name("none"), mode }
+    Op::Rename {
+        source_parent,
+        source_name: name("a"),
+        target_parent,
+        target_name: name("none"),
+        mode,
+        expected: None,
+    }
 }
 
 fn finish(table: &mut CacheTable, changing: PendingChange, op: &Op) {
@@ -18,7 +25,10 @@ fn the_change_after_a_rename_drops_the_moved_inode() {
     let changing = table.begin(&op);
     finish(&mut table, changing, &op);
     assert_eq!(cached(&mut table, &lookup(parent, "a")), Some(Err(Refusal::NotFound)));
-    assert_eq!(table.begin(&Op::Unlink { parent, name: name("none") }).touched, [child, parent]);
+    assert_eq!(
+        table.begin(&Op::Unlink { parent, name: name("none"), expected: None }).touched,
+        [child, parent]
+    );
 }
 
 #[test]

@@ -164,7 +164,7 @@ fn a_return_waits_for_the_queue_and_for_the_kernel() {
 fn an_open_file_is_registered_before_its_removal_or_a_return() {
     let mut holder = Holder { opens: Opens::New, ..Holder::holding() };
     let attrs = holder.change(create("a")).unwrap();
-    let unlink = Op::Unlink { parent: home(), name: name("a") };
+    let unlink = Op::Unlink { parent: home(), name: name("a"), expected: None };
     assert_eq!(holder.table.files_to_register(&unlink), [file(100)]);
     assert_eq!(holder.change(unlink), Err(Obstacle::Synchronous));
     let flight = holder.send();
@@ -268,6 +268,7 @@ fn a_loss_stops_a_rename_although_its_directory_has_reported_it() {
         target_parent: home(),
         target_name: name("b"),
         mode: mooseng_core::namespace::RenameMode::Replace,
+        expected: None,
     };
     let reports = [&create("c"), &create("c"), &save, &save].map(|op| holder.mount.take_name_loss(op));
     assert_eq!(reports, [true, false, true, false]);

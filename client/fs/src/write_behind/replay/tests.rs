@@ -31,7 +31,10 @@ fn create(text: &str, id: InodeId) -> LateChange {
 }
 
 fn unlink(parent: InodeId, text: &str, id: InodeId) -> LateChange {
-    late(Op::Unlink { parent, name: name(text) }, LateTerms { source: Some(id), ..LateTerms::default() })
+    late(
+        Op::Unlink { parent, name: name(text), expected: None },
+        LateTerms { source: Some(id), ..LateTerms::default() },
+    )
 }
 
 fn rename(source: &str, target: &str, id: InodeId) -> LateChange {
@@ -41,6 +44,7 @@ fn rename(source: &str, target: &str, id: InodeId) -> LateChange {
         target_parent: HOME,
         target_name: name(target),
         mode: RenameMode::Replace,
+        expected: None,
     };
     late(op, LateTerms { source: Some(id), ..LateTerms::default() })
 }

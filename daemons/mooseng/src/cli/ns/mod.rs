@@ -155,7 +155,7 @@ impl Namespace {
             NsCommand::Create { path, mode } => self.create(&path, mode, FileKind::Regular).await?,
             NsCommand::Rm { path } => {
                 let (parent, name) = self.find_parent(&path).await?;
-                self.change(&path, Op::Unlink { parent, name }).await?;
+                self.change(&path, Op::Unlink { parent, name, expected: None }).await?;
             }
             NsCommand::Rmdir { path } => {
                 let (parent, name) = self.find_parent(&path).await?;
@@ -207,7 +207,7 @@ impl Namespace {
             MoveMode { exchange: true, .. } => RenameMode::Exchange,
             _ => RenameMode::Replace,
         };
-        let op = Op::Rename { source_parent, source_name, target_parent, target_name, mode };
+        let op = Op::Rename { source_parent, source_name, target_parent, target_name, mode, expected: None };
         self.change(source, op).await
     }
 
@@ -257,13 +257,8 @@ impl Namespace {
 
     /// Resolves a path to its attributes.
     pub(super) async fn find(&self, path: &NsPath) -> Result<Attr, CliError> {
-        let inode = self.session.export().map_or(InodeId::ROOT, |export| export.root);
-        let mut attr = attr_of(self.query(path, Query::GetAttr { inode }).await?)?;
-        for name in self.below_export(path)? {
-            let query = Query::Lookup { parent: attr.inode, name: name.clone() };
-            attr = attr_of(self.query(path, query).await?)?;
-        }
-        Ok(attr)
+        let found = mooseng_fs::path::find(&self.session, self.below_export(path)?).await?;
+        found.map_err(|refusal| refused(path, refusal))
     }
 
     /// Finds the path of a directory by listing its ancestors. `known` keeps the parent and name of every directory

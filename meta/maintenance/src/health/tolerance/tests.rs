@@ -136,8 +136,12 @@ fn data_that_only_the_trash_needs_hold_up_no_stop_and_no_restart() {
     }
     cluster.state = state;
     for (text, inode, is_last) in [("file", file, false), ("clone", clone, true)] {
-        mutate(&mut cluster.state, SessionId(1), Op::Unlink { parent: InodeId::ROOT, name: name(text) })
-            .unwrap();
+        mutate(
+            &mut cluster.state,
+            SessionId(1),
+            Op::Unlink { parent: InodeId::ROOT, name: name(text), expected: None },
+        )
+        .unwrap();
         assert!(!may_stop(&cluster, &[1, 2], &[]).0, "it may be open");
         apply_next(&mut cluster.state, CommandKind::Collect { orphans: vec![inode] });
         assert_eq!(may_stop(&cluster, &[1, 2], &[]).0, is_last);

@@ -108,7 +108,7 @@ fn create(parent: InodeId, name: Name, uid: u32) -> Op {
 
 pub(super) fn rename(source: (InodeId, Name), target: (InodeId, Name), mode: RenameMode) -> Op {
     let ((source_parent, source_name), (target_parent, target_name)) = (source, target);
-    Op::Rename { source_parent, source_name, target_parent, target_name, mode }
+    Op::Rename { source_parent, source_name, target_parent, target_name, mode, expected: None }
 }
 
 struct Draw<'a, R> {
@@ -128,7 +128,7 @@ impl<R: Rng> Draw<'_, R> {
             1 => create(directory, free, uid),
             2 => Op::Link { inode: self.file().unwrap_or(inode), parent: directory, name: free },
             3 if inode.kind() == IdKind::Directory => Op::Rmdir { parent, name },
-            3 => Op::Unlink { parent, name },
+            3 => Op::Unlink { parent, name, expected: None },
             4 => rename((parent, name), (directory, free), mode),
             5 => rename((parent, name), self.entry(), mode),
             6 => rename((parent, name), self.entry(), RenameMode::Exchange),

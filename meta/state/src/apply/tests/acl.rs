@@ -73,7 +73,7 @@ fn acls_are_inherited_survive_an_image_and_go_with_their_inodes() {
     assert_eq!(acls(&shard, "/d/e"), AclKind::ALL);
     assert_eq!((acls(&shard, "/d/e/f"), acls(&shard, "/d/e/l")), (vec![AclKind::Access], vec![]));
     let (parent, name) = super::script::resolve(&shard, "/d/e/f").unwrap();
-    shard.run(9, Op::Unlink { parent, name }).unwrap();
+    shard.run(9, Op::Unlink { parent, name, expected: None }).unwrap();
     shard.collect();
     assert_eq!(shard.state.acls.len(), 3);
 }

@@ -57,7 +57,7 @@ fn extents_of_a_removed_file_are_deleted_incrementally() {
     let (file, slice) = shard.scattered("f", 35);
     let (other, _) = shard.scattered("g", 5);
     for name in ["f", "g"] {
-        shard.run(2, Op::Unlink { parent: InodeId::ROOT, name: named(name) }).unwrap();
+        shard.run(2, Op::Unlink { parent: InodeId::ROOT, name: named(name), expected: None }).unwrap();
     }
     shard.collect();
     assert_eq!((shard.state.attr(file), shard.state.attr(other)), (None, None));
@@ -115,9 +115,9 @@ fn writes_to_a_file_with_many_cuts_wait_for_deletion() {
         shard.write(file, page * PAGE, 9);
     }
     assert!(shard.state.extents_count() < 60, "writes waited until some were deleted");
-    shard.run(2, Op::Unlink { parent: InodeId::ROOT, name: named("f") }).unwrap();
+    shard.run(2, Op::Unlink { parent: InodeId::ROOT, name: named("f"), expected: None }).unwrap();
     let (other, _) = shard.scattered("g", 9);
-    shard.run(2, Op::Unlink { parent: InodeId::ROOT, name: named("g") }).unwrap();
+    shard.run(2, Op::Unlink { parent: InodeId::ROOT, name: named("g"), expected: None }).unwrap();
     while shard.state.is_orphan(file) || shard.state.is_orphan(other) {
         shard.apply(3, CommandKind::Collect { orphans: vec![other, file] });
         assert_eq!(check(&shard.state), Ok(()));
@@ -132,7 +132,7 @@ fn cuts_that_block_a_write_are_deleted_first() {
     let mut shard = shard(10);
     let (removed, _) = shard.scattered("f", 100);
     let (file, old) = shard.scattered("g", 25);
-    shard.run(2, Op::Unlink { parent: InodeId::ROOT, name: named("f") }).unwrap();
+    shard.run(2, Op::Unlink { parent: InodeId::ROOT, name: named("f"), expected: None }).unwrap();
     shard.collect();
     shard.truncate(file, 0).unwrap();
     assert!(removed < file, "the removed file sorts first");
@@ -168,7 +168,7 @@ fn admitted(extents: u64) -> [bool; 6] {
     let overwrite = commit(0..20, 0, 4_096);
     let split = commit(0..1, 100, 10);
     let hole = Op::Punch { inode, offset: 100, length: 10 };
-    let unlink = Op::Unlink { parent: InodeId::ROOT, name: named("f") };
+    let unlink = Op::Unlink { parent: InodeId::ROOT, name: named("f"), expected: None };
     let all = [many_more, few_more, overwrite, split, hole, unlink];
     all.map(|op| fits_limit(&shard.state, &op, extents, 1_600))
 }

@@ -194,11 +194,18 @@ fn deleting_a_file_frees_its_extents_and_slices() {
     let slice = shard.write(file, 0, 100);
     shard.write(file, CHUNK_BYTES, 5);
     shard.run(3, Op::Link { inode: file, parent: ROOT, name: named("h") }).unwrap();
-    shard.run(3, Op::Unlink { parent: ROOT, name: named("f") }).unwrap();
+    shard.run(3, Op::Unlink { parent: ROOT, name: named("f"), expected: None }).unwrap();
     assert_eq!(shard.state.slice_state(slice), SliceState::Live);
     let mode = mooseng_core::namespace::RenameMode::Replace;
     let (source_name, target_name) = (named("g"), named("h"));
-    let rename = Op::Rename { source_parent: ROOT, source_name, target_parent: ROOT, target_name, mode };
+    let rename = Op::Rename {
+        source_parent: ROOT,
+        source_name,
+        target_parent: ROOT,
+        target_name,
+        mode,
+        expected: None,
+    };
     shard.run(3, rename).unwrap();
     assert_eq!(shard.state.slice_state(slice), SliceState::Live, "a client may have it open");
     assert_eq!(shard.map(file, 0, 9).0.links, 0);

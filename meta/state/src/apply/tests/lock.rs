@@ -112,7 +112,7 @@ fn locks_are_released_with_their_session_or_file() {
     let restored = restore(image(&file.shard.state)).unwrap();
     assert_eq!((restored.hash(), check(&restored)), (file.shard.state.hash(), Ok(())));
     let name = Name::new(&b"f"[..]).unwrap();
-    assert_eq!(file.run(1, Op::Unlink { parent: InodeId::ROOT, name }), DONE);
+    assert_eq!(file.run(1, Op::Unlink { parent: InodeId::ROOT, name, expected: None }), DONE);
     assert_eq!(file.count(), 4, "the orphan may still be open");
     file.shard.collect();
     assert_eq!(file.count(), 0);

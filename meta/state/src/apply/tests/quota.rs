@@ -41,7 +41,7 @@ fn link(inode: InodeId, parent: InodeId) -> Op {
 }
 
 fn unlink(parent: InodeId) -> Op {
-    Op::Unlink { parent, name: Name::new("l").unwrap() }
+    Op::Unlink { parent, name: Name::new("l").unwrap(), expected: None }
 }
 
 /// How many parent links and further names an operation visits.
@@ -80,7 +80,10 @@ fn a_file_with_many_links_is_recounted_in_bounded_steps() {
             (0..300).map(|number| add_directory(&mut shard, InodeId::ROOT, number)).collect();
         // The first name moves into the middle of a pass.
         shard.run_unchecked(0, Op::Link { inode, parent: parents[100], name: Name::new("first").unwrap() });
-        shard.run_unchecked(0, Op::Unlink { parent: InodeId::ROOT, name: Name::new("f").unwrap() });
+        shard.run_unchecked(
+            0,
+            Op::Unlink { parent: InodeId::ROOT, name: Name::new("f").unwrap(), expected: None },
+        );
         parents.iter().for_each(|parent| shard.run_unchecked(0, link(inode, *parent)));
         shard.run_unchecked(0, Op::Lengthen { inode, size: 1 });
         for size in 2..8 {
@@ -143,7 +146,7 @@ fn random_op(rng: &mut impl Rng, state: &State) -> Op {
         0 | 1 => Op::Mkdir { parent, name, mode: 0o755, umasked: 0, uid: 0, gid: 0 },
         2 => Op::Create { parent, name, mode: 0o644, umasked: 0, uid: 0, gid: 0 },
         3 | 4 => Op::Link { inode, parent, name },
-        5 => Op::Unlink { parent, name },
+        5 => Op::Unlink { parent, name, expected: None },
         6 => Op::Rmdir { parent, name },
         7 => {
             let words = [&[][..], &["bytes=60"], &["soft-bytes=20", "grace=9", "inodes=12"]];
@@ -154,7 +157,14 @@ fn random_op(rng: &mut impl Rng, state: &State) -> Op {
         }
         number => {
             let mode = if number < 13 { RenameMode::Exchange } else { RenameMode::Replace };
-            Op::Rename { source_parent: parent, source_name: name, target_parent, target_name, mode }
+            Op::Rename {
+                source_parent: parent,
+                source_name: name,
+                target_parent,
+                target_name,
+                mode,
+                expected: None,
+            }
         }
     }
 }

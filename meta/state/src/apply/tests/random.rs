@@ -43,7 +43,7 @@ fn step(rng: &mut ChaCha8Rng, shard: &mut Shard, model: &mut Model, time: i64) -
         3..6 => {
             (Op::Mkdir { parent, name, mode: 0o750, umasked: 0, uid: 1, gid: 2 }, model.create(&one, true))
         }
-        6 => (Op::Unlink { parent, name }, model.unlink(&one)),
+        6 => (Op::Unlink { parent, name, expected: None }, model.unlink(&one)),
         7 => (Op::Rmdir { parent, name }, model.rmdir(&one)),
         8 => {
             let Ok(attr) = walk(shard, &other) else { return None };
@@ -54,7 +54,10 @@ fn step(rng: &mut ChaCha8Rng, shard: &mut Shard, model: &mut Model, time: i64) -
             let mode = *rng.pick(&[RenameMode::Replace, RenameMode::Keep, RenameMode::Exchange]);
             let (source_parent, source_name) = (parent, name);
             let expected = model.rename(&one, &other, mode);
-            (Op::Rename { source_parent, source_name, target_parent, target_name, mode }, expected)
+            (
+                Op::Rename { source_parent, source_name, target_parent, target_name, mode, expected: None },
+                expected,
+            )
         }
     };
     let seen = shard.run(time, op.clone()).map(drop);
@@ -124,7 +127,7 @@ fn unknown_inode_ids_are_stale() {
         let Some(inode) = InodeId::from_raw(rng.word()) else { continue };
         let ops = [
             Op::Create { parent: inode, name: name.clone(), mode: 0, umasked: 0, uid: 0, gid: 0 },
-            Op::Unlink { parent: inode, name: name.clone() },
+            Op::Unlink { parent: inode, name: name.clone(), expected: None },
             Op::Link { inode, parent: InodeId::ROOT, name: name.clone() },
             Op::SetAttr { inode, change: AttrChange::default() },
         ];
@@ -171,7 +174,7 @@ fn a_listing_returns_unchanged_entries_exactly_once() {
             }
             for _ in 0..3 {
                 round += 1;
-                _ = shard.run(1, Op::Unlink { parent, name: name("goes", rng.below(60)) });
+                _ = shard.run(1, Op::Unlink { parent, name: name("goes", rng.below(60)), expected: None });
                 shard.run(1, create(name("comes", round))).unwrap();
             }
         }

@@ -174,7 +174,7 @@ fn op(shard: &Shard, caller: &Caller, words: &[&str]) -> Result<Op, Refusal> {
         }
         ["unlink", path] => {
             let (parent, name) = resolve(path)?;
-            Op::Unlink { parent, name }
+            Op::Unlink { parent, name, expected: None }
         }
         ["rmdir", path] => {
             let (parent, name) = resolve(path)?;
@@ -190,7 +190,7 @@ fn op(shard: &Shard, caller: &Caller, words: &[&str]) -> Result<Op, Refusal> {
                 ["exchange"] => RenameMode::Exchange,
                 _ => panic!("no such mode: {mode:?}"),
             };
-            Op::Rename { source_parent, source_name, target_parent, target_name, mode }
+            Op::Rename { source_parent, source_name, target_parent, target_name, mode, expected: None }
         }
         ["link", path, to] => {
             let (parent, name) = resolve(to)?;

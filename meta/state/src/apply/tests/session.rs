@@ -36,7 +36,7 @@ fn a_retry_gets_the_cached_reply() {
     let refused = shard.apply(6, request(session, 2, 1, create("a"))).reply;
     assert_eq!(refused, Reply::Outcome { outcome: Err(Refusal::Exists), index: 3 });
     // The retry gets the cached refusal even after the name becomes free.
-    let unlink = Op::Unlink { parent: InodeId::ROOT, name: named("a") };
+    let unlink = Op::Unlink { parent: InodeId::ROOT, name: named("a"), expected: None };
     let done = shard.apply(7, request(session, 3, 1, unlink.clone())).reply;
     assert_eq!(shard.apply(8, request(session, 2, 1, create("a"))).reply, refused);
     assert_eq!(shard.apply(8, request(session, 1, 1, create("a"))).reply, first);

@@ -20,6 +20,7 @@ fn ops() -> Vec<Op> {
         target_parent: directory,
         target_name: named(to),
         mode,
+        expected: None,
     };
     let change = AttrChange { size: Some(5), uid: Some(9), ..Default::default() };
     vec![
@@ -32,8 +33,8 @@ fn ops() -> Vec<Op> {
         rename(RenameMode::Replace, "h"),
         rename(RenameMode::Exchange, "h"),
         Op::Rmdir { parent, name: named("d") },
-        Op::Unlink { parent: directory, name: named("g") },
-        Op::Unlink { parent: directory, name: named("h") },
+        Op::Unlink { parent: directory, name: named("g"), expected: None },
+        Op::Unlink { parent: directory, name: named("h"), expected: None },
         Op::Rmdir { parent, name: named("d") },
         Op::SetAttr { inode: directory, change: AttrChange::default() },
     ]

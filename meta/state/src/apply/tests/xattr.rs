@@ -111,7 +111,7 @@ fn size_limits_are_enforced() {
         "the replaced value does not count"
     );
     let (parent, file_name) = (InodeId::ROOT, Name::new(&b"f"[..]).unwrap());
-    file.shard.run(9, Op::Unlink { parent, name: file_name }).unwrap();
+    file.shard.run(9, Op::Unlink { parent, name: file_name, expected: None }).unwrap();
     file.shard.collect();
     assert_eq!(file.shard.state.xattrs.len(), 0, "attributes are deleted with the file");
 }

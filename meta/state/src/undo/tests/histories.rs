@@ -162,7 +162,7 @@ impl World {
                 Op::Symlink { parent, name, target: Target::new(b"target".to_vec()).unwrap(), uid: 1, gid: 2 }
             }
             4..6 => Op::Link { inode: file, parent, name },
-            6..8 => Op::Unlink { parent, name },
+            6..8 => Op::Unlink { parent, name, expected: None },
             8..10 => Op::Rmdir { parent, name },
             10..12 => {
                 let entries = [1, 2, 4, 16, 32].map(|tag| [tag, 0, self.rng.below(8) as u8, 0, 5, 0, 0, 0]);
@@ -173,7 +173,14 @@ impl World {
             _ => {
                 let (target_parent, target_name) = self.place();
                 let mode = *self.rng.pick(&[RenameMode::Replace, RenameMode::Exchange]);
-                Op::Rename { source_parent: parent, source_name: name, target_parent, target_name, mode }
+                Op::Rename {
+                    source_parent: parent,
+                    source_name: name,
+                    target_parent,
+                    target_name,
+                    mode,
+                    expected: None,
+                }
             }
         };
         assert!(self.run(op.clone()) != Err(Refusal::Invalid) || !matches!(op, Op::SetXattr { .. }));

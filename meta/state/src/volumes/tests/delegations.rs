@@ -50,8 +50,11 @@ fn a_merge_waits_for_the_holder_and_a_stopped_volume_refuses_its_changes() {
 
     first.order(MemberCommand::SetPhase(Phase::Restored));
     assert_eq!(first.state.outdated_delegations(), [root()]);
-    let unlink =
-        batch(&first.state, session, vec![local(Op::Unlink { parent: root(), name: name("f") }, None)]);
+    let unlink = batch(
+        &first.state,
+        session,
+        vec![local(Op::Unlink { parent: root(), name: name("f"), expected: None }, None)],
+    );
     assert_eq!(send(&mut first.state, session, unlink).unwrap().refusal, Some(Refusal::ReadOnly));
 }
 

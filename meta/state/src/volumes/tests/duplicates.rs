@@ -30,7 +30,7 @@ fn with_duplicate() -> (Region, Region, Duplicate) {
 fn one_file_stays_even_if_a_user_removes_it_meanwhile() {
     for is_removed in [false, true] {
         let (mut first, mut second, duplicate) = with_duplicate();
-        let unlink = Op::Unlink { parent: root(), name: name("n") };
+        let unlink = Op::Unlink { parent: root(), name: name("n"), expected: None };
         let opened = second.state.attr(duplicate.file).unwrap();
         first.command(VolumeCommand::RemoveDuplicate(duplicate)).unwrap();
         if is_removed {

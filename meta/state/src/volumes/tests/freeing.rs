@@ -8,7 +8,7 @@ use mooseng_core::time::{Stamp, WallTime};
 use mooseng_volume::{Control, LocalLimits, Payload, Settings, Stored};
 
 fn unlink(text: &str) -> Op {
-    Op::Unlink { parent: root(), name: name(text) }
+    Op::Unlink { parent: root(), name: name(text), expected: None }
 }
 
 #[test]

@@ -22,7 +22,7 @@ fn a_member_returns_to_its_old_copy_from_each_phase_of_a_resync() {
         source.write(removed, 9, b"!");
         member.pull(&source);
         let before = member.ask(&DIGESTS);
-        source.run(&Op::Unlink { parent, name: name("g") }).unwrap();
+        source.run(&Op::Unlink { parent, name: name("g"), expected: None }).unwrap();
         source.write(file, 0, b"O");
         if pieces == 3 {
             member.load_from(&mut source);
@@ -111,7 +111,7 @@ fn pruned(mode: Mode) -> (Region, Region, [InodeId; 3]) {
     source.write(written, 0, b"O");
     source.create(root(), "new", b"new");
     source.run(&rename(root(), "new", root(), "replaced")).unwrap();
-    source.run(&Op::Unlink { parent: root(), name: name("removed") }).unwrap();
+    source.run(&Op::Unlink { parent: root(), name: name("removed"), expected: None }).unwrap();
     if mode == Mode::Convergent {
         member.create(root(), "unsent", b"unsent");
     }
@@ -160,7 +160,7 @@ fn a_pruned_old_copy_keeps_the_files_of_a_replaced_directory() {
     let directory = source.find(root(), "d");
     let old = source.create(directory, "file", b"old");
     source.sync(&mut member);
-    source.run(&Op::Unlink { parent: directory, name: name("file") }).unwrap();
+    source.run(&Op::Unlink { parent: directory, name: name("file"), expected: None }).unwrap();
     source.run(&Op::Rmdir { parent: root(), name: name("d") }).unwrap();
     source.run(&mkdir(root(), "d")).unwrap();
     source.create(source.find(root(), "d"), "file", b"new");

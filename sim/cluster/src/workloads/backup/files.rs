@@ -81,7 +81,7 @@ fn draw_relink(rng: &mut impl Rng, directories: &[InodeId], files: &[InodeId]) -
         0 => Op::Mkdir { parent, name, mode: 0o755, umasked: 0, uid: 0, gid: 0 },
         1 => Op::Create { parent, name, mode: 0o644, umasked: 0, uid: 0, gid: 0 },
         2 => Op::Rmdir { parent, name },
-        3 => Op::Unlink { parent, name },
+        3 => Op::Unlink { parent, name, expected: None },
         4 if !files.is_empty() => Op::Link { inode: *rng.pick(files), parent, name },
         _ => Op::Rename {
             source_parent: parent,
@@ -89,6 +89,7 @@ fn draw_relink(rng: &mut impl Rng, directories: &[InodeId], files: &[InodeId]) -
             target_parent,
             target_name,
             mode: RenameMode::Replace,
+            expected: None,
         },
     }
 }
@@ -165,6 +166,7 @@ impl Files {
                 target_parent,
                 target_name: moved(),
                 mode: RenameMode::Replace,
+                expected: None,
             };
             self.mount.change(ROOT, &op).await?;
             sleep(&self.env, Duration::from_millis(10)).await;
@@ -217,7 +219,10 @@ impl Files {
             tree.remove(&file);
             lock(&self.inodes).remove(&file);
             return mount
-                .change(ROOT, &Op::Unlink { parent: parent(&self.directories, file), name: name(file) })
+                .change(
+                    ROOT,
+                    &Op::Unlink { parent: parent(&self.directories, file), name: name(file), expected: None },
+                )
                 .await
                 .map(drop);
         }

@@ -157,7 +157,14 @@ async fn save(mount: &Mount, round: u8) -> Result<(), FsError> {
     mount.write(handle, 0, &[round; 10], WriteMode::default()).await?;
     mount.release(handle).await?;
     let mode = RenameMode::Replace;
-    let rename = Op::Rename { source_parent: root, source_name, target_parent: root, target_name, mode };
+    let rename = Op::Rename {
+        source_parent: root,
+        source_name,
+        target_parent: root,
+        target_name,
+        mode,
+        expected: None,
+    };
     mount.change(&Caller::ROOT, &rename).await?;
     let directory = mount.opendir(&USER, root, false).await?;
     let mut listed = Vec::new();
@@ -197,7 +204,14 @@ async fn nest(mount: &Mount) -> Result<(), FsError> {
     mount
         .change(
             &USER,
-            &Op::Rename { source_parent: path[1], source_name, target_parent: path[0], target_name, mode },
+            &Op::Rename {
+                source_parent: path[1],
+                source_name,
+                target_parent: path[0],
+                target_name,
+                mode,
+                expected: None,
+            },
         )
         .await?;
     for (depth, text) in [(0, "nest"), (2, "nest"), (0, "lifted")] {
@@ -212,7 +226,7 @@ async fn take_lock_files(mount: &Mount) -> Result<(), FsError> {
         let (_, handle) =
             mount.create(&USER, new_file(mount.root(), name("lock"), 0o444), READ_WRITE).await?;
         mount.release(handle).await?;
-        mount.change(&USER, &Op::Unlink { parent: mount.root(), name: name("lock") }).await?;
+        mount.change(&USER, &Op::Unlink { parent: mount.root(), name: name("lock"), expected: None }).await?;
     }
     Ok(())
 }

@@ -35,6 +35,7 @@ pub(super) async fn prepare(env: &Env, session: &Session, oracle: &SharedOracle)
             target_parent: named[&(area, "")],
             target_name,
             mode,
+            expected: None,
         })
         .await;
         let oracle = &mut *lock(oracle);

@@ -118,7 +118,7 @@ async fn change(env: &Env, session: &Session, oracle: &SharedOracle) {
     let named = |text| lock(oracle).named[&(Area::Shared, text)];
     let outside = lock(oracle).named[&(Area::Outside, "")];
     let old = named("old");
-    run(session, Op::Unlink { parent: named("arrived"), name: name("brought") }).await;
+    run(session, Op::Unlink { parent: named("arrived"), name: name("brought"), expected: None }).await;
     let mode = RenameMode::Keep;
     for (text, source_parent, target_parent) in [("left", old, outside), ("arrived", outside, old)] {
         run(
@@ -129,6 +129,7 @@ async fn change(env: &Env, session: &Session, oracle: &SharedOracle) {
                 target_parent,
                 target_name: name(text),
                 mode,
+                expected: None,
             },
         )
         .await;
@@ -140,7 +141,7 @@ async fn change(env: &Env, session: &Session, oracle: &SharedOracle) {
     run(session, Op::SetAttr { inode: named("opened"), change }).await;
     run(session, Op::Link { inode: named("linked"), parent: outside, name: name("linked") }).await;
     for text in ["removed", "private", "linked"] {
-        run(session, Op::Unlink { parent: old, name: name(text) }).await;
+        run(session, Op::Unlink { parent: old, name: name(text), expected: None }).await;
     }
     write(env, session, named("linked"), BYTES).await;
     let moved =

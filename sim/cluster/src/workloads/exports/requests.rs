@@ -98,12 +98,19 @@ impl Draw<'_> {
             1 | 2 => Op::Create { parent, name, mode, umasked: 0, uid, gid },
             3 => Op::Mknod { parent, name, kind: FileKind::BlockDevice, mode, umasked: 0, rdev: 8, uid, gid },
             4 => Op::Symlink { parent, name, target: Target::new("/").expect("a valid target"), uid, gid },
-            5 | 6 => Op::Unlink { parent, name },
+            5 | 6 => Op::Unlink { parent, name, expected: None },
             7 => Op::Rmdir { parent, name },
             8 => {
                 let (target_parent, target_name) = (self.inode(IdKind::Directory), self.name());
                 let mode = RenameMode::Replace;
-                Op::Rename { source_parent: parent, source_name: name, target_parent, target_name, mode }
+                Op::Rename {
+                    source_parent: parent,
+                    source_name: name,
+                    target_parent,
+                    target_name,
+                    mode,
+                    expected: None,
+                }
             }
             9 => Op::Link { inode, parent, name },
             10 => set(AttrChange { mode: Some(mode), ..AttrChange::default() }),

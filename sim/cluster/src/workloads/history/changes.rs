@@ -36,12 +36,19 @@ fn draw(rng: &mut impl Rng, entry: Entry, parent: InodeId, name: Name) -> Op {
         4..8 => Op::Link { inode, parent, name },
         8..12 => {
             let mode = *rng.pick(&[RenameMode::Replace, RenameMode::Replace, RenameMode::Exchange]);
-            Op::Rename { source_parent, source_name, target_parent: parent, target_name: name, mode }
+            Op::Rename {
+                source_parent,
+                source_name,
+                target_parent: parent,
+                target_name: name,
+                mode,
+                expected: None,
+            }
         }
         12 | 13 if inode.kind() == IdKind::Directory => {
             Op::Rmdir { parent: source_parent, name: source_name }
         }
-        12 | 13 => Op::Unlink { parent: source_parent, name: source_name },
+        12 | 13 => Op::Unlink { parent: source_parent, name: source_name, expected: None },
         14 => set(AttrChange { size: Some(rng.below(OFFSET_MAX)), ..AttrChange::default() }),
         15 => set(AttrChange {
             uid: Some(*rng.pick(&USERS)),

@@ -222,7 +222,11 @@ impl<'a> Round<'a> {
             };
             let is_directory = node.attr.kind == FileKind::Directory;
             self.client
-                .change(if is_directory { Op::Rmdir { parent, name } } else { Op::Unlink { parent, name } })
+                .change(if is_directory {
+                    Op::Rmdir { parent, name }
+                } else {
+                    Op::Unlink { parent, name, expected: None }
+                })
                 .await?;
         }
         Ok(())

@@ -33,7 +33,7 @@ async fn keep_changing(env: &Env, config: MountConfig, monitor: &Arc<Monitor>) -
     let parent = InodeId::ROOT;
     let name = Name::new("timed").expect("a valid name");
     let create = Op::Create { parent, name: name.clone(), mode: 0o644, umasked: 0, uid: 0, gid: 0 };
-    let ops = [create, Op::Unlink { parent, name }];
+    let ops = [create, Op::Unlink { parent, name, expected: None }];
     while !monitor.is_healed() {
         for op in &ops {
             let ended = timeout(env, CHANGE_MAX, mount.change(&Caller::ROOT, op)).await;

@@ -48,7 +48,7 @@ enum Action {
 async fn execute(mount: &Mount, parent: InodeId, text: &str, action: Action) -> Result<(), FsError> {
     let name = name(text);
     if let Action::Remove = action {
-        return mount.change(ROOT, &Op::Unlink { parent, name }).await.map(drop);
+        return mount.change(ROOT, &Op::Unlink { parent, name, expected: None }).await.map(drop);
     }
     let (attr, handle) = mount.create(ROOT, NewFile::plain(parent, name), READ_AND_WRITE).await?;
     let result = if let Action::Write = action {

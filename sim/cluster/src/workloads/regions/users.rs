@@ -48,7 +48,7 @@ fn draw_op(rng: &mut ChaCha8Rng, tree: &Tree, target: Place) -> Op {
     match rng.below(11) {
         0 | 1 => mkdir(parent, name),
         2 | 3 if is_directory(inode) => Op::Rmdir { parent: source.directory, name: source.name },
-        2 | 3 => Op::Unlink { parent: source.directory, name: source.name },
+        2 | 3 => Op::Unlink { parent: source.directory, name: source.name, expected: None },
         4 => Op::Link { inode, parent, name },
         5 => set(AttrChange { mode: Some(0o700 + rng.below(0o100) as u16), ..AttrChange::default() }),
         6 => set(AttrChange { size: Some(rng.below(3_000)), ..AttrChange::default() }),
@@ -64,6 +64,7 @@ fn draw_op(rng: &mut ChaCha8Rng, tree: &Tree, target: Place) -> Op {
             target_parent: parent,
             target_name: name,
             mode: *rng.pick(&[RenameMode::Replace, RenameMode::Replace, RenameMode::Exchange]),
+            expected: None,
         },
     }
 }
@@ -191,6 +192,7 @@ impl<'a> User<'a> {
             target_parent: parent,
             target_name: name("old"),
             mode: RenameMode::Replace,
+            expected: None,
         };
         self.mount.change(ROOT, &op).await.map(drop)
     }

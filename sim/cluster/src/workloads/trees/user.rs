@@ -95,7 +95,14 @@ fn any_name(rng: &mut ChaCha8Rng) -> Name {
 }
 
 fn rename(source_parent: InodeId, source_name: Name, target_parent: InodeId, target_name: Name) -> Op {
-    Op::Rename { source_parent, source_name, target_parent, target_name, mode: RenameMode::Replace }
+    Op::Rename {
+        source_parent,
+        source_name,
+        target_parent,
+        target_name,
+        mode: RenameMode::Replace,
+        expected: None,
+    }
 }
 
 impl User {
@@ -302,7 +309,7 @@ impl User {
             },
             8 | 9 => Op::Link { inode, parent: target, name: any_name(rng) },
             10..14 => rename(parent, name, target, any_name(rng)),
-            _ => Op::Unlink { parent, name },
+            _ => Op::Unlink { parent, name, expected: None },
         };
         self.change(op).await
     }
@@ -337,7 +344,7 @@ impl User {
             *lock(&self.scene.newest) = Some(attr.inode);
         }
         if rng.chance(30_000) {
-            self.accept(self.change(Op::Unlink { parent, name }).await);
+            self.accept(self.change(Op::Unlink { parent, name, expected: None }).await);
         }
         let written = self.fill(attr.inode, handle, rng).await;
         written.and(self.mount.release(handle).await)
@@ -406,7 +413,7 @@ impl User {
             let op = if inode.kind() == IdKind::Directory {
                 Op::Rmdir { parent, name }
             } else {
-                Op::Unlink { parent, name }
+                Op::Unlink { parent, name, expected: None }
             };
             self.change(op).await?;
         }

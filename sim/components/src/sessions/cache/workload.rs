@@ -58,7 +58,7 @@ impl Workload {
                 let target = Target::new(rng.word().to_string()).expect("a valid target");
                 Op::Symlink { parent, name: name(number), target, uid: 0, gid: 0 }
             }
-            3 => Op::Unlink { parent, name: name(number) },
+            3 => Op::Unlink { parent, name: name(number), expected: None },
             4 => Op::Rmdir { parent, name: name(number) },
             5 => Op::Rename {
                 source_parent: parent,
@@ -71,6 +71,7 @@ impl Workload {
                     RenameMode::Keep,
                     RenameMode::Exchange,
                 ]),
+                expected: None,
             },
             6 => Op::Link { inode, parent, name: name(number) },
             7 => {

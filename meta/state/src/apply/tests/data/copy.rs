@@ -47,7 +47,7 @@ fn a_slice_stays_live_while_any_file_refers_to_it() {
     let (mut shard, source, target) = two_files();
     let slice = shard.map(source, 0, 1).1[0].slice;
     shard.run(2, copy((source, 0), (target, 0), 200)).unwrap();
-    shard.run(3, Op::Unlink { parent: ROOT, name: named("f") }).unwrap();
+    shard.run(3, Op::Unlink { parent: ROOT, name: named("f"), expected: None }).unwrap();
     shard.collect();
     assert_eq!(shard.layout(target), "0..100=x1+0 150..200=x2+0 200..300=x3+200");
     assert_eq!(shard.state.slice_state(slice), SliceState::Live);
@@ -105,7 +105,7 @@ fn invalid_and_unsupported_copies_are_refused() {
     let class = "copies=3".parse().unwrap();
     shard.run(3, Op::SetClass { inode: target, class }).unwrap();
     assert_eq!(shard.run(3, copy((source, 0), (target, 0), 10)), Err(Refusal::Unsupported));
-    shard.run(4, Op::Unlink { parent: ROOT, name: named("g") }).unwrap();
+    shard.run(4, Op::Unlink { parent: ROOT, name: named("g"), expected: None }).unwrap();
     assert_eq!(
         shard.run(4, copy((target, 0), (source, 0), 10)),
         Err(Refusal::Unsupported),
