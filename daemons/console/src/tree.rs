@@ -49,9 +49,7 @@ pub(crate) fn path_bytes(text: &str) -> Result<Vec<u8>> {
 }
 
 pub(crate) fn path_names(text: &str) -> Result<Vec<Name>> {
-    let bytes = path_bytes(text)?;
-    let names = bytes.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
-    names.map(|name| Ok(Name::new(name.to_vec())?)).collect()
+    Ok(mooseng_fs::path::names(&path_bytes(text)?)?)
 }
 
 pub(crate) fn unexpected() -> ConsoleError {
@@ -89,12 +87,7 @@ impl Tree {
     }
 
     pub(crate) async fn find(&self, path: &str) -> Result<Attr> {
-        let names = path_names(path)?;
-        let mut attr = self.attr(Query::GetAttr { inode: InodeId::ROOT }).await?;
-        for name in names {
-            attr = self.attr(Query::Lookup { parent: attr.inode, name }).await?;
-        }
-        Ok(attr)
+        Ok(mooseng_fs::path::find(&self.session, &path_names(path)?).await??)
     }
 
     pub(crate) async fn change(&self, path: &str, op: impl FnOnce(InodeId) -> Op) -> Result<InodeId> {

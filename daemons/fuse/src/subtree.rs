@@ -12,7 +12,7 @@ use mooseng_client::mount::{FsError, Mount};
 use mooseng_core::history::{SnapshotNumber, View};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Attr, Caller, FileKind, Name, Query, Refusal};
-use rustix::process::{getegid, geteuid, getgroups};
+use mooseng_fs::process::own_caller;
 use std::ffi::OsStr;
 use std::ops::Deref;
 use std::os::unix::ffi::OsStrExt;
@@ -29,11 +29,6 @@ pub struct Subtree {
     keeps_access_times: AtomicBool,
     numbers: Arc<InodeNumbers>,
     known: Mutex<KnownInodes<Kept>>,
-}
-
-fn own_caller() -> Caller {
-    let groups = getgroups().unwrap_or_default().into_iter().map(|group| group.as_raw()).collect();
-    Caller { uid: geteuid().as_raw(), gid: getegid().as_raw(), groups }
 }
 
 impl Subtree {

@@ -5,7 +5,6 @@
 
 use crate::convert::{kind_of, permissions};
 use crate::details::{self, CLASS_XATTR, DETAILS_XATTR, Details, PURGE_XATTR, SPACE_XATTR};
-use crate::errno::from_system;
 use crate::views::{SNAPSHOTS, TRASH};
 use bytes::Bytes;
 use futures::FutureExt;
@@ -17,6 +16,7 @@ use mooseng_core::namespace::{
     FileKind, InodeFlags, Name, Refusal, Target, XATTR_VALUE_BYTES_MAX, XattrName,
 };
 use mooseng_core::time::WallTime;
+use mooseng_fs::errno::from_system;
 use rustix::fs::{
     self, AtFlags, CWD, FileType, Gid, IFlags, Mode, OFlags, RawDir, RenameFlags, SeekFrom, StatxFlags,
     StatxTimestamp, Timespec, Timestamps, Uid, XattrFlags,

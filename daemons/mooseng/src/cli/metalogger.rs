@@ -133,7 +133,8 @@ async fn listen(
     };
     config.address = settings.find("advertise")?.unwrap_or_else(|| listener.address());
     if config.address.as_str().parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified()) {
-        let line = format!("advertise: other hosts cannot reach {}; pass --advertise HOST:PORT", config.address);
+        let line =
+            format!("advertise: other hosts cannot reach {}; pass --advertise HOST:PORT", config.address);
         return Err(CliError::Usage(line));
     }
     Ok(listener)

@@ -1,5 +1,7 @@
 //! Shared code for long-running subcommands.
 
+pub(super) use mooseng_fs::process::{host_name, raise_open_files_limit};
+
 use super::failure::CliError;
 use crate::settings::RoleSettings;
 use clap::{Arg, ArgMatches, value_parser};
@@ -8,9 +10,7 @@ use mooseng_api::http;
 use mooseng_core::env::Address;
 use mooseng_machine::describe_listen_error;
 use rustix::fs::Mode;
-use rustix::process::{
-    Pid, Resource, Rlimit, Signal, getppid, getrlimit, set_parent_process_death_signal, setrlimit, umask,
-};
+use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal, umask};
 use std::fmt::Display;
 use std::fs::{DirBuilder, File};
 use std::io;
@@ -21,7 +21,6 @@ use std::pin::pin;
 use std::thread::available_parallelism;
 use tokio::net::TcpListener;
 use tokio::runtime::{Builder, Runtime};
-use tokio::signal::unix::{SignalKind, signal};
 
 /// Builds a runtime on half of the CPUs, leaving the rest for disk I/O and the kernel. Requests are cheap, so
 /// moving one between threads costs more than queueing it.
@@ -42,25 +41,9 @@ pub(super) fn run_main(main: impl Future<Output = Result<(), CliError>>) -> Resu
     result
 }
 
-/// Raises the soft limit of open files to the hard limit. The usual 1,024 are too few for the connections of many
-/// clients, and a server stops when it cannot open a directory to sync it.
-pub(super) fn raise_open_files_limit() {
-    let limit = getrlimit(Resource::Nofile);
-    // A small cluster also works with the old limit.
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit });
-}
-
-pub(super) fn host_name() -> String {
-    std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
-}
-
 /// Resolves on SIGINT or SIGTERM.
 pub(super) fn stop_signal() -> Result<impl Future<Output = ()>, CliError> {
-    let listen = |kind| signal(kind).map_err(|error| CliError::Other(format!("signal handler: {error}")));
-    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
-    Ok(async move {
-        select(pin!(interrupt.recv()), pin!(terminate.recv())).await;
-    })
+    mooseng_fs::process::stop_signal().map_err(|error| CliError::Other(error.to_string()))
 }
 
 /// Runs a server until it exits or a stop signal arrives. Acknowledged writes are already durable, so there

@@ -5,7 +5,6 @@ use super::consent::Consent;
 use super::failure::CliError;
 use super::leader::Leader;
 use super::output::{human_duration, or_dash, path_text, print_line, silent_groups, table};
-use super::process::host_name;
 use clap::{ArgMatches, Command, Subcommand, value_parser};
 use mooseng_admin::holders::{Holders, Subject};
 use mooseng_net::proto::admin::{EvictSessionRequest, ListSessionsRequest, SessionStatus};
@@ -69,13 +68,9 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
 /// Describes this process for `session ls`.
 pub(super) fn client_info(program: &str, mount_point: Option<&Path>) -> ClientInfo {
     ClientInfo {
-        program: program.to_owned(),
-        build: env!("CARGO_PKG_VERSION").to_owned(),
         levels: Some(super::upgrade::own_levels().into()),
-        host: host_name(),
-        process: std::process::id(),
         mount_point: mount_point.map(|path| path.display().to_string()).unwrap_or_default(),
-        ..ClientInfo::default()
+        ..mooseng_fs::process::client_info(program)
     }
 }
 

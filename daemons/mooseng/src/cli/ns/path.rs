@@ -129,9 +129,7 @@ impl NsPath {
         let Some(rest) = text.strip_prefix(b"/") else {
             return Err("the path must start with `/`".to_owned());
         };
-        let parts = rest.split(|byte| *byte == b'/').filter(|part| !part.is_empty());
-        let names = parts.map(|part| Name::new(part.to_owned()));
-        names.collect::<Result<_, _>>().map(Self::new).map_err(|refusal| match refusal {
+        mooseng_fs::path::names(rest).map(Self::new).map_err(|refusal| match refusal {
             Refusal::NameTooLong => refusal.to_string(),
             _ => "the path must not contain `.` or `..`".to_owned(),
         })

@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 
 /// For credentials. `None` for root, and without a home directory.
-pub(super) fn config_directory() -> Option<PathBuf> {
+pub(crate) fn config_directory() -> Option<PathBuf> {
     directory("XDG_CONFIG_HOME", ".config")
 }
 
 /// For the saved addresses of servers.
-pub(super) fn state_directory() -> Option<PathBuf> {
+pub fn state_directory() -> Option<PathBuf> {
     directory("XDG_STATE_HOME", ".local/state")
 }
 
