@@ -21,6 +21,7 @@ mod listings;
 mod locks;
 mod members;
 mod meta;
+mod objects;
 mod partition;
 mod quota;
 mod ranges;

@@ -1,0 +1,115 @@
+//! Buckets are the subdirectories of the mount's root.
+
+use crate::listing::Cursor;
+use crate::location::{UPLOADS, bucket_name};
+use crate::request::{CALLS_MAX, Request};
+use crate::tree::NewMode;
+use crate::{Error, ListRequest, Reply, UniqueId};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{DirEntry, FileKind, Op, Refusal};
+use mooseng_core::time::WallTime;
+
+/// Max buckets that are listed, as in S3.
+const BUCKETS_MAX: usize = 10_000;
+/// Max depth to which the removal of a bucket looks for leftovers.
+const DEPTH_MAX: usize = 64;
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct BucketInfo {
+    pub name: String,
+    /// The mtime, because a directory has no time of birth.
+    pub created: WallTime,
+}
+
+impl Request {
+    pub(crate) async fn list_buckets(&self) -> Result<Vec<BucketInfo>, Error> {
+        let root = self.mount().root();
+        let mut cursor = Cursor::new(root, String::new());
+        let mut buckets = Vec::new();
+        while buckets.len() < BUCKETS_MAX {
+            let names = self.next_names(&mut cursor, CALLS_MAX).await?;
+            if names.is_empty() {
+                break;
+            }
+            for listed in &names {
+                if let Some(text) = listed.strip_suffix('/')
+                    && let Ok(name) = bucket_name(text)
+                    && let Some(bucket) = self.find_kind(root, &name, FileKind::Directory).await?
+                {
+                    buckets.push(BucketInfo { name: text.to_owned(), created: bucket.mtime });
+                }
+            }
+        }
+        buckets.sort_by(|first, second| first.name.cmp(&second.name));
+        Ok(buckets)
+    }
+
+    pub(crate) async fn create_bucket(&self, bucket: &str) -> Result<(), Error> {
+        let root = self.mount().root();
+        let name = bucket_name(bucket)?;
+        // Clients create a bucket before they use it, also where the export allows no mkdir.
+        match self.find(root, &name).await? {
+            Some(found) if found.kind == FileKind::Directory => return Err(Error::BucketExists),
+            Some(_) => return Err(Error::PathConflict),
+            None => {}
+        }
+        match self.change(NewMode::DIRECTORY.mkdir(root, name)).await? {
+            Ok(_) => Ok(()),
+            Err(Refusal::Exists) => Err(Error::BucketExists),
+            Err(refusal) => Err(refusal.into()),
+        }
+    }
+
+    pub(crate) async fn head_bucket(&self, bucket: &str) -> Result<(), Error> {
+        self.bucket(&bucket_name(bucket)?).await.map(drop)
+    }
+
+    pub(crate) async fn delete_bucket(&self, bucket: &str) -> Result<(), Error> {
+        let name = bucket_name(bucket)?;
+        let first = ListRequest { keys_max: 1, ..ListRequest::default() };
+        if !self.list(bucket, &first).await?.objects.is_empty() {
+            return Err(Error::BucketNotEmpty);
+        }
+        self.clear(self.bucket(&name).await?.inode, 0).await?;
+        match self.change(Op::Rmdir { parent: self.mount().root(), name }).await? {
+            Ok(_) => Ok(()),
+            Err(Refusal::NotEmpty) => Err(Error::BucketNotEmpty),
+            Err(Refusal::NotFound | Refusal::NotDirectory) => Err(Error::NoSuchBucket),
+            Err(refusal) => Err(refusal.into()),
+        }
+    }
+
+    /// Removes uploads, temporary files and empty implicit directories. An object that has come meanwhile stays.
+    fn clear(&self, directory: InodeId, depth: usize) -> Reply<'_, ()> {
+        Box::pin(async move {
+            let mut next_cookie = Some(0);
+            while let Some(cookie) = next_cookie
+                && let Some(page) = self.entries(directory, cookie, CALLS_MAX as u32).await?
+            {
+                for entry in page.entries {
+                    self.clear_entry(directory, entry, depth).await?;
+                }
+                self.commit_if_long().await?;
+                next_cookie = page.next_cookie;
+            }
+            Ok(())
+        })
+    }
+
+    async fn clear_entry(&self, parent: InodeId, entry: DirEntry, depth: usize) -> Result<(), Error> {
+        if UniqueId::of_temporary(&entry.name).is_some() {
+            return self.remove_file(parent, entry.name).await;
+        }
+        let Some(directory) = self.find_kind(parent, &entry.name, FileKind::Directory).await? else {
+            return Ok(());
+        };
+        if entry.name.as_bytes() == UPLOADS.as_bytes() {
+            self.remove_all_uploads(directory.inode).await?;
+        } else if depth < DEPTH_MAX && self.is_implicit(&directory).await? {
+            self.clear(directory.inode, depth + 1).await?;
+        } else {
+            return Ok(());
+        }
+        self.remove_directory(parent, entry.name).await.map(drop)
+    }
+}

@@ -1,0 +1,167 @@
+//! The directories on the path of a key. A PUT makes and marks those that it needs, and the last DELETE removes them.
+
+use crate::location::DIRECTORY_OBJECT;
+use crate::request::{CALLER, Request, TRIES_MAX};
+use crate::{Condition, Error, Location};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{Answer, Attr, FileKind, Name, Op, Refusal};
+
+/// The extended attribute of a directory that exists only for the keys in it.
+const IMPLICIT_XATTR: &str = "user.s3.implicit";
+
+/// The permissions of a new inode. `umasked` counts only under a default ACL.
+#[derive(Clone, Copy)]
+pub(crate) struct NewMode {
+    pub(crate) mode: u16,
+    pub(crate) umasked: u16,
+}
+
+impl NewMode {
+    pub(crate) const FILE: Self = Self { mode: 0o644, umasked: 0o022 };
+    pub(crate) const DIRECTORY: Self = Self { mode: 0o755, umasked: 0o022 };
+
+    pub(crate) fn mkdir(self, parent: InodeId, name: Name) -> Op {
+        Op::Mkdir { parent, name, mode: self.mode, umasked: self.umasked, uid: CALLER.uid, gid: CALLER.gid }
+    }
+}
+
+/// The file of an object.
+pub(crate) struct Found {
+    pub(crate) parent: InodeId,
+    pub(crate) file: Attr,
+}
+
+impl Request {
+    pub(crate) async fn bucket(&self, name: &Name) -> Result<Attr, Error> {
+        self.find_kind(self.mount().root(), name, FileKind::Directory).await?.ok_or(Error::NoSuchBucket)
+    }
+
+    /// The bucket, and the following directories as far as they exist.
+    pub(crate) async fn walk(&self, directories: &[Name]) -> Result<Vec<Attr>, Error> {
+        let mut walked = Vec::new();
+        let mut parent = self.mount().root();
+        for name in directories {
+            let Some(directory) = self.find_kind(parent, name, FileKind::Directory).await? else { break };
+            parent = directory.inode;
+            walked.push(directory);
+        }
+        if walked.is_empty() { Err(Error::NoSuchBucket) } else { Ok(walked) }
+    }
+
+    /// The last of these directories, if all exist.
+    pub(crate) async fn find_directory(&self, directories: &[Name]) -> Result<Option<InodeId>, Error> {
+        Ok(self.walk(directories).await?.get(directories.len() - 1).map(|last| last.inode))
+    }
+
+    pub(crate) async fn find_object(&self, location: &Location) -> Result<Option<Found>, Error> {
+        let Some(parent) = self.find_directory(&location.directories).await? else { return Ok(None) };
+        let file = self.find_kind(parent, &location.name, FileKind::Regular).await?;
+        Ok(file.map(|file| Found { parent, file }))
+    }
+
+    /// Makes the directories of a key, and returns the last. `None` if a DELETE has removed one meanwhile.
+    pub(crate) async fn make_parent(&self, location: &Location) -> Result<Option<InodeId>, Error> {
+        let mut parent = self.bucket(&location.directories[0]).await?.inode;
+        for name in &location.directories[1..] {
+            let Some(child) = self.make_directory(parent, name, NewMode::DIRECTORY).await? else {
+                return Ok(None);
+            };
+            parent = child;
+        }
+        Ok(Some(parent))
+    }
+
+    /// Finds or makes a directory. `None` if it or its parent was removed meanwhile.
+    pub(crate) async fn make_directory(
+        &self,
+        parent: InodeId,
+        name: &Name,
+        mode: NewMode,
+    ) -> Result<Option<InodeId>, Error> {
+        let mut found = self.find(parent, name).await?;
+        if found.is_none() {
+            match self.change(mode.mkdir(parent, name.clone())).await? {
+                Ok(Answer::Attr(made)) => {
+                    // If the export forbids the mark, the directory outlasts its keys.
+                    let _ = self.set_xattr(made.inode, IMPLICIT_XATTR, Vec::new()).await?;
+                    return Ok(Some(made.inode));
+                }
+                Ok(_) | Err(Refusal::Exists) => found = self.find(parent, name).await?,
+                Err(Refusal::Stale | Refusal::NotFound) => {}
+                Err(refusal) => return Err(refusal.into()),
+            }
+        }
+        match found {
+            Some(found) if found.kind != FileKind::Directory => Err(Error::PathConflict),
+            found => Ok(found.map(|found| found.inode)),
+        }
+    }
+
+    pub(crate) async fn is_implicit(&self, directory: &Attr) -> Result<bool, Error> {
+        // A directory that is gone must not stop the removal of its parents.
+        Ok(!matches!(self.xattr(directory, IMPLICIT_XATTR).await?, Ok(None)))
+    }
+
+    /// Returns whether the directory is gone. It looks first, because a refused rmdir would cost the mount its delegation.
+    pub(crate) async fn remove_if_empty(
+        &self,
+        parent: InodeId,
+        name: &Name,
+        directory: &Attr,
+    ) -> Result<bool, Error> {
+        if self.entries(directory.inode, 0, 1).await?.is_some_and(|page| !page.entries.is_empty()) {
+            return Ok(false);
+        }
+        self.remove_directory(parent, name.clone()).await
+    }
+
+    /// Removes the empty, implicit directories at the end of a path. With `is_named`, the last one need not be implicit.
+    pub(crate) async fn prune(&self, directories: &[Name], is_named: bool) -> Result<(), Error> {
+        let walked = self.walk(directories).await?;
+        for depth in (1..walked.len()).rev() {
+            let directory = &walked[depth];
+            let may_go = (is_named && depth == directories.len() - 1) || self.is_implicit(directory).await?;
+            if !may_go
+                || !self.remove_if_empty(walked[depth - 1].inode, &directories[depth], directory).await?
+            {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn delete(&self, location: &Location, condition: &Condition) -> Result<(), Error> {
+        self.unlink(location, condition).await?;
+        // The key is gone, whatever becomes of its directories.
+        let _ =
+            self.prune(&location.directories, location.name.as_bytes() == DIRECTORY_OBJECT.as_bytes()).await;
+        Ok(())
+    }
+
+    async fn unlink(&self, location: &Location, condition: &Condition) -> Result<(), Error> {
+        for _ in 0..TRIES_MAX {
+            let found = self.find_object(location).await?;
+            let current = found.as_ref().map(|found| &found.file);
+            let Ok(expected) = self.expectation(condition, current).await? else { continue };
+            let Some(Found { parent, .. }) = found else { return Ok(()) };
+            let is_conditional = expected.is_some();
+            match self.change(Op::Unlink { parent, name: location.name.clone(), expected }).await? {
+                Ok(_) => return Ok(()),
+                Err(Refusal::NotFound) if !is_conditional => return Ok(()),
+                Err(Refusal::Conflict | Refusal::NotFound | Refusal::Stale | Refusal::IsDirectory) => {}
+                Err(refusal) => return Err(error_of_change(refusal, condition)),
+            }
+        }
+        Err(Error::Contended)
+    }
+}
+
+/// The error for a refused rename or unlink.
+pub(crate) fn error_of_change(refusal: Refusal, condition: &Condition) -> Error {
+    if refusal == Refusal::Unsupported && *condition != Condition::None {
+        return Error::NotImplemented(
+            "a convergent volume cannot decide conditions; use the mode home or strong",
+        );
+    }
+    refusal.into()
+}
