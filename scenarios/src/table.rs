@@ -49,6 +49,8 @@ const OF_CLUSTERS: &[Scenario] = &[
     row("group-exports", Several, Plan::group_exports),
     // Mounts with write-behind, their rivals and a forger; or `mounts` or `races` with it, and without faults.
     row("write-behind", Drawn, Plan::write_behind),
+    // Two S3 servers and a mount work on the same keys, under the faults of `write-behind`.
+    row("objects", Drawn, Plan::objects),
     // The trash, snapshots and the copier: alone, with full disks or memory, or beside other workloads.
     row("history", Drawn, Plan::history),
     // Stages, codecs and keys, beside the workloads of `history`, `cluster`, `write-behind`, `backup` or `regions`.
@@ -125,6 +127,7 @@ const WITH_SNAPSHOTS: &[&str] = &[
     "exports",
     "group-exports",
     "write-behind",
+    "objects",
     "metalogger",
     "recover",
     "backup",
@@ -147,6 +150,7 @@ const WITH_METALOGGERS: &[&str] = &[
     "mounts",
     "races",
     "write-behind",
+    "objects",
     "history",
     "tiers",
     "recover",

@@ -36,6 +36,7 @@ fn plans_with_workloads_are_valid_and_round_trip_through_text() {
         "mixed",
         "combined",
         "write-behind",
+        "objects",
         "history",
         "tiers",
         "metalogger",

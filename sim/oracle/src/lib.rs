@@ -36,6 +36,7 @@ pub mod long_steps;
 pub mod members;
 pub mod mounts;
 pub mod needless_repair;
+pub mod objects;
 pub mod open_files;
 pub mod operators;
 pub mod owner_quotas;

@@ -31,6 +31,7 @@ mod mixed;
 mod mounts;
 mod moves;
 mod neighbours;
+mod objects;
 mod old_names;
 mod operators;
 mod outages;

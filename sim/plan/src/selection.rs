@@ -1,6 +1,6 @@
 //! Selects the workloads that a plan's steps and knobs do not imply, and says which of them go together.
 //!
-//! Hosts, exports, trees, backups, copies, volumes and a recovery are *scripts*: they draw their steps from the seed while they run,
+//! Hosts, exports, trees, objects, backups, copies, volumes and a recovery are *scripts*: they draw their steps from the seed while they run,
 //! and have their own oracles. A plan with scripts has no steps, because their model must know every change.
 
 use crate::{Harm, Milestone, NodeName, NodeRole, Plan, PlannedFault, harm};
@@ -22,6 +22,8 @@ pub struct Workloads {
     pub trees: bool,
     /// An operator sets, lowers and lifts a quota for the user or group of those trees.
     pub owner_quota: bool,
+    /// Two S3 servers and a mount write, read and list the same keys.
+    pub objects: bool,
     /// A mount changes files while the operator takes backups.
     pub backups: bool,
     /// Mounts in all regions change the same few names in these volumes.
@@ -180,6 +182,7 @@ impl Workloads {
         self.hosts
             || self.exports
             || self.trees
+            || self.objects
             || self.backups
             || self.copies
             || self.pressure != Pressure::None
@@ -194,7 +197,7 @@ impl Workloads {
         }
         // The writers mount again. With backups, their old sessions would hold up slot moves for too long.
         if let Fault::Kill { node, .. } = &planned.fault
-            && self.trees
+            && (self.trees || self.objects)
             && matches!(node.parse(), Ok(NodeName::Client(3 | 4)))
         {
             return !self.backups;
@@ -232,10 +235,12 @@ fn hosts_bear(fault: &Fault) -> bool {
 }
 
 impl Plan {
-    /// The number of `client-N` nodes. Scripts run on the first. Exports and trees add one for liars and three for mounts.
+    /// The number of `client-N` nodes. Scripts run on the first. Exports, trees and objects use up to four more.
     pub fn client_machines(&self) -> usize {
         match self.workloads {
-            Workloads { exports: true, .. } | Workloads { trees: true, .. } => 5,
+            Workloads { exports: true, .. }
+            | Workloads { trees: true, .. }
+            | Workloads { objects: true, .. } => 5,
             workloads if workloads.is_scripted() => 1,
             _ => self.clients.len(),
         }
@@ -297,6 +302,11 @@ impl Plan {
             _ if has_steps => "scripts do not go with steps, an upgrade or repeated uploads: remove either",
             _ if self.workloads.trees && (hosts || exports || topology.regions > 1) => {
                 "`trees` goes with no other script than `backups`: remove those"
+            }
+            _ if self.workloads.objects
+                && (self.workloads.trees || hosts || exports || topology.regions > 1) =>
+            {
+                "`objects` goes with no `trees`, `hosts`, `exports` or regions: remove those"
             }
             _ if health_report || fsck != FsckRuns::Never => {
                 "`fsck` and `health_report` need steps: remove them"

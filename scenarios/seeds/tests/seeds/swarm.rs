@@ -36,6 +36,7 @@ const SEEDS: &[(&str, u64, u64)] = &[
     ("exports", 6, 50),
     ("group-exports", 2, 6),
     ("write-behind", 24, 600),
+    ("objects", 5, 200),
     ("history", 16, 400),
     ("tiers", 6, 400),
     ("metalogger", 8, 240),

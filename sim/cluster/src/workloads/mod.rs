@@ -14,6 +14,7 @@ mod history;
 mod hosts;
 pub(crate) mod layout;
 pub(crate) mod metalogger;
+mod objects;
 mod old_names;
 mod racks;
 pub(crate) mod regions;
@@ -86,6 +87,7 @@ pub(super) const ALL: &[fn(&mut ClusterRun<'_>) -> Selected] = &[
     steps::select,
     exports::select,
     trees::select,
+    objects::select,
     backup::select,
     backup::recover::select,
     // It reads the snapshots that have survived those disasters.
