@@ -53,6 +53,11 @@ impl Metrics {
         self.push(name, labels, Value::Fraction(value));
     }
 
+    /// Adds a histogram of durations, in seconds.
+    pub fn histogram(&mut self, name: &str, labels: Labels, times: Histogram) {
+        self.push(name, labels, Value::Histogram(times));
+    }
+
     fn push(&mut self, name: &str, labels: Labels, value: Value) {
         self.families.entry(name.to_owned()).or_default().push((labels, value));
     }

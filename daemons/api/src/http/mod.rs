@@ -5,8 +5,7 @@ mod metrics;
 mod server;
 
 pub use metrics::{Labels, Metrics};
-pub(crate) use server::accept;
-pub use server::{Https, Limits, Peer, listen, serve_router};
+pub use server::{Https, Limits, Peer, accept, listen, load_certificate, serve_router};
 
 use axum::extract::State;
 use axum::http::{StatusCode, header};

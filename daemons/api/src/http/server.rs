@@ -10,8 +10,10 @@ use hyper_util::service::TowerToHyperService;
 use mooseng_core::env::Address;
 use mooseng_core::identity::Claims;
 use mooseng_machine::{Handshakes, Keyring};
+use std::error::Error;
 use std::io;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +23,9 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::rustls::crypto::aws_lc_rs::default_provider;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 /// The first byte that a TLS client sends.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -36,6 +41,14 @@ pub enum Https {
     Cluster(Keyring),
     /// One that the operator has supplied.
     Own(Arc<ServerConfig>),
+}
+
+/// Reads a PEM file with a chain of certificates and its key.
+pub fn load_certificate(path: &Path) -> Result<Arc<ServerConfig>, Box<dyn Error>> {
+    let chain = CertificateDer::pem_file_iter(path)?.collect::<Result<_, _>>()?;
+    let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
+    let builder = builder.with_safe_default_protocol_versions()?.with_no_client_auth();
+    Ok(Arc::new(builder.with_single_cert(chain, PrivateKeyDer::from_pem_file(path)?)?))
 }
 
 /// The limits of one connection. At most 512 are open; an upgraded one no longer counts.
@@ -88,7 +101,8 @@ pub async fn serve_router(listener: TcpListener, router: Router, https: Https, l
     }
 }
 
-pub(crate) async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
+/// Waits while the process has no free file descriptor.
+pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
     loop {
         match listener.accept().await {
             Ok(accepted) => return accepted,

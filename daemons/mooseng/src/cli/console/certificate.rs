@@ -3,19 +3,15 @@
 use crate::cli::failure::CliError;
 use crate::credentials::{self, CredentialError};
 use crate::settings::{RoleSettings, SettingsError};
-use mooseng_api::http::Https;
+use mooseng_api::http::{Https, load_certificate};
 use mooseng_console::Console;
 use mooseng_core::env::{Authority, Net};
 use mooseng_core::identity::{Credential, Role};
 use mooseng_machine::{LogLevel, RealEnv, X509};
 use mooseng_net::hosts::is_due;
 use mooseng_net::telemetry::certify_console;
-use rustls::ServerConfig;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use std::error::Error;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -25,14 +21,7 @@ pub(super) fn https(env: &RealEnv, settings: &RoleSettings) -> Result<Https, Set
     let Some(path) = settings.find::<String>("certificate")? else {
         return Ok(Https::Cluster(env.net().keyring().clone()));
     };
-    let load = || -> Result<_, Box<dyn Error>> {
-        let chain = CertificateDer::pem_file_iter(&path)?.collect::<Result<_, _>>()?;
-        let builder =
-            ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
-        let builder = builder.with_safe_default_protocol_versions()?.with_no_client_auth();
-        Ok(Https::Own(Arc::new(builder.with_single_cert(chain, PrivateKeyDer::from_pem_file(&path)?)?)))
-    };
-    load().map_err(|error| {
+    load_certificate(path.as_ref()).map(Https::Own).map_err(|error| {
         settings.invalid(
             "certificate",
             &format!("is unusable: {error}"),

@@ -1,0 +1,126 @@
+//! The way of a request: screening, the signature, admission, the operation, and the reply.
+
+use crate::exchange::{Exchange, ReplyBody, RequestBody};
+use crate::keys::Keys;
+use crate::listener::Peer;
+use crate::monitor::Monitor;
+use crate::operations::Operations;
+use crate::{memory, screening};
+use hyper::body::{Body, Incoming};
+use hyper::header::{CONNECTION, CONTENT_RANGE, EXPECT, HeaderValue};
+use hyper::{Request, Response, StatusCode};
+use s3s::access::{S3Access, S3AccessContext};
+use s3s::auth::{S3Auth, SecretKey};
+use s3s::config::{S3Config, StaticConfigProvider};
+use s3s::host::SingleDomain;
+use s3s::service::{S3Service, S3ServiceBuilder};
+use s3s::{HttpResponse, S3Error, S3Result, s3_error};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+pub(crate) struct Front {
+    service: S3Service,
+    monitor: Arc<Monitor>,
+    pub(crate) timeout: Duration,
+}
+
+impl Front {
+    pub(crate) fn new(
+        keys: Arc<Keys>,
+        monitor: Arc<Monitor>,
+        domain: Option<&str>,
+        timeout: Duration,
+    ) -> Result<Self, String> {
+        let mut config = S3Config::default();
+        config.xml_max_body_size = memory::REQUEST_BYTES;
+        let admission = Admission { keys, timeout };
+        let mut builder = S3ServiceBuilder::new(Operations);
+        builder.set_config(Arc::new(StaticConfigProvider::new(Arc::new(config))));
+        builder.set_auth(admission.clone());
+        builder.set_access(admission);
+        if let Some(domain) = domain {
+            let invalid =
+                |_| format!("domain: {domain} is no host name; use one such as s3.example.com:9000");
+            builder.set_host(SingleDomain::new(domain).map_err(invalid)?);
+        }
+        Ok(Self { service: builder.build(), monitor, timeout })
+    }
+
+    pub(crate) async fn answer(&self, request: Request<Incoming>, peer: Arc<Peer>) -> Response<ReplyBody> {
+        let start = Instant::now();
+        let exchange = Exchange::new(peer);
+        let (mut head, body) = request.into_parts();
+        // hyper sends no `100 Continue` for an empty body. boto3 would then misread the next reply on the connection.
+        let skips_continue = head.headers.contains_key(EXPECT) && body.is_end_stream();
+        let body = s3s::Body::http_body(RequestBody::new(body, exchange.clone(), self.timeout));
+        head.extensions.insert(exchange.clone());
+        let mut reply = match screening::check(&head) {
+            Ok(()) => {
+                let called = self.service.call(Request::from_parts(head, body)).await;
+                called.unwrap_or_else(|_| error_reply(s3_error!(InternalError)))
+            }
+            Err(refusal) => error_reply(refusal),
+        };
+
+        let mut state = exchange.state();
+        if let Some(failure) = state.failure.take() {
+            reply = error_reply(failure);
+        } else if reply.status() == StatusCode::INTERNAL_SERVER_ERROR
+            && state.lease.is_some()
+            && !state.is_parsed
+        {
+            // s3s takes the blame for each XML body that it cannot read.
+            reply = error_reply(s3_error!(
+                InvalidRequest,
+                "the body is over 2 MiB, or differs from its signature"
+            ));
+        }
+        // s3s does so only for GET.
+        if reply.headers().contains_key(CONTENT_RANGE) {
+            *reply.status_mut() = StatusCode::PARTIAL_CONTENT;
+        }
+        if skips_continue || !state.is_body_read {
+            reply.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        self.monitor.record(&state, &reply, start.elapsed());
+        drop(state);
+        reply.map(|body| ReplyBody { body, exchange })
+    }
+}
+
+fn error_reply(error: S3Error) -> HttpResponse {
+    error.to_http_response().expect("an error has an XML form")
+}
+
+#[derive(Clone)]
+struct Admission {
+    keys: Arc<Keys>,
+    timeout: Duration,
+}
+
+#[async_trait::async_trait]
+impl S3Auth for Admission {
+    async fn get_secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
+        Ok(self.keys.find(access_key).await?.secret().into())
+    }
+}
+
+#[async_trait::async_trait]
+impl S3Access for Admission {
+    /// s3s calls it after it has verified the signature, and before it reads the body.
+    async fn check(&self, context: &mut S3AccessContext<'_>) -> S3Result<()> {
+        let signer =
+            context.credentials().ok_or_else(|| s3_error!(AccessDenied, "the request is not signed"))?;
+        let key = self.keys.find(&signer.access_key).await?;
+        let exchange = Exchange::of(context.extensions_mut());
+        exchange.state().operation = Some(context.s3_op().name().to_owned());
+        exchange.peer.admit(&key.connections)?;
+        let reservation = timeout(self.timeout, key.memory.reserve()).await.map_err(memory::exhausted)??;
+        let lease = self.keys.lease(&key).await?;
+        let mut state = exchange.state();
+        state.reservation = Some(reservation);
+        state.lease = Some(lease);
+        Ok(())
+    }
+}
