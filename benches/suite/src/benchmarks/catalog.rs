@@ -3,7 +3,7 @@
 use super::Need::{ColdCaches, Postgres, Program};
 use super::{
     BenchmarkKind, Description, Need, Prepare, data, failures, groups, micro, names, overwrite, programs,
-    regions, trees,
+    regions, s3, trees,
 };
 use crate::targets::Build;
 
@@ -59,6 +59,9 @@ pub(super) static CATALOG: &[Description] = &[
     cluster("regions", "Writes, reads, traffic and failover in three regions", regions::prepare)
         .adjust(|build| Build { has_regions: true, ..build }),
     cluster(SOAK, "Disk use and memory under steady random overwrites", overwrite::prepare),
+    s5cmd("s3-small", "PUT and GET objects of 4 KiB, 16 at once", s3::small),
+    s5cmd("s3-large", "PUT and GET a large object, beside a mount of the same cluster", s3::large),
+    s5cmd("s3-list", "List a large directory of objects after a change", s3::list),
     criterion("apply", "The metadata state machine", |site| micro::on_one_core(site, "apply")),
     criterion("codec", "Erasure coding, checksums, compression and encryption", |site| {
         micro::on_one_core(site, "codec")
@@ -76,6 +79,10 @@ const fn mount(name: &'static str, summary: &'static str, prepare: Prepare) -> D
 
 const fn cluster(name: &'static str, summary: &'static str, prepare: Prepare) -> Description {
     Description { kind: BenchmarkKind::Cluster, ..mount(name, summary, prepare) }
+}
+
+const fn s5cmd(name: &'static str, summary: &'static str, prepare: Prepare) -> Description {
+    Description { kind: BenchmarkKind::S3, needs: &[Program("s5cmd")], ..mount(name, summary, prepare) }
 }
 
 const fn criterion(name: &'static str, summary: &'static str, prepare: Prepare) -> Description {

@@ -12,6 +12,7 @@ mod names;
 mod overwrite;
 mod programs;
 mod regions;
+mod s3;
 mod trees;
 
 pub(crate) use figure::Figure;
@@ -77,6 +78,8 @@ pub enum BenchmarkKind {
     Mount,
     /// Starts a cluster of its own, and may stop its servers.
     Cluster,
+    /// Runs `s5cmd` against an S3 server.
+    S3,
     /// Runs criterion in a checkout of the source.
     Micro,
 }
@@ -131,7 +134,14 @@ impl Description {
         let is_local_build = matches!(system, System::Build(build) if !build.remote);
         let is_checkout =
             matches!(system, System::Directory(path) if path.join("benches/Cargo.toml").is_file());
+        let is_peer = matches!(system, System::Peer(_));
+        let has_s3_server =
+            is_local_build && matches!(system, System::Build(build) if build.s3_binary().is_file());
         match self.kind {
+            BenchmarkKind::Mount if is_peer => Some("a mounted file system".to_owned()),
+            BenchmarkKind::S3 if !is_peer && !has_s3_server => {
+                Some("minio, seaweedfs, or a build with mooseng-s3 beside it and without `remote`".to_owned())
+            }
             BenchmarkKind::Cluster if !is_local_build => {
                 Some("a build of mooseng, without `remote`".to_owned())
             }

@@ -27,8 +27,13 @@ impl Namespace {
     }
 
     pub(crate) fn command(&self, program: impl AsRef<OsStr>) -> Command {
+        Self::command_beside(self.id(), program)
+    }
+
+    /// A command in the namespace of this process.
+    pub(crate) fn command_beside(process: i32, program: impl AsRef<OsStr>) -> Command {
         let mut command = command("nsenter");
-        command.arg(format!("--net=/proc/{}/ns/net", self.id())).arg("--").arg(program);
+        command.arg(format!("--net=/proc/{process}/ns/net")).arg("--").arg(program);
         command
     }
 

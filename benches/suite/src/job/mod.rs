@@ -25,7 +25,7 @@ pub struct Request {
     /// Benchmarks or kinds, separated by commas; see `mooseng bench list` [default: a short selection]
     #[arg(value_delimiter = ',', num_args = 1, action = clap::ArgAction::Set)]
     pub benchmarks: Vec<String>,
-    /// Directories, binaries of mooseng, or mooseng, moosefs, memory and disk; the first is the baseline
+    /// Directories, binaries of mooseng, or mooseng, moosefs, minio, seaweedfs, memory and disk; the first is the baseline
     #[arg(value_name = "TARGET")]
     pub targets: Vec<String>,
     /// The size of the workloads
@@ -116,7 +116,7 @@ fn targets(request: &Request, kind: BenchmarkKind, work: &Path) -> Result<Vec<Ta
         _ if !request.targets.is_empty() => request.targets.iter().map(String::as_str).collect(),
         BenchmarkKind::Mount if host::can_mount() => vec!["disk", "mooseng"],
         BenchmarkKind::Mount => vec!["disk"],
-        BenchmarkKind::Cluster => vec!["mooseng"],
+        BenchmarkKind::Cluster | BenchmarkKind::S3 => vec!["mooseng"],
         BenchmarkKind::Micro => vec!["checkout=."],
     };
     let mut targets: Vec<Target> = Vec::new();

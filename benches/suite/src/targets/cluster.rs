@@ -5,7 +5,7 @@ use crate::error::ensure;
 use crate::host::{Host, Namespace, Paused, Process, usage};
 use crate::{Error, Result};
 use serde_json::Value;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 const LOOPBACK_SERVERS: &str = "127.0.0.1:9421,127.0.0.1:9422,127.0.0.1:9423";
@@ -42,6 +42,10 @@ pub(crate) struct Build {
 }
 
 impl Build {
+    pub(crate) fn s3_binary(&self) -> PathBuf {
+        self.binary.with_file_name("mooseng-s3")
+    }
+
     pub(super) fn new(binary: PathBuf) -> Self {
         Self {
             binary,
@@ -193,9 +197,13 @@ impl Cluster {
         if self.build.remote { format!("{SERVER_HOST}:9421") } else { LOOPBACK_SERVERS.to_owned() }
     }
 
-    /// The user's variables belong to another cluster, so the command gets none of them.
     fn command(&self, namespace: &Namespace, arguments: &str) -> Command {
-        let mut command = namespace.command(&self.build.binary);
+        self.program(namespace, &self.build.binary, arguments)
+    }
+
+    /// The user's variables belong to another cluster, so the command gets none of them.
+    pub(super) fn program(&self, namespace: &Namespace, binary: &Path, arguments: &str) -> Command {
+        let mut command = namespace.command(binary);
         for (name, _) in std::env::vars_os() {
             if name.as_encoded_bytes().starts_with(b"MOOSENG_") {
                 command.env_remove(name);

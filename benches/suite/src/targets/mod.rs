@@ -4,10 +4,12 @@ mod cluster;
 pub(crate) mod memory;
 mod moosefs;
 mod mounted;
+mod s3;
 mod site;
 
 pub(crate) use cluster::{Build, Cluster};
 pub(crate) use mounted::Mounted;
+pub(crate) use s3::{Peer, S3Server};
 pub(crate) use site::{DROP_CACHES, Site};
 
 use crate::error::one_line;
@@ -31,6 +33,8 @@ pub(crate) enum System {
     Build(Build),
     MooseFs,
     Memory,
+    /// An S3 server without a mount.
+    Peer(Peer),
 }
 
 impl Target {
@@ -50,7 +54,7 @@ impl Target {
         let mode = match &self.system {
             System::Build(build) => Some(build.write_behind),
             System::Directory(path) => write_behind_at(path),
-            System::MooseFs | System::Memory => None,
+            System::MooseFs | System::Memory | System::Peer(_) => None,
         };
         let Some(mode) = mode else { return self.name.clone() };
         format!("{}{MODE_PREFIX}{mode})", self.name.replace(&format!(",write-behind={mode}"), ""))
@@ -67,7 +71,13 @@ impl Target {
             System::MooseFs if !moosefs::PROGRAMS.into_iter().all(host::is_installed) => {
                 "is not installed; install moosefs-master, moosefs-chunkserver and moosefs-client"
             }
-            System::MooseFs | System::Build(_) if !host::is_installed("ip") => "needs `ip`; install iproute2",
+            System::Peer(Peer::Minio) if !host::is_installed("minio") => "needs `minio`; add it to the path",
+            System::Peer(Peer::SeaweedFs) if !host::is_installed("weed") => {
+                "needs `weed`; add it to the path"
+            }
+            System::MooseFs | System::Build(_) | System::Peer(_) if !host::is_installed("ip") => {
+                "needs `ip`; install iproute2"
+            }
             _ => return Ok(()),
         };
         Err(Error::Invalid(format!("target: {} {problem}", self.name)))
@@ -82,10 +92,12 @@ impl System {
             "disk" => return Ok(Self::Directory(work.to_owned())),
             "moosefs" => return Ok(Self::MooseFs),
             "memory" => return Ok(Self::Memory),
+            "minio" => return Ok(Self::Peer(Peer::Minio)),
+            "seaweedfs" => return Ok(Self::Peer(Peer::SeaweedFs)),
             _ if first == "mooseng" => std::env::current_exe().map_err(|error| error.to_string())?,
             _ if Path::new(text).is_dir() => return Ok(Self::Directory(absolute(text)?)),
             _ if Path::new(first).is_file() => absolute(first)?,
-            _ => return Err("not found; specify a directory, a binary of mooseng, or one of mooseng, moosefs, memory and disk".to_owned()),
+            _ => return Err("not found; specify a directory, a binary of mooseng, or one of mooseng, moosefs, minio, seaweedfs, memory and disk".to_owned()),
         };
         let mut build = Build::new(binary);
         for option in options.split_terminator(',') {

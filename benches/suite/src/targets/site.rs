@@ -1,9 +1,9 @@
 //! A running target, as one benchmark sees it. Each benchmark gets a new one, so none inherits another's garbage.
 
 use super::moosefs::MooseFs;
-use super::{Cluster, Mounted, System};
+use super::{Cluster, Mounted, Peer, S3Server, System};
 use crate::error::Context;
-use crate::host::{Host, Process, Scratch, command};
+use crate::host::{Host, Namespace, Process, Scratch, command};
 use crate::profile::Sizes;
 use crate::{Profile, Result};
 use rustix::process::Signal;
@@ -30,6 +30,7 @@ enum Backend {
     Cluster(Box<Cluster>),
     MooseFs(MooseFs),
     Memory,
+    Peer(Peer, Namespace),
 }
 
 impl Site {
@@ -44,6 +45,10 @@ impl Site {
             System::Build(build) => Backend::Cluster(Box::new(Cluster::start(&host, build)?)),
             System::MooseFs => Backend::MooseFs(MooseFs::start(&host)?),
             System::Memory => Backend::Memory,
+            System::Peer(peer) => {
+                root = host.path("");
+                Backend::Peer(peer, Namespace::new(&host)?)
+            }
         };
         let mut site = Self::checkout(host, root, profile);
         site.backend = backend;
@@ -69,7 +74,7 @@ impl Site {
 
     fn mount(&mut self) -> Result<()> {
         self.mounted = Some(match &self.backend {
-            Backend::Directory { .. } | Backend::Checkout => return Ok(()),
+            Backend::Directory { .. } | Backend::Checkout | Backend::Peer(..) => return Ok(()),
             Backend::Cluster(cluster) => cluster.mount("mount")?,
             Backend::MooseFs(system) => system.mount()?,
             Backend::Memory => Mounted::start(
@@ -105,6 +110,13 @@ impl Site {
         match &self.backend {
             Backend::Cluster(cluster) => cluster,
             _ => unreachable!("benchmarks of clusters run only on builds"),
+        }
+    }
+
+    pub(crate) fn start_s3(&self) -> Result<S3Server> {
+        match &self.backend {
+            Backend::Peer(peer, namespace) => S3Server::of_peer(&self.host, *peer, namespace),
+            _ => S3Server::of_cluster(self.cluster()),
         }
     }
 
