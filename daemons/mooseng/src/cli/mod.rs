@@ -32,6 +32,7 @@ mod fsck;
 mod gateway;
 mod group;
 mod host;
+mod import;
 mod key;
 mod leader;
 mod manual;
@@ -51,7 +52,6 @@ mod rebalance;
 mod redeem;
 mod region;
 mod reload;
-mod renewal;
 mod report;
 mod restart;
 mod restore;
@@ -65,7 +65,6 @@ mod trace;
 mod trash;
 mod up;
 mod upgrade;
-mod user;
 mod volume;
 mod wan;
 mod watch;
@@ -74,6 +73,7 @@ use crate::settings::{RoleSettings, Section, SettingsError};
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{ArgMatches, Command};
 use failure::CliError;
+use mooseng_fs::renewal;
 use mooseng_machine::stderr;
 use mount::{fstab, umount};
 use std::ffi::OsString;
@@ -122,6 +122,7 @@ const SUBCOMMANDS: &[Subcommand] = &[
     (ns::command, ns::run),
     (file::command, file::run),
     (copy::clone::command, copy::clone::run),
+    (import::command, import::run),
     (class::command, class::run),
     (cache::command, cache::run),
     (du::command, du::run),

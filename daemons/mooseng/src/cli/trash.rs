@@ -1,7 +1,7 @@
 //! `mooseng trash`: lists, restores and purges removed files, and sets how long they stay.
 
 mod listing;
-mod retention;
+pub(super) mod retention;
 
 use super::client::with_subcommands;
 use super::copy::restore::RestoreOptions;

@@ -141,7 +141,7 @@ async fn purge_name(namespace: &Namespace, path: &NsPath) -> Result<u64, CliErro
 }
 
 /// Returns the number of purged names. Only a refusal of the top directory ends it early.
-async fn walk(
+pub(in crate::cli) async fn walk(
     namespace: &Namespace,
     top: &NsPath,
     directory: InodeId,

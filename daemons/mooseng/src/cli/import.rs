@@ -1,0 +1,188 @@
+//! `mooseng import`: copies a tree of MooseFS, or any directory, into a mount. rsync moves the data.
+
+mod classes;
+mod exports;
+mod moosefs;
+mod pass;
+mod plan;
+mod record;
+mod rsync;
+mod tree;
+
+use super::client::{ClientSettings, parse_subcommand, with_subcommands};
+use super::failure::CliError;
+use super::ns::path::NsPath;
+use super::ns::with_namespace;
+use super::output::{count, escaped, print_line};
+use super::trash::retention;
+use crate::settings::FromText;
+use clap::{ArgMatches, Args, Command, Subcommand};
+use classes::ClassTable;
+use indicatif::{ProgressBar, ProgressStyle};
+use mooseng_admin::trash::TrashTask;
+use mooseng_core::history::Retention;
+use mooseng_core::namespace::Op;
+use mooseng_machine::stderr;
+use record::Record;
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use tree::Trees;
+
+#[derive(Subcommand)]
+enum ImportCommand {
+    /// Copy a tree of MooseFS, with its goals, trash times and quotas
+    Moosefs {
+        #[command(flatten)]
+        options: ImportOptions,
+        /// Give the files of a goal or storage class another class, as in 3=ec=4+2; later passes remember it
+        #[arg(long = "class", value_name = "GOAL=CLASS", value_parser = classes::choice)]
+        classes: Vec<(String, String)>,
+        /// Propose an `access grant` for each line of this mfsexports.cfg
+        #[arg(long, value_name = "FILE", requires = "plan")]
+        exports: Option<PathBuf>,
+    },
+    /// Copy any directory
+    Directory(ImportOptions),
+}
+
+#[derive(Args)]
+struct ImportOptions {
+    /// A directory, which is only read
+    source: PathBuf,
+    /// A new or empty directory below a mount point; it loses all that the source does not have
+    target: NsPath,
+    /// Copy nothing; show the space that is needed, and what would be lost
+    #[arg(long, group = "mode")]
+    plan: bool,
+    /// End the import: fail if the source still changes, and set the quotas
+    #[arg(long = "final", group = "mode")]
+    is_final: bool,
+    /// Copy nothing; compare all bytes and attributes
+    #[arg(long, group = "mode")]
+    verify: bool,
+    /// Accept a target with other contents, and compare all its files by checksum
+    #[arg(long)]
+    overwrite: bool,
+    /// The processes of rsync that copy at once
+    #[arg(long, value_name = "NUMBER", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=256))]
+    jobs: u16,
+    /// How far the clock of the source may be behind that of this computer
+    #[arg(long, value_name = "TIME", default_value = "1m", value_parser = time)]
+    clock_skew: Duration,
+    /// Where a pass leaves what the next one needs
+    #[arg(long, value_name = "DIRECTORY", default_value = "/var/lib/mooseng-import")]
+    state: PathBuf,
+}
+
+fn time(text: &str) -> Result<Duration, String> {
+    Duration::from_text(text).map_err(|why| format!("it {why}; write {}", Duration::FORM))
+}
+
+pub(super) fn command() -> Command {
+    with_subcommands::<ImportCommand>("import", "Copy a tree of MooseFS, or any directory, into a mount")
+}
+
+pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
+    let (settings, subcommand) = parse_subcommand(matches)?;
+    let (options, choices, exports) = match subcommand {
+        ImportCommand::Moosefs { options, classes, exports } => {
+            (options, Some(BTreeMap::from_iter(classes)), exports)
+        }
+        ImportCommand::Directory(options) => (options, None, None),
+    };
+    if !rustix::process::geteuid().is_root() {
+        return Err(CliError::Usage("import: only root can keep the owners of files; use sudo".to_owned()));
+    }
+    let target = matches.subcommand().and_then(|(_, inner)| inner.get_raw("target")?.next());
+    let trees = Trees::new(&options.source, Path::new(target.unwrap_or_default()), &options.target)?;
+    if options.plan {
+        plan::print(settings, &trees, choices.as_ref(), exports.as_deref())
+    } else if options.verify {
+        verify(&trees)
+    } else {
+        import(settings, &trees, &options, choices)
+    }
+}
+
+/// `choices` is `None` unless the source is MooseFS.
+fn import(
+    settings: ClientSettings,
+    trees: &Trees,
+    options: &ImportOptions,
+    choices: Option<BTreeMap<String, String>>,
+) -> Result<(), CliError> {
+    let is_moosefs = choices.is_some();
+    let mut record = Record::open(&options.state, trees, options.overwrite)?;
+    let mut classes = ClassTable::default();
+    if let Some(choices) = choices {
+        record.saved.choices.extend(choices);
+        classes = ClassTable::read(settings.clone(), &trees.source, &record.saved.choices)?;
+        classes.check()?;
+    }
+    let outcome = pass::run(trees, options, &classes, &mut record)?;
+    if options.is_final {
+        if is_moosefs {
+            set_quotas_and_retentions(settings, trees)?;
+        }
+        record.remove()?;
+    }
+    let mut line = format!("{} copied, {} removed", count(outcome.copied, "file"), outcome.removed);
+    for row in classes.rows() {
+        line += &format!("; {} became {}", row.source, row.target_name);
+    }
+    print_line(escaped(&line))
+}
+
+/// Not before the end: a pass needs space for a second version of each changed file.
+fn set_quotas_and_retentions(settings: ClientSettings, trees: &Trees) -> Result<(), CliError> {
+    let retentions = moosefs::trash_times(&trees.source)?;
+    let quotas = moosefs::quotas(&trees.source)?;
+    for loss in quotas.iter().filter_map(|(path, quota)| quota.loss(&trees.source.join(path))) {
+        stderr::log(format_args!("warning: {loss}"));
+    }
+    with_namespace(settings, async |namespace| {
+        // A directory precedes those below it.
+        for (path, seconds) in retentions {
+            let path = trees.in_cluster(&path)?;
+            let directory = namespace.find_directory(&path).await?;
+            retention::walk(namespace, &path, directory, TrashTask::Set(Retention(seconds))).await?;
+        }
+        for (path, quota) in quotas {
+            let limits = quota.limits;
+            if !limits.is_unlimited() {
+                let path = trees.in_cluster(&path)?;
+                let directory = namespace.find_directory(&path).await?;
+                namespace.change(&path, Op::SetQuota { directory, limits }).await?;
+            }
+        }
+        Ok(())
+    })
+}
+
+fn verify(trees: &Trees) -> Result<(), CliError> {
+    let mut differences = 0;
+    let is_complete = rsync::compare(trees, |line| {
+        differences += 1;
+        print_line(escaped(line))
+    })?;
+    if !is_complete {
+        return Err(problem(&trees.source, "rsync could not compare all files, for the reasons above"));
+    }
+    if differences > 0 {
+        let differences = count(differences, "difference");
+        return Err(problem(&trees.target, format!("{differences}; a pass with --overwrite removes them")));
+    }
+    print_line("the target equals the source")
+}
+
+/// A line of progress with the count of a task whose size is unknown. Only a terminal shows it.
+fn counter(what: &'static str) -> ProgressBar {
+    let style = ProgressStyle::with_template("{elapsed:>4}  {msg}: {human_pos}").expect("a valid template");
+    ProgressBar::no_length().with_style(style).with_message(what)
+}
+
+fn problem(path: &Path, what: impl Display) -> CliError {
+    CliError::Other(escaped(&format!("{}: {what}", path.display())))
+}

@@ -1,0 +1,131 @@
+//! The two ends of an import, and the walk of its source.
+
+use super::{counter, problem};
+use crate::cli::failure::CliError;
+use crate::cli::ns::path::NsPath;
+use mooseng_core::namespace::Name;
+use std::fs::{self, Metadata};
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+/// Both local paths are absolute, and have no symbolic links.
+pub(super) struct Trees {
+    pub(super) source: PathBuf,
+    pub(super) target: PathBuf,
+    target_in_cluster: NsPath,
+    target_point: PathBuf,
+    devices: [u64; 2],
+}
+
+impl Trees {
+    /// `named` is the path of the cluster that the argument `target` stands for.
+    pub(super) fn new(source: &Path, target: &Path, named: &NsPath) -> Result<Self, CliError> {
+        let source = fs::canonicalize(source).map_err(|error| problem(source, error))?;
+        let real = real_path(target).ok();
+        let is_named = |path: &Path| NsPath::from_argument(path).is_ok_and(|it| it.names() == named.names());
+        let (Some(mount), Some(target)) = (named.mount(), real.filter(|path| is_named(path))) else {
+            let remedy = "name a path below a mount point, without symbolic links, whose parent exists";
+            return Err(problem(target, format!("is no directory in a mount of MooseNG; {remedy}")));
+        };
+        let overlaps_in_cluster = NsPath::from_argument(&source).is_ok_and(|other| {
+            other.mount().is_some_and(|other| other.origin.authorities == mount.origin.authorities)
+                && (other.names().starts_with(named.names()) || named.names().starts_with(other.names()))
+        });
+        if overlaps_in_cluster || source.starts_with(&target) || target.starts_with(&source) {
+            return Err(problem(&target, "overlaps the source; choose another target"));
+        }
+        if is_empty(&source)? {
+            return Err(problem(&source, "is empty; check that it is mounted"));
+        }
+        let target_point = mount.point.clone();
+        let devices = [device(&source)?, device(&target_point)?];
+        Ok(Self { source, target, target_in_cluster: named.clone(), target_point, devices })
+    }
+
+    /// After an unmount, the source would look empty, and the target would be the local disk.
+    pub(super) fn check_mounted(&self) -> Result<(), CliError> {
+        for (path, first) in [&self.source, &self.target_point].into_iter().zip(self.devices) {
+            if device(path)? != first {
+                return Err(problem(path, "was unmounted meanwhile; mount it, and repeat the command"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores all that the target's mount has buffered.
+    pub(super) fn sync(&self) -> Result<(), CliError> {
+        mooseng_fuse::sync_mount(&self.target_point).map_err(|error| problem(&self.target_point, error))
+    }
+
+    /// The target's path in the cluster, for a path below the source.
+    pub(super) fn in_cluster(&self, below: &Path) -> Result<NsPath, CliError> {
+        below.iter().try_fold(self.target_in_cluster.clone(), |path, name| {
+            let name = Name::new(name.as_bytes().to_vec()).map_err(|refusal| problem(below, refusal))?;
+            Ok(path.join(name))
+        })
+    }
+}
+
+/// The last name need not exist.
+fn real_path(path: &Path) -> io::Result<PathBuf> {
+    let path = std::path::absolute(path)?;
+    fs::canonicalize(&path).or_else(|error| match path.parent().zip(path.file_name()) {
+        Some((parent, name)) => Ok(fs::canonicalize(parent)?.join(name)),
+        None => Err(error),
+    })
+}
+
+fn device(path: &Path) -> Result<u64, CliError> {
+    fs::metadata(path).map(|found| found.dev()).map_err(|error| problem(path, error))
+}
+
+pub(super) fn is_empty(directory: &Path) -> Result<bool, CliError> {
+    let first = fs::read_dir(directory).and_then(|mut entries| entries.next().transpose());
+    first.map(|entry| entry.is_none()).map_err(|error| problem(directory, error))
+}
+
+/// `None` if the path is gone.
+pub(super) fn unless_gone<T>(path: &Path, result: io::Result<T>) -> Result<Option<T>, CliError> {
+    match result {
+        Ok(found) => Ok(Some(found)),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+        Err(error) => Err(problem(path, error)),
+    }
+}
+
+/// Visits `top` and all below it, by relative paths. Follows no symbolic link, and skips what is removed meanwhile.
+///
+/// `visit` gets the value that it has returned for the parent. With `None`, it skips the entries of a directory.
+pub(super) fn walk<T>(
+    what: &'static str,
+    top: &Path,
+    above: T,
+    mut visit: impl FnMut(&Path, &Metadata, &T) -> Result<Option<T>, CliError>,
+) -> Result<(), CliError> {
+    let progress = counter(what);
+    let found = fs::metadata(top).map_err(|error| problem(top, error))?;
+    let mut pending = Vec::from_iter(visit(Path::new(""), &found, &above)?.map(|it| (PathBuf::new(), it)));
+    while let Some((below, inherited)) = pending.pop() {
+        let directory = top.join(&below);
+        for entry in unless_gone(&directory, fs::read_dir(&directory))?.into_iter().flatten() {
+            let Some(entry) = unless_gone(&directory, entry)? else { break };
+            let Some(found) = unless_gone(&entry.path(), entry.metadata())? else { continue };
+            let path = below.join(entry.file_name());
+            if let Some(value) = visit(&path, &found, &inherited)?
+                && found.is_dir()
+            {
+                pending.push((path, value));
+            }
+            progress.inc(1);
+        }
+    }
+    Ok(())
+}
+
+/// The same in every build.
+pub(super) fn hash(path: &Path) -> u64 {
+    let bytes = path.as_os_str().as_bytes();
+    bytes.iter().fold(1, |hash, byte| mooseng_core::random::mix(hash ^ u64::from(*byte)))
+}
