@@ -72,6 +72,8 @@ def isolate(usage):
 def site(binary):
     """Yields a network, the package of a newer build, and that of the binary. Prints the hosts' logs after a failure."""
     with tempfile.TemporaryDirectory(dir="/tmp", prefix="mooseng-") as name, Network(Path(name)) as network:
+        for other in "mooseng-s3", "mooseng-csi", "mooseng-sign-in":
+            Path(name, other).symlink_to(Path(binary).resolve().with_name(other))
         package = build_package(make_newer_build(Path(binary).resolve(), Path(name, "newer")), Path(name, "new"))
         try:
             yield network, package, build_package(binary, Path(name, "old"))

@@ -14,14 +14,16 @@ use mooseng_meta_state::StateConfig;
 use mooseng_meta_state::hosts::{NewHost, chunk_process};
 use mooseng_net::hosts::Enrolment;
 use mooseng_storage::JournalConfig;
+use std::fs::File;
 
 /// Marks an unfinished attempt. No server has used its keys, so they may be replaced.
 const FOUNDING: &str = "founding";
+pub(in crate::cli) const TOKEN_USES: u32 = 10;
 
 #[derive(Args)]
 pub(super) struct InitOptions {
     /// How many hosts may join with the printed token
-    #[arg(long, value_name = "NUMBER", default_value_t = 10, value_parser = value_parser!(u32).range(1..=1_000))]
+    #[arg(long, value_name = "NUMBER", default_value_t = TOKEN_USES, value_parser = value_parser!(u32).range(1..=1_000))]
     uses: u32,
     /// Store file data without encryption; `mooseng key create default` turns it on later
     #[arg(long)]
@@ -32,46 +34,58 @@ pub(super) struct InitOptions {
 
 pub(super) fn run(options: &InitOptions) -> Result<(), CliError> {
     let files = HostFiles::new(options.host.root.as_deref())?;
-    // Mistakes in the flags come first, so that they leave nothing behind.
-    let plan = (!files.is_member()).then(|| options.host.plan(&files, None)).transpose()?;
-    let _lock = files.lock()?;
-    if let Some(plan) = plan.filter(|_| !files.is_member()) {
-        // The end of this runtime releases the data directory for the server.
-        run_without_credential(async |env| found(&env, &files, &plan, options).await)?;
-    }
+    let (token, _lock) = create(&files, &options.host, options.uses, !options.no_encryption)?;
     run_without_credential(async |env| {
-        let config = files.load()?;
-        let Some(token) = files.unfinished().filter(|token| !token.is_empty()) else {
-            return Err(config.already_joined(&files));
-        };
-        options.host.check_unchanged(&files, &config)?;
-        // The servers start only after this, so a later attempt finds their stores unless a disk is missing.
-        if files.read(FOUNDING).is_some() {
-            host::stores::create_missing(&files, &config, false).await?;
-        }
-        files.meta_data().iter().try_for_each(|data| new_store::finish(data))?;
-        files.remove(FOUNDING)?;
-        print_line(format_args!(
-            "cluster {} created; this host runs {}",
-            config.cluster.0,
-            config.servers(" and ")
-        ))?;
-        let key = files.master_key();
-        print_line(format_args!(
-            "back up {} now: without it, the cluster and its data cannot be restored",
-            key.display()
-        ))?;
-        host::start(&env, &files, &config, options.host.wait).await?;
+        host::start(&env, &files, &files.load()?, options.host.wait).await?;
         print_line(format_args!("on each further host, within 24 hours: mooseng node join {token}"))?;
         files.finish()
     })
+}
+
+/// Does all but start the servers. Returns the token for further hosts, and the lock of the files.
+pub(in crate::cli) fn create(
+    files: &HostFiles,
+    options: &HostOptions,
+    uses: u32,
+    encrypts: bool,
+) -> Result<(String, File), CliError> {
+    // Mistakes in the flags come first, so that they leave nothing behind.
+    let plan = (!files.is_member()).then(|| options.plan(files, None)).transpose()?;
+    let lock = files.lock()?;
+    if let Some(plan) = plan.filter(|_| !files.is_member()) {
+        // The end of this runtime releases the data directory for the server.
+        run_without_credential(async |env| found(&env, files, &plan, uses, encrypts).await)?;
+    }
+    let config = files.load()?;
+    let Some(token) = files.unfinished().filter(|token| !token.is_empty()) else {
+        return Err(config.already_joined(files));
+    };
+    options.check_unchanged(files, &config)?;
+    // The servers start only after this, so a later attempt finds their stores unless a disk is missing.
+    if files.read(FOUNDING).is_some() {
+        run_without_credential(async |_| host::stores::create_missing(files, &config, false).await)?;
+    }
+    files.meta_data().iter().try_for_each(|data| new_store::finish(data))?;
+    files.remove(FOUNDING)?;
+    print_line(format_args!(
+        "cluster {} created; this host runs {}",
+        config.cluster.0,
+        config.servers(" and ")
+    ))?;
+    let key = files.master_key();
+    print_line(format_args!(
+        "back up {} now: without it, the cluster and its data cannot be restored",
+        key.display()
+    ))?;
+    Ok((token, lock))
 }
 
 async fn found(
     env: &RealEnv,
     files: &HostFiles,
     plan: &HostPlan,
-    options: &InitOptions,
+    uses: u32,
+    encrypts: bool,
 ) -> Result<(), CliError> {
     let data = &plan.meta_data;
     if files.read(FOUNDING).is_some() {
@@ -83,7 +97,7 @@ async fn found(
     files.write(FOUNDING, "")?;
     new_store::begin(data)?;
     let mut founding = Founding::new(env, StateConfig::default(), CertificateConfig::default())?;
-    if !options.no_encryption {
+    if encrypts {
         founding.encrypt()?;
     }
     let description =
@@ -94,7 +108,7 @@ async fn found(
         let server = founding.add_disk(number, &disk.name)?;
         disks.push((server, founding.issue(Principal::chunk(chunk_process(number)))?));
     }
-    let token = founding.add_token(options.uses, TOKEN_LIFETIME)?;
+    let token = founding.add_token(uses, TOKEN_LIFETIME)?;
     founding.write(RealEnv::start(data)?.handle(), number, JournalConfig::default()).await?;
     host::sync_ancestors(data)?;
     let enrolment = Enrolment {

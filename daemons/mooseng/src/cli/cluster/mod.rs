@@ -2,7 +2,7 @@
 
 mod confirm;
 mod discovery;
-mod init;
+pub(super) mod init;
 pub(super) mod recover;
 
 pub(super) use discovery::rediscover;

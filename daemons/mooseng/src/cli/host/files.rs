@@ -174,6 +174,10 @@ impl HostFiles {
         self.path(CHUNK)
     }
 
+    pub(in crate::cli) fn settings_of(&self, role: &str) -> PathBuf {
+        if role == "chunk" { self.chunk_settings() } else { self.node_settings() }
+    }
+
     /// The host and the port at which the chunk server listens, if there is one.
     pub(in crate::cli) fn chunk_address(&self) -> Option<(String, u16)> {
         let read = |table: &Table| {

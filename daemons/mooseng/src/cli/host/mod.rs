@@ -14,7 +14,9 @@ pub(super) use files::{HostConfig, HostFiles, SECTION, default_settings, failure
 pub(super) use options::{
     CHUNK_PORT, DiskPlan, HostOptions, HostPlan, check_empty, check_port, check_usable,
 };
-pub(super) use services::{leader, restart, start, start_servers, uses_systemd, wait_for_mount};
+pub(super) use services::{
+    leader, restart, roles_to_start, start, start_servers, uses_systemd, wait_for_mount,
+};
 
 use super::failure::CliError;
 use mooseng_meta_server::MetaServerError;

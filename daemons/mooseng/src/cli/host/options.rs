@@ -118,6 +118,10 @@ impl DiskPlan {
 }
 
 impl HostOptions {
+    pub(in crate::cli) fn name(&self) -> String {
+        self.name.clone().unwrap_or_else(mooseng_fs::process::host_name)
+    }
+
     /// Refuses flags that contradict the files of an earlier run. Servers may have used those files already.
     pub(in crate::cli) fn check_unchanged(
         &self,
@@ -168,9 +172,7 @@ impl HostOptions {
         files: &HostFiles,
         server: Option<&Address>,
     ) -> Result<HostPlan, CliError> {
-        let own_name =
-            || fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned();
-        let name = self.name.clone().unwrap_or_else(own_name);
+        let name = self.name();
         let address = self.address.clone().map_or_else(|| own_address(server), Ok)?;
         let address = address.trim_matches(['[', ']']).to_owned();
         let is_dns_name = address.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte));

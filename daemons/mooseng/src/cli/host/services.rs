@@ -91,9 +91,13 @@ pub(in crate::cli) async fn start(
     config: &HostConfig,
     waits: bool,
 ) -> Result<bool, CliError> {
+    start_servers(env, files, config, &roles_to_start(files, config), waits).await
+}
+
+pub(in crate::cli) fn roles_to_start(files: &HostFiles, config: &HostConfig) -> Vec<&'static str> {
     let mut roles = roles(files, config);
     roles.retain(|role| *role != "console" || config.number.0 <= CONSOLE_HOSTS);
-    start_servers(env, files, config, &roles, waits).await
+    roles
 }
 
 /// Like [`start`], for these roles and the disks of `config`.
@@ -112,8 +116,7 @@ pub(in crate::cli) async fn start_servers(
     } else if !roles.is_empty() {
         print_line("systemd does not run these servers; start each of them:")?;
         for role in roles {
-            let path = if *role == "chunk" { files.chunk_settings() } else { files.node_settings() };
-            print_line(format_args!("  mooseng {role} --config {}", path.display()))?;
+            print_line(format_args!("  mooseng {role} --config {}", files.settings_of(role).display()))?;
         }
         if !waits {
             return Ok(false);

@@ -75,8 +75,20 @@ pub(in crate::cli) async fn invitation(
     (uses, lifetime): (u32, Duration),
     command: &str,
 ) -> Result<String, CliError> {
+    invite(leader, &token_request(grant, uses, lifetime), command).await
+}
+
+pub(in crate::cli) fn token_request(grant: &Grant, uses: u32, lifetime: Duration) -> CreateTokenRequest {
     let lifetime_ms = u64::try_from(lifetime.as_millis()).unwrap_or(u64::MAX);
-    let request = CreateTokenRequest { grant: Some(grant.into()), uses, lifetime_ms };
-    let reply = call(leader, async |client, deadline| client.create_token(&request, deadline).await).await?;
-    Ok(format!("within {}: {command} {}", long_duration(lifetime_ms), escaped(&reply.token)))
+    CreateTokenRequest { grant: Some(grant.into()), uses, lifetime_ms, may: Vec::new() }
+}
+
+/// Like [`invitation`], for any request.
+pub(in crate::cli) async fn invite(
+    leader: &mut Leader,
+    request: &CreateTokenRequest,
+    command: &str,
+) -> Result<String, CliError> {
+    let reply = call(leader, async |client, deadline| client.create_token(request, deadline).await).await?;
+    Ok(format!("within {}: {command} {}", long_duration(request.lifetime_ms), escaped(&reply.token)))
 }

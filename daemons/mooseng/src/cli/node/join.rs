@@ -14,6 +14,7 @@ use mooseng_machine::{RealEnv, stderr};
 use mooseng_net::hosts::{self, Enrolment, LeaderError, LeaderRoute, Token};
 use mooseng_net::proto::hosts::JoiningHost;
 use mooseng_net::rpc::ChannelConfig;
+use std::fs::File;
 use std::time::Duration;
 
 /// Holds the nonce until the result is stored.
@@ -35,29 +36,45 @@ pub(super) struct JoinOptions {
 }
 
 pub(super) fn run(options: &JoinOptions, timeout: Duration) -> Result<(), CliError> {
-    let (token, files) = (parse_token(&options.token)?, HostFiles::new(options.host.root.as_deref())?);
-    // Mistakes in the flags come first, so that they leave nothing behind.
-    let plan = (!files.is_member()).then(|| options.host.plan(&files, token.servers.first())).transpose()?;
-    let _lock = files.lock()?;
+    let token = parse_token(&options.token)?;
+    let files = HostFiles::new(options.host.root.as_deref())?;
+    let _lock = enter(&files, &token, &options.host, options.keep_data, timeout)?;
     run_without_credential(async |env| {
-        match plan.filter(|_| !files.is_member()) {
-            Some(plan) => enrol(&env, &files, &token, (&plan, options.keep_data), timeout).await?,
-            None => return_to_cluster(&env, &files, &token, &options.host, timeout).await?,
-        }
         let config = files.load()?;
-        // The servers start only after this, so a later attempt finds their stores unless a disk is missing.
-        if files.unfinished().is_some() && files.read(JOINING).is_some() {
-            let asks = files.read(KEEPS_DATA).is_some() && !options.host.yes;
-            host::stores::create_missing(&files, &config, asks).await?;
-        }
-        files.remove(JOINING)?;
-        files.remove(KEEPS_DATA)?;
-        print_line(format_args!("joined as {}: {}", config.name, config.servers(", ")))?;
         if host::start(&env, &files, &config, options.host.wait).await? {
             report_replacement(&env, &files, &config).await?;
         }
         files.finish()
     })
+}
+
+/// Does all but start the servers. Returns the lock of the files.
+pub(super) fn enter(
+    files: &HostFiles,
+    token: &Token,
+    options: &HostOptions,
+    keeps_data: bool,
+    timeout: Duration,
+) -> Result<File, CliError> {
+    // Mistakes in the flags come first, so that they leave nothing behind.
+    let plan = (!files.is_member()).then(|| options.plan(files, token.servers.first())).transpose()?;
+    let lock = files.lock()?;
+    run_without_credential(async |env| {
+        match plan.filter(|_| !files.is_member()) {
+            Some(plan) => enrol(&env, files, token, (&plan, keeps_data), timeout).await?,
+            None => return_to_cluster(&env, files, token, options, timeout).await?,
+        }
+        let config = files.load()?;
+        // The servers start only after this, so a later attempt finds their stores unless a disk is missing.
+        if files.unfinished().is_some() && files.read(JOINING).is_some() {
+            let asks = files.read(KEEPS_DATA).is_some() && !options.yes;
+            host::stores::create_missing(files, &config, asks).await?;
+        }
+        files.remove(JOINING)?;
+        files.remove(KEEPS_DATA)?;
+        print_line(format_args!("joined as {}: {}", config.name, config.servers(", ")))
+    })?;
+    Ok(lock)
 }
 
 /// Uses the token, and adopts the host's credential.

@@ -14,6 +14,7 @@ mod ok_to_stop;
 mod remove;
 mod replace;
 mod retire;
+mod supervised;
 mod token;
 
 pub(super) use chunk_servers::report;
@@ -27,6 +28,8 @@ use clap::{ArgMatches, Command, Subcommand};
 enum NodeCommand {
     /// Make this computer a host of a cluster, and start its servers
     Join(join::JoinOptions),
+    /// Join once, and then run this host's servers until Ctrl-C; for containers
+    Run(supervised::RunOptions),
     /// Give this host more disks, or replace a lost one; no server restarts
     AddDisk(add_disk::AddDiskOptions),
     /// Let this host serve an S3 bucket for cold data, or give it a new secret
@@ -61,6 +64,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let (settings, subcommand) = parse_subcommand(matches)?;
     match &subcommand {
         NodeCommand::Join(options) => return join::run(options, settings.timeout),
+        NodeCommand::Run(options) => return supervised::run(options, settings.timeout),
         NodeCommand::AddDisk(options) => return add_disk::run(options, settings.timeout),
         NodeCommand::AddBucket(options) => return bucket::add(options, settings),
         NodeCommand::RemoveBucket(options) => return bucket::remove(options, settings),
@@ -71,6 +75,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         let survey = async || super::status::survey(&env, &settings).await;
         match subcommand {
             NodeCommand::Join(_)
+            | NodeCommand::Run(_)
             | NodeCommand::AddDisk(_)
             | NodeCommand::AddBucket(_)
             | NodeCommand::RemoveBucket(_) => unreachable!("they use the host's own files"),

@@ -67,7 +67,7 @@ impl Cluster {
             name: "console".to_owned(),
             program: program.to_owned(),
             arguments,
-            log: self.data.join("console.log"),
+            log: Some(self.data.join("console.log")),
             stop_first: true,
             optional: true,
         })

@@ -26,7 +26,7 @@ impl Cluster {
             name: "metalogger".to_owned(),
             program: program.to_owned(),
             arguments,
-            log: self.data.join("metalogger.log"),
+            log: Some(self.data.join("metalogger.log")),
             stop_first: false,
             optional: true,
         })

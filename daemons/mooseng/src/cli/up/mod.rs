@@ -16,7 +16,7 @@ mod logs;
 mod metalogger;
 mod regions;
 mod stores;
-mod supervisor;
+pub(super) mod supervisor;
 mod user;
 
 pub(super) use beacon::find_servers;
@@ -495,7 +495,7 @@ impl Cluster {
         }
         let log = self.data.join(format!("{role}-{}.log", server.0));
         let (name, program) = (format!("{role} server {}", server.0), program.to_owned());
-        Ok(ProcessSpec { name, program, arguments, log, stop_first: false, optional: false })
+        Ok(ProcessSpec { name, program, arguments, log: Some(log), stop_first: false, optional: false })
     }
 
     fn mount_spec(&self, place: &MountPoint, program: &Path) -> ProcessSpec {
@@ -515,7 +515,7 @@ impl Cluster {
             name: "mount".to_owned(),
             program: program.to_owned(),
             arguments: options.chain([place.path().into()]).collect(),
-            log: self.data.join("mount.log"),
+            log: Some(self.data.join("mount.log")),
             stop_first: true,
             optional: true,
         }

@@ -181,7 +181,7 @@ impl Region {
                 name: format!("gateway {}", principal.name()),
                 program: program.clone(),
                 arguments,
-                log: self.cluster.data.join(format!("gateway-{}.log", principal.name())),
+                log: Some(self.cluster.data.join(format!("gateway-{}.log", principal.name()))),
                 stop_first: false,
                 optional: false,
             });

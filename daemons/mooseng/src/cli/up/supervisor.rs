@@ -20,24 +20,31 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 /// How to start a process.
 #[derive(Clone, Debug)]
-pub(super) struct ProcessSpec {
-    pub(super) name: String,
-    pub(super) program: PathBuf,
-    pub(super) arguments: Vec<OsString>,
-    /// Standard error is appended to this file.
-    pub(super) log: PathBuf,
+pub(in crate::cli) struct ProcessSpec {
+    pub(in crate::cli) name: String,
+    pub(in crate::cli) program: PathBuf,
+    pub(in crate::cli) arguments: Vec<OsString>,
+    /// Standard error is appended to this file, or else is that of the supervisor.
+    pub(in crate::cli) log: Option<PathBuf>,
     /// The process depends on the others, so it is stopped before them.
-    pub(super) stop_first: bool,
+    pub(in crate::cli) stop_first: bool,
     /// The others can run without this process. It is not restarted after a clean exit. After failures it is
     /// restarted with exponential backoff, and finally abandoned.
-    pub(super) optional: bool,
+    pub(in crate::cli) optional: bool,
+}
+
+impl ProcessSpec {
+    /// The end of a message about the process.
+    fn log_hint(&self) -> String {
+        self.log.as_ref().map(|log| format!("; see {}", log.display())).unwrap_or_default()
+    }
 }
 
 /// The longest pause is 64 times the first.
 const PAUSE_DOUBLINGS_MAX: u32 = 6;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct SupervisorConfig {
+pub(in crate::cli) struct SupervisorConfig {
     /// Delay before restarting a process.
     pub(super) pause: Duration,
     /// A process is abandoned after this many consecutive exits without running for `stable_after`. Unless it
@@ -82,7 +89,7 @@ struct Supervised {
     is_on: bool,
 }
 
-pub(super) struct Supervisor {
+pub(in crate::cli) struct Supervisor {
     children: Vec<Supervised>,
     config: SupervisorConfig,
     exit_receiver: UnboundedReceiver<(usize, ExitStatus)>,
@@ -90,7 +97,7 @@ pub(super) struct Supervisor {
 }
 
 impl Supervisor {
-    pub(super) fn new(children: Vec<ProcessSpec>, config: SupervisorConfig) -> Self {
+    pub(in crate::cli) fn new(children: Vec<ProcessSpec>, config: SupervisorConfig) -> Self {
         let (exit_sender, exit_receiver) = unbounded();
         let now = Instant::now();
         let children = children.into_iter().map(|spec| Supervised {
@@ -106,7 +113,7 @@ impl Supervisor {
 
     /// Supervises until `stop` resolves or a required process keeps failing. Stops all processes before
     /// returning.
-    pub(super) async fn run(self, stop: impl Future<Output = ()>) -> Result<(), String> {
+    pub(in crate::cli) async fn run(self, stop: impl Future<Output = ()>) -> Result<(), String> {
         self.run_switched(stop, stream::empty()).await
     }
 
@@ -177,7 +184,7 @@ impl Supervisor {
     /// A failed rotation is reported but does not stop the process.
     fn rotate_logs(&self) {
         for running in &self.children {
-            let ProcessSpec { name, log, .. } = &running.spec;
+            let ProcessSpec { name, log: Some(log), .. } = &running.spec else { continue };
             if let Err(error) = logs::rotate(log, self.config.log_bytes_max) {
                 stderr::log(format_args!("{name}: cannot rotate log {}: {error}", log.display()));
             }
@@ -199,11 +206,13 @@ impl Supervisor {
         let ProcessSpec { name, program, arguments, log, .. } = &running.spec;
         let failed =
             |error: std::io::Error| format!("{name} cannot be started: {}: {error}", program.display());
-        super::logs::protect(log);
-        let output = open_log(log)
-            .map_err(|error| format!("{name} cannot be started: log {}: {error}", log.display()))?;
         let mut command = Command::new(program);
-        command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(output);
+        command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null());
+        if let Some(log) = log {
+            logs::protect(log);
+            let failed = |error| format!("{name} cannot be started: log {}: {error}", log.display());
+            command.stderr(open_log(log).map_err(failed)?);
+        }
         // Use a separate process group, so that Ctrl-C reaches only the supervisor, which controls the stop
         // order.
         command.process_group(0);
@@ -225,7 +234,8 @@ impl Supervisor {
     fn on_exit(&mut self, index: usize, status: ExitStatus) -> Result<(), String> {
         let SupervisorConfig { pause, exits_max, stable_after, .. } = self.config;
         let running = &mut self.children[index];
-        let (name, log) = (&running.spec.name, running.spec.log.display());
+        let name = &running.spec.name;
+        let hint = running.spec.log_hint();
         running.pidfd = None;
         if !running.is_on {
             return Ok(());
@@ -238,14 +248,14 @@ impl Supervisor {
         let exits = running.exits;
         if exits >= exits_max && running.spec.optional {
             stderr::log(format_args!(
-                "{name} exited {exits} times in a row ({status}) and will not be restarted; see {log}"
+                "{name} exited {exits} times in a row ({status}) and will not be restarted{hint}"
             ));
             return Ok(());
         }
         if exits >= exits_max {
-            return Err(format!("{name} exited {exits} times in a row ({status}); see {log}"));
+            return Err(format!("{name} exited {exits} times in a row ({status}){hint}"));
         }
-        stderr::log(format_args!("{name} exited ({status}), restarting; see {log}"));
+        stderr::log(format_args!("{name} exited ({status}), restarting{hint}"));
         let doublings =
             if running.spec.optional { exits.saturating_sub(1).min(PAUSE_DOUBLINGS_MAX) } else { 0 };
         running.start_at = Some(Instant::now() + pause * (1 << doublings));

@@ -8,7 +8,7 @@ fn shell(name: &str, script: &str) -> ProcessSpec {
         name: name.to_owned(),
         program: PathBuf::from("/bin/sh"),
         arguments: vec!["-c".into(), script.into()],
-        log: PathBuf::from("/dev/null"),
+        log: Some(PathBuf::from("/dev/null")),
         stop_first: false,
         optional: false,
     }
@@ -117,7 +117,7 @@ fn log_size_is_bounded() {
          printf end >&2; exec sleep 60",
         log.display()
     );
-    let talker = ProcessSpec { log: log.clone(), ..shell("talker", &script) };
+    let talker = ProcessSpec { log: Some(log.clone()), ..shell("talker", &script) };
     run_until(vec![talker], FAST, Duration::ZERO, || read(&log) == "end");
     let length = |path: &std::path::Path| std::fs::metadata(path).unwrap().len();
     let (now, before) = (length(&log), length(&logs::rotated(&log)));

@@ -1,0 +1,35 @@
+//! Admits one call at a time for each claim or path, as CSI asks.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
+use tonic::Status;
+
+const CALLS_MAX: usize = 256;
+
+#[derive(Clone, Default)]
+pub(crate) struct Busy(Arc<Mutex<BTreeSet<String>>>);
+
+/// Ends the call when dropped.
+pub(crate) struct Turn {
+    busy: Busy,
+    key: String,
+}
+
+impl Busy {
+    pub(crate) fn begin(&self, key: &str) -> Result<Turn, Status> {
+        let mut keys = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if keys.len() >= CALLS_MAX {
+            return Err(Status::unavailable("too many calls are waiting for the cluster; try again"));
+        }
+        if !keys.insert(key.to_owned()) {
+            return Err(Status::aborted(format!("{key}: an earlier call is still running; try again")));
+        }
+        Ok(Turn { busy: self.clone(), key: key.to_owned() })
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        self.busy.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.key);
+    }
+}

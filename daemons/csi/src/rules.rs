@@ -1,0 +1,137 @@
+//! Checks the requests of CSI. It touches neither the cluster nor the node.
+
+use crate::proto::volume_capability::AccessType;
+use crate::proto::volume_content_source::Type;
+use crate::proto::{CapacityRange, CreateVolumeRequest, VolumeCapability};
+use mooseng_core::class::FileClass;
+use rustix::mount::MountFlags;
+use tonic::Status;
+
+/// CSI's limit on a string. It leaves space for a prefix in a file name.
+const NAME_BYTES_MAX: usize = 128;
+/// The size of a claim whose request names none.
+const DEFAULT_BYTES: u64 = 1 << 30;
+/// SINGLE_NODE_READER_ONLY and MULTI_NODE_READER_ONLY.
+const READER_MODES: [i32; 2] = [2, 3];
+const MODE_MAX: i32 = 7;
+
+/// The name of a claim that the controller manages: one directory at the top of the export.
+pub fn claim_name<'a>(field: &str, name: &'a str) -> Result<&'a str, Status> {
+    let is_plain = !name.starts_with('.') && !name.contains(['/', '\0']);
+    if is_plain && (1..=NAME_BYTES_MAX).contains(&name.len()) {
+        return Ok(name);
+    }
+    Err(Status::invalid_argument(format!(
+        "{field}: use 1 to {NAME_BYTES_MAX} bytes, without a slash or a leading dot"
+    )))
+}
+
+/// The directory that a node publishes, relative to the export. A static PersistentVolume may name any.
+pub fn claim_path(volume_id: &str) -> Result<&str, Status> {
+    if volume_id.is_empty() || volume_id.contains('\0') || volume_id.split('/').any(|name| name == "..") {
+        return Err(Status::invalid_argument("volume_id: name a directory of the export, without `..`"));
+    }
+    Ok(match volume_id.trim_start_matches('/') {
+        "" => ".",
+        path => path,
+    })
+}
+
+/// The flags of a bind mount. It always has `nosuid` and `nodev`, because any pod may create such files.
+pub fn mount_flags(capability: Option<&VolumeCapability>) -> Result<MountFlags, Status> {
+    let refuse = |why: String| Err(Status::invalid_argument(format!("volume_capability: {why}")));
+    let Some(VolumeCapability { access_type: Some(AccessType::Mount(mount)), access_mode }) = capability
+    else {
+        return refuse("a claim is a directory; use volumeMode Filesystem".to_owned());
+    };
+    let mode = access_mode.as_ref().map_or(0, |access| access.mode);
+    if !(1..=MODE_MAX).contains(&mode) {
+        return refuse("name an access mode".to_owned());
+    }
+    let mut flags = MountFlags::NOSUID | MountFlags::NODEV;
+    flags.set(MountFlags::RDONLY, READER_MODES.contains(&mode));
+    for option in &mount.mount_flags {
+        match option.as_str() {
+            "ro" => flags |= MountFlags::RDONLY,
+            "noexec" => flags |= MountFlags::NOEXEC,
+            "rw" | "nosuid" | "nodev" => {}
+            _ => return refuse(format!("the mount option {option:?} is unknown; use ro or noexec")),
+        }
+    }
+    Ok(flags)
+}
+
+pub fn check_capabilities(capabilities: &[VolumeCapability]) -> Result<(), Status> {
+    mount_flags(capabilities.first())?;
+    capabilities.iter().try_for_each(|capability| mount_flags(Some(capability)).map(drop))
+}
+
+/// The sizes that a request accepts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Sizes {
+    pub least: u64,
+    pub most: u64,
+}
+
+impl Sizes {
+    pub fn of(range: Option<CapacityRange>) -> Result<Self, Status> {
+        let range = range.unwrap_or_default();
+        let most = if range.limit_bytes == 0 { i64::MAX } else { range.limit_bytes };
+        if !(0..=most).contains(&range.required_bytes) {
+            return Err(Status::invalid_argument("capacity_range: require between 0 and limit_bytes"));
+        }
+        Ok(Self { least: range.required_bytes.unsigned_abs(), most: most.unsigned_abs() })
+    }
+
+    pub fn contains(self, bytes: u64) -> bool {
+        (self.least..=self.most).contains(&bytes)
+    }
+
+    /// The size of a new claim. `source` is that of the claim that it clones.
+    pub fn choose(self, source: Option<u64>) -> Result<u64, Status> {
+        let bytes = if self.least == 0 { source.unwrap_or(DEFAULT_BYTES).min(self.most) } else { self.least };
+        match source {
+            Some(source) if source > bytes => Err(Status::out_of_range(format!(
+                "capacity_range: request at least the {source} bytes of the source"
+            ))),
+            _ => Ok(bytes),
+        }
+    }
+}
+
+/// A valid request for a new claim.
+#[derive(Debug)]
+pub struct NewClaim<'a> {
+    pub name: &'a str,
+    pub sizes: Sizes,
+    pub inodes: Option<u64>,
+    pub class: Option<FileClass>,
+    /// The claim to clone.
+    pub source: Option<&'a str>,
+}
+
+impl<'a> NewClaim<'a> {
+    pub fn of(request: &'a CreateVolumeRequest) -> Result<Self, Status> {
+        check_capabilities(&request.volume_capabilities)?;
+        let source = match request.volume_content_source.as_ref().map(|source| &source.r#type) {
+            None => None,
+            Some(Some(Type::Volume(source))) => Some(claim_name("volume_content_source", &source.volume_id)?),
+            Some(_) => {
+                return Err(Status::invalid_argument("volume_content_source: name a claim, not a snapshot"));
+            }
+        };
+        let name = claim_name("name", &request.name)?;
+        let mut claim =
+            Self { name, sizes: Sizes::of(request.capacity_range)?, inodes: None, class: None, source };
+        for (key, value) in &request.parameters {
+            let refuse = |why: String| Status::invalid_argument(format!("parameters: {key}: {why}"));
+            match key.as_str() {
+                "class" => claim.class = Some(value.parse().map_err(|error| refuse(format!("{error}")))?),
+                "inodes" => claim.inodes = Some(value.parse().map_err(|_| refuse("write a number".into()))?),
+                _ if key.starts_with("csi.storage.k8s.io/") => {}
+                _ => return Err(refuse("is unknown; use `class` or `inodes`".into())),
+            }
+        }
+        Ok(claim)
+    }
+}
