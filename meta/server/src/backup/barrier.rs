@@ -49,7 +49,7 @@ impl MetaServer {
         let busy = || Status::overloaded("another barrier is running");
         let turn = self.barrier_turn.try_lock_owned().ok_or_else(busy)?;
         // A slot's record takes the order of the numbers for that of the barriers. It would hold too much otherwise.
-        if request.backup.is_some_and(|backup| root.held_backups().backups.last() != Some(&backup)) {
+        if request.backup.is_some_and(|backup| root.held_backups().backups.last() > Some(&backup)) {
             let failure = "another backup or a restore point has begun meanwhile; try again".into();
             return Ok(BarrierReply { groups: Vec::new(), failure });
         }
