@@ -65,10 +65,13 @@ struct ImportOptions {
     /// Accept a target with other contents, and compare all its files by checksum
     #[arg(long)]
     overwrite: bool,
+    /// Accept that others have changed the target since the last pass, and undo that
+    #[arg(long)]
+    discard: bool,
     /// The processes of rsync that copy at once
     #[arg(long, value_name = "NUMBER", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=256))]
     jobs: u16,
-    /// How far the clock of the source may be behind that of this computer
+    /// How far this computer's clock may differ from those of the source and the cluster
     #[arg(long, value_name = "TIME", default_value = "1m", value_parser = time)]
     clock_skew: Duration,
     /// Where a pass leaves what the next one needs
@@ -121,13 +124,19 @@ fn import(
         classes = ClassTable::read(settings.clone(), &trees.source, &record.saved.choices)?;
         classes.check()?;
     }
-    let outcome = pass::run(trees, options, &classes, &mut record)?;
-    if options.is_final {
-        if is_moosefs {
-            set_quotas_and_retentions(settings, trees)?;
-        }
-        record.remove()?;
+    if !options.discard && !options.overwrite {
+        record.check_untouched(&trees.target)?;
     }
+    let mut result = pass::run(trees, options, &classes, &mut record);
+    if options.is_final && is_moosefs {
+        result = result.and_then(|outcome| set_quotas_and_retentions(settings, trees).map(|()| outcome));
+    }
+    if options.is_final && result.is_ok() {
+        record.remove()?;
+    } else {
+        record.end_pass(options.clock_skew.saturating_add(pass::CTIME_STEP))?;
+    }
+    let outcome = result?;
     let mut line = format!("{} copied, {} removed", count(outcome.copied, "file"), outcome.removed);
     for row in classes.rows() {
         line += &format!("; {} became {}", row.source, row.target_name);
@@ -172,7 +181,8 @@ fn verify(trees: &Trees) -> Result<(), CliError> {
     }
     if differences > 0 {
         let differences = count(differences, "difference");
-        return Err(problem(&trees.target, format!("{differences}; a pass with --overwrite removes them")));
+        let remedy = "a pass with --overwrite removes them, and with them all that users have written here";
+        return Err(problem(&trees.target, format!("{differences}; {remedy}")));
     }
     print_line("the target equals the source")
 }

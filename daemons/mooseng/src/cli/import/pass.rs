@@ -24,7 +24,7 @@ use std::time::{Duration, UNIX_EPOCH};
 const LIST_FILES_MAX: usize = 256;
 const LIST_BYTES_MAX: u64 = 256 << 20;
 /// MooseFS counts whole seconds, and caches attributes for one more.
-const CTIME_STEP: Duration = Duration::from_secs(2);
+pub(super) const CTIME_STEP: Duration = Duration::from_secs(2);
 /// Stands for a directory that has files of two directories of the source.
 const MIXED: u64 = 0;
 
@@ -37,6 +37,7 @@ pub(super) fn run(
     let start = UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(options.clock_skew);
     let start = start.saturating_sub(CTIME_STEP).as_secs().cast_signed();
     record.saved.complete_until.get_or_insert(start);
+    record.saved.ended = None;
     record.save()?;
     let scan = scan(trees, classes, record)?;
     for (path, inode) in &scan.directories {
@@ -77,13 +78,15 @@ struct Scan {
 fn scan(trees: &Trees, classes: &ClassTable, record: &Record) -> Result<Scan, CliError> {
     let lists = Lists { directory: record.new_lists()?, ..Lists::default() };
     let mut scan = Scan { lists, directories: BTreeMap::new(), digest: 0 };
+    // For each inode of the target with several names, the inode of the source that it stands for.
+    let mut originals = BTreeMap::new();
     walk("entries scanned", &trees.source, false, |path, source, is_in_replaced| {
         if path.ends_with(VIEWS_NAME) {
             return Err(problem(&trees.source.join(path), "MooseNG reserves this name; rename it"));
         }
         scan.digest = scan.digest.wrapping_add(fingerprint(path, source));
         let target = trees.target.join(path);
-        let found = unless_gone(&target, fs::symlink_metadata(&target))?;
+        let mut found = unless_gone(&target, fs::symlink_metadata(&target))?;
         if source.is_dir() {
             make_directory(&target, found.as_ref()).map_err(|error| problem(&target, error))?;
             set_class(&target, classes.class_of(path))?;
@@ -91,6 +94,14 @@ fn scan(trees: &Trees, classes: &ClassTable, record: &Record) -> Result<Scan, Cl
             // A rename of a directory changes the ctime of no file in it.
             let known = record.saved.directories.get(&hash(path));
             return Ok(Some(known != Some(&source.ino())));
+        }
+        let original = (source.dev(), source.ino());
+        if let Some(linked) = found.as_ref().filter(|found| !found.is_dir() && found.nlink() > 1)
+            && *originals.entry(linked.ino()).or_insert(original) != original
+        {
+            // rsync never separates names that are linked in the target.
+            fs::remove_file(&target).map_err(|error| problem(&target, error))?;
+            found = None;
         }
         let may_have_changed = *is_in_replaced || Some(source.ctime()) >= record.saved.complete_until;
         if let Some(task) = task_for(source, found.as_ref(), may_have_changed) {
@@ -109,8 +120,8 @@ fn task_for(source: &Metadata, target: Option<&Metadata>, may_have_changed: bool
     match target {
         _ if !source.is_file() => None,
         Some(target) if target.is_dir() => None,
-        // rsync never separates names that are linked in the target.
-        Some(target) if target.nlink() > source.nlink() => Some(Task::Copy),
+        // Its other name may lie outside the target.
+        Some(target) if target.nlink() > 1 && source.nlink() == 1 => Some(Task::Copy),
         Some(target) if version(target) == version(source) => may_have_changed.then_some(Task::Compare),
         // rsync's own comparison of times ignores parts of a second.
         Some(target) if target.mtime() == source.mtime() => Some(Task::Copy),

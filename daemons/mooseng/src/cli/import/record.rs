@@ -1,13 +1,14 @@
 //! What one pass leaves for the next, in a local directory. Nothing of it is in the target, which must equal the source.
 
 use super::problem;
-use super::tree::{Trees, hash, is_empty, unless_gone};
+use super::tree::{Trees, hash, is_empty, unless_gone, walk};
 use crate::cli::failure::CliError;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
 const FILE: &str = "record-1.json";
 
@@ -15,6 +16,8 @@ const FILE: &str = "record-1.json";
 pub(super) struct Saved {
     /// The target has all changes of the source whose ctime is before this second. `None`: it has no files yet.
     pub(super) complete_until: Option<i64>,
+    /// No pass has given anything in the target a later ctime. `None`: a pass is running, or was killed.
+    pub(super) ended: Option<i64>,
     /// The source's inode that each directory of the target is a copy of, by the hash of its path.
     pub(super) directories: BTreeMap<u64, u64>,
     /// The arguments of `--class`.
@@ -55,6 +58,26 @@ impl Record {
             saved.complete_until = Some(i64::MIN);
         }
         Ok(Self { saved, directory, _lock: lock })
+    }
+
+    /// Fails if others have changed the target since the last pass, because the next one would undo that.
+    pub(super) fn check_untouched(&self, target: &Path) -> Result<(), CliError> {
+        let Some(ended) = self.saved.ended else { return Ok(()) };
+        walk("entries of the target checked", target, (), |path, found, ()| {
+            if found.ctime() > ended {
+                let remedy = "if users work in the target, run no further pass; --discard deletes their work";
+                let what = format!("has changed since the last pass; {remedy}");
+                return Err(problem(&target.join(path), what));
+            }
+            Ok(Some(()))
+        })
+    }
+
+    /// `margin` is how far the clock of the cluster may be ahead.
+    pub(super) fn end_pass(&mut self, margin: Duration) -> Result<(), CliError> {
+        let time = UNIX_EPOCH.elapsed().unwrap_or_default().saturating_add(margin);
+        self.saved.ended = time.as_secs().try_into().ok();
+        self.save()
     }
 
     pub(super) fn save(&self) -> Result<(), CliError> {
