@@ -1,10 +1,12 @@
 //! LDAP over TLS: finds the user's entry, binds as it, and finds its groups.
 
 use crate::settings::Ldap as Settings;
+use crate::throttle::Throttle;
 use crate::user::{Failure, User};
 use ldap3::asn1::StructureTag;
 use ldap3::{Ldap, LdapConnAsync, LdapConnSettings, LdapError, Scope, SearchOptions, ldap_escape};
 use rustls::ClientConfig;
+use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::task::JoinSet;
 
@@ -20,6 +22,8 @@ struct Entry {
 pub(crate) async fn authenticate(
     settings: &Settings,
     tls: Arc<ClientConfig>,
+    throttle: &Throttle,
+    address: IpAddr,
     name: &str,
     password: &str,
 ) -> Result<User, Failure> {
@@ -34,24 +38,36 @@ pub(crate) async fn authenticate(
     let mut driver = JoinSet::new();
     driver.spawn(connection.drive());
 
-    let filter = format!("({}={})", settings.name_attribute, ldap_escape(name));
-    let found = search(&mut ldap, settings, &settings.user_base, &filter, &settings.name_attribute).await;
-    let found = found.map_err(Failure::unavailable)?;
-    let [Entry { dn, values }] = &found[..] else {
-        return Err(Failure::Refused(format!("{} entries have the name {name}", found.len())));
-    };
+    let Entry { dn, values } = &find_user(&mut ldap, settings, name).await?;
     // The server ignores case and spaces. With the entry's own spelling, a user cannot evade a revocation.
     let Some(name) = values.iter().min() else {
         return Err(Failure::Unavailable(format!("{dn} shows no {}", settings.name_attribute)));
     };
-    let bound = ldap.simple_bind(dn, password).await.map_err(Failure::unavailable)?;
-    bound.success().map_err(|why| Failure::Refused(format!("{dn}: {why}")))?;
+    let bind = async {
+        let bound = ldap.simple_bind(dn, password).await.map_err(Failure::unavailable)?;
+        bound.success().map_err(|why| Failure::Refused(format!("{dn}: {why}")))
+    };
+    throttle.attempt(dn, address, bind).await?;
+    // An entry may have a second name, which must not be that of another user.
+    if values.len() > 1 {
+        find_user(&mut ldap, settings, name).await?;
+    }
 
     let filter =
         format!("(|(member={0})(uniqueMember={0})(memberUid={1}))", ldap_escape(dn), ldap_escape(name));
     let groups = search(&mut ldap, settings, &settings.group_base, &filter, "cn").await;
     let groups = groups.map_err(Failure::unavailable)?.into_iter().flat_map(|group| group.values).collect();
     Ok(User { name: name.clone(), groups })
+}
+
+/// Fails unless exactly one entry has the name.
+async fn find_user(ldap: &mut Ldap, settings: &Settings, name: &str) -> Result<Entry, Failure> {
+    let filter = format!("({}={})", settings.name_attribute, ldap_escape(name));
+    let found = search(ldap, settings, &settings.user_base, &filter, &settings.name_attribute).await;
+    match <[Entry; 1]>::try_from(found.map_err(Failure::unavailable)?) {
+        Ok([entry]) => Ok(entry),
+        Err(found) => Err(Failure::Refused(format!("{} entries have the name {name}", found.len()))),
+    }
 }
 
 /// Searches as the account of the settings.

@@ -1,4 +1,4 @@
-//! `mooseng-sign-in`: a broker with one web page. It keeps no state, so any number can run.
+//! `mooseng-sign-in`: a broker with one web page. It stores nothing, so any number can run.
 
 mod client;
 mod ldap;
@@ -8,6 +8,7 @@ mod page;
 mod plugin;
 mod routes;
 mod settings;
+mod throttle;
 mod user;
 
 use clap::Parser;

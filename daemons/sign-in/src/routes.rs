@@ -3,6 +3,7 @@
 use crate::client::HttpClient;
 use crate::oidc::Provider;
 use crate::settings::Settings;
+use crate::throttle::Throttle;
 use crate::user::{Failure, User};
 use crate::{ldap, offers, page, plugin};
 use axum::body::{Body, to_bytes};
@@ -50,6 +51,7 @@ pub(crate) struct Server {
     http: HttpClient,
     /// By method.
     attempts: BTreeMap<String, Semaphore>,
+    throttle: Throttle,
 }
 
 impl Server {
@@ -57,7 +59,8 @@ impl Server {
         let plugins = settings.plugins.keys().map(|name| format!("plugin/{name}"));
         let methods = plugins.chain(["oidc", "ldap"].map(str::to_owned));
         let attempts = methods.map(|method| (method, Semaphore::new(ATTEMPTS_MAX))).collect();
-        Self { settings, broker, http: HttpClient::new(tls.clone()), tls: Arc::new(tls), attempts }
+        let throttle = Throttle::new(broker.connection().env().clone());
+        Self { settings, broker, http: HttpClient::new(tls.clone()), tls: Arc::new(tls), attempts, throttle }
     }
 
     pub(crate) fn router(self) -> Router {
@@ -124,7 +127,10 @@ impl Server {
         let line = format!("a sign-in by {method} from {} {reason}", peer.address.ip());
         self.broker.connection().env().log(LogLevel::Warning, line);
         let (status, advice) = match failure {
-            Failure::Refused(_) => (StatusCode::UNAUTHORIZED, "That sign-in was not accepted. Try again."),
+            Failure::Refused(_) => (
+                StatusCode::UNAUTHORIZED,
+                "That sign-in was not accepted. Try again. After many attempts, wait a minute.",
+            ),
             Failure::NoAccess(_) => (StatusCode::FORBIDDEN, "Your account has no access. Ask an operator."),
             Failure::Unavailable(_) => (
                 StatusCode::SERVICE_UNAVAILABLE,
@@ -214,8 +220,9 @@ async fn by_ldap(
 ) -> Result<Response, StatusCode> {
     let settings = server.settings.ldap.as_ref().ok_or(StatusCode::NOT_FOUND)?;
     let form = read_form(body).await?;
+    let [name, password] = ["name", "password"].map(|key| field(&form, key));
     let proof =
-        ldap::authenticate(settings, server.tls.clone(), field(&form, "name"), field(&form, "password"));
+        ldap::authenticate(settings, server.tls.clone(), &server.throttle, peer.address.ip(), name, password);
     Ok(server.sign_in("ldap", &peer, proof).await)
 }
 
@@ -227,6 +234,12 @@ async fn by_plugin(
 ) -> Result<Response, StatusCode> {
     let settings = server.settings.plugins.get(&name).ok_or(StatusCode::NOT_FOUND)?;
     let form = read_form(body).await?;
-    let proof = plugin::authenticate(settings, &form, peer.address.ip());
-    Ok(server.sign_in(&format!("plugin/{name}"), &peer, proof).await)
+    let method = format!("plugin/{name}");
+    // A single field is the secret. A plugin may ignore the case and the spaces of a name.
+    let typed = if let [first, _, ..] = &settings.fields[..] { field(&form, first) } else { "" };
+    let user = typed.to_lowercase().replace(|letter: char| !letter.is_alphanumeric(), "");
+    let account = format!("{method}/{user}");
+    let address = peer.address.ip();
+    let proof = server.throttle.attempt(&account, address, plugin::authenticate(settings, &form, address));
+    Ok(server.sign_in(&method, &peer, proof).await)
 }

@@ -64,15 +64,18 @@ directory {directory}/ldap
 access to attrs=userPassword by * auth
 access to * by dn.exact=uid=search,ou=people,dc=example read by * auth
 """
+ALIASES = {"mallory": ["erik"], "zoe": ["miller"]}
 ENTRIES = [
     "dn: dc=example\nobjectClass: domain",
     *(f"dn: ou={unit},dc=example\nobjectClass: organizationalUnit" for unit in ("people", "groups")),
     *(
         f"dn: uid={name},ou=people,dc=example\nobjectClass: account\nobjectClass: simpleSecurityObject\nuserPassword: {name}'s password"
-        for name in ("search", "anna", "ben", "carl", "dora")
+        + "".join(f"\nuid: {one}" for one in (name, *ALIASES.get(name, ())))
+        for name in ("search", "anna", "ben", "carl", "dora", "erik", "mallory", "zoe")
     ),
     "dn: cn=admins,ou=groups,dc=example\nobjectClass: groupOfNames\nmember: uid=anna,ou=people,dc=example",
-    "dn: cn=staff,ou=groups,dc=example\nobjectClass: posixGroup\ngidNumber: 50\nmemberUid: anna\nmemberUid: ben\nmemberUid: dora",
+    "dn: cn=staff,ou=groups,dc=example\nobjectClass: posixGroup\ngidNumber: 50\nmemberUid: anna\nmemberUid: ben\nmemberUid: dora"
+    "\nmemberUid: erik\nmemberUid: miller",
 ]
 
 

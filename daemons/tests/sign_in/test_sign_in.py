@@ -117,6 +117,26 @@ def test_ldap_refuses_other_passwords(site, password):
     assert site.by_ldap("anna", password).status_code == 401
 
 
+def test_a_second_name_is_not_that_of_another_user(site):
+    assert "Signed in as miller" in site.by_ldap("zoe").text
+    assert site.by_ldap("mallory").status_code == 401
+
+
+def test_guesses_are_limited_under_any_spelling(site):
+    url = site.serve(9444)
+    with ThreadPoolExecutor(15) as pool:
+        guesses = pool.map(lambda spaces: site.by_ldap(" " * spaces + "Ben", "guess", url), range(15))
+        assert {guess.status_code for guess in guesses} == {401}
+    assert site.by_ldap("ben", url=url).status_code == 401
+    wait_until("five guesses and the user are held back", lambda: site.log().count("too many wrong passwords") == 6)
+    # Another address and another user are not.
+    assert site.by_ldap("ben", url=url.replace("192.0.2.1", "127.0.0.1")).status_code == 200
+    assert {site.by_ldap("anna", url=url).status_code for _ in range(12)} == {200}
+    for spaces in range(10):
+        assert site.by_plugin(" " * spaces + "Fay", "000000").status_code == 401
+    assert site.by_plugin("fay", "123456").status_code == 401
+
+
 def test_ldap_needs_a_trusted_certificate(site):
     start_tls = {"ldaps://127.0.0.1:9636": "ldap://127.0.0.1:9389"}
     assert offers(site.by_ldap("ben", url=site.serve(9441, start_tls))).keys() == OF_BEN
