@@ -115,6 +115,7 @@ impl S3Access for Admission {
         let key = self.keys.find(&signer.access_key).await?;
         let exchange = Exchange::of(context.extensions_mut());
         exchange.state().operation = Some(context.s3_op().name().to_owned());
+        screening::check_parameters(context.s3_op().name(), context.uri())?;
         exchange.peer.admit(&key.connections)?;
         let reservation = timeout(self.timeout, key.memory.reserve()).await.map_err(memory::exhausted)??;
         let lease = self.keys.lease(&key).await?;

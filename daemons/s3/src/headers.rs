@@ -2,7 +2,7 @@
 
 use crate::checksums;
 use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH};
-use hyper::{HeaderMap, StatusCode};
+use hyper::{HeaderMap, StatusCode, Uri};
 use mooseng_core::time::WallTime;
 use mooseng_objects::{Condition, Error, Etag, Metadata, ObjectInfo, ReadConditions};
 use s3s::dto::{ETag, Timestamp, TimestampFormat};
@@ -42,11 +42,23 @@ pub(crate) fn text(headers: &HeaderMap, name: &str) -> Option<String> {
     (!values.is_empty()).then(|| values.join(","))
 }
 
+pub(crate) fn parameters(uri: &Uri) -> form_urlencoded::Parse<'_> {
+    form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes())
+}
+
 /// The headers and tags of a request that creates an object.
-pub(crate) fn metadata(headers: &HeaderMap) -> S3Result<Metadata> {
+pub(crate) fn metadata<Input>(request: &S3Request<Input>) -> S3Result<Metadata> {
+    let mut headers = request.headers.clone();
+    // Some SDKs move these headers into the query of a link.
+    for (name, value) in parameters(&request.uri) {
+        let name = name.to_ascii_lowercase();
+        if name.starts_with("x-amz-meta-") || name == "x-amz-tagging" {
+            add(&mut headers, &name, &value);
+        }
+    }
     let mut metadata = Metadata::default();
     for name in headers.keys().map(HeaderName::as_str).filter(|name| is_stored(name)) {
-        let mut value = text(headers, name).unwrap_or_default();
+        let mut value = text(&headers, name).unwrap_or_default();
         if name == "content-encoding" {
             // That one describes only the request.
             value = Vec::from_iter(value.split(',').filter(|one| one.trim() != "aws-chunked")).join(",");
@@ -55,7 +67,7 @@ pub(crate) fn metadata(headers: &HeaderMap) -> S3Result<Metadata> {
             metadata.headers.insert(name.to_owned(), value.trim().to_owned());
         }
     }
-    let encoded = text(headers, "x-amz-tagging").unwrap_or_default();
+    let encoded = text(&headers, "x-amz-tagging").unwrap_or_default();
     metadata.tags = tags(form_urlencoded::parse(encoded.as_bytes()).into_owned())?;
     metadata.check().map_err(refusal)?;
     Ok(metadata)
@@ -135,7 +147,7 @@ pub(crate) fn of_object<Input>(request: &S3Request<Input>, info: &ObjectInfo, is
     for (name, value) in info.metadata.headers.iter().filter(|(name, _)| is_stored(name)) {
         add(&mut headers, name, value);
     }
-    for (name, value) in form_urlencoded::parse(request.uri.query().unwrap_or_default().as_bytes()) {
+    for (name, value) in parameters(&request.uri) {
         if let Some(name) = name.strip_prefix("response-").filter(|name| STANDARD.contains(name)) {
             add(&mut headers, name, &value);
         }

@@ -1,8 +1,9 @@
 //! Refuses, by its head alone, a request that s3s would accept unsafely or serve without a feature that it asks for.
 
-use hyper::Method;
+use crate::headers::parameters;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
 use hyper::http::request::Parts;
+use hyper::{Method, Uri};
 use s3s::{S3Result, s3_error};
 use std::borrow::Cow;
 
@@ -19,6 +20,9 @@ const UNSUPPORTED: [&str; 9] = [
     "x-amz-website-",
     "x-amz-write-offset-",
 ];
+/// s3s chooses these if it knows no parameter of the query.
+const PLAIN_OPERATIONS: [&str; 6] =
+    ["CopyObject", "CreateBucket", "DeleteBucket", "DeleteObject", "GetObject", "PutObject"];
 
 /// Parsed as s3s does.
 type Query<'a> = Vec<(Cow<'a, str>, Cow<'a, str>)>;
@@ -30,7 +34,7 @@ pub(crate) fn check(head: &Parts) -> S3Result<()> {
         let text = str::from_utf8(value.as_bytes());
         headers.push((name.as_str(), text.map_err(|_| s3_error!(InvalidArgument, "{name}: use UTF-8"))?));
     }
-    let query = Vec::from_iter(form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes()));
+    let query = Vec::from_iter(parameters(&head.uri));
 
     // s3s would buffer a form before it looks at the signature.
     let is_form = |value: &str| value.to_ascii_lowercase().contains("multipart/form-data");
@@ -46,6 +50,22 @@ pub(crate) fn check(head: &Parts) -> S3Result<()> {
         }
     }
     check_features(&headers, &query)
+}
+
+/// Refuses a plain operation whose query names another one. `PUT KEY?annotation` would replace the object.
+pub(crate) fn check_parameters(operation: &str, uri: &Uri) -> S3Result<()> {
+    for (name, value) in parameters(uri) {
+        let name = name.to_ascii_lowercase();
+        let names_operation = match name.as_str() {
+            "uploadid" => true,
+            "partnumber" => operation != "GetObject",
+            _ => value.is_empty() && !name.starts_with("x-") && !name.starts_with("response-"),
+        };
+        if name == "x-amz-copy-source" || (names_operation && PLAIN_OPERATIONS.contains(&operation)) {
+            return Err(s3_error!(NotImplemented, "{}: not supported in this query", name.escape_debug()));
+        }
+    }
+    Ok(())
 }
 
 fn values<'a>(pairs: &'a [(impl AsRef<str>, impl AsRef<str>)], name: &str) -> Vec<&'a str> {

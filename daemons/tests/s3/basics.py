@@ -7,7 +7,7 @@ import time
 
 from common import S3_BINARY, Client, Reply
 from harness import run, wait_until
-from hostile import check_cut_bodies, check_forms_and_version_2, check_unsigned_headers
+from hostile import check_cut_bodies, check_forms_and_version_2, check_unknown_operations, check_unsigned_headers
 
 
 def start_beside_up(cluster):
@@ -36,7 +36,7 @@ def demo(cluster):
     (point / "data/note").write_text("from a mount")
     assert s3cmd("get", "--no-progress", "s3://data/note", "-") == "from a mount"
     assert [line.split("s3://")[1] for line in s3cmd("ls", "s3://data").splitlines()] == ["data/2026/", "data/note"]
-    for check in check_unsigned_headers, check_forms_and_version_2, check_cut_bodies:
+    for check in check_unsigned_headers, check_forms_and_version_2, check_unknown_operations, check_cut_bodies:
         check(client)
 
     process.send_signal(signal.SIGTERM)

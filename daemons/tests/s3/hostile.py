@@ -49,6 +49,20 @@ def check_forms_and_version_2(client):
         assert b"s3v4" in reply.expect("400 InvalidRequest").body
 
 
+def check_unknown_operations(client):
+    """s3s would take these for a plain PUT, DELETE or GET of the object."""
+    client.put("/data/plain", b"object", query={"x-id": "PutObject"}).expect("200")
+    for query in {"annotation": "", "annotationName": "a"}, {"encryption": ""}, {"x-amz-copy-source": "data/secret"}:
+        for method in "PUT", "DELETE", "GET":
+            client.call(method, "/data/plain", query=query).expect("501 NotImplemented")
+    for query in {"uploadId": "1"}, {"partNumber": "1"}:
+        client.put("/data/plain", query=query).expect("501 NotImplemented")
+    assert client.get("/data/plain").body == b"object"
+    client.put("/empty").expect("200")
+    client.call("DELETE", "/empty", query={"metadataConfiguration": ""}).expect("501 NotImplemented")
+    client.call("DELETE", "/empty").expect("204")
+
+
 def send_signed_chunks(client, path, length, pieces, damage=b""):
     headers = {"content-encoding": "aws-chunked", "x-amz-decoded-content-length": str(length)}
     target, headers = client.prepare("PUT", path, None, headers, "STREAMING-AWS4-HMAC-SHA256-PAYLOAD")

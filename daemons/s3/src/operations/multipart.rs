@@ -49,7 +49,7 @@ pub(super) async fn create(
     request: S3Request<CreateMultipartUploadInput>,
 ) -> Reply<CreateMultipartUploadOutput> {
     let location = locate(&request.input.bucket, &request.input.key)?;
-    let mut metadata = headers::metadata(&request.headers)?;
+    let mut metadata = headers::metadata(&request)?;
     if let Some(algorithm) = Algorithm::of_request(&request.headers)? {
         let kind = text(&request.headers, checksums::TYPE);
         metadata.headers.extend(UploadChecksum::new(algorithm, kind.as_deref())?.to_stored());

@@ -22,7 +22,7 @@ const DELETIONS_AT_ONCE: usize = 32;
 
 pub(super) async fn put(objects: Objects, mut request: S3Request<PutObjectInput>) -> Reply<PutObjectOutput> {
     let location = locate(&request.input.bucket, &request.input.key)?;
-    let mut metadata = headers::metadata(&request.headers)?;
+    let mut metadata = headers::metadata(&request)?;
     let condition = headers::write_condition(&request.headers)?;
     let algorithm = Algorithm::of_request(&request.headers)?;
     let body = request.input.body.take();
@@ -147,7 +147,7 @@ pub(super) async fn open_source<Input>(
 pub(super) async fn copy(objects: Objects, request: S3Request<CopyObjectInput>) -> Reply<CopyObjectOutput> {
     let location = locate(&request.input.bucket, &request.input.key)?;
     let condition = headers::write_condition(&request.headers)?;
-    let given = headers::metadata(&request.headers)?;
+    let given = headers::metadata(&request)?;
     let replaces = |directive| match text(&request.headers, directive).as_deref() {
         None | Some("COPY") => Ok(false),
         Some("REPLACE") => Ok(true),
