@@ -113,6 +113,17 @@ def options(cluster):
     assert done.returncode == 1 and "broker/NAME" in done.stderr, done
 
 
+def links(cluster):
+    """A link can have metadata in its query. A download that resumes does not mix two objects."""
+    _, client = cluster.start_with_bucket()
+    old = client.put("/data/key", b"old one", query={"x-amz-meta-a": "b c", "x-amz-tagging": "t=1"}).headers["etag"]
+    resume = client.link("GET", "/data/key"), {"range": "bytes=4-", "if-range": old}
+    reply = client.send("GET", *resume).expect("206")
+    assert [reply.body, reply.headers["x-amz-meta-a"], reply.headers["x-amz-tagging-count"]] == [b"one", "b c", "1"]
+    client.put("/data/key", b"new two").expect("200")
+    assert client.send("GET", *resume).expect("200").body == b"new two"
+
+
 def stop_finishes_requests(cluster):
     server, client = cluster.start_with_bucket()
     with client.begin("PUT", *client.prepare("PUT", "/data/late"), 4) as connection:
@@ -125,4 +136,4 @@ def stop_finishes_requests(cluster):
     assert (cluster.point / "data/late").read_bytes() == b"late"
 
 
-CASES = [demo, mounts_share_objects, keys_and_metrics, options, stop_finishes_requests]
+CASES = [demo, mounts_share_objects, keys_and_metrics, options, links, stop_finishes_requests]

@@ -1,7 +1,7 @@
 //! GET and HEAD.
 
 use super::{Reply, locate};
-use crate::headers::{self, refusal};
+use crate::headers::{self, refusal, text};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt};
@@ -46,7 +46,11 @@ fn describe<Input>(
         }
         refusal
     })?;
-    let range = range.map(byte_range);
+    // A download that resumes must not go on with another object.
+    let is_same = text(&request.headers, "if-range").is_none_or(|given| {
+        ["etag", "last-modified"].iter().any(|name| text(&headers, name).as_ref() == Some(&given))
+    });
+    let range = range.filter(|_| is_same).map(byte_range);
     let selected = range.map(|range| range.resolve(info.size)).transpose().map_err(refusal)?;
     let length = selected.as_ref().map_or(info.size, |bytes| bytes.end - bytes.start);
     let content_range = selected
