@@ -1,5 +1,6 @@
 //! One request and its reply: the memory that they hold, and the bodies that count against it.
 
+use crate::early_reply;
 use crate::keys::Lease;
 use crate::listener::Peer;
 use crate::memory::Reservation;
@@ -50,6 +51,12 @@ impl Exchange {
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn may_reply_early(&self) -> bool {
+        let state = self.state();
+        state.is_parsed
+            && state.operation.as_deref().is_some_and(|name| early_reply::OPERATIONS.contains(&name))
     }
 }
 

@@ -2,10 +2,11 @@
 
 use crate::exchange::{Exchange, ReplyBody, RequestBody};
 use crate::keys::Keys;
+use crate::lingering::Lingering;
 use crate::listener::Peer;
 use crate::monitor::Monitor;
 use crate::operations::Operations;
-use crate::{memory, screening};
+use crate::{early_reply, memory, screening};
 use hyper::body::{Body, Incoming};
 use hyper::header::{CONNECTION, CONTENT_RANGE, EXPECT, HeaderValue};
 use hyper::{Request, Response, StatusCode};
@@ -47,9 +48,27 @@ impl Front {
         Ok(Self { service: builder.build(), monitor, timeout })
     }
 
-    pub(crate) async fn answer(&self, request: Request<Incoming>, peer: Arc<Peer>) -> Response<ReplyBody> {
-        let start = Instant::now();
+    pub(crate) async fn answer(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+        peer: Arc<Peer>,
+    ) -> Response<ReplyBody> {
         let exchange = Exchange::new(peer);
+        let pause = self.timeout / 3;
+        let mut result = Lingering::new(Box::pin(self.result(request, exchange.clone())), exchange.clone());
+        let reply = loop {
+            if let Ok(reply) = timeout(pause, &mut result).await {
+                break reply;
+            }
+            if exchange.may_reply_early() {
+                break early_reply::new(result, pause);
+            }
+        };
+        reply.map(|body| ReplyBody { body, exchange })
+    }
+
+    async fn result(self: Arc<Self>, request: Request<Incoming>, exchange: Arc<Exchange>) -> HttpResponse {
+        let start = Instant::now();
         let (mut head, body) = request.into_parts();
         // hyper sends no `100 Continue` for an empty body. boto3 would then misread the next reply on the connection.
         let skips_continue = head.headers.contains_key(EXPECT) && body.is_end_stream();
@@ -84,8 +103,7 @@ impl Front {
             reply.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         self.monitor.record(&state, &reply, start.elapsed());
-        drop(state);
-        reply.map(|body| ReplyBody { body, exchange })
+        reply
     }
 }
 

@@ -1,10 +1,12 @@
 //! `mooseng-s3`: HTTP, signatures and limits around the rules of `mooseng-objects`. It stores nothing locally.
 
 mod checksums;
+mod early_reply;
 mod exchange;
 mod front;
 mod headers;
 mod keys;
+mod lingering;
 mod listener;
 mod memory;
 mod monitor;

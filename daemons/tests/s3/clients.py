@@ -169,12 +169,12 @@ assert pyarrow.table(rows)["n"].to_pylist() == list(range(16))
 """)
 
 
-def boto3_client(client, **options):
+def boto3_client(client, read_timeout=60, **options):
     import boto3
     from botocore.config import Config
 
     keys = {"aws_access_key_id": client.access_key, "aws_secret_access_key": client.secret_key}
-    config = Config(signature_version="s3v4", retries={"total_max_attempts": 1})
+    config = Config(signature_version="s3v4", read_timeout=read_timeout, retries={"total_max_attempts": 1})
     return boto3.client("s3", **{"endpoint_url": client.url, "region_name": "us-east-1", "config": config} | keys | options)
 
 
@@ -253,6 +253,29 @@ def checksums_over_https(cluster):
         client.put("/data/key", b"123456780", headers=checksum).expect("400 BadDigest")
 
 
+def long_requests(cluster):
+    """A completion and a copy outlast the client's timeout, and report a late error."""
+    from botocore.exceptions import ClientError
+
+    _, client = cluster.start_with_bucket("--timeout-seconds", "3")
+    s3 = boto3_client(client, read_timeout=3)
+
+    def delayed(call, **arguments):
+        try:
+            with cluster.frozen_mount():
+                return call(Bucket="data", **arguments)
+        except ClientError as error:
+            return error.response
+
+    upload = client.start_upload("/data/key")
+    parts = [{"PartNumber": number, "ETag": etag} for number, etag in client.put_parts("/data/key", upload, [b"part"])]
+    reply = delayed(s3.complete_multipart_upload, Key="key", UploadId=upload, MultipartUpload={"Parts": parts})
+    assert reply["ResponseMetadata"]["HTTPHeaders"]["transfer-encoding"] == "chunked", reply
+    assert reply["ETag"] == client.get("/data/key").headers["etag"]
+    assert delayed(s3.copy_object, Key="copy", CopySource="data/key")["CopyObjectResult"]["ETag"] == reply["ETag"]
+    assert delayed(s3.copy_object, Key="copy", CopySource="data/key", IfNoneMatch="*")["Error"]["Code"] == "PreconditionFailed"
+
+
 def outcomes(client):
     """Unusual requests, by the names that the manual gives them."""
     etag = client.put("/data/file", b"0123456789").headers["etag"]
@@ -316,4 +339,4 @@ def differences(cluster):
     assert found == listed, "\n".join(["only found:", *sorted(found - listed), "only listed:", *sorted(listed - found)])
 
 
-CASES = [boto3, awscli, rclone, restic, s5cmd, pyarrow, duckdb, deltalake, checksums_over_https, differences]
+CASES = [boto3, awscli, rclone, restic, s5cmd, pyarrow, duckdb, deltalake, checksums_over_https, long_requests, differences]

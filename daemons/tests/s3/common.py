@@ -1,12 +1,14 @@
 """A cluster with S3 servers, MinIO beside it, and a client that can send any request."""
 import base64
 import collections
+import contextlib
 import hashlib
 import hmac
 import http.client
 import json
 import os
 import re
+import signal
 import socket
 import subprocess
 import sys
@@ -17,7 +19,7 @@ import zlib
 from pathlib import Path
 
 from cluster import BINARY, Cluster
-from harness import wait_until
+from harness import run, wait_until
 
 S3_BINARY = Path(BINARY).with_name("mooseng-s3")
 UNSIGNED = "UNSIGNED-PAYLOAD"
@@ -69,6 +71,10 @@ class Client:
         self.secret_key = secret_key
         self.host = f"127.0.0.1:{port}"
         self.url = f"http://{self.host}"
+        self.seconds_ahead = 0
+
+    def date(self):
+        return time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(time.time() + self.seconds_ahead))
 
     def signature(self, date, kind, *lines):
         key = f"AWS4{self.secret_key}".encode()
@@ -90,14 +96,14 @@ class Client:
 
     def prepare(self, method, path, query=None, headers=None, payload=UNSIGNED):
         """Returns the target and the headers."""
-        date = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+        date = self.date()
         headers = {"host": self.host, "x-amz-date": date, "x-amz-content-sha256": payload} | (headers or {})
         target, signature = self.sign(method, path, query or {}, headers, date, headers["x-amz-content-sha256"])
         fields = f"Credential={self.access_key}/{self.scope(date)}, SignedHeaders={';'.join(sorted(headers))}"
         return target, headers | {"authorization": f"AWS4-HMAC-SHA256 {fields}, Signature={signature}"}
 
     def link(self, method, path, seconds=60):
-        date = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+        date = self.date()
         query = {"X-Amz-Algorithm": "AWS4-HMAC-SHA256", "X-Amz-Credential": f"{self.access_key}/{self.scope(date)}"}
         query |= {"X-Amz-Date": date, "X-Amz-Expires": str(seconds), "X-Amz-SignedHeaders": "host"}
         target, signature = self.sign(method, path, query, {"host": self.host}, date, UNSIGNED)
@@ -139,6 +145,15 @@ class Client:
         parts = "".join(f"<Part><PartNumber>{number}</PartNumber><ETag>{etag}</ETag></Part>" for number, etag in etags)
         body = f"<CompleteMultipartUpload>{parts}</CompleteMultipartUpload>".encode()
         return self.call("POST", path, body, {"uploadId": upload}, headers)
+
+    def put_parts(self, path, upload, parts):
+        """Returns their numbers and ETags."""
+        replies = (self.put(path, part, query={"uploadId": upload, "partNumber": str(number)}) for number, part in enumerate(parts, 1))
+        return list(enumerate((reply.expect("200").headers["etag"] for reply in replies), 1))
+
+    def upload(self, path, parts):
+        upload = self.start_upload(path)
+        return self.complete(path, upload, self.put_parts(path, upload, parts))
 
     def variables(self):
         """The environment of a real client."""
@@ -202,6 +217,18 @@ class S3Cluster(Cluster):
         client = server.client()
         client.put("/data").expect("200")
         return server, client
+
+    @contextlib.contextmanager
+    def frozen_mount(self):
+        """The first change in the bucket `data` waits for 5 s, until the mount's lease has expired."""
+        mount = int(run("pgrep", "-P", str(os.getpid()), "-f", " mount --state "))
+        time.sleep(1)
+        os.listdir(self.point / "data")
+        os.kill(mount, signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            os.kill(mount, signal.SIGCONT)
 
     def minio(self):
         client = Client(9500, "minio-user", "minio-secret")

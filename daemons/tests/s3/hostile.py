@@ -207,6 +207,25 @@ def slow_clients(cluster):
     wait_until("no temporary file is left", lambda: sorted(os.listdir(cluster.point / "data")) == ["large", "small", "under-way"])
 
 
+def impatient_clients(cluster):
+    """A client that leaves before its reply leaves no empty directory, and its PUT does not take effect much later."""
+    server, client = cluster.start_with_bucket()
+
+    def leave(path, length, seconds):
+        with cluster.frozen_mount():
+            with client.begin("PUT", *client.prepare("PUT", path), length) as connection:
+                connection.sendall(b"x")
+                time.sleep(0.3)
+            time.sleep(seconds)
+        wait_until("the request has ended", lambda: server.metric("memory_bytes") == 0)
+
+    leave("/data/whole/key", 1, 0.1)
+    leave("/data/cut/key", 2, 0.1)
+    assert os.listdir(cluster.point / "data") == ["whole"] and os.listdir(cluster.point / "data/whole") == ["key"]
+    leave("/data/late", 1, 3)
+    client.get("/data/late").expect("404 NoSuchKey")
+
+
 FRAGMENTS = ["", "0", "1", "-1", "9" * 19, "9" * 30, "/", "//", "..", ".s3", "%", "%00", "%ff", "*", '"', ",", ";", "=", "&",
              "-", "é", "<", "a" * 300, "crc32", "SHA256", "COMPOSITE", "FULL_OBJECT", "AAAA", "SignedHeaders=", "null"]
 
@@ -282,4 +301,4 @@ def fuzz(cluster):
     assert server.process.poll() is None and client.get("/data/a/b").body == b"0123456789"
 
 
-CASES = [confinement, huge_requests, slow_clients, fuzz]
+CASES = [confinement, huge_requests, slow_clients, impatient_clients, fuzz]
