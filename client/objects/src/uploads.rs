@@ -6,14 +6,16 @@ use crate::id::has_expired;
 use crate::listing::Cursor;
 use crate::location::{UPLOADS, bucket_name, fixed_name};
 use crate::record::RECORD_XATTR;
-use crate::request::{CALLS_MAX, Request, TRIES_MAX};
+use crate::request::{CALLER, CALLS_MAX, Request, TRIES_MAX};
 use crate::scan::{PAGE_ITEMS_MAX, successor};
 use crate::tree::NewMode;
 use crate::writer::Target;
 use crate::{Condition, Error, Etag, Location, Metadata, ObjectInfo, Reply, UniqueId, UploadRecord, Writer};
 use futures::future::join_all;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Answer, AttrChange, DirEntry, FileKind, Name, Op, Refusal, SET_GID, SET_UID};
+use mooseng_core::namespace::{
+    Answer, Attr, AttrChange, DirEntry, FileKind, Name, Op, Refusal, SET_GID, SET_UID,
+};
 use mooseng_core::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -80,11 +82,7 @@ impl Request {
             let walked = self.walk(&location.directories).await?;
             let bucket = &walked[0];
             let class = walked[walked.len() - 1].class;
-            // Each user who may write to the bucket may begin an upload.
-            let mode = NewMode { mode: bucket.mode & !(SET_UID | SET_GID), umasked: 0 };
-            let Some(parent) = self.make_directory(bucket.inode, &fixed_name(UPLOADS), mode).await? else {
-                continue;
-            };
+            let Some(parent) = self.make_uploads(bucket).await? else { continue };
             let _ = self.expire_some(parent).await;
             let id = self.shared.new_id();
             let made = match self.change(PRIVATE.mkdir(parent, id.name())).await? {
@@ -99,6 +97,21 @@ impl Request {
             return Ok(id.to_string());
         }
         Err(Error::Contended)
+    }
+
+    /// Finds or makes the bucket's `.s3`. Each user who may write to the bucket may begin an upload.
+    async fn make_uploads(&self, bucket: &Attr) -> Result<Option<InodeId>, Error> {
+        let mode = NewMode { mode: bucket.mode & !(SET_UID | SET_GID), umasked: 0 };
+        let Some(inode) = self.make_directory(bucket.inode, &fixed_name(UPLOADS), mode).await? else {
+            return Ok(None);
+        };
+        let is_foreign =
+            |made: Attr| made.uid == CALLER.uid && (made.uid, made.gid) != (bucket.uid, bucket.gid);
+        if self.attributes(inode).await?.is_some_and(is_foreign) {
+            let change = AttrChange { uid: Some(bucket.uid), gid: Some(bucket.gid), ..AttrChange::default() };
+            let _ = self.change(Op::SetAttr { inode, change }).await?;
+        }
+        Ok(Some(inode))
     }
 
     pub(crate) async fn upload_metadata(&self, location: &Location, id: &str) -> Result<Metadata, Error> {
