@@ -1,6 +1,7 @@
 //! Admits one call at a time for each claim or path, as CSI asks.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use tonic::Status;
 
@@ -16,14 +17,16 @@ pub(crate) struct Turn {
 }
 
 impl Busy {
+    /// A key also excludes those above and below it: `a` excludes `a/b`, but `a/b` and `a/c` run together.
     pub(crate) fn begin(&self, key: &str) -> Result<Turn, Status> {
         let mut keys = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if keys.len() >= CALLS_MAX {
             return Err(Status::unavailable("too many calls are waiting for the cluster; try again"));
         }
-        if !keys.insert(key.to_owned()) {
+        if keys.iter().any(|held| Path::new(held).starts_with(key) || Path::new(key).starts_with(held)) {
             return Err(Status::aborted(format!("{key}: an earlier call is still running; try again")));
         }
+        keys.insert(key.to_owned());
         Ok(Turn { busy: self.clone(), key: key.to_owned() })
     }
 }

@@ -11,16 +11,18 @@ use crate::proto::{
 use crate::rules::{NewClaim, Sizes, check_capabilities, claim_name};
 use mooseng_client::copier::{Copier, MountFiles};
 use mooseng_client::mount::FsError;
+use mooseng_core::class::FileClass;
 use mooseng_core::history::View;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Caller, Limit, Name, Op, Query, QuotaLimits, Refusal, RenameMode};
 use mooseng_core::random::Rng;
-use mooseng_fs::{ConnectError, Connection, FileKind, FileSystem, io_error};
+use mooseng_fs::{ConnectError, Connection, DirEntry, FileKind, FileSystem, io_error};
 use std::io::{self, ErrorKind};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tonic::{Code, Status};
 
-/// A pod may run as any user, and kubelet changes no owners. Only the claim's own pods reach the directory.
+/// A pod may run as any user, and kubelet changes no owners. The mode of the export keeps other mounts' users out.
 const MODE: u16 = 0o777;
 
 pub struct Controller {
@@ -113,6 +115,9 @@ impl Controller {
 
     /// Returns the size of the new claim.
     async fn make(&self, claim: &NewClaim<'_>) -> Result<u64, Status> {
+        // A deletion of the source must wait, or the clone would silently lack files.
+        let _turn =
+            claim.source.map(|source| self.busy.begin(&format!("{source}/{}", claim.name))).transpose()?;
         let source = match claim.source {
             Some(source) => Some(self.existing(source).await?),
             None => None,
@@ -138,6 +143,7 @@ impl Controller {
         let above = unfinished(claim.name);
         self.files.create_dir_all(&above).await?;
         let source_parent = self.files.symlink_metadata(&above).await?.inode;
+        let export = self.files.metadata("/").await?;
         let source_name = Name::new(run.to_string()).map_err(io_error)?;
         let path = format!("{above}/{run}");
         if let Some(source) = source {
@@ -146,14 +152,16 @@ impl Controller {
             self.files.create_dir(&path).await?;
             self.files.set_permissions(&path, MODE).await?;
         }
-        let directory = self.files.symlink_metadata(&path).await?.inode;
-        if let Some(class) = claim.class {
-            self.change(Op::SetClass { inode: directory, class }).await?;
+        let made = self.files.symlink_metadata(&path).await?;
+        let directory = made.inode;
+        let class = claim.class.unwrap_or(export.class);
+        if made.class != class {
+            self.set_class(path.into(), directory, class).await?;
         }
         let hard = |hard| Limit { soft: None, hard };
         let limits = QuotaLimits { bytes: hard(Some(bytes)), inodes: hard(claim.inodes), grace_seconds: 0 };
         self.change(Op::SetQuota { directory, limits }).await?;
-        let target_parent = self.files.metadata("/").await?.inode;
+        let target_parent = export.inode;
         let target_name = Name::new(claim.name.to_owned()).map_err(io_error)?;
         let mode = RenameMode::Keep;
         self.change(Op::Rename {
@@ -165,6 +173,23 @@ impl Controller {
             expected: None,
         })
         .await
+    }
+
+    /// Sets the class of a tree, because a clone begins with the classes of its source.
+    async fn set_class(&self, path: PathBuf, inode: InodeId, class: FileClass) -> io::Result<()> {
+        let mut directories = vec![(path, inode)];
+        while let Some((path, inode)) = directories.pop() {
+            self.change(Op::SetClass { inode, class }).await?;
+            let mut listing = self.files.read_dir(&path).await?;
+            while let Some(DirEntry { name, inode, kind }) = listing.next_entry().await? {
+                match kind {
+                    FileKind::Directory => directories.push((path.join(name), inode)),
+                    FileKind::Regular => self.change(Op::SetClass { inode, class }).await?,
+                    _ => {}
+                }
+            }
+        }
+        Ok(())
     }
 
     /// The copies share the data of their sources. A file that a pod removes meanwhile is left out.

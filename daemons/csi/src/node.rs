@@ -61,7 +61,7 @@ impl Node {
     pub fn publish(&self, request: &NodePublishVolumeRequest) -> Result<Empty, Status> {
         let path = &request.target_path;
         let target = resolve(path)?;
-        let flags = flags_of(request)?;
+        let flags = mount_flags(request)?;
         let _turn = self.busy.begin(path)?;
         let table = MountTable::read().map_err(failed(path))?;
         let layers = table.layers(&target);
@@ -136,7 +136,7 @@ impl Node {
         let table = MountTable::read().map_err(failed(path))?;
         let is_current = read_record(&self.record(path)).as_ref() == Some(request);
         if is_current && table.served(target).is_some_and(|shown| shown != device) {
-            self.bind(&source, target, flags_of(request)?, table.layers(target).len())?;
+            self.bind(&source, target, mount_flags(request)?, table.layers(target).len())?;
             stderr::log(format_args!("{path}: bound again, after a restart of the mount"));
         }
         Ok(())
@@ -195,12 +195,6 @@ impl Node {
 
 fn read_record(path: &Path) -> Option<NodePublishVolumeRequest> {
     NodePublishVolumeRequest::decode(fs::read(path).ok()?.as_slice()).ok()
-}
-
-fn flags_of(request: &NodePublishVolumeRequest) -> Result<MountFlags, Status> {
-    claim_path(&request.volume_id)?;
-    let flags = mount_flags(request.volume_capability.as_ref())?;
-    Ok(if request.readonly { flags | MountFlags::RDONLY } else { flags })
 }
 
 /// The path as the mount table has it. This does not look at the target itself, which may be a dead mount.

@@ -2,7 +2,7 @@
 
 use crate::proto::volume_capability::AccessType;
 use crate::proto::volume_content_source::Type;
-use crate::proto::{CapacityRange, CreateVolumeRequest, VolumeCapability};
+use crate::proto::{CapacityRange, CreateVolumeRequest, NodePublishVolumeRequest, VolumeCapability};
 use mooseng_core::class::FileClass;
 use rustix::mount::MountFlags;
 use tonic::Status;
@@ -37,8 +37,8 @@ pub fn claim_path(volume_id: &str) -> Result<&str, Status> {
     })
 }
 
-/// The flags of a bind mount. It always has `nosuid` and `nodev`, because any pod may create such files.
-pub fn mount_flags(capability: Option<&VolumeCapability>) -> Result<MountFlags, Status> {
+/// Does the capability allow only reads? A container runtime sets a mount's flags anew, so others are refused.
+pub fn is_read_only(capability: Option<&VolumeCapability>) -> Result<bool, Status> {
     let refuse = |why: String| Err(Status::invalid_argument(format!("volume_capability: {why}")));
     let Some(VolumeCapability { access_type: Some(AccessType::Mount(mount)), access_mode }) = capability
     else {
@@ -48,22 +48,29 @@ pub fn mount_flags(capability: Option<&VolumeCapability>) -> Result<MountFlags, 
     if !(1..=MODE_MAX).contains(&mode) {
         return refuse("name an access mode".to_owned());
     }
-    let mut flags = MountFlags::NOSUID | MountFlags::NODEV;
-    flags.set(MountFlags::RDONLY, READER_MODES.contains(&mode));
-    for option in &mount.mount_flags {
-        match option.as_str() {
-            "ro" => flags |= MountFlags::RDONLY,
-            "noexec" => flags |= MountFlags::NOEXEC,
-            "rw" | "nosuid" | "nodev" => {}
-            _ => return refuse(format!("the mount option {option:?} is unknown; use ro or noexec")),
-        }
+    if let Some(option) = mount.mount_flags.iter().find(|option| !matches!(option.as_str(), "ro" | "rw")) {
+        return refuse(format!("the mount option {option:?} would not reach a pod; use only ro or rw"));
     }
+    Ok(READER_MODES.contains(&mode) || mount.mount_flags.iter().any(|option| option == "ro"))
+}
+
+/// The flags of a bind mount. `nosuid` and `nodev` protect the node, because any pod may create such files.
+pub fn mount_flags(request: &NodePublishVolumeRequest) -> Result<MountFlags, Status> {
+    claim_path(&request.volume_id)?;
+    // Only `readonly` makes kubelet ask the runtime for a read-only mount.
+    if is_read_only(request.volume_capability.as_ref())? && !request.readonly {
+        return Err(Status::failed_precondition(
+            "readonly: the claim allows only reads; set `readOnly: true` beside the pod's `claimName`",
+        ));
+    }
+    let mut flags = MountFlags::NOSUID | MountFlags::NODEV;
+    flags.set(MountFlags::RDONLY, request.readonly);
     Ok(flags)
 }
 
 pub fn check_capabilities(capabilities: &[VolumeCapability]) -> Result<(), Status> {
-    mount_flags(capabilities.first())?;
-    capabilities.iter().try_for_each(|capability| mount_flags(Some(capability)).map(drop))
+    is_read_only(capabilities.first())?;
+    capabilities.iter().try_for_each(|capability| is_read_only(Some(capability)).map(drop))
 }
 
 /// The sizes that a request accepts.

@@ -3,7 +3,7 @@
 image: mooseng:0.1.0
 imagePullSecrets: []
 
-# From `mooseng access grant k8s /k8s rw squash=none quotas`. The provisioner uses it once.
+# From `mooseng access grant k8s /k8s rw squash=none quotas deny=mkdev`. The provisioner uses it once.
 token: ""
 
 storageClass:

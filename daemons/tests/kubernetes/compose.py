@@ -65,6 +65,5 @@ class Compose:
 
     def grant(self, name, *options):
         """Exports a new directory. Returns the token."""
-        (self.files / name).mkdir(exist_ok=True)
-        run("sync", self.files)
+        self.mooseng("ns", "mkdir", "--mode", "700", f"/{name}")
         return re.search(r"mooseng1\.\S+", self.mooseng("access", "grant", name, f"/{name}", "rw", *options))[0]

@@ -3,7 +3,10 @@ import json
 import os
 import re
 import subprocess
+import time
 import zlib
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 from compose import Compose
 from harness import run, wait_until
@@ -85,6 +88,7 @@ def calls(machine):
     for name in "a", "clone", "never":
         assert controller.call("Controller/DeleteVolume", volumeId=name) == {}
     assert os.listdir(export) == []
+    check_deletion_of_source(controller, export)
 
     # An export without `quotas` makes no claim of unlimited size.
     plain = home / "plain/mount"
@@ -145,6 +149,26 @@ def check_controller(cluster, controller, export):
     assert controller.create("clone", MIB, volumeContentSource={"volume": {"volumeId": "never"}}) == "NotFound"
     assert controller.create("clone", 16 * MIB, volumeContentSource=source)["volume"]["contentSource"] == source
     assert run("rsync", "-naHci", "--delete", f"{export}/a/", export / "clone") == ""
+    # The clone has its own class, which is that of the export.
+    paths = "/k8s", "/k8s/clone/deep", "/k8s/clone/link", "/k8s/a/link"
+    classes = [cluster.mooseng("class", "get", path).strip() for path in paths]
+    assert classes == ["copies=2"] * 3 + ["copies=3"], classes
+
+
+def check_deletion_of_source(controller, export):
+    """A user deletes a claim right after asking for its clone."""
+    controller.create("old", MIB)
+    # A clone enters nested directories one by one.
+    deepest = Path(*"d" * 150)
+    (export / "old" / deepest).mkdir(parents=True)
+    (export / "old" / deepest / "file").write_text("last")
+    with ThreadPoolExecutor() as pool:
+        clone = pool.submit(controller.create, "new", MIB, volumeContentSource={"volume": {"volumeId": "old"}})
+        while not clone.done() and not (export / ".new-new").exists():
+            time.sleep(0.01)
+        wait_until("the source is deleted", lambda: controller.once("Controller/DeleteVolume", {"volumeId": "old"}) == {})
+    assert "volume" in clone.result(), clone.result()
+    assert (export / "new" / deepest / "file").read_text() == "last"
 
 
 def check_node(home, node, export):

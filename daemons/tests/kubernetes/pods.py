@@ -21,7 +21,7 @@ def helm(**values):
 def install(machine):
     cluster = Compose(machine)
     kubernetes = Kubernetes(machine)
-    helm(token=cluster.grant("k8s", "squash=none", "quotas"))
+    helm(token=cluster.grant("k8s", "squash=none", "quotas", "deny=mkdev"))
     return cluster, kubernetes
 
 
@@ -84,8 +84,8 @@ def kill(pattern):
         os.kill(int(process), signal.SIGKILL)
 
 
-def wait_for_event(name, text):
-    wait_until(f"{name} has an event with {text}", lambda: text in kubectl("events", "--for", f"pvc/{name}"))
+def wait_for_event(name, text, kind="pvc"):
+    wait_until(f"{name} has an event with {text}", lambda: text in kubectl("events", "--for", f"{kind}/{name}"))
 
 
 def claims(machine):
@@ -111,6 +111,10 @@ def claims(machine):
     assert sh("stranger", "ls -A /data") == ""
     assert sh("stranger", "ls /data/..") == sh("stranger", "ls /")
     assert shared not in sh("stranger", "cat /proc/self/mountinfo")
+    fails("stranger", "mknod /data/disk b 8 0", "not permitted")
+    # Nor does a user of another mount.
+    look = subprocess.run(["cat", f"k8s/{shared}/greeting"], cwd=cluster.files, user=1000, capture_output=True, text=True)
+    assert "Permission denied" in look.stderr, look
     claim("thief", "1Mi", volumeName=shared)
     claim("stolen", "16Mi", dataSource={"kind": "PersistentVolumeClaim", "name": "thief"})
     wait_for_event("stolen", "name a bound claim")
@@ -138,17 +142,19 @@ def claims(machine):
         "accessModes": ["ReadWriteMany"],
         "capacity": {"storage": "1Gi"},
         "csi": {"driver": "mooseng", "volumeHandle": "sets/photos"},
-        "mountOptions": ["noexec"],
+        "mountOptions": ["ro"],
         "persistentVolumeReclaimPolicy": "Delete",
     })
     claim("photos", "1Gi", storageClassName="", volumeName="photos")
     pod("reader", "node1", "photos", read_only=True)
+    pod("vandal", "node2", "photos")
     wait_for("cloned", "reader")
+    wait_for_event("vandal", "set `readOnly: true`", "pod")
     assert sh("cloned", "md5sum /data/large") == sh("one", "md5sum /data/large")
     assert sh("reader", "cat /data/cat") == "cat"
     fails("reader", "touch /data/dog", "Read-only")
     # crun sets the flags of a container's copy anew, so look at the node's.
-    assert "/photos/mount fuse.mooseng ro,nosuid,nodev,noexec" in run(*kubernetes.nodes["node1"], "cat", "/proc/mounts")
+    assert "/photos/mount fuse.mooseng ro,nosuid,nodev" in run(*kubernetes.nodes["node1"], "cat", "/proc/mounts")
     sh("cloned", "rm /data/large")
     sh("one", "test -e /data/large; touch /data/writable")
 
@@ -156,7 +162,14 @@ def claims(machine):
     clone = bound("clone")
     kubectl("patch", "pv", clone, "-p", '{"spec": {"persistentVolumeReclaimPolicy": "Retain"}}')
     kubectl("delete", "pv", bound("other"), "--wait=false")
-    kubectl("delete", "pod", "one", "two", "stranger", "cloned", "reader")
+    kubectl("delete", "pod", "one", "two", "stranger", "cloned", "reader", "vandal")
+    kubectl("delete", "pvc", "clone")
+    # Another claim takes over the retained one, and grows.
+    kubectl("patch", "pv", clone, "-p", '{"spec": {"claimRef": null}}')
+    claim("heir", "32Mi", volumeName=clone)
+    bound("heir")
+    claim("heir", "48Mi", volumeName=clone)
+    wait_until("the heir has grown", lambda: get("pvc", "heir")["status"]["capacity"]["storage"] == "48Mi")
     kubectl("delete", "pvc", "--all")
     wait_until("two are left", lambda: {one["metadata"]["name"] for one in get("pv")["items"]} == {clone, "photos"})
     kubectl("delete", "pv", "--all", "--timeout=1m")
@@ -247,8 +260,8 @@ def servers(machine):
 
     helm(servers={"token": token("mooseng node token --uses 10")})
     wait_for_health()
-    operator("mooseng ns mkdir /k8s; echo done")
-    helm(token=token("mooseng access grant k8s /k8s rw squash=none quotas"))
+    operator("mooseng ns mkdir --mode 700 /k8s; echo done")
+    helm(token=token("mooseng access grant k8s /k8s rw squash=none quotas deny=mkdev"))
     claim("data", "8Mi")
     pod("one", "node1", "data")
     pod("two", "node2", "data")

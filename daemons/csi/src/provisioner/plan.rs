@@ -42,13 +42,14 @@ pub enum VolumeStep {
 }
 
 pub fn claim_step(claim: &PersistentVolumeClaim, driver: &str) -> ClaimStep {
-    let is_wanted = claim.annotations().get(WANTED).is_some_and(|name| name == driver);
-    if !is_wanted || claim.metadata.deletion_timestamp.is_some() {
+    if claim.metadata.deletion_timestamp.is_some() {
         return ClaimStep::Nothing;
     }
     if claim.spec.as_ref().and_then(|spec| spec.volume_name.as_deref()).is_none_or(str::is_empty) {
-        return ClaimStep::Provision;
+        let is_wanted = claim.annotations().get(WANTED).is_some_and(|name| name == driver);
+        return if is_wanted { ClaimStep::Provision } else { ClaimStep::Nothing };
     }
+    // A claim that has taken over a retained PersistentVolume names no driver, so only that shows whose it is.
     let held = claim.status.as_ref().and_then(|status| bytes(status.capacity.as_ref()?.get(STORAGE)?));
     match held.zip(requested_bytes(claim).ok()) {
         Some((held, requested)) if held < requested => ClaimStep::Expand,
