@@ -18,6 +18,8 @@ use tokio::time::{Sleep, sleep};
 const PROGRESS_BYTES_MIN: usize = 16 << 10;
 /// What a buffered frame costs beside its bytes.
 const FRAME_BYTES: usize = 128;
+/// Their XML has keys or tags.
+const OPERATIONS_WITH_TEXTS: [&str; 2] = ["DeleteObjects", "PutObjectTagging"];
 
 pub(crate) struct Exchange {
     pub(crate) peer: Arc<Peer>,
@@ -68,12 +70,13 @@ pub(crate) struct RequestBody {
     /// Runs from the first wait for the client until it has made progress.
     timer: Option<Pin<Box<Sleep>>>,
     progress_bytes: usize,
+    last_byte: u8,
 }
 
 impl RequestBody {
     pub(crate) fn new(incoming: Incoming, exchange: Arc<Exchange>, timeout: Duration) -> Self {
         exchange.state().is_body_read = incoming.is_end_stream();
-        Self { incoming, exchange, timeout, timer: None, progress_bytes: 0 }
+        Self { incoming, exchange, timeout, timer: None, progress_bytes: 0, last_byte: 0 }
     }
 
     fn count(&mut self, bytes: usize) -> S3Result<()> {
@@ -92,6 +95,20 @@ impl RequestBody {
             .cover(buffered_bytes)
     }
 
+    /// s3s drops CDATA sections, so it would delete `b` instead of `<![CDATA[a]]>b`.
+    fn check_markup(&mut self, bytes: &[u8]) -> S3Result<()> {
+        let state = self.exchange.state();
+        if !state.operation.as_deref().is_some_and(|name| OPERATIONS_WITH_TEXTS.contains(&name)) {
+            return Ok(());
+        }
+        for byte in bytes {
+            if [std::mem::replace(&mut self.last_byte, *byte), *byte] == *b"<!" {
+                return Err(s3_error!(MalformedXML, "the body has CDATA or a comment; use escaped text"));
+            }
+        }
+        Ok(())
+    }
+
     fn poll_bytes(&mut self, context: &mut Context<'_>) -> Poll<S3Result<Option<Bytes>>> {
         let Poll::Ready(frame) = Pin::new(&mut self.incoming).poll_frame(context) else {
             let timeout = self.timeout;
@@ -103,6 +120,7 @@ impl RequestBody {
         let frame = frame.map_err(|error| s3_error!(IncompleteBody, "{error}"))?;
         let bytes = frame.into_data().unwrap_or_default();
         self.count(bytes.len())?;
+        self.check_markup(&bytes)?;
         // The original would keep a whole buffer of the connection alive.
         Poll::Ready(Ok(Some(Bytes::copy_from_slice(&bytes))))
     }

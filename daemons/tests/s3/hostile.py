@@ -57,6 +57,8 @@ def check_unknown_operations(client):
             client.call(method, "/data/plain", query=query).expect("501 NotImplemented")
     for query in {"uploadId": "1"}, {"partNumber": "1"}:
         client.put("/data/plain", query=query).expect("501 NotImplemented")
+    deletion = b"<Delete><Object><Key><![CDATA[com]]>plain</Key></Object></Delete>"
+    client.call("POST", "/data", deletion, {"delete": ""}).expect("400 MalformedXML")
     assert client.get("/data/plain").body == b"object"
     client.put("/empty").expect("200")
     client.call("DELETE", "/empty", query={"metadataConfiguration": ""}).expect("501 NotImplemented")
