@@ -53,12 +53,16 @@ impl Machine for SimProcess {
     }
 
     fn rng(&self, purpose: &'static str, key: u64) -> ChaCha8Rng {
-        // Each incarnation gets its own random stream, as a restarted real process does.
-        let (seed, incarnation) = {
-            let world = self.shared.lock();
-            (world.seed, world.node(self.node).incarnation)
-        };
-        random::stream(seed, purpose, u64::from(incarnation) << 32 | u64::from(self.node.0), key)
+        // As on a real machine, no stream repeats: neither after a restart, nor for a second call with one key.
+        let mut world = self.shared.lock();
+        let seed = world.seed;
+        let host = world.node_mut(self.node);
+        let process = u64::from(host.incarnation) << 32 | u64::from(self.node.0);
+        let taken = host.streams.entry((key, purpose)).or_default();
+        let mut rng = random::stream(seed, purpose, process, key);
+        rng.set_stream(*taken);
+        *taken += 1;
+        rng
     }
 
     fn spawn(&self, name: &'static str, future: BoxFuture<'static, ()>) {

@@ -47,6 +47,8 @@ pub(crate) struct SimNode {
     /// Handles with another epoch belong to a stopped process and do nothing.
     pub(crate) epoch: u32,
     pub(crate) incarnation: u32,
+    /// How many random streams its process has taken, by key and purpose.
+    pub(crate) streams: BTreeMap<(u64, &'static str), u64>,
     pub(crate) up: bool,
     pub(crate) powered: bool,
     /// A `Die` fault hit it, so it does not boot.

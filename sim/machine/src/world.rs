@@ -185,6 +185,7 @@ impl SimWorld {
             keyring: Arc::default(),
             epoch: 0,
             incarnation: 0,
+            streams: BTreeMap::new(),
             up: false,
             powered: true,
             dead: false,
@@ -321,6 +322,7 @@ impl SimWorld {
         host.halted = None;
         host.keyring = Arc::new(Keyring::new(host.credential.clone()));
         host.incarnation += 1;
+        host.streams.clear();
         host.epoch += 1;
         let (epoch, incarnation) = (host.epoch, host.incarnation);
         self.emit(Some(node), MachineEvent::Booted { incarnation });

@@ -266,6 +266,21 @@ fn a_process_restarts_with_another_version_and_a_fresh_rng() {
 }
 
 #[test]
+fn two_calls_with_one_key_get_different_streams() {
+    let mut sim = Sim::new(1, MachineConfig::calm());
+    let node = sim.add_node("a", NodeConfig { wire_version: 3 });
+    let seen = Arc::new(Mutex::new(Vec::new()));
+    let keep = seen.clone();
+    sim.boot(node, move |env| {
+        keep.lock().unwrap().extend([env.rng("nonce", 0).word(), env.rng("nonce", 0).word()]);
+        async move {}
+    });
+    sim.run_for(Duration::from_millis(1));
+    let seen = seen.lock().unwrap().clone();
+    assert_ne!(seen[0], seen[1]);
+}
+
+#[test]
 fn a_simulation_can_be_moved_to_another_thread() {
     fn assert_send<T: Send>() {}
     assert_send::<Sim>();
