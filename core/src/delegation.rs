@@ -5,6 +5,7 @@
 //!
 //! A *tenure* lasts while a session has any delegation in a group. Its number is the log index at which it began.
 
+use crate::extent::{FileExtent, NewSlice};
 use crate::id::{GroupId, InodeId, Slot};
 use crate::key::{KeyVersion, WrappedKey};
 use crate::namespace::rules::permission::STICKY;
@@ -26,7 +27,7 @@ pub const DELEGATIONS_MAX: usize = 1_024;
 pub const DELEGATED_ENTRIES_MAX: usize = 16_384;
 /// Max ids in a range.
 pub const RANGE_IDS_MAX: u32 = 1_024;
-/// The most that a directory's credit is refilled to.
+/// The most that a directory's credit is refilled to, if the cluster has quotas.
 pub const CREDIT_MAX: Credit = Credit { bytes: 4 << 20, inodes: 2_048 };
 /// The most that a tenure's budget is refilled to.
 pub const BUDGET_MAX: Budget = Budget { metadata_bytes: 2 << 20, inline_bytes: 4 << 20 };
@@ -71,13 +72,17 @@ pub enum LocalAction {
     Append(LocalAppend),
 }
 
-/// Inline data for the end of a file that has one name and no holes.
+/// Data for the end of a file that has one name and no holes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LocalAppend {
     pub inode: InodeId,
     /// The file's size before.
     pub offset: u64,
+    /// In a batch, this is empty if there are slices. A mount keeps the bytes in its queue, for a late commit.
     pub bytes: Bytes,
+    /// The data on chunk servers, in order. Without slices, the bytes are inline. A queued slice has no parts until
+    /// its upload ends.
+    pub slices: Vec<NewSlice>,
     pub mtime: WallTime,
     pub clear_set_id: bool,
     /// Only in the log: the leader has sealed the bytes.
@@ -245,6 +250,41 @@ impl LocalBatch {
     }
 }
 
+impl LocalAppend {
+    pub fn is_inline(&self) -> bool {
+        self.slices.is_empty()
+    }
+
+    /// The bytes by which the file grows.
+    pub fn length(&self) -> u64 {
+        let stored = self.slices.iter().map(|info| u64::from(info.plain_length));
+        if self.is_inline() { self.bytes.len() as u64 } else { stored.sum() }
+    }
+
+    /// Places the slices one after the other.
+    pub fn extents(&self) -> Vec<FileExtent> {
+        let mut extents = Vec::new();
+        let mut offset = self.offset;
+        for info in &self.slices {
+            let whole = FileExtent { offset, length: info.plain_length, slice: info.slice, slice_offset: 0 };
+            extents.extend(whole.moved(offset));
+            offset = whole.end();
+        }
+        extents
+    }
+
+    /// The most extents that it adds to its file. A slice may cross the boundary of a chunk.
+    pub fn extents_max(&self) -> u64 {
+        (2 * self.slices.len() as u64).max(1)
+    }
+
+    /// The append as a batch has it.
+    pub fn as_sent(&self) -> Self {
+        let bytes = if self.is_inline() { self.bytes.clone() } else { Bytes::new() };
+        Self { bytes, ..self.clone() }
+    }
+}
+
 impl LocalAction {
     /// `file_bytes` is the size of the file that a link or rename names.
     pub fn cost(&self, file_bytes: u64) -> Cost {
@@ -253,8 +293,10 @@ impl LocalAction {
         let op = match self {
             Self::Op { op, .. } => op,
             Self::Append(append) => {
-                let bytes = append.bytes.len() as u64;
-                let budget = Budget { metadata_bytes: 0, inline_bytes: RECORD_BYTES + bytes };
+                let bytes = append.length();
+                let inline = if append.is_inline() { bytes } else { 0 };
+                let inline_bytes = RECORD_BYTES * append.extents_max() + inline;
+                let budget = Budget { metadata_bytes: 0, inline_bytes };
                 return Cost { credit: Credit { bytes, inodes: 0 }, budget };
             }
         };

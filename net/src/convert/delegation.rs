@@ -18,7 +18,7 @@ use mooseng_core::time::WallTime;
 
 messages! {
     "batch" => LocalBatch { group, slot, tenure, used, changes, returned, wanted, is_forced }
-    "batch.changes.append" => LocalAppend { inode, offset, bytes, mtime, clear_set_id, key }
+    "batch.changes.append" => LocalAppend { inode, offset, bytes, slices, mtime, clear_set_id, key }
     "batch" => BatchAnswer { tenure, applied, refusal, created, made, grants, budget, limits, near_limit, time }
     "batch.grants" => DirectoryGrant { directory, ids, credit }
     "batch.grants.ids" => IdRange { first, count }

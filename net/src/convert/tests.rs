@@ -544,6 +544,7 @@ fn local_change(rng: &mut ChaCha8Rng) -> LocalChange {
             inode: inode(rng),
             offset: rng.word(),
             bytes: value(rng),
+            slices: Vec::from_iter(maybe(rng, info)),
             mtime: time(rng),
             clear_set_id: rng.chance(500_000),
             key: mooseng_core::key::KeyVersion::from_raw(rng.below(2) as u32)

@@ -47,6 +47,7 @@ impl SharedFile {
                 inode: self.inode,
                 offset: run.offset,
                 bytes: run.bytes.clone(),
+                slices: Vec::new(),
                 mtime: state.backdated.unwrap_or(state.written),
                 clear_set_id: state.terms(None).clear_set_id,
                 key: None,

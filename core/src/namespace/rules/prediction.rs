@@ -6,7 +6,7 @@ use super::links::{DIRECTORY_LINKS_MIN, NameChange, links_gained};
 use super::permission::{self, WithAcl};
 use crate::delegation::{BatchLimits, Cost, LocalAction, LocalAppend, LocalChange};
 use crate::export::ExportRule;
-use crate::extent::INLINE_BYTES_MAX;
+use crate::extent::{INLINE_BYTES_MAX, SIZE_MAX};
 use crate::id::{IdKind, InodeId};
 use crate::namespace::{
     Acl, AclKind, AclSummary, Answer, Attr, AttrChange, Caller, FileKind, InodeFlags, Name, Op, Permissions,
@@ -211,14 +211,18 @@ impl Predictor<'_> {
 
     fn append(&self, append: &LocalAppend) -> Option<Prediction> {
         let file = self.file(append.inode)?;
-        let size = file.size.saturating_add(append.bytes.len() as u64);
+        let size = file.size.saturating_add(append.length());
         require(file.kind == FileKind::Regular && file.links == 1 && file.blocks == file.size.div_ceil(512))?;
-        require(
-            append.offset == file.size && !append.bytes.is_empty() && size <= u64::from(INLINE_BYTES_MAX),
-        )?;
-        // Only a strict first stage asks for more than the default. The mount checks that, since it has the definition.
-        let redundancy = file.class.plain().unwrap_or_default();
-        require(self.limits.inline_copies > u32::from(redundancy.losses_at_commit()))?;
+        require(append.offset == file.size && size > file.size)?;
+        if append.is_inline() {
+            // Only a strict first stage asks for more than the default. The mount checks that: it has the definition.
+            let redundancy = file.class.plain().unwrap_or_default();
+            require(self.limits.inline_copies > u32::from(redundancy.losses_at_commit()))?;
+            require(size <= u64::from(INLINE_BYTES_MAX))?;
+        } else {
+            // No budget covers the backlog of a volume.
+            require(append.inode.volume().is_none() && size <= SIZE_MAX)?;
+        }
         let mode = effects::committed_mode(&self.change.caller, file.mode, append.clear_set_id);
         let ctime = effects::committed_ctime(append.mtime, file.ctime, self.change.time);
         let file =

@@ -32,7 +32,8 @@ pub fn drop_bytes(op: &mut Op) {
 /// How much of the inline budget an op uses.
 pub fn inline_memory(op: &Op) -> u64 {
     if let Op::Batch(batch) = op {
-        return batch.appends().map(|append| append.bytes.len() as u64 + INLINE_RECORD_BYTES).sum();
+        let inline = batch.appends().filter(|append| append.is_inline());
+        return inline.map(|append| append.bytes.len() as u64 + INLINE_RECORD_BYTES).sum();
     }
     let Op::Commit { slices, .. } = op else { return 0 };
     let inline = slices.iter().filter(|info| info.is_inline());

@@ -31,7 +31,7 @@ pub fn added_max(op: &Op) -> u64 {
         Op::Commit { extents, .. } | Op::Compact { extents, .. } => 2 * extents.len() as u64,
         Op::CopyRange { .. } => COMMIT_EXTENTS_MAX as u64 + 1,
         Op::Punch { .. } => 1,
-        Op::Batch(batch) => 2 * batch.appends().count() as u64,
+        Op::Batch(batch) => 2 * batch.appends().map(|append| append.extents_max()).sum::<u64>(),
         _ => 0,
     }
 }

@@ -122,9 +122,7 @@ impl Run<'_> {
             LocalAction::Op { op, created } => {
                 self.execute(&change, op, *created).map(|answer| (answer, None))
             }
-            LocalAction::Append(append) => {
-                self.append(&change, append).map(|(answer, slice)| (answer, Some(slice)))
-            }
+            LocalAction::Append(append) => self.append(&change, append),
         };
         self.state.is_prepaid = false;
         let (answer, slice) = result?;
@@ -137,11 +135,24 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Commits the bytes as an inline slice, which is pending only during this call.
-    fn append(&mut self, change: &LocalChange, append: &LocalAppend) -> Result<(Answer, SliceId), Refusal> {
+    /// Commits the slices, or else the bytes as an inline slice, which is pending only during this call.
+    fn append(
+        &mut self,
+        change: &LocalChange,
+        append: &LocalAppend,
+    ) -> Result<(Answer, Option<SliceId>), Refusal> {
         let LocalAppend { inode, offset, mtime, clear_set_id, .. } = *append;
         if let Some(rule) = &self.rule {
             may_use(self.state, rule, inode, Access::WRITE)?;
+        }
+        let terms = CommitTerms { clear_set_id, ..CommitTerms::default() };
+        if !append.is_inline() {
+            if !append.bytes.is_empty() || append.slices.iter().any(SliceInfo::is_inline) {
+                return Err(Refusal::Invalid);
+            }
+            let commit =
+                Op::Commit { inode, slices: append.slices.clone(), extents: append.extents(), mtime, terms };
+            return Ok((self.execute(change, &commit, None)?, None));
         }
         let class = data::check_file(self.state, inode)?.class;
         let length = append.bytes.len() as u32;
@@ -150,12 +161,11 @@ impl Run<'_> {
         info.format.key = append.key.map(|(version, _)| version);
         info.key = append.key.map(|(_, wrapped)| SliceSecret::Wrapped(wrapped));
         let extents = vec![FileExtent { offset, length, slice, slice_offset: 0 }];
-        let terms = CommitTerms { clear_set_id, ..CommitTerms::default() };
         self.state.grant(self.ctx.session, slice, 1);
         let outcome =
             self.execute(change, &Op::Commit { inode, slices: vec![info], extents, mtime, terms }, None);
         self.state.take_pending(slice);
-        Ok((outcome?, slice))
+        Ok((outcome?, Some(slice)))
     }
 
     /// Its caller waits, so a mkdir is not prepaid. If it fails here, the mount sends it as an ordinary change.

@@ -117,6 +117,9 @@ impl Keyring {
             match &mut change.action {
                 LocalAction::Op { op, created } => parents.extend(created.zip(op.inodes()[0])),
                 LocalAction::Append(append) if append.key.is_some() => return Err(KeyError::Forged),
+                LocalAction::Append(append) if !append.is_inline() => {
+                    append.slices.iter_mut().try_for_each(|info| self.seal_slice(tool, info))?;
+                }
                 LocalAction::Append(append) => {
                     let record = state.inodes.get(parents.get(&append.inode).unwrap_or(&append.inode));
                     let class = record.map_or_else(FileClass::default, |record| record.class());

@@ -143,6 +143,7 @@ fn a_file_of_the_same_batch_gets_the_key_of_its_directory() {
         inode,
         offset: 0,
         bytes: TEXT.into(),
+        slices: Vec::new(),
         mtime: WallTime(1),
         clear_set_id: false,
         key: None,

@@ -16,6 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const QUOTAS_MAX: usize = 64;
 /// Below a quota, credit doubles with each of the first refills. Most directories stay small, and should reserve little.
 const DOUBLINGS: u8 = 4;
+/// Without any quota, credit costs nothing. This suffices for twice the data that a mount queues.
+const UNRESERVED_MAX: Credit = Credit { bytes: 64 << 20, ..CREDIT_MAX };
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct DirectoryCredit {
@@ -83,11 +85,12 @@ impl State {
         restrictions: &Restrictions,
         time: WallTime,
     ) {
-        if credit.missing(CREDIT_MAX).is_none() || self.is_credit_outdated(credit) {
+        let goal = if self.reserves_credit() { CREDIT_MAX } else { UNRESERVED_MAX };
+        if credit.missing(goal).is_none() || self.is_credit_outdated(credit) {
             return;
         }
         if !self.reserves_credit() {
-            credit.left = CREDIT_MAX;
+            credit.left = goal;
         } else if let Some(refilled) = self.obtain_credit(directory, credit, restrictions, time) {
             self.add_difference(directory, refilled.reserved() + -credit.reserved());
             *credit = refilled;

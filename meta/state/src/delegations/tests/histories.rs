@@ -87,6 +87,7 @@ fn draw(state: &State, session: SessionId, rng: &mut ChaCha8Rng, time: WallTime)
                 inode,
                 offset: state.attr(inode).unwrap().size,
                 bytes: vec![1_u8; rng.below(700) as usize].into(),
+                slices: Vec::new(),
                 mtime: WallTime(time.0 - rng.below(20) as i64),
                 clear_set_id: rng.chance(500_000),
                 key: None,
