@@ -40,6 +40,7 @@ pub const MOUNT_PROBES: &[&str] = &[
     "open waits for delegations of an earlier leader",
     "open waits for other sessions",
     "a listed entry was replaced",
+    "a rmdir fails without a change",
     "all entries of a listing page were removed",
     "received attributes are older than the open file",
     "attributes come with a listing",

@@ -15,6 +15,7 @@ use futures::future::{BoxFuture, FutureExt, join_all, ready};
 use mooseng_core::delegation::TenureStatus;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::lease::Poll;
+use mooseng_core::namespace::rules::Facts;
 use mooseng_core::namespace::{Access, AccessTime, Attr, Caller, DirEntry, Name, Op, Query};
 use mooseng_core::probe;
 use mooseng_core::time::Instant;
@@ -196,6 +197,10 @@ impl Cache {
     /// The inode that a name last resolved to.
     pub(crate) fn resolve(&self, parent: InodeId, name: &Name) -> Option<InodeId> {
         self.lock().table_of(parent).resolve((parent, name))
+    }
+
+    pub(crate) fn is_known_empty(&self, directory: InodeId) -> bool {
+        self.lock().table_of(directory).is_empty(directory) == Some(true)
     }
 
     pub(crate) fn attr(&self, inode: InodeId) -> Option<Attr> {

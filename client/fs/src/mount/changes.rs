@@ -29,6 +29,10 @@ impl Mount {
                 self.open_files.expect_flags(*inode, *flags);
                 self.change_attr(caller, op).await.inspect(|attr| self.open_files.update_flags(attr))
             }
+            Op::Rmdir { .. } => {
+                Box::pin(self.check_rmdir(caller, op)).await?;
+                return self.change_after_writes(caller, op).await;
+            }
             _ => return self.change_after_writes(caller, op).await,
         };
         attr.map(Answer::Attr)

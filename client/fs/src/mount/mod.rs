@@ -21,6 +21,7 @@ mod page_cache;
 mod pages;
 mod quota_retries;
 mod ranges;
+mod rmdir;
 mod sender;
 mod service;
 mod sessions;

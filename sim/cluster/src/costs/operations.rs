@@ -115,6 +115,11 @@ async fn names(meter: &mut Meter, writer: &Mount, reader: &Mount) -> Result<(), 
         reader.releasedir(handle)
     };
     meter.count("list a directory", list).await?;
+    let rmdir = Op::Rmdir { parent: InodeId::ROOT, name: name("directory") };
+    for _ in 0..2 {
+        assert!(writer.change(root, &rmdir).await.is_err(), "the directory has an entry");
+    }
+    meter.count("lookup, after failing rmdirs", reader.lookup(root, parent, name("new"))).await?;
     meter.count("chmod, with a recall", chmod(0o644)).await?;
     meter
         .count(
@@ -122,7 +127,6 @@ async fn names(meter: &mut Meter, writer: &Mount, reader: &Mount) -> Result<(), 
             writer.change(root, &Op::Unlink { parent, name: name("new"), expected: None }),
         )
         .await?;
-    let rmdir = Op::Rmdir { parent: InodeId::ROOT, name: name("directory") };
     meter.count("rmdir", writer.change(root, &rmdir)).await.map(drop)
 }
 
