@@ -232,6 +232,8 @@ pub struct TenureStatus {
     pub tenure: u64,
     /// All directories that the session must return.
     pub recalled: Vec<InodeId>,
+    /// Unless 0, readers wait until the session has committed its queue, and has named this number in a poll.
+    pub flush: u64,
 }
 
 fields!(struct DirectoryGrant { directory, ids, credit });

@@ -22,6 +22,8 @@ pub struct Poll {
     pub returned: Vec<InodeId>,
     /// Recalled files of volumes whose pages are gone. Only their write-back delays the return.
     pub flushing: Vec<InodeId>,
+    /// The last [`crate::delegation::TenureStatus::flush`] that the client has completed.
+    pub flushed: u64,
     /// Inodes that the client no longer caches. The leader recalls their leases, and replies at once.
     pub unused: Vec<InodeId>,
     /// Unexpired leases from an earlier leader. Each has the log index since which the client has held it

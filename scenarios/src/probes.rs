@@ -191,6 +191,7 @@ pub const PROBES_ELSEWHERE: &[(&str, &str)] = &[
     ),
     ("leases expire while a client is disconnected", "needs a kernel mount: the cache tests reach it"),
     ("a commit took effect though its session was lost", "the client's tests reach it"),
+    ("a holder flushes for a reader", "the scenario `write-behind` reaches it"),
     ("a write set is stored again", "the client's tests reach it"),
     ("write-back waits for free space", "the client's tests reach it"),
     (

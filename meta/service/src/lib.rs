@@ -300,8 +300,9 @@ impl StateMachine for FileStateMachine {
             // A poll may have returned a lease that a parked change waits for.
             if !self.resume_polls() && !self.retry_parked() && !self.resume_deletion() {
                 self.send_recalls();
-                // A read may have asked for remote data.
-                return self.group.is_ready_leader() && self.volumes.needs_review();
+                // A read may have asked for remote data, and a poll may have ended a flush.
+                return self.group.is_ready_leader()
+                    && (self.volumes.needs_review() || self.delegations.needs_review());
             }
         }
         self.flush_proposals();

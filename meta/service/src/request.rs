@@ -189,6 +189,7 @@ impl FileServiceHandle {
                 requester,
                 reply,
                 trace: Trace::current(),
+                flush: 0,
             }))
         })
         .await
@@ -448,4 +449,6 @@ pub struct PendingRead {
     pub requester: Option<Arc<Requester>>,
     pub reply: Responder<ReadReply>,
     pub trace: Trace,
+    /// The flushes from this number on were asked for after the read had arrived. 0 until it needs one.
+    pub flush: u64,
 }

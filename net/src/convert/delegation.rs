@@ -25,7 +25,7 @@ messages! {
     "batch.grants.credit" => Credit { bytes, inodes }
     "batch.budget" => Budget { metadata_bytes, inline_bytes }
     "batch.limits" => BatchLimits { bytes_max, links_max, inline_copies }
-    "tenure" => TenureStatus { index, tenure, recalled }
+    "tenure" => TenureStatus { index, tenure, recalled, flush }
 }
 
 fields! {

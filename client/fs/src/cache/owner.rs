@@ -11,6 +11,7 @@ use super::{CacheConfig, CacheTable, Granted, Invalidation, PendingChange, PollR
 use crate::Answered;
 use crate::slots::KnownSlots;
 use crate::write_behind::MountState;
+use futures::channel::oneshot;
 use futures::future::{BoxFuture, FutureExt, join_all, ready};
 use mooseng_core::delegation::TenureStatus;
 use mooseng_core::id::{GroupId, InodeId};
@@ -465,6 +466,11 @@ impl CacheOwner {
             }
         }
         .boxed()
+    }
+
+    /// See [`crate::write_behind::Queue::flush_for_readers`].
+    pub(crate) fn flush_for_readers(&self, number: u64) -> Option<oneshot::Receiver<()>> {
+        self.with(|table| table.queue.flush_for_readers(number)).flatten()
     }
 
     pub(crate) fn acknowledge(&self, epoch: u64, number: u64) {

@@ -573,6 +573,7 @@ impl CacheTable {
             received: self.received,
             returned: self.returned.iter().chain(overdue).copied().collect(),
             flushing: self.flushing.difference(&self.returned).copied().collect(),
+            flushed: self.queue.flushed_for_readers(),
             unused: Vec::new(),
             claims: claims.map(|claims| claims.inodes.clone()),
         }

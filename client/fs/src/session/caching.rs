@@ -9,7 +9,7 @@ use crate::cache::{CacheOwner, Granted, PendingChange, PollReply, SentPoll};
 use crate::error::ClientError;
 use futures::future::{Either, join_all, select};
 use mooseng_core::delegation::TenureStatus;
-use mooseng_core::env::{Address, sleep, timeout};
+use mooseng_core::env::{Address, sleep, timeout, timeout_at};
 use mooseng_core::id::{GroupId, InodeId, SessionId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{Answer, Caller, Op, Query};
@@ -152,6 +152,7 @@ fn recalls_request(
         proofs,
         unused: poll.unused.into_iter().map(InodeId::raw).collect(),
         flushing: poll.flushing.into_iter().map(InodeId::raw).collect(),
+        flushed: poll.flushed,
         returned: poll.returned.into_iter().map(InodeId::raw).collect(),
     }
 }
@@ -433,7 +434,8 @@ impl SessionShared {
     ) -> PollResult {
         self.link_to(&reply.gaining_groups);
         self.learn_lock_epochs(&reply.lock_epochs);
-        let is_idle = reply.inodes.is_empty() && reply.epoch == sent.epoch;
+        let flush = reply.tenure.as_ref().map_or(0, |status| status.flush);
+        let is_idle = reply.inodes.is_empty() && reply.epoch == sent.epoch && flush == 0;
         let recalls = PollReply {
             epoch: reply.epoch,
             claims_granted: reply.claims_granted,
@@ -449,10 +451,12 @@ impl SessionShared {
         }
         // A lease without a status protects no tenure.
         let status = reply.tenure.and_then(|status| TenureStatus::try_from(status).ok());
-        let status = status.unwrap_or(TenureStatus { index: u64::MAX, tenure: 0, recalled: Vec::new() });
+        let status = status.unwrap_or(TenureStatus { index: u64::MAX, ..TenureStatus::default() });
         let invalidated = cache_owner.on_poll(sent, self.env.clock().now(), &recalls, status);
         self.report_due_closes(cache_owner);
         let renewal = (recalls.lease / 2).clamp(POLL_PAUSE, WRITE_BACK_MAX);
+        let renew_at = self.env.clock().now() + renewal;
+        let flushed = cache_owner.flush_for_readers(flush);
         if recalls.epoch != sent.epoch {
             // The leader waits at most one lease duration for old leases.
             let _ = timeout(&self.env, recalls.lease, invalidated).await;
@@ -462,6 +466,10 @@ impl SessionShared {
             return PollResult::PollAgain;
         }
         cache_owner.acknowledge(recalls.epoch, recalls.number);
+        if let Some(flushed) = flushed {
+            // If this takes longer, the next reply asks again.
+            let _ = timeout_at(&self.env, renew_at, flushed).await;
+        }
         if is_idle { PollResult::Idle } else { PollResult::PollAgain }
     }
 }

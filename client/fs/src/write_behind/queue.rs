@@ -5,6 +5,7 @@
 
 mod batches;
 mod late;
+mod readers;
 
 pub(crate) use batches::{Chores, Flight, Next};
 
@@ -81,6 +82,7 @@ pub(crate) struct Queue {
     /// The number of such invalidations that have begun and not ended.
     invalidating: BTreeMap<InodeId, usize>,
     flushes: Vec<Flush>,
+    readers: readers::ReaderFlush,
     phase: late::Phase,
     /// Until when writes wait for the exclusive changes of a queue that may be late.
     writes_wait_until: Option<Instant>,

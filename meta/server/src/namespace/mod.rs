@@ -483,6 +483,7 @@ impl Metadata for MetadataService {
             received: request.received,
             returned,
             flushing: convert::inodes("flushing", request.flushing)?,
+            flushed: request.flushed,
             unused: convert::inodes("unused", request.unused)?,
             claims: request.claiming.then_some(claims),
         };

@@ -5,14 +5,18 @@
 //!                                   └── the holder's leases expire ──> SetCaching ──> Revoke ───────────┘
 //! ```
 //!
+//! Most queries only make the holder commit its queue: see `flushes.rs`.
+//!
 //! The delegations themselves are replicated. All that this module keeps ends with the term.
 
 mod batches;
+mod flushes;
 mod rivals;
 mod table;
 
 use crate::FileStateMachine;
 use crate::request::{PendingChange, PendingRead};
+use flushes::FlushTable;
 use mooseng_core::delegation::TenureStatus;
 use mooseng_core::event::Event;
 use mooseng_core::id::{InodeId, SessionId};
@@ -33,6 +37,7 @@ const REVOKE_PAUSE: Duration = Duration::from_millis(500);
 #[derive(Default)]
 pub(crate) struct Delegations {
     table: DelegationTable,
+    flushes: FlushTable,
     changes: Vec<Held<PendingChange>>,
     reads: Vec<Held<PendingRead>>,
     /// A delegation may have ended, or become revocable.
@@ -48,8 +53,13 @@ impl Delegations {
         reads.into_iter().for_each(|held| drop(held.call.reply.send(Err(denied.clone()))));
     }
 
-    pub(crate) fn has_unsent_recalls(&self, session: SessionId) -> bool {
-        self.table.has_unsent(session)
+    pub(crate) fn needs_review(&self) -> bool {
+        self.needs_review
+    }
+
+    /// Must the session's poll be answered at once?
+    pub(crate) fn has_news(&self, session: SessionId) -> bool {
+        self.table.has_unsent(session) || self.flushes.is_awaited(session)
     }
 
     /// Has the session ignored a recall for too long? Then its leases must not be renewed.
@@ -87,7 +97,9 @@ impl FileStateMachine {
     /// The status for a reply to a poll. It must be read when that reply renews the leases.
     pub(crate) fn report_tenure(&mut self, session: SessionId, now: Instant) -> TenureStatus {
         let recalled = self.delegations.table.send(session, now);
-        TenureStatus { index: self.group.state.applied(), tenure: self.group.state.tenure(session), recalled }
+        let flush = self.delegations.flushes.send(session);
+        let state = &self.group.state;
+        TenureStatus { index: state.applied(), tenure: state.tenure(session), recalled, flush }
     }
 
     /// Called before a command is applied.
@@ -157,6 +169,7 @@ impl FileStateMachine {
     pub(crate) fn maintain_delegations(&mut self) {
         let now = self.group.now();
         self.delegations.table.expire(now);
+        self.delegations.flushes.expire(now);
         let state = &self.group.state;
         if !state.has_delegations() {
             return;

@@ -3,7 +3,7 @@
 //! A held request counts toward no limit of the group, and has no turn at a name. Otherwise it could keep out the
 //! batches, opens and commits that precede the return. Afterwards it passes all checks again, like a new request.
 
-use super::table::{Cause, DelegationTable, Scope};
+use super::table::{Cause, Scope};
 use crate::data::maps::Turn;
 use crate::leases::touched::touched;
 use crate::request::{PendingChange, PendingRead, ReadReply, ReadRequest};
@@ -11,9 +11,9 @@ use crate::{FileStateMachine, Proposal};
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::{Answer, Op, Outcome, Query};
-use mooseng_core::plant;
 use mooseng_core::telemetry::Stage;
 use mooseng_core::time::Instant;
+use mooseng_core::{plant, probe};
 use mooseng_meta_raft::handle::Denied;
 use mooseng_meta_state::command::{CommandKind, Prepare};
 use mooseng_meta_state::volumes::VolumeStep;
@@ -27,17 +27,13 @@ pub(super) struct Held<T> {
     until: Instant,
 }
 
-/// The last of the delegations that a request has recalled.
+/// One of the delegations that a request waits for.
 #[derive(Clone, Copy)]
 pub(crate) struct Awaited {
     holder: SessionId,
     directory: InodeId,
-}
-
-impl Awaited {
-    fn has_ended(self, table: &DelegationTable) -> bool {
-        !table.is_recalled(self.holder, self.directory)
-    }
+    /// A query has only asked its holder for a flush.
+    is_flush: bool,
 }
 
 impl super::Delegations {
@@ -74,6 +70,11 @@ fn described(request: &ReadRequest, outcome: &Outcome) -> [Option<InodeId>; 2] {
     }
 }
 
+/// Does the read need no more than the holder's earlier changes? The others concern open files, which no delegation covers.
+fn needs_only_flush(request: &ReadRequest) -> bool {
+    matches!(request, ReadRequest::Query { query, .. } if !matches!(query, Query::Map { .. } | Query::GetLock { .. }))
+}
+
 impl FileStateMachine {
     /// The directory whose delegation keeps a session from the inode. Without a session, any delegation does.
     fn closed_directory(&self, session: Option<SessionId>, inode: InodeId) -> Option<InodeId> {
@@ -100,7 +101,7 @@ impl FileStateMachine {
                     directory,
                     if session == Some(holder) { Cause::Holder } else { Cause::Rival },
                 );
-                awaited = Some(Awaited { holder, directory });
+                awaited = Some(Awaited { holder, directory, is_flush: false });
             }
         }
         awaited
@@ -183,12 +184,20 @@ impl FileStateMachine {
         }
         let session = Some(read.session);
         let inodes = described(&read.request, outcome).into_iter().flatten();
-        let directories = Vec::from_iter(inodes.filter_map(|inode| self.closed_directory(session, inode)));
+        let mut directories =
+            Vec::from_iter(inodes.filter_map(|inode| self.closed_directory(session, inode)));
+        directories.retain(|directory| {
+            self.holder_or_grantee(*directory)
+                .is_none_or(|holder| !self.delegations.flushes.is_done(holder, read.flush))
+        });
         // A mount must not disturb, or detect, a delegation outside its export.
         if !directories.is_empty() && outcome.is_err() && self.confine_read(&mut read).is_some() {
             return Some(read);
         }
-        let Some(awaited) = self.recall_for(session, directories) else { return Some(read) };
+        let flush = directories.first().and_then(|directory| self.request_flush(&mut read, *directory));
+        let Some(awaited) = flush.or_else(|| self.recall_for(session, directories)) else {
+            return Some(read);
+        };
         if self.delegations.reads.len() < HELD_MAX {
             read.trace.enter(Stage::Recall, &self.group.env);
             let until = self.group.now() + self.leasing.table.config().hold();
@@ -199,24 +208,70 @@ impl FileStateMachine {
         None
     }
 
-    pub(super) fn resume_rivals(&mut self) {
-        let table = &self.delegations.table;
-        for held in self.delegations.reads.extract_if(.., |held| held.awaited.has_ended(table)) {
-            if !held.call.reply.is_canceled() {
+    /// Asks the directory's holder to commit its queue. `None`: the read needs a recall.
+    fn request_flush(&mut self, read: &mut PendingRead, directory: InodeId) -> Option<Awaited> {
+        let holder = self.holder_or_grantee(directory)?;
+        let now = self.group.now();
+        if !needs_only_flush(&read.request)
+            || self.delegations.table.is_recalled(holder, directory)
+            || !self.leasing.table.is_alive(holder, now)
+        {
+            return None;
+        }
+        if read.flush == 0 {
+            read.flush = self.delegations.flushes.next_number(self.group.replica().term());
+        }
+        if !self.delegations.flushes.request(holder, read.flush, now) {
+            return None;
+        }
+        self.leasing.table.notify(holder);
+        Some(Awaited { holder, directory, is_flush: true })
+    }
+
+    /// Takes the number of the last flush from a session's poll.
+    pub(crate) fn finish_flush(&mut self, session: SessionId, number: u64) {
+        if self.delegations.flushes.finish(session, number, self.group.now()) {
+            probe!("a holder flushes for a reader");
+            self.delegations.needs_review = true;
+        }
+    }
+
+    fn is_in_the_way(&self, awaited: Awaited, flush: u64) -> bool {
+        let Awaited { holder, directory, is_flush } = awaited;
+        if !is_flush {
+            return self.delegations.table.is_recalled(holder, directory);
+        }
+        self.holder_or_grantee(directory) == Some(holder) && !self.delegations.flushes.is_done(holder, flush)
+    }
+
+    fn resume_reads(&mut self) {
+        for held in std::mem::take(&mut self.delegations.reads) {
+            if self.is_in_the_way(held.awaited, held.call.flush) {
+                self.delegations.reads.push(held);
+            } else if !held.call.reply.is_canceled() {
                 self.reads.push(held.call, self.group.config().requests_max);
             }
         }
-        let ready =
-            Vec::from_iter(self.delegations.changes.extract_if(.., |held| held.awaited.has_ended(table)));
+    }
+
+    pub(super) fn resume_rivals(&mut self) {
+        self.resume_reads();
+        let table = &self.delegations.table;
+        let has_ended =
+            |held: &mut Held<PendingChange>| !table.is_recalled(held.awaited.holder, held.awaited.directory);
+        let ready = Vec::from_iter(self.delegations.changes.extract_if(.., has_ended));
         for held in ready.into_iter().filter(|held| !held.call.reply.is_canceled()) {
             self.on_proposal(held.call, Turn::Arrived);
         }
     }
 
-    /// Their clients repeat them, and the recalls stay.
+    /// Their clients repeat them, and the recalls stay. A flush becomes a recall, which can end a silent holder's tenure.
     pub(super) fn time_out_rivals(&mut self) {
         let now = self.group.now();
-        for held in self.delegations.reads.extract_if(.., |held| now >= held.until) {
+        for held in Vec::from_iter(self.delegations.reads.extract_if(.., |held| now >= held.until)) {
+            if held.awaited.is_flush && self.is_in_the_way(held.awaited, held.call.flush) {
+                self.recall_directory(held.awaited.directory, Cause::Rival);
+            }
             let _ = held.call.reply.send(Err(Denied::Overloaded));
         }
         for held in self.delegations.changes.extract_if(.., |held| now >= held.until) {

@@ -420,6 +420,7 @@ impl FileStateMachine {
     pub(crate) fn on_poll(&mut self, session: SessionId, mut poll: Poll, reply: Responder<ReadReply>) {
         self.limit_delegated_claims(session, &mut poll);
         self.reads.unpark();
+        self.finish_flush(session, poll.flushed);
         let now = self.group.now();
         let until = now + self.leasing.table.config().hold();
         // Until the leader is ready, an unapplied entry may disable caching for the session.
@@ -446,7 +447,7 @@ impl FileStateMachine {
         {
             self.propose_own(CommandKind::SetCaching { sessions: vec![session], caches: true });
         }
-        let has_news = polled == PollAction::Answer || self.delegations.has_unsent_recalls(session);
+        let has_news = polled == PollAction::Answer || self.delegations.has_news(session);
         if let Some(older) = self.leasing.waiting.remove(&session) {
             probe!("a poll replaces an earlier one");
             let nothing =

@@ -19,7 +19,7 @@ fn create(text: &'static str) -> Op {
 }
 
 fn recalled_home() -> TenureStatus {
-    TenureStatus { index: TENURE, tenure: TENURE, recalled: vec![home()] }
+    TenureStatus { index: TENURE, tenure: TENURE, recalled: vec![home()], flush: 0 }
 }
 
 struct Holder {

@@ -4,11 +4,12 @@ use mooseng_scenarios::probes::{CLUSTER_PROBES, MOUNT_PROBES};
 use mooseng_scenarios::source::swarm_probes;
 use mooseng_scenarios::tally::{Tally, percentile};
 
-const WRITE_BEHIND_PROBES: [&str; 4] = [
+const WRITE_BEHIND_PROBES: [&str; 5] = [
     "local changes are committed",
     "local changes are committed late",
     "a file goes to lost+found",
     "a forger's honest batch takes effect",
+    "a holder flushes for a reader",
 ];
 
 const REGION_PROBES: [&str; 9] = [
