@@ -146,6 +146,9 @@ struct Read {
     subject: Subject,
     /// The values that the subject has had for this mount since the call began.
     allowed: BTreeSet<Value>,
+    /// Those that it has had in the queue of another mount, and in the log. A value that is in both is allowed, too.
+    queued: BTreeSet<Value>,
+    committed: BTreeSet<Value>,
     /// A transaction takes effect before all its groups show that.
     has_met_intent: bool,
 }
@@ -341,7 +344,7 @@ impl QueueOracles {
 
     /// Returns the number for [`Self::end_read`].
     pub fn begin_read(&mut self, mount: usize, subject: Subject, states: &States) -> u64 {
-        let mut read = Read { mount, subject, allowed: BTreeSet::new(), has_met_intent: false };
+        let mut read = Read::new(mount, subject);
         read.follow(&self.unapplied, states);
         for Unserved { before, after } in &self.unserved {
             let old = read.subject.committed(before);
@@ -356,7 +359,7 @@ impl QueueOracles {
 
     /// `found` is `None` if the call has failed.
     pub fn end_read(&mut self, number: u64, found: Option<Value>) -> Judged {
-        let Read { mount, subject, allowed, has_met_intent } =
+        let Read { mount, subject, allowed, has_met_intent, .. } =
             self.reads.remove(&number).expect("it has begun");
         DELEGATIONS.require(has_met_intent || found.is_none_or(|found| allowed.contains(&found)), || {
             format!("mount {mount} finds {found:?} for {subject:?}, instead of one of {allowed:?}")
@@ -385,8 +388,13 @@ impl Unapplied {
 }
 
 impl Read {
-    /// While a queue changes the subject, its mount sees the last prediction, and all others must wait. After the end
-    /// of its tenure, the others see what is committed, and its own mount must wait.
+    fn new(mount: usize, subject: Subject) -> Self {
+        let [allowed, queued, committed] = Default::default();
+        Self { mount, subject, allowed, queued, committed, has_met_intent: false }
+    }
+
+    /// While a queue changes the subject, its mount sees the last prediction, and all others must wait for its commit.
+    /// After the end of its tenure, the others see what is committed, and its own mount must wait.
     fn follow(&mut self, unapplied: &[Unapplied], states: &States) {
         self.has_met_intent |= states.values().any(|state| state.intents().next().is_some());
         let queued = unapplied
@@ -394,11 +402,14 @@ impl Read {
             .rev()
             .filter(|one| one.is_in_time() || one.mount == self.mount)
             .find_map(|one| Some((one, self.subject.predicted(&one.prediction)?)));
-        let visible = match queued {
-            Some((one, value)) => (one.mount == self.mount && one.is_in_time()).then_some(value),
-            None => states.values().find_map(|state| self.subject.committed(state)),
-        };
-        self.allowed.extend(visible);
+        let committed = states.values().find_map(|state| self.subject.committed(state));
+        match queued {
+            Some((one, value)) if one.mount != self.mount => _ = self.queued.insert(value),
+            Some((one, value)) => self.allowed.extend(one.is_in_time().then_some(value)),
+            None => self.allowed.extend(committed),
+        }
+        self.committed.extend(committed);
+        self.allowed.extend(self.queued.intersection(&self.committed));
     }
 }
 
