@@ -220,15 +220,18 @@ impl QueueOracles {
     fn on_tenure_ended(&mut self, mount: usize, group: GroupId, cause: QueueError) -> Judged {
         let mut is_revoked = true;
         let mut is_in_volume = false;
+        let mut has_upload = false;
         for one in self.unapplied.iter_mut().filter(|one| one.mount == mount && one.group == group) {
             one.late = Some(Lateness::Waiting);
             is_revoked &= one.is_revoked;
             is_in_volume |= one.is_in_volume();
+            has_upload |= matches!(&one.change.action, LocalAction::Append(append) if !append.is_inline());
         }
         let has_rivals = self.mounts[mount].surroundings.has_rivals;
         let is_permitted = match cause {
             QueueError::Revoked => is_revoked && has_rivals,
             QueueError::SessionLost => true,
+            QueueError::NotStored => has_upload,
             QueueError::Refused(Refusal::ReadOnly) => is_in_volume,
             QueueError::Refused(_) | QueueError::Dependent | QueueError::Unmounted | QueueError::Failed => {
                 false
@@ -429,6 +432,14 @@ fn is_logged_as(queued: &LocalAction, logged: &LocalAction) -> bool {
     {
         own.key = sealed.key;
         own.bytes = sealed.bytes.clone();
+    }
+    // The queued slices have only their ids and lengths.
+    if let (LocalAction::Append(own), LocalAction::Append(stored)) = (&mut expected, logged)
+        && !own.is_inline()
+        && own.extents() == stored.extents()
+    {
+        own.slices.clone_from(&stored.slices);
+        own.bytes.clear();
     }
     expected == *logged
 }

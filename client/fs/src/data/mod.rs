@@ -146,6 +146,12 @@ impl SliceStore {
         full
     }
 
+    /// Does the pool of this class have enough healthy disks with space to spare?
+    pub(crate) fn expects_success(&self, class: FileClass) -> bool {
+        let Some(SliceTarget { format, pool, .. }) = self.current_target(class) else { return false };
+        self.servers.with_table(|table, now| table.expects_success(format.redundancy, pool, now))
+    }
+
     /// A low estimate of the bytes of a class that still fit. Without a class, each slice needs all servers.
     pub fn free_bytes(&self, class: Option<FileClass>) -> u64 {
         let Some(SliceTarget { format, pool, .. }) = class.map(|class| self.likely_target(class)) else {

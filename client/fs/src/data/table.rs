@@ -77,6 +77,14 @@ impl ListedServer {
         self.total == 0 || self.free >= FREE_BYTES_MIN
     }
 
+    /// Would it take some seconds of writes, before the next list shows it as full?
+    fn has_spare_space(&self) -> bool {
+        const SPARE_BYTES_MIN: u64 = 2 << 30;
+        // A disk counts as empty while a seventh of it is free.
+        let free = if self.free >= self.total { self.total / 7 } else { self.free };
+        free >= SPARE_BYTES_MIN
+    }
+
     fn fitness(&self, suspects: &BTreeSet<ServerId>) -> Fitness {
         if !self.has_space() {
             Fitness::Full
@@ -278,6 +286,15 @@ impl ServerTable {
         self.full.contains_key(&pool)
             && !self.has_trash()
             && self.in_pool(pool).filter(|info| info.has_space()).take(parts).count() < parts
+    }
+
+    /// Can all parts of a slice go to healthy disks with space to spare?
+    pub(super) fn expects_success(&self, class: StorageClass, pool: Option<Label>, now: Instant) -> bool {
+        let parts = usize::from(class.parts());
+        let is_fit = |info: &&ListedServer| {
+            info.has_spare_space() && !info.draining && self.is_healthy(info.server, now)
+        };
+        self.in_pool(required_pool(class, pool)).filter(is_fit).take(parts).count() == parts
     }
 
     pub(super) fn has_trash(&self) -> bool {

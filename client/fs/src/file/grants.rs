@@ -35,6 +35,8 @@ pub(super) struct Grants {
     takes: AtomicU64,
     /// Held during the requests to a group, so that concurrent callers find their pool filled.
     turns: Mutex<BTreeMap<GroupId, Arc<futures::lock::Mutex<()>>>>,
+    /// The number of lost sessions at the last [`Self::clear_after_loss`] in each group.
+    cleared: Mutex<BTreeMap<GroupId, u64>>,
 }
 
 impl Grants {
@@ -125,6 +127,22 @@ impl Grants {
     /// Returns unused ids to the pool.
     pub(super) fn put_back(&self, slot: Slot, slices: Vec<SliceId>) {
         self.pools().entry(slot).or_default().slices.extend(slices);
+    }
+
+    /// Calls [`Self::clear`] once after each lost session. A stale id in a batch would cost the mount its tenure.
+    pub(super) async fn clear_after_loss(
+        &self,
+        service: &dyn FileService,
+        inode: InodeId,
+        lost_sessions: u64,
+    ) {
+        let group = service.group_of(inode.slot());
+        let cleared = || self.cleared.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_due = cleared().get(&group).copied().unwrap_or(0) < lost_sessions;
+        if is_due {
+            self.clear(service, inode).await;
+            cleared().insert(group, lost_sessions);
+        }
     }
 
     /// Empties the pools of a file's group, because some ids belong to a lost session. Releases the ids, because

@@ -6,9 +6,8 @@ use super::error::FileError;
 use super::service::Size;
 use super::shared::SharedFile;
 use super::state::FileState;
-use mooseng_core::class::{FileClass, SliceFormat, SliceTarget};
-use mooseng_core::delegation::LocalAppend;
-use mooseng_core::extent::{FileExtent, INLINE_BYTES_MAX, NewSlice};
+use mooseng_core::class::FileClass;
+use mooseng_core::extent::{FileExtent, NewSlice};
 use mooseng_core::id::SliceId;
 use mooseng_core::probe;
 use std::sync::PoisonError;
@@ -18,44 +17,6 @@ use std::time::Duration;
 const INLINE_BACKOFF: Duration = Duration::from_secs(1);
 
 impl SharedFile {
-    /// Is this a small, awaited set of a new file? Synchronous writes need a commit.
-    pub(super) fn may_append_locally(&self, number: u64, runs: &[Run]) -> bool {
-        let bytes_max = self.mount.config.inline_bytes_max;
-        matches!(runs, [run] if run.end() <= u64::from(INLINE_BYTES_MAX))
-            && self.mount.service.may_append_locally(self.inode)
-            && self.with(|state| state.is_awaited(number, bytes_max) && !state.is_write_through(number))
-            && self.is_class_predictable()
-    }
-
-    /// A prediction knows no definitions. It assumes that a named class must survive one loss at its commit.
-    fn is_class_predictable(&self) -> bool {
-        let class = self.class();
-        let assumed = SliceFormat::of(class).redundancy.losses_at_commit();
-        let is_met = |target: SliceTarget| target.format.redundancy.losses_at_commit() <= assumed;
-        class.plain().is_some() || self.mount.store.current_target(class).is_some_and(is_met)
-    }
-
-    /// Queues a set as a local change. `None`: it needs a commit.
-    pub(super) async fn append_locally(&self, number: u64, runs: &[Run]) -> Option<Size> {
-        if !self.may_append_locally(number, runs) {
-            return None;
-        }
-        let run = runs.first()?;
-        self.wait_for_turn(number).await;
-        let append = self.with(|state| {
-            state.reason_to_drop(number).is_none().then(|| LocalAppend {
-                inode: self.inode,
-                offset: run.offset,
-                bytes: run.bytes.clone(),
-                slices: Vec::new(),
-                mtime: state.backdated.unwrap_or(state.written),
-                clear_set_id: state.terms(None).clear_set_id,
-                key: None,
-            })
-        })?;
-        self.mount.service.append_locally(append).await
-    }
-
     /// May this set be committed inline?
     pub(super) fn may_be_inline(&self, number: u64, class: FileClass) -> bool {
         let (bytes_max, now) = (self.mount.config.inline_bytes_max, self.mount.env.clock().now());

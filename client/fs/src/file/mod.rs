@@ -13,6 +13,7 @@ mod error;
 mod grants;
 mod inline;
 mod listed;
+mod local;
 mod losses;
 mod map;
 mod open;

@@ -4,7 +4,7 @@ use super::error::FileError;
 use crate::Session;
 use futures::future::BoxFuture;
 use mooseng_core::delegation::LocalAppend;
-use mooseng_core::extent::{FileExtent, SliceInfo};
+use mooseng_core::extent::{FileExtent, NewSlice, SliceInfo};
 use mooseng_core::history::View;
 use mooseng_core::id::{GroupId, InodeId, SliceId, Slot};
 use mooseng_core::namespace::{Answer, Attr, Caller, Op, Query};
@@ -43,6 +43,14 @@ pub trait FileService: Send + Sync + 'static {
     /// Queues data as a local change, and returns the new size. `None`: they need a commit.
     fn append_locally(&self, _append: LocalAppend) -> BoxFuture<'_, Option<Size>> {
         Box::pin(std::future::ready(None))
+    }
+
+    /// The upload for a queued append, which begins with this slice, has ended. `None`: it has failed.
+    fn on_uploaded(&self, _first: SliceId, _stored: Option<&[NewSlice]>) {}
+
+    /// How many sessions have ended, with the slice ids that were granted to them.
+    fn lost_sessions(&self) -> u64 {
+        0
     }
 
     /// The group that owns a slot. Files of different groups never wait for each other.

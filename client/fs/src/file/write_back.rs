@@ -167,7 +167,7 @@ impl SharedFile {
     }
 
     /// Takes `count` granted slice ids.
-    async fn slice_ids(&self, count: usize) -> Result<Vec<SliceId>, FileError> {
+    pub(super) async fn slice_ids(&self, count: usize) -> Result<Vec<SliceId>, FileError> {
         let MountContext { service, grants, config, .. } = &*self.mount;
         let slice_ids = grants.take(&**service, self.inode, count, config.grant_batch).await;
         if slice_ids == Err(FileError::SessionLost) {

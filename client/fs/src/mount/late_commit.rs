@@ -48,6 +48,13 @@ impl<'a> LateCommit<'a> {
     }
 
     async fn commit(&mut self, late: &LateChange) -> Result<(), ClientError> {
+        if let LocalAction::Append(append) = &late.change.action
+            && !append.is_inline()
+        {
+            // They may be incomplete, or belong to a lost session. The bytes are stored again.
+            let slices = append.slices.iter().map(|info| info.slice).collect();
+            self.sessions.change_late(&Caller::ROOT, &Op::AbandonSlices { slices }, late.terms).await?;
+        }
         let Some(mut request) = self.replay.request(late) else { return Ok(()) };
         let outcome = loop {
             let outcome = self.send(&request).await?;
@@ -143,7 +150,7 @@ impl<'a> LateCommit<'a> {
         let LocalAppend { inode, offset, ref bytes, mtime, clear_set_id, .. } = *append;
         let send = async |op| self.sessions.change_late(&Caller::ROOT, &op, late).await;
         let length = bytes.len() as u32;
-        let mut is_inline = true;
+        let mut is_inline = append.is_inline();
         loop {
             let slice = match send(Op::GrantSlices { inode, count: 1 }).await? {
                 Some(Ok(Answer::Slices { first, .. })) => first,
@@ -159,7 +166,7 @@ impl<'a> LateCommit<'a> {
             } else {
                 store.write_slice(slice, file.class, bytes.clone()).await
             };
-            let extents = vec![FileExtent { offset, length, slice, slice_offset: 0 }];
+            let extents = FileExtent { offset, length, slice, slice_offset: 0 }.moved(offset).collect();
             let terms = CommitTerms { clear_set_id, keeps_data: true, ..CommitTerms::default() };
             let result = match stored {
                 Ok(stored) => send(Op::Commit { inode, slices: vec![stored], extents, mtime, terms }).await,

@@ -1,6 +1,6 @@
 //! The task that sends a group's queue, one batch at a time. It runs while its session holds or wants delegations there.
 //!
-//! While changes are queued, it waits only for the leader. So any other task may wait for a flush. If the tenure ends
+//! While changes are queued, it waits only for the leader and for uploads. So any other task may wait for a flush. If the tenure ends
 //! before the queue is empty, the same task commits the rest late.
 
 use super::late_commit::LateCommit;
@@ -15,6 +15,7 @@ use mooseng_core::env::{sleep, timeout};
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Answer, Caller, Op, Refusal, RequestFate};
+use mooseng_core::probe;
 use mooseng_core::time::Instant;
 use std::pin::pin;
 use std::sync::Arc;
@@ -75,6 +76,12 @@ impl Sender {
                         Box::pin(self.recover(ending)).await;
                     }
                 }
+                Next::GiveUp(flight) => {
+                    probe!("a failed upload ends a tenure");
+                    let ending =
+                        Ending { cause: QueueError::NotStored, batch: Some(flight.batch), uncertain: None };
+                    Box::pin(self.recover(ending)).await;
+                }
                 Next::Wait(until, woken) => {
                     let _ = timeout(&self.sessions.env, until.since(now), woken).await;
                 }
@@ -127,9 +134,11 @@ impl Sender {
         }
         let is_stranded = self.cache.with_queue(self.group, |queue| queue.is_stranded());
         let cause = match &result {
-            Ok(reply) => {
-                reply.answer.refusal.map(QueueError::Refused).or(is_stranded.then_some(QueueError::Failed))
-            }
+            Ok(reply) => match reply.answer.refusal {
+                Some(Refusal::NotPending | Refusal::ServerRetired) => Some(QueueError::NotStored),
+                Some(refusal) => Some(QueueError::Refused(refusal)),
+                None => is_stranded.then_some(QueueError::Failed),
+            },
             Err(_) if flight.batch.tenure == 0 => None,
             Err(Failure::Moved) if !flight.has_fixed_slot => None,
             Err(failure) => Some(failure.cause()),

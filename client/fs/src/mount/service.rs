@@ -8,10 +8,12 @@ use crate::write_behind::Opens;
 use futures::future::BoxFuture;
 use mooseng_core::capability::PartAccess;
 use mooseng_core::delegation::LocalAppend;
-use mooseng_core::id::{GroupId, InodeId, Slot};
+use mooseng_core::extent::NewSlice;
+use mooseng_core::id::{GroupId, InodeId, SliceId, Slot};
 use mooseng_core::namespace::{Caller, Op, Query};
 use mooseng_core::plant;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 impl ServerSource for Arc<MountSessions> {
     async fn chunk_servers(&self, lacks_space: bool) -> Result<ServerList, ClientError> {
@@ -63,6 +65,14 @@ impl FileService for MountSessions {
 
     fn append_locally(&self, append: LocalAppend) -> BoxFuture<'_, Option<Size>> {
         Box::pin(async move { self.queue_append(append).await.as_ref().map(Size::from) })
+    }
+
+    fn on_uploaded(&self, first: SliceId, stored: Option<&[NewSlice]>) {
+        self.for_each_queue(|queue| queue.on_uploaded(first, stored));
+    }
+
+    fn lost_sessions(&self) -> u64 {
+        self.lost.load(Ordering::Relaxed)
     }
 
     fn group_of(&self, slot: Slot) -> GroupId {

@@ -81,7 +81,7 @@ pub(super) struct MountSessions {
     pub(super) slots: KnownSlots,
     current: Mutex<Current>,
     /// How many sessions were lost so far.
-    lost: AtomicU64,
+    pub(super) lost: AtomicU64,
     is_abandoned: AtomicBool,
     takeover: std::sync::Mutex<Takeover>,
     quota_retries: std::sync::Mutex<QuotaRetries>,

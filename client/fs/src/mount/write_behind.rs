@@ -20,6 +20,8 @@ use std::time::Duration;
 
 /// Max wait for a grant or a refill. The change is synchronous after that.
 const GRANT_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Max bytes that the queues of all groups keep for their uploads.
+const UPLOAD_BYTES_MAX: u64 = 128 << 20;
 
 impl Mount {
     /// A mount starts with [`WriteBehind::Off`]. A new mode returns all delegations.
@@ -114,7 +116,11 @@ impl MountSessions {
     /// `None`: the data need a commit.
     pub(super) async fn queue_append(&self, append: LocalAppend) -> Option<Attr> {
         let inode = append.inode;
-        if self.holds().is_fenced(inode) {
+        let mut upload_bytes = 0;
+        if !append.is_inline() {
+            self.for_each_queue(|queue| upload_bytes += queue.upload_bytes());
+        }
+        if upload_bytes >= UPLOAD_BYTES_MAX || self.holds().is_fenced(inode) {
             return None;
         }
         let action = LocalAction::Append(append);

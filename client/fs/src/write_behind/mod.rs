@@ -43,6 +43,8 @@ pub enum QueueError {
     Revoked,
     SessionLost,
     Refused(Refusal),
+    /// The upload for an append has failed, or the leader does not accept its slices.
+    NotStored,
     /// An earlier change is lost.
     Dependent,
     Unmounted,
@@ -118,6 +120,7 @@ impl fmt::Display for QueueError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Revoked => f.write_str("the leader has revoked the delegations"),
+            Self::NotStored => f.write_str("the chunk servers have not stored a file's data"),
             Self::Dependent => f.write_str("it depends on a change that is lost"),
             Self::Unmounted => f.write_str("the file system is unmounted"),
             Self::SessionLost => f.write_str("the session has ended"),

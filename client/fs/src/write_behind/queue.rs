@@ -6,6 +6,7 @@
 mod batches;
 mod late;
 mod readers;
+mod uploads;
 
 pub(crate) use batches::{Chores, Flight, Next};
 
@@ -64,6 +65,7 @@ pub(crate) struct Queue {
     time: WallTime,
     changes: VecDeque<Queued>,
     bytes: usize,
+    upload_bytes: u64,
     /// The changes up to this number are committed or lost. The queue begins with the next.
     pub(crate) answered: u64,
     pub(crate) dirty: DirtyTable,
@@ -117,6 +119,8 @@ struct Queued {
     cost: Cost,
     bytes: usize,
     at: Instant,
+    /// Its upload has failed.
+    has_failed: bool,
 }
 
 /// A call that waits for the changes up to a number.
@@ -233,6 +237,7 @@ impl Queue {
         {
             return Err(Obstacle::Synchronous);
         }
+        self.admit_upload(change, now)?;
         let is_late = self.changes.front().is_some_and(|head| now >= head.at + AGE_MAX);
         if is_late || self.changes.len() >= QUEUED_MAX || self.bytes >= QUEUED_BYTES_MAX {
             return Err(Obstacle::QueueFull);
@@ -265,6 +270,7 @@ impl Queue {
             cost,
             bytes,
             at: now,
+            has_failed: false,
         };
         held.pay(&queued);
 
@@ -283,6 +289,7 @@ impl Queue {
         }
         self.dirty.insert(number, payer, prediction);
         self.bytes += bytes;
+        self.upload_bytes += queued.upload_bytes();
         self.changes.push_back(queued);
         if self.changes.len() == 1 || self.fills_batch() {
             self.wake_sender();
@@ -493,8 +500,11 @@ impl Queue {
 fn encoded_bytes_max(change: &LocalChange) -> usize {
     const FIXED_BYTES: usize = 192;
     const GROUP_BYTES: usize = 6;
+    // With 64 parts.
+    const SLICE_BYTES: usize = 832;
     let variable: usize = match &change.action {
-        LocalAction::Append(append) => append.bytes.len(),
+        LocalAction::Append(append) if append.is_inline() => append.bytes.len(),
+        LocalAction::Append(append) => SLICE_BYTES * append.slices.len(),
         LocalAction::Op { op, .. } => match op {
             Op::Symlink { name, target, .. } => name.as_bytes().len() + target.as_bytes().len(),
             Op::SetXattr { name, value, .. } => name.as_bytes().len() + value.len(),

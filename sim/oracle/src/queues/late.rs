@@ -3,6 +3,7 @@
 use super::{Judged, LATE, QueueOracles, Unapplied};
 use mooseng_client::write_behind::{Loss, QueueError};
 use mooseng_core::delegation::{Credit, LateTerms, LocalAction};
+use mooseng_core::extent::ranges;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Answer, Attr, Op, Outcome, Permissions, Refusal};
 use mooseng_meta_state::State;
@@ -28,9 +29,8 @@ impl Unapplied {
     fn may_be(&self, op: &Op, terms: &LateTerms) -> bool {
         match (&self.change.action, op) {
             (LocalAction::Append(append), Op::Commit { extents, mtime, .. }) => {
-                let range = (append.offset, append.bytes.len() as u32);
-                *mtime == append.mtime
-                    && extents.iter().map(|extent| (extent.offset, extent.length)).eq([range])
+                let range = (append.offset, append.offset + append.length());
+                *mtime == append.mtime && ranges(extents) == Some(vec![range])
             }
             (LocalAction::Op { op: own, created }, _) => {
                 discriminant(own) == discriminant(op) && *created == terms.created
@@ -134,7 +134,10 @@ impl QueueOracles {
                 QueueError::Refused(_) | QueueError::Dependent if !one.has_contents() => true,
                 QueueError::Refused(refusal) => may_lack_lost_and_found && *refusal != Refusal::NoSpace,
                 QueueError::Dependent => may_lack_lost_and_found,
-                QueueError::Revoked | QueueError::SessionLost | QueueError::Failed => false,
+                QueueError::Revoked
+                | QueueError::SessionLost
+                | QueueError::NotStored
+                | QueueError::Failed => false,
             };
             LATE.require(is_permitted, || format!("mount {mount} drops {:?}: {cause:?}", one.change.action))?;
             one.late = Some(Lateness::Lost);

@@ -67,6 +67,9 @@ pub(super) fn with_trees(seed: u64, rng: &mut impl Rng) -> Plan {
         plan.faults
             .extend(draw_faults(rng).into_iter().map(|fault| PlannedFault { when: when.clone(), fault }));
     }
+    if count > 0 {
+        stall_uploads(&mut plan, &mut random::stream(seed, "plan: stalled uploads", 0, 0));
+    }
     match rng.below(10) {
         0 => {
             plan.add_backups(rng);
@@ -81,6 +84,16 @@ pub(super) fn with_trees(seed: u64, rng: &mut impl Rng) -> Plan {
     }
     plan.faults.retain(|planned| plan.workloads.bear(planned));
     plan
+}
+
+/// Cuts off one chunk server, or so many that no upload can end. Queues then wait, and are committed late.
+fn stall_uploads(plan: &mut Plan, rng: &mut impl Rng) {
+    let when = When::at(Duration::from_millis(rng.between(200, 2_000)));
+    let for_ms = Some(*rng.pick(&[1_000, 5_000]));
+    for number in 1..=*rng.pick(&[0, 0, 1, 3]) {
+        let fault = Fault::Isolate { node: NodeName::Chunk(number).to_string(), for_ms };
+        plan.faults.push(PlannedFault { when: when.clone(), fault });
+    }
 }
 
 fn draw_knobs(knobs: &mut Knobs, rng: &mut impl Rng) {

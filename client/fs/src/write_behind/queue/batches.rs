@@ -1,5 +1,6 @@
 //! Cuts a queue into batches, and applies their answers. One batch is in flight at a time.
 
+use super::uploads::UPLOAD_BATCH_DELAY;
 use super::{Held, MkdirReply, Queue, encoded_bytes_max};
 use crate::write_behind::WriteBehind;
 use crate::write_behind::dirty::LastChange;
@@ -28,6 +29,8 @@ const REMEMBERED_MAX: u64 = 4_096;
 pub(crate) enum Next {
     Start(Chores),
     Send(Box<Flight>),
+    /// An upload keeps the queue from its commit. End the tenure in which this batch would have gone.
+    GiveUp(Box<Flight>),
     /// Wait until then, or until the receiver resolves.
     Wait(Instant, oneshot::Receiver<()>),
     End,
@@ -73,6 +76,12 @@ impl Queue {
             self.dirty.forget(self.answered);
         }
         self.mkdir = self.mkdir.take().filter(|mkdir| !mkdir.reply.is_canceled() && self.holds(mkdir.parent));
+        let upload_deadline = self.upload_deadline();
+        if let Some(head) = self.changes.front()
+            && upload_deadline.is_some_and(|deadline| now >= deadline)
+        {
+            return Next::GiveUp(Box::new(self.cut(group, mode, head.payer)));
+        }
         if self.is_due(now)
             && let Some(first) = self.first_directory()
         {
@@ -86,7 +95,7 @@ impl Queue {
         let idle_at = self.oldest_use().unwrap_or(now) + IDLE_MAX;
         let (wake, woken) = oneshot::channel();
         self.wake = Some(wake);
-        Next::Wait(self.changes.front().map_or(idle_at, |head| head.at + BATCH_DELAY), woken)
+        Next::Wait(upload_deadline.or(self.batch_due_at()).unwrap_or(idle_at), woken)
     }
 
     /// The sender task ends. The next request for a directory starts another one.
@@ -142,11 +151,16 @@ impl Queue {
     }
 
     pub(super) fn fills_batch(&self) -> bool {
-        self.changes.len() >= BATCH_CHANGES_MAX || self.bytes >= self.capacity()
+        self.changes.len() >= BATCH_CHANGES_MAX || self.bytes >= self.capacity() || self.uploads_fill_batch()
+    }
+
+    fn batch_due_at(&self) -> Option<Instant> {
+        let delay = if self.upload_bytes > 0 { UPLOAD_BATCH_DELAY } else { BATCH_DELAY };
+        Some(self.changes.front()?.at + delay)
     }
 
     fn is_due(&self, now: Instant) -> bool {
-        self.changes.front().is_none_or(|head| now >= head.at + BATCH_DELAY)
+        self.batch_due_at().is_none_or(|due| now >= due)
             || self.fills_batch()
             || !self.flushes.is_empty()
             || self.mkdir.is_some()
@@ -158,7 +172,11 @@ impl Queue {
     /// The directory that decides the volume of the next batch. `None` if there is nothing to send.
     fn first_directory(&self) -> Option<InodeId> {
         let mkdir = self.mkdir.as_ref().filter(|mkdir| mkdir.after <= self.answered);
-        let changed = mkdir.map(|mkdir| mkdir.parent).or(self.changes.front().map(|head| head.payer));
+        let changed = mkdir.map(|mkdir| mkdir.parent).or(self
+            .changes
+            .front()
+            .filter(|head| head.is_ready())
+            .map(|head| head.payer));
         let wanted = self.wanted.keys().next().copied();
         let first = if self.prefers_wanted { wanted.or(changed) } else { changed.or(wanted) };
         first.or_else(|| self.returnable().next())
@@ -181,9 +199,10 @@ impl Queue {
             if !fits || !is_alike(&queued.payer) {
                 break;
             }
+            let Some(change) = queued.for_batch() else { break };
             space -= queued.bytes;
             used.extend(&queued.directories);
-            changes.push(queued.change.clone());
+            changes.push(change);
         }
         let count = changes.len();
         let through = self.answered + count as u64;
@@ -229,6 +248,7 @@ impl Queue {
         for queued in self.changes.drain(..flight.count.min(answer.applied as usize)) {
             self.answered += 1;
             self.bytes -= queued.bytes;
+            self.upload_bytes -= queued.upload_bytes();
             let last_changes = queued.inodes.iter().filter_map(|inode| self.dirty.last_change(*inode));
             clean.extend(last_changes.filter(|last| last.number == self.answered));
         }

@@ -84,6 +84,7 @@ impl Queue {
         self.answered = self.last_number();
         self.changes.clear();
         self.bytes = 0;
+        self.upload_bytes = 0;
         self.dirty.forget(self.answered);
         self.phase = Phase::InTime;
         self.writes_wait_until = None;

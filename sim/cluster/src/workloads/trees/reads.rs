@@ -14,10 +14,10 @@ pub(super) const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 /// A file gets this name only after a successful close, so no loss may leave it incomplete.
 pub(super) const SAVED: &str = "saved";
 
-/// A few files are too large for a local change.
+/// Some files are too large to travel in a batch.
 pub(super) fn contents(file: InodeId) -> Vec<u8> {
     let word = mix(file.raw());
-    let words = if word.is_multiple_of(24) { 9_000 } else { 1 + word % 300 };
+    let words = if word.is_multiple_of(12) { 9_000 } else { 1 + word % 300 };
     (0..words).flat_map(|at| if at == 1 { *MARKER } else { (word ^ at).to_le_bytes() }).collect()
 }
 
