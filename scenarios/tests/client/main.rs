@@ -29,4 +29,5 @@ mod reading;
 mod server_ids;
 mod sharing;
 mod trash;
+mod uploads;
 mod views;

@@ -62,7 +62,23 @@ pub(super) async fn sample_all(env: Env, totals: Totals) -> Result<Samples, FsEr
     for number in 0..SAMPLES {
         meter.count("unpack 25 files and sync, write-behind", unpack(&writer, top, number)).await?;
     }
+    for number in 0..SAMPLES {
+        meter
+            .count("write 8 files of 110 KB and sync, write-behind", store_images(&writer, top, number))
+            .await?;
+    }
     Ok(meter.samples)
+}
+
+async fn store_images(writer: &Mount, parent: InodeId, number: u32) -> Result<(), FsError> {
+    let bytes = vec![7; 110_000];
+    for file in 0..8_u32 {
+        let file = NewFile::plain(parent, name(&format!("image-{number}-{file}")));
+        let (_, handle) = writer.create(&Caller::ROOT, file, writing()).await?;
+        writer.write(handle, 0, &bytes, WriteMode::default()).await?;
+        writer.release(handle).await?;
+    }
+    writer.sync().await
 }
 
 async fn unpack(writer: &Mount, top: InodeId, number: u32) -> Result<(), FsError> {
