@@ -145,6 +145,8 @@ pub struct CommitTerms {
     pub clear_set_id: bool,
     /// The commit is refused with [`Refusal::Exists`] if it would replace data. An append never does.
     pub keeps_data: bool,
+    /// The data include mapped pages, which also have bytes that their program has not changed.
+    pub has_pages: bool,
 }
 
 /// A namespace mutation. New inodes belong to `uid` and `gid`, or to the directory's group if it has the

@@ -209,6 +209,7 @@ fn op(rng: &mut ChaCha8Rng) -> Op {
                 append: rng.chance(500_000),
                 clear_set_id: rng.chance(500_000),
                 keeps_data: rng.chance(500_000),
+                has_pages: rng.chance(500_000),
             },
         },
         9 => Op::Compact {

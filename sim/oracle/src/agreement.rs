@@ -279,6 +279,7 @@ impl OpGenerator {
                     append: self.rng.chance(300_000),
                     clear_set_id: self.rng.chance(200_000),
                     keeps_data: self.rng.chance(100_000),
+                    has_pages: false,
                 };
                 Op::Commit { inode, slices, extents, mtime: WallTime(self.rng.below(9) as i64), terms }
             }

@@ -64,6 +64,7 @@ struct QueuedChange {
     bytes: usize,
     clear_set_id: bool,
     keeps_data: bool,
+    has_pages: bool,
     /// The delegation under which the set was written, if any.
     delegation: Option<Delegation>,
     /// It is a write set whose writes return only when it is committed. If they fail for space, it is dropped.
@@ -129,6 +130,7 @@ pub(super) struct FileState {
     /// An unprivileged process wrote some of the open set.
     open_clears_set_id: bool,
     open_keeps_data: bool,
+    open_has_pages: bool,
     open_replacements: u32,
     /// See [`QueuedChange::continues`].
     open_continues: Option<u64>,
@@ -301,6 +303,7 @@ impl FileState {
             }
         }
         self.open.write(piece.offset, piece.bytes);
+        self.open_has_pages |= piece.kind == WriteKind::Mapped;
         let clears_set_id = self.open_clears_set_id || piece.clear_set_id;
         self.open_clears_set_id = plant!("last-writer-decides-set-id", clears_set_id, piece.clear_set_id);
         self.open.bytes() - before
@@ -333,6 +336,7 @@ impl FileState {
             append: self.first_appends(),
             clear_set_id: first.is_some_and(|change| change.clear_set_id),
             keeps_data: first.is_some_and(|change| change.keeps_data),
+            has_pages: first.is_some_and(|change| change.has_pages),
         }
     }
 
@@ -426,6 +430,7 @@ impl FileState {
             bytes,
             clear_set_id: is_set && std::mem::take(&mut self.open_clears_set_id),
             keeps_data: std::mem::take(&mut self.open_keeps_data),
+            has_pages: std::mem::take(&mut self.open_has_pages),
             delegation: if is_set { self.open_delegation.take() } else { None },
             is_write_through: std::mem::take(&mut self.open_is_write_through),
             is_lost,

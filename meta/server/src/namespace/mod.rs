@@ -440,7 +440,15 @@ impl Metadata for MetadataService {
                 let slot_map =
                     (outcome == Err(Refusal::Conflict)).then(|| self.server.slot_map_since(0)).flatten();
                 let (outcome, delegated) = (Some((&outcome).into()), granted.delegated);
-                Ok(HoldReply { outcome, index, lease_epoch, leased, delegated, slot_map })
+                Ok(HoldReply {
+                    outcome,
+                    index,
+                    lease_epoch,
+                    leased,
+                    delegated,
+                    is_forwarding: false,
+                    slot_map,
+                })
             }
             _ => Err(self.server.refuse_session(session).await),
         }
