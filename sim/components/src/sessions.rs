@@ -14,6 +14,7 @@ mod holds;
 mod host_disks;
 mod hostile;
 mod inline_budget;
+mod lazy_io;
 mod leases;
 mod lock_queues;
 mod lost_locks;
@@ -43,6 +44,7 @@ pub(super) const ALL: &[Component] = &[
     calm("lock-calls", Promise(13), mount_locks::play),
     calm("lost-session", Promise(13), lost_locks::play),
     calm("file-calls", Promise(5), mount_files::play),
+    calm("lazy-io", Promise(5), lazy_io::play),
     calm("aged-mount", Promise(10), aged_mount::play),
     calm("cached-reads", Promise(4), cached_reads::play),
     calm("group-outage", Promise(6), group_outage::play),

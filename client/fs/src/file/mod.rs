@@ -85,6 +85,8 @@ pub struct FileConfig {
     pub copy_bytes_min: u64,
     /// Max size of a write set that is committed inline if a caller waits for it. 0 disables inline writes.
     pub inline_bytes_max: usize,
+    /// Plain writes are buffered without a delegation, too. Other clients miss them until their commit.
+    pub is_lazy: bool,
     /// Slice ids requested per grant, initially.
     pub grant_batch: u32,
     /// How long reads and write-back retry before they fail.
@@ -133,6 +135,7 @@ impl Default for FileConfig {
             map_age: Duration::from_secs(1),
             copy_bytes_min: 1 << 20,
             inline_bytes_max: INLINE_BYTES_MAX as usize,
+            is_lazy: false,
             grant_batch: 16,
             operation_timeout: Duration::from_secs(60),
         }

@@ -16,9 +16,9 @@ use mooseng_core::env::{Env, sleep};
 use mooseng_core::extent::{SIZE_MAX, chunk_of};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Op, Refusal};
-use mooseng_core::probe;
 use mooseng_core::telemetry::{Family, Span};
 use mooseng_core::time::Instant;
+use mooseng_core::{plant, probe};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -380,7 +380,11 @@ impl OpenFile {
             // Each piece lies within one chunk, so that it is one run.
             let to_boundary = (CHUNK_BYTES - offset % CHUNK_BYTES) as usize;
             let (bytes, tail) = rest.split_at(rest.len().min(step).min(to_boundary));
-            if let Some(accepted) = self.write_piece(mode.piece(offset, bytes, last_set)).await? {
+            let mut piece = mode.piece(offset, bytes, last_set);
+            if self.is_lazy(mode) {
+                piece.kind = WriteKind::Lazy;
+            }
+            if let Some(accepted) = self.write_piece(piece).await? {
                 last_set = Some(accepted.set);
                 awaited.extend(accepted.is_write_through.then_some(accepted.set));
             }
@@ -389,10 +393,17 @@ impl OpenFile {
         self.end_write(&awaited, mode).await
     }
 
+    /// Is the write buffered even without a delegation?
+    fn is_lazy(&self, mode: WriteMode) -> bool {
+        self.file.mount.config.is_lazy
+            && !(mode.append || mode.mapped)
+            && plant!("synchronous-write-is-lazy", !mode.sync, true)
+    }
+
     /// Waits for the commit of a write, if it is synchronous or other clients must see it when it returns.
     /// `awaited` are its write-through sets. Only these fail it for lack of space, because others are committed later.
     async fn end_write(&self, awaited: &[u64], mode: WriteMode) -> Result<(), FileError> {
-        if awaited.is_empty() && (mode.mapped || self.is_delegated()) {
+        if awaited.is_empty() && (mode.mapped || self.is_lazy(mode) || self.is_delegated()) {
             return Ok(());
         }
         probe!("a write to a shared file is committed at once");

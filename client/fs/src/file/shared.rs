@@ -112,6 +112,8 @@ impl SharedFileState {
 pub(super) enum WriteKind {
     /// It returns from the buffer under a delegation, and otherwise after its commit.
     Plain,
+    /// It returns from the buffer without a delegation, and its commit has no fence.
+    Lazy,
     /// It returns from the buffer, or is not accepted.
     Immediate,
     /// It returns after its commit.
@@ -122,7 +124,7 @@ pub(super) enum WriteKind {
 
 impl WriteKind {
     pub(super) fn is_write_through(self, delegation: Option<Delegation>) -> bool {
-        self == Self::Synchronous || delegation.is_none()
+        self == Self::Synchronous || (delegation.is_none() && self != Self::Lazy)
     }
 }
 
@@ -235,7 +237,7 @@ impl SharedFile {
         let delegation = match piece.kind {
             WriteKind::Mapped => inner.state.lease_of_pages().map_err(Blocked::Cluster)?,
             WriteKind::Immediate => Some(service.delegation(self.inode).ok_or(Blocked::EndUnknown)?),
-            WriteKind::Plain | WriteKind::Synchronous => service.delegation(self.inode),
+            WriteKind::Plain | WriteKind::Lazy | WriteKind::Synchronous => service.delegation(self.inode),
         };
         if piece.append {
             if delegation.is_none() || !inner.state.is_end_known(piece) {

@@ -6,6 +6,8 @@
 //! | some; this mount only reads | caching (a read lease) | each read asks, because the writer may buffer |
 //! | some; this mount writes, too | caching | all writes are committed at once, so only a cache asks |
 //!
+//! With [`crate::file::FileConfig::is_lazy`], plain writes are buffered in the last case, too.
+//!
 //! The mount asks by opening the file once more. The leader first recalls the leases that conflict.
 
 use super::files::MountFile;

@@ -103,6 +103,12 @@ pub(super) static SECTION: Section = Section {
             Some("false"),
             "Bypass the page cache, for files that several hosts write at once",
         ),
+        key(
+            "lazy-io",
+            SWITCH,
+            Some("false"),
+            "Buffer writes beside other writers; other mounts see them only after fsync or close",
+        ),
         write_behind::WRITE_BEHIND,
         key("snapshot", "NAME", None, "Mount the directory as this snapshot has it, read-only"),
         key("cache-budget", "SIZE", Some("128MiB"), "Max memory for cached names and attributes"),

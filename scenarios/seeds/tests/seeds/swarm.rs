@@ -74,6 +74,7 @@ const SLOW_COMPONENTS: &[&str] = &[
     "cached-reads",
     "group-outage",
     "host-disks",
+    "lazy-io",
     "lock-calls",
     "lost-session",
     "maintenance-loop",

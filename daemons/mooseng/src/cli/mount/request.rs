@@ -69,6 +69,7 @@ impl MountRequest {
         });
         config.session.cache = Some(CacheConfig { bytes_max: settings.memory_budget("cache-budget")? });
         let options: KernelOptions = settings.find("options")?.unwrap_or_default();
+        config.file.is_lazy = settings.get("lazy-io")?;
         config.atime.mode = options.atime_mode();
         let abort_after = settings
             .text("abort-after")
