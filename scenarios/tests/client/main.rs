@@ -27,6 +27,7 @@ mod quota;
 mod ranges;
 mod reading;
 mod server_ids;
+mod shared_directories;
 mod sharing;
 mod trash;
 mod uploads;

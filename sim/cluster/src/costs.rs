@@ -5,6 +5,7 @@
 
 mod operations;
 mod rates;
+mod sharing;
 mod spinning;
 
 pub use rates::{SpinningRates, spinning_rates};

@@ -11,21 +11,21 @@ use mooseng_core::random::Rng;
 use mooseng_sim_model::testing::mkdir_in;
 use std::time::Duration;
 
-const SAMPLES: u32 = 31;
+pub(super) const SAMPLES: u32 = 31;
 /// The slower follower syncs and answers after the operation has returned.
 const AFTERMATH: Duration = Duration::from_millis(1);
 
 type Samples = Vec<(String, Vec<Cost>)>;
 type Totals = Box<dyn Fn() -> Cost + Send>;
 
-struct Meter {
-    env: Env,
+pub(super) struct Meter {
+    pub(super) env: Env,
     totals: Totals,
     samples: Samples,
 }
 
 impl Meter {
-    async fn count<T>(&mut self, name: &str, operation: impl Future<Output = T>) -> T {
+    pub(super) async fn count<T>(&mut self, name: &str, operation: impl Future<Output = T>) -> T {
         // The pause varies, so that no timer strikes each time.
         let pause_us = self.env.rng("pause", (self.totals)().polls).between(30_000, 80_000);
         sleep(&self.env, Duration::from_micros(pause_us)).await;
@@ -67,6 +67,7 @@ pub(super) async fn sample_all(env: Env, totals: Totals) -> Result<Samples, FsEr
             .count("write 8 files of 110 KB and sync, write-behind", store_images(&writer, top, number))
             .await?;
     }
+    Box::pin(super::sharing::sample(&mut meter)).await?;
     Ok(meter.samples)
 }
 
