@@ -4,9 +4,11 @@
 //! their answers give it an exact copy of its records. The one exception is a revocation, which ends them all.
 //!
 //! A *tenure* lasts while a session has any delegation in a group. Its number is the log index at which it began.
+//!
+//! A *spare* is the delegation of a directory that does not exist yet. A local mkdir takes its id.
 
 use crate::extent::{FileExtent, NewSlice};
-use crate::id::{GroupId, InodeId, Slot};
+use crate::id::{GroupId, IdKind, InodeId, Slot};
 use crate::key::{KeyVersion, WrappedKey};
 use crate::namespace::rules::permission::STICKY;
 use crate::namespace::{Attr, Caller, Op, Refusal};
@@ -25,6 +27,8 @@ pub const BATCH_DIRECTORIES_MAX: usize = 64;
 pub const DELEGATIONS_MAX: usize = 1_024;
 /// Max entries in all the directories that one batch obtains.
 pub const DELEGATED_ENTRIES_MAX: usize = 16_384;
+/// Max spares that one batch obtains.
+pub const BATCH_SPARES_MAX: u32 = 64;
 /// Max ids in a range.
 pub const RANGE_IDS_MAX: u32 = 1_024;
 /// The most that a directory's credit is refilled to, if the cluster has quotas.
@@ -51,6 +55,8 @@ pub struct LocalBatch {
     pub wanted: Vec<InodeId>,
     /// The mount also wants them in a `strong` volume.
     pub is_forced: bool,
+    /// How many further spares it wants.
+    pub spares: u32,
 }
 
 /// A change in a mount's queue, before any squashing.
@@ -64,7 +70,7 @@ pub struct LocalChange {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LocalAction {
-    /// `created` is the id of a new file. A mkdir has none: it comes last in its batch, and its caller waits.
+    /// `created` is the id of a new file or directory.
     Op {
         op: Op,
         created: Option<InodeId>,
@@ -96,14 +102,14 @@ pub struct BatchAnswer {
     pub tenure: u64,
     /// How many changes took effect. Unless that is all of them, nothing was returned or granted.
     pub applied: u32,
-    /// Why the next change is not applied. Without a refusal, the mount sends the rest again, but a mkdir goes by itself.
+    /// Why the next change is not applied. Without a refusal, the mount sends the rest again.
     pub refusal: Option<Refusal>,
     /// The new files.
     pub created: Vec<IdRange>,
-    /// The new directory.
-    pub made: Option<Attr>,
-    /// The used, wanted and new directories that are delegated now.
+    /// The used and wanted directories that are delegated now.
     pub grants: Vec<DirectoryGrant>,
+    /// The new spares.
+    pub spares: Vec<DirectoryGrant>,
     pub budget: Budget,
     pub limits: BatchLimits,
     /// The owners whose use no local change may raise. `None` if no owner has a quota.
@@ -117,7 +123,7 @@ pub struct BatchAnswer {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LateTerms {
     pub tenure: u64,
-    /// The id that programs know for the new file. It gets another one if the group has forgotten the tenure.
+    /// The id that programs know for the new inode. It gets another one if the group has forgotten the tenure.
     pub created: Option<InodeId>,
     /// The inode that an unlink, rmdir or rename takes from its name.
     pub source: Option<InodeId>,
@@ -183,6 +189,8 @@ pub struct DirectoryGrant {
     /// At most two ranges. New files take their ids in order.
     pub ids: Vec<IdRange>,
     pub credit: Credit,
+    /// Its new subdirectories stay in this group, so they may take spares.
+    pub may_mkdir: bool,
 }
 
 /// Inode ids with consecutive counters.
@@ -236,7 +244,7 @@ pub struct TenureStatus {
     pub flush: u64,
 }
 
-fields!(struct DirectoryGrant { directory, ids, credit });
+fields!(struct DirectoryGrant { directory, ids, credit, may_mkdir });
 fields!(struct LateTerms { tenure, created, source, target, version, is_exclusive, uses_credit });
 fields!(struct IdRange { first, count });
 fields!(struct Credit { bytes, inodes });
@@ -288,6 +296,14 @@ impl LocalAppend {
 }
 
 impl LocalAction {
+    /// The id that it takes from the ranges of its directory.
+    pub fn created_file(&self) -> Option<InodeId> {
+        match self {
+            Self::Op { created, .. } => created.filter(|id| id.kind() == IdKind::File),
+            Self::Append(_) => None,
+        }
+    }
+
     /// `file_bytes` is the size of the file that a link or rename names.
     pub fn cost(&self, file_bytes: u64) -> Cost {
         let name = |bytes| Credit { bytes, inodes: 1 };
@@ -303,7 +319,9 @@ impl LocalAction {
             }
         };
         match op {
-            Op::Create { .. } | Op::Mknod { .. } => Cost { credit: name(0), budget: records(0) },
+            Op::Mkdir { .. } | Op::Create { .. } | Op::Mknod { .. } => {
+                Cost { credit: name(0), budget: records(0) }
+            }
             Op::Symlink { target, .. } => {
                 let bytes = target.as_bytes().len() as u64;
                 Cost { credit: name(bytes), budget: records(bytes) }

@@ -13,14 +13,14 @@ use mooseng_core::delegation::{
 };
 use mooseng_core::id::{GroupId, InodeId, Slot};
 use mooseng_core::key::{KeyVersion, WrappedKey};
-use mooseng_core::namespace::{Attr, Refusal};
+use mooseng_core::namespace::Refusal;
 use mooseng_core::time::WallTime;
 
 messages! {
-    "batch" => LocalBatch { group, slot, tenure, used, changes, returned, wanted, is_forced }
+    "batch" => LocalBatch { group, slot, tenure, used, changes, returned, wanted, is_forced, spares }
     "batch.changes.append" => LocalAppend { inode, offset, bytes, slices, mtime, clear_set_id, key }
-    "batch" => BatchAnswer { tenure, applied, refusal, created, made, grants, budget, limits, near_limit, time }
-    "batch.grants" => DirectoryGrant { directory, ids, credit }
+    "batch" => BatchAnswer { tenure, applied, refusal, created, grants, spares, budget, limits, near_limit, time }
+    "batch.grants" => DirectoryGrant { directory, ids, credit, may_mkdir }
     "batch.grants.ids" => IdRange { first, count }
     "batch.grants.credit" => Credit { bytes, inodes }
     "batch.budget" => Budget { metadata_bytes, inline_bytes }
@@ -39,8 +39,6 @@ fields! {
     Budget as Option<proto::Budget>: |budget| Some(budget.into()), |field, wire| required(field, wire)?.try_into();
     BatchLimits as Option<proto::BatchLimits>:
         |limits| Some(limits.into()), |field, wire| required(field, wire)?.try_into();
-    Option<Attr> as Option<proto::Attr>:
-        |attr| attr.as_ref().map(proto::Attr::from), |_, wire| wire.map(Attr::try_from).transpose();
     Option<(KeyVersion, WrappedKey)> as Bytes:
         |key| key.as_ref().map(codec::Field::to_bytes).unwrap_or_default(), inline_key;
     Option<Refusal> as Option<i32>:

@@ -565,6 +565,7 @@ fn local_batch(rng: &mut ChaCha8Rng) -> LocalBatch {
         returned: several(rng, inode),
         wanted: several(rng, inode),
         is_forced: rng.chance(500_000),
+        spares: rng.below(3) as u32,
     }
 }
 
@@ -578,13 +579,18 @@ fn batches_and_their_answers_round_trip() {
     for _ in 0..200 {
         let sent = Op::Batch(Box::new(local_batch(rng)));
         assert_eq!(Op::try_from(over_the_wire(&proto::Op::from(&sent))), Ok(sent));
-        let grant = DirectoryGrant { directory: inode(rng), ids: several(rng, id_range), credit: CREDIT_MAX };
+        let grant = DirectoryGrant {
+            directory: inode(rng),
+            ids: several(rng, id_range),
+            credit: CREDIT_MAX,
+            may_mkdir: rng.chance(500_000),
+        };
         let sent: Outcome = Ok(Answer::Batch(Box::new(BatchAnswer {
             tenure: rng.below(3),
             applied: rng.below(3) as u32,
             refusal: maybe(rng, |rng| *rng.pick(&REFUSALS)),
             created: several(rng, id_range),
-            made: maybe(rng, attr),
+            spares: vec![grant.clone(); rng.below(2) as usize],
             grants: vec![grant],
             budget: BUDGET_MAX,
             limits: BatchLimits { bytes_max: 1, links_max: 2, inline_copies: 3 },

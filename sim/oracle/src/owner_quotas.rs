@@ -4,7 +4,7 @@
 use crate::Promise;
 use crate::queues::{Judged, Property, States};
 use mooseng_core::id::{GroupId, SessionId};
-use mooseng_core::namespace::{Answer, Op, QuotaLimits, Refusal};
+use mooseng_core::namespace::{Op, QuotaLimits, Refusal};
 use mooseng_core::owner::{Owner, OwnerUse};
 use mooseng_core::time::Instant;
 use mooseng_meta_state::State;
@@ -56,11 +56,6 @@ fn recount(state: &State, owner: Owner) -> OwnerUse {
 
 fn sum(uses: impl Iterator<Item = OwnerUse>) -> OwnerUse {
     uses.fold(OwnerUse::default(), OwnerUse::saturating_add)
-}
-
-fn makes_directory_of(reply: &Reply, owner: Owner) -> bool {
-    let Reply::Outcome { outcome: Ok(Answer::Batch(answer)), .. } = reply else { return false };
-    answer.made.is_some_and(|attr| Owner::both(attr.uid, attr.gid).contains(&owner))
 }
 
 fn hard_limits(state: &State, owner: Owner) -> [u128; 2] {
@@ -124,12 +119,6 @@ impl Watched {
             let is_answered = matches!(reply, Reply::Outcome { outcome: Ok(_), .. });
             let warned_at =
                 (is_reached && is_answered).then(|| *self.warned_at.entry((group, *session)).or_insert(at));
-            // The leader decides the mkdir at the end of a batch, like any other.
-            let made = u64::from(makes_directory_of(reply, owner));
-            OWNER_QUOTAS.require(made == 0 || known[1] <= limits[1], || {
-                format!("{owner} gains a directory in {group} with {cap:?}: {:?}", self.uses)
-            })?;
-            let gain = gain.saturating_sub(OwnerUse { bytes: 0, inodes: made });
             return OWNER_QUOTAS
                 .require(gain == OwnerUse::default() || !has_lasted(warned_at, QUEUE_AGE_MAX), || {
                     format!("{session:?} adds {gain:?} locally, long after {owner} has reached {cap:?}")

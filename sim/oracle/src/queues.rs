@@ -286,10 +286,6 @@ impl QueueOracles {
         let mut expected = BTreeMap::<InodeId, Attr>::new();
         for applied in state.last_batch() {
             let action = &applied.change.action;
-            if let LocalAction::Op { op: Op::Mkdir { parent, .. }, .. } = action {
-                expected.remove(parent);
-                continue;
-            }
             let head =
                 self.unapplied.iter().position(|one| one.session == session && one.group == state.group());
             let head =

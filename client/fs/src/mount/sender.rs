@@ -96,9 +96,7 @@ impl Sender {
         self.sessions.env.clock().now()
     }
 
-    async fn send(&self, mut flight: Flight) -> Option<Ending> {
-        let owner = self.session.cache_of(self.group);
-        let changing = owner.as_ref().zip(flight.mkdir()).and_then(|(owner, op)| owner.begin(op));
+    async fn send(&self, flight: Flight) -> Option<Ending> {
         let ticket = self.cache.with_table(self.group, |table, _| table.begin_query());
         let result = self.execute(flight.batch.clone()).await;
         let committed = self.cache.with_table(self.group, |table, _| {
@@ -113,25 +111,6 @@ impl Sender {
         if let Some(through) = committed {
             self.cache.notify(&QueueEvent::Committed { group: self.group, through });
         }
-        let made = result.as_ref().ok().and_then(|reply| reply.answer.made);
-        if let Some((owner, changing)) = owner.zip(changing) {
-            match (flight.mkdir(), made, &result) {
-                (Some(op), Some(made), Ok(reply)) => {
-                    let outcome = Ok(Answer::Attr(made));
-                    let answered = Answered { outcome, group: self.group, index: reply.index, cached: false };
-                    owner.finish_change(changing, op, &answered, &reply.granted);
-                }
-                // After a failure, the recovery clears the cache.
-                _ => owner.not_sent(changing),
-            }
-        }
-        if let Some(reply) = flight.mkdir_reply.take() {
-            let _ = reply.send(if let Err(Failure::Unknown(error)) = &result {
-                Err(error.clone())
-            } else {
-                Ok(made)
-            });
-        }
         let is_stranded = self.cache.with_queue(self.group, |queue| queue.is_stranded());
         let cause = match &result {
             Ok(reply) => match reply.answer.refusal {
@@ -143,7 +122,7 @@ impl Sender {
             Err(Failure::Moved) if !flight.has_fixed_slot => None,
             Err(failure) => Some(failure.cause()),
         };
-        let uncertain = matches!(result, Err(Failure::Unknown(_))).then_some(flight.count);
+        let uncertain = matches!(result, Err(Failure::Unknown(_))).then_some(flight.batch.changes.len());
         Some(Ending { cause: cause?, batch: Some(flight.batch), uncertain })
     }
 
@@ -238,6 +217,7 @@ impl Sender {
             changes: Vec::new(),
             returned: Vec::new(),
             wanted: Vec::new(),
+            spares: 0,
             ..failed
         };
         if !self.session.is_lost() {

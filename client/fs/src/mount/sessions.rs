@@ -311,9 +311,6 @@ impl MountSessions {
             return Ok((outcome, hold));
         }
         let _excluded = self.exclude(op);
-        if let Some(made) = self.mkdir_in_batch(caller, op).await? {
-            return Ok((Ok(Answer::Attr(made)), None));
-        }
         self.flush_before(op).await?;
         Box::pin(self.check_source(caller, op)).await?;
         let (outcome, hold) = loop {

@@ -124,6 +124,7 @@ impl Mount {
 
     /// See [`crate::Session::snapshots_of`].
     pub async fn snapshots_of(&self, caller: &Caller, directory: InodeId) -> Result<Vec<Snapshot>, FsError> {
+        self.sessions.flush_if_dirty(directory).await?;
         Ok(self
             .sessions
             .retry(|session| async move { session.snapshots_of(caller, directory).await })
@@ -137,6 +138,7 @@ impl Mount {
         directory: InodeId,
         name: &Name,
     ) -> Result<Snapshot, FsError> {
+        self.sessions.flush_if_dirty(directory).await?;
         Ok(self
             .sessions
             .retry(|session| async move { session.find_snapshot(caller, directory, name).await })

@@ -7,7 +7,7 @@ use super::{FsError, Mount};
 use crate::cache::{Cache, ExclusionGuard};
 use crate::file::OpenFileSet;
 use crate::write_behind::{
-    Exclusion, MkdirReply, MountState, Obstacle, Opens, Queue, QueueObserver, WriteBehind, WriteBehindStats,
+    Exclusion, MountState, Obstacle, Opens, Queue, QueueObserver, WriteBehind, WriteBehindStats,
 };
 use crate::{ClientError, Hold, Session};
 use futures::channel::oneshot;
@@ -231,17 +231,6 @@ impl MountSessions {
         let exclusion =
             |inode| if affects_files { Exclusion::Covered(inode) } else { Exclusion::Inode(inode) };
         Some(self.cache()?.exclude(op.inodes().map(|inode| inode.map(exclusion))))
-    }
-
-    /// Lets a mkdir in a delegated directory end a batch. Call [`Self::exclude`] first.
-    pub(super) async fn mkdir_in_batch(&self, caller: &Caller, op: &Op) -> MkdirReply {
-        let Op::Mkdir { parent, .. } = op else { return Ok(None) };
-        let reply = self.with_queue(*parent, |queue| queue.push_mkdir(caller, op, self.env.clock().now()));
-        let Some(reply) = reply else { return Ok(None) };
-        match timeout(&self.env, self.operation_timeout, reply).await {
-            Ok(made) => made.unwrap_or(Ok(None)),
-            Err(_) => Err(ClientError::TimedOut { last: "no reply to a batch of changes".to_owned() }),
-        }
     }
 
     /// Commits the queued changes that must precede `op`, and registers its files. Call [`Self::exclude`] first, and take

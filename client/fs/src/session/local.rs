@@ -2,7 +2,7 @@
 
 use super::caching::CacheMode;
 use super::{Answered, Hold, Session, SessionShared};
-use crate::cache::{Accepted, CacheOwner, Granted, LocalCall};
+use crate::cache::{Accepted, Granted, LocalCall};
 use crate::error::ClientError;
 use crate::write_behind::{Obstacle, Opens, Queue, QueueEvent};
 use futures::channel::oneshot;
@@ -14,10 +14,6 @@ use mooseng_core::namespace::{Answer, Caller, Outcome, Query};
 use mooseng_core::plant;
 
 impl Session {
-    pub(crate) fn cache_of(&self, group: GroupId) -> Option<CacheOwner> {
-        self.shared.cache_of(group)
-    }
-
     /// Answers a change without a request.
     pub(crate) fn change_locally(
         &self,

@@ -43,8 +43,11 @@ impl DirtyTable {
             self.inodes.insert(inode, LastChange { number, inode, attr: None, directory: inode });
             self.permissions.insert(inode, number);
         }
-        for (parent, name, _) in &prediction.entries {
+        for (parent, name, child) in &prediction.entries {
             self.names.insert((*parent, name.clone()), number);
+            if let Some(made) = child.filter(|child| child.kind() == IdKind::Directory) {
+                self.permissions.insert(made, number);
+            }
         }
     }
 

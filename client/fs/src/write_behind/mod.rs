@@ -16,7 +16,7 @@ mod queue;
 mod replay;
 
 pub(crate) use mount_state::{Exclusion, MountState};
-pub(crate) use queue::{Chores, Flight, MkdirReply, Next, Queue};
+pub(crate) use queue::{Chores, Flight, Next, Queue};
 pub use replay::{Entry, Loss, SavedFile};
 pub(crate) use replay::{LateChange, Replay};
 
@@ -61,7 +61,7 @@ pub(crate) enum Opens {
     New,
 }
 
-/// Numbers count a mount's local changes in a group from 1, across sessions. A mkdir has none.
+/// Numbers count a mount's local changes in a group from 1, across sessions.
 #[derive(Clone, Debug)]
 pub enum QueueEvent {
     Queued {

@@ -6,6 +6,7 @@
 mod batches;
 mod late;
 mod readers;
+mod spares;
 mod uploads;
 
 pub(crate) use batches::{Chores, Flight, Next};
@@ -13,7 +14,6 @@ pub(crate) use batches::{Chores, Flight, Next};
 use super::demand::Demand;
 use super::dirty::DirtyTable;
 use super::{Obstacle, Opens, WriteBehindStats};
-use crate::ClientError;
 use futures::channel::oneshot;
 use mooseng_core::delegation::{
     BatchLimits, Budget, Cost, Credit, DELEGATIONS_MAX, IdRange, LateTerms, LocalAction, LocalChange,
@@ -21,7 +21,7 @@ use mooseng_core::delegation::{
 };
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::rules::Prediction;
-use mooseng_core::namespace::{Answer, Attr, Caller, Op, Query};
+use mooseng_core::namespace::{Answer, Op, Query};
 use mooseng_core::owner::{MARGIN, Owner, OwnerFilter};
 use mooseng_core::plant;
 use mooseng_core::time::{Instant, WallTime};
@@ -38,9 +38,6 @@ const REFILL_PAUSE: Duration = Duration::from_secs(1);
 const REACH_LIFETIME: Duration = REFILL_PAUSE;
 /// Max encoded size of a batch without changes, with one returned and one wanted directory.
 const HEADER_BYTES: usize = 96;
-
-/// The new directory, or `None` if the mkdir must go by itself.
-pub(crate) type MkdirReply = Result<Option<Attr>, ClientError>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
@@ -72,9 +69,7 @@ pub(crate) struct Queue {
     pub(crate) demand: Demand,
     /// The directories to ask for. Dropping a sender wakes a change that waits for the answer.
     wanted: BTreeMap<InodeId, Vec<oneshot::Sender<()>>>,
-    mkdir: Option<Mkdir>,
-    /// The parent of the mkdir in flight. Its caller may be gone.
-    pub(crate) mkdir_parent: Option<InodeId>,
+    spares: spares::SpareDemand,
     /// The last batch had changes, so the next one serves the volume of a wanted directory.
     prefers_wanted: bool,
     /// The files that only their local create has open.
@@ -105,6 +100,9 @@ struct Held {
     /// When the batch left whose answer had the last grant.
     granted_at: Instant,
     is_returning: bool,
+    may_mkdir: bool,
+    /// No mkdir has taken its id yet.
+    is_spare: bool,
 }
 
 #[derive(Debug)]
@@ -133,15 +131,6 @@ struct Flush {
 }
 
 #[derive(Debug)]
-struct Mkdir {
-    parent: InodeId,
-    change: LocalChange,
-    /// The number of the last change before it.
-    after: u64,
-    reply: oneshot::Sender<MkdirReply>,
-}
-
-#[derive(Debug)]
 struct Unregistered {
     directory: InodeId,
     is_registering: bool,
@@ -150,8 +139,7 @@ struct Unregistered {
 impl Held {
     fn pay(&mut self, queued: &Queued) {
         self.credit = self.credit.checked_sub(queued.cost.credit).unwrap_or_default();
-        self.ids_taken +=
-            usize::from(matches!(queued.change.action, LocalAction::Op { created: Some(_), .. }));
+        self.ids_taken += usize::from(queued.change.action.created_file().is_some());
     }
 }
 
@@ -273,6 +261,7 @@ impl Queue {
             has_failed: false,
         };
         held.pay(&queued);
+        self.take_spare(&queued);
 
         let number = self.last_number() + 1;
         for directory in &queued.directories {
@@ -295,30 +284,6 @@ impl Queue {
             self.wake_sender();
         }
         Ok(number)
-    }
-
-    /// Ends a batch with a mkdir. The caller keeps local changes out of `parent` while it has the receiver.
-    pub(crate) fn push_mkdir(
-        &mut self,
-        caller: &Caller,
-        op: &Op,
-        now: Instant,
-    ) -> Option<oneshot::Receiver<MkdirReply>> {
-        let Op::Mkdir { parent, .. } = *op else { return None };
-        // A batch has one mkdir, so further ones are faster by themselves.
-        if !self.holds(parent) || self.mkdir.is_some() {
-            return None;
-        }
-        let action = LocalAction::Op { op: op.clone(), created: None };
-        let change = LocalChange { caller: caller.clone(), time: self.time(now), action };
-        if encoded_bytes_max(&change) > self.capacity() {
-            return None;
-        }
-        self.held.get_mut(&parent)?.used_at = now;
-        let (reply, replied) = oneshot::channel();
-        self.mkdir = Some(Mkdir { parent, change, after: self.last_number(), reply });
-        self.wake_sender();
-        Some(replied)
     }
 
     pub(crate) fn wake_sender(&mut self) {
@@ -345,7 +310,7 @@ impl Queue {
             _ if self.changes.is_empty() => false,
             Query::Usage { .. } | Query::Space { .. } => self.phase != late::Phase::Overtaken,
             // It needs only the file's existence. A new session asks for lost locks while the sender waits for it.
-            Query::GetLock { inode, .. } => self.is_unregistered(*inode),
+            Query::GetLock { inode, .. } => self.is_unregistered(*inode) || self.makes(*inode),
             _ => self.dirty.affects(query, self.answered),
         }
     }
@@ -486,7 +451,7 @@ impl Queue {
     }
 
     pub(crate) fn add_to(&self, stats: &mut WriteBehindStats) {
-        stats.delegations += self.held.len() as u64;
+        stats.delegations += self.held.values().filter(|held| !held.is_spare).count() as u64;
         stats.queued += self.changes.len() as u64;
         stats.local_changes += self.last_number();
         stats.batches += self.totals.batches;

@@ -3,6 +3,7 @@
 //! | the leader refuses | consequence |
 //! |---|---|
 //! | a name for a file | The file goes to lost+found. Later changes of that name follow it there. |
+//! | a name for a directory | Likewise, and its new entries follow it. |
 //! | data | They go to a new file in lost+found. The short file gets no further name, so it replaces no complete one. |
 //! | a change of an inode that has gone | None: the removal would have undone it. |
 //! | anything else, or lost+found too | The change is lost, with those that depend on it. |
@@ -58,7 +59,7 @@ pub struct SavedFile {
 
 #[derive(Debug, Default)]
 pub(crate) struct Replay {
-    /// The files that this queue creates, each with the id that it has got.
+    /// The inodes that this queue creates, each with the id that it has got.
     created: BTreeMap<InodeId, Option<InodeId>>,
     /// The files that lack data, each with its copy in lost+found.
     short: BTreeMap<InodeId, Option<InodeId>>,
@@ -134,7 +135,8 @@ impl LateChange {
             }
         };
         match &mut op {
-            Op::Create { parent, name, .. }
+            Op::Mkdir { parent, name, .. }
+            | Op::Create { parent, name, .. }
             | Op::Symlink { parent, name, .. }
             | Op::Mknod { parent, name, .. }
             | Op::Link { parent, name, .. } => (*parent, *name) = (directory, place),
@@ -222,7 +224,10 @@ impl Replay {
         {
             let Some(target) = second else {
                 let (parent, name) = saved.place;
-                let mut request = late.with_op(Op::Unlink { parent, name, expected: None });
+                let mut request = late.with_op(match subject.kind() {
+                    IdKind::File => Op::Unlink { parent, name, expected: None },
+                    IdKind::Directory => Op::Rmdir { parent, name },
+                });
                 request.terms.source = self.id_of(subject);
                 return Some(request);
             };
@@ -238,7 +243,9 @@ impl Replay {
             return None;
         };
         let LocalAction::Op { op, .. } = &late.change.action else { return Some(late.appending_to(id)) };
-        let mut request = late.with_op(op.clone().map(|inode| if inode == subject { id } else { inode }));
+        // The leader refuses a parent that was not created, and the file then goes to lost+found.
+        let current = |inode| if inode == subject { id } else { self.id_of(inode).unwrap_or(inode) };
+        let mut request = late.with_op(op.clone().map(current));
         request.terms.source = late.terms.source.and(Some(id));
         request.terms.target = late.terms.target.and_then(|target| self.id_of(target));
         Some(request)

@@ -104,6 +104,7 @@ impl Predictor<'_> {
 
     fn create(&self, op: &Op, id: InodeId) -> Option<Prediction> {
         let (kind, mode, umasked, uid, gid) = match *op {
+            Op::Mkdir { mode, umasked, uid, gid, .. } => (FileKind::Directory, mode, umasked, uid, gid),
             Op::Create { mode, umasked, uid, gid, .. } => (FileKind::Regular, mode, umasked, uid, gid),
             Op::Symlink { uid, gid, .. } => (FileKind::Symlink, 0o777, 0, uid, gid),
             Op::Mknod { kind: FileKind::Directory | FileKind::Symlink, .. } => return None,
@@ -111,8 +112,10 @@ impl Predictor<'_> {
             _ => return None,
         };
         let (parent, name) = op.names()[0]?;
-        require(id.kind() == IdKind::File && id.volume() == parent.volume())?;
+        let is_directory = kind == FileKind::Directory;
+        require(is_directory == (id.kind() == IdKind::Directory) && id.volume() == parent.volume())?;
         let directory = self.directory_for_new_name(parent, name)?;
+        require(!is_directory || directory.links < self.limits.links_max)?;
         let caller = &self.change.caller;
         permission::may_own(caller, uid, gid).ok()?;
         let default_acl = self.acl(&directory, AclKind::Default)?;
@@ -125,7 +128,7 @@ impl Predictor<'_> {
             inode: id,
             kind,
             mode,
-            links: 1,
+            links: if is_directory { DIRECTORY_LINKS_MIN.into() } else { 1 },
             uid,
             gid,
             size: if let Op::Symlink { target, .. } = op { target.as_bytes().len() as u64 } else { 0 },
@@ -142,11 +145,12 @@ impl Predictor<'_> {
             flags,
             acls,
             may_have_xattrs: false,
-            replacements: if kind == FileKind::Regular { directory.replacements } else { 0 },
+            replacements: if is_directory || kind == FileKind::Regular { directory.replacements } else { 0 },
         };
         let entries = vec![(parent, name.clone(), Some(id))];
         let mut prediction = self.of_names(&[NameChange::added(parent, id)], vec![directory], entries, 0);
         prediction.attrs.push(file);
+        prediction.directories.extend(is_directory.then_some(id));
         Some(Prediction { answer: Answer::Attr(file), ..prediction })
     }
 

@@ -5,7 +5,7 @@
 use super::table::Cause;
 use crate::{ChangeInfo, FileStateMachine, Proposal};
 use mooseng_core::delegation::{
-    BATCH_BYTES_MAX, BUDGET_MAX, Budget, DELEGATED_ENTRIES_MAX, LocalAction, LocalBatch, RECORD_BYTES,
+    BATCH_BYTES_MAX, BUDGET_MAX, Budget, DELEGATED_ENTRIES_MAX, LocalBatch, RECORD_BYTES,
 };
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::Op;
@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 
 /// The most that all tenures of a group may add to the metadata once memory or disks run short.
 const METADATA_BYTES_MAX: u64 = 64 << 20;
-/// Each of the three lists in the terms has at most one id for this many bytes of a log entry. So the terms fit beside
+/// Each of the four lists in the terms has at most one id for this many bytes of a log entry. So the terms fit beside
 /// a batch, which takes up to half of it.
 const ENTRY_BYTES_PER_ID: usize = 128;
 
@@ -56,6 +56,12 @@ impl FileStateMachine {
         let ids_max = entry_bytes / ENTRY_BYTES_PER_ID;
         let may_grow = !self.group.is_short_of_space() && self.memory_level() < MemoryLevel::NearlyFull;
         let restrictions = self.known_groups.restrictions().current(self.group.now(), ids_max);
+        let listed = batch.used.iter().chain(&batch.wanted).copied();
+        let open = listed
+            .filter(|directory| self.delegations.table.may_grant(session, *directory, self.group.now()));
+        let may_mkdir = self.keeping_new_directories(open.take(ids_max));
+        // Otherwise a mount could go from spare to spare, ever deeper, although its directories have left its export.
+        let may_get_spares = may_grow && !self.delegations.table.has_recalls(session);
         let mut grantable = BTreeSet::new();
         let mut entries_left = DELEGATED_ENTRIES_MAX;
         for directory in batch.wanted.iter().copied().take(ids_max) {
@@ -70,7 +76,8 @@ impl FileStateMachine {
         }
         BatchTerms {
             grantable,
-            may_mkdir: may_grow && self.may_mkdir(session, batch),
+            may_mkdir,
+            spares: if may_get_spares { batch.spares } else { 0 },
             budget: if may_grow { self.next_budget(session) } else { Budget::default() },
             bytes_max: (entry_bytes / 2).min(BATCH_BYTES_MAX as usize) as u32,
             inline_copies: self.inline_copies(),
@@ -100,13 +107,6 @@ impl FileStateMachine {
             self.delegations.table.keep(session, directory, now);
         }
         is_free
-    }
-
-    fn may_mkdir(&self, session: SessionId, batch: &LocalBatch) -> bool {
-        let last = batch.changes.last().map(|change| &change.action);
-        let Some(LocalAction::Op { op: Op::Mkdir { parent, .. }, .. }) = last else { return false };
-        self.delegations.table.may_grant(session, *parent, self.group.now())
-            && self.keeps_new_directory(*parent)
     }
 
     fn next_budget(&self, session: SessionId) -> Budget {

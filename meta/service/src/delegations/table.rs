@@ -119,6 +119,10 @@ impl DelegationTable {
         self.recalls.get(&holder).is_some_and(|recalls| recalls.directories.contains_key(&directory))
     }
 
+    pub(super) fn has_recalls(&self, session: SessionId) -> bool {
+        self.recalls.contains_key(&session)
+    }
+
     pub(super) fn has_unsent(&self, session: SessionId) -> bool {
         let recalls = self.recalls.get(&session);
         recalls.is_some_and(|recalls| recalls.directories.values().any(|recall| recall.sent.is_none()))

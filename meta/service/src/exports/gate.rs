@@ -143,25 +143,21 @@ impl<'a> Gate<'a> {
             return Ok(());
         }
         self.batch_files(batch)?;
-        // A mkdir has the usual limit on depth. Otherwise a mount could obtain ever deeper directories.
-        if let Some(LocalAction::Op { op: Op::Mkdir { parent, .. }, .. }) =
-            batch.changes.last().map(|last| &last.action)
-            && self.reach(*parent).is_err()
-        {
-            batch.changes.pop();
-            batch.returned.clear();
-            batch.wanted.clear();
-        }
         self.steps_left.set(BATCH_STEPS_MAX);
         let mut reached = BTreeSet::new();
         // It tries them all, so that the server can ask the other groups at once.
-        let listed = batch.used.iter().chain(&batch.wanted).copied();
-        let out_of_reach =
+        let (spares, used): (Vec<InodeId>, Vec<InodeId>) =
+            batch.used.iter().copied().partition(|directory| self.state.is_spare(*directory));
+        let listed = used.iter().chain(&batch.wanted).copied();
+        let mut out_of_reach =
             Vec::from_iter(listed.filter(|directory| !self.reaches_next(*directory, &mut reached)));
-        if batch.used.iter().any(|directory| out_of_reach.contains(directory))
-            && !self.requester.is_undecided()
-        {
-            plant!("closed-directory-refuses-its-batch", (), return Err(Refusal::Stale));
+        if used.iter().any(|directory| out_of_reach.contains(directory)) {
+            if !self.requester.is_undecided() {
+                plant!("closed-directory-refuses-its-batch", (), return Err(Refusal::Stale));
+            }
+            // The new directories may be below it.
+            out_of_reach.extend(spares);
+            batch.spares = 0;
         }
         batch.wanted.retain(|directory| !out_of_reach.contains(directory));
         self.requester.admitted().out_of_reach = Some(out_of_reach);
@@ -500,8 +496,9 @@ mod tests {
         let mkdir = Op::Mkdir { parent: outside, name: name("d"), mode: 0o777, umasked: 0, uid: 0, gid: 0 };
         batch.changes = vec![batches::local(mkdir, None)];
         batch.used = vec![outside];
+        batch.spares = 1;
         assert_eq!(gate.batch(&mut batch), Ok(()));
-        assert!(batch.changes.is_empty(), "the mkdir fails by itself");
+        assert_eq!((batch.spares, mount.take_out_of_reach()), (0, vec![outside]));
     }
 
     #[test]
@@ -521,12 +518,13 @@ mod tests {
             made.inode
         });
         let touch = Op::SetAttr { inode: deepest, change: AttrChange::default() };
-        let changes = vec![batches::local(touch, None), batches::local(mkdir(deepest), None)];
-        let mut batch = LocalBatch { used: vec![deepest], ..batches::batch(&state, SessionId(1), changes) };
+        let changes = vec![batches::local(touch, None)];
+        let mut batch =
+            LocalBatch { used: vec![deepest], spares: 1, ..batches::batch(&state, SessionId(1), changes) };
         let gate = Gate::new(&state, &mount).unwrap();
         gate.steps_left.set(depth_max);
         assert_eq!(gate.batch(&mut batch), Ok(()));
-        assert_eq!(batch.changes.len(), 1, "the mkdir goes by itself");
+        assert_eq!((batch.changes.len(), batch.spares), (1, 1));
     }
 
     #[test]

@@ -97,7 +97,8 @@ impl FileStateMachine {
                 idle_ms: self.contacts.idle(session, now).as_millis() as u64,
                 open_files: self.opens.count(session).map(|count| count as u64),
                 locks: state.locks.count(session) as u64,
-                delegations: state.delegations_of(session).count() as u64,
+                delegations: state.delegations_of(session).filter(|held| !state.is_spare(*held)).count()
+                    as u64,
                 evicting: self.contacts.is_evicted(session),
             }
         });

@@ -73,8 +73,8 @@ impl FileStateMachine {
         let opens = Vec::from_iter(opens.take(TAKEN_MAX));
         let leased = self.leasing.table.recalled(session).chain(opens.iter().copied().filter(is_written));
         let leases = leased.filter_map(|inode| self.lease_holding(session, inode));
-        let directories =
-            state.delegations_of(session).filter_map(|directory| self.directory_holding(directory));
+        let existing = state.delegations_of(session).filter(|directory| !state.is_spare(*directory));
+        let directories = existing.filter_map(|directory| self.directory_holding(directory));
         let mut holdings = Vec::from_iter(opens.iter().map(|inode| self.open_holding(session, *inode)));
         holdings.extend(locks.take(TAKEN_MAX).chain(leases.take(TAKEN_MAX)).chain(directories));
         holdings

@@ -181,6 +181,7 @@ impl TransactionLeader {
         let mut allocates = false;
         if let (Op::Mkdir { parent, name, .. }, None) = (&*op, attempt.plan.new_inode)
             && parent.volume().is_none()
+            && attempt.plan.late.is_none_or(|late| state.late_id(session, &late, op).is_none())
         {
             allocates = *placement != state.group() && state.find(*parent, name).is_err();
             if allocates {

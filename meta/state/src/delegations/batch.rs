@@ -16,17 +16,12 @@ use mooseng_core::delegation::{
     LocalChange,
 };
 use mooseng_core::export::ExportRule;
-use mooseng_core::id::{IdKind, InodeId, SliceId};
+use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::key::SliceSecret;
 use mooseng_core::namespace::rules::predict;
-use mooseng_core::namespace::{
-    Access, Answer, Attr, CommitTerms, FileExtent, Op, Outcome, Refusal, SliceInfo,
-};
-use mooseng_core::plant;
+use mooseng_core::namespace::{Access, Answer, CommitTerms, FileExtent, Op, Outcome, Refusal, SliceInfo};
+use mooseng_core::{plant, probe};
 use std::collections::BTreeSet;
-
-/// How many ids a mkdir tries, to find one that hashes to this group.
-const MKDIR_IDS_MAX: u32 = 256;
 
 pub(crate) fn apply(
     state: &mut State,
@@ -52,8 +47,15 @@ pub(crate) fn apply(
             state.end_tenure(ctx.session);
         }
         let rule = state.session_rule(ctx.session);
-        let mut run =
-            Run { state: &mut *state, ctx: *ctx, batch, terms, rule, applied: Vec::new(), made: None };
+        let mut run = Run {
+            state: &mut *state,
+            ctx: *ctx,
+            batch,
+            terms,
+            rule,
+            applied: Vec::new(),
+            spares: Vec::new(),
+        };
         let refusal = run.apply_changes().err();
         if run.applied.len() == batch.changes.len() {
             run.return_and_grant();
@@ -74,19 +76,15 @@ struct Run<'a> {
     terms: &'a BatchTerms,
     rule: Option<ExportRule>,
     applied: Vec<AppliedChange>,
-    made: Option<Attr>,
+    spares: Vec<InodeId>,
 }
 
 impl Run<'_> {
-    /// Ends at the first refusal, after a mkdir, or when the volume must wait.
+    /// Ends at the first refusal, or when the volume must wait.
     fn apply_changes(&mut self) -> Result<(), Refusal> {
         let batch = self.batch;
         for change in &batch.changes {
             if batch.slot.volume().is_some_and(|volume| self.state.has_queued_steps(volume)) {
-                break;
-            }
-            if let LocalAction::Op { op: Op::Mkdir { parent, .. }, created: None } = change.action {
-                self.made = self.mkdir(change, parent);
                 break;
             }
             self.apply_local(change)?;
@@ -106,9 +104,13 @@ impl Run<'_> {
         }
         let payer = *prediction.directories.first().ok_or(Refusal::Invalid)?;
         let mut delegation = self.state.delegations.get(&payer).cloned().ok_or(Refusal::Invalid)?;
-        if let Some(id) = created_by(&change)
+        if let Some(id) = change.action.created_file()
             && (delegation.take_id() != Some(id) || self.state.inodes.contains(&id))
         {
+            return Err(Refusal::Invalid);
+        }
+        let made = made_by(&change);
+        if made.is_some_and(|directory| !self.state.is_spare(directory)) {
             return Err(Refusal::Invalid);
         }
         let budget = tenure.budget.checked_sub(prediction.cost.budget).ok_or(Refusal::NoSpace)?;
@@ -127,6 +129,10 @@ impl Run<'_> {
         self.state.is_prepaid = false;
         let (answer, slice) = result?;
 
+        if let Some(directory) = made {
+            probe!("a local mkdir is committed");
+            self.state.use_spare(directory);
+        }
         self.state.set_budget(self.ctx.session, budget);
         self.state.lower_credit(payer, &mut delegation.credit, credit);
         self.state.set_delegation(payer, delegation);
@@ -168,27 +174,6 @@ impl Run<'_> {
         Ok((outcome?, Some(slice)))
     }
 
-    /// Its caller waits, so a mkdir is not prepaid. If it fails here, the mount sends it as an ordinary change.
-    fn mkdir(&mut self, change: &LocalChange, parent: InodeId) -> Option<Attr> {
-        let volume_allows =
-            parent.volume().is_none_or(|volume| self.state.delegating_member(volume).is_some());
-        if !(self.terms.may_mkdir && self.is_used(parent) && volume_allows) {
-            return None;
-        }
-        let change = LocalChange { time: self.ctx.time, ..change.confined(self.rule.as_ref()).ok()? };
-        let LocalAction::Op { op, .. } = &change.action else { return None };
-        let id = if parent.volume().is_some() { None } else { Some(self.directory_id(parent)?) };
-        let Ok(Answer::Attr(attr)) = self.execute(&change, op, id) else { return None };
-        let inodes = vec![parent, attr.inode];
-        self.applied.push(AppliedChange { change, answer: Answer::Attr(attr), inodes, slice: None });
-        Some(attr)
-    }
-
-    fn directory_id(&self, parent: InodeId) -> Option<InodeId> {
-        let first = self.state.next_id(self.ctx.region, IdKind::Directory, parent.slot())?;
-        IdRange { first, count: MKDIR_IDS_MAX }.ids().find(|id| self.state.owns(*id))
-    }
-
     fn execute(&mut self, change: &LocalChange, op: &Op, new_inode: Option<InodeId>) -> Outcome {
         let ctx = ApplyContext { time: change.time, caller: &change.caller, new_inode, ..self.ctx };
         let outcome = match self.batch.slot.volume() {
@@ -226,7 +211,7 @@ impl Run<'_> {
         }
         let wanted = batch.wanted.iter().copied().filter(|directory| terms.grantable.contains(directory));
         let mut entries_left = DELEGATED_ENTRIES_MAX;
-        for directory in self.made.map(|attr| attr.inode).into_iter().chain(wanted) {
+        for directory in wanted {
             if directory.volume() == batch.slot.volume()
                 && self.state.delegable(ctx.session, directory, batch.is_forced, &mut entries_left).is_some()
             {
@@ -236,12 +221,17 @@ impl Run<'_> {
         for directory in self.answered_directories() {
             self.state.refill_directory(&ctx, directory, terms);
         }
+        let takes_spares =
+            |directory: &&InodeId| self.holds(**directory) && directory.volume() == batch.slot.volume();
+        if let Some(parent) = terms.may_mkdir.iter().find(takes_spares) {
+            self.spares = self.state.grant_spares(&ctx, *parent, terms);
+        }
         self.state.refill_budget(ctx.session, terms.budget);
     }
 
     fn answered_directories(&self) -> BTreeSet<InodeId> {
         let listed = self.batch.used.iter().chain(&self.batch.wanted).copied();
-        listed.chain(self.made.map(|attr| attr.inode)).filter(|directory| self.holds(*directory)).collect()
+        listed.filter(|directory| self.holds(*directory)).collect()
     }
 
     fn finish(self, refusal: Option<Refusal>) -> BatchAnswer {
@@ -252,15 +242,17 @@ impl Run<'_> {
         let tenure = self.state.tenure_record(session);
         let grant = |directory: InodeId| {
             let delegation = self.state.delegations.get(&directory)?;
-            Some(DirectoryGrant { directory, ids: delegation.ids.clone(), credit: delegation.credit.left() })
+            let may_mkdir = delegation.is_spare || self.terms.may_mkdir.contains(&directory);
+            let credit = delegation.credit.left();
+            Some(DirectoryGrant { directory, ids: delegation.ids.clone(), credit, may_mkdir })
         };
         let answer = BatchAnswer {
             tenure: tenure.index,
             applied: self.applied.len() as u32,
             refusal,
-            created: ranges(self.applied.iter().filter_map(|applied| created_by(&applied.change))),
-            made: self.made,
+            created: ranges(self.applied.iter().filter_map(|applied| applied.change.action.created_file())),
             grants: self.answered_directories().into_iter().filter_map(grant).collect(),
+            spares: self.spares.iter().copied().filter_map(grant).collect(),
             budget: tenure.budget,
             limits: tenure.limits,
             near_limit: self.state.owners_near_limit(),
@@ -271,8 +263,8 @@ impl Run<'_> {
     }
 }
 
-fn created_by(change: &LocalChange) -> Option<InodeId> {
-    if let LocalAction::Op { created, .. } = change.action { created } else { None }
+fn made_by(change: &LocalChange) -> Option<InodeId> {
+    if let LocalAction::Op { op: Op::Mkdir { .. }, created } = change.action { created } else { None }
 }
 
 fn ranges(ids: impl Iterator<Item = InodeId>) -> Vec<IdRange> {

@@ -14,7 +14,12 @@ impl State {
         for (&directory, delegation) in self.delegations.iter() {
             let session = delegation.session;
             let mut entries_left = usize::MAX;
-            if self.tenure(session) == 0 || self.coverable(session, directory, &mut entries_left).is_none() {
+            let is_alone = if delegation.is_spare {
+                self.owns(directory) && !self.may_allocate(directory) && !self.inodes.contains(&directory)
+            } else {
+                self.coverable(session, directory, &mut entries_left).is_some()
+            };
+            if self.tenure(session) == 0 || !is_alone {
                 return Err(format!("{directory} is delegated to {session}, which does not have it alone"));
             }
             for range in &delegation.ids {

@@ -24,13 +24,10 @@ impl State {
         entries_left: &mut usize,
     ) -> Option<Vec<InodeId>> {
         let record = self.inodes.get(&directory)?;
-        let may_hold = self.caches(session) && (self.tenure_record(session).count as usize) < DELEGATIONS_MAX;
         let may_write = !record.flags().contains(InodeFlags::IMMUTABLE)
             && self.session_rule(session).is_none_or(|rule| {
                 rule.writable && may_use(self, &rule, directory, Access::WRITE.and(Access::EXECUTE)).is_ok()
             });
-        let is_free = self.holder(directory).is_none()
-            && self.departure().is_none_or(|departure| departure.outcome != MoveOutcome::Pending);
         let volume_allows = directory.volume().is_none_or(|volume| {
             !volumes::is_unplaced(directory, record)
                 && !self.has_queued_steps(volume)
@@ -38,10 +35,24 @@ impl State {
                     .delegating_member(volume)
                     .is_some_and(|member| is_forced || member.mode != Mode::Strong)
         });
-        if may_hold && may_write && is_free && volume_allows {
+        if self.may_hold_more(session) && self.holder(directory).is_none() && may_write && volume_allows {
             self.coverable(session, directory, entries_left)
         } else {
             None
+        }
+    }
+
+    pub(super) fn may_hold_more(&self, session: SessionId) -> bool {
+        self.caches(session)
+            && (self.tenure_record(session).count as usize) < DELEGATIONS_MAX
+            && self.departure().is_none_or(|departure| departure.outcome != MoveOutcome::Pending)
+    }
+
+    /// The region in the ids of a directory's new inodes. `None` if its volume grants no more.
+    pub(super) fn region_of_ids(&self, ctx: &ApplyContext<'_>, directory: InodeId) -> Option<u8> {
+        match directory.volume() {
+            None => Some(ctx.region),
+            Some(volume) => Some(self.delegating_member(volume)?.region.get()),
         }
     }
 
@@ -97,11 +108,7 @@ impl State {
     ) {
         let own = self.delegations.get(&directory).filter(|delegation| delegation.session == ctx.session);
         let Some(mut delegation) = own.cloned() else { return };
-        let region = match directory.volume().map(|volume| self.delegating_member(volume)) {
-            None => ctx.region,
-            Some(Some(member)) => member.region.get(),
-            Some(None) => return,
-        };
+        let Some(region) = self.region_of_ids(ctx, directory) else { return };
         if let Some(count) = delegation.earned_ids()
             && let Some(range) = self.reserve_file_ids(region, directory, count)
         {

@@ -7,7 +7,7 @@ use crate::store::field::keyed_records;
 use crate::{Fact, IntentId, State, fields};
 use mooseng_core::checksum::crc32c;
 use mooseng_core::delegation::{Credit, IdRange, LateTerms};
-use mooseng_core::id::{InodeId, SessionId};
+use mooseng_core::id::{IdKind, InodeId, SessionId};
 use mooseng_core::limit;
 use mooseng_core::namespace::{Name, Op, Refusal};
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,7 +53,9 @@ impl State {
     /// Call this while the session and its delegations exist.
     pub(super) fn remember_tenure(&mut self, session: SessionId) {
         let held = self.delegations_of(session).filter_map(|directory| self.delegations.get(&directory));
-        let ids = Vec::from_iter(held.flat_map(|delegation| delegation.ids.iter().copied()));
+        let mut ids = Vec::from_iter(held.flat_map(|delegation| delegation.ids.iter().copied()));
+        let spares = self.delegations_of(session).filter(|directory| self.is_spare(*directory));
+        ids.extend(spares.map(|first| IdRange { first, count: 1 }));
         let Some(owner) = self.session_owner(session).filter(|_| !ids.is_empty()) else { return };
         if self.session_rule(session).is_some() {
             self.cancel_late_credit(owner.0);
@@ -140,13 +142,15 @@ impl State {
         }
     }
 
-    /// `None` unless the change asks for credit, brings a file or its data, and the credit suffices.
+    /// `None` unless the change asks for credit, brings an inode or data, and the credit suffices.
     pub(crate) fn late_payment(&self, session: SessionId, terms: &LateTerms, op: &Op) -> Option<LatePayment> {
         if !terms.uses_credit {
             return None;
         }
         let (directory, cost) = match op {
-            Op::Create { parent, .. } | Op::Mknod { parent, .. } => (*parent, Credit { bytes: 0, inodes: 1 }),
+            Op::Mkdir { parent, .. } | Op::Create { parent, .. } | Op::Mknod { parent, .. } => {
+                (*parent, Credit { bytes: 0, inodes: 1 })
+            }
             Op::Symlink { parent, target, .. } => {
                 (*parent, Credit { bytes: target.as_bytes().len() as u64, inodes: 1 })
             }
@@ -174,20 +178,25 @@ impl State {
             || self.session_owner(session).is_some_and(|owner| owner.0 == ended.owner)
     }
 
-    /// The id that a late change may give to a new file in `parent`.
-    pub(crate) fn late_id(&self, session: SessionId, terms: &LateTerms, parent: InodeId) -> Option<InodeId> {
+    /// The id that a late change may give to its new inode.
+    pub fn late_id(&self, session: SessionId, terms: &LateTerms, op: &Op) -> Option<InodeId> {
         let id = terms.created?;
+        let (parent, _) = op.names()[0].filter(|_| op.creates_inode())?;
+        if matches!(op, Op::Mkdir { .. }) != (id.kind() == IdKind::Directory) {
+            return None;
+        }
         let (_, ended) = self.ended_tenure(terms.tenure)?;
         let is_own = self.may_inherit(session, ended);
         // A resync may have set back the counter of a volume.
         let is_reserved = ended.ids.iter().any(|range| range.after(id).is_some())
-            && self.next_id(0, id.kind(), id.slot()).is_none_or(|next| id.counter() < next.counter())
+            && self.next_id(0, id.kind(), id.birth_slot()).is_none_or(|next| id.counter() < next.counter())
             && self.reserving_directory(id).is_none()
+            && !self.is_spare(id)
             && !self.inodes.contains(&id);
         (is_own && is_reserved && self.owns(id) && id.volume() == parent.volume()).then_some(id)
     }
 
-    /// Forgets an id that a file has got, and the earlier ones of its range.
+    /// Forgets an id that an inode has got, and the earlier ones of its range.
     pub(crate) fn take_late_id(&mut self, tenure: u64, id: InodeId) {
         let Some((&key, _)) = self.ended_tenure(tenure) else { return };
         self.ended_tenures.change(&key, |ended| {

@@ -9,6 +9,7 @@ mod conflicts;
 mod facts;
 mod grant;
 mod late;
+mod spares;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -30,8 +31,10 @@ use std::collections::BTreeSet;
 pub struct BatchTerms {
     /// The wanted directories in which no other session has a lease or an open file.
     pub grantable: BTreeSet<InodeId>,
-    /// A new directory may be in this group.
-    pub may_mkdir: bool,
+    /// The used and wanted directories whose new subdirectories stay in this group.
+    pub may_mkdir: BTreeSet<InodeId>,
+    /// Max new spares.
+    pub spares: u32,
     /// The tenure's budget is refilled up to this.
     pub budget: Budget,
     /// This and `inline_copies` count only for a new tenure.
@@ -71,11 +74,13 @@ pub(crate) struct Delegation {
     /// The length of the last range when it was granted.
     range_ids: u32,
     pub(crate) credit: DirectoryCredit,
+    /// The directory does not exist yet.
+    is_spare: bool,
 }
 
-fields!(struct BatchTerms { grantable, may_mkdir, budget, bytes_max, inline_copies, restrictions });
+fields!(struct BatchTerms { grantable, may_mkdir, spares, budget, bytes_max, inline_copies, restrictions });
 fields!(struct Tenure { index, time, budget, limits, count });
-fields!(struct Delegation { session, ids, range_ids, credit });
+fields!(struct Delegation { session, ids, range_ids, credit, is_spare });
 keyed_records! {
     210 => Tenure: SessionId,
     211 => Delegation: InodeId,
@@ -101,7 +106,7 @@ impl State {
         self.tenure_record(session).index
     }
 
-    /// All delegated directories with their holders.
+    /// All delegated directories and spares, with their holders.
     pub fn delegations(&self) -> impl Iterator<Item = (InodeId, SessionId)> + '_ {
         self.delegations.iter().map(|(directory, delegation)| (*directory, delegation.session))
     }

@@ -3,7 +3,7 @@
 pub(crate) mod histories;
 
 use crate::command::{Command, CommandKind, GroupCommand, Prepare, Reply, SlotCommand};
-use crate::fixtures::batches::{batch, delegate, local, request, send, with_mounts};
+use crate::fixtures::batches::{batch, delegate, local, request, send, spare, with_mounts};
 use crate::fixtures::{apply_next, create, mutate, name, slots};
 use crate::image::{image, restore};
 use crate::quota::{BorderCommand, Restrictions, check_sums};
@@ -62,7 +62,8 @@ fn a_batch_takes_effect_once_also_after_a_restart() {
     let (mut state, directory) = with_directory();
     let ids = delegate(&mut state, HOLDER, directory).grants[0].ids[0];
     let mut changes = Vec::from_iter(ids.ids().take(32).map(|id| new_file(directory, id)));
-    changes.push(local(mkdir(directory, "sub"), None));
+    let made = spare(&mut state, HOLDER).directory;
+    changes.push(local(mkdir(directory, "sub"), Some(made)));
     let kind = request(&state, HOLDER, Op::Batch(Box::new(batch(&state, HOLDER, changes))));
     let command = Command { time: WallTime(1), stamp: Stamp(1), region: 0, deleted_max: 1, kind };
     assert_eq!(Command::decode(command.encode()).as_ref(), Ok(&command));
@@ -70,7 +71,7 @@ fn a_batch_takes_effect_once_also_after_a_restart() {
     let first = apply_next(&mut state, command.kind.clone());
     let Reply::Outcome { outcome: Ok(Answer::Batch(answer)), .. } = &first else { panic!("{first:?}") };
     assert_eq!((answer.applied, answer.created[0].count, state.last_batch().len()), (33, 32, 33));
-    assert_eq!(state.holder(answer.made.unwrap().inode), Some(HOLDER));
+    assert_eq!((state.holder(made), state.is_spare(made)), (Some(HOLDER), false));
     let grant = answer.grants.iter().find(|grant| grant.directory == directory).unwrap();
     assert_eq!(Vec::from_iter(grant.ids.iter().map(|range| range.count)), [32, 128]);
 
@@ -124,6 +125,35 @@ fn a_late_file_gets_its_reserved_id_once() {
     assert!(!gets_id("of-another-tenure", tenure + 1));
     assert!(gets_id("first", tenure));
     assert!(!gets_id("second", tenure));
+}
+
+#[test]
+fn a_spare_serves_one_mkdir_and_the_files_in_its_directory() {
+    let (mut state, parent) = with_directory();
+    delegate(&mut state, HOLDER, parent);
+    let grant = spare(&mut state, HOLDER);
+    let [made, file] = [grant.directory, grant.ids[0].first];
+    assert_eq!(file.slot(), made.slot());
+    assert_eq!(commit(&mut state, vec![new_file(made, file)]).applied, 0, "the directory does not exist");
+    let [first, second] = ["first", "second"].map(|text| local(mkdir(parent, text), Some(made)));
+    let answer = commit(&mut state, vec![first, new_file(made, file), second]);
+    assert_eq!((answer.applied, answer.refusal), (2, Some(Refusal::Invalid)));
+    return_all(&mut state);
+}
+
+#[test]
+fn a_late_directory_gets_the_id_of_its_spare_once() {
+    let (mut state, parent) = with_directory();
+    let tenure = delegate(&mut state, HOLDER, parent).tenure;
+    let id = spare(&mut state, HOLDER).directory;
+    apply_next(&mut state, CommandKind::CloseSession { session: HOLDER });
+    let terms = LateTerms { tenure, created: Some(id), ..LateTerms::default() };
+    let file = Op::Create { parent, name: name("file"), mode: 0o644, umasked: 0, uid: 0, gid: 0 };
+    let gets_id = |op| {
+        let Ok(Answer::Attr(attr)) = late(&mut state, op, terms) else { panic!("it is refused") };
+        attr.inode == id
+    };
+    assert_eq!([file, mkdir(parent, "first"), mkdir(parent, "second")].map(gets_id), [false, true, false]);
 }
 
 #[test]
@@ -317,8 +347,6 @@ fn credit_keeps_its_part_of_a_quota() {
     ] {
         assert_eq!(state.delegations_against_quotas(&restrictions), [directory]);
     }
-    let answer = commit(&mut state, vec![local(mkdir(directory, "x"), None)]);
-    assert_eq!((answer.applied, answer.refusal), (0, None));
     let answer = commit(&mut state, grant.ids[0].ids().take(3).map(|id| new_file(directory, id)).collect());
     assert_eq!((answer.applied, answer.refusal), (2, Some(Refusal::NoSpace)));
     assert_eq!(state.totals(InodeId::ROOT).inodes(), 33);

@@ -17,8 +17,8 @@ use crate::delegations::{self, BatchTerms};
 use crate::sessions::{self, SessionRequest};
 use crate::{State, volumes};
 use mooseng_core::capability::PrincipalId;
-use mooseng_core::id::{GroupId, IdKind, InodeId, SessionId};
-use mooseng_core::namespace::{Op, Refusal, Shape, Subject};
+use mooseng_core::id::{GroupId, IdKind, InodeId};
+use mooseng_core::namespace::{Op, Refusal};
 use mooseng_core::plant;
 use mooseng_core::time::WallTime;
 
@@ -125,7 +125,7 @@ pub(super) fn mutate(
     if is_new && is_delegated {
         return if plan.transaction.is_some() { Reply::Again } else { Reply::HasToWait };
     }
-    let created = late_id(state, request.session, op, plan);
+    let created = plan.late.and_then(|late| state.late_id(request.session, &late, op));
     let ctx = ApplyContext { new_inode: created, ..*ctx };
     let payment = plan.late.and_then(|late| state.late_payment(request.session, &late, op));
     state.is_prepaid = payment.is_some();
@@ -151,13 +151,6 @@ pub(super) fn mutate(
     reply
 }
 
-/// The id that a late change gives to its new file.
-fn late_id(state: &State, session: SessionId, op: &Op, plan: &Plan) -> Option<InodeId> {
-    let late = plan.late.as_ref()?;
-    let Shape { subject: Subject::NewFile, inodes: [Some(parent), _], .. } = op.shape() else { return None };
-    state.late_id(session, late, parent)
-}
-
 /// Executes a change outside volumes, if its plan has all that it needs.
 fn mutate_planned(
     state: &mut State,
@@ -169,13 +162,13 @@ fn mutate_planned(
 ) -> Reply {
     let footprint = Footprint::new(state, op, plan);
     if is_new
-        && !(is_current(state, term, ctx.region, op, plan)
+        && !(is_current(state, term, ctx, op, plan)
             && footprint.is_complete()
             && footprint.blockers(state).is_empty())
     {
         return Reply::Again;
     }
-    let new_inode = if let Op::Mkdir { .. } = op { plan.new_inode } else { ctx.new_inode };
+    let new_inode = if let Op::Mkdir { .. } = op { plan.new_inode.or(ctx.new_inode) } else { ctx.new_inode };
     let ctx = ApplyContext { new_inode, paths: footprint.paths.as_ref(), ..*ctx };
     sessions::execute_once(state, index, request, |state| {
         plan.late.map_or(Ok(()), |late| state.check_late(&late, op, footprint.named, &footprint.held))?;
@@ -186,8 +179,9 @@ fn mutate_planned(
     })
 }
 
-/// May this entry still use the plan's transaction and id? Without an id, a directory takes its parent slot's next.
-fn is_current(state: &State, term: u64, region: u8, op: &Op, plan: &Plan) -> bool {
+/// May this entry still use the plan's transaction and id? Without an id, a directory takes its late one, or its parent
+/// slot's next.
+fn is_current(state: &State, term: u64, ctx: &ApplyContext<'_>, op: &Op, plan: &Plan) -> bool {
     // A leader of a later term may have reported the transaction as aborted.
     let may_decide = plan.transaction.map_or(plan.evidence.is_empty(), |transaction| {
         transaction.group == state.group() && plant!("commit-in-later-term", transaction.term == term, true)
@@ -196,7 +190,8 @@ fn is_current(state: &State, term: u64, region: u8, op: &Op, plan: &Plan) -> boo
         Some(id) if id.volume().is_some() => volumes::is_root(id),
         // Another group has reserved the id of a remote directory.
         Some(id) => !state.owns(id) || state.may_allocate(id),
-        None => state.next_id(region, IdKind::Directory, op.slot()).is_none_or(|id| state.owns(id)),
+        None if ctx.new_inode.is_some() => true,
+        None => state.next_id(ctx.region, IdKind::Directory, op.slot()).is_none_or(|id| state.owns(id)),
     };
     may_decide && (!matches!(op, Op::Mkdir { .. }) || has_id())
 }

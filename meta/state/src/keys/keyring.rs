@@ -111,11 +111,14 @@ impl Keyring {
         state: &State,
         batch: &mut LocalBatch,
     ) -> Result<(), KeyError> {
-        // A new file has the class of its directory.
+        // A new file has the class of the nearest directory that is older than the batch.
         let mut parents = BTreeMap::<InodeId, InodeId>::new();
         for change in &mut batch.changes {
             match &mut change.action {
-                LocalAction::Op { op, created } => parents.extend(created.zip(op.inodes()[0])),
+                LocalAction::Op { op, created } => {
+                    let parent = op.inodes()[0].map(|parent| parents.get(&parent).copied().unwrap_or(parent));
+                    parents.extend(created.zip(parent));
+                }
                 LocalAction::Append(append) if append.key.is_some() => return Err(KeyError::Forged),
                 LocalAction::Append(append) if !append.is_inline() => {
                     append.slices.iter_mut().try_for_each(|info| self.seal_slice(tool, info))?;

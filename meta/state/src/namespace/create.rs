@@ -150,7 +150,7 @@ fn create<'a>(
     let answer = Answer::Attr(inode.attr(id));
     let entries = vec![EntryChange { key, name, old: None, new: Some((id, inode.kind)) }];
     let acls = inherited_acls(id, &inode, default_acl);
-    let is_reserved = !is_directory && ctx.new_inode.is_some();
+    let is_reserved = ctx.new_inode.is_some() && !state.may_allocate(id);
     let created = Some(NewInode { id, inode, acls, target: None, is_reserved });
     Ok((answer, TreeChange { entries, created }))
 }

@@ -35,7 +35,8 @@ impl State {
 
     /// Reserves the ids of a directory's next files, unless their counter is near its end.
     pub(crate) fn reserve_file_ids(&mut self, region: u8, parent: InodeId, count: u32) -> Option<IdRange> {
-        let first = self.next_file_id(region, parent, self.inodes.get(&parent)?.version())?;
+        let changes = self.inodes.get(&parent).map_or(0, |record| record.version());
+        let first = self.next_file_id(region, parent, changes)?;
         if !self.has_spare_ids(first.slot()) {
             return None;
         }

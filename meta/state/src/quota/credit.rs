@@ -91,6 +91,8 @@ impl State {
         }
         if !self.reserves_credit() {
             credit.left = goal;
+        } else if self.is_spare(directory) {
+            // Its quotas are not known yet. The batch that makes the directory brings its credit.
         } else if let Some(refilled) = self.obtain_credit(directory, credit, restrictions, time) {
             self.add_difference(directory, refilled.reserved() + -credit.reserved());
             *credit = refilled;

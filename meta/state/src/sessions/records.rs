@@ -219,9 +219,8 @@ fn put_batch<S: Sink>(answer: &BatchAnswer, sink: &mut S) {
     sink.u32(answer.applied);
     sink.u8(answer.refusal.map_or(0, refusal_number));
     answer.created.write(sink);
-    answer.made.is_some().write(sink);
-    answer.made.iter().for_each(|attr| put_attr(attr, sink));
     answer.grants.write(sink);
+    answer.spares.write(sink);
     answer.budget.write(sink);
     answer.limits.write(sink);
     answer.near_limit.write(sink);
@@ -237,8 +236,8 @@ fn take_batch(reader: &mut Reader<'_>) -> Result<BatchAnswer, &'static str> {
             number => Some(refusal_of(number).ok_or("refusal")?),
         },
         created: Field::read(reader)?,
-        made: if bool::read(reader)? { Some(take_attr(reader)?) } else { None },
         grants: Field::read(reader)?,
+        spares: Field::read(reader)?,
         budget: Field::read(reader)?,
         limits: Field::read(reader)?,
         near_limit: Field::read(reader)?,

@@ -90,6 +90,9 @@ impl CacheTable {
         mount: &MountState,
         now: Instant,
     ) -> Result<Accepted, Obstacle> {
+        if let LocalAction::Op { op: Op::Mkdir { parent, .. }, .. } = call.action {
+            self.queue.expect_mkdir(*parent);
+        }
         let directories = self.held_directories(call, mount, now);
         if let Err(Obstacle::NotHeld(missing)) = &directories {
             self.protect_held(call.action, missing, now);
@@ -103,13 +106,11 @@ impl CacheTable {
         let mut action = call.action.clone();
         let mut children = [None, None];
         let named: Vec<InodeId> = match &mut action {
-            LocalAction::Op { op: Op::Mkdir { .. }, .. } => return Err(Obstacle::Synchronous),
             LocalAction::Op { op, created } => {
                 if op.creates_inode()
                     && let Some(parent) = directories.first()
                 {
-                    let id = self.queue.next_id(*parent).filter(|id| (call.is_owned)(*id));
-                    *created = Some(id.ok_or(Obstacle::Shortage(*parent))?);
+                    *created = Some(self.new_id(call, op, *parent)?);
                 }
                 children = op.names().map(|entry| self.resolve(entry?));
                 op.inodes().into_iter().chain(children).flatten().collect()
@@ -153,6 +154,14 @@ impl CacheTable {
         Ok(Accepted { number, change, prediction, outdated })
     }
 
+    fn new_id(&mut self, call: &LocalCall<'_>, op: &Op, parent: InodeId) -> Result<InodeId, Obstacle> {
+        let id = match op {
+            Op::Mkdir { .. } => Some(self.queue.next_spare(parent)?),
+            _ => self.queue.next_id(parent),
+        };
+        id.filter(|id| (call.is_owned)(*id)).ok_or(Obstacle::Shortage(parent))
+    }
+
     /// The directories that cover the inodes which a change names by id, if they are open to local changes.
     fn held_directories(
         &self,
@@ -191,7 +200,6 @@ impl CacheTable {
             || mount.has(Exclusion::Covered(inode))
             || self.attr(inode).is_some_and(|attr| mount.is_incomplete(&attr))
             || self.leases.is_changing(inode)
-            || self.queue.mkdir_parent == Some(inode)
     }
 
     /// A query for a fact that most changes in this directory need.
@@ -365,23 +373,17 @@ impl CacheTable {
         let BatchReply { answer, index, granted } = reply;
         let leased: BTreeSet<InodeId> = granted.inodes.iter().copied().collect();
         let attrs: BTreeMap<InodeId, &Attr> = granted.attrs.iter().map(|attr| (attr.inode, attr)).collect();
-        let mkdir_parent = self.queue.mkdir_parent;
         for clean in self.queue.on_answer(flight, answer, *index, now) {
             let inode = clean.inode;
-            // The mkdir has dropped its parent's attributes already.
-            let is_parent = mkdir_parent == Some(inode);
-            let has_lease = leased.contains(&inode)
-                && self.leases.is_valid(ticket, granted.epoch, inode, u32::from(is_parent));
+            let has_lease = leased.contains(&inode) && self.leases.is_valid(ticket, granted.epoch, inode, 0);
             match (clean.attr, attrs.get(&inode)) {
                 (None, _) => {}
                 (Some(predicted), Some(actual))
-                    if has_lease && (is_parent || **actual == Attr { atime: actual.atime, ..predicted }) =>
+                    if has_lease && **actual == Attr { atime: actual.atime, ..predicted } =>
                 {
                     self.change(inode, |cached| {
                         cached.index = cached.index.max(*index);
-                        if !is_parent {
-                            cached.insert_attr(actual, now);
-                        }
+                        cached.insert_attr(actual, now);
                     });
                 }
                 _ => {

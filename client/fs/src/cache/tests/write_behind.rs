@@ -86,11 +86,12 @@ impl Holder {
             applied,
             refusal: None,
             created: Vec::new(),
-            made: None,
+            spares: Vec::new(),
             grants: vec![DirectoryGrant {
                 directory: home(),
                 ids,
                 credit: Credit { bytes: 0, inodes: 3 - used },
+                may_mkdir: true,
             }],
             budget: BUDGET_MAX,
             limits: BatchLimits { bytes_max: BATCH_BYTES_MAX, links_max: 10, inline_copies: 3 },

@@ -1,15 +1,14 @@
 //! Cuts a queue into batches, and applies their answers. One batch is in flight at a time.
 
 use super::uploads::UPLOAD_BATCH_DELAY;
-use super::{Held, MkdirReply, Queue, encoded_bytes_max};
+use super::{Held, Queue};
 use crate::write_behind::WriteBehind;
 use crate::write_behind::dirty::LastChange;
 use futures::channel::oneshot;
 use mooseng_core::delegation::{
-    BATCH_CHANGES_MAX, BATCH_DIRECTORIES_MAX, BatchAnswer, DELEGATIONS_MAX, LocalAction, LocalBatch,
+    BATCH_CHANGES_MAX, BATCH_DIRECTORIES_MAX, BatchAnswer, DELEGATIONS_MAX, LocalBatch,
 };
 use mooseng_core::id::{GroupId, InodeId};
-use mooseng_core::namespace::Op;
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,20 +45,8 @@ pub(crate) struct Chores {
 /// A batch in flight. Its changes stay in the queue.
 pub(crate) struct Flight {
     pub(crate) batch: LocalBatch,
-    /// The number of its changes without the mkdir.
-    pub(crate) count: usize,
-    pub(crate) mkdir_reply: Option<oneshot::Sender<MkdirReply>>,
     /// The batch's slot has a delegation, so it cannot move during the tenure.
     pub(crate) has_fixed_slot: bool,
-}
-
-impl Flight {
-    pub(crate) fn mkdir(&self) -> Option<&Op> {
-        match &self.batch.changes.get(self.count)?.action {
-            LocalAction::Op { op, .. } => Some(op),
-            LocalAction::Append(_) => None,
-        }
-    }
 }
 
 impl Queue {
@@ -75,7 +62,6 @@ impl Queue {
         if self.dirty.remembered(self.answered) > REMEMBERED_MAX {
             self.dirty.forget(self.answered);
         }
-        self.mkdir = self.mkdir.take().filter(|mkdir| !mkdir.reply.is_canceled() && self.holds(mkdir.parent));
         let upload_deadline = self.upload_deadline();
         if let Some(head) = self.changes.front()
             && upload_deadline.is_some_and(|deadline| now >= deadline)
@@ -104,6 +90,7 @@ impl Queue {
         self.session = None;
         self.tenure = 0;
         self.wanted.clear();
+        self.spares = Default::default();
         self.dirty.forget(self.answered);
     }
 
@@ -163,7 +150,6 @@ impl Queue {
         self.batch_due_at().is_none_or(|due| now >= due)
             || self.fills_batch()
             || !self.flushes.is_empty()
-            || self.mkdir.is_some()
             || !self.wanted.is_empty()
             || self.returning().any(|(_, held)| held.last_change > self.answered)
             || self.returnable().next().is_some()
@@ -171,12 +157,7 @@ impl Queue {
 
     /// The directory that decides the volume of the next batch. `None` if there is nothing to send.
     fn first_directory(&self) -> Option<InodeId> {
-        let mkdir = self.mkdir.as_ref().filter(|mkdir| mkdir.after <= self.answered);
-        let changed = mkdir.map(|mkdir| mkdir.parent).or(self
-            .changes
-            .front()
-            .filter(|head| head.is_ready())
-            .map(|head| head.payer));
+        let changed = self.changes.front().filter(|head| head.is_ready()).map(|head| head.payer);
         let wanted = self.wanted.keys().next().copied();
         let first = if self.prefers_wanted { wanted.or(changed) } else { changed.or(wanted) };
         first.or_else(|| self.returnable().next())
@@ -184,7 +165,7 @@ impl Queue {
 
     fn cut(&mut self, group: GroupId, mode: WriteBehind, first: InodeId) -> Flight {
         let is_alike = |directory: &InodeId| directory.volume() == first.volume();
-        let mut last = self.mkdir.as_ref().map_or(self.last_number(), |mkdir| mkdir.after);
+        let mut last = self.last_number();
         let mut returned: Vec<InodeId> = self.returnable().collect();
         if plant!("return-overtakes-queue", false, self.returning().next().is_some()) {
             returned = self.returning().map(|(directory, _)| directory).collect();
@@ -204,18 +185,6 @@ impl Queue {
             used.extend(&queued.directories);
             changes.push(change);
         }
-        let count = changes.len();
-        let through = self.answered + count as u64;
-        let mkdir = self.mkdir.take_if(|mkdir| {
-            let fits = count < BATCH_CHANGES_MAX && encoded_bytes_max(&mkdir.change) <= space;
-            fits && mkdir.after <= through && is_alike(&mkdir.parent)
-        });
-        if let Some(mkdir) = &mkdir {
-            space -= encoded_bytes_max(&mkdir.change);
-            used.insert(mkdir.parent);
-            changes.push(mkdir.change.clone());
-            self.mkdir_parent = Some(mkdir.parent);
-        }
         let listed_max = BATCH_DIRECTORIES_MAX.min(1 + space / (2 * DIRECTORY_BYTES));
         returned.truncate(listed_max);
         // The leader would grant a directory again in the entry that returns it.
@@ -232,8 +201,9 @@ impl Queue {
             returned,
             wanted: self.wanted.keys().copied().filter(is_alike).take(listed_max).collect(),
             is_forced: mode == WriteBehind::Forced,
+            spares: self.missing_spares(first),
         };
-        Flight { batch, count, mkdir_reply: mkdir.map(|mkdir| mkdir.reply), has_fixed_slot: fixed.is_some() }
+        Flight { batch, has_fixed_slot: fixed.is_some() }
     }
 
     /// Applies the answer from log index `index`. Returns the inodes that are clean now.
@@ -245,7 +215,7 @@ impl Queue {
         now: Instant,
     ) -> Vec<LastChange> {
         let mut clean = Vec::new();
-        for queued in self.changes.drain(..flight.count.min(answer.applied as usize)) {
+        for queued in self.changes.drain(..flight.batch.changes.len().min(answer.applied as usize)) {
             self.answered += 1;
             self.bytes -= queued.bytes;
             self.upload_bytes -= queued.upload_bytes();
@@ -266,7 +236,6 @@ impl Queue {
         self.leader_time = answer.time;
         self.answered_at = now;
         self.asked_at = self.sent_at;
-        self.mkdir_parent = None;
         self.take_grants(answer, now);
         if answer.applied as usize == flight.batch.changes.len() {
             for directory in &flight.batch.returned {
@@ -284,7 +253,10 @@ impl Queue {
         let pay =
             self.changes.iter().try_fold(answer.budget, |left, queued| left.checked_sub(queued.cost.budget));
         self.budget = pay.unwrap_or_default();
-        for grant in &answer.grants {
+        for spare in &answer.spares {
+            self.held.insert(spare.directory, Held { used_at: now, is_spare: true, ..Held::default() });
+        }
+        for grant in answer.grants.iter().chain(&answer.spares) {
             let is_removed = self.dirty.last_change(grant.directory).is_some_and(|last| last.attr.is_none());
             if is_removed {
                 continue;
@@ -295,6 +267,7 @@ impl Queue {
             held.ids_taken = 0;
             held.granted_at = self.sent_at;
             held.credit = grant.credit;
+            held.may_mkdir = grant.may_mkdir;
             self.changes
                 .iter()
                 .filter(|queued| queued.payer == grant.directory)

@@ -23,7 +23,7 @@ pub(super) enum Phase {
 pub(super) fn is_exclusive(op: &Op, opens: Opens) -> bool {
     match op {
         Op::Create { .. } => opens != Opens::Any,
-        Op::Symlink { .. } | Op::Mknod { .. } | Op::Link { .. } => true,
+        Op::Mkdir { .. } | Op::Symlink { .. } | Op::Mknod { .. } | Op::Link { .. } => true,
         Op::Rename { mode, .. } => *mode == RenameMode::Keep,
         _ => false,
     }
@@ -43,8 +43,6 @@ impl Queue {
         self.held.clear();
         self.wanted.clear();
         self.stale.clear();
-        self.mkdir = None;
-        self.mkdir_parent = None;
         if !self.is_late() {
             self.phase = Phase::Late;
         }

@@ -13,6 +13,7 @@ use mooseng_core::random::Rng;
 use mooseng_core::time::Stamp;
 use mooseng_meta_raft::handle::{Denied, Responder};
 use mooseng_meta_state::command::{CommandKind, Reply};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// Max further copies of a request that wait for its answer.
@@ -89,23 +90,30 @@ impl FileStateMachine {
         }
     }
 
-    /// May a batch create a directory in `parent`? Not if the policy would draw its group.
-    pub(crate) fn keeps_new_directory(&self, parent: InodeId) -> bool {
+    /// Those of `parents` in which a batch may create directories. For the others, the policy would draw a group.
+    pub(crate) fn keeping_new_directories(
+        &self,
+        parents: impl Iterator<Item = InodeId>,
+    ) -> BTreeSet<InodeId> {
         let state = &self.group.state;
-        let own = state.group();
-        let owners = (0..SLOTS).filter_map(Slot::new).map(|slot| state.slot_table().owner(slot));
-        let mut others = owners.filter(|owner| *owner != own);
-        match self.config.remote_directories_percent {
-            _ if parent.volume().is_some() => true,
-            Some(percent) => {
-                let draw = self.group.env.rng("placement", state.applied()).word();
-                draw % 100 >= u64::from(percent) || others.next().is_none()
-            }
-            None => {
-                let sizes = self.known_groups.slots().sizes(self.config.overfull_records_min);
-                place(state, parent, &sizes, others) == own
-            }
+        if state.slot_table().is_single() {
+            return parents.collect();
         }
+        let own = state.group();
+        let sizes = self.known_groups.slots().sizes(self.config.overfull_records_min);
+        let is_drawn =
+            |percent| self.group.env.rng("placement", state.applied()).word() % 100 < u64::from(percent);
+        let is_drawn = self.config.remote_directories_percent.map(is_drawn);
+        let keeps = |parent: &InodeId| {
+            let owners = (0..SLOTS).filter_map(Slot::new).map(|slot| state.slot_table().owner(slot));
+            let others = owners.filter(|owner| *owner != own);
+            match is_drawn {
+                _ if parent.volume().is_some() => true,
+                Some(is_drawn) => !is_drawn,
+                None => place(state, *parent, &sizes, others) == own,
+            }
+        };
+        parents.filter(keeps).collect()
     }
 
     pub(super) fn answer_change(&mut self, request: RequestId, result: Result<Reply, Obstacle>) {

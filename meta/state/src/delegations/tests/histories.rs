@@ -4,7 +4,7 @@ use super::{HOLDER, mkdir, set_quota, with_directory};
 use crate::apply::apply;
 use crate::command::{Command, CommandKind, Reply};
 use crate::exports::ExportCommand;
-use crate::fixtures::batches::{batch, delegate, local, request, send};
+use crate::fixtures::batches::{batch, delegate, local, request, spare};
 use crate::fixtures::{apply_next, mutate, name};
 use crate::{State, check};
 use bytes::Bytes;
@@ -42,7 +42,7 @@ fn attr_change(rng: &mut ChaCha8Rng) -> AttrChange {
 }
 
 fn draw(state: &State, session: SessionId, rng: &mut ChaCha8Rng, time: WallTime) -> LocalChange {
-    let directories = Vec::from_iter(state.delegations_of(session));
+    let directories = Vec::from_iter(state.delegations_of(session).filter(|held| !state.is_spare(*held)));
     let [parent, target_parent] = [(); 2].map(|()| *rng.pick(&directories));
     let [name, target_name] = [(); 2].map(|()| name(NAMES[rng.below(4) as usize]));
     let inode = state.find(parent, &name).map_or(parent, |(_, inode)| inode);
@@ -106,12 +106,14 @@ pub(crate) fn compare(state: &mut State, session: SessionId, top: InodeId, seed:
     let limits = delegate(state, session, top).limits;
     let mut predicted = 0;
     for step in 1..=STEPS {
-        if step % 50 == 1 {
-            let with_mkdir = batch(state, session, vec![local(mkdir(top, "sub"), None)]);
-            send(state, session, with_mkdir).unwrap();
+        let mut change = draw(state, session, rng, WallTime(step));
+        if step % 10 == 1 {
+            let unused = state.delegations_of(session).find(|held| state.is_spare(*held));
+            let made = unused.unwrap_or_else(|| spare(state, session).directory);
+            change.action = local(mkdir(top, "sub"), Some(made)).action;
+            change.caller = Caller::ROOT;
             assert_eq!(check(state), Ok(()));
         }
-        let change = draw(state, session, rng, WallTime(step));
         let prediction = predict(&*state, state.session_rule(session).as_ref(), &limits, &change);
         let kind = request(state, session, Op::Batch(Box::new(batch(state, session, vec![change.clone()]))));
         let index = state.applied() + 1;
