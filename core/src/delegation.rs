@@ -11,7 +11,7 @@ use crate::extent::{FileExtent, NewSlice};
 use crate::id::{GroupId, IdKind, InodeId, Slot};
 use crate::key::{KeyVersion, WrappedKey};
 use crate::namespace::rules::permission::STICKY;
-use crate::namespace::{Attr, Caller, Op, Refusal};
+use crate::namespace::{Attr, AttrChange, Caller, Op, Refusal};
 use crate::owner::OwnerFilter;
 use crate::time::WallTime;
 use crate::{fields, plant};
@@ -151,11 +151,12 @@ impl LateTerms {
         }
     }
 
-    /// The file that the change removes or replaces, or the inode whose permissions it sets.
+    /// The file that the change removes, replaces or truncates, or the inode whose permissions it sets.
     pub fn guarded(&self, op: &Op) -> Option<InodeId> {
         match op {
             Op::Unlink { .. } => self.source,
             Op::Rename { .. } => self.target,
+            Op::SetAttr { inode, change: AttrChange { size: Some(_), .. } } => Some(*inode),
             Op::SetAttr { inode, change } => {
                 (change.mode.is_some() || change.uid.or(change.gid).is_some()).then_some(*inode)
             }
@@ -168,6 +169,9 @@ impl LateTerms {
         let is_harmless = match op {
             Op::Unlink { .. } | Op::Rename { .. } => {
                 named[0].is_none() || !named.contains(&Some(guarded.inode))
+            }
+            Op::SetAttr { change, .. } if change.size.is_some() && guarded.size > 0 => {
+                plant!("late-truncation-ignores-writes", false, true)
             }
             _ if guarded.links == 0 => true,
             Op::SetAttr { change, .. } => {

@@ -34,7 +34,7 @@ struct OpenCount {
     is_fenced: bool,
     /// A leader has granted an open, so the last close must be reported.
     granted: bool,
-    /// Only its local create has it open, so the leader may not know the file.
+    /// All its opens were local, so the leader may not know the file.
     is_unregistered: bool,
 }
 
@@ -177,16 +177,19 @@ impl Holds {
         self.open.len() >= OPENS_MAX
     }
 
-    /// Counts the open of a local create. No update names the file before its next open.
-    pub(crate) fn created_locally(&mut self, inode: InodeId) {
-        let open = OpenCount {
-            count: 1,
-            writes: true,
-            is_writer: true,
-            is_unregistered: true,
-            ..OpenCount::default()
-        };
-        self.open.insert(inode, open);
+    /// May an open of this file be local? Not beside one that the leader knows.
+    pub(crate) fn may_open_locally(&self, inode: InodeId) -> bool {
+        self.open.get(&inode).map_or(!self.is_full(), |open| open.is_unregistered && !open.is_fenced)
+    }
+
+    /// Counts a local open for writing. No update names the file before its next open at the leader.
+    pub(crate) fn open_locally(&mut self, inode: InodeId) {
+        let open = self.open.entry(inode).or_default();
+        open.count += 1;
+        open.writes = true;
+        open.is_writer = true;
+        open.is_unregistered = true;
+        open.follows_writer |= self.closed_writers.remove(&inode);
     }
 
     /// Ends a create without a file. `uncertain`: it may have taken effect, or still may.

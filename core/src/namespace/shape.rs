@@ -130,7 +130,7 @@ impl Op {
                 ..Subject::Rename.of(*target_parent)
             },
             Op::SetAttr { inode, change: AttrChange { size: Some(size), .. } } => {
-                ContentChange::Resize(*size).of(*inode)
+                Shape { may_be_local: *size == 0, ..ContentChange::Resize(*size).of(*inode) }
             }
             Op::SetAttr { inode, .. } => Subject::Attributes.of(*inode).local(),
             Op::SetFlags { inode, .. } => Subject::Attributes.of(*inode),

@@ -195,16 +195,26 @@ impl<'a> LateCommit<'a> {
         let query = match (late.new_name(), &late.change.action) {
             (Some((parent, name)), _) => Query::Lookup { parent, name },
             (None, LocalAction::Append(append)) => Query::GetAttr { inode: append.inode },
-            (None, LocalAction::Op { .. }) => return Ok(None),
+            (None, LocalAction::Op { op, .. }) => match op.written_file() {
+                Some(inode) => Query::GetAttr { inode },
+                None => return Ok(None),
+            },
         };
         let caller = self.sessions.on_behalf_of(&late.user());
         let Ok(Answer::Attr(found)) = self.sessions.query_late(&caller, &query).await? else {
             return Ok(None);
         };
+        // The contents before a truncation may have had the same size and time.
+        let is_newer =
+            late.versions.iter().all(|(inode, before)| *inode != found.inode || found.version > *before);
         let is_applied = match &late.change.action {
+            LocalAction::Op { op, .. } if op.written_file().is_some() => {
+                found.size == 0 && found.mtime == late.change.time
+            }
             LocalAction::Op { .. } => late.subject() == Some(found.inode),
             LocalAction::Append(append) => {
                 found.size >= append.offset + append.bytes.len() as u64
+                    && is_newer
                     && (found.mtime == append.mtime
                         || late.appended.is_some_and(|last| last.mtime == found.mtime))
             }

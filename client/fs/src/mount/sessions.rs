@@ -241,7 +241,7 @@ impl MountSessions {
 
     /// Refuses to change contents that the next owner of a lost lock may rely on.
     #[deny(clippy::wildcard_enum_match_arm)]
-    fn check_fence(&self, op: &Op) -> Result<(), ClientError> {
+    pub(super) fn check_fence(&self, op: &Op) -> Result<(), ClientError> {
         let Some(inode) = op.written_file() else { return Ok(()) };
         // A commit that names a version fails by itself if another client has written.
         let names_version = matches!(op, Op::Commit { terms, .. } if terms.version.is_some());
@@ -418,6 +418,12 @@ impl MountSessions {
         mode: (Access, bool),
         on_attr: impl Fn(&Attr) + Copy,
     ) -> Result<(Answer, Hold), FsError> {
+        if let (access, true) = mode
+            && let Some((attr, hold)) = self.open_locally(caller, inode, access).await?
+        {
+            on_attr(&attr);
+            return Ok((Answer::Attr(attr), hold));
+        }
         let (answer, hold) = self.open_inode(caller, inode, mode, on_attr).await?;
         let answer = answer.outcome?;
         let hold = hold.ok_or_else(|| unexpected_reply(&answer))?;

@@ -109,8 +109,28 @@ impl MountSessions {
         if !self.writes_behind() {
             return Ok(None);
         }
-        let Some(action) = local_action(op) else { return Ok(None) };
+        let Some(action) = local_action(op).filter(|_| !self.may_lack_lock(op)) else { return Ok(None) };
         Box::pin(self.queue_change(self.slots.owner(op.slot()), caller, &action, opens)).await
+    }
+
+    /// May the truncation rely on a lock or a lock file that this mount has lost?
+    fn may_lack_lock(&self, op: &Op) -> bool {
+        let awaits_lock_file = |cache: &Cache| !cache.flushes_before_write(self.env.clock().now()).is_empty();
+        op.written_file().is_some()
+            && (self.check_fence(op).is_err() || self.cache().is_some_and(awaits_lock_file))
+    }
+
+    /// `None`: the open needs a request.
+    pub(super) async fn open_locally(
+        &self,
+        caller: &Caller,
+        inode: InodeId,
+        access: Access,
+    ) -> Result<Option<(Attr, Hold)>, ClientError> {
+        if !self.writes_behind() {
+            return Ok(None);
+        }
+        Ok(self.current().await?.open_locally(caller, inode, access))
     }
 
     /// `None`: the data need a commit.
@@ -297,7 +317,7 @@ impl MountSessions {
         if is_lost { Err(ClientError::queue_lost()) } else { Ok(()) }
     }
 
-    /// Opens a locally created file at the leader. If the leader refuses, the file's handles fail.
+    /// Opens a locally opened file at the leader. If the leader refuses, the file's handles fail.
     pub(super) async fn register(&self, file: InodeId) -> Result<(), ClientError> {
         // The creator keeps its access whatever the permissions are.
         let access = if self.is_squashed() { Access::default() } else { Access::WRITE };

@@ -10,7 +10,7 @@ use mooseng_core::delegation::LocalAction;
 use mooseng_core::env::timeout;
 use mooseng_core::export::Operation;
 use mooseng_core::id::{GroupId, InodeId};
-use mooseng_core::namespace::{Answer, Caller, Outcome, Query};
+use mooseng_core::namespace::{Access, Answer, Attr, AttrChange, Caller, Op, Outcome, Query};
 use mooseng_core::plant;
 
 impl Session {
@@ -24,32 +24,18 @@ impl Session {
     ) -> Result<(Answer, Option<Hold>), Obstacle> {
         let shared = &self.shared;
         let cache = self.cache().ok_or(Obstacle::Synchronous)?;
-        let rule = shared.export.as_ref().map(|export| &export.rule);
         let is_owned = shared.slots.owned_by(group);
-        let time = shared.env.clock().wall();
-        let is_confined = shared.export.as_ref().is_some_and(|export| !export.shows_everything());
-        let call = LocalCall {
-            session: shared.id,
-            rule,
-            caller,
-            action,
-            time,
-            opens,
-            is_confined,
-            is_owned: &is_owned,
-        };
+        let call = shared.local_call(caller, action, opens, &is_owned);
         // Under this lock, no other open of the new file can come first.
         let mut holds = shared.holds();
-        // The leader would refuse to register the file as open for writing.
-        let denies_writes = rule.is_some_and(|rule| rule.denied.contains(Operation::Write));
-        if opens != Opens::No && (denies_writes || holds.is_full()) {
+        if opens != Opens::No && (shared.denies_writes() || holds.is_full()) {
             return Err(Obstacle::Synchronous);
         }
         let Accepted { number, change, prediction, outdated } = cache
             .with_table(group, |table, mount| table.change_locally(&call, mount, shared.env.clock().now()))?;
         let hold = match change.action {
             LocalAction::Op { created: Some(file), .. } if opens != Opens::No => {
-                holds.created_locally(file);
+                holds.open_locally(file);
                 Some(Hold::new(shared, file))
             }
             _ => None,
@@ -69,6 +55,33 @@ impl Session {
         Ok((answer, hold))
     }
 
+    /// Opens a small file in a delegated directory for writing, without a request. It may then be truncated locally.
+    pub(crate) fn open_locally(
+        &self,
+        caller: &Caller,
+        inode: InodeId,
+        access: Access,
+    ) -> Option<(Attr, Hold)> {
+        let shared = &self.shared;
+        let cache = self.cache()?;
+        let group = shared.slots.owner_of(inode);
+        let is_owned = shared.slots.owned_by(group);
+        let caller = shared.squashed(caller);
+        let change = AttrChange { size: Some(0), ..AttrChange::default() };
+        let truncation = LocalAction::Op { op: Op::SetAttr { inode, change }, created: None };
+        let call = shared.local_call(&caller, &truncation, Opens::Any, &is_owned);
+        let mut holds = shared.holds();
+        if shared.denies_writes() || !holds.may_open_locally(inode) {
+            return None;
+        }
+        let is_open = holds.is_open(inode);
+        let now = shared.env.clock().now();
+        let attr =
+            cache.with_table(group, |table, mount| table.open_locally(&call, access, is_open, mount, now))?;
+        holds.open_locally(inode);
+        Some((attr, Hold::new(shared, inode)))
+    }
+
     /// Asks the leader without a flush, for the task that commits a queue.
     pub(crate) async fn query_committed(
         &self,
@@ -82,6 +95,30 @@ impl Session {
 }
 
 impl SessionShared {
+    fn local_call<'a>(
+        &'a self,
+        caller: &'a Caller,
+        action: &'a LocalAction,
+        opens: Opens,
+        is_owned: &'a dyn Fn(InodeId) -> bool,
+    ) -> LocalCall<'a> {
+        LocalCall {
+            session: self.id,
+            rule: self.export.as_ref().map(|export| &export.rule),
+            caller,
+            action,
+            time: self.env.clock().wall(),
+            opens,
+            is_confined: self.export.as_ref().is_some_and(|export| !export.shows_everything()),
+            is_owned,
+        }
+    }
+
+    /// Would the leader refuse to register a file as open for writing?
+    fn denies_writes(&self) -> bool {
+        self.export.as_ref().is_some_and(|export| export.rule.denied.contains(Operation::Write))
+    }
+
     /// Asks the leader. The answer reflects all local changes that have returned, unless they are lost.
     pub(super) async fn query(
         &self,

@@ -72,7 +72,7 @@ pub(crate) struct Queue {
     spares: spares::SpareDemand,
     /// The last batch had changes, so the next one serves the volume of a wanted directory.
     prefers_wanted: bool,
-    /// The files that only their local create has open.
+    /// The files that are open without the leader's knowledge.
     unregistered: BTreeMap<InodeId, Unregistered>,
     /// By directory, the inodes that the kernel and the open files have yet to drop.
     stale: BTreeMap<InodeId, Vec<InodeId>>,
@@ -134,6 +134,8 @@ struct Flush {
 struct Unregistered {
     directory: InodeId,
     is_registering: bool,
+    /// A local create or truncation has emptied it since it was opened.
+    is_new: bool,
 }
 
 impl Held {
@@ -411,16 +413,26 @@ impl Queue {
     // What delays the return of a directory.
 
     pub(crate) fn add_unregistered(&mut self, file: InodeId, directory: InodeId) {
-        self.unregistered.insert(file, Unregistered { directory, is_registering: false });
+        self.unregistered.insert(file, Unregistered { directory, is_registering: false, is_new: false });
+    }
+
+    /// A local create or truncation has left the open file empty.
+    pub(crate) fn on_emptied(&mut self, file: InodeId) {
+        self.unregistered.entry(file).and_modify(|file| file.is_new = true);
     }
 
     pub(crate) fn is_unregistered(&self, file: InodeId) -> bool {
         self.unregistered.contains_key(&file)
     }
 
-    /// Has a delegation covered this open file ever since its creation?
-    pub(crate) fn may_append(&self, file: InodeId) -> bool {
+    /// Has a delegation covered this file ever since it was opened?
+    pub(crate) fn is_open_locally(&self, file: InodeId) -> bool {
         self.unregistered.get(&file).is_some_and(|file| !file.is_registering)
+    }
+
+    /// Has a delegation covered this open file ever since its creation or truncation?
+    pub(crate) fn may_append(&self, file: InodeId) -> bool {
+        self.unregistered.get(&file).is_some_and(|file| file.is_new && !file.is_registering)
     }
 
     /// Each file with its directory.

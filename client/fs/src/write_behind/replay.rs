@@ -5,6 +5,7 @@
 //! | a name for a file | The file goes to lost+found. Later changes of that name follow it there. |
 //! | a name for a directory | Likewise, and its new entries follow it. |
 //! | data | They go to a new file in lost+found. The short file gets no further name, so it replaces no complete one. |
+//! | a truncation | It is lost. The data after it meet the old ones, so they are refused, too. |
 //! | a change of an inode that has gone | None: the removal would have undone it. |
 //! | anything else, or lost+found too | The change is lost, with those that depend on it. |
 
@@ -201,7 +202,7 @@ impl Replay {
 
     /// Gives a new version to each inode that a successful request has changed.
     pub(crate) fn count_versions(&mut self, request: &LateChange, answer: &Answer) {
-        let LateTerms { created, source, target, .. } = request.terms;
+        let LateTerms { source, target, .. } = request.terms;
         let inodes = match &request.change.action {
             LocalAction::Op { op, .. } => op.inodes(),
             LocalAction::Append(append) => [Some(append.inode), None],
@@ -209,7 +210,9 @@ impl Replay {
         for inode in BTreeSet::from_iter(inodes.into_iter().chain([source, target]).flatten()) {
             self.versions.entry(inode).and_modify(|version| *version = version.saturating_add(1));
         }
-        if let (Some(_), Answer::Attr(file)) = (created, answer) {
+        if let (LocalAction::Op { op, .. }, Answer::Attr(file)) = (&request.change.action, answer)
+            && op.creates_inode()
+        {
             // A forwarded create ends with a higher version. Contents can only be those of another mount.
             self.versions.insert(file.inode, if file.size == 0 { file.version } else { 1 });
         }
@@ -234,9 +237,9 @@ impl Replay {
             self.add_saved(SavedFile { name: Some(target), ..saved });
             return None;
         }
-        let id = match late.change.action {
-            LocalAction::Append(_) => self.short.get(&subject).copied().unwrap_or(self.id_of(subject)),
-            LocalAction::Op { .. } => self.id_of(subject),
+        let id = match &late.change.action {
+            LocalAction::Op { op, .. } if op.written_file().is_none() => self.id_of(subject),
+            _ => self.short.get(&subject).copied().unwrap_or(self.id_of(subject)),
         };
         let Some(id) = id.filter(|_| !self.is_withheld(late, subject)) else {
             self.on_lost(late, QueueError::Dependent);

@@ -244,6 +244,12 @@ impl Predictor<'_> {
         attr.mode = effects::changed_mode(&self.change.caller, Permissions::from(&attr), change);
         attr.uid = change.uid.unwrap_or(attr.uid);
         attr.gid = change.gid.unwrap_or(attr.gid);
+        if change.size.is_some() {
+            // The size bounds the work in a batch. In a volume, a truncation takes steps of its own.
+            require(attr.kind == FileKind::Regular && attr.links == 1 && inode.volume().is_none())?;
+            require(attr.size <= u64::from(INLINE_BYTES_MAX))?;
+            attr = Attr { size: 0, blocks: 0, mtime: now, ..attr };
+        }
         attr.atime = effects::changed_time(change.atime, attr.atime, now);
         attr.mtime = effects::changed_time(change.mtime, attr.mtime, now);
         let attr = changed(attr, now);

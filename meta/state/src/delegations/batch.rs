@@ -80,11 +80,16 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    /// Ends at the first refusal, or when the volume must wait.
+    /// Ends at the first refusal, when the volume must wait, or when truncations have used up the entry's deletions.
     fn apply_changes(&mut self) -> Result<(), Refusal> {
         let batch = self.batch;
         for change in &batch.changes {
             if batch.slot.volume().is_some_and(|volume| self.state.has_queued_steps(volume)) {
+                break;
+            }
+            let truncates =
+                matches!(&change.action, LocalAction::Op { op, .. } if op.written_file().is_some());
+            if truncates && self.state.deletable == 0 && !self.applied.is_empty() {
                 break;
             }
             self.apply_local(change)?;

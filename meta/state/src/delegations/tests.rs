@@ -215,6 +215,20 @@ fn a_late_change_neither_destroys_nor_exposes_a_changed_file() {
 }
 
 #[test]
+fn a_late_truncation_keeps_the_data_of_another_mount() {
+    let (mut state, parent) = with_directory();
+    let inode = create(&mut state, parent, "file");
+    let resize =
+        |size| Op::SetAttr { inode, change: AttrChange { size: Some(size), ..AttrChange::default() } };
+    mutate(&mut state, HOLDER, resize(7)).unwrap();
+    let seen = LateTerms { version: 1, ..LateTerms::default() };
+    assert_eq!(late(&mut state, resize(0), seen), Err(Refusal::Conflict));
+    assert!(with_bug("late-truncation-ignores-writes", || late(&mut state.clone(), resize(0), seen)).is_ok());
+    assert!(late(&mut state, resize(0), LateTerms { version: 2, ..seen }).is_ok());
+    assert!(late(&mut state, resize(0), seen).is_ok(), "the file is empty already");
+}
+
+#[test]
 fn an_exclusive_late_name_conflicts_only_if_another_mount_has_had_it() {
     let (mut state, parent) = with_directory();
     let tenure = delegate(&mut state, HOLDER, parent).tenure;

@@ -174,7 +174,7 @@ impl QueueOracles {
     }
 }
 
-/// The file that a change takes away, or the inode that it may open to other users.
+/// The file that a change takes away or truncates, or the inode that it may open to other users.
 fn harmed_by(op: &Op, before: &State) -> Option<InodeId> {
     if let Op::Unlink { parent, name, .. } | Op::Rename { target_parent: parent, target_name: name, .. } = op
     {
@@ -183,7 +183,8 @@ fn harmed_by(op: &Op, before: &State) -> Option<InodeId> {
     let old = before.attr(op.inodes()[0]?)?;
     let exposes = match op {
         Op::SetAttr { change, .. } => {
-            change.mode.is_some_and(|mode| mode & 0o777 & !old.mode != 0)
+            (change.size.is_some() && old.size > 0)
+                || change.mode.is_some_and(|mode| mode & 0o777 & !old.mode != 0)
                 || change.uid.is_some_and(|uid| uid != old.uid)
                 || change.gid.is_some_and(|gid| gid != old.gid)
         }

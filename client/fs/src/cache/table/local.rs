@@ -12,7 +12,10 @@ use mooseng_core::delegation::{BATCH_DIRECTORIES_MAX, BatchAnswer, LocalAction, 
 use mooseng_core::export::ExportRule;
 use mooseng_core::id::{IdKind, InodeId, SessionId};
 use mooseng_core::namespace::rules::{Facts, Prediction, predict};
-use mooseng_core::namespace::{Acl, AclKind, Answer, Attr, Caller, Name, Op, Outcome, Query, XattrName};
+use mooseng_core::namespace::{
+    Access, Acl, AclKind, Answer, Attr, Caller, Name, Op, Outcome, Query, XattrName,
+};
+use mooseng_core::probe;
 use mooseng_core::time::{Instant, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -106,6 +109,11 @@ impl CacheTable {
         let mut action = call.action.clone();
         let mut children = [None, None];
         let named: Vec<InodeId> = match &mut action {
+            LocalAction::Op { op, .. }
+                if op.written_file().is_some_and(|file| !self.queue.is_open_locally(file)) =>
+            {
+                return Err(Obstacle::Synchronous);
+            }
             LocalAction::Op { op, created } => {
                 if op.creates_inode()
                     && let Some(parent) = directories.first()
@@ -143,15 +151,63 @@ impl CacheTable {
         });
         let outdated = outdated.map(|attr| attr.inode);
         self.store_prediction(&change.action, &prediction, now);
-        if call.opens != Opens::No
-            && let LocalAction::Op { op: Op::Create { parent, .. }, created: Some(file) } = change.action
-        {
-            self.queue.add_unregistered(file, parent);
-            self.delegated.insert(file, self.queue.index);
-            self.delegated_max = self.delegated_max.max(self.queue.index);
-            self.unused.remove(file);
+        match change.action {
+            LocalAction::Op { op: Op::Create { parent, .. }, created: Some(file) }
+                if call.opens != Opens::No =>
+            {
+                self.add_unregistered(file, parent);
+                self.queue.on_emptied(file);
+            }
+            LocalAction::Op { op: Op::SetAttr { inode, change }, .. } if change.size.is_some() => {
+                probe!("a truncation is local");
+                self.queue.on_emptied(inode);
+            }
+            _ => {}
         }
         Ok(Accepted { number, change, prediction, outdated })
+    }
+
+    /// Opens a file without a request, if its truncation would be local. That is the action of `call`. `is_open`: the
+    /// mount has other handles of the file.
+    pub(crate) fn open_locally(
+        &mut self,
+        call: &LocalCall<'_>,
+        access: Access,
+        is_open: bool,
+        mount: &MountState,
+        now: Instant,
+    ) -> Option<Attr> {
+        let LocalAction::Op { op, .. } = call.action else { return None };
+        let inode = op.written_file()?;
+        let directory = *self.held_directories(call, mount, now).ok()?.first()?;
+        let is_unshared = if is_open {
+            self.queue.is_open_locally(inode) && self.delegated.contains_key(&inode)
+        } else {
+            !self.queue.is_unregistered(inode)
+        };
+        let may_be_outside = call.is_confined && !self.queue.is_in_reach(directory, now);
+        if !is_unshared || may_be_outside || self.is_excluded(inode, mount) {
+            return None;
+        }
+        let change =
+            LocalChange { caller: call.caller.clone(), time: call.time, action: call.action.clone() };
+        predict(&*self, call.rule, &self.queue.limits, &change)?;
+        let Ok(Answer::Attr(attr)) = self.answer(call.caller, &Query::Access { inode, access }, now)?.outcome
+        else {
+            return None;
+        };
+        if !is_open {
+            self.add_unregistered(inode, directory);
+        }
+        Some(attr)
+    }
+
+    /// The directory's delegation stands in for that of the open file.
+    fn add_unregistered(&mut self, file: InodeId, directory: InodeId) {
+        self.queue.add_unregistered(file, directory);
+        self.delegated.insert(file, self.queue.index);
+        self.delegated_max = self.delegated_max.max(self.queue.index);
+        self.unused.remove(file);
     }
 
     fn new_id(&mut self, call: &LocalCall<'_>, op: &Op, parent: InodeId) -> Result<InodeId, Obstacle> {

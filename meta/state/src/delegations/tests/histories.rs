@@ -35,6 +35,7 @@ fn attr_change(rng: &mut ChaCha8Rng) -> AttrChange {
         mode: rng.chance(500_000).then(|| rng.below(0o10000) as u16),
         uid: rng.chance(200_000).then_some(7),
         gid: rng.chance(200_000).then_some(8),
+        size: rng.chance(300_000).then_some(0),
         atime: rng.chance(300_000).then_some(NewTime::Now),
         mtime: rng.chance(300_000).then_some(NewTime::At(WallTime(5))),
         ..AttrChange::default()

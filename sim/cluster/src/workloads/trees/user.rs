@@ -20,7 +20,8 @@ use mooseng_sim_model::testing::name;
 use mooseng_sim_oracle::queues::{DELEGATIONS, LOSSES, PREFIX, Surroundings, UNHARMED};
 use mooseng_sim_plan::NodeName;
 use rand_chacha::ChaCha8Rng;
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const TREES: [&str; 3] = ["x", "y", "z"];
@@ -39,6 +40,8 @@ pub(super) struct User {
     /// The mount's number for the oracles.
     pub(super) number: usize,
     pub(super) caller: Caller,
+    /// The files that it has created. No other user writes to them.
+    created: Mutex<BTreeSet<InodeId>>,
 }
 
 /// One thread changes the writer's home, and another reads there.
@@ -130,7 +133,7 @@ impl User {
         } else {
             Caller { uid: OWNER, gid: OWNER, groups: Vec::new() }
         };
-        Self { env, scene: scene.clone(), machine, mount, number, caller }
+        Self { env, scene: scene.clone(), machine, mount, number, caller, created: Mutex::default() }
     }
 
     async fn unmount(&self) -> Done {
@@ -297,6 +300,7 @@ impl User {
             0 => return self.list(parent).await.map(drop),
             1 => return self.syncfs().await,
             2 => return self.sync_directory(parent).await,
+            14..18 if lock(&self.created).contains(&inode) => return self.rewrite(inode, rng).await,
             3..7 if is_regular => {
                 let mode = Some(0o600 + rng.below(0o100) as u16);
                 Op::SetAttr { inode, change: AttrChange { mode, ..AttrChange::default() } }
@@ -340,6 +344,7 @@ impl User {
         let file = NewFile { exclusive: true, ..NewFile::plain(parent, name.clone()) };
         let mode = AccessMode { write: true, ..AccessMode::default() };
         let (attr, handle) = self.mount.create(&self.caller, file, mode).await?;
+        lock(&self.created).insert(attr.inode);
         if self.machine == WRITERS[1] {
             *lock(&self.scene.newest) = Some(attr.inode);
         }
@@ -348,6 +353,22 @@ impl User {
         }
         let written = self.fill(attr.inode, handle, rng).await;
         written.and(self.mount.release(handle).await)
+    }
+
+    /// As with `O_TRUNC`, the truncation names no handle.
+    async fn rewrite(&self, file: InodeId, rng: &mut ChaCha8Rng) -> Done {
+        for _ in 0..rng.between(1, 2) {
+            self.trace(|| format!("rewrites {file:?}"));
+            let mode = AccessMode { write: true, ..AccessMode::default() };
+            let handle = self.mount.open_file(&self.caller, file, mode).await?.handle;
+            let change = AttrChange { size: Some(0), ..AttrChange::default() };
+            let written = match self.mount.setattr(&self.caller, file, None, change).await {
+                Ok(_) => self.fill(file, handle, rng).await,
+                Err(error) => Err(error),
+            };
+            written.and(self.mount.release(handle).await)?;
+        }
+        Ok(())
     }
 
     async fn fill(&self, file: InodeId, handle: HandleId, rng: &mut ChaCha8Rng) -> Done {
