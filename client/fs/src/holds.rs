@@ -95,12 +95,30 @@ impl Holds {
         if self.open.len() >= OPENS_MAX && !self.open.contains_key(&inode) {
             return None;
         }
+        self.count_open(inode, writes);
+        Some(self.begin_update())
+    }
+
+    /// Counts an open of those files that no program uses, and returns one update number. The others leave `files`.
+    pub(crate) fn open_ahead(&mut self, files: &mut Vec<InodeId>) -> Option<u64> {
+        files.retain(|file| self.open.get(file).is_none_or(|open| open.count == 0));
+        // The next files of a walk are worth more than those that it has passed.
+        if self.open.len() + files.len() > DEFERRED_MAX {
+            self.end_all_deferred(|_| true);
+        }
+        if files.is_empty() || self.open.len() + files.len() > DEFERRED_MAX {
+            return None;
+        }
+        files.iter().for_each(|file| self.count_open(*file, false));
+        Some(self.begin_update())
+    }
+
+    fn count_open(&mut self, inode: InodeId, writes: bool) {
         self.deferred.remove(&inode);
         let open = self.open.entry(inode).or_default();
         (open.count, open.writes) = (open.count + 1, open.writes || writes);
         open.follows_writer |= self.closed_writers.remove(&inode);
         open.is_unregistered = false;
-        Some(self.begin_update())
     }
 
     /// A leader has granted an open for writing.

@@ -136,6 +136,9 @@ impl FileStateMachine {
     }
 
     fn answer_read(&mut self, read: PendingRead, result: ReadReply, now: Instant) {
+        if let Some(refusal) = self.refuse_ahead(&read, &result, now) {
+            return self.complete_read(read, refusal, Leases::Withheld, now);
+        }
         let Some(read) = self.pass_volume(read, &result, now) else { return };
         let Some(mut read) = self.pass_delegations(read, &result) else { return };
         match self.query_under_intent(&mut read) {

@@ -335,6 +335,8 @@ pub enum ReadRequest {
         access: Access,
         /// Opens for writing.
         writes: bool,
+        /// No program has asked for the file yet, so the open must neither wait nor recall.
+        is_ahead: bool,
         /// As in [`ClientState`].
         slot_moves: u64,
     },

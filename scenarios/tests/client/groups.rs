@@ -162,6 +162,7 @@ impl Metadata for Fake {
                 open.push(inode);
                 outcome = Ok(Answer::Attr(attr(convert::inode("inode", inode)?, 0)));
             }
+            What::Ahead(_) => {}
             What::Attach(attach) => open.extend(attach.inodes),
             What::Release(release) => open.retain(|inode| !release.inodes.contains(inode)),
         }

@@ -16,7 +16,7 @@ pub use invalidation::Invalidation;
 pub(crate) use leases::SentPoll;
 pub use leases::{Granted, PollReply, Ticket};
 pub use owner::{Cache, CacheListener, INVALIDATE_TIMEOUT, LeaseGeneration};
-pub(crate) use owner::{CacheOwner, ExclusionGuard};
+pub(crate) use owner::{CacheOwner, ExclusionGuard, PendingQuery};
 pub(crate) use table::{Accepted, BatchReply, LocalCall};
 pub use table::{CacheTable, PendingChange, RETURN_MAX};
 

@@ -2,19 +2,28 @@
 
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Name;
+use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 /// Max listed files that are remembered.
 const FILES_MAX: usize = 65_536;
-const AHEAD_FILES: usize = 8;
+/// If one of the next few files is not requested yet, all of the next many are. So they share a call.
+const AHEAD_FILES_MIN: usize = 8;
+const AHEAD_FILES_MAX: usize = 32;
+/// After a read in order, so many listings within this time start to prefetch their first files.
+const LISTINGS_AHEAD: u32 = 4;
+const WALK_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Max programs that are followed at once.
 const READERS_MAX: usize = 4;
-/// After [`AHEAD_FILES`] useless prefetches in a row, this many reads start none.
+/// After so many useless prefetches in a row, so many reads start none.
+const USELESS_MAX: usize = 8;
 const PAUSE_READS: u32 = 128;
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 enum FileOrder {
     /// As `tar` and `grep -r` read.
+    #[default]
     Listing,
     /// As `cp -r` reads.
     Inode,
@@ -33,19 +42,24 @@ pub(super) struct ListedFiles {
     /// The files that were read last.
     recent: VecDeque<InodeId>,
     requested: VecDeque<InodeId>,
+    /// The order of the last walk, and how many more listings count as a part of it until when.
+    order: FileOrder,
+    listings_left: u32,
+    walks_until: Instant,
     useless_prefetches: usize,
     paused_reads: u32,
 }
 
 impl ListedFiles {
-    /// Records the regular files of a listing after `cookie`.
+    /// Records the regular files of a listing after `cookie`. Returns the files to prefetch.
     pub(super) fn list(
         &mut self,
         directory: InodeId,
         cookie: u64,
         files: impl Iterator<Item = (InodeId, Name)>,
         is_end: bool,
-    ) {
+        now: Instant,
+    ) -> Vec<InodeId> {
         if self.directory.replace(directory) != Some(directory)
             || cookie == 0
             || self.files.len() >= FILES_MAX
@@ -58,13 +72,26 @@ impl ListedFiles {
         let last = self.files.len().saturating_sub(1);
         self.files.extend(files);
         self.link(FileOrder::Listing, last);
-        if is_end {
-            self.files.sort_unstable_by_key(|(inode, _)| inode.raw());
-            self.link(FileOrder::Inode, 0);
-            self.files.sort_unstable_by(|one, other| one.1.cmp(&other.1));
-            self.link(FileOrder::Name, 0);
-            self.files = Vec::new();
+        if !is_end {
+            return Vec::new();
         }
+        let first_listed = self.first();
+        self.files.sort_unstable_by_key(|(inode, _)| inode.raw());
+        self.link(FileOrder::Inode, 0);
+        let first_inode = self.first();
+        self.files.sort_unstable_by(|one, other| one.1.cmp(&other.1));
+        self.link(FileOrder::Name, 0);
+        let first = [first_listed, first_inode, self.first()][self.order as usize];
+        self.files = Vec::new();
+        if first.is_none() || self.listings_left == 0 || now >= self.walks_until {
+            return Vec::new();
+        }
+        self.listings_left -= 1;
+        self.request_from(first)
+    }
+
+    fn first(&self) -> Option<InodeId> {
+        self.files.first().map(|(inode, _)| *inode)
     }
 
     fn link(&mut self, order: FileOrder, first: usize) {
@@ -73,33 +100,54 @@ impl ListedFiles {
         }
     }
 
+    fn next(&self, file: InodeId, order: FileOrder) -> Option<InodeId> {
+        self.successors.get(&file)?[order as usize]
+    }
+
     /// Records a read at the start of a file. Returns the files to prefetch.
-    pub(super) fn read(&mut self, file: InodeId) -> Vec<InodeId> {
-        let next = |file: &InodeId, order: FileOrder| self.successors.get(file)?[order as usize];
+    pub(super) fn read(&mut self, file: InodeId, now: Instant) -> Vec<InodeId> {
+        // Several orders may fit two files.
+        let orders = std::iter::once(self.order).chain(ORDERS);
         let found = self.recent.iter().enumerate().find_map(|(at, earlier)| {
-            Some((at, ORDERS.into_iter().find(|order| next(earlier, *order) == Some(file))?))
+            Some((at, orders.clone().find(|order| self.next(*earlier, *order) == Some(file))?))
         });
         self.recent.remove(found.map_or(READERS_MAX - 1, |(at, _)| at));
         self.recent.push_front(file);
+        let was_requested = self.requested.contains(&file);
         self.requested.retain(|requested| *requested != file);
         self.paused_reads = self.paused_reads.saturating_sub(1);
-        let Some((_, order)) = found else { return Vec::new() };
-        let depth = if self.paused_reads == 0 { AHEAD_FILES } else { 0 };
+        match found {
+            Some((_, order)) => self.order = order,
+            None if was_requested => {}
+            None => return Vec::new(),
+        }
+        self.listings_left = LISTINGS_AHEAD;
+        self.walks_until = now + WALK_PAUSE_MAX;
+        self.request_from(self.next(file, self.order))
+    }
+
+    fn request_from(&mut self, first: Option<InodeId>) -> Vec<InodeId> {
+        let upcoming = || std::iter::successors(first, |file| self.next(*file, self.order));
+        if self.paused_reads > 0
+            || upcoming().take(AHEAD_FILES_MIN).all(|file| self.requested.contains(&file))
+        {
+            return Vec::new();
+        }
         let mut files = Vec::new();
-        for later in std::iter::successors(next(&file, order), |file| next(file, order)).take(depth) {
-            if !self.requested.contains(&later) {
-                self.requested.push_front(later);
-                files.push(later);
+        for file in upcoming().take(AHEAD_FILES_MAX) {
+            if !self.requested.contains(&file) && !files.contains(&file) {
+                files.push(file);
             }
         }
-        self.requested.truncate(READERS_MAX * AHEAD_FILES);
+        files.iter().for_each(|file| self.requested.push_front(*file));
+        self.requested.truncate(READERS_MAX * AHEAD_FILES_MAX);
         files
     }
 
-    /// Records the end of a prefetch. For a large or inline file, it has only cost a query.
+    /// Records the end of a prefetch. It is useless if the leader has left out all files.
     pub(super) fn on_prefetched(&mut self, is_useful: bool) {
         self.useless_prefetches = if is_useful { 0 } else { self.useless_prefetches + 1 };
-        self.paused_reads = if self.useless_prefetches >= AHEAD_FILES { PAUSE_READS } else { 0 };
+        self.paused_reads = if self.useless_prefetches >= USELESS_MAX { PAUSE_READS } else { 0 };
     }
 }
 
@@ -107,6 +155,8 @@ impl ListedFiles {
 mod tests {
     use super::*;
     use mooseng_core::id::{IdKind, Slot};
+
+    const NOW: Instant = Instant::ZERO;
 
     fn file(number: u64) -> InodeId {
         InodeId::new(0, IdKind::File, Slot::default(), number).unwrap()
@@ -118,8 +168,8 @@ mod tests {
             (first..500).step_by(2).map(|at| (file(at), Name::new((999 - at).to_string()).unwrap()))
         };
         let mut listed = ListedFiles::default();
-        listed.list(InodeId::ROOT, 0, page(10), false);
-        listed.list(InodeId::ROOT, 7, page(11), true);
+        listed.list(InodeId::ROOT, 0, page(10), false, NOW);
+        listed.list(InodeId::ROOT, 7, page(11), true, NOW);
         listed
     }
 
@@ -129,23 +179,33 @@ mod tests {
             let nth = |at: i64| file((100 + at * step) as u64);
             let mut listed = listed();
             for number in [30, 25, 999, 100] {
-                assert!(listed.read(file(number)).is_empty());
+                assert!(listed.read(file(number), NOW).is_empty());
             }
-            assert_eq!(listed.read(nth(1)), Vec::from_iter((2..10).map(nth)));
-            assert_eq!(listed.read(nth(2)), [nth(10)]);
+            assert_eq!(listed.read(nth(1), NOW), Vec::from_iter((2..34).map(nth)));
+            assert!((2..26).all(|at| listed.read(nth(at), NOW).is_empty()));
+            assert_eq!(listed.read(nth(26), NOW), Vec::from_iter((34..59).map(nth)));
         }
     }
 
     #[test]
-    fn useless_prefetches_are_rare() {
-        let mut listed = listed();
-        let mut prefetches = 0;
-        for number in 10..300 {
-            for _ in listed.read(file(number)) {
-                listed.on_prefetched(false);
-                prefetches += 1;
-            }
+    fn a_walk_goes_on_in_the_next_few_listings() {
+        for (pause, expected) in [(Duration::ZERO, LISTINGS_AHEAD as usize), (WALK_PAUSE_MAX, 0)] {
+            let mut listed = listed();
+            listed.read(file(100), NOW);
+            listed.read(file(102), NOW);
+            let list = |number: u64| {
+                let files = [(file(number), Name::new("only").unwrap())];
+                listed.list(InodeId::ROOT, 0, files.into_iter(), true, NOW + pause)
+            };
+            assert_eq!((1_000..1_010).flat_map(list).count(), expected);
         }
-        assert_eq!(prefetches, 3 * AHEAD_FILES);
+    }
+
+    #[test]
+    fn useless_prefetches_pause() {
+        let mut listed = listed();
+        (0..USELESS_MAX).for_each(|_| listed.on_prefetched(false));
+        let first = (10..500).position(|number| !listed.read(file(number), NOW).is_empty());
+        assert_eq!(first, Some(PAUSE_READS as usize - 1));
     }
 }

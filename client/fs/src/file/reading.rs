@@ -95,6 +95,7 @@ impl SharedFile {
     }
 
     async fn map(&self, from: u64, to: u64) -> Result<Arc<CachedMap>, FileError> {
+        self.adopt_prefetched_map();
         let (now, age) = (self.mount.env.clock().now(), self.mount.config.map_age);
         match self.with(|state| state.maps.get(from, to, now, age)) {
             Some(map) if !self.mount.env.buggify("map asked for anew") => Ok(map),

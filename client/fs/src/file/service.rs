@@ -26,6 +26,11 @@ pub trait FileService: Send + Sync + 'static {
 
     fn ask<'a>(&'a self, query: &'a Query) -> PendingAnswer<'a>;
 
+    /// Opens files of one slot that a program will probably read next. Returns the maps of some, from offset 0.
+    fn open_ahead(&self, _files: Vec<InodeId>, _map_bytes: u64) -> BoxFuture<'_, Vec<Answer>> {
+        Box::pin(std::future::ready(Vec::new()))
+    }
+
     /// The view in which [`Self::ask`] reads.
     fn view(&self) -> View {
         View::Live

@@ -102,6 +102,7 @@ impl Mount {
         inode: InodeId,
         mode: AccessMode,
     ) -> Result<OpenResult, FsError> {
+        self.open_files.wait_for_open_ahead(inode).await;
         let (last_request, at) = (self.lease_request(inode), self.env.clock().wall());
         let (attr, hold) = self.hold(caller, inode, (mode.access(), mode.write)).await?;
         if mode.write && !mode.append && attr.flags.contains(InodeFlags::APPEND_ONLY) {

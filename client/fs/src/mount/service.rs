@@ -4,13 +4,13 @@ use super::sessions::MountSessions;
 use crate::data::{Authorizer, ServerList, ServerSource};
 use crate::error::ClientError;
 use crate::file::{Delegation, FileService, PendingAnswer, Size};
-use crate::write_behind::Opens;
+use crate::write_behind::{Exclusion, Opens};
 use futures::future::BoxFuture;
 use mooseng_core::capability::PartAccess;
 use mooseng_core::delegation::LocalAppend;
 use mooseng_core::extent::NewSlice;
 use mooseng_core::id::{GroupId, InodeId, SliceId, Slot};
-use mooseng_core::namespace::{Caller, Op, Query};
+use mooseng_core::namespace::{Answer, Attr, Caller, Op, Query};
 use mooseng_core::plant;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -52,6 +52,17 @@ impl FileService for MountSessions {
     fn ask<'a>(&'a self, query: &'a Query) -> PendingAnswer<'a> {
         Box::pin(async move {
             Ok(self.retry(|session| async move { session.query(query).await }).await?.outcome?)
+        })
+    }
+
+    fn open_ahead(&self, mut files: Vec<InodeId>, map_bytes: u64) -> BoxFuture<'_, Vec<Answer>> {
+        Box::pin(async move {
+            let Ok(session) = self.current().await else { return Vec::new() };
+            let exclude = |file: &InodeId| Some(self.cache()?.exclude([Some(Exclusion::Inode(*file)), None]));
+            let _excluded: Vec<_> = files.iter().map(exclude).collect();
+            self.for_each_queue(|queue| files.retain(|file| !queue.is_dirty(*file)));
+            let on_attr = |attr: &Attr| self.open_files().into_iter().for_each(|files| files.update(attr));
+            session.open_ahead(files, map_bytes, on_attr).await.unwrap_or_default()
         })
     }
 

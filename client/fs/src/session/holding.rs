@@ -7,7 +7,7 @@
 use super::caching::granted;
 use super::link::{GroupLink, Target};
 use super::{Answered, Inherited, Session, SessionShared, TimedReply, answered};
-use crate::cache::{CacheOwner, Granted};
+use crate::cache::{CacheOwner, Granted, PendingQuery};
 use crate::error::ClientError;
 use crate::holds::{Holds, Released};
 use mooseng_core::env::sleep;
@@ -64,6 +64,46 @@ impl Hold {
     pub fn inode(&self) -> InodeId {
         self.inode
     }
+
+    /// Handles the leader's answer to the open. `None` if it has refused.
+    fn finish_open(
+        mut self,
+        writes: bool,
+        pending: Option<PendingQuery<'_>>,
+        answer: &Answered,
+        mut granted: Granted,
+        on_attr: impl Fn(&Attr),
+    ) -> Option<Self> {
+        let inode = self.inode;
+        if let Ok(Answer::Attr(attr)) = &answer.outcome {
+            on_attr(attr);
+        }
+        self.has_other_writer = granted.delegation == Some(false);
+        {
+            let mut holds = self.shared.holds();
+            if writes && answer.outcome.is_ok() {
+                holds.granted_writes(inode);
+            }
+            if !writes && !holds.is_read_only(inode) {
+                // An open for writing has overtaken this answer, whose delegation is a reader's.
+                granted.delegation = None;
+            }
+            if let Some(pending) = pending {
+                pending.insert(&Caller::ROOT, &Query::GetAttr { inode }, answer, &granted);
+            }
+        }
+        self.uncertain = false;
+        answer.outcome.as_ref().ok()?;
+        self.shared.holds().granted(inode);
+        self.may_defer_close = !self.has_other_writer;
+        Some(self)
+    }
+}
+
+fn hold_answer(reply: wire::HoldReply, group: GroupId) -> Result<(Answered, Granted), ClientError> {
+    let mut granted = granted(reply.lease_epoch, reply.leased, Vec::new());
+    granted.delegation = Some(reply.delegated);
+    Ok((answered(reply.outcome, group, reply.index)?, granted))
 }
 
 impl Drop for Hold {
@@ -183,34 +223,47 @@ impl Session {
         let open = wire::HoldOpen { inode: inode.raw(), access: u32::from(access.bits()), writes };
         let cache_owner = self.shared.cache_for(inode);
         let pending = cache_owner.as_ref().map(CacheOwner::begin_query);
-        let (answer, mut granted) = self
+        let (answer, granted) = self
             .shared
             .send_update(Target::Slot(inode.slot()), number, What::Open(open), write_caller(caller))
             .await?;
-        if let Ok(Answer::Attr(attr)) = &answer.outcome {
-            on_attr(attr);
+        let hold = hold.finish_open(writes, pending, &answer, granted, on_attr);
+        Ok((answer, hold))
+    }
+
+    /// Opens files of one slot before a program does, and defers their closes. Returns the maps of their first bytes.
+    pub(crate) async fn open_ahead(
+        &self,
+        mut files: Vec<InodeId>,
+        map_bytes: u64,
+        on_attr: impl Fn(&Attr),
+    ) -> Result<Vec<Answer>, ClientError> {
+        let shared = &self.shared;
+        let Some(&first) = files.first() else { return Ok(Vec::new()) };
+        let Some(number) = shared.holds().open_ahead(&mut files) else { return Ok(Vec::new()) };
+        let cache_owner = shared.cache_for(first);
+        let mut opens = Vec::new();
+        for file in &files {
+            let mut hold = Hold::new(shared, *file);
+            hold.uncertain = true;
+            opens.push((hold, cache_owner.as_ref().map(CacheOwner::begin_query)));
         }
-        hold.has_other_writer = granted.delegation == Some(false);
-        {
-            let mut holds = self.shared.holds();
-            if writes && answer.outcome.is_ok() {
-                holds.granted_writes(inode);
+        let ahead = wire::HoldAhead { inodes: files.into_iter().map(InodeId::raw).collect(), map_bytes };
+        let (reply, group) =
+            shared.send_hold(Target::Slot(first.slot()), number, What::Ahead(ahead), None).await?;
+        let mut maps = Vec::new();
+        for ((hold, pending), opened) in opens.into_iter().zip(reply.ahead) {
+            if let Some(open) = opened.open {
+                let (answer, granted) = hold_answer(open, group)?;
+                drop(hold.finish_open(false, pending, &answer, granted, &on_attr));
             }
-            if !writes && !holds.is_read_only(inode) {
-                // An open for writing has overtaken this answer, whose delegation is a reader's.
-                granted.delegation = None;
-            }
-            if let Some(pending) = pending {
-                pending.insert(caller, &Query::GetAttr { inode }, &answer, &granted);
+            if let Some(map) = opened.map {
+                shared.keep_proofs(map.proofs);
+                maps.extend(answered(map.outcome, group, map.index)?.outcome.ok());
             }
         }
-        hold.uncertain = false;
-        if answer.outcome.is_err() {
-            return Ok((answer, None));
-        }
-        self.shared.holds().granted(inode);
-        hold.may_defer_close = !hold.has_other_writer;
-        Ok((answer, Some(hold)))
+        shared.report_closes();
+        Ok(maps)
     }
 
     /// Releases a hold, and reports all closed files to their leaders in the background.
@@ -266,9 +319,21 @@ impl SessionShared {
         what: What,
         caller: Option<proto::Caller>,
     ) -> Result<(Answered, Granted), ClientError> {
+        let (reply, group) = self.send_hold(target, number, what, caller).await?;
+        hold_answer(reply, group)
+    }
+
+    async fn send_hold(
+        &self,
+        target: Target,
+        number: u64,
+        what: What,
+        caller: Option<proto::Caller>,
+    ) -> Result<(wire::HoldReply, GroupId), ClientError> {
         let guard = UpdateGuard { shared: self, number };
         let named = match &what {
             What::Open(open) => std::slice::from_ref(&open.inode),
+            What::Ahead(ahead) => &ahead.inodes,
             What::Attach(attach) => &attach.inodes,
             What::Release(_) => &[],
         };
@@ -289,14 +354,12 @@ impl SessionShared {
             let request = request.clone();
             async move { client.hold(&request, deadline).await }
         });
-        let TimedReply { reply, group, .. } = call.await?;
+        let TimedReply { mut reply, group, .. } = call.await?;
         drop(guard);
-        if let Some(map) = reply.slot_map {
+        if let Some(map) = reply.slot_map.take() {
             self.learn(|known| known.merge(map))?;
         }
-        let mut granted = granted(reply.lease_epoch, reply.leased, Vec::new());
-        granted.delegation = Some(reply.delegated);
-        Ok((answered(reply.outcome, group, reply.index)?, granted))
+        Ok((reply, group))
     }
 
     /// Reports the deferred closes whose leases have ended.

@@ -1,5 +1,6 @@
 //! The `Metadata` service: converts client requests to commands and queries, and their results to replies.
 
+mod ahead;
 mod dispatch;
 pub(crate) mod locations;
 
@@ -76,6 +77,36 @@ impl MetadataService {
         }
         self.server.await_safe_read(&group, asked, &reply, call.deadline).await?;
         Ok((reply, attach_term))
+    }
+
+    async fn update_holds(
+        &self,
+        call: &Call,
+        request: &HoldRequest,
+        session: SessionId,
+        read: ReadRequest,
+    ) -> Result<HoldReply, Status> {
+        let requester = requester(call, request.proofs.as_ref())?;
+        let group = self.server.with_session(self.server.named_group(request.group)?, session).await?;
+        match self.read(call, group, session, read, requester).await? {
+            (ReadReply::Outcome(outcome, index, granted), _) => {
+                let (lease_epoch, leased) = leased(&granted);
+                let slot_map =
+                    (outcome == Err(Refusal::Conflict)).then(|| self.server.slot_map_since(0)).flatten();
+                let (outcome, delegated) = (Some((&outcome).into()), granted.delegated);
+                Ok(HoldReply {
+                    outcome,
+                    index,
+                    lease_epoch,
+                    leased,
+                    delegated,
+                    slot_map,
+                    is_forwarding: false,
+                    ahead: Vec::new(),
+                })
+            }
+            _ => Err(self.server.refuse_session(session).await),
+        }
     }
 
     fn count_load(&self, slot: Slot, kind: SlotUse) {
@@ -401,17 +432,19 @@ impl Metadata for MetadataService {
         }
     }
 
-    async fn hold(&self, call: Call, request: HoldRequest) -> Result<HoldReply, Status> {
+    async fn hold(&self, call: Call, mut request: HoldRequest) -> Result<HoldReply, Status> {
         let session = convert::session("session", request.session)?;
         let number = convert::count("number", request.number)?;
         let update = OpenUpdate { session, number, low_water: request.low_water };
-        let read = match convert::required("what", request.what)? {
+        let read = match convert::required("what", request.what.take())? {
+            What::Ahead(ahead) => return Box::pin(self.open_ahead(&call, &request, update, ahead)).await,
             What::Open(open) => ReadRequest::Open {
                 update,
-                caller: convert::caller("caller", request.caller)?,
+                caller: convert::caller("caller", request.caller.take())?,
                 inode: convert::inode("open.inode", open.inode)?,
                 access: convert::access("open.access", open.access)?,
                 writes: open.writes,
+                is_ahead: false,
                 slot_moves: request.slot_moves,
             },
             What::Release(release) => {
@@ -429,29 +462,7 @@ impl Metadata for MetadataService {
                 ReadRequest::Attach { update, inodes, writes, target, gains_hash: attach.gains_hash }
             }
         };
-        let requester = requester(&call, request.proofs.as_ref())?;
-        let group = self.server.named_group(request.group)?;
-        match self
-            .read(&call, self.server.with_session(group, session).await?, session, read, requester)
-            .await?
-        {
-            (ReadReply::Outcome(outcome, index, granted), _) => {
-                let (lease_epoch, leased) = leased(&granted);
-                let slot_map =
-                    (outcome == Err(Refusal::Conflict)).then(|| self.server.slot_map_since(0)).flatten();
-                let (outcome, delegated) = (Some((&outcome).into()), granted.delegated);
-                Ok(HoldReply {
-                    outcome,
-                    index,
-                    lease_epoch,
-                    leased,
-                    delegated,
-                    is_forwarding: false,
-                    slot_map,
-                })
-            }
-            _ => Err(self.server.refuse_session(session).await),
-        }
+        self.update_holds(&call, &request, session, read).await
     }
 
     async fn wait_for_lock(

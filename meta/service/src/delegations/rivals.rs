@@ -77,7 +77,7 @@ fn needs_only_flush(request: &ReadRequest) -> bool {
 
 impl FileStateMachine {
     /// The directory whose delegation keeps a session from the inode. Without a session, any delegation does.
-    fn closed_directory(&self, session: Option<SessionId>, inode: InodeId) -> Option<InodeId> {
+    pub(crate) fn closed_directory(&self, session: Option<SessionId>, inode: InodeId) -> Option<InodeId> {
         let state = &self.group.state;
         let reserving = || plant!("reserved-id-is-stale", state.reserving_directory(inode), None);
         let directory = state.covering_directory(inode).or_else(reserving)?;

@@ -244,8 +244,12 @@ impl<'a> Gate<'a> {
                 *caller = rule.ok_or(Refusal::Stale)?.squash_caller(caller);
                 self.query(session, query)
             }
-            ReadRequest::Open { caller, inode, access, writes, .. } => {
+            ReadRequest::Open { caller, inode, access, writes, is_ahead, .. } => {
                 self.reach(*inode)?;
+                // The audit log would miss the program's own open.
+                if *is_ahead && rule.is_some_and(|rule| rule.audit) {
+                    return Err(Refusal::NotPermitted);
+                }
                 *caller = rule.ok_or(Refusal::Stale)?.squash_caller(caller);
                 if *writes || access.contains(Access::WRITE) { may_write() } else { Ok(()) }
             }

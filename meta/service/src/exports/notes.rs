@@ -24,6 +24,7 @@ impl Gate<'_> {
         checked: Result<(), Refusal>,
     ) -> Option<AuditNote> {
         match request {
+            ReadRequest::Open { is_ahead: true, .. } if checked == Err(Refusal::NotPermitted) => None,
             ReadRequest::Open { caller, inode, access, writes, .. } => {
                 if checked.is_ok() && !self.export?.rule.audit {
                     return None;

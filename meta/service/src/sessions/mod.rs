@@ -1,5 +1,6 @@
 //! The leader's in-memory tables of sessions: their clients, last contacts and open files.
 
+mod ahead;
 pub mod awaited;
 pub mod clients;
 pub mod contacts;
