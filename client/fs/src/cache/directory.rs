@@ -5,12 +5,17 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{DirEntry, FileKind, Name};
 use mooseng_core::plant;
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::{Bound, RangeInclusive};
 
 /// Memory per entry in each of the maps, excluding the name.
 const ENTRY_BYTES: usize = 120;
 /// After this many lookups of listed names without attributes, the attributes of a whole page are fetched.
 const MISSES_PER_PREFETCH: u32 = 8;
+/// After so many lookups that have found an entry, and at each doubling, lookups list more entries with attributes.
+const FOUND_NAMES: RangeInclusive<usize> = 4..=256;
+/// A lookup at the leader costs about as much as so many listed entries.
+const ENTRIES_PER_LOOKUP: usize = 32;
+const PAGE_ENTRIES: usize = 1_000;
 /// Max pages that are listed only to learn which names are free.
 const PAGES_MAX: usize = 64;
 /// Without a delegation, a directory is listed once this many lookups have found no entry, and at each doubling.
@@ -40,6 +45,14 @@ pub(super) struct CachedDir {
     /// The cookie up to which attributes were prefetched, and the misses since then.
     prefetched_to: u64,
     misses: u32,
+    /// No further page is prefetched.
+    is_prefetched: bool,
+    was_listed: bool,
+    /// Lookups for which the leader found an entry, and the entries that they have made worth listing.
+    found_names: usize,
+    entries_due: usize,
+    /// Lookups have listed the whole directory, and [`Self::take_walked`] has not reported that.
+    is_walked: bool,
     /// Lookups of names that were neither known to exist nor to be free.
     unknown_names: u32,
     /// Lookups for which the leader found no entry, and the pages that they have made worth listing.
@@ -89,6 +102,17 @@ impl CachedDir {
         }
     }
 
+    /// Counts a lookup for which the leader found an entry. Call this before the name is inserted.
+    pub(super) fn count_found(&mut self, name: &Name) {
+        if self.names_complete || self.find(name) != NameState::Unknown {
+            return;
+        }
+        self.found_names += 1;
+        if FOUND_NAMES.contains(&self.found_names) && self.found_names.is_power_of_two() {
+            self.entries_due += self.found_names * ENTRIES_PER_LOOKUP;
+        }
+    }
+
     pub(super) fn take_pages_due(&mut self) -> usize {
         if self.names_complete { 0 } else { std::mem::take(&mut self.pages_due) }
     }
@@ -119,7 +143,6 @@ impl CachedDir {
         }
         self.bytes -= self.listing.len() * ENTRY_BYTES;
         self.listing.clear();
-        self.prefetched_to = 0;
         (self.listed_to, self.listing_complete) = (0, false);
     }
 
@@ -144,6 +167,11 @@ impl CachedDir {
         for entry in entries {
             self.insert(&entry.name, Some(entry.inode));
         }
+        if cookie == 0 && self.listing.is_empty() {
+            self.prefetched_to = 0;
+            self.is_prefetched = false;
+            self.was_listed = true;
+        }
         // A page after a gap is fetched again once the gap is filled.
         if plant!("listing-cached-across-a-gap", cookie > self.listed_to, false) || self.listing_complete {
             return;
@@ -159,16 +187,41 @@ impl CachedDir {
         self.names_complete |= end;
     }
 
-    /// Counts a lookup that the cache could not answer. Returns the cookie of a page to list again with attributes.
-    pub(super) fn on_miss(&mut self, name: &Name, limit: usize) -> Option<u64> {
-        self.misses += u32::from(matches!(self.find(name), NameState::Present(_)));
-        if self.misses < MISSES_PER_PREFETCH {
+    /// Counts a lookup that the cache could not answer. Returns the cookie and the length of a page to list with
+    /// attributes. `is_walking`: lookups have just listed another directory.
+    pub(super) fn on_miss(&mut self, name: &Name, is_walking: bool) -> Option<(u64, usize)> {
+        let limit = match self.find(name) {
+            _ if self.is_prefetched => 0,
+            NameState::Present(_) if self.was_listed => {
+                self.misses = (self.misses + 1) % MISSES_PER_PREFETCH;
+                if self.misses == 0 { PAGE_ENTRIES } else { 0 }
+            }
+            NameState::Unknown if !self.names_complete => {
+                if is_walking && !self.was_listed && self.entries_due == 0 {
+                    self.entries_due = FOUND_NAMES.start() * ENTRIES_PER_LOOKUP;
+                }
+                let limit = self.entries_due.min(PAGE_ENTRIES);
+                self.entries_due -= limit;
+                self.is_walked |= limit > 0;
+                limit
+            }
+            _ => 0,
+        };
+        (limit > 0).then_some((self.prefetched_to, limit))
+    }
+
+    /// Records the cookie after which the next prefetch begins. `None` ends them.
+    pub(super) fn on_prefetched(&mut self, next: Option<u64>) {
+        self.prefetched_to = next.unwrap_or(0);
+        self.is_prefetched = next.is_none();
+    }
+
+    /// All entries, once, if lookups have listed them.
+    pub(super) fn take_walked(&mut self) -> Option<Vec<DirEntry>> {
+        if !self.listing_complete || !std::mem::take(&mut self.is_walked) {
             return None;
         }
-        self.misses = 0;
-        let (last, _) =
-            self.listing.range((Bound::Excluded(self.prefetched_to), Bound::Unbounded)).take(limit).last()?;
-        Some(std::mem::replace(&mut self.prefetched_to, *last))
+        Some(self.page(0, usize::MAX)?.0)
     }
 
     /// Counts a lookup in a delegated directory. Returns how many pages of the listing are worth their cost by now.

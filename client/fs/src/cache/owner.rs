@@ -204,6 +204,11 @@ impl Cache {
         self.lock().table_of(directory).is_empty(directory) == Some(true)
     }
 
+    /// See [`CacheTable::take_walked`].
+    pub(crate) fn take_walked(&self, directory: InodeId) -> Option<Vec<DirEntry>> {
+        self.lock().table_of(directory).take_walked(directory)
+    }
+
     pub(crate) fn attr(&self, inode: InodeId) -> Option<Attr> {
         self.lock().table_of(inode).attr(inode)
     }
@@ -335,6 +340,10 @@ impl CacheOwner {
 
     pub(crate) fn prefetch_after(&self, query: &Query) -> Option<Query> {
         self.with(|table| table.prefetch_after(query)).flatten()
+    }
+
+    pub(crate) fn on_prefetched(&self, directory: InodeId, page: Option<&Answered>) {
+        self.with(|table| table.on_prefetched(directory, page.map(|page| &page.outcome)));
     }
 
     pub(crate) fn pages_to_list(&self, query: &Query) -> usize {

@@ -10,6 +10,7 @@
 mod eviction;
 mod local;
 mod renames;
+mod walks;
 
 pub(crate) use local::{Accepted, BatchReply, LocalCall};
 
@@ -119,6 +120,7 @@ pub struct CacheTable {
     stamp: u64,
     bytes: usize,
     unused: UnusedLeases,
+    walks: walks::Walks,
     /// It outlives the entries and the leases.
     pub(crate) queue: Queue,
 }
@@ -144,15 +146,6 @@ impl CacheTable {
         }
         probe!("answered from the cache");
         Some(Answered { outcome, group: self.group, index, cached: true })
-    }
-
-    /// Counts a miss. Returns a listing whose attributes the next lookups probably need, as those of `find` do.
-    pub(super) fn prefetch_after(&mut self, query: &Query) -> Option<Query> {
-        const PAGE_ENTRIES: u32 = 1_000;
-        let Query::Lookup { parent, name } = query else { return None };
-        let cookie =
-            self.slots.get_mut(parent)?.cached.directory.as_mut()?.on_miss(name, PAGE_ENTRIES as usize)?;
-        Some(Query::ReadDir { directory: *parent, cookie, limit: PAGE_ENTRIES })
     }
 
     /// Notes that other groups have these inodes, so that lookups of their cached names need no request.
@@ -364,6 +357,7 @@ impl CacheTable {
         let queried = query.inode();
 
         self.delegate(queried, *index, granted, &leased);
+        self.count_found(query, outcome);
         match (query, outcome) {
             _ if !may_insert => {}
             (Query::Lookup { name, .. }, Ok(Answer::Attr(attr))) => {

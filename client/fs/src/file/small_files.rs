@@ -17,7 +17,7 @@ use futures::future::Shared;
 use mooseng_core::cross_checksum::SliceDigest;
 use mooseng_core::env::timeout;
 use mooseng_core::id::{InodeId, SliceId};
-use mooseng_core::namespace::{Answer, Name};
+use mooseng_core::namespace::{Answer, DirEntry, FileKind};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use mooseng_net::convert::FailureDomain;
@@ -114,15 +114,11 @@ impl SmallFiles {
 
 impl OpenFileSet {
     /// Records the regular files of a listing after `cookie`.
-    pub(crate) fn on_listed(
-        &self,
-        directory: InodeId,
-        cookie: u64,
-        files: impl Iterator<Item = (InodeId, Name)>,
-        is_end: bool,
-    ) {
+    pub(crate) fn on_listed(&self, directory: InodeId, cookie: u64, entries: &[DirEntry], is_end: bool) {
         // In a volume, the query of a map may fetch the file from another region.
-        let local = files.filter(|(file, _)| file.volume().is_none());
+        let local =
+            entries.iter().filter(|entry| entry.kind == FileKind::Regular && entry.inode.volume().is_none());
+        let local = local.map(|entry| (entry.inode, entry.name.clone()));
         let now = self.mount.env.clock().now();
         let next = self.mount.small_files().listed.list(directory, cookie, local, is_end, now);
         self.mount.start_prefetch(&next);

@@ -7,7 +7,7 @@ use futures::lock::Mutex;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use mooseng_core::env::timeout_at;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Access, Answer, Attr, Caller, FileKind, Name, Query, Refusal};
+use mooseng_core::namespace::{Access, Answer, Attr, Caller, Name, Query, Refusal};
 use mooseng_core::time::Instant;
 use mooseng_core::{limit, plant, probe};
 use std::time::Duration;
@@ -137,9 +137,7 @@ impl Mount {
             };
             match answer {
                 Ok(Answer::Entries { entries, end }) => {
-                    let files = entries.iter().filter(|entry| entry.kind == FileKind::Regular);
-                    let files = files.map(|entry| (entry.inode, entry.name.clone()));
-                    self.open_files.on_listed(directory.inode, cookie, files, end);
+                    self.open_files.on_listed(directory.inode, cookie, &entries, end);
                     listing.set_page(cookie, entries, end);
                 }
                 Ok(other) => return Err(unexpected_reply(&other)),

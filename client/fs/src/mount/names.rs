@@ -9,7 +9,11 @@ const MOVES_MAX: u32 = 8;
 
 impl Mount {
     pub async fn lookup(&self, caller: &Caller, parent: InodeId, name: Name) -> Result<Attr, FsError> {
-        self.query_attr(caller, &Query::Lookup { parent, name }).await
+        let found = self.query_attr(caller, &Query::Lookup { parent, name }).await;
+        if let Some(entries) = self.cache().and_then(|cache| cache.take_walked(parent)) {
+            self.open_files.on_listed(parent, 0, &entries, true);
+        }
+        found
     }
 
     /// Looks up an inode by number, for an exported file handle. An unlinked inode counts as stale: a kernel

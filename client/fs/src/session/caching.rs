@@ -274,14 +274,25 @@ impl SessionShared {
             return Ok(cached);
         }
         if let Some(listing) = cache_owner.prefetch_after(query) {
-            let page =
-                Box::pin(self.fill_cache(cache_owner, caller, &listing, CacheMode::Attributes)).await?;
-            Box::pin(self.prefetch_elsewhere(query.inode(), &page)).await;
+            Box::pin(self.prefetch_page(cache_owner, caller, &listing)).await;
+            if let Some(cached) = cache_owner.answer(caller, query, self.env.clock().now()) {
+                return Ok(cached);
+            }
         }
         if let pages @ 1.. = cache_owner.pages_to_list(query) {
             Box::pin(self.list_names(cache_owner, caller, query.inode(), pages)).await?;
         }
         self.fill_cache(cache_owner, caller, query, cache_mode).await
+    }
+
+    /// Tries to cache a page of a listing with its attributes. Unlike a lookup, it waits for changes of other names.
+    async fn prefetch_page(&self, cache_owner: &CacheOwner, caller: &Caller, listing: &Query) {
+        let call = self.fill_cache(cache_owner, caller, listing, CacheMode::Attributes);
+        let page = timeout(&self.env, PREFETCH_TIMEOUT, call).await.ok().and_then(Result::ok);
+        cache_owner.on_prefetched(listing.inode(), page.as_ref());
+        if let Some(page) = page {
+            self.prefetch_elsewhere(listing.inode(), &page).await;
+        }
     }
 
     /// Caches the names of a directory, as far as the caller may read them.
