@@ -203,8 +203,13 @@ impl MountSessions {
     ) -> Vec<oneshot::Receiver<()>> {
         let Some(sessions) = self.this.upgrade() else { return Vec::new() };
         let mut starts = false;
+        let is_owned = self.slots.owned_by(group);
         let answers = cache.with_table(group, |table, _| {
-            let answers = table.ask_if_active(directories, self.env.clock().now());
+            let now = self.env.clock().now();
+            let answers = table.ask_if_active(directories, now);
+            if let ([directory], [_]) = (directories, &answers[..]) {
+                table.ask_beside(*directory, is_owned, now);
+            }
             starts = !answers.is_empty() && table.queue.session.is_none();
             if starts {
                 table.queue.session = Some(session.id());
@@ -227,8 +232,7 @@ impl MountSessions {
             (Op::Rmdir { parent, .. }, _, Some(cache)) if self.writes_behind() => {
                 let group = self.slots.owner_of(*parent);
                 let is_owned = self.slots.owned_by(group);
-                cache
-                    .with_table(group, |table, _| table.ask_ahead(*parent, is_owned, self.env.clock().now()));
+                cache.with_table(group, |table, _| table.on_rmdir(*parent, is_owned, self.env.clock().now()));
             }
             _ => {}
         }

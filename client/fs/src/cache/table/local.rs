@@ -8,7 +8,7 @@ use crate::cache::directory::NameState;
 use crate::cache::{Granted, Ticket};
 use crate::write_behind::{Exclusion, Flight, MountState, Obstacle, Opens};
 use futures::channel::oneshot;
-use mooseng_core::delegation::{BATCH_DIRECTORIES_MAX, BatchAnswer, LocalAction, LocalChange};
+use mooseng_core::delegation::{BatchAnswer, LocalAction, LocalChange};
 use mooseng_core::export::ExportRule;
 use mooseng_core::id::{IdKind, InodeId, SessionId};
 use mooseng_core::namespace::rules::{Facts, Prediction, predict};
@@ -383,23 +383,6 @@ impl CacheTable {
             Some(names) if self.queue.holds(*parent) => names.pages_to_list(name),
             Some(names) => names.take_pages_due(),
             None => 0,
-        }
-    }
-
-    /// Asks for the siblings of a removed directory. `rm -r` visits them next.
-    pub(crate) fn ask_ahead(&mut self, parent: InodeId, is_owned: impl Fn(InodeId) -> bool, now: Instant) {
-        const SCANNED_MAX: usize = 1_024;
-        if !self.queue.may_ask_ahead() {
-            return;
-        }
-        let Some(names) = self.cached(parent).and_then(|cached| cached.directory.as_ref()) else { return };
-        let is_wanted = |child: &InodeId| {
-            child.kind() == IdKind::Directory && is_owned(*child) && self.queue.may_ask(*child, now)
-        };
-        let siblings: Vec<InodeId> =
-            names.children().take(SCANNED_MAX).filter(is_wanted).take(BATCH_DIRECTORIES_MAX).collect();
-        for sibling in siblings {
-            drop(self.queue.ask(sibling));
         }
     }
 

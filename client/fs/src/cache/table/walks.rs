@@ -2,18 +2,20 @@
 
 use super::CacheTable;
 use crate::cache::directory::NameState;
+use mooseng_core::delegation::BATCH_DIRECTORIES_MAX;
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Answer, DirEntry, Outcome, Query};
 use mooseng_core::probe;
 use mooseng_core::time::Instant;
 use std::time::Duration;
 
-/// For this long after lookups have listed a directory, the first lookup in another one lists that, too.
+/// A walk ends this long after its lookups have listed a directory, or after it has removed one.
 const WALK_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
 pub(super) struct Walks {
     looks_up_until: Instant,
+    removes_until: Instant,
 }
 
 impl CacheTable {
@@ -50,5 +52,41 @@ impl CacheTable {
     /// The entries of a directory, once, if lookups have listed them all.
     pub(crate) fn take_walked(&mut self, directory: InodeId) -> Option<Vec<DirEntry>> {
         self.slots.get_mut(&directory)?.cached.directory.as_mut()?.take_walked()
+    }
+
+    /// Asks for the siblings of a removed directory. `rm -r` visits them next.
+    pub(crate) fn on_rmdir(&mut self, parent: InodeId, is_owned: impl Fn(InodeId) -> bool, now: Instant) {
+        self.walks.removes_until = now + WALK_PAUSE_MAX;
+        self.ask_ahead(parent, is_owned, now);
+    }
+
+    /// Lets the siblings of a wanted directory share its batch, if a tree is being removed.
+    pub(crate) fn ask_beside(
+        &mut self,
+        directory: InodeId,
+        is_owned: impl Fn(InodeId) -> bool,
+        now: Instant,
+    ) {
+        if now < self.walks.removes_until
+            && let Some(parent) = self.cached(directory).and_then(|cached| cached.parent)
+        {
+            self.ask_ahead(parent, is_owned, now);
+        }
+    }
+
+    fn ask_ahead(&mut self, parent: InodeId, is_owned: impl Fn(InodeId) -> bool, now: Instant) {
+        const SCANNED_MAX: usize = 1_024;
+        if !self.queue.may_ask_ahead() {
+            return;
+        }
+        let Some(names) = self.cached(parent).and_then(|cached| cached.directory.as_ref()) else { return };
+        let is_wanted = |child: &InodeId| {
+            child.kind() == IdKind::Directory && is_owned(*child) && self.queue.may_ask(*child, now)
+        };
+        let siblings: Vec<InodeId> =
+            names.children().take(SCANNED_MAX).filter(is_wanted).take(BATCH_DIRECTORIES_MAX).collect();
+        for sibling in siblings {
+            drop(self.queue.ask(sibling));
+        }
     }
 }

@@ -1,14 +1,15 @@
 //! Cuts a queue into batches, and applies their answers. One batch is in flight at a time.
 
 use super::uploads::UPLOAD_BATCH_DELAY;
-use super::{Held, Queue};
+use super::{Held, Queue, Queued};
 use crate::write_behind::WriteBehind;
 use crate::write_behind::dirty::LastChange;
 use futures::channel::oneshot;
 use mooseng_core::delegation::{
-    BATCH_CHANGES_MAX, BATCH_DIRECTORIES_MAX, BatchAnswer, DELEGATIONS_MAX, LocalBatch,
+    BATCH_CHANGES_MAX, BATCH_DIRECTORIES_MAX, BatchAnswer, DELEGATIONS_MAX, LocalAction, LocalBatch,
 };
 use mooseng_core::id::{GroupId, InodeId};
+use mooseng_core::namespace::Op;
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +17,9 @@ use std::time::Duration;
 
 /// How long a change waits for others to share its batch.
 const BATCH_DELAY: Duration = Duration::from_millis(5);
+/// The same once so many changes are queued, from a removal to a removal. A batch costs as much as a dozen of them.
+const REMOVALS_BATCH_DELAY: Duration = Duration::from_millis(50);
+const REMOVALS_MIN: usize = 4;
 /// A directory is returned after this long without a change, together with those that are nearly as idle.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 const IDLE_MIN: Duration = Duration::from_secs(9);
@@ -142,8 +146,21 @@ impl Queue {
     }
 
     fn batch_due_at(&self) -> Option<Instant> {
-        let delay = if self.upload_bytes > 0 { UPLOAD_BATCH_DELAY } else { BATCH_DELAY };
-        Some(self.changes.front()?.at + delay)
+        let head = self.changes.front()?;
+        let is_removal = |queued: &Queued| {
+            matches!(queued.change.action, LocalAction::Op { op: Op::Unlink { .. } | Op::Rmdir { .. }, .. })
+        };
+        let delay = if self.upload_bytes > 0 {
+            UPLOAD_BATCH_DELAY
+        } else if self.changes.len() >= REMOVALS_MIN
+            && is_removal(head)
+            && self.changes.back().is_some_and(is_removal)
+        {
+            REMOVALS_BATCH_DELAY
+        } else {
+            BATCH_DELAY
+        };
+        Some(head.at + delay)
     }
 
     fn is_due(&self, now: Instant) -> bool {
