@@ -9,8 +9,9 @@ use mooseng_core::delegation::IdRange;
 use mooseng_core::id::{IdKind, InodeId, SLOTS, Slot};
 use mooseng_core::{limit, probe};
 
-/// The changes of a directory whose new files share a slot.
-const RUN_CHANGES: u64 = 8_192;
+/// The changes of a directory whose new files share a slot. Once a move has parted a file from its name, its removal
+/// needs a transaction. So a run is as long as a group of 4 GiB can bear.
+const RUN_CHANGES: u64 = 1 << 20;
 /// Odd, so that its multiples reach every slot.
 const STRIDE: u64 = 2_531;
 /// The last ids of a slot are for its own directories.
@@ -65,31 +66,19 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fixtures::slots::{SESSION, begin, groups};
-    use crate::fixtures::{create, mutate, name};
+    use crate::fixtures::name;
+    use crate::fixtures::slots::{begin, groups};
     use crate::{SlotSet, StateConfig};
     use mooseng_core::id::GroupId;
-    use mooseng_core::namespace::{Op, RenameMode};
 
     #[test]
-    fn an_upload_directory_fills_no_slot() {
-        let (mut state, ..) = groups(1);
+    fn only_a_huge_number_of_changes_leaves_the_slot() {
+        let (state, ..) = groups(1);
         let (_, upload) = state.find(InodeId::ROOT, &name("0")).unwrap();
-        let slots = Vec::from_iter((0..RUN_CHANGES).map(|number| {
-            let file = create(&mut state, upload, "part");
-            let rename = Op::Rename {
-                source_parent: upload,
-                source_name: name("part"),
-                target_parent: InodeId::ROOT,
-                target_name: name(&format!("file {number}")),
-                mode: RenameMode::Keep,
-                expected: None,
-            };
-            mutate(&mut state, SESSION, rename).unwrap();
-            file.slot()
-        }));
-        assert_eq!((slots[0], slots.chunk_by(Slot::eq).count()), (upload.slot(), 3));
-        assert_ne!(create(&mut state, InodeId::ROOT, "large").slot(), InodeId::ROOT.slot());
+        let slot = |changes| state.next_file_id(0, upload, changes).unwrap().slot();
+        assert_eq!([slot(0), slot(RUN_CHANGES - 1)], [upload.slot(); 2]);
+        assert_ne!(slot(RUN_CHANGES), upload.slot());
+        assert_ne!(slot(2 * RUN_CHANGES), slot(RUN_CHANGES));
     }
 
     #[test]
