@@ -28,6 +28,8 @@ struct OpenCount {
     writes: bool,
     /// A leader has granted an open for writing.
     is_writer: bool,
+    /// A leader has delegated it outside the home of its volume.
+    is_forwarding: bool,
     /// The leader may still count an earlier open for writing.
     follows_writer: bool,
     /// This client must not change the contents until the last close.
@@ -126,6 +128,18 @@ impl Holds {
         if let Some(open) = self.open.get_mut(&inode) {
             open.is_writer = true;
         }
+    }
+
+    /// Records that the file's commits go to the home of its volume. That lasts until the last close, because replies
+    /// can overtake each other.
+    pub fn granted_forwarding(&mut self, inode: InodeId) {
+        if let Some(open) = self.open.get_mut(&inode) {
+            open.is_forwarding = true;
+        }
+    }
+
+    pub fn is_forwarding(&self, inode: InodeId) -> bool {
+        self.open.get(&inode).is_some_and(|open| open.is_forwarding)
     }
 
     /// The entries of all tables.

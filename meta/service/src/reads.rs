@@ -292,7 +292,7 @@ impl FileStateMachine {
                 // mount, or to partitioned clients, which attach before they continue.
                 let unknown = self.opens.unattached().any(|session| self.leasing.table.may_hold(session));
                 let alone = !unknown && !self.opens.has_other_writer(session, *inode);
-                Grant { delegated: alone && self.may_delegate(session, *inode), ..granted }
+                Grant { delegated: alone, is_forwarding: self.forwards_writes(session, *inode), ..granted }
             }
             _ => Grant::default(),
         }

@@ -394,6 +394,15 @@ impl OpenFileSet {
         }
     }
 
+    /// Flushes the files of a volume whose commits go to its home. No other region can recall their data.
+    pub(crate) async fn flush_forwarding(&self, volume: VolumeId) {
+        let mut files = self.all();
+        files.retain(|file| {
+            file.inode.volume() == Some(volume) && self.mount.service.is_forwarding(file.inode)
+        });
+        join_all(files.iter().map(|file| file.flush_delegated())).await;
+    }
+
     /// Fences the queued changes of a volume's files. Data that wait for space stay queued after the last close.
     pub(crate) fn fence_queued(&self, volume: VolumeId) {
         for file in self.all().iter().filter(|file| file.inode.volume() == Some(volume)) {

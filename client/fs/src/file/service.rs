@@ -40,6 +40,11 @@ pub trait FileService: Send + Sync + 'static {
     /// fetches the map.
     fn delegation(&self, inode: InodeId) -> Option<Delegation>;
 
+    /// Do the file's commits go to the home of its volume? Its delegation then keeps out only this region.
+    fn is_forwarding(&self, _inode: InodeId) -> bool {
+        false
+    }
+
     /// Is [`Self::append_locally`] worth a try?
     fn may_append_locally(&self, _inode: InodeId) -> bool {
         false

@@ -17,10 +17,10 @@ use mooseng_core::class::{CHUNK_BYTES, FileClass};
 use mooseng_core::env::Env;
 use mooseng_core::extent::{INLINE_BYTES_MAX, SIZE_MAX};
 use mooseng_core::id::InodeId;
-use mooseng_core::limit;
 use mooseng_core::namespace::{AttrChange, Caller, Op};
 use mooseng_core::telemetry::{Family, Span};
 use mooseng_core::time::Instant;
+use mooseng_core::{limit, probe};
 use mooseng_net::convert::FailureDomain;
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -90,11 +90,15 @@ struct SharedFileState {
 
 impl SharedFileState {
     /// Consults the table of disks, once for each write set.
-    fn begin_set(&mut self, mount: &MountContext) -> Result<(), FileError> {
+    fn begin_set(&mut self, mount: &MountContext, inode: InodeId) -> Result<(), FileError> {
         if mount.store.is_full(self.class) {
             return Err(FileError::NoSpace { what: "the chunk servers are full".to_owned() });
         }
         self.flush_bytes = mount.config.flush_bytes_for(&mount.store.likely_target(self.class));
+        if mount.service.is_forwarding(inode) {
+            // The link is idle for two round trips between commits. One set travels while the next one fills.
+            self.flush_bytes = self.flush_bytes.max(mount.config.file_unwritten_max / 2);
+        }
         Ok(())
     }
 
@@ -239,6 +243,7 @@ impl SharedFile {
             WriteKind::Immediate => Some(service.delegation(self.inode).ok_or(Blocked::EndUnknown)?),
             WriteKind::Plain | WriteKind::Lazy | WriteKind::Synchronous => service.delegation(self.inode),
         };
+        let delegation = self.usable_delegation(&inner.state, piece, delegation)?;
         if piece.append {
             if delegation.is_none() || !inner.state.is_end_known(piece) {
                 return Err(Blocked::EndUnknown);
@@ -258,7 +263,7 @@ impl SharedFile {
         let bytes = piece.bytes.len();
         inner.state.has_space().map_err(Blocked::Cluster)?;
         if inner.state.dirty_bytes() == 0 {
-            inner.begin_set(&self.mount).map_err(Blocked::Cluster)?;
+            inner.begin_set(&self.mount, self.inode).map_err(Blocked::Cluster)?;
         }
         if inner.state.unwritten_bytes() + bytes > config.file_unwritten_max
             || inner.state.has_too_many_sets()
@@ -295,6 +300,29 @@ impl SharedFile {
         }
         let is_write_through = piece.kind.is_write_through(delegation);
         Ok(AcceptedPiece { offset: piece.offset, bytes, set, is_write_through })
+    }
+
+    /// Outside a volume's home, only a plain write is buffered: another region may move the end of the file. It never
+    /// queues behind a change without a delegation, whose reply is behind any merge that waits for the flush.
+    fn usable_delegation(
+        &self,
+        state: &FileState,
+        piece: WritePiece<'_>,
+        delegation: Option<Delegation>,
+    ) -> Result<Option<Delegation>, Blocked> {
+        if piece.kind == WriteKind::Mapped || !self.mount.service.is_forwarding(self.inode) {
+            return Ok(delegation);
+        }
+        // Its caller has not looked for a hidden RWF_APPEND.
+        if piece.kind == WriteKind::Immediate {
+            return Err(Blocked::EndUnknown);
+        }
+        let appends = piece.append || piece.keeps_data;
+        if piece.kind == WriteKind::Synchronous || appends || !state.is_all_delegated() {
+            return Ok(None);
+        }
+        probe!("a write outside the home may be buffered");
+        Ok(delegation)
     }
 
     fn seal_later(self: &Arc<Self>) {

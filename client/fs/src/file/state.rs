@@ -466,6 +466,12 @@ impl FileState {
         !self.open_is_write_through && !self.changes.iter().any(|change| change.is_write_through)
     }
 
+    /// Were all uncommitted changes made under a delegation?
+    pub(super) fn is_all_delegated(&self) -> bool {
+        (self.open.is_empty() || self.open_delegation.is_some())
+            && self.changes.iter().all(|change| change.delegation.is_some())
+    }
+
     /// Is the first change an append?
     pub(super) fn first_appends(&self) -> bool {
         self.changes.front().is_some_and(|change| change.append.is_some())

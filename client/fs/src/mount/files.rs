@@ -109,7 +109,7 @@ impl Mount {
             self.sessions.release(hold).await;
             return Err(FsError::Refused(Refusal::NotPermitted));
         }
-        let has_other_writer = hold.has_other_writer;
+        let has_other_writer = hold.has_other_writer || self.sessions.is_forwarding(inode);
         let handle = self.add_file(&attr, mode, hold, last_request)?;
         let keep_cache = self.sessions.pages().opened(inode, attr.version);
         // Reads from the page cache never reach the mount, so count the open as a read.

@@ -199,6 +199,9 @@ impl MountLocks {
             if change.to.is_none() {
                 // The next owner must see the writes made under the lock.
                 locks.files.flush(change.inode).await;
+                if let Some(volume) = change.inode.volume() {
+                    locks.files.flush_forwarding(volume).await;
+                }
             }
             let before = held.state().ranges.clone();
             let done = loop {

@@ -86,6 +86,10 @@ impl FileService for MountSessions {
         self.lost.load(Ordering::Relaxed)
     }
 
+    fn is_forwarding(&self, inode: InodeId) -> bool {
+        inode.volume().is_some() && self.holds().is_forwarding(inode)
+    }
+
     fn group_of(&self, slot: Slot) -> GroupId {
         plant!("groups-share-their-buffers", self.slots.owner(slot), GroupId::ROOT)
     }

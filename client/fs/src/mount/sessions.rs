@@ -243,8 +243,9 @@ impl MountSessions {
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn check_fence(&self, op: &Op) -> Result<(), ClientError> {
         let Some(inode) = op.written_file() else { return Ok(()) };
-        // A commit that names a version fails by itself if another client has written.
-        let names_version = matches!(op, Op::Commit { terms, .. } if terms.version.is_some());
+        // A commit that names a version fails by itself if another client has written, unless the home executes it.
+        let names_version = matches!(op, Op::Commit { terms, .. } if terms.version.is_some())
+            && !self.holds().is_forwarding(inode);
         // Data that wait for space stay buffered after the last close.
         let before_takeover = 1..self.takeover.lock().unwrap_or_else(PoisonError::into_inner).position(inode);
         let is_older =

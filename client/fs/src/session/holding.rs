@@ -10,6 +10,7 @@ use super::{Answered, Inherited, Session, SessionShared, TimedReply, answered};
 use crate::cache::{CacheOwner, Granted, PendingQuery};
 use crate::error::ClientError;
 use crate::holds::{Holds, Released};
+use crate::write_behind::WriteBehind;
 use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, InodeId};
@@ -254,7 +255,8 @@ impl Session {
         let mut maps = Vec::new();
         for ((hold, pending), opened) in opens.into_iter().zip(reply.ahead) {
             if let Some(open) = opened.open {
-                let (answer, granted) = hold_answer(open, group)?;
+                let delegated = open.delegated && !open.is_forwarding;
+                let (answer, granted) = hold_answer(wire::HoldReply { delegated, ..open }, group)?;
                 drop(hold.finish_open(false, pending, &answer, granted, &on_attr));
             }
             if let Some(map) = opened.map {
@@ -319,8 +321,22 @@ impl SessionShared {
         what: What,
         caller: Option<proto::Caller>,
     ) -> Result<(Answered, Granted), ClientError> {
-        let (reply, group) = self.send_hold(target, number, what, caller).await?;
+        let opened = if let What::Open(open) = &what { InodeId::from_raw(open.inode) } else { None };
+        let (mut reply, group) = self.send_hold(target, number, what, caller).await?;
+        // Without write-behind, a delegation outside a volume's home serves only as a read lease.
+        reply.delegated &= !reply.is_forwarding || self.is_writing_behind();
+        if reply.delegated
+            && reply.is_forwarding
+            && let Some(file) = opened
+        {
+            self.holds().granted_forwarding(file);
+        }
         hold_answer(reply, group)
+    }
+
+    fn is_writing_behind(&self) -> bool {
+        let cache = self.cache_owner.as_ref().map(CacheOwner::cache);
+        cache.is_some_and(|cache| cache.with_mount_state(|state| state.mode != WriteBehind::Off))
     }
 
     async fn send_hold(

@@ -101,7 +101,7 @@ impl MetadataService {
                     leased,
                     delegated,
                     slot_map,
-                    is_forwarding: false,
+                    is_forwarding: granted.is_forwarding,
                     ahead: Vec::new(),
                 })
             }

@@ -35,8 +35,8 @@ pub(crate) struct KeptLease {
     pub(crate) given_up: u64,
 }
 
-/// A session that writes mapped pages back to the home. It returns its lease only after the reply, which is behind
-/// the merge.
+/// A session that writes mapped pages or buffered data back to the home. It returns its lease only after the reply,
+/// which is behind the merge.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MappedWriter {
     pub(crate) session: SessionId,

@@ -87,6 +87,8 @@ pub struct Grant {
     pub attrs: Vec<Attr>,
     /// The lease on the opened file is a delegation: the session may buffer writes while it lasts.
     pub delegated: bool,
+    /// The commits under that delegation go to the home of the file's volume.
+    pub is_forwarding: bool,
 }
 
 /// The reply to a poll.

@@ -25,7 +25,7 @@ const CLAIM_WAIT_MAX: Duration = Duration::from_secs(1);
 pub(super) struct DroppedInodes {
     pub(super) given_up: u64,
     pub(super) inodes: Vec<InodeId>,
-    /// The file whose mapped pages the change writes back. Its client keeps the lease until the reply.
+    /// The file whose mapped pages or buffered data the change writes back. Its client keeps the lease until the reply.
     pub(super) mapped_file: Option<InodeId>,
 }
 

@@ -107,8 +107,7 @@ impl FileStateMachine {
             && !self.leasing.table.is_volume_touched(volume)
     }
 
-    /// Buffered writes outside the home would make a merge wait for a reply that is behind it.
-    fn may_buffer(&self, file: InodeId) -> bool {
+    fn is_written_here(&self, file: InodeId) -> bool {
         file.volume().is_none_or(|volume| self.group.state.availability(volume) == Availability::Writes)
     }
 
@@ -122,15 +121,15 @@ impl FileStateMachine {
         }
     }
 
-    /// A reader's delegation only lets it cache.
-    pub(crate) fn may_delegate(&self, session: SessionId, file: InodeId) -> bool {
-        self.may_buffer(file) || !self.opens.writes(session, file)
+    /// Does the session write the file outside its volume's home? Its delegation then keeps out only this region.
+    pub(crate) fn forwards_writes(&self, session: SessionId, file: InodeId) -> bool {
+        !self.is_written_here(file) && self.opens.writes(session, file)
     }
 
-    /// Recalls the delegation of a reader that becomes a writer and may not buffer. Returns true until it has ended.
+    /// Recalls the delegation of a reader that becomes a writer outside the home. Returns true until it has ended.
     pub(crate) fn awaits_own_delegation(&mut self, read: &PendingRead, now: Instant) -> bool {
         let ReadRequest::Open { inode, writes: true, .. } = read.request else { return false };
-        !self.may_buffer(inode)
+        !self.is_written_here(inode)
             && !self.opens.writes(read.session, inode)
             && !self.leasing.table.is_free(inode, now)
     }

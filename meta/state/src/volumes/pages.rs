@@ -27,11 +27,13 @@ struct MissedWrites {
 
 fields!(struct MissedWrites { leased_since, ranges });
 
-/// A forwarded commit of mapped pages. Outside the home, no other data are written under a lease.
+/// A forwarded commit of data that were written under a lease. Merges pass that lease meanwhile.
 struct WriteBack<'a> {
     file: InodeId,
     leased_since: u64,
     extents: &'a [FileExtent],
+    /// Without mapped pages, a program has written each byte, so the commit may follow any other write.
+    has_pages: bool,
 }
 
 impl<'a> WriteBack<'a> {
@@ -41,7 +43,12 @@ impl<'a> WriteBack<'a> {
             file: *inode,
             leased_since: terms.delegated_since,
             extents,
+            has_pages: terms.has_pages,
         })
+    }
+
+    fn of_pages(op: &'a Op) -> Option<Self> {
+        Self::of(op).filter(|write_back| write_back.has_pages)
     }
 
     /// The ranges are sorted, and apart from each other.
@@ -66,13 +73,13 @@ impl View<'_> {
 
     /// For a region that has become the home during a write-back.
     pub(super) fn has_missed_write(self, session: SessionId, op: &Op) -> bool {
-        let Some(write_back) = WriteBack::of(op) else { return false };
+        let Some(write_back) = WriteBack::of_pages(op) else { return false };
         self.missed_by(session, &write_back).is_some_and(|missed| write_back.overlaps(&missed))
     }
 
     /// What this region knows of the pages of a request in its outbox.
     pub(super) fn pages_of(self, session: SessionId, op: &Op) -> Pages {
-        let Some(write_back) = WriteBack::of(op) else { return Pages::None };
+        let Some(write_back) = WriteBack::of_pages(op) else { return Pages::None };
         if self.missed_by(session, &write_back).is_none_or(|missed| write_back.overlaps(&missed)) {
             return Pages::Outdated;
         }

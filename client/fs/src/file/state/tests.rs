@@ -446,7 +446,7 @@ fn mapped_pages_follow_only_the_changes_of_their_own_mount() {
     let mapped = write_mapped(&mut state);
     state.finished(unconditional, Ok(Some(size(9, 7))));
     state.on_local_change(size(9, 7), None);
-    assert_eq!(state.terms(None), terms(5, 10));
+    assert_eq!(state.terms(None), CommitTerms { has_pages: true, ..terms(5, 10) });
     state.finished(mapped, Err(FileError::Fenced));
     write(&mut state, 0, b"b", 20);
     assert_eq!(state.lease_of_pages(), Err(FileError::Fenced));

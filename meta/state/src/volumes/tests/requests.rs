@@ -157,7 +157,8 @@ fn a_mapped_page_undoes_no_write_of_the_home() {
         for (offset, refusal, contents) in [(0, Some(Refusal::Conflict), b"oHiginal"), (4, None, b"oHigPAGE")]
         {
             let (mut home, mut other, file) = pair(Mode::Home, 1);
-            let terms = CommitTerms { delegated_since: other.state.applied(), ..CommitTerms::default() };
+            let delegated_since = other.state.applied();
+            let terms = CommitTerms { delegated_since, has_pages: true, ..CommitTerms::default() };
             let page = other.commit(file, offset, b"PAGE", terms);
             assert_eq!(other.request(MOUNT, first_sequence(), &page, Plan::default()), Reply::Forwarded);
             home.write(file, 1, b"H");
@@ -183,4 +184,20 @@ fn a_mapped_page_undoes_no_write_of_the_home() {
             assert!(!other.state.view(volume()).has(Table::MissedWrites, &[]));
         }
     }
+}
+
+#[test]
+fn buffered_data_follow_a_write_of_the_home_but_later_pages_do_not() {
+    let (mut home, mut other, file) = pair(Mode::Home, 1);
+    let terms = CommitTerms { delegated_since: other.state.applied(), ..CommitTerms::default() };
+    let buffered = other.commit(file, 0, b"DATA", terms);
+    assert_eq!(other.request(MOUNT, first_sequence(), &buffered, Plan::default()), Reply::Forwarded);
+    home.write(file, 3, b"HH");
+    home.sync(&mut other);
+    other.deliver(&mut home);
+    other.pull(&home);
+    other.run_as(MOUNT, first_sequence(), &buffered).unwrap();
+    let page = other.commit(file, 4, b"PAGE", CommitTerms { has_pages: true, ..terms });
+    assert_eq!(other.forward(&mut home, &page), Err(Refusal::Conflict));
+    assert_eq!(home.read(file), b"DATAHnal");
 }
