@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// Max bytes of one read between regions.
 pub(crate) const READ_BYTES_MAX: u64 = 1 << 20;
-const READS_MAX: usize = 16;
+pub(super) const READS_MAX: usize = 16;
 
 /// Cuts a range at the multiples of `bytes_max`.
 pub(crate) fn pieces(range: ByteRange, bytes_max: u64) -> Pieces {

@@ -10,7 +10,7 @@ use crate::link::Lane;
 use crate::members::is_established;
 use crate::tasks::race;
 use bytes::Bytes;
-use futures::stream::{FuturesUnordered, StreamExt};
+use futures::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
 use mooseng_core::class::FileClass;
 use mooseng_core::env::sleep;
 use mooseng_core::extent::{COMMIT_BYTES_MAX, COMMIT_SLICES_MAX};
@@ -28,8 +28,8 @@ use std::time::Duration;
 
 /// A request that the home has executed is sent again if its change takes this long.
 const REPEAT_AFTER: Duration = Duration::from_secs(2);
-/// The home fetches this much of a large payload at once.
-const FETCH_BYTES: u64 = 4 * SLICE_BYTES;
+/// The home fetches or stores this many slices of a large payload at once.
+const SLICES_IN_FLIGHT_MAX: usize = 4;
 const _: () = assert!(COMMIT_BYTES_MAX as u64 <= SLICE_BYTES * COMMIT_SLICES_MAX as u64);
 
 pub(super) async fn run(volume: &Volume) {
@@ -184,11 +184,15 @@ async fn fetch(
     class: FileClass,
     forwarded: &Forwarded,
 ) -> Result<Stored, Failure> {
-    let suppliers = Suppliers { regions: vec![forwarded.request.region], lane: Lane::Urgent };
+    let suppliers = &Suppliers { regions: vec![forwarded.request.region], lane: Lane::Urgent };
+    let copies =
+        Vec::from_iter(pieces(whole(payload_bytes(forwarded)), SLICE_BYTES).map(|piece| async move {
+            let bytes = volume.fetch(suppliers, Source::Forwarded(forwarded.request), piece).await?;
+            upload.store(class, piece.offset, bytes, false).await
+        }));
+    let mut copies = stream::iter(copies).buffered(SLICES_IN_FLIGHT_MAX);
     let mut all = Stored::default();
-    for piece in pieces(whole(payload_bytes(forwarded)), FETCH_BYTES) {
-        let bytes = volume.fetch(&suppliers, Source::Forwarded(forwarded.request), piece).await?;
-        let stored = upload.store(class, piece.offset, bytes, false).await?;
+    while let Some(stored) = copies.try_next().await? {
         all.slices.extend(stored.slices);
         all.extents.extend(stored.extents);
     }

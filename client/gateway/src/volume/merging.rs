@@ -1,6 +1,6 @@
 //! Turns pulled changes into log entries: fetches their payloads, stores them, and proposes `Merge`.
 
-use super::data::{READ_BYTES_MAX, Suppliers, pieces, whole};
+use super::data::{READ_BYTES_MAX, READS_MAX, Suppliers, pieces, whole};
 use super::upload::{SLICE_BYTES, Upload};
 use super::{BusyWait, Volume, lane_of_changes};
 use crate::failure::Failure;
@@ -317,11 +317,12 @@ impl Transfer<'_> {
     }
 
     async fn read_forwarded(&self, request: RequestId, range: ByteRange) -> Result<Bytes, Failure> {
-        let mut bytes = Vec::new();
+        let mut reads = Vec::new();
         for piece in pieces(range, READ_BYTES_MAX) {
-            bytes.extend_from_slice(&self.volume.read(Source::Forwarded(request), piece).await?);
+            reads.push(self.volume.read(Source::Forwarded(request), piece));
         }
-        Ok(bytes.into())
+        let read: Vec<Bytes> = stream::iter(reads).buffered(READS_MAX).try_collect().await?;
+        Ok(read.concat().into())
     }
 }
 
