@@ -482,6 +482,9 @@ impl OpenFile {
         // A concurrent call must not take the error away from this one.
         let cursor = *self.cursor();
         self.file.flush_grouped().await?;
+        if self.inode().volume().is_some() && plant!("fsync-skips-other-regions", true, false) {
+            self.file.mount.service.await_regions(self.inode()).await?;
+        }
         self.losses.check_close(cursor)
     }
 

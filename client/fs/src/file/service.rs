@@ -40,6 +40,11 @@ pub trait FileService: Send + Sync + 'static {
     /// fetches the map.
     fn delegation(&self, inode: InodeId) -> Option<Delegation>;
 
+    /// Waits until most regions have the committed changes of a file, if its volume is `strong`.
+    fn await_regions(&self, _inode: InodeId) -> BoxFuture<'_, Result<(), FileError>> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     /// Do the file's commits go to the home of its volume? Its delegation then keeps out only this region.
     fn is_forwarding(&self, _inode: InodeId) -> bool {
         false

@@ -28,6 +28,7 @@ mod sessions;
 mod sharing;
 mod space;
 mod sync_pattern;
+mod unsafe_changes;
 mod views;
 mod write_back;
 mod write_behind;
@@ -163,10 +164,13 @@ impl Mount {
                 sleep(&self.env, FLUSH_POLL).await;
             }
             join_all(self.sessions.start_flushes()).await;
+            // The files record a loss.
+            let _ = self.sessions.wait_until_all_safe().await;
         };
         let mut lost = self.open_files.lost_during(select(pin!(flush), pin!(give_up))).await;
         self.sessions.for_each_queue(|queue| lost.extend(queue.dirty_inodes()));
         lost.extend(self.sessions.with_state(|state| state.lost_since(losses)));
+        self.sessions.with_state(|state| lost.extend(state.unsafe_files.keys()));
         lost.sort_unstable();
         lost.dedup();
         lost
@@ -177,6 +181,7 @@ impl Mount {
         let losses = self.sessions.with_state(|state| state.losses);
         let written = self.open_files.try_flush_all().await;
         self.sessions.flush_queues().await?;
+        self.sessions.wait_until_all_safe().await?;
         if self.sessions.with_state(|state| state.losses) > losses {
             return Err(ClientError::queue_lost().into());
         }

@@ -3,7 +3,7 @@
 use super::sessions::MountSessions;
 use crate::data::{Authorizer, ServerList, ServerSource};
 use crate::error::ClientError;
-use crate::file::{Delegation, FileService, PendingAnswer, Size};
+use crate::file::{Delegation, FileError, FileService, PendingAnswer, Size};
 use crate::write_behind::{Exclusion, Opens};
 use futures::future::BoxFuture;
 use mooseng_core::capability::PartAccess;
@@ -84,6 +84,10 @@ impl FileService for MountSessions {
 
     fn lost_sessions(&self) -> u64 {
         self.lost.load(Ordering::Relaxed)
+    }
+
+    fn await_regions(&self, inode: InodeId) -> BoxFuture<'_, Result<(), FileError>> {
+        Box::pin(async move { Ok(self.wait_until_safe(inode).await?) })
     }
 
     fn is_forwarding(&self, inode: InodeId) -> bool {

@@ -320,10 +320,15 @@ impl MountSessions {
             self.fence_volumes(&session);
             self.check_fence(op)?;
             change.require_replacements(op, replacements);
+            let unsynced = self.unsynced_file(op);
+            change.accepts_unsafe = unsynced.is_some();
             let result = match opens {
                 Opens::Any | Opens::New => change.create_open_as(caller, op).await,
                 Opens::No => change.execute_as(caller, op).await.map(|answered| (answered, None)),
             };
+            if let (true, Some(file), Ok((answered, _))) = (change.is_unsafe, unsynced, &result) {
+                Box::pin(self.on_unsafe_change(file, &answered.outcome)).await?;
+            }
             if matches!(result, Ok((Answered { outcome: Err(Refusal::LocksLost), .. }, _))) {
                 continue;
             }

@@ -51,6 +51,10 @@ pub struct NumberedChange {
     lock_epoch: u64,
     /// Set for a late change. The cache does not keep its reply, because later changes are still queued.
     pub(crate) late: Option<LateTerms>,
+    /// In a `strong` volume, a success need not wait for the other regions.
+    pub(crate) accepts_unsafe: bool,
+    /// The reply has not waited for them.
+    pub(crate) is_unsafe: bool,
     /// The leases in the reply to a batch. Its sender updates the cache.
     pub(crate) batch_leases: Granted,
     /// The deadline.
@@ -78,6 +82,8 @@ impl NumberedChange {
             attached_volume: None,
             replacements: Vec::new(),
             late: None,
+            accepts_unsafe: false,
+            is_unsafe: false,
             batch_leases: Granted::default(),
             end,
         }
@@ -292,6 +298,7 @@ impl NumberedChange {
             attached_volume: self.attached_volume.map_or(0, |volume| volume.get().into()),
             replacements: self.replacements.clone(),
             late: self.late.map(Into::into),
+            accepts_unsafe: self.accepts_unsafe,
             ..wire::MutateRequest::default()
         };
         guard.describe(&mut request);
@@ -305,6 +312,7 @@ impl NumberedChange {
         }
         let TimedReply { reply, group, attempts, .. } = result?;
         self.shared.keep_proofs(reply.proofs);
+        self.is_unsafe = reply.is_unsafe;
         if reply.pause_ms > 0 && !self.shared.is_recalled(op) {
             // Only the writer waits: the session's other changes continue.
             probe!("back pressure delays a commit");

@@ -24,6 +24,8 @@ pub(crate) struct MountState {
     pub(crate) observers: Vec<QueueObserver>,
     exclusions: BTreeMap<Exclusion, usize>,
     pub(crate) losses: u64,
+    /// The files in `strong` volumes with changes that most regions may lack, as of the last one.
+    pub(crate) unsafe_files: BTreeMap<InodeId, crate::file::Size>,
     /// The inodes whose next fsync fails, with the number of the loss.
     lost_inodes: BTreeMap<InodeId, u64>,
     /// The directories in which the next change fails.

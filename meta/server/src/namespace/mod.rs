@@ -313,6 +313,7 @@ impl Metadata for MetadataService {
         let session = convert::session("session", request.session)?;
         let group = self.server.named_group(request.group);
         let volume = op.shared_volume();
+        let accepts_unsafe = request.accepts_unsafe && matches!(op, Op::Commit { .. } | Op::SetAttr { .. });
         let mut plan = given_plan(request.attached_volume, request.replacements, &op, requester.is_none())?;
         if let Some(late) = request.late {
             plan.get_or_insert_default().late = Some(late.into());
@@ -349,7 +350,10 @@ impl Metadata for MetadataService {
         let id = convert::group(request.group);
         let send = |kind, client| self.server.with_allowance(id, (kind, client), send);
         let done = match volume {
-            Some(volume) => Box::pin(self.server.change_in_volume(group, volume, kind, client, send)).await?,
+            Some(volume) => {
+                Box::pin(self.server.change_in_volume(group, volume, kind, client, accepts_unsafe, send))
+                    .await?
+            }
             None => send(kind, client).await?,
         };
         if done.reply == Reply::UnknownSession {
@@ -359,7 +363,13 @@ impl Metadata for MetadataService {
             self.server.note_request(&call, requester.as_deref(), outcome);
         }
         let has_lost_locks = matches!(done.reply, Reply::Outcome { outcome: Err(Refusal::LocksLost), .. });
-        let mut reply = mutate_reply(done, requester.as_deref())?;
+        let is_unsafe = match volume {
+            Some(volume) if accepts_unsafe => {
+                Box::pin(MetaServer::is_unsafe(group, volume, (session, request.sequence), &done.reply)).await
+            }
+            _ => false,
+        };
+        let mut reply = MutateReply { is_unsafe, ..mutate_reply(done, requester.as_deref())? };
         if has_lost_locks {
             reply.lock_epochs = put_lock_epochs(Box::pin(group.copy()).await?.1.lock_epochs(session));
         }

@@ -5,7 +5,7 @@
 use super::{PROPOSALS_MAX, volume_id};
 use crate::MetaServer;
 use mooseng_core::env::timeout_at;
-use mooseng_core::id::{IdKind, InodeId, VolumeId};
+use mooseng_core::id::{IdKind, InodeId, SessionId, VolumeId};
 use mooseng_core::namespace::{Answer, Op};
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
@@ -57,12 +57,14 @@ fn pending() -> ChangeReply {
 
 impl MetaServer {
     /// Proposes a change as often as that takes. [`Reply::Forwarded`] means that it still waits for other regions.
+    /// If the client `accepts_unsafe` changes, a success does not wait for them: see [`Self::is_unsafe`].
     pub(crate) async fn change_in_volume<F: Future<Output = Result<ChangeReply, Status>>>(
         &self,
         handle: &FileServiceHandle,
         volume: VolumeId,
         mut kind: CommandKind,
         mut client: ClientState,
+        accepts_unsafe: bool,
         send: impl Fn(CommandKind, ClientState) -> F,
     ) -> Result<ChangeReply, Status> {
         let began = self.env.clock().now();
@@ -73,6 +75,7 @@ impl MetaServer {
                 done => done?,
             };
             match &done.reply {
+                Reply::Outcome { outcome: Ok(_), .. } if accepts_unsafe => return Ok(done),
                 Reply::Outcome { index, .. } if plant!("reply-before-safe", true, false) => {
                     let shown = Shown { index: *index, inodes: None, request: kind.request() };
                     return match self.await_safety(handle, volume, shown, began + ATTEMPT_MAX).await {
@@ -99,6 +102,18 @@ impl MetaServer {
             }
         }
         Ok(pending())
+    }
+
+    /// May most regions lack the change that has succeeded with this reply?
+    pub(crate) async fn is_unsafe(
+        handle: &FileServiceHandle,
+        volume: VolumeId,
+        request: (SessionId, u64),
+        reply: &Reply,
+    ) -> bool {
+        let Reply::Outcome { outcome: Ok(_), index } = *reply else { return false };
+        let shown = Shown { index, inodes: None, request: Some(request) };
+        handle.call_volume(volume, |reply| VolumeCall::IsSafe { shown, reply }).await != Ok(true)
     }
 
     /// Waits until the reply to a read of the inode `asked` shows only safe changes.

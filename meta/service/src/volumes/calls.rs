@@ -43,6 +43,11 @@ pub enum VolumeCall {
         shown: Shown,
         reply: Responder<()>,
     },
+    /// Would `AwaitSafety` succeed at once?
+    IsSafe {
+        shown: Shown,
+        reply: Responder<bool>,
+    },
     /// Asks that the next merges may exceed the limits on metadata.
     Overdraw {
         reason: Overdraft,
@@ -76,6 +81,7 @@ impl VolumeCall {
             Self::Query { reply, .. } | Self::Watch { reply, .. } | Self::Progress { reply, .. } => {
                 drop(reply.send(Err(denied)))
             }
+            Self::IsSafe { reply, .. } => drop(reply.send(Err(denied))),
             Self::AwaitSafety { reply, .. }
             | Self::Overdraw { reply, .. }
             | Self::FreeBytes { reply, .. }
@@ -104,6 +110,9 @@ impl FileStateMachine {
         }
         match call {
             VolumeCall::AwaitSafety { shown, reply } => self.await_safety(volume, &shown, reply),
+            VolumeCall::IsSafe { shown, reply } => {
+                drop(reply.send(Ok(self.awaited_number(volume, &shown) == Ok(None))))
+            }
             call if !self.group.state.owns_slot(volume.slot()) => call.refuse(ELSEWHERE),
             VolumeCall::Query { query, requester, reply } => {
                 // The gate gives the requester the keys for its proofs.
