@@ -15,7 +15,7 @@ use futures::stream::{FuturesOrdered, FuturesUnordered, Peekable};
 use futures::{FutureExt, SinkExt, StreamExt};
 use mooseng_core::env::{sleep, timeout};
 use mooseng_core::id::RegionId;
-use mooseng_core::probe;
+use mooseng_core::{limit, probe};
 use mooseng_volume::{MemberStatus, Mode, PeerCall, PeerReply, Phase, Progress, Version, VolumeError};
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -303,7 +303,7 @@ async fn find_overtaken(
         return pending().await;
     }
     loop {
-        sleep(volume.env(), LOOK_INTERVAL).await;
+        sleep(volume.env(), limit!(LOOK_INTERVAL, Duration::from_millis(5))).await;
         let work = volume.any_work().await;
         let own = &work.status.progress;
         let known = delivery.batch.changes.len();

@@ -30,6 +30,7 @@ mod schedules;
 mod tables;
 mod users;
 mod voters;
+mod wan;
 
 use super::{Selected, Workload};
 use crate::ClusterRun;
@@ -144,7 +145,7 @@ impl Workload for Regions {
     }
 
     fn heal(&mut self, run: &mut ClusterRun<'_>) {
-        self.set_distances(run);
+        self.set_distances(run, DISTANCE_US);
         for region in &self.regions {
             region.start(run, &NodeRole::ALL);
         }
@@ -210,7 +211,7 @@ impl Regions {
         Self { rng, observer, regions, volumes: Vec::new(), running: Arc::default() }
     }
 
-    fn set_distances(&self, run: &ClusterRun<'_>) {
+    fn set_distances(&self, run: &ClusterRun<'_>, extra_us: u64) {
         for region in &self.regions {
             for target in self.gateways_outside(region) {
                 for source in region.nodes(&[NodeRole::Gateway]) {
@@ -218,7 +219,7 @@ impl Regions {
                     run.inject(&Fault::SlowLink {
                         source,
                         target,
-                        extra_us: DISTANCE_US,
+                        extra_us,
                         bytes_per_second: None,
                         for_ms: None,
                     });

@@ -35,7 +35,7 @@ pub struct Aim {
 }
 
 impl Aim {
-    fn new(what: &str, value: f64, value_max: f64) -> Self {
+    pub(super) fn new(what: &str, value: f64, value_max: f64) -> Self {
         Self { what: what.to_owned(), value, value_max }
     }
 }
@@ -48,15 +48,8 @@ impl Aims {
     pub fn measure(seed: u64, changes: u64) -> Result<Self, String> {
         let mut plan = Plan::quiet_regions(seed, 3);
         plan.machine.network.latency_base_ns = NanosRange::new(LINK_NS, LINK_NS);
-        let options = RunOptions::default();
-        let mut run = ClusterRun::new(&plan, 0, &options);
-        let mut regions = Regions::new(&mut run);
-        fixed_servers::select(&mut run).expect("the plan has no hosts").set_up(&mut run);
-        let measured = regions.measure(&mut run);
-        if let Some(violation) = run.record.violation() {
-            return Err(violation.to_string());
-        }
-        let mut aims = measured.map_err(|(_, what)| what)?;
+        let mut aims = measure_in(&plan, Regions::measure)?;
+        aims.extend(measure_in(&plan, Regions::measure_wan)?);
         for workload in CutLoad::ALL {
             let what = format!("records that one merge visits after a long cut: {workload:?}");
             aims.push(Aim::new(
@@ -71,6 +64,21 @@ impl Aims {
     pub fn are_met(&self) -> bool {
         self.0.iter().all(|aim| aim.value <= aim.value_max)
     }
+}
+
+fn measure_in(
+    plan: &Plan,
+    measure: fn(&mut Regions, &mut ClusterRun<'_>) -> Judged<Vec<Aim>>,
+) -> Result<Vec<Aim>, String> {
+    let options = RunOptions::default();
+    let mut run = ClusterRun::new(plan, 0, &options);
+    let mut regions = Regions::new(&mut run);
+    fixed_servers::select(&mut run).expect("the plan has no hosts").set_up(&mut run);
+    let measured = measure(&mut regions, &mut run);
+    if let Some(violation) = run.record.violation() {
+        return Err(violation.to_string());
+    }
+    measured.map_err(|(_, what)| what)
 }
 
 impl fmt::Display for Aims {

@@ -146,6 +146,9 @@ impl<'a> User<'a> {
         if self.rng.chance(30_000) {
             return self.write_unnamed(place).await;
         }
+        if self.volume.mode == Mode::Convergent && self.rng.chance(30_000) {
+            return self.write_behind_large_file(place).await;
+        }
         if self.rng.chance(400_000) {
             let existing =
                 if self.rng.chance(600_000) { any_entry(&mut self.rng, &shown.tree) } else { None };
@@ -171,6 +174,13 @@ impl<'a> User<'a> {
             self.write_open(attr.inode, handle, length_min).await
         };
         written.and(self.mount.release(handle).await)
+    }
+
+    /// The second write may overtake the data of the first.
+    async fn write_behind_large_file(&mut self, place: Place) -> Result<(), FsError> {
+        let large = name(&format!("large-{}", self.region.observer.next_number()));
+        self.write(Place { directory: place.directory, name: large }, STRIPED_BYTES).await?;
+        self.write(place, 0).await
     }
 
     /// Makes a directory, and changes it at once, before a rival can end its delegation.
@@ -252,6 +262,13 @@ impl<'a> User<'a> {
         let length = range.end - range.start;
         self.has_unsynced_data = true;
         self.mount.write(handle, range.start, &pattern(length), mode).await?;
+        if self.region.plan.knobs.write_behind && self.rng.chance(300_000) {
+            // Other regions may write meanwhile, and the home may move before they have the changes.
+            sleep(self.env, Duration::from_millis(self.rng.below(30))).await;
+            let change =
+                AttrChange { mode: Some(0o700 + self.rng.below(0o100) as u16), ..AttrChange::default() };
+            self.mount.setattr(ROOT, file, Some(handle), change).await?;
+        }
         self.mount.fsync(handle).await?;
         self.has_unsynced_data = false;
         self.report(Seen::SyncedWrite { file, length });
