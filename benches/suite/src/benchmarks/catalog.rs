@@ -1,9 +1,9 @@
 //! All benchmarks, in the order in which they run.
 
-use super::Need::{ColdCaches, Postgres, Program};
+use super::Need::{ColdCaches, Postgres, Program, TwoMounts};
 use super::{
     BenchmarkKind, Description, Need, Prepare, data, failures, groups, micro, names, overwrite, programs,
-    regions, s3, trees,
+    regions, s3, sharing, trees,
 };
 use crate::targets::Build;
 
@@ -36,6 +36,16 @@ pub(super) static CATALOG: &[Description] = &[
         data::sync_write(site, 16)
     }),
     mount("append", "Append 4 KiB, with an fsync each", |_| data::append()),
+    mount("shared-create", "Two clients create files of 4 KiB in one directory", |site| {
+        sharing::create(site, 2)
+    })
+    .needs(&[TwoMounts]),
+    mount("shared-list", "Create files of 4 KiB while another client lists them", |site| {
+        sharing::create(site, 1)
+    })
+    .needs(&[TwoMounts]),
+    mount("shared-file", "Two clients interleave records of 47 KB in one file", sharing::records)
+        .needs(&[TwoMounts]),
     mount("untar", "`tar -x` of a source tree", trees::untar),
     mount("cp-r", "`cp -r` of a source tree", trees::copy),
     mount("rm-rf", "`rm -rf` of a source tree", trees::remove),

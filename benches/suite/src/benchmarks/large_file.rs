@@ -139,7 +139,8 @@ mod tests {
     #[test]
     fn a_lost_write_and_a_damaged_page_are_found() {
         let host = Host::new(&std::env::temp_dir(), Stop::default()).unwrap();
-        let mut site = Site::start(host.clone(), System::Directory(host.path("")), Profile::Smoke).unwrap();
+        let system = System::Directory(host.path(""));
+        let mut site = Site::start(host.clone(), system, Profile::Smoke, Default::default()).unwrap();
         let file = LargeFile::create(&mut site, 1).unwrap();
         file.write_random(&file.open().unwrap(), 3, 16).unwrap();
         file.verify().unwrap();

@@ -13,6 +13,7 @@ mod overwrite;
 mod programs;
 mod regions;
 mod s3;
+mod sharing;
 mod trees;
 
 pub(crate) use figure::Figure;
@@ -69,6 +70,7 @@ enum Need {
     Program(&'static str),
     Postgres,
     ColdCaches,
+    TwoMounts,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, ToSchema)]
@@ -134,11 +136,11 @@ impl Description {
         let is_local_build = matches!(system, System::Build(build) if !build.remote);
         let is_checkout =
             matches!(system, System::Directory(path) if path.join("benches/Cargo.toml").is_file());
-        let is_peer = matches!(system, System::Peer(_));
+        let is_peer = matches!(system, System::Minio | System::SeaweedFs);
         let has_s3_server =
             is_local_build && matches!(system, System::Build(build) if build.s3_binary().is_file());
         match self.kind {
-            BenchmarkKind::Mount if is_peer => Some("a mounted file system".to_owned()),
+            BenchmarkKind::Mount if *system == System::Minio => Some("a mounted file system".to_owned()),
             BenchmarkKind::S3 if !is_peer && !has_s3_server => {
                 Some("minio, seaweedfs, or a build with mooseng-s3 beside it and without `remote`".to_owned())
             }
@@ -157,6 +159,9 @@ impl Need {
             Self::Program(name) if !host::is_installed(name) => Some(format!("the program {name}")),
             Self::Postgres if Postgres::programs().is_none() => Some("the package postgresql".to_owned()),
             Self::Postgres if *system == System::Memory => Some("a file system with owners".to_owned()),
+            Self::TwoMounts if matches!(system, System::Directory(_) | System::Memory) => {
+                Some("two mounts of one file system; specify DIRECTORY,DIRECTORY".to_owned())
+            }
             Self::ColdCaches if std::fs::File::options().write(true).open(DROP_CACHES).is_err() => {
                 Some("root, to drop the kernel's caches".to_owned())
             }

@@ -5,11 +5,13 @@ mod postgres;
 mod process;
 mod scratch;
 pub(crate) mod usage;
+mod watchdog;
 
 pub(crate) use namespace::Namespace;
 pub(crate) use postgres::Postgres;
 pub(crate) use process::{Paused, Process, command};
 pub(crate) use scratch::Scratch;
+pub(crate) use watchdog::Watchdog;
 
 use crate::error::{ensure, one_line};
 use crate::{Error, Machine, Result};

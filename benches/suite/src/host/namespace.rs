@@ -41,6 +41,10 @@ impl Namespace {
         host.run(self.command("ip").args(arguments.split(' '))).map(drop)
     }
 
+    pub(crate) fn listens(&self, host: &Host, port: u16) -> Result<bool> {
+        Ok(!host.run(self.command("ss").arg("-Hlt").arg(format!("sport = :{port}")))?.is_empty())
+    }
+
     pub(crate) fn packets(&self) -> Result<u64> {
         let devices = procfs::process::Process::new(self.id()).and_then(|process| process.dev_status());
         Ok(devices.map_err(std::io::Error::other)?.values().map(|device| device.sent_packets).sum())

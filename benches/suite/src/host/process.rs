@@ -29,7 +29,7 @@ pub(crate) fn command(program: impl AsRef<OsStr>) -> Command {
 pub(crate) struct Process {
     name: String,
     child: Child,
-    descriptor: OwnedFd,
+    pub(super) descriptor: OwnedFd,
     stdout: File,
     stderr: File,
 }

@@ -20,10 +20,7 @@ pub(crate) struct Scratch(PathBuf);
 impl Scratch {
     /// Never adopts a directory that exists.
     pub(crate) fn create(parent: &Path) -> Result<Self> {
-        let resolved = fs::canonicalize(parent).context(parent.display())?;
-        if is_root() {
-            check_ancestors(&resolved)?;
-        }
+        let resolved = resolve(parent)?;
         let mut number = 0_u64;
         loop {
             let path = resolved.join(format!("mooseng-bench-{}-{number}", std::process::id()));
@@ -47,6 +44,19 @@ impl Scratch {
     pub(crate) fn path(&self) -> &Path {
         &self.0
     }
+
+    /// Its path in another mount of its parent.
+    pub(crate) fn path_in(&self, parent: &Path) -> Result<PathBuf> {
+        Ok(resolve(parent)?.join(self.0.file_name().unwrap_or_default()))
+    }
+}
+
+fn resolve(parent: &Path) -> Result<PathBuf> {
+    let resolved = fs::canonicalize(parent).context(parent.display())?;
+    if is_root() {
+        check_ancestors(&resolved)?;
+    }
+    Ok(resolved)
 }
 
 /// A user who can rename a part of the path could redirect root's writes and deletions with a symbolic link.

@@ -189,6 +189,7 @@ impl StartedJob {
             match timeout_at(next_save, receiver.recv()).await {
                 Ok(Some(Update::Progress(progress))) => on_progress(run.info.progress.insert(progress)),
                 Ok(Some(Update::Measured(measurements))) => run.measurements.extend(measurements),
+                Ok(Some(Update::Note(note))) => run.info.notes.push(note),
                 Ok(None) => break,
                 Err(_) => {
                     // The next save makes up for one that fails.

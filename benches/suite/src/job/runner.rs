@@ -3,18 +3,23 @@
 use super::{Job, Step};
 use crate::benchmarks::{Benchmark, Description};
 use crate::error::Context;
-use crate::host::Host;
 use crate::host::usage::{Usage, with_descendants};
+use crate::host::{Host, Watchdog};
 use crate::rounds::{self, Sample, Turn};
 use crate::targets::{Site, System};
 use crate::{BenchmarkKind, Error, Measurement, Progress, Result, Round, Stop};
 use std::collections::BTreeMap;
-use std::time::Instant;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 use tokio::sync::mpsc::UnboundedSender;
+
+/// A watched mount hangs if a preparation, a round or a check takes a minute and the time of this many rounds.
+const HANG_ROUNDS: u32 = 100;
 
 pub(super) enum Update {
     Progress(Progress),
     Measured(Vec<Measurement>),
+    Note(String),
 }
 
 pub(super) struct Runner {
@@ -41,7 +46,14 @@ impl Runner {
                     step: text,
                 }))
             };
-            self.send(Update::Measured(self.measure(step, report)?))?;
+            let watchdog = Arc::new(Watchdog::default());
+            let measured = self.measure(step, &watchdog, report);
+            self.send(if watchdog.has_killed() {
+                let name = step.benchmark.name;
+                Update::Note(format!("{name} is left out: the mount of SeaweedFS has hung."))
+            } else {
+                Update::Measured(measured?)
+            })?;
         }
         Ok(())
     }
@@ -50,14 +62,26 @@ impl Runner {
         self.updates.send(update).map_err(|_| Error::Interrupted)
     }
 
-    fn measure(&self, step: &Step, report: impl Fn(f64, String) -> Result<()>) -> Result<Vec<Measurement>> {
+    fn measure(
+        &self,
+        step: &Step,
+        watchdog: &Arc<Watchdog>,
+        report: impl Fn(f64, String) -> Result<()>,
+    ) -> Result<Vec<Measurement>> {
         let name = step.benchmark.name;
         let sizes = self.job.sizes;
         let subject = |target: u32| format!("{name} on {}", self.job.targets[target as usize].name);
-        let mut all = BTreeMap::new();
+        let time_max = Duration::from_secs(60) + HANG_ROUNDS * sizes.time;
+        let mut sites = Vec::new();
         for &target in &step.targets {
             report(0.0, "preparing".to_owned())?;
-            all.insert(target, self.prepare(step.benchmark, target).context(subject(target))?);
+            let site = watchdog.guard(time_max, || self.start(step.benchmark, target, watchdog.clone()));
+            sites.push((target, site.context(subject(target))?));
+        }
+        let mut all = BTreeMap::new();
+        for (target, site) in sites {
+            let prepared = watchdog.guard(time_max, || Prepared::new(step.benchmark, site));
+            all.insert(target, prepared.context(subject(target))?);
         }
         let measurements =
             rounds::measure(name, &step.targets, sizes, |Turn { target, round, is_warm_up }| {
@@ -70,32 +94,38 @@ impl Runner {
                         format!("round {} of {}", round + 1, sizes.rounds),
                     )?;
                 }
-                all.get_mut(&target).expect("each target is prepared").round().context(subject(target))
+                let prepared = all.get_mut(&target).expect("each target is prepared");
+                watchdog.guard(time_max, || prepared.round()).context(subject(target))
             })?;
         for (target, Prepared { benchmark, site }) in &mut all {
             report(1.0, "verifying".to_owned())?;
-            benchmark.verify(site).context(subject(*target))?;
+            watchdog.guard(time_max, || benchmark.verify(site)).context(subject(*target))?;
         }
         Ok(measurements)
     }
 
-    fn prepare(&self, description: &Description, target: u32) -> Result<Prepared> {
+    fn start(&self, description: &Description, target: u32, watchdog: Arc<Watchdog>) -> Result<Site> {
         let host = Host::new(&self.job.work, self.stop.clone())?;
         let profile = self.job.run.info.profile;
-        let mut site = match self.job.targets[target as usize].system.clone() {
+        let system = match self.job.targets[target as usize].system.clone() {
             System::Directory(path) if description.kind == BenchmarkKind::Micro => {
-                Site::checkout(host, path, profile)
+                return Ok(Site::checkout(host, path, profile));
             }
-            System::Build(build) => Site::start(host, System::Build((description.adjust)(build)), profile)?,
-            system => Site::start(host, system, profile)?,
+            System::Build(build) => System::Build((description.adjust)(build)),
+            system => system,
         };
-        let benchmark = (description.prepare)(&mut site)?;
-        site.flush()?;
-        Ok(Prepared { benchmark, site })
+        Site::start(host, system, profile, watchdog)
     }
 }
 
 impl Prepared {
+    fn new(description: &Description, mut site: Site) -> Result<Self> {
+        site.wait_until_ready()?;
+        let benchmark = (description.prepare)(&mut site)?;
+        site.flush()?;
+        Ok(Self { benchmark, site })
+    }
+
     fn round(&mut self) -> Result<Sample> {
         let before = self.usage();
         let start = Instant::now();

@@ -5,11 +5,12 @@ pub(crate) mod memory;
 mod moosefs;
 mod mounted;
 mod s3;
+mod seaweedfs;
 mod site;
 
 pub(crate) use cluster::{Build, Cluster};
 pub(crate) use mounted::Mounted;
-pub(crate) use s3::{Peer, S3Server};
+pub(crate) use s3::S3Server;
 pub(crate) use site::{DROP_CACHES, Site};
 
 use crate::error::one_line;
@@ -30,11 +31,16 @@ pub(crate) struct Target {
 pub(crate) enum System {
     /// Any mounted file system. For micro benchmarks, a checkout of the source.
     Directory(PathBuf),
+    /// The same directory in two mounts of any file system.
+    TwoMounts(PathBuf, PathBuf),
     Build(Build),
-    MooseFs,
+    MooseFs {
+        syncs: bool,
+    },
+    SeaweedFs,
     Memory,
     /// An S3 server without a mount.
-    Peer(Peer),
+    Minio,
 }
 
 impl Target {
@@ -53,8 +59,8 @@ impl Target {
     pub(crate) fn label(&self) -> String {
         let mode = match &self.system {
             System::Build(build) => Some(build.write_behind),
-            System::Directory(path) => write_behind_at(path),
-            System::MooseFs | System::Memory | System::Peer(_) => None,
+            System::Directory(path) | System::TwoMounts(path, _) => write_behind_at(path),
+            System::MooseFs { .. } | System::SeaweedFs | System::Memory | System::Minio => None,
         };
         let Some(mode) = mode else { return self.name.clone() };
         format!("{}{MODE_PREFIX}{mode})", self.name.replace(&format!(",write-behind={mode}"), ""))
@@ -63,21 +69,18 @@ impl Target {
     /// Checks that this computer can start the target.
     pub(crate) fn check(&self) -> Result<()> {
         let problem = match self.system {
-            System::Directory(_) => return Ok(()),
+            System::Directory(_) | System::TwoMounts(..) => return Ok(()),
             System::Build(Build { remote: true, console: true, .. }) => {
                 "cannot have both `remote` and `console`; remove one"
             }
             _ if !host::can_mount() => "needs root and /dev/fuse; use sudo, or specify a directory",
-            System::MooseFs if !moosefs::PROGRAMS.into_iter().all(host::is_installed) => {
+            System::MooseFs { .. } if !moosefs::PROGRAMS.into_iter().all(host::is_installed) => {
                 "is not installed; install moosefs-master, moosefs-chunkserver and moosefs-client"
             }
-            System::Peer(Peer::Minio) if !host::is_installed("minio") => "needs `minio`; add it to the path",
-            System::Peer(Peer::SeaweedFs) if !host::is_installed("weed") => {
-                "needs `weed`; add it to the path"
-            }
-            System::MooseFs | System::Build(_) | System::Peer(_) if !host::is_installed("ip") => {
-                "needs `ip`; install iproute2"
-            }
+            System::Minio if !host::is_installed("minio") => "needs `minio`; add it to the path",
+            System::SeaweedFs if !host::is_installed("weed") => "needs `weed`; add it to the path",
+            System::Memory => return Ok(()),
+            _ if !host::is_installed("ip") => "needs `ip`; install iproute2",
             _ => return Ok(()),
         };
         Err(Error::Invalid(format!("target: {} {problem}", self.name)))
@@ -90,12 +93,16 @@ impl System {
         let (first, options) = text.split_once(',').unwrap_or((text, ""));
         let binary = match text {
             "disk" => return Ok(Self::Directory(work.to_owned())),
-            "moosefs" => return Ok(Self::MooseFs),
+            "moosefs" => return Ok(Self::MooseFs { syncs: false }),
+            "moosefs,sync" => return Ok(Self::MooseFs { syncs: true }),
             "memory" => return Ok(Self::Memory),
-            "minio" => return Ok(Self::Peer(Peer::Minio)),
-            "seaweedfs" => return Ok(Self::Peer(Peer::SeaweedFs)),
+            "minio" => return Ok(Self::Minio),
+            "seaweedfs" => return Ok(Self::SeaweedFs),
             _ if first == "mooseng" => std::env::current_exe().map_err(|error| error.to_string())?,
             _ if Path::new(text).is_dir() => return Ok(Self::Directory(absolute(text)?)),
+            _ if Path::new(first).is_dir() && Path::new(options).is_dir() => {
+                return Ok(Self::TwoMounts(absolute(first)?, absolute(options)?));
+            }
             _ if Path::new(first).is_file() => absolute(first)?,
             _ => return Err("not found; specify a directory, a binary of mooseng, or one of mooseng, moosefs, minio, seaweedfs, memory and disk".to_owned()),
         };
@@ -147,10 +154,13 @@ mod tests {
         assert_eq!(parse("new=mooseng").unwrap().label(), "new (write-behind on)");
         assert_eq!(parse("mooseng,write-behind=off").unwrap().label(), "mooseng (write-behind off)");
         assert_eq!(parse("moosefs").unwrap().label(), "moosefs");
+        assert_eq!(parse("moosefs,sync").unwrap().system, System::MooseFs { syncs: true });
+        assert_eq!(parse("/usr,/bin").unwrap().system, System::TwoMounts("/usr".into(), "/bin".into()));
         for wrong in [
             "",
             "=",
             "/nowhere",
+            "/usr,/nowhere",
             "mooseng,chunks=0",
             "mooseng,fast",
             "mooseng,write-behind",

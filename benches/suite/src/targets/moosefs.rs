@@ -5,6 +5,7 @@ use crate::Result;
 use crate::host::{Host, Namespace, Process};
 use rustix::process::Signal;
 use std::fs;
+use std::path::Path;
 
 pub(super) const PROGRAMS: [&str; 3] = ["mfsmaster", "mfschunkserver", "mfsmount"];
 /// MooseFS refuses loopback addresses.
@@ -18,34 +19,40 @@ pub(super) struct MooseFs {
 }
 
 impl MooseFs {
-    pub(super) fn start(host: &Host) -> Result<Self> {
+    /// With `syncs`, the master syncs each change, and a chunk server each chunk that it closes.
+    pub(super) fn start(host: &Host, syncs: bool) -> Result<Self> {
         let mut system = Self { servers: Vec::new(), namespace: Namespace::new(host)?, host: host.clone() };
         let exports = host.path("exports");
         fs::write(&exports, "* / rw,alldirs,admin,maproot=0:0\n")?;
         fs::create_dir(host.path(MASTER))?;
         fs::write(host.path(MASTER).join("metadata.mfs"), "MFSM NEW")?;
-        let settings = format!("EXPORTS_FILENAME = {}\nTOPOLOGY_FILENAME = /dev/null", exports.display());
+        let settings = format!(
+            "EXPORTS_FILENAME = {}\nTOPOLOGY_FILENAME = /dev/null\nCHANGELOG_SAVE_MODE = {}",
+            exports.display(),
+            if syncs { 2 } else { 0 }
+        );
         system.start_server("mfsmaster", MASTER, &settings)?;
-        system.wait_until("the master listens", |system| {
-            Ok(!host.run(system.namespace.command("ss").args(["-Hlt", "sport = :9421"]))?.is_empty())
-        })?;
+        system.wait_until("the master listens", |system| system.namespace.listens(host, 9_421))?;
         for address in CHUNK_SERVERS {
             let disk = host.path(address).join("disk");
             let disks = host.path(address).join("disks");
             fs::create_dir_all(&disk)?;
             fs::write(&disks, format!("{}\n", disk.display()))?;
             let settings = format!(
-                "HDD_CONF_FILENAME = {}\nMASTER_HOST = {MASTER}\nBIND_HOST = {address}\nCSSERV_LISTEN_HOST = {address}",
-                disks.display()
+                "HDD_CONF_FILENAME = {}\nMASTER_HOST = {MASTER}\nBIND_HOST = {address}\nCSSERV_LISTEN_HOST = {address}\n\
+                 HDD_FSYNC_BEFORE_CLOSE = {}",
+                disks.display(),
+                u8::from(syncs)
             );
             system.start_server("mfschunkserver", address, &settings)?;
         }
-        // Each chunk server adds a little less than the size of the local disk.
-        let mounted = system.mount()?;
-        let two_disks = 2 * capacity(&exports)?;
-        system
-            .wait_until("all chunk servers have registered", |_| Ok(capacity(&mounted.path)? > two_disks))?;
         Ok(system)
+    }
+
+    pub(super) fn wait_for_chunk_servers(&mut self, mount: &Path) -> Result<()> {
+        // Each chunk server adds a little less than the size of the local disk.
+        let two_disks = 2 * capacity(&self.host.path(""))?;
+        self.wait_until("all chunk servers have registered", |_| Ok(capacity(mount)? > two_disks))
     }
 
     /// By default, MooseFS would raise its priority above that of the workload.
@@ -67,9 +74,9 @@ impl MooseFs {
         })
     }
 
-    pub(super) fn mount(&self) -> Result<Mounted> {
+    pub(super) fn mount(&self, name: &str) -> Result<Mounted> {
         let mut command = self.namespace.command("mfsmount");
-        Mounted::start(&self.host, "mount", command.args(["-f", "-H", MASTER, "-o", "mfsnice=0"]))
+        Mounted::start(&self.host, name, command.args(["-f", "-H", MASTER, "-o", "mfsnice=0"]))
     }
 }
 
@@ -81,7 +88,7 @@ impl Drop for MooseFs {
 }
 
 /// In bytes, without the blocks that are reserved for root.
-fn capacity(path: &std::path::Path) -> std::io::Result<u64> {
+fn capacity(path: &Path) -> std::io::Result<u64> {
     let space = rustix::fs::statvfs(path)?;
     Ok((space.f_blocks + space.f_bavail).saturating_sub(space.f_bfree) * space.f_frsize)
 }

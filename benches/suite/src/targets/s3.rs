@@ -15,22 +15,7 @@ const PEER_VARIABLES: [(&str, &str); 6] = [
     ("MINIO_ROOT_PASSWORD", "benchmark-secret"),
     ("MINIO_UPDATE", "off"),
 ];
-const MINIO: [&str; 1] = ["server --address 127.0.0.1:9000 data"];
-const SEAWEEDFS: [&str; 5] = [
-    "master -ip=127.0.0.1 -mdir=. -peers=none -defaultReplication=001 -volumeSizeLimitMB=1024 -telemetry=false",
-    "volume -ip=127.0.0.1 -port=8081 -dir=. -max=100 -master=127.0.0.1:9333",
-    "volume -ip=127.0.0.1 -port=8082 -dir=. -max=100 -master=127.0.0.1:9333",
-    "volume -ip=127.0.0.1 -port=8083 -dir=. -max=100 -master=127.0.0.1:9333",
-    "filer -ip=127.0.0.1 -master=127.0.0.1:9333 -localSocket=filer.sock -s3 -s3.port=9000 -s3.localSocket=s3.sock",
-];
-/// It precedes that of a real SeaweedFS on this computer.
-const FILER_SETTINGS: &str = "[leveldb2]\nenabled = true\ndir = \"store\"\n";
-
-#[derive(Clone, Copy, PartialEq, Debug)]
-pub(crate) enum Peer {
-    Minio,
-    SeaweedFs,
-}
+const MINIO: &str = "server --address 127.0.0.1:9000 data";
 
 pub(crate) struct S3Server {
     pub(crate) processes: Vec<Process>,
@@ -55,20 +40,16 @@ impl S3Server {
         server.with_bucket()
     }
 
-    pub(super) fn of_peer(host: &Host, peer: Peer, namespace: &Namespace) -> Result<Self> {
+    pub(super) fn of_minio(host: &Host, namespace: &Namespace) -> Result<Self> {
         let mut server = Self::new(host, namespace, PEER_VARIABLES.into_iter());
-        let (program, commands) = match peer {
-            Peer::Minio => ("minio", &MINIO[..]),
-            Peer::SeaweedFs => ("weed", &SEAWEEDFS[..]),
-        };
-        for (number, arguments) in commands.iter().enumerate() {
-            let directory = host.path(format!("server-{number}"));
-            fs::create_dir(&directory)?;
-            fs::write(directory.join("filer.toml"), FILER_SETTINGS)?;
-            let mut command = server.command(program);
-            server.processes.push(Process::spawn(command.args(arguments.split(' ')).current_dir(directory))?);
-        }
+        let mut command = peer_command(host, namespace, "minio");
+        server.processes.push(Process::spawn(command.args(MINIO.split(' ')).current_dir(host.path("")))?);
         server.with_bucket()
+    }
+
+    /// Its filer is running.
+    pub(super) fn of_seaweedfs(host: &Host, namespace: &Namespace) -> Result<Self> {
+        Self::new(host, namespace, PEER_VARIABLES.into_iter()).with_bucket()
     }
 
     fn new<'a>(
@@ -94,20 +75,27 @@ impl S3Server {
         Ok(self)
     }
 
-    /// The user's variables and files belong to other servers, so the command sees none of them.
-    fn command(&self, program: &str) -> Command {
-        let mut command = Namespace::command_beside(self.neighbour, program);
-        command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
-        command.env("HOME", self.host.path("")).env("AWS_REGION", "us-east-1").envs(self.variables.clone());
-        command
-    }
-
     /// Runs in the host's directory. A shell reads the arguments, and may pass the output on.
     pub(crate) fn s5cmd(&self, arguments: &str) -> Result<String> {
         // SeaweedFS fails some PUTs while it creates its first volumes.
         let flags = "--endpoint-url $AWS_ENDPOINT_URL --numworkers 16 --retry-count 5";
-        let mut command = self.command("sh");
+        let mut command = clean_command(&self.host, self.neighbour, "sh");
+        command.envs(self.variables.clone());
         self.host
             .run(command.arg("-c").arg(format!("s5cmd {flags} {arguments}")).current_dir(self.host.path("")))
     }
+}
+
+pub(super) fn peer_command(host: &Host, namespace: &Namespace, program: &str) -> Command {
+    let mut command = clean_command(host, namespace.id(), program);
+    command.envs(PEER_VARIABLES);
+    command
+}
+
+/// The user's variables and files belong to other servers, so the command sees none of them.
+fn clean_command(host: &Host, neighbour: i32, program: &str) -> Command {
+    let mut command = Namespace::command_beside(neighbour, program);
+    command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
+    command.env("HOME", host.path("")).env("AWS_REGION", "us-east-1");
+    command
 }

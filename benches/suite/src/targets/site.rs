@@ -1,21 +1,26 @@
 //! A running target, as one benchmark sees it. Each benchmark gets a new one, so none inherits another's garbage.
 
 use super::moosefs::MooseFs;
-use super::{Cluster, Mounted, Peer, S3Server, System};
+use super::seaweedfs::SeaweedFs;
+use super::{Cluster, Mounted, S3Server, System};
 use crate::error::Context;
-use crate::host::{Host, Namespace, Process, Scratch, command};
+use crate::host::{Host, Namespace, Process, Scratch, Watchdog, command};
 use crate::profile::Sizes;
 use crate::{Profile, Result};
 use rustix::process::Signal;
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 pub(crate) const DROP_CACHES: &str = "/proc/sys/vm/drop_caches";
+const FIRST_MOUNT: &str = "mount";
+const SECOND_MOUNT: &str = "second-mount";
 
-/// The fields are dropped in this order: the mount, its servers, their data.
+/// The fields are dropped in this order: the mounts, their servers, their data.
 pub(crate) struct Site {
     pub(crate) mounted: Option<Mounted>,
+    second: Option<Mounted>,
     backend: Backend,
     pub(crate) host: Host,
     root: PathBuf,
@@ -25,34 +30,41 @@ pub(crate) struct Site {
 }
 
 enum Backend {
-    Directory { _scratch: Scratch },
+    /// With the parent of the scratch directory in a second mount.
+    Directory(Scratch, Option<PathBuf>),
     Checkout,
     Cluster(Box<Cluster>),
     MooseFs(MooseFs),
+    SeaweedFs(SeaweedFs),
     Memory,
-    Peer(Peer, Namespace),
+    Minio(Namespace),
 }
 
 impl Site {
-    pub(crate) fn start(host: Host, system: System, profile: Profile) -> Result<Self> {
-        let mut root = host.path("mount");
+    /// [`Self::wait_until_ready`] must follow.
+    pub(crate) fn start(
+        host: Host,
+        system: System,
+        profile: Profile,
+        watchdog: Arc<Watchdog>,
+    ) -> Result<Self> {
         let backend = match system {
-            System::Directory(parent) => {
-                let scratch = Scratch::create(&parent)?;
-                root = scratch.path().to_owned();
-                Backend::Directory { _scratch: scratch }
-            }
+            System::Directory(parent) => Backend::Directory(Scratch::create(&parent)?, None),
+            System::TwoMounts(parent, second) => Backend::Directory(Scratch::create(&parent)?, Some(second)),
             System::Build(build) => Backend::Cluster(Box::new(Cluster::start(&host, build)?)),
-            System::MooseFs => Backend::MooseFs(MooseFs::start(&host)?),
+            System::MooseFs { syncs } => Backend::MooseFs(MooseFs::start(&host, syncs)?),
+            System::SeaweedFs => Backend::SeaweedFs(SeaweedFs::start(&host, watchdog)?),
             System::Memory => Backend::Memory,
-            System::Peer(peer) => {
-                root = host.path("");
-                Backend::Peer(peer, Namespace::new(&host)?)
-            }
+            System::Minio => Backend::Minio(Namespace::new(&host)?),
+        };
+        let root = match &backend {
+            Backend::Directory(scratch, _) => scratch.path().to_owned(),
+            Backend::Minio(_) => host.path(""),
+            _ => host.path(FIRST_MOUNT),
         };
         let mut site = Self::checkout(host, root, profile);
         site.backend = backend;
-        site.mount()?;
+        site.mounted = site.mount(FIRST_MOUNT)?;
         if site.mounted.is_some() {
             // Every user may write to the root of a new MooseFS.
             fs::set_permissions(&site.root, Permissions::from_mode(0o755))?;
@@ -60,9 +72,19 @@ impl Site {
         Ok(site)
     }
 
+    /// Some servers idle for seconds before they take data. The other targets start meanwhile.
+    pub(crate) fn wait_until_ready(&mut self) -> Result<()> {
+        match &mut self.backend {
+            Backend::MooseFs(system) => system.wait_for_chunk_servers(&self.root),
+            Backend::SeaweedFs(system) => system.wait_for_volumes(&self.root),
+            _ => Ok(()),
+        }
+    }
+
     pub(crate) fn checkout(host: Host, root: PathBuf, profile: Profile) -> Self {
         Self {
             mounted: None,
+            second: None,
             backend: Backend::Checkout,
             host,
             root,
@@ -72,26 +94,28 @@ impl Site {
         }
     }
 
-    fn mount(&mut self) -> Result<()> {
-        self.mounted = Some(match &self.backend {
-            Backend::Directory { .. } | Backend::Checkout | Backend::Peer(..) => return Ok(()),
-            Backend::Cluster(cluster) => cluster.mount("mount")?,
-            Backend::MooseFs(system) => system.mount()?,
+    fn mount(&self, name: &str) -> Result<Option<Mounted>> {
+        Ok(Some(match &self.backend {
+            Backend::Directory(..) | Backend::Checkout | Backend::Minio(_) => return Ok(None),
+            Backend::Cluster(cluster) => cluster.mount(name)?,
+            Backend::MooseFs(system) => system.mount(name)?,
+            Backend::SeaweedFs(system) => system.mount(name)?,
             Backend::Memory => Mounted::start(
                 &self.host,
-                "mount",
+                name,
                 command(std::env::current_exe()?).args(["bench", "serve-memory"]),
             )?,
-        });
-        Ok(())
+        }))
     }
 
-    fn unmount(&mut self) {
-        // mfsmount takes seconds to exit. It has written everything, because all files are closed.
-        if let (Backend::MooseFs(_), Some(mounted)) = (&self.backend, &mut self.mounted) {
-            mounted.end(Signal::KILL);
-        }
-        self.mounted = None;
+    /// Starts a second client. Returns the roots of both.
+    pub(crate) fn mount_second(&mut self) -> Result<[PathBuf; 2]> {
+        self.second = self.mount(SECOND_MOUNT)?;
+        let second = match &self.backend {
+            Backend::Directory(scratch, Some(parent)) => scratch.path_in(parent)?,
+            _ => self.host.path(SECOND_MOUNT),
+        };
+        Ok([self.root.clone(), second])
     }
 
     /// A path on the measured file system.
@@ -115,7 +139,8 @@ impl Site {
 
     pub(crate) fn start_s3(&self) -> Result<S3Server> {
         match &self.backend {
-            Backend::Peer(peer, namespace) => S3Server::of_peer(&self.host, *peer, namespace),
+            Backend::Minio(namespace) => S3Server::of_minio(&self.host, namespace),
+            Backend::SeaweedFs(system) => S3Server::of_seaweedfs(&self.host, &system.namespace),
             _ => S3Server::of_cluster(self.cluster()),
         }
     }
@@ -132,14 +157,21 @@ impl Site {
         let servers: &[Process] = match &self.backend {
             Backend::Cluster(cluster) => &cluster.processes,
             Backend::MooseFs(system) => &system.servers,
+            Backend::SeaweedFs(system) => &system.servers,
             _ => &[],
         };
-        servers.iter().chain(self.mounted.as_ref().map(|mounted| &mounted.process)).map(Process::id).collect()
+        let mounts = self.mounted.iter().chain(&self.second).map(|mounted| &mounted.process);
+        servers.iter().chain(mounts).map(Process::id).collect()
     }
 
     /// The final `syncfs` of a measurement. Not every kernel passes it to FUSE, so an `fsync` of the root precedes it.
     pub(crate) fn commit(&self) -> Result<()> {
-        let root = File::open(&self.root)?;
+        self.commit_mount(&self.root)
+    }
+
+    /// The same for the mount with this root.
+    pub(crate) fn commit_mount(&self, root: &Path) -> Result<()> {
+        let root = File::open(root)?;
         root.sync_all()?;
         // A smoke test spares a file system that other programs share.
         if self.profile != Profile::Smoke || self.mounted.is_some() {
@@ -158,11 +190,11 @@ impl Site {
         Ok(())
     }
 
-    /// Replaces the client of a target that has servers, which empties the client's own caches.
+    /// Replaces the first client of a target that has servers, which empties the client's own caches.
     pub(crate) fn remount(&mut self) -> Result<()> {
-        if matches!(self.backend, Backend::Cluster(_) | Backend::MooseFs(_)) {
-            self.unmount();
-            self.mount()?;
+        if matches!(self.backend, Backend::Cluster(_) | Backend::MooseFs(_) | Backend::SeaweedFs(_)) {
+            self.backend.unmount(self.mounted.take());
+            self.mounted = self.mount(FIRST_MOUNT)?;
         }
         Ok(())
     }
@@ -180,6 +212,16 @@ impl Site {
 
 impl Drop for Site {
     fn drop(&mut self) {
-        self.unmount();
+        self.backend.unmount(self.second.take());
+        self.backend.unmount(self.mounted.take());
+    }
+}
+
+impl Backend {
+    /// The other systems' clients take seconds to exit. They have written everything, because all files are closed.
+    fn unmount(&self, mounted: Option<Mounted>) {
+        if let (Self::MooseFs(_) | Self::SeaweedFs(_), Some(mut mounted)) = (self, mounted) {
+            mounted.end(Signal::KILL);
+        }
     }
 }
