@@ -1,6 +1,7 @@
 //! All benchmarks, in the order in which they run.
 
 use super::Need::{ColdCaches, Postgres, Program, TwoMounts};
+use super::trees::Caches::{Cold, Warm};
 use super::{
     BenchmarkKind, Description, Need, Prepare, data, failures, groups, micro, names, overwrite, programs,
     regions, s3, sharing, trees,
@@ -10,6 +11,26 @@ use crate::targets::Build;
 /// These need neither root nor further packages.
 pub(super) const DEFAULT: [&str; 7] =
     ["create", "stat", "small-write", "write", "random-write", "sync-write", "untar"];
+/// Files of every size, several clients, and data that another mount has written.
+pub(super) const EVERYDAY: [&str; 17] = [
+    "mkdir",
+    "write-110k",
+    "write-1m",
+    "rewrite",
+    "sync-rename",
+    "sync-write",
+    "write",
+    "shared-create",
+    "shared-list",
+    "shared-file",
+    "list-cold",
+    "small-read-cold",
+    "grep-cold",
+    "git-status-cold",
+    "rm-rf-cold",
+    "untar",
+    "git-add",
+];
 pub(super) const SOAK: &str = "overwrite";
 
 const GIT: &[Need] = &[Program("git")];
@@ -17,12 +38,25 @@ const GIT: &[Need] = &[Program("git")];
 pub(super) static CATALOG: &[Description] = &[
     mount("create", "Create empty files", |_| names::create(1, 0)),
     mount("create-8", "Create empty files, in 8 threads", |_| names::create(8, 0)),
+    mount("mkdir", "Create empty directories", |_| names::mkdir()),
     mount("stat", "Read the attributes of cached files", names::stat),
     mount("rename", "Move a file between two directories", names::rename),
     mount("unlink", "Remove empty files", |_| names::unlink()),
     mount("ls-cold", "`ls -l` of a large directory, on a new mount", names::list).needs(&[ColdCaches]),
+    mount(
+        "list-cold",
+        "List a large directory, and also stat its files, each on a new mount",
+        names::list_cold,
+    )
+    .needs(&[ColdCaches]),
+    mount("small-read-cold", "Open and read files of 4 KiB, on a new mount", names::read_cold)
+        .needs(&[ColdCaches]),
     mount("small-write", "Create files of 4 KiB", |_| names::create(1, 4_096)),
     mount("small-write-8", "Create files of 4 KiB, in 8 threads", |_| names::create(8, 4_096)),
+    mount("write-110k", "Create files of 110 KB", |_| names::create(1, 110_000)),
+    mount("write-1m", "Create files of 1 MB", |_| names::create(1, 1_000_000)),
+    mount("rewrite", "Truncate a file, and write 2 KB", |_| names::rewrite()),
+    mount("sync-rename", "Write a file of 4 KiB, fsync it, and rename it", |_| names::sync_and_rename()),
     mount("write", "Write a large file, then fsync", data::write),
     mount("write-text", "Write a large file of log lines, then fsync", data::write_text),
     mount("read", "Read a large file, cold and then cached", data::read).needs(&[ColdCaches]),
@@ -48,11 +82,17 @@ pub(super) static CATALOG: &[Description] = &[
         .needs(&[TwoMounts]),
     mount("untar", "`tar -x` of a source tree", trees::untar),
     mount("cp-r", "`cp -r` of a source tree", trees::copy),
-    mount("rm-rf", "`rm -rf` of a source tree", trees::remove),
+    mount("rm-rf", "`rm -rf` of a source tree", |_| trees::remove(Warm)),
+    mount("rm-rf-cold", "`rm -rf` of a source tree, on a new mount", |_| trees::remove(Cold))
+        .needs(&[ColdCaches]),
     mount("grep-cold", "`grep -r` in a source tree, cold", trees::grep).needs(&[ColdCaches]),
     mount("git-clone", "`git clone` from the local disk", trees::git_clone).needs(GIT),
     mount("git-add", "`git add` of a source tree", trees::git_add).needs(GIT),
-    mount("git-status", "`git status` in a clean checkout", trees::git_status).needs(GIT),
+    mount("git-status", "`git status` in a clean checkout", |site| trees::git_status(site, Warm)).needs(GIT),
+    mount("git-status-cold", "`git status` in a clean checkout, on a new mount", |site| {
+        trees::git_status(site, Cold)
+    })
+    .needs(&[Program("git"), ColdCaches]),
     mount("fio", "fio: 4 jobs of direct 4 KiB I/O, 70 % reads", programs::fio).needs(&[Program("fio")]),
     mount("pgbench", "PostgreSQL with 4 clients", programs::pgbench).needs(&[Postgres]),
     cluster("metadata", "100 creates in flight, without FUSE", |_| groups::creates()),

@@ -23,7 +23,7 @@ use crate::host::{self, Postgres};
 use crate::run::word;
 use crate::targets::{Build, DROP_CACHES, Site, System};
 use crate::{Error, Profile, Result};
-use catalog::{CATALOG, DEFAULT, SOAK};
+use catalog::{CATALOG, DEFAULT, EVERYDAY, SOAK};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -128,7 +128,11 @@ pub(crate) fn select(names: &[String], profile: Profile) -> Result<Vec<&'static 
 
 impl Description {
     fn matches(&self, name: &str) -> bool {
-        name == self.name || name == word(self.kind) || (name == "default" && DEFAULT.contains(&self.name))
+        match name {
+            "default" => DEFAULT.contains(&self.name),
+            "everyday" => EVERYDAY.contains(&self.name),
+            _ => name == self.name || name == word(self.kind),
+        }
     }
 
     /// What the benchmark needs and does not have on this system.
@@ -166,6 +170,18 @@ impl Need {
                 Some("root, to drop the kernel's caches".to_owned())
             }
             _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_name_of_a_selection_is_a_benchmark() {
+        for (name, count) in [("default", DEFAULT.len()), ("everyday", EVERYDAY.len())] {
+            assert_eq!(select(&[name.to_owned()], Profile::Quick).unwrap().len(), count);
         }
     }
 }

@@ -14,6 +14,24 @@ const ORIGINAL: &str = "tree";
 const ARCHIVE: &str = "tree.tar";
 const DIRECTORY_FILES: u64 = 25;
 
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Caches {
+    Warm,
+    Cold,
+}
+
+impl Caches {
+    fn prepare(self, site: &mut Site, program: &str) -> Result<()> {
+        if self == Self::Cold {
+            site.commit()?;
+            site.make_cold()?;
+            // This loads the program again.
+            site.host.run(command(program).arg("--version"))?;
+        }
+        Ok(())
+    }
+}
+
 /// A program that copies the tree into an empty directory.
 struct Copies<F> {
     command: F,
@@ -61,9 +79,10 @@ pub(super) fn copy(site: &mut Site) -> Result<Box<dyn Benchmark>> {
     })
 }
 
-pub(super) fn remove(_: &mut Site) -> Result<Box<dyn Benchmark>> {
-    each_round(|site| {
+pub(super) fn remove(caches: Caches) -> Result<Box<dyn Benchmark>> {
+    each_round(move |site| {
         let tree = generate(site, site.path(ORIGINAL))?;
+        caches.prepare(site, "rm")?;
         let figure = measure(site, command("rm").arg("-rf").arg(&tree))?;
         ensure(!fs::exists(tree)?, "the tree still exists")?;
         Ok(figure)
@@ -73,9 +92,7 @@ pub(super) fn remove(_: &mut Site) -> Result<Box<dyn Benchmark>> {
 pub(super) fn grep(site: &mut Site) -> Result<Box<dyn Benchmark>> {
     let tree = generate(site, site.path(ORIGINAL))?;
     each_round(move |site| {
-        site.make_cold()?;
-        // This loads the program again.
-        site.host.run(command("grep").arg("--version"))?;
+        Caches::Cold.prepare(site, "grep")?;
         measure(site, command("grep").args(["-rc", "a"]).arg(&tree))
     })
 }
@@ -103,12 +120,15 @@ pub(super) fn git_add(site: &mut Site) -> Result<Box<dyn Benchmark>> {
     })
 }
 
-pub(super) fn git_status(site: &mut Site) -> Result<Box<dyn Benchmark>> {
+pub(super) fn git_status(site: &mut Site, caches: Caches) -> Result<Box<dyn Benchmark>> {
     let tree = generate(site, site.path(ORIGINAL))?;
     // git reads a file again and again if the index is from the same second.
     site.host.sleep(std::time::Duration::from_secs(1))?;
     commit(site, &tree)?;
-    each_round(move |site| measure(site, &mut git(&tree, "status --short")))
+    each_round(move |site| {
+        caches.prepare(site, "git")?;
+        measure(site, &mut git(&tree, "status --short"))
+    })
 }
 
 fn measure(site: &Site, command: &mut Command) -> Result<Figure> {
