@@ -3,8 +3,8 @@
 use super::Need::{ColdCaches, Postgres, Program, TwoMounts};
 use super::trees::Caches::{Cold, Warm};
 use super::{
-    BenchmarkKind, Description, Need, Prepare, data, failures, groups, micro, names, overwrite, programs,
-    regions, s3, sharing, trees,
+    BenchmarkKind, Description, Need, Prepare, cliffs, data, failures, groups, micro, names, overwrite,
+    programs, regions, s3, sharing, trees,
 };
 use crate::targets::Build;
 
@@ -40,6 +40,11 @@ pub(super) static CATALOG: &[Description] = &[
     mount("create-8", "Create empty files, in 8 threads", |_| names::create(8, 0)),
     mount("mkdir", "Create empty directories", |_| names::mkdir()),
     mount("stat", "Read the attributes of cached files", names::stat),
+    mount(
+        "stat-rmdir",
+        "`stat` of files while `rmdir` of their directory keeps failing",
+        cliffs::failing_rmdir,
+    ),
     mount("rename", "Move a file between two directories", names::rename),
     mount("unlink", "Remove empty files", |_| names::unlink()),
     mount("ls-cold", "`ls -l` of a large directory, on a new mount", names::list).needs(&[ColdCaches]),
@@ -105,9 +110,21 @@ pub(super) static CATALOG: &[Description] = &[
         .needs(&[ColdCaches]),
     cluster("slot-move", "The longest call while a busy slot moves", groups::slot_move)
         .adjust(|build| Build { starts_empty: true, ..two_groups(build) }),
+    cluster(
+        "unlink-moved",
+        "Remove files after the slot of their large directory has moved",
+        cliffs::unlink_after_move,
+    )
+    .adjust(two_groups),
     cluster("idle-groups", "The cost and the failover of many idle groups", groups::idle).adjust(two_groups),
     cluster("regions", "Writes, reads, traffic and failover in three regions", regions::prepare)
         .adjust(|build| Build { has_regions: true, ..build }),
+    cluster(
+        "volume-edit",
+        "The lag of a small edit behind a large file, at 80 ms and 20 MiB/s",
+        cliffs::edit_behind_file,
+    )
+    .adjust(|build| Build { has_regions: true, ..build }),
     cluster(SOAK, "Disk use and memory under steady random overwrites", overwrite::prepare),
     s5cmd("s3-small", "PUT and GET objects of 4 KiB, 16 at once", s3::small),
     s5cmd("s3-large", "PUT and GET a large object, beside a mount of the same cluster", s3::large),

@@ -1,6 +1,7 @@
 //! What a benchmark is, and how a request selects benchmarks.
 
 mod catalog;
+mod cliffs;
 mod data;
 mod failures;
 mod figure;

@@ -49,6 +49,13 @@ impl MemoryTree {
         self.entries.get(&(parent.0, name.to_owned())).copied()
     }
 
+    fn has_entries(&self, directory: u64) -> bool {
+        self.entries
+            .range((directory, OsString::new())..)
+            .next()
+            .is_some_and(|((parent, _), _)| *parent == directory)
+    }
+
     fn create(&mut self, parent: INodeNo, name: &OsStr, kind: FileType, mode: u32) -> FileAttr {
         self.inode_last += 1;
         let attr = attr(self.inode_last, kind, mode as u16);
@@ -270,7 +277,11 @@ impl Filesystem for Memory {
     }
 
     fn rmdir(&self, _request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        done(reply, self.tree().remove(parent, name));
+        let mut tree = self.tree();
+        if tree.find(parent, name).is_some_and(|directory| tree.has_entries(directory)) {
+            return reply.error(Errno::ENOTEMPTY);
+        }
+        done(reply, tree.remove(parent, name));
     }
 
     fn rename(
