@@ -52,6 +52,11 @@ pub(crate) fn measure(
     for round in 0..sizes.rounds {
         run_all(&mut measurements, round, false)?;
     }
+    if sizes.warm_ups_max == 0 {
+        for measurement in &mut measurements {
+            measurement.stable = is_warm(&measurement.values());
+        }
+    }
     let are_complete =
         measurements.iter().all(|measurement| measurement.rounds.len() == sizes.rounds as usize);
     ensure(are_complete, format_args!("{benchmark}: the rounds have different figures"))?;

@@ -3,7 +3,7 @@
 use super::{escape, factor, number};
 use crate::run::word;
 use crate::targets::MODE_PREFIX;
-use crate::{Comparison, ComparisonRow, Difference, Ratio};
+use crate::{Comparison, ComparisonRow, Difference, Ratio, RunInfo};
 
 const WIDTH: f64 = 880.0;
 const MARGIN: f64 = 24.0;
@@ -17,8 +17,8 @@ const BARS_END: f64 = 530.0;
 const FACTOR_END: f64 = 610.0;
 const MEDIAN_ENDS: [f64; 2] = [700.0, 790.0];
 
-/// One panel for each target but the baseline.
-pub(super) fn ratios(comparison: &Comparison) -> String {
+/// One panel for each target but the baseline. A chart that stands alone names its run.
+pub(super) fn ratios(comparison: &Comparison, run: Option<&RunInfo>) -> String {
     let mut body = String::new();
     let mut height = 0.0;
     for panel in (1..comparison.columns.len()).filter_map(|column| Panel::new(comparison, column)) {
@@ -28,6 +28,10 @@ pub(super) fn ratios(comparison: &Comparison) -> String {
     if body.is_empty() {
         body = text(MARGIN, 36.0, "start", "soft", "A chart of ratios needs results of two targets.");
         height = 64.0;
+    }
+    if let Some(run) = run {
+        body += &text(MARGIN, height + 6.0, "start", "soft", &format!("Measured {run}."));
+        height += ROW;
     }
     format!(
         r#"<svg xmlns="http://www.w3.org/2000/svg" class="chart" role="img" aria-label="Ratios to the baseline" width="{WIDTH}" height="{height}" viewBox="0 0 {WIDTH} {height}">
@@ -82,8 +86,11 @@ impl<'a> Panel<'a> {
     fn draw(&self) -> String {
         let names = [0, self.column].map(|column| &self.comparison.columns[column]);
         let title = format!("{} against {}", shortened(names[1], 36), shortened(names[0], 36));
-        let legend =
-            "Bars to the right are better. Lines are 99 % intervals. Grey bars show no clear difference.";
+        let legend = if self.bars.iter().any(|bar| bar.ratio.difference == Difference::TooFewRounds) {
+            "Bars to the right are better, and bars to the left are worse. There are too few rounds for intervals."
+        } else {
+            "Bars to the right are better. Lines are 99 % intervals. Grey bars show no clear difference."
+        };
         let mut svg =
             text(MARGIN, 34.0, "start", "title", &title) + &text(MARGIN, 54.0, "start", "soft", legend);
         svg += &text(FACTOR_END, HEAD - 10.0, "end", "soft", "ratio");
@@ -119,7 +126,7 @@ impl<'a> Panel<'a> {
         }
         svg += &text(MARGIN, line, "start", "name", &label(row));
         let [one, value, low, high] = [1.0, ratio.value, ratio.low, ratio.high].map(|ratio| self.x(ratio));
-        svg += &path(&word(ratio.difference), &format!("M{one} {}H{value}v15H{one}z", middle - 7.0));
+        svg += &path(&colour(*ratio), &format!("M{one} {}H{value}v15H{one}z", middle - 7.0));
         if ratio.difference != Difference::TooFewRounds {
             svg += &path("ink", &format!("M{low} {}v7m0 -3.5H{high}m0 -3.5v7", middle - 3.0));
         }
@@ -128,6 +135,14 @@ impl<'a> Panel<'a> {
             svg += &text(end, line, "end", "median", &number(cell.median));
         }
         svg + &text(MEDIAN_ENDS[1] + 8.0, line, "start", "soft", &shortened(&row.unit, 11))
+    }
+}
+
+fn colour(ratio: Ratio) -> String {
+    match ratio.difference {
+        Difference::TooFewRounds if ratio.value < 1.0 => "worse pale".to_owned(),
+        Difference::TooFewRounds => "better pale".to_owned(),
+        verdict => word(verdict),
     }
 }
 

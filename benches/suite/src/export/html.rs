@@ -57,7 +57,7 @@ fn summary(comparison: &Comparison) -> String {
     }
     format!(
         r#"<div class="cards">{cards}</div><div class="scroll" tabindex="0">{}</div>"#,
-        chart::ratios(comparison)
+        chart::ratios(comparison, None)
     )
 }
 

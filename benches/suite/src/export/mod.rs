@@ -30,7 +30,7 @@ impl ExportFormat {
             Self::Json => serde_json::to_string(run).expect("a run is plain data") + "\n",
             Self::Markdown => markdown(run),
             Self::Html => html::page(run),
-            Self::Svg => chart::ratios(&Comparison::within(run)),
+            Self::Svg => chart::ratios(&Comparison::within(run), Some(&run.info)),
         }
     }
 
@@ -85,7 +85,9 @@ fn csv(run: &Run) -> csv::Result<String> {
 }
 
 fn markdown(run: &Run) -> String {
-    let mut table = Table::of(&Comparison::within(run));
+    let comparison = Comparison::within(run);
+    let mut table = Table::of(&comparison);
+    table.notes = [table::losses(&comparison), table.notes].concat();
     table.notes.push(format!("Measured {}.", run.info));
     table.markdown()
 }

@@ -3,8 +3,7 @@
 use super::{escape, factor, number};
 use crate::{Comparison, ComparisonCell, Difference, Ratio};
 
-pub(super) const UNSTABLE: &str =
-    "~ marks unstable results: no three rounds of the warm-up agreed within 5 %.";
+pub(super) const UNSTABLE: &str = "~ marks unstable results: no three of the first rounds agreed within 5 %.";
 
 #[derive(Default)]
 pub(super) struct Table {
@@ -88,6 +87,24 @@ pub(super) fn notes(comparison: &Comparison) -> Vec<String> {
         notes.push(UNSTABLE.to_owned());
     }
     notes
+}
+
+/// For each target but the baseline, a sentence with the benchmarks in which its ratio is below 1.
+pub(super) fn losses(comparison: &Comparison) -> Vec<String> {
+    let of_column = |column: usize| {
+        let mut ratios = Vec::from_iter(
+            comparison.rows.iter().filter_map(|row| Some((row.ratio(column)?.value, &row.name))),
+        );
+        let compared = ratios.len();
+        ratios.retain(|(ratio, _)| *ratio < 1.0);
+        ratios.sort_by(|one, other| one.0.total_cmp(&other.0));
+        let names = Vec::from_iter(ratios.iter().map(|(ratio, name)| format!("{name} ({})", factor(*ratio))));
+        let [baseline, target] = [0, column].map(|column| &comparison.columns[column]);
+        (!names.is_empty()).then(|| {
+            format!("{target} is behind {baseline} in {} of {compared}: {}.", names.len(), names.join(", "))
+        })
+    };
+    (1..comparison.columns.len()).filter_map(of_column).collect()
 }
 
 pub(super) fn median(cell: &ComparisonCell) -> String {

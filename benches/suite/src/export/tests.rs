@@ -13,11 +13,23 @@ fn markdown_has_medians_ratios_and_notes() {
 
 fio is left out.
 
-~ marks unstable results: no three rounds of the warm-up agreed within 5 %.
+~ marks unstable results: no three of the first rounds agreed within 5 %.
 
 Measured 2027-01-15 08:00 UTC, profile quick, commit 1a2b3c4, on lab (Xeon, 2 cores, 8 GiB).
 ";
     assert_eq!(ExportFormat::Markdown.render(&run(1, 1_500.0)), expected);
+}
+
+#[test]
+fn a_loss_and_the_commit_show_even_after_three_rounds() {
+    let mut run = run(1, 500.0);
+    run.measurements.iter_mut().for_each(|measurement| measurement.rounds.truncate(3));
+    assert!(ExportFormat::Markdown.render(&run).contains("\nnew is behind old in 1 of 1: create (0.50).\n"));
+    let chart = ExportFormat::Svg.render(&run);
+    assert!(
+        chart.contains("class=\"worse pale\"") && chart.contains("profile quick, commit 1a2b3c4"),
+        "{chart}"
+    );
 }
 
 #[test]

@@ -34,6 +34,9 @@ pub struct Request {
     /// Rounds after the warm-up; a verdict needs 10 [default: that of the profile]
     #[arg(long, value_name = "NUMBER")]
     pub rounds: Option<u32>,
+    /// Max rounds of the warm-up [default: that of the profile]
+    #[arg(long, value_name = "NUMBER")]
+    pub warm_ups: Option<u8>,
     /// Mount each build from another network namespace, through TLS
     #[arg(long)]
     pub remote: bool,
@@ -78,6 +81,7 @@ impl Job {
         }
         let mut sizes = request.profile.sizes();
         sizes.rounds = request.rounds.unwrap_or(sizes.rounds);
+        sizes.warm_ups_max = request.warm_ups.map_or(sizes.warm_ups_max, u32::from);
         if !(1..=ROUNDS_MAX).contains(&sizes.rounds) {
             return Err(Error::Invalid(format!("rounds: specify 1 to {ROUNDS_MAX}")));
         }
