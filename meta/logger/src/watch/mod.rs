@@ -84,10 +84,10 @@ async fn follow_from(
     source: &mut Source,
     options: &WatchOptions,
     program: &mut dyn Program,
-    mut saved: String,
+    start: String,
 ) -> Result<Option<String>, WatchError> {
     let mut saved_at = env.clock().now();
-    let mut quiet = Quiet::new(options.quiet, options.filter.clone(), saved.clone());
+    let mut quiet = Quiet::new(options.quiet, options.filter.clone(), start);
     let operations = Vec::from_iter(quiet.operations().iter().map(|operation| operation.name().to_owned()));
     loop {
         let wait = quiet.next_release().map_or(WAIT_MAX, |due| due.since(env.clock().now()).min(WAIT_MAX));
@@ -118,10 +118,9 @@ async fn follow_from(
         let is_due = !events.is_empty() || env.clock().now() >= saved_at + WAIT_MAX;
         if let Some(name) = &options.name
             && is_due
-            && quiet.cursor() != saved
+            && quiet.cursor().parse().ok() != source.saved
         {
-            saved = quiet.cursor().to_owned();
-            source.save(name, &saved).await?;
+            source.save(name, quiet.cursor()).await?;
             saved_at = env.clock().now();
         }
     }
