@@ -180,12 +180,11 @@ impl Steps<'_> {
     /// Each name gets the event, because a consumer may see only one of them.
     fn add(&mut self, op: EventOp, inode: InodeId) {
         self.events.push(Event { path: self.names.path(inode), ..self.event(op, inode) });
-        let further = Vec::from_iter(self.names.further(inode));
+        let further = Vec::from_iter(self.names.further(inode).take(FURTHER_NAMES_MAX + 1));
         let (named, left) = further.split_at(further.len().min(FURTHER_NAMES_MAX));
         let paths = named.iter().map(|(directory, name)| self.names.path_in(*directory, name));
         let events = Vec::from_iter(paths.map(|path| Event { path, ..self.event(op, inode) }));
-        let directories = BTreeSet::from_iter(left.iter().map(|(directory, _)| *directory));
-        let top = directories.into_iter().reduce(|top, directory| self.names.common_ancestor(top, directory));
+        let top = left.first().map(|(directory, _)| self.names.common_ancestor_from(inode, *directory));
         self.events.extend(events);
         if let Some(top) = top {
             self.add_gap(top, "a file with many names has changed");

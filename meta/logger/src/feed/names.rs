@@ -2,7 +2,7 @@
 
 use super::round::PATH_BYTES_MAX;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::FileKind;
+use mooseng_core::namespace::{FileKind, NAME_BYTES_MAX};
 use mooseng_meta_state::State;
 use mooseng_volume::Place;
 use std::collections::btree_map::Entry;
@@ -123,10 +123,28 @@ impl Names {
         directory == top || self.ascent(directory).any(|link| link.0 == top)
     }
 
-    pub(super) fn common_ancestor(&self, one: InodeId, other: InodeId) -> InodeId {
+    /// The lowest directory that holds a file's further names in `first` and in all later directories. It visits each
+    /// of those directories once, however many names it has, and none after the result has become the root.
+    pub(super) fn common_ancestor_from(&self, inode: InodeId, first: InodeId) -> InodeId {
         let upwards = |start| [start].into_iter().chain(self.ascent(start).map(|link| link.0));
-        let above_one = BTreeSet::from_iter(upwards(one));
-        upwards(other).find(|directory| above_one.contains(directory)).unwrap_or(InodeId::ROOT)
+        let heights: BTreeMap<InodeId, usize> = upwards(first).zip(0..).collect();
+        let mut top = (0, first);
+        let mut directory = first;
+        while top.1 != InodeId::ROOT
+            && let Some(next) = self.next_directory(inode, directory)
+        {
+            let common = upwards(next).find_map(|above| Some((*heights.get(&above)?, above)));
+            top = top.max(common.unwrap_or((usize::MAX, InodeId::ROOT)));
+            directory = next;
+        }
+        top.1
+    }
+
+    /// The next directory with a further name of the file.
+    fn next_directory(&self, inode: InodeId, directory: InodeId) -> Option<InodeId> {
+        let after_all_names: Link = (directory, Box::new([u8::MAX; NAME_BYTES_MAX + 1]));
+        let (other, link) = self.further.range((inode, after_all_names)..).next()?;
+        (*other == inode).then_some(link.0)
     }
 
     /// The names from an inode upwards. It ends even in a cycle.

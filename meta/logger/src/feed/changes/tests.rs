@@ -62,6 +62,10 @@ fn further_names_beyond_the_limit_lie_in_a_gap() {
     run(&mut names, "+a/a +D/D +EDE +FDF");
     (0..FURTHER_NAMES_MAX).for_each(|number| _ = run(&mut names, &format!("+a/a{number}")));
     assert!(!run(&mut names, "~a").contains("gap"));
-    run(&mut names, "+aEx +aFx");
-    assert!(run(&mut names, "~a").ends_with(", gap /D"));
+    for (links, gap) in
+        [("+aEx +aEy", "/D/E"), ("+aFx", "/D"), ("+GEG +aGx", "/D"), ("+H/H +aHx +IDI +aIx", "/")]
+    {
+        run(&mut names, links);
+        assert!(run(&mut names, "~a").ends_with(&format!(", gap {gap}")), "{links}");
+    }
 }
