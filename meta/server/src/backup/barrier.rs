@@ -104,10 +104,7 @@ impl MetaServer {
         let round = BarrierRound { round: Some(round) };
         let attempts = async move {
             for _ in 0..=RETRIES {
-                if let Ok(reply) = self.answer_round(group, round).await {
-                    return Some(reply);
-                }
-                if let Ok(reply) = self.ask_group(group, Question::Barrier(round)).await {
+                if let Ok(reply) = self.ask_here_first(group, Question::Barrier(round)).await {
                     return reply.paused;
                 }
                 sleep(&self.env, RETRY_PAUSE).await;

@@ -5,6 +5,7 @@
 use crate::MetaServer;
 use crate::exports::across_groups;
 use crate::upgrade::group_survey;
+use futures::future::BoxFuture;
 use futures::stream::{self, FuturesUnordered, StreamExt};
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_meta_maintenance::health::share_of;
@@ -89,6 +90,35 @@ impl MetaServer {
             }
         }
         Err(silent(&[group]))
+    }
+
+    /// Like [`Self::ask_group`], but first tries [`Self::answer_directly`], in case this server leads the group.
+    pub(crate) fn ask_here_first(
+        &self,
+        group: GroupId,
+        question: Question,
+    ) -> BoxFuture<'_, Result<AskLeaderReply, Status>> {
+        Box::pin(async move {
+            if let Ok(Some(reply)) = self.answer_directly(group, &question).await {
+                return Ok(reply);
+            }
+            self.ask_group(group, question).await
+        })
+    }
+
+    /// Answers the calls of backups and snapshots. `None` for other questions.
+    pub(super) async fn answer_directly(
+        &self,
+        group: GroupId,
+        question: &Question,
+    ) -> Result<Option<AskLeaderReply>, Status> {
+        let mut reply = AskLeaderReply::default();
+        match question {
+            Question::Snapshots(call) => reply.snapshots = self.answer_about_snapshots(group, call).await?,
+            Question::Barrier(round) => reply.paused = Some(self.answer_round(group, *round).await?),
+            _ => return Ok(None),
+        }
+        Ok(Some(reply))
     }
 
     /// Asks the leaders of all groups other than the root.

@@ -220,13 +220,10 @@ impl Groups for GroupsService {
             let moved_slots = crate::slots::give(&self.server, GroupId(request.group), order).await?;
             return Ok(AskLeaderReply { moved_slots, ..AskLeaderReply::default() });
         }
-        if let Some(Question::Snapshots(call)) = &request.question {
-            let snapshots = self.server.answer_about_snapshots(GroupId(request.group), call).await?;
-            return Ok(AskLeaderReply { snapshots, ..AskLeaderReply::default() });
-        }
-        if let Some(Question::Barrier(round)) = request.question {
-            let paused = Some(self.server.answer_round(GroupId(request.group), round).await?);
-            return Ok(AskLeaderReply { paused, ..AskLeaderReply::default() });
+        if let Some(question) = &request.question
+            && let Some(reply) = self.server.answer_directly(GroupId(request.group), question).await?
+        {
+            return Ok(reply);
         }
         self.server.answer(request).await
     }

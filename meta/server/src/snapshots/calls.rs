@@ -5,7 +5,7 @@ use crate::MetaServer;
 use crate::backup::STATE_COST_BYTES;
 use crate::groups::FULL_QUEUE_PAUSE;
 use bytes::Bytes;
-use futures::future::{BoxFuture, join_all};
+use futures::future::join_all;
 use mooseng_core::env::{sleep, timeout};
 use mooseng_core::fields;
 use mooseng_core::history::SnapshotNumber;
@@ -115,9 +115,10 @@ impl MetaServer {
         let silent = || {
             Failure::Delayed(format!("group {} has no leader that answers; see `mooseng status`", group.0))
         };
-        let reply = timeout(&self.env, call.timeout(), self.reach_leader(group, call.to_bytes())).await;
+        let question = Question::Snapshots(call.to_bytes());
+        let reply = timeout(&self.env, call.timeout(), self.ask_here_first(group, question)).await;
         let reply = reply.ok().and_then(Result::ok).ok_or_else(silent)?;
-        match GroupReply::from_bytes(&reply).map_err(malformed)? {
+        match GroupReply::from_bytes(&reply.snapshots).map_err(malformed)? {
             GroupReply::Value(bytes) => Ok(T::from_bytes(&bytes).map_err(malformed)?),
             GroupReply::Failed(failure) => Err(failure.in_group(group)),
         }
@@ -127,15 +128,6 @@ impl MetaServer {
     pub(crate) async fn has_snapshots_in(&self, volume: VolumeId) -> Result<bool, Status> {
         let reply = self.call_about_snapshots(GroupId::ROOT, GroupCall::HasRootIn(volume)).await;
         reply.map_err(|failure| Status::overloaded(&failure.to_string()))
-    }
-
-    fn reach_leader(&self, group: GroupId, call: Bytes) -> BoxFuture<'_, Result<Bytes, Status>> {
-        Box::pin(async move {
-            match self.answer_about_snapshots(group, &call).await {
-                Ok(reply) => Ok(reply),
-                Err(_) => Ok(self.ask_group(group, Question::Snapshots(call)).await?.snapshots),
-            }
-        })
     }
 
     /// Fails unless this server leads the group. A leader's own failure is in the reply.
