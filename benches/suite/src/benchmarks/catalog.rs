@@ -12,7 +12,7 @@ use crate::targets::Build;
 pub(super) const DEFAULT: [&str; 7] =
     ["create", "stat", "small-write", "write", "random-write", "sync-write", "untar"];
 /// Files of every size, several clients, and data that another mount has written.
-pub(super) const EVERYDAY: [&str; 17] = [
+pub(super) const EVERYDAY: [&str; 18] = [
     "mkdir",
     "write-110k",
     "write-1m",
@@ -23,6 +23,7 @@ pub(super) const EVERYDAY: [&str; 17] = [
     "shared-create",
     "shared-list",
     "shared-file",
+    "shared-file-lazy",
     "list-cold",
     "small-read-cold",
     "grep-cold",
@@ -84,6 +85,9 @@ pub(super) static CATALOG: &[Description] = &[
     })
     .needs(&[TwoMounts]),
     mount("shared-file", "Two clients interleave records of 47 KB in one file", sharing::records)
+        .needs(&[TwoMounts]),
+    mount("shared-file-lazy", "Like shared-file; a build mounts with `--lazy-io`", sharing::records)
+        .adjust(|build| Build { lazy_io: true, ..build })
         .needs(&[TwoMounts]),
     mount("untar", "`tar -x` of a source tree", trees::untar),
     mount("cp-r", "`cp -r` of a source tree", trees::copy),

@@ -32,6 +32,7 @@ pub(crate) struct Build {
     pub(crate) encrypted: bool,
     /// `on` or `off`. With `auto`, a result would depend on the kernel.
     pub(crate) write_behind: &'static str,
+    pub(crate) lazy_io: bool,
     /// Mounts are in another network namespace, so their traffic is encrypted.
     pub(crate) remote: bool,
     /// A console runs, so all processes send reports.
@@ -57,6 +58,7 @@ impl Build {
             codec: None,
             encrypted: false,
             write_behind: "on",
+            lazy_io: false,
             remote: false,
             console: false,
             has_regions: false,
@@ -178,7 +180,10 @@ impl Cluster {
     /// The mount is soft, so that a failed cluster ends the benchmark.
     pub(crate) fn mount(&self, name: &str) -> Result<Mounted> {
         let namespace = self.client_namespace.as_ref().unwrap_or(&self.namespace);
-        let arguments = format!("mount --soft --state state --meta {}", self.addresses());
+        let mut arguments = format!("mount --soft --state state --meta {}", self.addresses());
+        if self.build.lazy_io {
+            arguments += " --lazy-io";
+        }
         let mounted = Mounted::start(&self.host, name, &mut self.command(namespace, &arguments))?;
         let mode = write_behind_at(&mounted.path).unwrap_or("off");
         ensure(
