@@ -16,6 +16,9 @@ use mooseng_core::probe;
 use mooseng_core::telemetry::{Family, Span};
 use std::pin::pin;
 
+/// Chunk servers pack parts up to this size into segments. Those that arrive together share one write and one sync.
+const GATHERED_BYTES_MAX: usize = 256 << 10;
+
 impl SharedFile {
     /// Is this a set without gaps in a new file? Synchronous writes need a commit.
     pub(super) fn may_append_locally(&self, number: u64, runs: &[Run]) -> bool {
@@ -118,9 +121,13 @@ impl SharedFile {
         probe!("an upload joins the queue of write-behind");
         let mount = self.mount.clone();
         let class = self.class();
-        let span = Span::begin(&mount.env, Family::Background, "write-back", Some(self.inode));
+        let inode = self.inode;
         self.mount.env.spawn("write-back", async move {
             let Some(first) = slice_ids.first().copied() else { return };
+            if pieces.iter().map(Bytes::len).sum::<usize>() <= GATHERED_BYTES_MAX {
+                mount.service.gather_uploads(inode).await;
+            }
+            let span = Span::begin(&mount.env, Family::Background, "write-back", Some(inode));
             let writes = slice_ids.into_iter().zip(pieces);
             let writes =
                 Vec::from_iter(writes.map(|(slice, piece)| mount.store.write_slice(slice, class, piece)));

@@ -60,6 +60,11 @@ pub trait FileService: Send + Sync + 'static {
         Box::pin(std::future::ready(None))
     }
 
+    /// Waits briefly, so that the small uploads for a queue start together.
+    fn gather_uploads(&self, _inode: InodeId) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
+    }
+
     /// The upload for a queued append, which begins with this slice, has ended. `None`: it has failed.
     fn on_uploaded(&self, _first: SliceId, _stored: Option<&[NewSlice]>) {}
 

@@ -4,16 +4,22 @@ use super::sessions::MountSessions;
 use crate::data::{Authorizer, ServerList, ServerSource};
 use crate::error::ClientError;
 use crate::file::{Delegation, FileError, FileService, PendingAnswer, Size};
+use crate::write_behind::Queue;
 use crate::write_behind::{Exclusion, Opens};
 use futures::future::BoxFuture;
 use mooseng_core::capability::PartAccess;
 use mooseng_core::delegation::LocalAppend;
+use mooseng_core::env::timeout;
 use mooseng_core::extent::NewSlice;
 use mooseng_core::id::{GroupId, InodeId, SliceId, Slot};
 use mooseng_core::namespace::{Answer, Attr, Caller, Op, Query};
 use mooseng_core::plant;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+/// How long a small upload waits for others.
+const UPLOAD_DELAY_MAX: Duration = Duration::from_millis(20);
 
 impl ServerSource for Arc<MountSessions> {
     async fn chunk_servers(&self, lacks_space: bool) -> Result<ServerList, ClientError> {
@@ -76,6 +82,16 @@ impl FileService for MountSessions {
 
     fn append_locally(&self, append: LocalAppend) -> BoxFuture<'_, Option<Size>> {
         Box::pin(async move { self.queue_append(append).await.as_ref().map(Size::from) })
+    }
+
+    fn gather_uploads(&self, inode: InodeId) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(started) = self.with_queue(inode, |queue| queue.hold_upload(self.env.clock().now()))
+                && timeout(&self.env, UPLOAD_DELAY_MAX, started).await.is_err()
+            {
+                self.with_queue(inode, Queue::start_uploads);
+            }
+        })
     }
 
     fn on_uploaded(&self, first: SliceId, stored: Option<&[NewSlice]>) {

@@ -63,6 +63,8 @@ pub(crate) struct Queue {
     changes: VecDeque<Queued>,
     bytes: usize,
     upload_bytes: u64,
+    /// Dropping one starts its upload.
+    held_uploads: Vec<oneshot::Sender<()>>,
     /// The changes up to this number are committed or lost. The queue begins with the next.
     pub(crate) answered: u64,
     pub(crate) dirty: DirtyTable,

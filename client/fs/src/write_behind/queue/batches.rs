@@ -72,11 +72,12 @@ impl Queue {
         {
             return Next::GiveUp(Box::new(self.cut(group, mode, head.payer)));
         }
-        if self.is_due(now)
-            && let Some(first) = self.first_directory()
-        {
-            self.sent_at = now;
-            return Next::Send(Box::new(self.cut(group, mode, first)));
+        if self.is_due(now) {
+            self.start_uploads();
+            if let Some(first) = self.first_directory() {
+                self.sent_at = now;
+                return Next::Send(Box::new(self.cut(group, mode, first)));
+            }
         }
         if self.held.is_empty() && self.changes.is_empty() {
             self.end();
@@ -163,7 +164,7 @@ impl Queue {
         Some(head.at + delay)
     }
 
-    fn is_due(&self, now: Instant) -> bool {
+    pub(super) fn is_due(&self, now: Instant) -> bool {
         self.batch_due_at().is_none_or(|due| now >= due)
             || self.fills_batch()
             || !self.flushes.is_empty()

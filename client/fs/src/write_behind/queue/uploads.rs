@@ -2,6 +2,7 @@
 
 use super::{QUEUED_BYTES_MAX, Queue, Queued};
 use crate::write_behind::Obstacle;
+use futures::channel::oneshot;
 use mooseng_core::delegation::{LocalAction, LocalAppend, LocalChange};
 use mooseng_core::extent::NewSlice;
 use mooseng_core::id::SliceId;
@@ -71,6 +72,20 @@ impl Queue {
             return Err(Obstacle::QueueFull);
         }
         Ok(())
+    }
+
+    /// Lets an upload wait for others, unless a batch is due. The receiver resolves when all of them start.
+    pub(crate) fn hold_upload(&mut self, now: Instant) -> Option<oneshot::Receiver<()>> {
+        if self.is_due(now) {
+            return None;
+        }
+        let (start, started) = oneshot::channel();
+        self.held_uploads.push(start);
+        Some(started)
+    }
+
+    pub(crate) fn start_uploads(&mut self) {
+        self.held_uploads.clear();
     }
 
     /// The upload that begins with this slice has ended. `None`: it has failed.
