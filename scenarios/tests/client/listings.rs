@@ -1,9 +1,11 @@
 //! What a mount caches while a program walks a directory.
 
-use crate::locks::MountWorld;
+use crate::locks::{MountWorld, READ_AND_WRITE};
 use futures::FutureExt;
+use mooseng_client::mount::{AccessMode, Mount, NewFile, WriteMode};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Name, Op};
+use mooseng_core::plant;
 
 #[test]
 fn lookups_after_a_plain_listing_fetch_the_attributes_of_the_other_files() {
@@ -28,4 +30,100 @@ fn lookups_after_a_plain_listing_fetch_the_attributes_of_the_other_files() {
             assert!(matches!(mount.lookup(&Caller::ROOT, parent, name(number)).now_or_never(), Some(Ok(_))));
         }
     });
+}
+
+const ROOT: &Caller = &Caller::ROOT;
+const READING: AccessMode =
+    AccessMode { read: true, write: false, execute: false, append: false, keeps_atime: true };
+
+fn file_name(number: usize) -> Name {
+    Name::new(format!("file-{number:02}")).unwrap()
+}
+
+async fn write_file(mount: &Mount, number: usize, bytes: &[u8]) -> InodeId {
+    let file = NewFile::plain(InodeId::ROOT, file_name(number));
+    let (attr, handle) = mount.create(ROOT, file, READ_AND_WRITE).await.unwrap();
+    mount.write(handle, 0, bytes, WriteMode::default()).await.unwrap();
+    mount.release(handle).await.unwrap();
+    attr.inode
+}
+
+async fn read_file(mount: &Mount, file: InodeId) -> Vec<u8> {
+    let handle = mount.open_file(ROOT, file, READING).await.unwrap().handle;
+    let bytes = mount.read(handle, 0, 100).await.unwrap();
+    mount.release(handle).await.unwrap();
+    bytes.to_vec()
+}
+
+/// Mount 1 has written twenty files.
+fn with_files() -> (MountWorld, Vec<InodeId>) {
+    let mut world = MountWorld::leased(2);
+    let files = world.run(1, |hosts| async move {
+        let mut files = Vec::new();
+        for number in 0..20 {
+            files.push(write_file(&hosts[1].mount, number, b"old").await);
+        }
+        hosts[1].pause(2_000).await;
+        files
+    });
+    (world, files)
+}
+
+/// Mount 0 lists the files, and reads the first two.
+fn begin_walk(world: &mut MountWorld, files: &[InodeId]) {
+    let first = [files[0], files[1]];
+    world.run(0, |hosts| async move {
+        let mount = &hosts[0].mount;
+        let directory = mount.opendir(ROOT, InodeId::ROOT, true).await.unwrap();
+        mount.readdir(directory, 0, 100).await.unwrap();
+        for file in first {
+            read_file(mount, file).await;
+        }
+        hosts[0].pause(20).await;
+    });
+}
+
+#[test]
+fn lookups_that_find_their_files_list_the_directory() {
+    with_files().0.run(0, |hosts| async move {
+        let lookup = |number| hosts[0].mount.lookup(ROOT, InodeId::ROOT, file_name(number));
+        for number in 0..5 {
+            lookup(number).await.unwrap();
+        }
+        assert!((5..20).all(|number| matches!(lookup(number).now_or_never(), Some(Ok(_)))));
+    });
+}
+
+#[test]
+fn a_walk_opens_and_reads_its_next_files_without_a_call() {
+    let (mut world, files) = with_files();
+    begin_walk(&mut world, &files);
+    world.run(0, |hosts| async move {
+        for file in &files[2..] {
+            assert_eq!(read_file(&hosts[0].mount, *file).now_or_never().unwrap(), b"old");
+        }
+    });
+}
+
+#[test]
+fn a_walk_leaves_a_writer_its_delegation() {
+    let (mut world, files) = with_files();
+    let writer = world.open(1, "file-05");
+    begin_walk(&mut world, &files);
+    world.run(1, |hosts| async move { assert!(hosts[1].mount.is_delegated(writer)) });
+}
+
+fn reads_a_write_after_the_prefetch() -> bool {
+    let (mut world, files) = with_files();
+    begin_walk(&mut world, &files);
+    world.run(0, |hosts| async move {
+        write_file(&hosts[0].mount, 5, b"new").await;
+        read_file(&hosts[0].mount, files[5]).await == b"new"
+    })
+}
+
+#[test]
+fn a_prefetched_map_serves_only_its_version() {
+    assert!(reads_a_write_after_the_prefetch());
+    assert!(!plant::with_bug("prefetched-map-outlives-its-version", reads_a_write_after_the_prefetch));
 }

@@ -3,16 +3,17 @@
 
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{DirEntry, FileKind, Name};
-use mooseng_core::plant;
+use mooseng_core::{limit, plant};
 use std::collections::BTreeMap;
-use std::ops::{Bound, RangeInclusive};
+use std::ops::Bound;
 
 /// Memory per entry in each of the maps, excluding the name.
 const ENTRY_BYTES: usize = 120;
 /// After this many lookups of listed names without attributes, the attributes of a whole page are fetched.
 const MISSES_PER_PREFETCH: u32 = 8;
 /// After so many lookups that have found an entry, and at each doubling, lookups list more entries with attributes.
-const FOUND_NAMES: RangeInclusive<usize> = 4..=256;
+const FOUND_NAMES_MIN: usize = 4;
+const FOUND_NAMES_MAX: usize = 256;
 /// A lookup at the leader costs about as much as so many listed entries.
 const ENTRIES_PER_LOOKUP: usize = 32;
 const PAGE_ENTRIES: usize = 1_000;
@@ -108,7 +109,8 @@ impl CachedDir {
             return;
         }
         self.found_names += 1;
-        if FOUND_NAMES.contains(&self.found_names) && self.found_names.is_power_of_two() {
+        let is_due = (limit!(FOUND_NAMES_MIN, 1)..=FOUND_NAMES_MAX).contains(&self.found_names);
+        if is_due && self.found_names.is_power_of_two() {
             self.entries_due += self.found_names * ENTRIES_PER_LOOKUP;
         }
     }
@@ -198,7 +200,7 @@ impl CachedDir {
             }
             NameState::Unknown if !self.names_complete => {
                 if is_walking && !self.was_listed && self.entries_due == 0 {
-                    self.entries_due = FOUND_NAMES.start() * ENTRIES_PER_LOOKUP;
+                    self.entries_due = FOUND_NAMES_MIN * ENTRIES_PER_LOOKUP;
                 }
                 let limit = self.entries_due.min(PAGE_ENTRIES);
                 self.entries_due -= limit;

@@ -1,6 +1,7 @@
 //! Notices a program that reads the files of a directory in order. Pure.
 
 use mooseng_core::id::InodeId;
+use mooseng_core::limit;
 use mooseng_core::namespace::Name;
 use mooseng_core::time::Instant;
 use std::collections::{BTreeMap, VecDeque};
@@ -121,9 +122,14 @@ impl ListedFiles {
             None if was_requested => {}
             None => return Vec::new(),
         }
+        self.continue_walk(now);
+        self.request_from(self.next(file, self.order))
+    }
+
+    /// Makes the next listings prefetch their first files.
+    pub(super) fn continue_walk(&mut self, now: Instant) {
         self.listings_left = LISTINGS_AHEAD;
         self.walks_until = now + WALK_PAUSE_MAX;
-        self.request_from(self.next(file, self.order))
     }
 
     fn request_from(&mut self, first: Option<InodeId>) -> Vec<InodeId> {
@@ -134,7 +140,7 @@ impl ListedFiles {
             return Vec::new();
         }
         let mut files = Vec::new();
-        for file in upcoming().take(AHEAD_FILES_MAX) {
+        for file in upcoming().take(limit!(AHEAD_FILES_MAX, 2)) {
             if !self.requested.contains(&file) && !files.contains(&file) {
                 files.push(file);
             }

@@ -120,6 +120,9 @@ impl OpenFileSet {
             entries.iter().filter(|entry| entry.kind == FileKind::Regular && entry.inode.volume().is_none());
         let local = local.map(|entry| (entry.inode, entry.name.clone()));
         let now = self.mount.env.clock().now();
+        if self.mount.env.buggify("a listing counts as part of a walk") {
+            self.mount.small_files().listed.continue_walk(now);
+        }
         let next = self.mount.small_files().listed.list(directory, cookie, local, is_end, now);
         self.mount.start_prefetch(&next);
     }

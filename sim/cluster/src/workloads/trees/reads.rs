@@ -109,6 +109,14 @@ impl User {
         Ok(attr.size)
     }
 
+    /// Reads the files of a directory by name, so that the mount opens some of them ahead.
+    pub(super) async fn verify_listed(&self, directory: InodeId) -> Result<(), FsError> {
+        for name in self.list(directory).await?.into_keys().take(NAMES.len()) {
+            self.verify(directory, &name).await?;
+        }
+        Ok(())
+    }
+
     /// Reads the attributes of all files, so that this mount has their leases.
     pub(super) async fn stat_all(&self, directory: InodeId) -> Result<(), FsError> {
         for text in NAMES {

@@ -188,7 +188,7 @@ impl User {
             let result = match rng.below(7) {
                 6 if self.machine == RIVAL => self.open_newest_by_number().await,
                 0 if self.machine == RIVAL => self.step(directory, directory, &mut rng).await,
-                1 => self.list(directory).await.map(drop),
+                1 => self.verify_listed(directory).await,
                 2 => self.verify(directory, &name(SAVED)).await.map(drop),
                 3 => self.verify(directory, &any_name(&mut rng)).await.map(drop),
                 _ => self.stat_all(directory).await,
