@@ -7,12 +7,14 @@ mod operations;
 mod rates;
 mod sharing;
 mod spinning;
+mod walks;
 
 pub use rates::{SpinningRates, spinning_rates};
 
 use crate::programs;
 use crate::servers::CLUSTER;
 use mooseng_chunk::ChunkServerConfig;
+use mooseng_client::mount::FsError;
 use mooseng_core::env::Address;
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
@@ -20,6 +22,7 @@ use mooseng_meta_server::{FormatConfig, MetaServerConfig};
 use mooseng_meta_state::StateConfig;
 use mooseng_sim_machine::{Control, MachineConfig, NodeConfig, Sim};
 use mooseng_storage::StoreConfig;
+use operations::{Meter, Samples};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -28,6 +31,9 @@ const METADATA_SERVERS: [u64; 3] = [1, 2, 3];
 const CHUNK_SERVERS: std::ops::Range<u64> = 101..107;
 const SET_UP: Duration = Duration::from_secs(10);
 const RUN_MAX: Duration = Duration::from_secs(600);
+
+/// Of the root group and of the other one.
+type AppliedIndexes = [AtomicU64; 2];
 
 /// The counts of all nodes together.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -78,9 +84,21 @@ impl Cost {
 
 /// The operations in the order in which they run, with their costs.
 pub fn measure(seed: u64) -> Result<Vec<(String, Cost)>, String> {
+    let mut costs = measure_in(seed, 1, operations::sample_all)?;
+    costs.extend(measure_in(seed, 2, walks::sample_all)?);
+    costs.extend(spinning::measure(seed)?);
+    Ok(costs)
+}
+
+/// Samples operations in a new cluster with one or two groups.
+fn measure_in<F: Future<Output = Result<Samples, FsError>> + Send + 'static>(
+    seed: u64,
+    groups: u16,
+    sample_all: impl FnOnce(Meter) -> F,
+) -> Result<Vec<(String, Cost)>, String> {
     let mut sim = Sim::new(seed, MachineConfig::calm());
-    let applied = Arc::new(AtomicU64::new(0));
-    add_metadata_servers(&mut sim, &applied);
+    let applied = Arc::<AppliedIndexes>::default();
+    add_metadata_servers(&mut sim, groups, &applied);
     for number in CHUNK_SERVERS {
         add_chunk_server(&mut sim, number, false);
     }
@@ -88,12 +106,13 @@ pub fn measure(seed: u64) -> Result<Vec<(String, Cost)>, String> {
     sim.boot_idle(client);
     sim.run_for(SET_UP);
     let control = sim.control().clone();
-    let totals = Box::new(move || Cost::so_far(&control, applied.load(Ordering::Relaxed)));
-    let samples = sim.run(client, RUN_MAX, operations::sample_all(sim.env(client), totals));
+    let log_entries = move || applied.iter().map(|index| index.load(Ordering::Relaxed)).sum::<u64>();
+    let totals = Box::new(move || Cost::so_far(&control, log_entries()));
+    let meter = Meter::new(sim.env(client), totals);
+    let samples = sim.run(client, RUN_MAX, sample_all(meter));
     let samples =
         samples.ok_or("an operation hangs")?.map_err(|error| format!("an operation fails: {error:?}"))?;
-    let medians = samples.into_iter().map(|(name, samples)| (name, Cost::median(&samples)));
-    Ok(medians.chain(spinning::measure(seed)?).collect())
+    Ok(samples.into_iter().map(|(name, samples)| (name, Cost::median(&samples))).collect())
 }
 
 fn address(server: u64) -> Address {
@@ -104,14 +123,14 @@ fn metadata_addresses() -> Vec<Address> {
     METADATA_SERVERS.map(address).into()
 }
 
-fn add_metadata_servers(sim: &mut Sim, applied: &Arc<AtomicU64>) {
+fn add_metadata_servers(sim: &mut Sim, groups: u16, applied: &Arc<AppliedIndexes>) {
     for number in METADATA_SERVERS {
         let server = ServerId(number);
         let mut config = MetaServerConfig::new(server, address(number));
-        config.groups = vec![GroupId::ROOT];
+        config.groups = (1..=u64::from(groups)).map(GroupId).collect();
         let applied = applied.clone();
-        config.tap.on_apply = Some(Arc::new(move |index, _, _, _, _| {
-            applied.fetch_max(index, Ordering::Relaxed);
+        config.tap.on_apply = Some(Arc::new(move |index, _, _, state, _| {
+            applied[usize::from(state.group() != GroupId::ROOT)].fetch_max(index, Ordering::Relaxed);
         }));
         let format = FormatConfig {
             cluster: CLUSTER,
@@ -123,7 +142,8 @@ fn add_metadata_servers(sim: &mut Sim, applied: &Arc<AtomicU64>) {
         };
         let node = sim.add_node(&format!("server-{number}"), NodeConfig::default());
         sim.certify(node, Principal::meta(server));
-        let formatted = sim.run_process(node, SET_UP, |env| mooseng_meta_server::format(env, format));
+        let formatted =
+            sim.run_process(node, SET_UP, |env| mooseng_meta_server::format_groups(env, format, groups));
         assert!(matches!(formatted, Some(Ok(_))), "an empty disk can be formatted");
         sim.boot(node, move |env| programs::meta_server(env, config.clone()));
     }

@@ -15,16 +15,20 @@ pub(super) const SAMPLES: u32 = 31;
 /// The slower follower syncs and answers after the operation has returned.
 const AFTERMATH: Duration = Duration::from_millis(1);
 
-type Samples = Vec<(String, Vec<Cost>)>;
+pub(super) type Samples = Vec<(String, Vec<Cost>)>;
 type Totals = Box<dyn Fn() -> Cost + Send>;
 
 pub(super) struct Meter {
     pub(super) env: Env,
     totals: Totals,
-    samples: Samples,
+    pub(super) samples: Samples,
 }
 
 impl Meter {
+    pub(super) fn new(env: Env, totals: Totals) -> Self {
+        Self { env, totals, samples: Vec::new() }
+    }
+
     pub(super) async fn count<T>(&mut self, name: &str, operation: impl Future<Output = T>) -> T {
         // The pause varies, so that no timer strikes each time.
         let pause_us = self.env.rng("pause", (self.totals)().polls).between(30_000, 80_000);
@@ -42,11 +46,10 @@ impl Meter {
     }
 }
 
-pub(super) async fn sample_all(env: Env, totals: Totals) -> Result<Samples, FsError> {
+pub(super) async fn sample_all(mut meter: Meter) -> Result<Samples, FsError> {
     let config = MountConfig::new(SessionConfig::new(metadata_addresses()));
-    let writer = Mount::open(&env, config.clone()).await?;
-    let reader = Mount::open(&env, config).await?;
-    let mut meter = Meter { env, totals, samples: Vec::new() };
+    let writer = Mount::open(&meter.env, config.clone()).await?;
+    let reader = Mount::open(&meter.env, config).await?;
     for _ in 0..SAMPLES {
         names(&mut meter, &writer, &reader).await?;
     }

@@ -21,7 +21,7 @@ pub struct SpinningRates {
 
 pub fn spinning_rates(seed: u64) -> Result<SpinningRates, String> {
     let mut sim = Sim::new(seed, MachineConfig::calm());
-    add_metadata_servers(&mut sim, &Arc::default());
+    add_metadata_servers(&mut sim, 1, &Arc::default());
     add_chunk_server(&mut sim, CHUNK_SERVERS.start, true);
     let client = sim.add_node("client", NodeConfig::default());
     sim.boot_idle(client);
