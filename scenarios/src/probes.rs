@@ -32,6 +32,7 @@ pub const CLUSTER_PROBES: &[&str] = &[
 /// The probes that the `mounts` scenario must reach.
 pub const MOUNT_PROBES: &[&str] = &[
     "a file is opened under its lease",
+    "a read uses a prefetched map",
     "a commit starts before its fsync",
     "a read lease is granted beside a writer",
     "a shared file is read again after a change of leader",
@@ -75,6 +76,7 @@ pub const PROBES_ELSEWHERE: &[(&str, &str)] = &[
     ("an ascent goes on in another group", "`group-exports` reaches it"),
     ("a slice of a snapshot may have later bytes", "`exports` reaches it"),
     ("a query of the trash waits for a transaction", "a rare race between groups"),
+    ("a page of a listing is fetched ahead", "needs the short pages of the scenario `limits`"),
     ("a file takes another slot than its directory", "the scenario `limits` reaches it"),
     ("a rebuild outlasts its round", "the scenario `cluster-beyond` reaches it"),
     ("rpc call denied", "`attacks` reaches it"),

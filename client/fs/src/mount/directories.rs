@@ -2,7 +2,8 @@
 
 use super::listing::{ListEntry, ListStep, Listing, shows_parent};
 use super::{FsError, HandleId, Mount, attr, unexpected_reply};
-use futures::future::join;
+use futures::channel::oneshot;
+use futures::future::{Either, join, select};
 use futures::lock::Mutex;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use mooseng_core::env::timeout_at;
@@ -25,7 +26,22 @@ pub(super) struct OpenDir {
     committed: Attr,
     /// Listing it leaves its access time as it is (O_NOATIME).
     keeps_atime: bool,
-    listing: Mutex<Listing>,
+    cursor: Mutex<Cursor>,
+}
+
+struct Cursor {
+    listing: Listing,
+    next_page: Option<PrefetchedPage>,
+}
+
+/// The page after a cookie. Dropping it ends its query.
+struct PrefetchedPage {
+    cookie: u64,
+    answer: oneshot::Receiver<Answer>,
+}
+
+fn page_query(directory: InodeId, cookie: u64) -> Query {
+    Query::ReadDir { directory, cookie, limit: limit!(PAGE_ENTRIES, 3) }
 }
 
 impl Mount {
@@ -52,8 +68,8 @@ impl Mount {
         keeps_atime: bool,
     ) -> Result<HandleId, FsError> {
         let inode = committed.inode;
-        let listing = Mutex::new(Listing::new(inode));
-        self.directories.add(OpenDir { inode, caller: caller.clone(), committed, keeps_atime, listing })
+        let cursor = Mutex::new(Cursor { listing: Listing::new(inode), next_page: None });
+        self.directories.add(OpenDir { inode, caller: caller.clone(), committed, keeps_atime, cursor })
     }
 
     /// If not, a stale directory may still exist: the leader does not reveal what has left an export.
@@ -110,7 +126,11 @@ impl Mount {
         (mut offset, entries_max): (u64, usize),
         attributes: bool,
     ) -> Result<Vec<ListEntry>, FsError> {
-        let mut listing = directory.listing.lock().await;
+        let Cursor { listing, next_page } = &mut *directory.cursor.lock().await;
+        if shows_parent(offset) {
+            // A rewind must show the current contents.
+            *next_page = None;
+        }
         let mut listed = Vec::new();
         loop {
             let cookie = match listing.step(offset, entries_max) {
@@ -129,15 +149,22 @@ impl Mount {
                 }
                 ListStep::Fetch { cookie } => cookie,
             };
-            let query =
-                Query::ReadDir { directory: listing.directory(), cookie, limit: limit!(PAGE_ENTRIES, 3) };
-            let answer = match attributes {
-                true => self.sessions.list(&directory.caller, &query).await,
-                false => self.sessions.query(&directory.caller, &query).await,
+            let prefetched = match next_page.take().filter(|page| page.cookie == cookie) {
+                Some(page) => page.answer.await.ok(),
+                None => None,
+            };
+            let query = page_query(directory.inode, cookie);
+            let answer = match prefetched {
+                Some(answer) => Ok(answer),
+                None => self.sessions.list(&directory.caller, &query, attributes).await,
             };
             match answer {
                 Ok(Answer::Entries { entries, end }) => {
                     self.open_files.on_listed(directory.inode, cookie, &entries, end);
+                    // Many programs read only the first page, and the kernel always wants its attributes.
+                    if let Some(last) = entries.last().filter(|_| cookie != 0 && !end) {
+                        *next_page = Some(self.prefetch_page(directory, last.cookie, attributes));
+                    }
                     listing.set_page(cookie, entries, end);
                 }
                 Ok(other) => return Err(unexpected_reply(&other)),
@@ -146,6 +173,21 @@ impl Mount {
                 Err(error) => return Err(error),
             }
         }
+    }
+
+    /// Starts to fetch the next page while the program reads the current one.
+    fn prefetch_page(&self, directory: &OpenDir, cookie: u64, attributes: bool) -> PrefetchedPage {
+        probe!("a page of a listing is fetched ahead");
+        let (mut sender, answer) = oneshot::channel();
+        let sessions = self.sessions.clone();
+        let caller = directory.caller.clone();
+        let query = page_query(directory.inode, cookie);
+        self.env.spawn("read-ahead", async move {
+            let page = Box::pin(sessions.list(&caller, &query, attributes));
+            let Either::Left((Ok(page), _)) = select(page, sender.cancellation()).await else { return };
+            let _ = sender.send(page);
+        });
+        PrefetchedPage { cookie, answer }
     }
 
     /// Like [`Self::readdir`], with each entry's attributes. Skips entries that were removed meanwhile. `.` and `..`

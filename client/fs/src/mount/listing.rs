@@ -76,10 +76,6 @@ impl Listing {
         Self { directory, at: 0, entries: VecDeque::new(), end: false }
     }
 
-    pub(super) fn directory(&self) -> InodeId {
-        self.directory
-    }
-
     /// Returns up to `entries_max` entries after `offset`. An empty result marks the end.
     pub(super) fn step(&mut self, offset: u64, entries_max: usize) -> ListStep {
         let Some(cookie) = cookie_after(offset) else {

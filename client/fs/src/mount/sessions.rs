@@ -411,8 +411,16 @@ impl MountSessions {
         Ok(self.retry(|session| async move { session.query_as(caller, query).await }).await?.outcome?)
     }
 
-    /// Fetches a page of a listing, which usually caches the entries' attributes, too.
-    pub(super) async fn list(&self, caller: &Caller, query: &Query) -> Result<Answer, FsError> {
+    /// Fetches a page of a listing, and perhaps tries to cache the entries' attributes, too.
+    pub(super) async fn list(
+        &self,
+        caller: &Caller,
+        query: &Query,
+        attributes: bool,
+    ) -> Result<Answer, FsError> {
+        if !attributes {
+            return self.query(caller, query).await;
+        }
         Ok(self.retry(|session| async move { session.list_as(caller, query).await }).await?.outcome?)
     }
 
