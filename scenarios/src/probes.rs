@@ -197,6 +197,8 @@ pub const PROBES_ELSEWHERE: &[(&str, &str)] = &[
     ),
     ("leases expire while a client is disconnected", "needs a kernel mount: the cache tests reach it"),
     ("a commit took effect though its session was lost", "the client's tests reach it"),
+    ("a local mkdir is committed", "the scenario `write-behind` reaches it"),
+    ("a truncation is local", "the scenario `write-behind` reaches it"),
     ("a holder flushes for a reader", "the scenario `write-behind` reaches it"),
     ("an upload joins the queue of write-behind", "the scenario `write-behind` reaches it"),
     ("a failed upload ends a tenure", "needs an outage of most chunk servers: the client's tests reach it"),

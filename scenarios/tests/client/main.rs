@@ -18,6 +18,7 @@ mod inline;
 mod integrity;
 mod late_writes;
 mod listings;
+mod local_changes;
 mod locks;
 mod members;
 mod meta;

@@ -70,8 +70,37 @@ pub(super) async fn sample_all(mut meter: Meter) -> Result<Samples, FsError> {
             .count("write 8 files of 110 KB and sync, write-behind", store_images(&writer, top, number))
             .await?;
     }
+    for number in 0..SAMPLES {
+        let made = Box::pin(make_tree(&writer, top, number));
+        meter.count("make 25 nested directories and sync, write-behind", made).await?;
+    }
+    let (file, handle) = writer.create(&Caller::ROOT, NewFile::plain(top, name("same")), writing()).await?;
+    writer.release(handle).await?;
+    for _ in 0..SAMPLES {
+        let rewritten = Box::pin(rewrite(&writer, file.inode));
+        meter.count("rewrite a file 25 times and sync, write-behind", rewritten).await?;
+    }
     Box::pin(super::sharing::sample(&mut meter)).await?;
     Ok(meter.samples)
+}
+
+async fn make_tree(writer: &Mount, mut parent: InodeId, number: u32) -> Result<(), FsError> {
+    for _ in 0..25 {
+        parent =
+            writer.change_inode(&Caller::ROOT, &mkdir_in(parent, &format!("tree-{number}"))).await?.inode;
+    }
+    writer.sync().await
+}
+
+async fn rewrite(writer: &Mount, file: InodeId) -> Result<(), FsError> {
+    for _ in 0..25 {
+        let handle = writer.open_file(&Caller::ROOT, file, writing()).await?.handle;
+        let truncation = AttrChange { size: Some(0), ..AttrChange::default() };
+        writer.setattr(&Caller::ROOT, file, None, truncation).await?;
+        writer.write(handle, 0, &[7; 1_024], WriteMode::default()).await?;
+        writer.release(handle).await?;
+    }
+    writer.sync().await
 }
 
 async fn store_images(writer: &Mount, parent: InodeId, number: u32) -> Result<(), FsError> {

@@ -4,7 +4,9 @@ use mooseng_scenarios::probes::{CLUSTER_PROBES, MOUNT_PROBES};
 use mooseng_scenarios::source::swarm_probes;
 use mooseng_scenarios::tally::{Tally, percentile};
 
-const WRITE_BEHIND_PROBES: [&str; 6] = [
+const WRITE_BEHIND_PROBES: [&str; 8] = [
+    "a local mkdir is committed",
+    "a truncation is local",
     "an upload joins the queue of write-behind",
     "local changes are committed",
     "local changes are committed late",
