@@ -127,3 +127,22 @@ fn a_prefetched_map_serves_only_its_version() {
     assert!(reads_a_write_after_the_prefetch());
     assert!(!plant::with_bug("prefetched-map-outlives-its-version", reads_a_write_after_the_prefetch));
 }
+
+#[test]
+fn removals_do_not_end_the_prefetch_of_attributes() {
+    with_files().0.run(0, |hosts| async move {
+        let mount = &hosts[0].mount;
+        let parent = InodeId::ROOT;
+        let directory = mount.opendir(ROOT, parent, true).await.unwrap();
+        mount.readdir(directory, 0, 100).await.unwrap();
+        for number in 0..8 {
+            mount.lookup(ROOT, parent, file_name(number)).await.unwrap();
+            mount
+                .change(ROOT, &Op::Unlink { parent, name: file_name(number), expected: None })
+                .await
+                .unwrap();
+        }
+        let lookup = |number| mount.lookup(ROOT, parent, file_name(number)).now_or_never();
+        assert!((8..20).all(|number| matches!(lookup(number), Some(Ok(_)))));
+    });
+}

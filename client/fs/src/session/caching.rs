@@ -40,6 +40,8 @@ const POLL_PAUSE: Duration = Duration::from_millis(10);
 const UNSUPPORTED_PAUSE: Duration = Duration::from_secs(5);
 /// Max wait for attributes that the program may never need. Their group may have no quorum.
 const PREFETCH_TIMEOUT: Duration = Duration::from_millis(200);
+/// A listing may take this much longer for each entry.
+const PREFETCH_ENTRY_TIME: Duration = Duration::from_millis(1);
 /// Buggify delay for polls and recalls. Replies are delayed by a fifth of it.
 const BUGGIFY_DELAY: Duration = Duration::from_millis(700);
 
@@ -288,7 +290,11 @@ impl SessionShared {
     /// Tries to cache a page of a listing with its attributes. Unlike a lookup, it waits for changes of other names.
     async fn prefetch_page(&self, cache_owner: &CacheOwner, caller: &Caller, listing: &Query) {
         let call = self.fill_cache(cache_owner, caller, listing, CacheMode::Attributes);
-        let page = timeout(&self.env, PREFETCH_TIMEOUT, call).await.ok().and_then(Result::ok);
+        let entries = if let Query::ReadDir { limit, .. } = listing { *limit } else { 0 };
+        let page = timeout(&self.env, PREFETCH_TIMEOUT + PREFETCH_ENTRY_TIME * entries, call)
+            .await
+            .ok()
+            .and_then(Result::ok);
         cache_owner.on_prefetched(listing.inode(), page.as_ref());
         if let Some(page) = page {
             self.prefetch_elsewhere(listing.inode(), &page).await;
