@@ -10,12 +10,15 @@ use crate::shortage::is_refusal_final;
 use futures::stream::{self, StreamExt};
 use mooseng_core::env::sleep;
 use mooseng_volume::{ByteRange, MemberStatus, Missing, Phase, Source, VolumeCommand, VolumeError};
+use std::time::Duration;
 
 const FILLS_MAX: usize = 32;
 /// The payloads of further changes queue behind these.
 const DEFERRED_FILLS_MAX: usize = 8;
 /// A resync starts again after this many rounds in which only bytes were left that no member has.
 const GONE_ROUNDS_MAX: u32 = 20;
+/// The member counts as stuck for this long after a round that has fetched nothing.
+const STUCK_FOR: Duration = Duration::from_secs(3);
 
 /// Why the member fetches bytes.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,9 +37,20 @@ pub(super) async fn run(volume: &Volume) {
         volume.work_where(|work| !work.missing.is_empty()).await;
         let began = volume.now();
         if let Err(failure) = round(volume, &mut gone_rounds).await {
+            let was_stuck = volume.is_fill_stuck();
             volume.state().fill_failed_at = began;
+            if !was_stuck {
+                volume.changed.notify();
+            }
             volume.pause_after("fetch missing data", &failure).await;
         }
+    }
+}
+
+impl Volume {
+    pub(super) fn is_fill_stuck(&self) -> bool {
+        let failed_at = self.state().fill_failed_at;
+        self.now() < failed_at + STUCK_FOR
     }
 }
 

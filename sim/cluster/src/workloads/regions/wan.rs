@@ -2,8 +2,9 @@
 
 use super::aims::Aim;
 use super::users::{READ_AND_WRITE, ROOT};
-use super::{CONVERGES, Judged, Region, Regions};
+use super::{CONVERGES, Judged, NO_LOST_WRITE, Region, Regions};
 use crate::ClusterRun;
+use crate::site::Site;
 use mooseng_client::Session;
 use mooseng_client::file::FileConfig;
 use mooseng_client::mount::{FsError, Mount, MountConfig, NewFile, WriteMode};
@@ -15,7 +16,7 @@ use mooseng_core::time::{Instant, WallTime};
 use mooseng_sim_machine::Simulated;
 use mooseng_sim_regions::model::pattern;
 use mooseng_sim_regions::name;
-use mooseng_volume::{FederationCommand, FederationRequest};
+use mooseng_volume::{FederationCommand, FederationRequest, Order};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -134,8 +135,34 @@ impl Regions {
             third.finish(run, CONVERGES, await_edit(third.clone(), run.sim.env(third.client), shared))?;
         let lag_ms = arrived.since(written).as_secs_f64() * 1e3;
         aims.push(Aim::new("ms until an edit behind a large file has passed two links", lag_ms, 1_500.0));
-        self.wait_for_members(run)?;
+        self.check_deferred_data_count_as_unsent(run)?;
         Ok(aims)
+    }
+
+    /// An operator must not learn that a region is in sync while it lacks bytes.
+    fn check_deferred_data_count_as_unsent(&self, run: &mut ClusterRun<'_>) -> Judged {
+        let volume = self.volumes[0].id;
+        let lacks_data =
+            |region: &Region| self.observer.state(region.site, volume).map(|state| state.is_unfilled(volume));
+        // An acknowledgement would have arrived by then.
+        run.run_for(Duration::from_secs(2));
+        let lags = self.observer.status(Site::FIRST, volume)?.lags;
+        for region in &self.regions[1..] {
+            let member = self.observer.status(region.site, volume)?.progress.member;
+            if !lacks_data(region)? || lags.get(&member).is_none_or(|lag| lag.bytes < MIB) {
+                return Err((
+                    NO_LOST_WRITE,
+                    format!("{} has no lag while it fetches a large file", region.site),
+                ));
+            }
+        }
+        self.regions[0].order(run, Order::Sync(volume))?;
+        for region in &self.regions {
+            if lacks_data(region)? {
+                return Err((NO_LOST_WRITE, format!("`volume sync` ends while {} lacks data", region.site)));
+            }
+        }
+        self.wait_for_members(run)
     }
 
     fn limit_rates(&self, run: &mut ClusterRun<'_>) -> Judged {
