@@ -72,7 +72,7 @@ async fn round(volume: &Volume, gone_rounds: &mut u32) -> Result<(), Failure> {
     };
     let fills_max = if has_deferred { DEFERRED_FILLS_MAX } else { FILLS_MAX };
     let mut results: Vec<Result<(), Failure>> = Vec::new();
-    for ranges in work.missing.chunks(if has_deferred { FILLS_MAX } else { usize::MAX }) {
+    for ranges in if has_deferred { portions(&work.missing) } else { vec![&work.missing[..]] } {
         let fills = Vec::from_iter(ranges.iter().map(|missing| fill(volume, own, &suppliers, missing, need)));
         results = stream::iter(fills).buffer_unordered(fills_max).collect().await;
         // The next round begins with what programs have asked for meanwhile.
@@ -101,6 +101,15 @@ async fn round(volume: &Volume, gone_rounds: &mut u32) -> Result<(), Failure> {
         }
     }
     result
+}
+
+/// The bytes of files also fill the deferred payloads, so no portion has both.
+fn portions(missing: &[Missing]) -> Vec<&[Missing]> {
+    let is_file = |one: &Missing| matches!(one.source, Source::File { .. });
+    missing
+        .chunk_by(|one, next| is_file(one) == is_file(next))
+        .flat_map(|alike| alike.chunks(FILLS_MAX))
+        .collect()
 }
 
 async fn fill(
