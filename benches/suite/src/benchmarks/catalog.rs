@@ -1,6 +1,6 @@
 //! All benchmarks, in the order in which they run.
 
-use super::Need::{ColdCaches, Postgres, Program, TwoMounts};
+use super::Need::{ColdCaches, Postgres, Program, SharedWrites, TwoMounts};
 use super::trees::Caches::{Cold, Warm};
 use super::{
     BenchmarkKind, Description, Need, Prepare, cliffs, data, failures, groups, micro, names, overwrite,
@@ -85,10 +85,10 @@ pub(super) static CATALOG: &[Description] = &[
     })
     .needs(&[TwoMounts]),
     mount("shared-file", "Two clients interleave records of 47 KB in one file", sharing::records)
-        .needs(&[TwoMounts]),
+        .needs(&[TwoMounts, SharedWrites]),
     mount("shared-file-lazy", "Like shared-file; a build mounts with `--lazy-io`", sharing::records)
         .adjust(|build| Build { lazy_io: true, ..build })
-        .needs(&[TwoMounts]),
+        .needs(&[TwoMounts, SharedWrites]),
     mount("untar", "`tar -x` of a source tree", trees::untar),
     mount("cp-r", "`cp -r` of a source tree", trees::copy),
     mount("rm-rf", "`rm -rf` of a source tree", |_| trees::remove(Warm)),

@@ -72,6 +72,7 @@ enum Need {
     Postgres,
     ColdCaches,
     TwoMounts,
+    SharedWrites,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, ToSchema)]
@@ -166,6 +167,9 @@ impl Need {
             Self::Postgres if *system == System::Memory => Some("a file system with owners".to_owned()),
             Self::TwoMounts if matches!(system, System::Directory(_) | System::Memory) => {
                 Some("two mounts of one file system; specify DIRECTORY,DIRECTORY".to_owned())
+            }
+            Self::SharedWrites if *system == System::SeaweedFs => {
+                Some("a file system that keeps the writes of two clients to one file".to_owned())
             }
             Self::ColdCaches if std::fs::File::options().write(true).open(DROP_CACHES).is_err() => {
                 Some("root, to drop the kernel's caches".to_owned())
