@@ -19,14 +19,12 @@ use mooseng_gateway::GatewayConfig;
 use mooseng_gateway::operator::Operator;
 use mooseng_sim_machine::{Fault, NodeId};
 use mooseng_sim_oracle::{Judge, RunSettings};
-use mooseng_sim_plan::{Disaster, NodeRole, Plan};
+use mooseng_sim_plan::{NodeRole, Plan};
 use mooseng_volume::{Order, VolumeCommand, VolumeReply, VolumeRequest};
 use std::sync::Arc;
 use std::time::Duration;
 
 const GATEWAY_PORT: u16 = 9423;
-/// Of the users' writes, the longer ones count as large.
-const LARGE_WRITE_BYTES: u64 = 100_000;
 const BARRIER_SPACING: Duration = Duration::from_millis(100);
 
 pub(super) struct Region {
@@ -98,10 +96,6 @@ impl Region {
             let mut config = GatewayConfig::new(name, region.gateway(number), region.session.servers.clone());
             config.session.channel = region.session.channel;
             config.store = region.data().store;
-            // The checks after a disaster expect all bytes of each merged change.
-            if region.plan.workloads.disaster == Disaster::None && !region.plan.faults.is_empty() {
-                config.large_write_bytes = LARGE_WRITE_BYTES;
-            }
             run.sim.install(node, move |env| serve(env, config.clone()));
         }
         let roles: &[NodeRole] = if site == Site::FIRST { &[NodeRole::Gateway] } else { &NodeRole::ALL };
