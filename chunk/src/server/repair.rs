@@ -10,7 +10,7 @@ use futures::future::join_all;
 use mooseng_core::checksum::{decode_checksums, first_bad_leaf, leaves};
 use mooseng_core::class::{LEAF_BYTES, SLICE_BYTES_MAX, StorageClass};
 use mooseng_core::cross_checksum::ContentId;
-use mooseng_core::env::Address;
+use mooseng_core::env::{Address, sleep};
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::{plant, probe};
 use mooseng_net::proto::chunk::{
@@ -21,9 +21,12 @@ use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code, Status};
 use mooseng_storage::store::{Health, Sealed};
 use mooseng_storage::{Store, StoreError};
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 /// Sources with longer addresses are ignored, because the server keeps a channel per address.
 const ADDRESS_BYTES_MAX: usize = 1_024;
+const LATE_PUT_WAIT_MAX: Duration = Duration::from_secs(1);
+const LATE_PUT_POLL: Duration = Duration::from_millis(20);
 
 /// A validated rebuild request.
 pub(super) struct RebuildJob {
@@ -114,14 +117,28 @@ impl RebuildJob {
         if let Some(forged) = store.info(self.part).filter(|found| found.content != self.content) {
             store.delete(&[(self.part, forged.incarnation)]).await?;
         }
-        let sealed = match upload {
-            Some(upload) => upload.seal(self.part, self.content, length, sums).await?,
-            None => store.put(self.part, self.content, sums, whole.into()).await?,
+        let stored = match upload {
+            Some(upload) => upload.seal(self.part, self.content, length, sums).await,
+            None => store.put(self.part, self.content, sums, whole.into()).await,
+        };
+        let sealed = match stored {
+            Err(busy @ StoreError::Busy(_)) => self.await_late_put(server).await?.ok_or(busy)?,
+            stored => stored?,
         };
         match store.verify(self.part).await? {
             Health::Good => Ok(Some(sealed)),
             Health::Bad | Health::Absent => Err(StoreError::Damaged),
         }
+    }
+
+    /// A put that its client has given up may still be storing the part. The leader repeats a failed order at once, and
+    /// each attempt would read all sources again.
+    async fn await_late_put(&self, server: &ChunkShared) -> Result<Option<Sealed>, StoreError> {
+        let deadline = server.env.clock().now() + LATE_PUT_WAIT_MAX;
+        while server.store.info(self.part).is_none() && server.env.clock().now() < deadline {
+            sleep(&server.env, LATE_PUT_POLL).await;
+        }
+        server.store.find_intact(self.part, self.content, self.rebuild.length()).await
     }
 
     /// Reconstructs one window, leaf by leaf if too few sources are intact across all of it.
