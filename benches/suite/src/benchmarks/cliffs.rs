@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
 const RMDIR_INTERVAL_MS: u64 = 100;
-/// After 8,192 changes of a directory, its new files take another slot. So the last quarter of these is in other slots.
+/// A slot move must keep this many files with their names. Only after 2^20 changes do new files take another slot.
 const LARGE_DIRECTORY_FILES: u64 = 16_400;
 const SLOW_LINK: &str = "wan set --rtt 80ms --rate 20MiB";
 const BACKLOG_MIB_MAX: u64 = 200;
