@@ -9,6 +9,7 @@ use mooseng_core::{limit, plant, probe};
 use mooseng_meta_maintenance::trash::{Candidates, GroupTrash, for_disks, for_memory};
 use mooseng_meta_raft::handle::GroupView;
 use mooseng_meta_state::command::CommandKind;
+use mooseng_meta_state::data::map_memory;
 use mooseng_meta_state::trash::{PURGE_ITEMS_MAX, PurgeReason, TrashItem};
 use mooseng_net::proto::groups::TrashQuestion;
 use mooseng_net::proto::groups::ask_leader_request::Question;
@@ -135,10 +136,10 @@ impl MaintenanceRound<'_> {
 
     fn lacks_memory(&self, view: &GroupView) -> bool {
         let extents_max = self.server.config.files.extent_bytes_max / EXTENT_BYTES;
-        // The extents of the last purge may still be there.
+        // Commits wait for the trash from 7/8 of the limit. The extents of the last purge may still be there.
         let lacks_extents = self.state.trash_total().bytes > 0
             && !self.state.has_cuts()
-            && self.state.extents_count() as u64 >= extents_max - extents_max / 10;
+            && map_memory::used(&self.state) >= extents_max - extents_max / 5;
         let servers = view.answer.members.iter().map(|(_, member)| member.server);
         self.server.known_groups.observe_size(&self.state);
         lacks_extents || self.server.known_groups.memory().must_purge(self.state.group(), servers, self.now())
