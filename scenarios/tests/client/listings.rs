@@ -87,10 +87,10 @@ fn begin_walk(world: &mut MountWorld, files: &[InodeId]) {
 fn lookups_that_find_their_files_list_the_directory() {
     with_files().0.run(0, |hosts| async move {
         let lookup = |number| hosts[0].mount.lookup(ROOT, InodeId::ROOT, file_name(number));
-        for number in 0..5 {
+        for number in 0..6 {
             lookup(number).await.unwrap();
         }
-        assert!((5..20).all(|number| matches!(lookup(number).now_or_never(), Some(Ok(_)))));
+        assert!((6..20).all(|number| matches!(lookup(number).now_or_never(), Some(Ok(_)))));
     });
 }
 
