@@ -89,6 +89,11 @@ pub(super) async fn remove_all(env: Env, scene: Arc<Scene>) -> Done {
         || format!("{} names with {bytes} bytes exceed {limits:?}", entries.len()),
     );
     user.empty(scene.layout.top).await?;
+    if scene.layout.forger.is_some() {
+        // A listing would leave the forger its delegation.
+        let change = AttrChange { mtime: Some(NewTime::Now), ..AttrChange::default() };
+        user.change(Op::SetAttr { inode: scene.layout.forged, change }).await?;
+    }
     user.empty(scene.layout.forged).await?;
     user.unmount().await
 }
