@@ -118,6 +118,12 @@ pub struct Surroundings {
     pub may_lack_lost_and_found: bool,
 }
 
+impl Surroundings {
+    /// Other mounts use its directories, and it has no export.
+    pub const WITH_RIVALS: Self =
+        Self { has_rivals: true, has_export: false, may_lack_lost_and_found: false };
+}
+
 struct WatchedMount {
     surroundings: Surroundings,
     has_unreported_loss: bool,

@@ -227,11 +227,7 @@ impl MountClient {
             }
         };
         if mounts.writes_behind {
-            mounts.monitor.record.watch_queues(
-                &mount,
-                WriteBehind::On,
-                Surroundings { has_rivals: true, ..Surroundings::default() },
-            );
+            mounts.monitor.record.watch_queues(&mount, WriteBehind::On, Surroundings::WITH_RIVALS);
         }
         let (open, listed, locks, pages) = Default::default();
         let write_bytes_max = u32::try_from(data.file.commit_bytes_max()).unwrap_or(u32::MAX);

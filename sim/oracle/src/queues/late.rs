@@ -108,10 +108,6 @@ impl QueueOracles {
         if outcome.is_err() || !matches!(op, Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. }) {
             return Ok(());
         }
-        if self.mounts.is_empty() {
-            // The workload shows no queue to this oracle, as in `objects`.
-            return Ok(());
-        }
         // The change of a mount that has died may arrive after all. Its queue stays here.
         let seen =
             Vec::from_iter(self.unapplied.iter().filter(|one| one.tenure == terms.tenure).flat_map(|one| {

@@ -23,6 +23,7 @@ use mooseng_sim_model::testing::name;
 use mooseng_sim_oracle::past::copy::{self, Contents};
 use mooseng_sim_oracle::past::image::{Image, Node};
 use mooseng_sim_oracle::past::{COPIES, TRASH};
+use mooseng_sim_oracle::queues::Surroundings;
 use rand_chacha::ChaCha8Rng;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -98,7 +99,11 @@ impl<'a> Round<'a> {
         let place = client.ensure_directory(top, &rng.word().to_string()).await?;
         // The oracle of exports does not follow batches.
         if rng.chance(500_000) && !client.scene.workloads.exports {
-            client.mount.set_write_behind(WriteBehind::On);
+            client.scene.monitor.record.watch_queues(
+                &client.mount,
+                WriteBehind::On,
+                Surroundings::WITH_RIVALS,
+            );
         }
         Ok(Self { client, rng, inside, outside, place })
     }

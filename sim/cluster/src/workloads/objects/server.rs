@@ -3,6 +3,7 @@
 use super::{BUCKET, Client, Ending, KEYS, contents};
 use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
+use mooseng_client::write_behind::WriteBehind;
 use mooseng_core::random::{self, Rng};
 use mooseng_core::time::Instant;
 use mooseng_objects::{
@@ -11,6 +12,7 @@ use mooseng_objects::{
 };
 use mooseng_sim_machine::lock;
 use mooseng_sim_oracle::objects::{Access, Value};
+use mooseng_sim_oracle::queues::Surroundings;
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -76,6 +78,7 @@ fn etag_of(size: u64) -> Etag {
 impl Server {
     async fn new(client: Client) -> Self {
         let mount = Arc::new(client.open_mount().await);
+        client.scene.monitor.record.watch_queues(&mount, WriteBehind::On, Surroundings::WITH_RIVALS);
         let config = Config { part_bytes_min: PART_BYTES as u64, read_bytes: 32 << 10, ..Config::default() };
         Self { objects: Objects::new(&client.env, mount, config), client }
     }

@@ -15,6 +15,7 @@ use mooseng_client::write_behind::WriteBehind;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Op;
 use mooseng_core::probe;
+use mooseng_sim_oracle::queues::Surroundings;
 use mooseng_sim_regions::model::pattern;
 use mooseng_sim_regions::name;
 use mooseng_volume::{Mode, Phase, VolumeCommand};
@@ -46,7 +47,7 @@ impl Bystander {
         let own = region.clone();
         let mount = region.finish(run, CONVERGES, async move { own.mount(&env).await })?;
         if region.plan.knobs.write_behind {
-            mount.set_write_behind(WriteBehind::On);
+            region.record.watch_queues(&mount, WriteBehind::On, Surroundings::WITH_RIVALS);
         }
         Ok(Self { region: region.clone(), volume, mount: Arc::new(mount) })
     }

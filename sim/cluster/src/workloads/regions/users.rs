@@ -87,11 +87,7 @@ impl<'a> User<'a> {
         let rng = env.rng("volume user", number as u64);
         region.record.audits.caches().watch(number, env, mount.cache());
         if region.plan.knobs.write_behind {
-            region.record.watch_queues(
-                &mount,
-                WriteBehind::On,
-                Surroundings { has_rivals: true, ..Surroundings::default() },
-            );
+            region.record.watch_queues(&mount, WriteBehind::On, Surroundings::WITH_RIVALS);
         }
         Ok(Self { region, env, number, volume, mount, rng, has_unsynced_data: false })
     }

@@ -13,6 +13,7 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{AttrChange, NewTime};
 use mooseng_core::time::WallTime;
 use mooseng_sim_machine::Simulated;
+use mooseng_sim_oracle::queues::Surroundings;
 use mooseng_sim_regions::model::pattern;
 use mooseng_sim_regions::name;
 use mooseng_volume::{FederationCommand, FederationRequest};
@@ -28,7 +29,7 @@ const MIB: u64 = 1 << 20;
 async fn mount(region: &Region, env: &Env) -> Result<Mount, FsError> {
     let mount =
         Mount::open(env, MountConfig { file: FileConfig::default(), ..region.mount_config() }).await?;
-    mount.set_write_behind(WriteBehind::On);
+    region.record.watch_queues(&mount, WriteBehind::On, Surroundings::WITH_RIVALS);
     // The first polls bring the leases.
     sleep(env, Duration::from_millis(100)).await;
     Ok(mount)
