@@ -24,6 +24,8 @@ pub(crate) struct DirtyTable {
     names: BTreeMap<(InodeId, Name), u64>,
     /// Changes of a directory that may affect the lookup of any name.
     permissions: BTreeMap<InodeId, u64>,
+    /// The mkdir of each new directory.
+    made: BTreeMap<InodeId, u64>,
     /// The changes up to this number have left the tables.
     forgotten: u64,
 }
@@ -51,6 +53,14 @@ impl DirtyTable {
         }
     }
 
+    pub(super) fn insert_mkdir(&mut self, number: u64, directory: InodeId) {
+        self.made.insert(directory, number);
+    }
+
+    pub(super) fn is_made_after(&self, directory: InodeId, answered: u64) -> bool {
+        self.made.get(&directory).is_some_and(|number| *number > answered)
+    }
+
     pub(super) fn last_change(&self, inode: InodeId) -> Option<LastChange> {
         self.inodes.get(&inode).copied()
     }
@@ -76,5 +86,6 @@ impl DirtyTable {
         self.inodes.retain(|_, last| last.number > answered);
         self.names.retain(|_, number| *number > answered);
         self.permissions.retain(|_, number| *number > answered);
+        self.made.retain(|_, number| *number > answered);
     }
 }

@@ -265,9 +265,9 @@ impl Queue {
             has_failed: false,
         };
         held.pay(&queued);
-        self.take_spare(&queued);
 
         let number = self.last_number() + 1;
+        self.take_spare(number, &queued);
         for directory in &queued.directories {
             self.held.entry(*directory).and_modify(|held| {
                 held.last_change = number;

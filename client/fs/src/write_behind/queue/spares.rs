@@ -5,7 +5,7 @@
 use super::{Queue, Queued};
 use crate::write_behind::Obstacle;
 use mooseng_core::delegation::{BATCH_SPARES_MAX, LocalAction};
-use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Op;
 
 const SPARES_MIN: u32 = 4;
@@ -41,10 +41,11 @@ impl Queue {
         unused.map(|(spare, _)| *spare).filter(move |spare| spare.volume() == parent.volume())
     }
 
-    pub(super) fn take_spare(&mut self, queued: &Queued) {
+    pub(super) fn take_spare(&mut self, number: u64, queued: &Queued) {
         let LocalAction::Op { op: Op::Mkdir { .. }, created: Some(made) } = queued.change.action else {
             return;
         };
+        self.dirty.insert_mkdir(number, made);
         // The new directory is in the export for as long as its parent is.
         let granted_at = self.held.get(&queued.payer).map(|parent| parent.granted_at).unwrap_or_default();
         self.held.entry(made).and_modify(|held| {
@@ -63,7 +64,6 @@ impl Queue {
 
     /// Is this a directory that the leader may not know yet?
     pub(super) fn makes(&self, inode: InodeId) -> bool {
-        inode.kind() == IdKind::Directory
-            && self.changes.iter().any(|queued| queued.terms.created == Some(inode))
+        self.dirty.is_made_after(inode, self.answered)
     }
 }
