@@ -10,7 +10,7 @@ use futures::future::join_all;
 use mooseng_core::checksum::{decode_checksums, first_bad_leaf, leaves};
 use mooseng_core::class::{LEAF_BYTES, SLICE_BYTES_MAX, StorageClass};
 use mooseng_core::cross_checksum::ContentId;
-use mooseng_core::env::{Address, sleep};
+use mooseng_core::env::{Address, timeout};
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::{plant, probe};
 use mooseng_net::proto::chunk::{
@@ -26,7 +26,6 @@ use std::time::Duration;
 /// Sources with longer addresses are ignored, because the server keeps a channel per address.
 const ADDRESS_BYTES_MAX: usize = 1_024;
 const LATE_PUT_WAIT_MAX: Duration = Duration::from_secs(1);
-const LATE_PUT_POLL: Duration = Duration::from_millis(20);
 
 /// A validated rebuild request.
 pub(super) struct RebuildJob {
@@ -134,10 +133,7 @@ impl RebuildJob {
     /// A put that its client has given up may still be storing the part. The leader repeats a failed order at once, and
     /// each attempt would read all sources again.
     async fn await_late_put(&self, server: &ChunkShared) -> Result<Option<Sealed>, StoreError> {
-        let deadline = server.env.clock().now() + LATE_PUT_WAIT_MAX;
-        while server.store.info(self.part).is_none() && server.env.clock().now() < deadline {
-            sleep(&server.env, LATE_PUT_POLL).await;
-        }
+        let _ = timeout(&server.env, LATE_PUT_WAIT_MAX, server.store.wait_for_change(self.part)).await;
         server.store.find_intact(self.part, self.content, self.rebuild.length()).await
     }
 

@@ -309,6 +309,13 @@ impl Store {
         self.shared.lock().index.quarantine.since(after, limit)
     }
 
+    /// Waits for the end of a put or a deletion of the part that is in progress.
+    pub async fn wait_for_change(&self, part: PartId) {
+        if let Some(ended) = self.shared.watch_reservation(part) {
+            let _ = ended.await;
+        }
+    }
+
     pub fn info(&self, part: PartId) -> Option<PartInfo> {
         self.shared.lock().index.get(part).map(|entry| entry.info(part))
     }

@@ -20,7 +20,7 @@ use mooseng_core::env::{Env, File};
 use mooseng_core::event::Event;
 use mooseng_core::id::PartId;
 use mooseng_core::random::{Rng, mix};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -105,8 +105,8 @@ pub(super) struct StoreState {
     pub(super) active: u32,
     pub(super) syncs: SyncCounts,
     queued_bytes: usize,
-    /// Parts that are being written or deleted.
-    reserved: BTreeSet<PartId>,
+    /// Parts that are being written or deleted. Dropping a sender wakes a task that waits for the end of that.
+    reserved: BTreeMap<PartId, Vec<oneshot::Sender<()>>>,
     /// Why the store has stopped, if it has.
     stopped: Option<String>,
     /// LRU cache of open files, each with the tick of its last use.
@@ -130,7 +130,7 @@ impl StoreState {
             active,
             syncs: SyncCounts::default(),
             queued_bytes: 0,
-            reserved: BTreeSet::new(),
+            reserved: BTreeMap::new(),
             stopped: None,
             files: BTreeMap::new(),
             ticks: 0,
@@ -162,7 +162,8 @@ pub(super) struct Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.shared.lock().reserved.remove(&self.part);
+        // The tasks wake after the lock is released.
+        let _waiting = self.shared.lock().reserved.remove(&self.part);
     }
 }
 
@@ -193,15 +194,27 @@ impl StoreShared {
     }
 
     pub(super) fn reserve(self: &Arc<Self>, part: PartId) -> Result<Reservation, StoreError> {
-        if !self.lock().reserved.insert(part) {
+        let mut state = self.lock();
+        if state.reserved.contains_key(&part) {
             return Err(StoreError::Busy("the part is being written or deleted"));
         }
+        state.reserved.insert(part, Vec::new());
         Ok(Reservation { shared: self.clone(), part })
+    }
+
+    /// The receiver is cancelled when the part's reservation ends. `None` if it has none.
+    pub(super) fn watch_reservation(&self, part: PartId) -> Option<oneshot::Receiver<()>> {
+        let mut state = self.lock();
+        let waiting = state.reserved.get_mut(&part)?;
+        let (sender, ended) = oneshot::channel();
+        waiting.retain(|sender| !sender.is_canceled());
+        waiting.push(sender);
+        Some(ended)
     }
 
     /// Is the file of this large part being removed?
     pub(super) fn is_removing(&self, part: PartId, entry: &IndexEntry) -> bool {
-        entry.location() == Location::Large && self.lock().reserved.contains(&part)
+        entry.location() == Location::Large && self.lock().reserved.contains_key(&part)
     }
 
     /// Returns a random nonzero incarnation, unique on this server with high probability.
