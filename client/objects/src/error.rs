@@ -50,10 +50,12 @@ pub enum Error {
     Changed,
     #[error("the export or the permissions of a file forbid this")]
     AccessDenied,
-    #[error("a quota is exceeded")]
-    QuotaExceeded,
-    #[error("the cluster is out of space")]
-    NoSpace,
+    /// It has the kind of the quota.
+    #[error("{0}; delete objects, or ask an operator to raise it with `mooseng quota set`")]
+    QuotaExceeded(Refusal),
+    /// It has the cause, which may end with advice of its own.
+    #[error("the cluster has no space, so delete objects or ask an operator to add capacity. The cause: {0}")]
+    NoSpace(String),
     #[error("{0}")]
     NotImplemented(&'static str),
     #[error("{0}")]
@@ -99,8 +101,8 @@ impl Error {
             // Clients repeat a request after this code.
             Self::Contended | Self::Changed => ("SlowDown", 503),
             Self::AccessDenied => ("AccessDenied", 403),
-            Self::QuotaExceeded => ("QuotaExceeded", 403),
-            Self::NoSpace => ("InsufficientStorage", 507),
+            Self::QuotaExceeded(_) => ("QuotaExceeded", 403),
+            Self::NoSpace(_) => ("InsufficientStorage", 507),
             Self::NotImplemented(_) => ("NotImplemented", 501),
             Self::Unavailable(_) => ("ServiceUnavailable", 503),
             Self::Internal(_) => ("InternalError", 500),
@@ -114,8 +116,8 @@ impl From<Refusal> for Error {
             Refusal::AccessDenied | Refusal::NotPermitted | Refusal::ReadOnly | Refusal::VolumeRoot => {
                 Self::AccessDenied
             }
-            Refusal::QuotaExceeded | Refusal::OwnerQuotaExceeded => Self::QuotaExceeded,
-            Refusal::NoSpace => Self::NoSpace,
+            Refusal::QuotaExceeded | Refusal::OwnerQuotaExceeded => Self::QuotaExceeded(refusal),
+            Refusal::NoSpace => Self::NoSpace(refusal.to_string()),
             other => Self::Internal(other.to_string()),
         }
     }
@@ -125,7 +127,7 @@ impl From<FsError> for Error {
     fn from(error: FsError) -> Self {
         match error {
             FsError::Refused(refusal) => refusal.into(),
-            FsError::NoSpace { .. } => Self::NoSpace,
+            FsError::NoSpace { what } => Self::NoSpace(what),
             FsError::TooLarge => Self::TooLarge,
             FsError::TimedOut { .. } | FsError::TooManyHandles => Self::Unavailable(error.to_string()),
             other => Self::Internal(other.to_string()),

@@ -78,12 +78,12 @@ def quotas_and_full_disks(cluster):
     cluster.run("quota set /site/data --bytes 12MiB")
     wait_until("all groups know the quota", lambda: user.put("/data/probe", data).status == 403)
     user.call("DELETE", "/data/probe").expect("204")
-    user.put("/data/kept", data).expect("403 QuotaExceeded")
+    assert b"quota of a directory" in user.put("/data/kept", data).expect("403 QuotaExceeded").body
     cluster.run("quota rm /site/data")
     wait_until("all groups have lifted it", lambda: user.put("/data/0", data).status == 200)
 
     count = next(number for number in range(1, 20) if user.put(f"/data/{number}", data).status != 200)
-    user.put("/data/kept", data * 3).expect("507 InsufficientStorage")
+    assert b"are full" in user.put("/data/kept", data * 3).expect("507 InsufficientStorage").body
     assert user.get("/data/kept").body == b"old"
     for number in range(count):
         user.call("DELETE", f"/data/{number}").expect("204")
