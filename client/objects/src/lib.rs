@@ -13,6 +13,7 @@ mod id;
 mod listing;
 mod location;
 mod names;
+mod next_pages;
 mod objects;
 mod reader;
 mod record;

@@ -1,6 +1,7 @@
 //! The calls of S3 on one mount. Each is a [`Request`], which commits what its reply depends on.
 
 use crate::names::NameCache;
+use crate::next_pages::NextPages;
 use crate::request::Request;
 use crate::{
     BucketInfo, Completion, Condition, Error, ListPage, ListRequest, Location, Metadata, ObjectInfo,
@@ -9,6 +10,7 @@ use crate::{
 use futures::StreamExt;
 use futures::channel::mpsc::{self, UnboundedSender};
 use futures::future::BoxFuture;
+use mooseng_client::ClientError;
 use mooseng_client::mount::Mount;
 use mooseng_client::write_behind::WriteBehind;
 use mooseng_core::env::Env;
@@ -59,6 +61,7 @@ pub(crate) struct Shared {
     pub(crate) config: Config,
     /// Only one request reads the names of a large directory at a time, which bounds their memory.
     pub(crate) large_read: futures::lock::Mutex<()>,
+    pub(crate) next_pages: NextPages,
     names: Mutex<NameCache>,
     rng: Mutex<ChaCha8Rng>,
     /// Each belongs to a file that was opened, so the mount's limit on handles bounds the queue.
@@ -102,6 +105,7 @@ impl Objects {
             env: env.clone(),
             mount,
             large_read: futures::lock::Mutex::new(()),
+            next_pages: NextPages::default(),
             names: Mutex::new(NameCache::new(config.names_bytes_max)),
             rng: Mutex::new(env.rng("objects", env.clock().now().as_nanos())),
             config,
@@ -111,6 +115,14 @@ impl Objects {
 
     pub fn mount(&self) -> &Arc<Mount> {
         &self.0.mount
+    }
+
+    /// Closes the mount. A page that is being read ahead ends first, or it would open a new session.
+    pub fn close(&self) -> BoxFuture<'_, Result<(), ClientError>> {
+        Box::pin(async move {
+            self.0.next_pages.wait_for_all().await;
+            self.0.mount.close().await
+        })
     }
 
     pub fn list_buckets(&self) -> Reply<'_, Vec<BucketInfo>> {
@@ -155,7 +167,7 @@ impl Objects {
     }
 
     pub fn list<'a>(&'a self, bucket: &'a str, wanted: &'a ListRequest) -> Reply<'a, ListPage> {
-        serve!(self.list(bucket, wanted))
+        serve!(self.list_and_read_ahead(bucket, wanted))
     }
 
     /// Returns the upload's ID.

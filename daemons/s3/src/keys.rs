@@ -207,9 +207,8 @@ impl Key {
 impl KeyMount {
     /// All that was acknowledged is committed, so a failure loses nothing.
     async fn close(self: Arc<Self>) {
-        let mount = self.objects.mount();
-        if !matches!(timeout(CLOSE_MAX, mount.close()).await, Ok(Ok(()))) {
-            mount.abandon().await;
+        if !matches!(timeout(CLOSE_MAX, self.objects.close()).await, Ok(Ok(()))) {
+            self.objects.mount().abandon().await;
         }
     }
 }

@@ -386,6 +386,29 @@ fn parts_are_joined_and_removed() {
 }
 
 #[test]
+fn a_page_is_read_ahead_and_is_never_stale() {
+    run(|world| async move {
+        let World { env, first, second, .. } = &world;
+        for key in 0..8 {
+            put(second, &key.to_string(), b"old").await.unwrap();
+        }
+        // The writer returns its directory.
+        sleep(env, Duration::from_secs(15)).await;
+        let mut request = ListRequest { keys_max: 2, ..ListRequest::default() };
+        for number in 0..3 {
+            let began = env.clock().now();
+            request.token = first.list(BUCKET, &request).await.unwrap().next.map(|next| next.token);
+            assert_eq!(env.clock().now() == began, number == 2, "only the third page needs no call");
+            sleep(env, Duration::from_millis(100)).await;
+        }
+        let replaced = put(second, "6", b"newer").await.unwrap();
+        world.write("7", b"in place").await;
+        let objects = first.list(BUCKET, &request).await.unwrap().objects;
+        assert_eq!((objects[0].1.etag, objects[1].1.size), (replaced.etag, 8));
+    });
+}
+
+#[test]
 fn leftovers_and_uploads_expire() {
     run(|world| async move {
         let World { first, second, .. } = &world;

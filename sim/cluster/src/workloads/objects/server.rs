@@ -84,7 +84,7 @@ impl Server {
     }
 
     async fn close(&self) {
-        let closed = self.objects.mount().close().boxed().await;
+        let closed = self.objects.close().await;
         let is_expected = closed.is_ok() || !self.client.scene.is_calm;
         self.client.require(is_expected, || format!("the mount ends with {closed:?}"));
     }
