@@ -240,7 +240,13 @@ impl Volume<'_> {
             VolumeCommand::Revert => self.revert(member)?,
             VolumeCommand::Prune => self.begin_pruning(member),
             VolumeCommand::Snapshot(number) => self.take_snapshot(member, *number)?,
-            VolumeCommand::Fill { source, stored } => self.fill(*source, &slices.extents(stored))?,
+            VolumeCommand::Fill { source, stored } => {
+                let extents = slices.extents(stored);
+                self.fill(*source, &extents)?;
+                if member.phase != Phase::Filling && self.state.is_unfilled(self.id) {
+                    self.fill_payloads(*source, &extents)?;
+                }
+            }
             VolumeCommand::MarkLost { source, range } => self.mark_lost(member, *source, *range)?,
             VolumeCommand::Evict(files) => self.evict(member, files),
         }

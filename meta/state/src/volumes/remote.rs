@@ -4,8 +4,8 @@
 
 use super::queue::Step;
 use super::records::{Number, Table};
-use super::space::{ALL_BYTES, Space, joined, span};
-use super::versions::bounds;
+use super::space::{ALL_BYTES, Space, gaps, joined, span};
+use super::versions::{VersionRecord, bounds, touched};
 use super::{VOLUME_WORK_MAX, View, Volume, malformed};
 use crate::data::slice::REMOTE_DIGEST;
 use crate::{Inode, Live, SliceCounter, State};
@@ -20,6 +20,8 @@ use std::ops::Range;
 
 /// Missing bytes are fetched and compared in aligned blocks of this size.
 const BLOCK_BYTES: u64 = 1 << 20;
+/// Max ranges that a fill compares with its extents. Older payloads are fetched by themselves.
+const PAYLOAD_SEARCH_MAX: usize = 4_096;
 /// Max ranges that one cache miss fetches.
 const READ_AHEAD_RANGES: usize = 16;
 
@@ -185,6 +187,45 @@ impl Volume<'_> {
             {
                 self.steps.push_back(Step::Survey { space, offset });
             }
+        }
+        Ok(())
+    }
+
+    /// Gives fetched bytes of a file also to the deferred payloads that have written them, so that they travel once.
+    pub(super) fn fill_payloads(
+        &mut self,
+        source: Source,
+        extents: &[FileExtent],
+    ) -> Result<(), VolumeError> {
+        let Source::File { mut version, .. } = source else { return Ok(()) };
+        let mut left = extents.to_vec();
+        let mut work = 0;
+        while !left.is_empty()
+            && work < PAYLOAD_SEARCH_MAX
+            && let Some(VersionRecord { write, base, .. }) = self.view().version_record(version)
+            && write.ranges.is_sorted_by(|one, next| bounds(*one).end <= next.offset)
+        {
+            work += (1 + write.ranges.len()) * left.len();
+            let mut parts = Vec::new();
+            let mut start = 0_u64;
+            for range in &write.ranges {
+                for part in left.iter().filter_map(|extent| extent.clipped(range.offset, bounds(*range).end))
+                {
+                    parts.extend(part.moved(start.saturating_add(part.offset - range.offset)));
+                }
+                start = start.saturating_add(range.length);
+            }
+            if self.view().has(Table::Unfilled, &Space::Written(version).key()) {
+                self.fill(Source::Written(version), &parts)?;
+            }
+            let touched = touched(&write);
+            let mut older = Vec::new();
+            for extent in left {
+                let kept = gaps(span(extent), touched.iter().cloned());
+                older.extend(kept.into_iter().filter_map(|range| extent.clipped(range.start, range.end)));
+            }
+            left = older;
+            version = base;
         }
         Ok(())
     }

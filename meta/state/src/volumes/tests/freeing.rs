@@ -5,7 +5,7 @@ use crate::command::Command;
 use crate::volumes::{VolumeImage, VolumeStep};
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::time::{Stamp, WallTime};
-use mooseng_volume::{Control, LocalLimits, Payload, Settings, Stored};
+use mooseng_volume::{ByteRange, Control, LocalLimits, Missing, Payload, Settings, Source, Stored};
 
 fn unlink(text: &str) -> Op {
     Op::Unlink { parent: root(), name: name(text), expected: None }
@@ -71,6 +71,22 @@ fn two_full_members_fetch_deferred_bytes_also_into_conflict_copies() {
         assert_eq!(found, BTreeSet::from([b"Ariginal".to_vec(), b"oBiginal".to_vec()]));
         assert!(!region.state.is_unfilled(volume()));
     }
+}
+
+#[test]
+fn the_bytes_of_a_file_also_fill_the_payloads_that_it_still_shows() {
+    let (mut first, mut second, file) = pair(Mode::Convergent, 1);
+    first.write(file, 8, b"12345");
+    first.write(file, 11, b"abc");
+    pull_without_data(&mut second, &first);
+    let missing = |region: &Region| region.state.missing_for_resync(volume(), 100);
+    let is_file = |one: &Missing| matches!(one.source, Source::File { .. });
+    second.fetch(&first, &Vec::from_iter(missing(&second).into_iter().filter(is_file)));
+    assert_eq!(second.read(file), b"original123abc");
+    let written = missing(&second).into_iter().filter(|one| matches!(one.source, Source::Written(_)));
+    let [overwritten] = &Vec::from_iter(written)[..] else { panic!("only the first payload lacks bytes") };
+    assert_eq!(overwritten.range, ByteRange { offset: 3, length: 2 });
+    assert_eq!(second.read_source(overwritten.source, ByteRange { offset: 0, length: 3 }), b"123");
 }
 
 #[test]
