@@ -36,6 +36,8 @@ pub(super) struct Demands {
     reads: BTreeMap<(InodeId, u64), Demand>,
     /// Each with the time at which it is forgotten.
     lost: BTreeMap<LostRange, Instant>,
+    /// When a gateway last brought missing data.
+    filled_at: Instant,
 }
 
 struct Demand {
@@ -44,11 +46,11 @@ struct Demand {
 }
 
 /// Whether the other regions may never send the file. They do not always notify a member of its removal.
-/// A full member that lacks data may have no space for them.
-fn is_uncertain(state: &State, file: InodeId) -> bool {
+/// A full member that lacks data, and gets none, may have no space for them.
+fn is_uncertain(state: &State, file: InodeId, is_filling: bool) -> bool {
     let member = file.volume().and_then(|volume| state.volume_member(volume));
     state.is_orphan(file)
-        || file.volume().is_some_and(|volume| state.is_unfilled(volume))
+        || (!is_filling && file.volume().is_some_and(|volume| state.is_unfilled(volume)))
         || member.is_some_and(|member| matches!(member.phase, Phase::Leaving | Phase::Stopped { .. }))
 }
 
@@ -62,12 +64,17 @@ impl Demands {
         self.lost.retain(|_, until| now < *until);
     }
 
+    pub(super) fn on_fill(&mut self, now: Instant) {
+        self.filled_at = now;
+    }
+
     /// Returns false if the read would wait in vain.
     pub(super) fn add_read(&mut self, state: &State, file: InodeId, offset: u64, now: Instant) -> bool {
         let until = now + DEMAND_LIFETIME;
         let demand = self.reads.entry((file, offset)).or_insert(Demand { since: now, until });
         demand.until = until;
-        let may_succeed = now < demand.since + UNCERTAIN_WAIT_MAX || !is_uncertain(state, file);
+        let is_filling = now < self.filled_at + UNCERTAIN_WAIT_MAX;
+        let may_succeed = now < demand.since + UNCERTAIN_WAIT_MAX || !is_uncertain(state, file, is_filling);
         if self.reads.len() > DEMANDS_MAX
             && let Some(oldest) =
                 self.reads.iter().min_by_key(|(_, demand)| demand.until).map(|(key, _)| *key)

@@ -260,6 +260,11 @@ impl FileStateMachine {
         self.refresh_volume(step.volume);
         self.follow_replay();
 
+        if matches!(step.command, VolumeCommand::Fill { .. })
+            && let Some(led) = self.volumes.led.get_mut(&step.volume)
+        {
+            led.demands.on_fill(self.group.now());
+        }
         if step.command == VolumeCommand::Continue
             && let Some(led) = self.volumes.led.get_mut(&step.volume)
         {
