@@ -45,6 +45,8 @@ pub(super) fn edited_by(effect: &Effect) -> Vec<InodeId> {
         Effect::Discard { .. }
         | Effect::Access { .. }
         | Effect::Keep { .. }
+        | Effect::Growth
+        | Effect::Overwrite
         | Effect::ClearConflict { .. }
         | Effect::Lock { .. }
         | Effect::EndSessions { .. }
