@@ -34,6 +34,9 @@ const ANSWERS_MAX: usize = 512;
 /// A frame of one MiB must arrive within this time.
 const FRAME_TIME_MAX: Duration = Duration::from_secs(20);
 
+/// Under a rate limit, a larger batch of changes waits like bulk data.
+const SMALL_BATCH_BYTES_MAX: usize = 128 << 10;
+
 /// Each lane has its own connection.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum Lane {
@@ -41,6 +44,8 @@ pub(crate) enum Lane {
     Control,
     /// A program waits for the call.
     Urgent,
+    /// The pulls that no program waits for. They must not queue behind the payloads of earlier changes.
+    Changes,
     Bulk,
 }
 
@@ -256,6 +261,11 @@ impl Link {
 
     /// Waits until the rate limit lets a message leave, and counts it.
     pub(crate) async fn pace(&self, lane: Lane, volume: Option<VolumeId>, bytes: usize) {
+        let lane = match lane {
+            Lane::Changes if bytes <= SMALL_BATCH_BYTES_MAX => Lane::Urgent,
+            Lane::Changes => Lane::Bulk,
+            other => other,
+        };
         let limit = if lane == Lane::Control { None } else { self.state().bytes_per_second_max };
         if let Some(limit) = limit {
             let turn = volume.map(|volume| self.state().turns.entry(volume).or_default().clone());

@@ -108,8 +108,13 @@ pub(crate) struct Acknowledgements {
 }
 
 impl Acknowledgements {
-    /// Returns those that count now, and are not logged.
-    pub(crate) fn due(&mut self, status: &MemberStatus, heard: &Observations) -> BTreeMap<MemberId, Vector> {
+    /// Returns those that count now, and are not logged. `is_stuck`: the member fails to fetch the data that it lacks.
+    pub(crate) fn due(
+        &mut self,
+        status: &MemberStatus,
+        heard: &Observations,
+        is_stuck: bool,
+    ) -> BTreeMap<MemberId, Vector> {
         let own = &status.progress;
         // The numbers of another epoch may name other changes.
         if std::mem::replace(&mut self.epoch, own.position.epoch) != own.position.epoch {
@@ -123,7 +128,7 @@ impl Acknowledgements {
             let is_of_epoch = peer.position.epoch == self.epoch && is_established(peer);
             // History stays for a member that lacks data. But two full regions must not wait for each other's space.
             let are_both_full =
-                own.lacks_data && !is_cache(status, status.region) && !is_cache(status, *region);
+                own.lacks_data && is_stuck && !is_cache(status, status.region) && !is_cache(status, *region);
             let counts = !peer.lacks_data || are_both_full;
             if is_member && takes_part(peer) && counts && is_of_epoch && !has_forked(own, peer) {
                 offered.push((peer.member, peer.vector.clone()));
@@ -217,21 +222,23 @@ mod tests {
         home.progress.vector = vector(0, 5);
         voter.progress.vector = vector(0, 5);
         let mut acknowledgements = Acknowledgements::default();
-        assert_eq!(acknowledgements.due(&home, &heard(at(0), &[&voter])).len(), 1);
+        assert_eq!(acknowledgements.due(&home, &heard(at(0), &[&voter]), false).len(), 1);
         voter.progress.promised.number = 2;
-        assert!(acknowledgements.due(&home, &heard(at(0), &[&voter])).is_empty());
+        assert!(acknowledgements.due(&home, &heard(at(0), &[&voter]), false).is_empty());
     }
 
     #[test]
     fn a_member_that_lacks_data_acknowledges_only_to_another_such_full_member() {
         let [mut own, mut peer] = [0, 1].map(|number| status(Mode::Convergent, number));
         peer.progress.lacks_data = true;
-        let count = |own: &MemberStatus| Acknowledgements::default().due(own, &heard(at(0), &[&peer])).len();
-        assert_eq!(count(&own), 0);
+        let count = |own: &MemberStatus, is_stuck| {
+            Acknowledgements::default().due(own, &heard(at(0), &[&peer]), is_stuck).len()
+        };
+        assert_eq!(count(&own, true), 0);
         own.progress.lacks_data = true;
-        assert_eq!(count(&own), 1);
+        assert_eq!([false, true].map(|is_stuck| count(&own, is_stuck)), [0, 1]);
         own.members.get_mut(&member(1)).unwrap().is_cache = true;
-        assert_eq!(count(&own), 0);
+        assert_eq!(count(&own, true), 0);
     }
 
     #[test]
@@ -239,11 +246,11 @@ mod tests {
         let [mut own, mut peer] = [0, 1].map(|number| status(Mode::Convergent, number));
         let mut acknowledgements = Acknowledgements::default();
         peer.progress.vector = vector(1, 5);
-        assert!(acknowledgements.due(&own, &heard(at(0), &[&peer])).is_empty());
+        assert!(acknowledgements.due(&own, &heard(at(0), &[&peer]), false).is_empty());
         own.progress.vector = vector(1, 6);
         peer.progress.vector = vector(1, 9);
-        own.progress.acknowledged = acknowledgements.due(&own, &heard(at(0), &[&peer]));
+        own.progress.acknowledged = acknowledgements.due(&own, &heard(at(0), &[&peer]), false);
         assert_eq!(own.progress.acknowledged, BTreeMap::from([(member(1), vector(1, 5))]));
-        assert!(acknowledgements.due(&own, &heard(at(0), &[&peer])).is_empty());
+        assert!(acknowledgements.due(&own, &heard(at(0), &[&peer]), false).is_empty());
     }
 }

@@ -52,7 +52,11 @@ pub(super) fn require_part(volume: &Volume, member: &MemberStatus) -> Result<(),
 
 fn require_data(volume: &Volume, member: &MemberStatus) -> Result<(), Failure> {
     if member.progress.lacks_data && member.limits.cache_bytes_max.is_none() {
-        return Err(waits(volume, member.region, "has not fetched all data; its disks may be full"));
+        return Err(waits(
+            volume,
+            member.region,
+            "has not fetched all data; if that lasts, its disks may be full",
+        ));
     }
     Ok(())
 }

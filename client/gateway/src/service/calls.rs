@@ -4,7 +4,7 @@ use crate::failure::Failure;
 use crate::link::Lane;
 use crate::members::{admits, is_cache, may_use, member_in};
 use crate::packing::hash;
-use crate::volume::{Volume, forwarding, lane_of_changes, streams};
+use crate::volume::{Volume, forwarding, lane_of_changes, lane_of_payloads, streams};
 use mooseng_core::id::RegionId;
 use mooseng_core::plant;
 use mooseng_volume::{
@@ -30,9 +30,8 @@ pub(super) async fn answer(
 
 pub(super) fn lane_of_reply(status: &MemberStatus, caller: RegionId, call: &PeerCall) -> Lane {
     match call {
-        PeerCall::Pull { .. } | PeerCall::Read { source: Source::Written(_), .. } => {
-            lane_of_changes(status.mode)
-        }
+        PeerCall::Pull { .. } => lane_of_changes(status.mode),
+        PeerCall::Read { source: Source::Written(_), .. } => lane_of_payloads(status.mode),
         PeerCall::Read { source: Source::Forwarded(_), .. } => Lane::Urgent,
         PeerCall::Read { .. } if is_cache(status, caller) => Lane::Urgent,
         PeerCall::Read { .. } | PeerCall::Image { .. } | PeerCall::Digests { .. } => Lane::Bulk,

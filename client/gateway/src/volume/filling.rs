@@ -5,15 +5,22 @@ use super::upload::Upload;
 use super::{PAUSE, Volume};
 use crate::failure::Failure;
 use crate::link::Lane;
-use crate::members::is_cache;
+use crate::members::{is_cache, other_regions};
 use crate::shortage::is_refusal_final;
 use futures::stream::{self, StreamExt};
 use mooseng_core::env::sleep;
-use mooseng_volume::{ByteRange, Missing, Phase, Source, VolumeCommand, VolumeError};
+use mooseng_core::id::RegionId;
+use mooseng_core::time::Instant;
+use mooseng_volume::{ByteRange, MemberStatus, Missing, Phase, Source, VolumeCommand, VolumeError};
+use std::time::Duration;
 
 const FILLS_MAX: usize = 32;
+/// The payloads of further changes queue behind these.
+const DEFERRED_FILLS_MAX: usize = 8;
 /// A resync starts again after this many rounds in which only bytes were left that no member has.
 const GONE_ROUNDS_MAX: u32 = 20;
+/// The member counts as stuck for this long after a round that has fetched nothing.
+const STUCK_FOR: Duration = Duration::from_secs(3);
 
 /// Why the member fetches bytes.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -26,13 +33,45 @@ enum Need {
     Read,
 }
 
+/// A round that has fetched nothing.
+pub(super) struct FailedRound {
+    ended: Instant,
+    /// These regions were connected at its start and at its end.
+    connected: Vec<RegionId>,
+}
+
 pub(super) async fn run(volume: &Volume) {
     let mut gone_rounds = 0;
     loop {
-        volume.work_where(|work| !work.missing.is_empty()).await;
-        if let Err(failure) = round(volume, &mut gone_rounds).await {
-            volume.pause_after("fetch missing data", &failure).await;
+        let work = volume.work_where(|work| !work.missing.is_empty()).await;
+        let mut connected = other_regions(&work.status);
+        connected.retain(|region| volume.reaches_directly(*region));
+        let Err(failure) = round(volume, &mut gone_rounds).await else {
+            volume.state().failed_fill = None;
+            continue;
+        };
+        connected.retain(|region| volume.reaches_directly(*region));
+        let was_stuck = volume.is_fill_stuck();
+        let ended = volume.now();
+        volume.state().failed_fill = Some(FailedRound { ended, connected });
+        if !was_stuck {
+            volume.changed.notify();
         }
+        volume.pause_after("fetch missing data", &failure).await;
+    }
+}
+
+impl Volume {
+    pub(super) fn is_fill_stuck(&self) -> bool {
+        let now = self.now();
+        self.state().failed_fill.as_ref().is_some_and(|round| now < round.ended + STUCK_FOR)
+    }
+
+    /// Does the member fail to fetch its missing data although this region is connected?
+    pub(super) fn is_fill_stuck_despite(&self, region: RegionId) -> bool {
+        let was_connected =
+            self.state().failed_fill.as_ref().is_some_and(|round| round.connected.contains(&region));
+        was_connected && self.is_fill_stuck()
     }
 }
 
@@ -42,19 +81,26 @@ async fn round(volume: &Volume, gone_rounds: &mut u32) -> Result<(), Failure> {
     // The watch may still list what the last round has filled.
     let work = volume.watch(0, 0).await?;
     let is_resync = work.status.progress.phase == Phase::Filling;
-    let mut suppliers =
-        volume.suppliers(&work.status, None, if is_resync { Lane::Bulk } else { Lane::Urgent });
-    suppliers.regions.retain(|region| volume.gateway.link(*region).is_ok());
     let own = &work.status;
     let has_deferred = !is_resync && own.progress.lacks_data && !is_cache(own, own.region);
+    let lane = if is_resync || has_deferred { Lane::Bulk } else { Lane::Urgent };
+    let mut suppliers = volume.suppliers(own, None, lane);
+    suppliers.regions.retain(|region| volume.gateway.link(*region).is_ok());
     let need = match has_deferred {
         true => Need::Deferred { is_refusal_final: is_refusal_final(own, &volume.heard()) },
         false if is_resync => Need::Resync,
         false => Need::Read,
     };
-    let fills = Vec::from_iter(work.missing.iter().map(|missing| fill(volume, &suppliers, missing, need)));
-    let mut results: Vec<Result<(), Failure>> =
-        stream::iter(fills).buffer_unordered(FILLS_MAX).collect().await;
+    let fills_max = if has_deferred { DEFERRED_FILLS_MAX } else { FILLS_MAX };
+    let mut results: Vec<Result<(), Failure>> = Vec::new();
+    for ranges in if has_deferred { portions(&work.missing) } else { vec![&work.missing[..]] } {
+        let fills = Vec::from_iter(ranges.iter().map(|missing| fill(volume, own, &suppliers, missing, need)));
+        results = stream::iter(fills).buffer_unordered(fills_max).collect().await;
+        // The next round begins with what programs have asked for meanwhile.
+        if results.contains(&Ok(())) {
+            break;
+        }
+    }
     if results.contains(&Ok(())) {
         if is_resync {
             volume.state().setbacks.on_progress();
@@ -78,7 +124,22 @@ async fn round(volume: &Volume, gone_rounds: &mut u32) -> Result<(), Failure> {
     result
 }
 
-async fn fill(volume: &Volume, suppliers: &Suppliers, missing: &Missing, need: Need) -> Result<(), Failure> {
+/// The bytes of files also fill the deferred payloads, so no portion has both.
+fn portions(missing: &[Missing]) -> Vec<&[Missing]> {
+    let is_file = |one: &Missing| matches!(one.source, Source::File { .. });
+    missing
+        .chunk_by(|one, next| is_file(one) == is_file(next))
+        .flat_map(|alike| alike.chunks(FILLS_MAX))
+        .collect()
+}
+
+async fn fill(
+    volume: &Volume,
+    own: &MemberStatus,
+    suppliers: &Suppliers,
+    missing: &Missing,
+    need: Need,
+) -> Result<(), Failure> {
     let Missing { source, range, class, has_previous } = *missing;
     // Otherwise each attempt would fetch the bytes again.
     if volume.gateway.store.is_full(class) {
@@ -105,9 +166,12 @@ async fn fill(volume: &Volume, suppliers: &Suppliers, missing: &Missing, need: N
         }
         return volume.command(VolumeCommand::MarkLost { source, range: lost }).await.map(drop);
     }
+    // After further changes, the others may have dropped only the version that this round asks for.
+    let is_current = volume.any_work().await.status.progress.vector == own.progress.vector;
+    let is_final = need == (Need::Deferred { is_refusal_final: true }) && is_current;
     let bytes = match fetched {
         // The region that had the deferred bytes is lost. The repair keeps looking for them.
-        Err(failure) if need == (Need::Deferred { is_refusal_final: true }) && asks_all && reaches_all() => {
+        Err(failure) if is_final && asks_all && reaches_all() => {
             let range = match failure {
                 Failure::Volume(VolumeError::Lost(lost)) if contains(range, lost) => lost,
                 Failure::Volume(VolumeError::Gone) => range,

@@ -1,6 +1,6 @@
 //! Keeps a stream of pulls open to each source that the ring names, and merges what arrives.
 
-use super::merging::{Delivery, Merger};
+use super::merging::{Delivery, Merger, allows_overtaking};
 use super::routes::Route;
 use super::{PAUSE, TICK, Volume, lane_of_changes};
 use crate::copies::is_dispensable;
@@ -8,22 +8,33 @@ use crate::election::is_working_home;
 use crate::failure::Failure;
 use crate::link::Lane;
 use crate::members::{is_established, may_use, member_in};
+use crate::overtaking::Shortcut;
 use crate::ring::{Ring, has_known};
 use crate::tasks::{lock, race};
 use futures::channel::mpsc;
-use futures::stream::{FuturesOrdered, FuturesUnordered};
+use futures::stream::{FuturesOrdered, FuturesUnordered, Peekable};
 use futures::{FutureExt, SinkExt, StreamExt};
 use mooseng_core::env::{sleep, timeout};
 use mooseng_core::id::RegionId;
+use mooseng_core::{limit, probe};
 use mooseng_volume::{MemberStatus, Mode, PeerCall, PeerReply, Phase, Progress, VolumeError};
 use std::collections::BTreeSet;
 use std::future::pending;
+use std::pin::Pin;
 use std::sync::Mutex;
+use std::time::Duration;
 
 /// Pulls in flight in one stream.
 const DEPTH: usize = 8;
 /// One refusal may be due to a pull that was delayed.
 const REFUSALS_MAX: u32 = 3;
+/// A slow merge looks this often for small writes that wait behind it.
+const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+/// A delivery takes no further batch once it has this many changes, or bytes of small payloads.
+const DELIVERY_CHANGES_MAX: usize = 8_192;
+const DELIVERY_BYTES_MAX: usize = 8 << 20;
+
+type Arrivals = Peekable<mpsc::Receiver<Result<Delivery, Failure>>>;
 
 #[derive(Default)]
 struct Pulling {
@@ -208,7 +219,8 @@ async fn receive(
     first: Delivery,
 ) -> Result<(), Failure> {
     let source = stream.route.target;
-    let (sender, mut arrived) = mpsc::channel(DEPTH);
+    let (sender, arrived) = mpsc::channel(DEPTH);
+    let mut arrived = arrived.peekable();
     let pull = async {
         stream.pull_all(volume, sender).await;
         pending().await
@@ -218,30 +230,93 @@ async fn receive(
         loop {
             if !delivery.batch.changes.is_empty() {
                 let mut merger = pulling.merger.lock().await;
-                merger.merge(volume, source, delivery).await?;
+                merge_delivery(volume, &mut merger, source, &mut delivery, &mut arrived).await?;
             }
             volume.forget_setbacks();
             let has_shorter_route = stream.route.is_detour() && volume.reaches_directly(source);
             if !pulling.wants(source) || has_shorter_route {
                 return Ok(());
             }
-            delivery = next_delivery(&mut arrived).await.map_err(Failure::unavailable)?;
+            if delivery.batch.changes.is_empty() {
+                let next = arrived.next().await.unwrap_or_else(|| Err(Failure::unexpected()));
+                delivery = next.map_err(Failure::unavailable)?;
+            }
+            add_arrived(&mut delivery, &mut arrived);
         }
     };
     race(pull, merge).await
 }
 
-async fn next_delivery(arrived: &mut mpsc::Receiver<Result<Delivery, Failure>>) -> Result<Delivery, Failure> {
-    let mut delivery = arrived.next().await.ok_or_else(Failure::unexpected)??;
-    while let Some(Some(next)) = arrived.next().now_or_never() {
-        let next = next?;
-        if next.batch.sender != delivery.batch.sender || next.batch.epoch != delivery.batch.epoch {
-            return Err(Failure::unavailable("the source has begun another epoch"));
-        }
+/// Adds the batches that have arrived. A failure stays for its turn, so that it ends no merge.
+fn add_arrived(delivery: &mut Delivery, arrived: &mut Arrivals) {
+    let mut bytes: usize = delivery.payloads.values().map(|payload| payload.len()).sum();
+    let origin = (delivery.batch.sender, delivery.batch.epoch);
+    let continues = |next: &Result<Delivery, Failure>| {
+        next.as_ref().is_ok_and(|next| (next.batch.sender, next.batch.epoch) == origin)
+    };
+    while delivery.batch.changes.len() < DELIVERY_CHANGES_MAX
+        && bytes < DELIVERY_BYTES_MAX
+        && let Some(Some(Ok(next))) = Pin::new(&mut *arrived).next_if(continues).now_or_never()
+    {
+        bytes += next.payloads.values().map(|payload| payload.len()).sum::<usize>();
         delivery.batch.changes.extend(next.batch.changes);
         delivery.payloads.extend(next.payloads);
     }
-    Ok(delivery)
+}
+
+/// Merges a delivery, and leaves in it what has arrived meanwhile. If a small write waits behind large payloads, it
+/// begins again without those. Nothing interrupts that second merge, so a steady writer cannot starve the member.
+async fn merge_delivery(
+    volume: &Volume,
+    merger: &mut Merger,
+    source: RegionId,
+    delivery: &mut Delivery,
+    arrived: &mut Arrivals,
+) -> Result<(), Failure> {
+    lock(&volume.overtaking).on_arrival(&delivery.batch.changes);
+    let mut count = delivery.batch.changes.len();
+    let merge = merger.merge(volume, source, delivery.clone(), BTreeSet::new());
+    let look = find_shortcut(volume, delivery, arrived).map(|found| Ok(Some(found)));
+    if let Some(shortcut) = race(merge.map(|merged| merged.map(|()| None)), look).await? {
+        probe!("a small write overtakes the data of large ones");
+        count = shortcut.count;
+        let mut first = delivery.clone();
+        first.batch.changes.truncate(count);
+        merger.merge(volume, source, first, shortcut.deferred).await?;
+    }
+    for change in delivery.batch.changes.drain(..count) {
+        for write in change.writes() {
+            delivery.payloads.remove(&write.version);
+        }
+    }
+    Ok(())
+}
+
+/// Adds the batches that arrive, until a small write waits behind payloads that the member may defer.
+async fn find_shortcut(volume: &Volume, delivery: &mut Delivery, arrived: &mut Arrivals) -> Shortcut {
+    let interval = limit!(LOOK_INTERVAL, Duration::from_millis(5));
+    let work = volume.any_work().await;
+    if !allows_overtaking(&work.status) {
+        return pending().await;
+    }
+    // Otherwise earlier payloads fill the link, and the merge will be slow.
+    if !work.status.progress.lacks_data {
+        sleep(volume.env(), interval).await;
+    }
+    loop {
+        let work = volume.any_work().await;
+        let own = &work.status.progress;
+        let known = delivery.batch.changes.len();
+        add_arrived(delivery, arrived);
+        let changes = &delivery.batch.changes;
+        let merged = changes.iter().take_while(|change| own.vector.has(change.id)).count();
+        lock(&volume.overtaking).on_arrival(&changes[known..]);
+        let found = lock(&volume.overtaking).shortcut(volume.now(), own.lacks_data, changes, merged);
+        if let Some(shortcut) = found {
+            return shortcut;
+        }
+        sleep(volume.env(), interval).await;
+    }
 }
 
 struct Stream {

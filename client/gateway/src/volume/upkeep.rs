@@ -19,7 +19,7 @@ pub(super) async fn acknowledge(volume: &Volume) {
     loop {
         let changed = volume.changed.listen();
         let work = volume.any_work().await;
-        let due = acknowledgements.due(&work.status, &volume.heard());
+        let due = acknowledgements.due(&work.status, &volume.heard(), volume.is_fill_stuck());
         if due.is_empty() {
             let _ = changed.await;
             continue;
