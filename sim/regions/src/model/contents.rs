@@ -2,7 +2,7 @@
 
 use super::{Turn, View, is_directory};
 use bytes::Bytes;
-use mooseng_core::id::InodeId;
+use mooseng_core::id::{InodeId, RegionId};
 use mooseng_core::namespace::XattrName;
 use mooseng_core::random::mix;
 use mooseng_volume::{Attribute, Effect, FileWrite};
@@ -55,15 +55,36 @@ impl View<'_> {
         self.files.writes.get(&self.version(file)).map_or(0, |written| written.write.size)
     }
 
-    pub fn bytes(&self, file: InodeId) -> Vec<u8> {
+    /// The writes that have made a file's version, oldest first.
+    fn writes_of(&self, file: InodeId) -> Vec<&FileWrite> {
         let writes = &self.files.writes;
         let newest_first =
             std::iter::successors(writes.get(&self.version(file)), |written| writes.get(&written.base));
+        let mut found = Vec::from_iter(newest_first.map(|written| written.write));
+        found.reverse();
+        found
+    }
+
+    pub fn bytes(&self, file: InodeId) -> Vec<u8> {
         let mut bytes = Vec::new();
-        for written in Vec::from_iter(newest_first).iter().rev() {
-            apply_write(&mut bytes, written.write);
+        for write in self.writes_of(file) {
+            apply_write(&mut bytes, write);
         }
         bytes
+    }
+
+    /// For each byte of a file, whether its last write was made in this region and only extended the file.
+    pub fn growth(&self, file: InodeId, region: RegionId) -> Vec<bool> {
+        let mut growth = Vec::new();
+        for write in self.writes_of(file) {
+            let is_growth = write.version.region() == region.get()
+                && write.ranges.iter().all(|range| range.offset >= growth.len() as u64);
+            growth.resize(write.size as usize, false);
+            for range in &write.ranges {
+                growth[range.offset as usize..][..range.length as usize].fill(is_growth);
+            }
+        }
+        growth
     }
 
     pub fn registers(&self, inode: InodeId) -> Registers {

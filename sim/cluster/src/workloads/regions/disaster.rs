@@ -93,7 +93,7 @@ impl Regions {
         &self.regions[region.site.0 as usize % self.regions.len()]
     }
 
-    fn may_be_full(&self, region: &Region, volume: Volume) -> bool {
+    pub(super) fn may_be_full(&self, region: &Region, volume: Volume) -> bool {
         let status = self.observer.status(region.site, volume.id);
         volume.mode == Mode::Convergent
             && status.is_ok_and(|status| status.settings.backlog_bytes_max == SMALL_BACKLOG_BYTES)
@@ -150,6 +150,10 @@ impl Regions {
         run.run_for(part_of(&mut rng, writing(run) / 6));
         let file = eventually(run, |run| take_backup(run, lost))?;
         run.run_for(part_of(&mut rng, writing(run) / 2));
+        if rng.chance(600_000) {
+            self.outrun_links(run, lost, part_of(&mut rng, Duration::from_secs(1)))?;
+        }
+        let number = self.observer.status(lost.site, self.volumes[0].id)?.region;
         // The cut leaves changes that only this region has.
         let cut_ms = *rng.pick(&[1, 300, 900]);
         let left = lost.nodes(&[NodeRole::Gateway]);
@@ -168,7 +172,11 @@ impl Regions {
         for volume in self.volumes.iter().filter(|volume| !self.may_be_full(survivor, **volume)) {
             super::check_writable(run, survivor, *volume)?;
         }
-        restore(run, lost, file)?;
+        if self.volumes[0].mode == Mode::Convergent {
+            self.restore_without_growth(run, lost, number, file)?;
+        } else {
+            restore(run, lost, file)?;
+        }
         // A restored member must refuse their changes, because it has forgotten the numbers that it used.
         let end = run.sim.now() + writing(run);
         self.start_users(run, end);

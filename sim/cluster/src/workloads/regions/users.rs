@@ -143,7 +143,7 @@ impl<'a> User<'a> {
             return self.write_unnamed(place).await;
         }
         if self.volume.mode == Mode::Convergent && self.rng.chance(30_000) {
-            return self.write_behind_large_file(place).await;
+            return self.write_after_large_file(place).await;
         }
         if self.rng.chance(400_000) {
             let existing =
@@ -172,7 +172,8 @@ impl<'a> User<'a> {
         written.and(self.mount.release(handle).await)
     }
 
-    async fn write_behind_large_file(&mut self, place: Place) -> Result<(), FsError> {
+    /// The second write may overtake the data of the first.
+    async fn write_after_large_file(&mut self, place: Place) -> Result<(), FsError> {
         let large = name(&format!("large-{}", self.region.observer.next_number()));
         self.write(Place { directory: place.directory, name: large }, STRIPED_BYTES).await?;
         self.write(place, 0).await
@@ -368,6 +369,15 @@ pub(super) async fn write_once(region: Arc<Region>, env: Env, volume: Volume) ->
         let place = Place { directory: volume.id.root(), name: name(&format!("mount-{}", user.number)) };
         result = user.fill_directory(place).await;
     }
+    user.close().await;
+    result
+}
+
+/// Writes a large file and then a small one, under new names.
+pub(super) async fn write_pair(region: Arc<Region>, env: Env, volume: Volume) -> Result<(), FsError> {
+    let mut user = User::new(&region, &env, volume).await?;
+    let place = Place { directory: volume.id.root(), name: name(&format!("small-{}", user.number)) };
+    let result = user.write_after_large_file(place).await;
     user.close().await;
     result
 }

@@ -2,8 +2,9 @@
 
 use super::aims::Aim;
 use super::users::{READ_AND_WRITE, ROOT};
-use super::{CONVERGES, Judged, Region, Regions};
+use super::{CONVERGES, Judged, NO_LOST_WRITE, Region, Regions};
 use crate::ClusterRun;
+use crate::site::Site;
 use mooseng_client::Session;
 use mooseng_client::file::FileConfig;
 use mooseng_client::mount::{FsError, Mount, MountConfig, NewFile, WriteMode};
@@ -11,12 +12,12 @@ use mooseng_client::write_behind::WriteBehind;
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{AttrChange, NewTime};
-use mooseng_core::time::WallTime;
+use mooseng_core::time::{Instant, WallTime};
 use mooseng_sim_machine::Simulated;
 use mooseng_sim_oracle::queues::Surroundings;
 use mooseng_sim_regions::model::pattern;
 use mooseng_sim_regions::name;
-use mooseng_volume::{FederationCommand, FederationRequest};
+use mooseng_volume::{FederationCommand, FederationRequest, Order};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -68,6 +69,7 @@ async fn write_file(mount: &Mount, parent: InodeId, text: &str, length: u64) -> 
     for offset in (0..length).step_by(MIB as usize) {
         mount.write(handle, offset, &bytes, WriteMode::default()).await?;
     }
+    mount.fsync(handle).await?;
     mount.release(handle).await
 }
 
@@ -78,7 +80,32 @@ async fn write_large_file(region: Arc<Region>, env: Env, parent: InodeId) -> Res
     write_file(&mount, parent, "forwarded", LARGE_FILE_MIB * MIB).await?;
     let took = env.true_time().since(began);
     mount.close().await?;
-    Ok(took.as_secs_f64() * LINK_BYTES_PER_SECOND as f64 / (LARGE_FILE_MIB * MIB) as f64)
+    Ok(slowness_of_large_file(took))
+}
+
+fn slowness_of_large_file(took: Duration) -> f64 {
+    took.as_secs_f64() * LINK_BYTES_PER_SECOND as f64 / (LARGE_FILE_MIB * MIB) as f64
+}
+
+/// Returns when the small file was written.
+async fn edit_behind_large_file(region: Arc<Region>, env: Env, parent: InodeId) -> Result<Instant, FsError> {
+    let mount = mount(&region, &env).await?;
+    write_file(&mount, parent, "ahead", LARGE_FILE_MIB * MIB).await?;
+    write_file(&mount, parent, "edit", 1_000).await?;
+    let written = env.true_time();
+    mount.close().await?;
+    Ok(written)
+}
+
+/// Returns when the small file has arrived.
+async fn await_edit(region: Arc<Region>, env: Env, parent: InodeId) -> Result<Instant, FsError> {
+    let mount = region.mount(&env).await?;
+    while !mount.lookup(ROOT, parent, name("edit")).await.is_ok_and(|attr| attr.size > 0) {
+        sleep(&env, Duration::from_millis(10)).await;
+    }
+    let arrived = env.true_time();
+    mount.close().await?;
+    Ok(arrived)
 }
 
 impl Regions {
@@ -86,9 +113,9 @@ impl Regions {
         self.federate(run, false)?;
         self.wait_for_members(run)?;
         self.set_distances(run, ROUND_TRIP.as_micros() as u64 / 2);
-        self.limit_rates(run)?;
-        let [mirror, strong] = [1, 2].map(|index| self.volumes[index].id.root());
-        let [home, second] = [0, 1].map(|index| &self.regions[index]);
+        self.limit_rates(run, &self.regions, LINK_BYTES_PER_SECOND)?;
+        let [shared, mirror, strong] = [0, 1, 2].map(|index| self.volumes[index].id.root());
+        let [home, second, third] = [0, 1, 2].map(|index| &self.regions[index]);
         let mut aims = Vec::new();
         for (region, volume, what, round_trips_max) in [
             (home, strong, "`strong`, at the home", 2.5),
@@ -107,15 +134,52 @@ impl Regions {
         let slowness = second.finish(run, CONVERGES, task)?;
         aims.push(Aim::new("times the link's time for a large file outside the home", slowness, 1.3));
         self.wait_for_members(run)?;
+
+        let task = edit_behind_large_file(home.clone(), run.sim.env(home.client), shared);
+        let written = home.finish(run, CONVERGES, task)?;
+        let arrived =
+            third.finish(run, CONVERGES, await_edit(third.clone(), run.sim.env(third.client), shared))?;
+        let lag_ms = arrived.since(written).as_secs_f64() * 1e3;
+        aims.push(Aim::new("ms until an edit behind a large file has passed two links", lag_ms, 1_500.0));
+        self.check_deferred_data_count_as_unsent(run)?;
+        let slowness = slowness_of_large_file(run.sim.now().since(written));
+        aims.push(Aim::new("times the link's time until all regions have that file", slowness, 1.7));
         Ok(aims)
     }
 
-    fn limit_rates(&self, run: &mut ClusterRun<'_>) -> Judged {
+    /// An operator must not learn that a region is in sync while it lacks bytes.
+    fn check_deferred_data_count_as_unsent(&self, run: &mut ClusterRun<'_>) -> Judged {
+        let volume = self.volumes[0].id;
+        let lacks_data =
+            |region: &Region| self.observer.state(region.site, volume).map(|state| state.is_unfilled(volume));
+        // An acknowledgement would have arrived by then.
+        run.run_for(Duration::from_secs(2));
+        let lags = self.observer.status(Site::FIRST, volume)?.lags;
+        for region in &self.regions[1..] {
+            let member = self.observer.status(region.site, volume)?.progress.member;
+            if !lacks_data(region)? || lags.get(&member).is_none_or(|lag| lag.bytes < MIB) {
+                return Err((
+                    NO_LOST_WRITE,
+                    format!("{} has no lag while it fetches a large file", region.site),
+                ));
+            }
+        }
+        self.regions[0].order(run, Order::Sync(volume))?;
         for region in &self.regions {
+            if lacks_data(region)? {
+                return Err((NO_LOST_WRITE, format!("`volume sync` ends while {} lacks data", region.site)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Limits what these regions send.
+    pub(super) fn limit_rates(&self, run: &mut ClusterRun<'_>, regions: &[Arc<Region>], rate: u64) -> Judged {
+        for region in regions {
             let members = self.observer.status(region.site, self.volumes[0].id)?;
             for peer in members.members.values().filter(|peer| peer.region != members.region) {
-                let bytes_per_second_max = Some(LINK_BYTES_PER_SECOND);
-                let command = FederationCommand::SetRate { region: peer.region, bytes_per_second_max };
+                let command =
+                    FederationCommand::SetRate { region: peer.region, bytes_per_second_max: Some(rate) };
                 let env = run.sim.env(region.client);
                 let config = region.session.clone();
                 region.finish(run, CONVERGES, async move {
