@@ -7,7 +7,7 @@ use crate::reads::with_attach_request;
 use crate::request::{ChangeReply, ClientState, ReadReply};
 use crate::sessions::opens::OpenUpdate;
 use crate::slots::handover::Handover;
-use crate::transaction::needs_leader;
+use crate::transaction::{TransactionLeader, needs_leader};
 use crate::volumes::{new_extents_max, new_inline_memory, payload_bytes};
 use mooseng_core::event::Event;
 use mooseng_core::id::{InodeId, SessionId};
@@ -310,14 +310,19 @@ impl FileStateMachine {
         self.proposals.push(proposal);
     }
 
-    /// Retries the parked changes if any may be unblocked. Returns true if there is something to propose.
+    /// Retries the parked changes and `Prepare`s if any may be unblocked. Returns true if there is something to propose.
     pub(crate) fn retry_parked(&mut self) -> bool {
         let late = self.leasing.early && self.group.is_ready_leader();
-        if self.leasing.parked.is_empty() || !(self.leasing.table.take_retry_due() || late) {
+        let has_prepares = self.transactions.awaits_leases();
+        let has_waiters = has_prepares || !self.leasing.parked.is_empty();
+        if !has_waiters || !(self.leasing.table.take_retry_due() || late) {
             return false;
         }
         if !self.group.is_ready_leader() {
             return false;
+        }
+        if has_prepares {
+            self.drive(TransactionLeader::review_prepares);
         }
         self.leasing.early = false;
         for proposal in std::mem::take(&mut self.leasing.parked) {

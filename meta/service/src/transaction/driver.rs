@@ -67,6 +67,10 @@ impl Transactions {
         self.proposed.values().any(|kind| matches!(kind, CommandKind::Groups(GroupCommand::Prepare(_))))
     }
 
+    pub(crate) fn awaits_leases(&self) -> bool {
+        self.leader.as_ref().is_some_and(|(leader, _)| leader.awaits_leases())
+    }
+
     pub(crate) fn commands(&self) -> usize {
         self.proposed.len()
     }

@@ -208,7 +208,7 @@ impl TransactionLeader {
     pub fn declined(&mut self, cx: &mut Context<'_>, kind: &CommandKind, obstacle: Obstacle) {
         match kind {
             CommandKind::Groups(GroupCommand::Prepare(prepare)) => {
-                self.decline_prepare(cx, prepare.call, obstacle)
+                self.on_prepare_declined(cx, prepare.call, obstacle)
             }
             CommandKind::Groups(GroupCommand::Resolve(resolution)) => {
                 self.on_resolve_declined(resolution.intent)
@@ -225,12 +225,15 @@ impl TransactionLeader {
         let changes = self.changes.values().filter_map(Change::due);
         let watches = self.watches.values().map(Watch::due);
         let reads = self.reads.values().map(Read::due);
-        changes.chain(watches).chain(reads).chain(self.confirmations.due()).chain(self.returns.due).min()
+        let prepares = self.prepares.values().filter_map(WaitingPrepare::due);
+        let others = [self.confirmations.due(), self.returns.due].into_iter().flatten();
+        changes.chain(watches).chain(reads).chain(prepares).chain(others).min()
     }
 
     pub fn tick(&mut self, cx: &mut Context<'_>) {
         self.tick_changes(cx);
         self.confirmations.tick(cx);
+        self.tick_prepares(cx);
         self.tick_watches(cx);
         self.tick_returns(cx);
         self.review_reads(cx);

@@ -12,16 +12,27 @@ use std::time::Duration;
 
 /// The age at which the leader asks for the outcome of an intent that blocks no request.
 const INTENT_AGE_MAX: Duration = Duration::from_secs(1);
+/// How long a `Prepare` waits for recalled leases. Its transaction may have intents in other groups meanwhile.
+const RECALL_GRACE: Duration = Duration::from_millis(5);
 
-/// A `Prepare` that waits for younger transactions, for a read, or for the log.
+/// A `Prepare` that waits for younger transactions, for a read, for leases, or for the log.
 pub(super) struct WaitingPrepare {
     prepare: Prepare,
     allocates: bool,
     is_proposed: bool,
+    /// It waits for recalled leases, but only before `recall_end`.
+    is_recalling: bool,
+    recall_end: Instant,
     /// Its items, once it has waited for an intent. Younger transactions may not lock them.
     reserved: Vec<Item>,
     /// A coordinator that still needs it has repeated it by then.
     expires: Instant,
+}
+
+impl WaitingPrepare {
+    pub(super) fn due(&self) -> Option<Instant> {
+        self.is_recalling.then_some(self.recall_end)
+    }
 }
 
 /// When to ask for the outcome of an intent.
@@ -90,11 +101,16 @@ impl TransactionLeader {
             Some(waiting) if waiting.is_proposed => waiting.expires = expires,
             _ => {
                 self.prepares.remove(&call);
-                let (is_proposed, reserved) = (false, Vec::new());
-                self.review_prepare(
-                    cx,
-                    WaitingPrepare { prepare, allocates, is_proposed, reserved, expires },
-                );
+                let waiting = WaitingPrepare {
+                    prepare,
+                    allocates,
+                    is_proposed: false,
+                    is_recalling: false,
+                    recall_end: cx.now + RECALL_GRACE,
+                    reserved: Vec::new(),
+                    expires,
+                };
+                self.review_prepare(cx, waiting);
             }
         }
     }
@@ -105,6 +121,7 @@ impl TransactionLeader {
         if let Some(intent) = state.prepared_calls.get(&call) {
             return self.send_prepared(cx, call, state.evidence(*intent));
         }
+        waiting.is_recalling = false;
         waiting.prepare.new_inode = waiting.allocates.then(|| self.allocator.choose(state)).flatten();
         let obstacle = match items_to_lock(state, &waiting.prepare) {
             _ if self.prepares.len() >= WAITING_MAX => Some(Obstacle::Busy),
@@ -149,8 +166,13 @@ impl TransactionLeader {
         is_awaited || self.is_needed_by_change(items, age)
     }
 
+    /// Does a `Prepare` wait for leases? If so, [`Self::review_prepares`] must follow each return of a lease.
+    pub fn awaits_leases(&self) -> bool {
+        self.prepares.values().any(|waiting| waiting.is_recalling)
+    }
+
     /// Reviews the waiting `Prepare`s, the oldest first.
-    pub(super) fn review_prepares(&mut self, cx: &mut Context<'_>) {
+    pub fn review_prepares(&mut self, cx: &mut Context<'_>) {
         self.prepares.retain(|_, waiting| waiting.is_proposed || cx.now < waiting.expires);
         let waiting = self.prepares.values().filter(|waiting| !waiting.is_proposed);
         let calls: BTreeSet<_> = waiting.map(|waiting| (waiting.prepare.age, waiting.prepare.call)).collect();
@@ -161,7 +183,27 @@ impl TransactionLeader {
         }
     }
 
-    pub(super) fn decline_prepare(&mut self, cx: &mut Context<'_>, call: CallId, obstacle: Obstacle) {
+    pub(super) fn tick_prepares(&mut self, cx: &mut Context<'_>) {
+        if self.prepares.values().filter_map(WaitingPrepare::due).any(|due| due <= cx.now) {
+            self.review_prepares(cx);
+        }
+    }
+
+    /// Keeps a `Prepare` whose leases may return at once. The coordinator would try again only after a pause.
+    pub(super) fn on_prepare_declined(&mut self, cx: &mut Context<'_>, call: CallId, obstacle: Obstacle) {
+        if obstacle == Obstacle::Recalling
+            && let Some(waiting) = self.prepares.get_mut(&call)
+            && cx.now < waiting.recall_end
+            && cx.state.delegations_against_prepare(&waiting.prepare).is_empty()
+        {
+            waiting.is_proposed = false;
+            waiting.is_recalling = true;
+        } else {
+            self.decline_prepare(cx, call, obstacle);
+        }
+    }
+
+    fn decline_prepare(&mut self, cx: &mut Context<'_>, call: CallId, obstacle: Obstacle) {
         self.prepares.remove(&call);
         cx.send(call.transaction.group, Message::Declined { call, obstacle });
     }

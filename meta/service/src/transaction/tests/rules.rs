@@ -12,6 +12,7 @@ use mooseng_meta_state::command::{CommandKind, GroupCommand, Plan, Prepare, Repl
 use mooseng_meta_state::fixtures::{apply_next, create, mutate, name};
 use mooseng_meta_state::transaction::footprint::DEPTH_MAX;
 use mooseng_meta_state::{Age, Aspect, CallId, IntentId, Item, State, StateConfig, TransactionId, check};
+use std::time::Duration;
 
 const SESSION: SessionId = SessionId(1);
 
@@ -161,6 +162,45 @@ fn a_prepare_waits_for_an_older_intent_only_if_its_outcome_is_known() {
         Output::Propose(CommandKind::Groups(GroupCommand::Prepare(younger))),
     ];
     assert_eq!(outputs, expected);
+}
+
+/// The first call of another group's transaction, which locks a file.
+fn prepare_of(file: InodeId) -> Prepare {
+    let transaction = TransactionId { group: GroupId(2), term: 1, number: 1 };
+    Prepare {
+        call: CallId { transaction, number: 1 },
+        age: Age { stamp: Stamp(1), first: transaction },
+        session: SESSION,
+        items: vec![Item { inode: file, aspect: Aspect::Whole }],
+        new_inode: None,
+    }
+}
+
+#[test]
+fn a_prepare_waits_briefly_for_leases() {
+    let mut state = group(1);
+    let prepare = prepare_of(create(&mut state, InodeId::ROOT, "file"));
+    let call = prepare.call;
+    let kind = CommandKind::Groups(GroupCommand::Prepare(prepare.clone()));
+    let mut outputs = Vec::new();
+    let mut cx = Context { state: &state, now: Instant::ZERO, outputs: &mut outputs };
+    let mut leader = TransactionLeader::elected(&mut cx, 1, 0, true).unwrap();
+
+    leader.receive(&mut cx, GroupId(2), Message::Prepare { prepare, allocates: false });
+    leader.declined(&mut cx, &kind, Obstacle::Recalling);
+    assert!(leader.awaits_leases());
+    // Another lease returns.
+    leader.review_prepares(&mut cx);
+    leader.declined(&mut cx, &kind, Obstacle::Recalling);
+    cx.now = leader.due().unwrap();
+    assert_eq!(cx.now, Instant::ZERO + Duration::from_millis(5));
+    leader.tick(&mut cx);
+    leader.declined(&mut cx, &kind, Obstacle::Recalling);
+
+    assert!(!leader.awaits_leases() && leader.due().is_none());
+    let message = Message::Declined { call, obstacle: Obstacle::Recalling };
+    assert_eq!(outputs.pop(), Some(Output::Send { group: GroupId(2), message }));
+    assert_eq!(outputs, vec![Output::Propose(kind); 3]);
 }
 
 #[test]
