@@ -5,6 +5,7 @@ use crate::admission::Admission;
 use crate::data::maps::Turn;
 use crate::exports::{Gate, Requester};
 use crate::slots::redirect::{planned_slot_moves, redirect_admitted};
+use crate::transaction::TransactionLeader;
 use crate::{ChangeInfo, FileServiceConfig, FileStateMachine, Proposal};
 use bytes::Bytes;
 use futures::channel::oneshot;
@@ -90,6 +91,7 @@ impl FileStateMachine {
         if self.is_paused() {
             return;
         }
+        self.drive(TransactionLeader::propose_removals);
         let mut entries = Vec::with_capacity(self.proposals.len());
         let mut disabling = Vec::new();
         for Proposal { mut kind, client, change, reply, .. } in self.take_proposals() {

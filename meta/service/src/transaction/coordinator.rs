@@ -352,6 +352,10 @@ impl TransactionLeader {
         changes
     }
 
+    pub(super) fn has_blocked_change(&self) -> bool {
+        self.changes.values().any(|change| change.attempt.phase == Phase::Blocked)
+    }
+
     pub(super) fn review_blocked_changes(&mut self, cx: &mut Context<'_>) {
         for change in self.take_changes(|change| change.attempt.phase == Phase::Blocked) {
             match cx.now < change.deadline {

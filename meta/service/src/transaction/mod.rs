@@ -25,6 +25,7 @@ mod outcomes;
 mod participant;
 mod placement;
 mod reads;
+mod removals;
 mod returns;
 mod silence;
 
@@ -48,6 +49,7 @@ use outcomes::Confirmations;
 use participant::{WaitingPrepare, Watch};
 use placement::Allocator;
 use reads::Read;
+use removals::DelayedRemovals;
 use returns::ReturnRounds;
 use silence::SilentGroups;
 use std::collections::BTreeMap;
@@ -109,6 +111,7 @@ pub struct TransactionLeader {
     prepares: BTreeMap<CallId, WaitingPrepare>,
     /// One for each intent of the state.
     watches: BTreeMap<IntentId, Watch>,
+    removals: DelayedRemovals,
     reads: BTreeMap<u64, Read>,
     hints: Hints,
     allocator: Allocator,
@@ -145,6 +148,7 @@ impl TransactionLeader {
             confirmations: Confirmations::new(cx),
             prepares: BTreeMap::new(),
             watches: cx.state.intents().map(|(id, _)| (id, Watch::new(cx.now))).collect(),
+            removals: DelayedRemovals::default(),
             reads: BTreeMap::new(),
             hints: Hints::default(),
             allocator: Allocator::new(region),
@@ -226,7 +230,7 @@ impl TransactionLeader {
         let watches = self.watches.values().map(Watch::due);
         let reads = self.reads.values().map(Read::due);
         let prepares = self.prepares.values().filter_map(WaitingPrepare::due);
-        let others = [self.confirmations.due(), self.returns.due].into_iter().flatten();
+        let others = [self.confirmations.due(), self.removals_due(), self.returns.due].into_iter().flatten();
         changes.chain(watches).chain(reads).chain(prepares).chain(others).min()
     }
 
@@ -235,6 +239,7 @@ impl TransactionLeader {
         self.confirmations.tick(cx);
         self.tick_prepares(cx);
         self.tick_watches(cx);
+        self.tick_removals(cx);
         self.tick_returns(cx);
         self.review_reads(cx);
     }

@@ -171,6 +171,10 @@ impl TransactionLeader {
         self.prepares.values().any(|waiting| waiting.is_recalling)
     }
 
+    pub(super) fn has_blocked_prepare(&self) -> bool {
+        self.prepares.values().any(|waiting| !waiting.is_proposed && !waiting.is_recalling)
+    }
+
     /// Reviews the waiting `Prepare`s, the oldest first.
     pub fn review_prepares(&mut self, cx: &mut Context<'_>) {
         self.prepares.retain(|_, waiting| waiting.is_proposed || cx.now < waiting.expires);
@@ -230,7 +234,7 @@ impl TransactionLeader {
         if let Some(watch) = self.watches.get_mut(&intent)
             && !std::mem::replace(&mut watch.is_resolving, true)
         {
-            cx.propose(GroupCommand::Resolve(resolution));
+            self.propose_or_delay(cx, resolution);
         }
     }
 

@@ -81,6 +81,11 @@ impl CommitRecord {
             _ => None,
         })
     }
+
+    /// Does a file lose a link?
+    pub fn unlinks(&self) -> bool {
+        self.edits.iter().any(|edit| matches!(edit, Edit::Relink { links: ..0, .. }))
+    }
 }
 
 impl State {

@@ -6,10 +6,10 @@ use crate::transaction::placement::Allocator;
 use crate::transaction::{Context, Message, Obstacle, Output, TransactionLeader, place};
 use mooseng_core::history::View;
 use mooseng_core::id::{GroupId, IdKind, InodeId, SLOTS, SessionId, Slot};
-use mooseng_core::namespace::{Caller, Op, Refusal, RenameMode};
+use mooseng_core::namespace::{Caller, Op, Query, Refusal, RenameMode};
 use mooseng_core::time::{Instant, Stamp};
 use mooseng_meta_state::command::{CommandKind, GroupCommand, Plan, Prepare, Reply, Resolution};
-use mooseng_meta_state::fixtures::{apply_next, create, mutate, name};
+use mooseng_meta_state::fixtures::{apply_next, create, mutate, name, unlinking};
 use mooseng_meta_state::transaction::footprint::DEPTH_MAX;
 use mooseng_meta_state::{Age, Aspect, CallId, IntentId, Item, State, StateConfig, TransactionId, check};
 use std::time::Duration;
@@ -201,6 +201,40 @@ fn a_prepare_waits_briefly_for_leases() {
     let message = Message::Declined { call, obstacle: Obstacle::Recalling };
     assert_eq!(outputs.pop(), Some(Output::Send { group: GroupId(2), message }));
     assert_eq!(outputs, vec![Output::Propose(kind); 3]);
+}
+
+/// A participant whose file has lost its name in the other group, and the resolution that it has yet to log.
+fn committed_removal() -> (State, InodeId, Resolution) {
+    let mut participant = group(1);
+    let file = create(&mut participant, InodeId::ROOT, "file");
+    let prepare = prepare_of(file);
+    let transaction = prepare.call.transaction;
+    apply_next(&mut participant, CommandKind::Groups(GroupCommand::Prepare(prepare)));
+    let intent = IntentId { group: participant.group(), index: participant.applied() };
+    let commit = Some(unlinking(transaction, file));
+    (participant, file, Resolution { transaction, intent, commit })
+}
+
+#[test]
+fn the_resolve_of_a_removal_waits_for_an_entry_a_reader_or_its_time() {
+    let (state, inode, resolution) = committed_removal();
+    let resolve = Output::Propose(CommandKind::Groups(GroupCommand::Resolve(resolution.clone())));
+    for cause in ["entry", "reader", "time"] {
+        let mut outputs = Vec::new();
+        let mut cx = Context { state: &state, now: Instant::ZERO, outputs: &mut outputs };
+        let mut leader = TransactionLeader::elected(&mut cx, 1, 0, true).unwrap();
+        leader.receive(&mut cx, GroupId(2), Message::Resolve(resolution.clone()));
+        leader.tick(&mut cx);
+        assert!(cx.outputs.is_empty());
+        match cause {
+            "entry" => leader.propose_removals(&mut cx),
+            "reader" => leader.read(&mut cx, 1, Caller::ROOT, Query::GetAttr { inode }),
+            _ => cx.now = leader.due().unwrap(),
+        }
+        leader.tick(&mut cx);
+        assert!(cx.now <= Instant::ZERO + Duration::from_millis(2));
+        assert_eq!(outputs, std::slice::from_ref(&resolve), "{cause}");
+    }
 }
 
 #[test]
