@@ -116,7 +116,7 @@ pub(super) static CATALOG: &[Description] = &[
         .adjust(|build| Build { starts_empty: true, ..two_groups(build) }),
     cluster(
         "unlink-moved",
-        "Remove files after the slot of their large directory has moved",
+        "Remove files that a slot move has parted from their large directory",
         cliffs::unlink_after_move,
     )
     .adjust(two_groups),

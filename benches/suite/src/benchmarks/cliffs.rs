@@ -1,7 +1,6 @@
 //! Everyday calls beside a disturbance that should not slow them. Each round also measures them without it.
 
 use super::figure::number_at;
-use super::groups::FILL_STREAMS;
 use super::large_file::MIB;
 use super::load::{random_bytes, repeat, time};
 use super::names::{file, filled_directory};
@@ -11,13 +10,15 @@ use crate::error::ensure;
 use crate::targets::{Mounted, Site};
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Instant;
 
 const RMDIR_INTERVAL_MS: u64 = 100;
-/// A slot move must keep this many files with their names. Only after 2^20 changes do new files take another slot.
+/// Too many for a delegation, so each removal waits for its commit.
 const LARGE_DIRECTORY_FILES: u64 = 16_400;
+const REMOVALS_MAX: u64 = 2_000;
 const SLOW_LINK: &str = "wan set --rtt 80ms --rate 20MiB";
 const BACKLOG_MIB_MAX: u64 = 200;
 
@@ -64,28 +65,50 @@ pub(super) fn unlink_after_move(site: &mut Site) -> Result<Box<dyn Benchmark>> {
 impl Benchmark for UnlinkAfterMove {
     fn round(&mut self, site: &mut Site) -> Result<Vec<Figure>> {
         self.rounds += 1;
-        let name = format!("large-{}", self.rounds);
-        site.cluster().run(&format!("bench fill {name} {LARGE_DIRECTORY_FILES} --flat"))?;
-        let before = unlink_late_files(site, &name, 0)?;
-        let owner = number_at(&site.cluster().run(&format!("slot ls /{name} --json"))?, "/0/group")? as u64;
-        let other = if owner == 1 { 2 } else { 1 };
-        site.cluster().run(&format!("slot move /{name} --to {other} --timeout 300s"))?;
-        Ok(vec![unlink_late_files(site, &name, 1)?, before.named("without")])
+        let large = format!("large-{}", self.rounds);
+        let upload = format!("upload-{}", self.rounds);
+        let count = site.sizes.files.min(REMOVALS_MAX);
+        site.cluster().run(&format!("bench fill {large} {LARGE_DIRECTORY_FILES} --flat"))?;
+        site.cluster().run(&format!("bench fill {upload} {} --flat", 2 * count))?;
+        if locate(site, &large, "slot")? == locate(site, &upload, "slot")? {
+            return self.round(site);
+        }
+        let group = locate(site, &upload, "group")?;
+        site.cluster().run(&format!("slot move /{large} --to {group} --timeout 300s"))?;
+        // These files keep their slot. A directory's own files would take another one only after 2^20 changes.
+        for number in 0..2 * count {
+            fs::rename(file(&site.path(&upload), number), site.path(uploaded(&large, number)))?;
+        }
+        site.commit()?;
+        ensure(!is_parted(site, &large, 0)?, "the files are in another group before the move")?;
+        let before = unlink_uploaded(site, &large, 0..count)?;
+        let other = if group == 1 { 2 } else { 1 };
+        site.cluster().run(&format!("slot move /{large} --to {other} --timeout 300s"))?;
+        ensure(is_parted(site, &large, count)?, "the move has not parted the files from their names")?;
+        Ok(vec![unlink_uploaded(site, &large, count..2 * count)?, before.named("without")])
     }
 }
 
-/// Removes the even or the odd ones of the files that were created last, on a new mount.
-fn unlink_late_files(site: &mut Site, name: &str, parity: u64) -> Result<Figure> {
-    // `bench fill` gives each of its streams a range of numbers.
-    let stream_files = LARGE_DIRECTORY_FILES / FILL_STREAMS;
-    let count = site.sizes.files.min(LARGE_DIRECTORY_FILES / 8);
-    let directory = site.path(name);
+fn uploaded(directory: &str, number: u64) -> String {
+    format!("{directory}/uploaded-{number}")
+}
+
+/// The `slot` or the `group` of a path.
+fn locate(site: &Site, path: &str, field: &str) -> Result<u64> {
+    let report = site.cluster().run(&format!("slot ls /{path} --json"))?;
+    Ok(number_at(&report, &format!("/0/{field}"))? as u64)
+}
+
+fn is_parted(site: &Site, directory: &str, number: u64) -> Result<bool> {
+    Ok(locate(site, directory, "group")? != locate(site, &uploaded(directory, number), "group")?)
+}
+
+/// Removes files on a new mount.
+fn unlink_uploaded(site: &mut Site, directory: &str, mut numbers: Range<u64>) -> Result<Figure> {
+    let count = numbers.end - numbers.start;
     site.remount()?;
     let time = time(|| {
-        for index in 0..count {
-            let last = (index % FILL_STREAMS + 1) * stream_files - 1;
-            fs::remove_file(file(&directory, last - 2 * (index / FILL_STREAMS) - parity))?;
-        }
+        numbers.try_for_each(|number| fs::remove_file(site.path(uploaded(directory, number))))?;
         site.commit()
     })?;
     Ok(Figure::rate("ops/s", count, time))

@@ -2,12 +2,12 @@
 
 use super::metadata_addresses;
 use super::operations::{Meter, Samples, name, writing};
-use mooseng_client::SessionConfig;
 use mooseng_client::mount::{AccessMode, FsError, Mount, MountConfig, NewFile, WriteMode};
 use mooseng_client::write_behind::WriteBehind;
+use mooseng_client::{Session, SessionConfig};
 use mooseng_core::env::{Env, sleep};
-use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::namespace::{Caller, Name, Op};
+use mooseng_core::id::{GroupId, IdKind, InodeId};
+use mooseng_core::namespace::{Caller, Name, Op, RenameMode};
 use mooseng_net::hosts::LeaderRoute;
 use mooseng_net::proto::slot_moves::{MoveSlotsRequest, SlotMovesClient};
 use mooseng_net::rpc::ChannelConfig;
@@ -19,6 +19,21 @@ const SAMPLES: u32 = 15;
 const FILES: u32 = 25;
 /// Long enough for a mount to get its leases in both groups, and for a move to end.
 const REST: Duration = Duration::from_secs(2);
+/// The last `Resolve` of a series of removals is proposed this late.
+const RESOLVE_DELAY: Duration = Duration::from_millis(2);
+
+#[derive(Clone, Copy)]
+enum Walk {
+    LookUp,
+    Read,
+    Remove,
+}
+
+const WALKS: [(Walk, &str); 3] = [
+    (Walk::LookUp, "look up 25 files, cold"),
+    (Walk::Read, "list and read 25 files, cold"),
+    (Walk::Remove, "remove 25 files and their directory, cold, write-behind"),
+];
 
 pub(super) async fn sample_all(mut meter: Meter) -> Result<Samples, FsError> {
     let env = meter.env.clone();
@@ -31,54 +46,106 @@ pub(super) async fn sample_all(mut meter: Meter) -> Result<Samples, FsError> {
         fill(&writer, tree, FILES, &[7; 1_024]).await?;
         trees.push(tree);
     }
-    let large = make_directory(&writer, top, "large").await?;
-    fill(&writer, large, 9_000, &[]).await?;
     writer.close().await?;
 
-    let walker = mount_at(&env, top).await?;
-    for tree in &trees {
-        meter.count("look up 25 files, cold", look_up_all(&walker, *tree)).await?;
+    for (walk, label) in WALKS {
+        let walker = mount_at(&env, top).await?;
+        for (number, &tree) in trees.iter().enumerate() {
+            let work = async {
+                match walk {
+                    Walk::LookUp => look_up_all(&walker, tree).await,
+                    Walk::Read => read_all(&walker, tree).await,
+                    Walk::Remove => remove(&walker, top, name(&number.to_string()), tree).await,
+                }
+            };
+            meter.count(label, work).await?;
+        }
+        walker.close().await?;
     }
-    walker.close().await?;
-    let walker = mount_at(&env, top).await?;
-    for tree in &trees {
-        meter.count("list and read 25 files, cold", read_all(&walker, *tree)).await?;
-    }
-    walker.close().await?;
-    let walker = mount_at(&env, top).await?;
-    for (number, tree) in trees.into_iter().enumerate() {
-        let removal = remove(&walker, top, name(&number.to_string()), tree);
-        meter.count("remove 25 files and their directory, cold, write-behind", removal).await?;
-    }
-    walker.close().await?;
-    unlink_after_move(&mut meter, large).await?;
+    Box::pin(unlink_around_move(&mut meter, top)).await?;
     Ok(meter.samples)
 }
 
-/// Removes the newest files, which are the first to be in another slot than their directory.
-async fn unlink_after_move(meter: &mut Meter, parent: InodeId) -> Result<(), FsError> {
+/// Removes files that are in another slot than their directory, before and after a move parts these slots.
+async fn unlink_around_move(meter: &mut Meter, top: InodeId) -> Result<(), FsError> {
     let env = meter.env.clone();
-    let mut route = LeaderRoute::new(&env, metadata_addresses(), ChannelConfig::default(), 10 * REST);
-    // One of the two moves parts the slot from its first group.
-    for (source, target, round) in [(1, 2, 0), (2, 1, 1)] {
-        let request = &MoveSlotsRequest { source, target, slots: vec![parent.slot().get().into()] };
-        let moved = route
-            .call(|channel, end| async move { SlotMovesClient::new(channel).move_slots(request, end).await });
-        moved.await.map_err(|error| FsError::Io { what: format!("a slot does not move: {error:?}") })?;
-        let remover = mount_at(&env, parent).await?;
-        remover.set_write_behind(WriteBehind::Off);
-        for number in 0..SAMPLES {
-            let op = Op::Unlink {
-                parent,
-                name: name(&(8_999 - round * SAMPLES - number).to_string()),
-                expected: None,
-            };
-            let label = format!("unlink one of 9,000 files, directory moved to group {target}");
-            meter.count(&label, remover.change(ROOT, &op)).await?;
-        }
-        remover.close().await?;
+    let writer = mount(&env).await?;
+    let upload = make_directory(&writer, top, "upload").await?;
+    let parent = make_directory(&writer, top, "uploaded").await?;
+    fill(&writer, upload, 4 * SAMPLES, &[]).await?;
+    for number in 0..4 * SAMPLES {
+        let op = Op::Rename {
+            source_parent: upload,
+            source_name: name(&number.to_string()),
+            target_parent: parent,
+            target_name: name(&number.to_string()),
+            mode: RenameMode::Keep,
+            expected: None,
+        };
+        writer.change(ROOT, &op).await?;
     }
-    Ok(())
+    writer.close().await?;
+
+    let [source, of_files] = owners(&env, [parent, upload]).await?;
+    assert_eq!(source, of_files, "the files begin in the group of their names");
+    unlink_pairs(meter, "unlink 2 cached files", parent, upload, 0).await?;
+
+    let mut route = LeaderRoute::new(&env, metadata_addresses(), ChannelConfig::default(), 10 * REST);
+    let slots = vec![parent.slot().get().into()];
+    let request = &MoveSlotsRequest { source: source.0, target: 3 - source.0, slots };
+    let moved = route
+        .call(|channel, end| async move { SlotMovesClient::new(channel).move_slots(request, end).await });
+    moved.await.map_err(|error| FsError::Io { what: format!("a slot does not move: {error:?}") })?;
+    let [of_names, of_files] = owners(&env, [parent, upload]).await?;
+    assert_ne!(of_names, of_files, "the move parts the files from their names");
+    unlink_pairs(
+        meter,
+        "unlink 2 cached files, in another group than their names",
+        parent,
+        upload,
+        2 * SAMPLES,
+    )
+    .await
+}
+
+/// Looks up each file before its removal, as the kernel does. Write-behind is off, as in a large directory.
+async fn unlink_pairs(
+    meter: &mut Meter,
+    label: &str,
+    parent: InodeId,
+    upload: InodeId,
+    first: u32,
+) -> Result<(), FsError> {
+    let env = meter.env.clone();
+    let remover = mount_at(&env, parent).await?;
+    remover.set_write_behind(WriteBehind::Off);
+    remover.getattr(ROOT, upload).await?;
+    sleep(&env, REST).await;
+    for sample in 0..SAMPLES {
+        let names = [0, 1].map(|index| name(&(first + 2 * sample + index).to_string()));
+        for name in &names {
+            let file = remover.lookup(ROOT, parent, name.clone()).await?.inode;
+            assert_eq!(file.slot(), upload.slot(), "a file stays in the slot of its first directory");
+        }
+        let removals = async {
+            for name in names {
+                remover.change(ROOT, &Op::Unlink { parent, name, expected: None }).await?;
+            }
+            sleep(&env, RESOLVE_DELAY).await;
+            Ok::<(), FsError>(())
+        };
+        meter.count(label, removals).await?;
+    }
+    Ok(remover.close().await?)
+}
+
+/// The groups of inodes, once every group has learned of the last move.
+async fn owners(env: &Env, inodes: [InodeId; 2]) -> Result<[GroupId; 2], FsError> {
+    sleep(env, REST).await;
+    let session = Session::open(env, SessionConfig::new(metadata_addresses())).await?;
+    let owners = inodes.map(|inode| session.slot_map().slots.owner(inode.slot()));
+    session.close().await?;
+    Ok(owners)
 }
 
 async fn mount(env: &Env) -> Result<Mount, FsError> {
