@@ -1,6 +1,7 @@
 //! Everyday calls beside a disturbance that should not slow them. Each round also measures them without it.
 
 use super::figure::number_at;
+use super::groups::FILL_STREAMS;
 use super::large_file::MIB;
 use super::load::{random_bytes, repeat, time};
 use super::names::{file, filled_directory};
@@ -81,11 +82,18 @@ impl Benchmark for UnlinkAfterMove {
         }
         site.commit()?;
         ensure(!is_parted(site, &large, 0)?, "the files are in another group before the move")?;
-        let before = unlink_uploaded(site, &large, 0..count)?;
+        let uploads = |numbers: Range<u64>| numbers.map(|number| uploaded(&large, number).into()).collect();
+        let before = unlink_all(site, uploads(0..count))?;
         let other = if group == 1 { 2 } else { 1 };
         site.cluster().run(&format!("slot move /{large} --to {other} --timeout 300s"))?;
         ensure(is_parted(site, &large, count)?, "the move has not parted the files from their names")?;
-        Ok(vec![unlink_uploaded(site, &large, count..2 * count)?, before.named("without")])
+        // `bench fill` gives each of its streams a range of numbers. These files are the last of each.
+        let stream_files = LARGE_DIRECTORY_FILES / FILL_STREAMS;
+        let late =
+            (0..count).map(|index| (index % FILL_STREAMS + 1) * stream_files - 1 - index / FILL_STREAMS);
+        let own = unlink_all(site, late.map(|number| file(Path::new(&large), number)).collect())?;
+        let parted = unlink_all(site, uploads(count..2 * count))?;
+        Ok(vec![parted, own.named("own files"), before.named("without")])
     }
 }
 
@@ -104,14 +112,13 @@ fn is_parted(site: &Site, directory: &str, number: u64) -> Result<bool> {
 }
 
 /// Removes files on a new mount.
-fn unlink_uploaded(site: &mut Site, directory: &str, mut numbers: Range<u64>) -> Result<Figure> {
-    let count = numbers.end - numbers.start;
+fn unlink_all(site: &mut Site, paths: Vec<PathBuf>) -> Result<Figure> {
     site.remount()?;
     let time = time(|| {
-        numbers.try_for_each(|number| fs::remove_file(site.path(uploaded(directory, number))))?;
+        paths.iter().try_for_each(|path| fs::remove_file(site.path(path)))?;
         site.commit()
     })?;
-    Ok(Figure::rate("ops/s", count, time))
+    Ok(Figure::rate("ops/s", paths.len() as u64, time))
 }
 
 /// An edit in the home of a volume, which a mount of another region waits for.

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 const SERVERS: [u64; 3] = [1, 2, 3];
 /// `bench fill` creates a multiple of this many files.
-const FILL_STREAMS: u64 = 100;
+pub(super) const FILL_STREAMS: u64 = 100;
 /// The same in all profiles, so that a single round can measure a cluster whose restart takes long.
 const SIZING_FILES: u64 = 50_000;
 const RECORD: [u8; 128] = [b'r'; 128];
