@@ -124,6 +124,12 @@ def claims(machine):
     # It cannot exceed its size, until it is expanded.
     fill = "dd if=/dev/urandom of=/data/large bs=1M count=24 conv=fsync"
     assert sh("one", "df -k /data | tail -1").split()[-5] == "16384"
+    # Removed files count while they are open, also after their directory is gone.
+    ten = "dd if=/dev/zero bs=1M count=10 conv=fsync"
+    hide = f"mkdir /data/gone; exec 3>/data/gone/a 4>/data/gone/b; rm -r /data/gone; {ten} >&3 || exit 0; {ten} >&4"
+    fails("one", hide, "quota exceeded")
+    wait_until("the closed files are freed", lambda: int(sh("one", "df -k /data | tail -1").split()[-4]) < 4096)
+    sh("one", f"for n in 1 2 3; do {ten} of=/data/ten && rm /data/ten || exit 1; done")
     fails("one", fill, "quota exceeded")
     assert (export / shared / "large").stat().st_size <= 16 << 20
     claim("shared", "32Mi")

@@ -24,6 +24,7 @@ use crate::quota::allowance::Allowance;
 use crate::quota::border::{Batch, Receipt};
 use crate::quota::names::FurtherNames;
 use crate::quota::orphan_limit::OrphanLimit;
+use crate::quota::orphans::RemovedDirectory;
 use crate::quota::recount::Recount;
 use crate::quota::totals::{Total, Unpropagated, Unsent};
 use crate::quota::version::QuotaVersion;
@@ -111,6 +112,7 @@ tables::state! {
         pub(crate) removed_names: BySlot<StateTable<RemovedName>>,
         pub(crate) trashed_inodes: BySlot<StateTable<TrashedInode>>,
         pub(crate) last_moves: BySlot<StateTable<crate::exports::residence::LastMove>>,
+        pub(crate) removed_directories: BySlot<StateTable<RemovedDirectory>>,
     }
     // Derived, each partition from its own slot's records alone. They move with the slot as they are.
     slot_indexes {

@@ -401,7 +401,7 @@ fn on_apply(control: Control, record: Arc<RunRecord>, upgrades: Option<Arc<Upgra
             let inodes = inodes_by_id(state);
             record.report_in(
                 group,
-                Fact::Command { command, applied, inodes: &inodes, batch: state.last_batch() },
+                Fact::Command { index, command, applied, inodes: &inodes, batch: state.last_batch() },
             );
             let (audits, now) = (&record.audits, record.now());
             audits.report(STALE_CACHE, now, audits.caches().on_command(now, group, inodes, is_move));

@@ -121,8 +121,8 @@ struct ModelNode {
     limits: QuotaLimits,
     /// Unknown until it is set here, or inherited from where it was.
     retention: Option<Retention>,
-    /// Orphans only.
-    size_max: Option<u64>,
+    /// The directory for whose quotas an orphan counts: its last one, or the nearest above that still exists.
+    orphaned_in: Option<NodeKey>,
     /// It was created without a name, and has not had one since.
     awaits_name: bool,
 }
@@ -139,6 +139,8 @@ pub struct Model {
     /// Inode numbers allocated per slot, including those of deleted inodes.
     numbers: BTreeMap<Slot, u64>,
     slices: Slices,
+    /// Only later orphans count for quotas.
+    has_had_quota: bool,
 }
 
 /// Resource limits of the file system.
@@ -168,6 +170,7 @@ impl Model {
             limits: limits.into(),
             numbers,
             slices: Slices::default(),
+            has_had_quota: false,
         };
         model.nodes.insert(ROOT, ModelNode::new(FileKind::Directory, 0o755, 0, 0));
         model.assign_id(ROOT, InodeId::ROOT);
@@ -232,11 +235,11 @@ impl Model {
         }
         match (self.quota_verdict(key, caller, operation), observed) {
             (Verdict::Refused, None) => return Ok(()),
-            (Verdict::Refused | Verdict::AllowedDuringGrace, Some(Err(Refusal::QuotaExceeded))) => {
+            (Verdict::Refused | Verdict::Uncertain, Some(Err(Refusal::QuotaExceeded))) => {
                 return Ok(());
             }
             (Verdict::Refused, _) => return Err(Expected::Refused(vec![Refusal::QuotaExceeded])),
-            (Verdict::Allowed | Verdict::AllowedDuringGrace, _) => {}
+            (Verdict::Allowed | Verdict::Uncertain, _) => {}
         }
         let named = operation.inodes().into_iter().flatten().filter_map(|inode| self.find(inode));
         let unseen = observed.is_none() && named.into_iter().any(|node| self.is_orphan(node));
@@ -445,7 +448,7 @@ impl ModelNode {
             xattrs: BTreeMap::new(),
             limits: QuotaLimits::default(),
             retention: None,
-            size_max: None,
+            orphaned_in: None,
             awaits_name: false,
         }
     }

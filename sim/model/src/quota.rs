@@ -1,16 +1,19 @@
 //! Totals and quotas. The model walks the tree for every total, and tries each operation on a copy of itself.
 //!
-//! It does not know the leader's clock, so any grace period may have ended. The oracle `totals` checks that.
+//! It does not know the leader's clock, so any grace period may have ended, and any orphan may be collected. The oracle
+//! `totals` knows both from the log.
 
 use crate::{Expected, Model, NodeKey, wrong};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Limit, LimitUse, Op, Quota, QuotaLimits, Refusal, Totals};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// What the quotas say about an operation that is otherwise valid.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Verdict {
     Allowed,
-    AllowedDuringGrace,
+    /// It depends on the end of a grace period, or on the collection of orphans.
+    Uncertain,
     Refused,
 }
 
@@ -29,7 +32,7 @@ impl Model {
         children.flat_map(|child| [vec![child], self.below(child)].concat()).collect()
     }
 
-    /// A directory's limits on bytes and on inodes, each with its use.
+    /// A directory's limits on bytes and on inodes, each with what its names use.
     fn uses(&self, directory: NodeKey) -> [(Limit, u128); 2] {
         let (below, limits) = (self.below(directory), self.nodes[&directory].limits);
         let bytes = below.iter().map(|node| u128::from(self.nodes[node].size)).sum();
@@ -51,37 +54,72 @@ impl Model {
         invalid.into_iter().chain((caller.uid != 0).then_some(Refusal::NotPermitted)).collect()
     }
 
+    /// The bytes and inodes of each orphan that counts for a directory, unless it is collected.
+    fn orphans_below(&self, directory: NodeKey) -> BTreeMap<NodeKey, [u128; 2]> {
+        let below = self.below(directory);
+        let counts = |at: NodeKey| at == directory || below.contains(&at);
+        let orphans = self.nodes.iter().filter(|(_, node)| node.orphaned_in.is_some_and(counts));
+        orphans.map(|(key, node)| (*key, [node.size.into(), 1])).collect()
+    }
+
+    /// A directory's limit on a resource, with its use if all orphans are collected, and if none is.
+    fn use_range(&self, directory: NodeKey, resource: usize) -> (Limit, [u128; 2]) {
+        let (limit, named) = self.uses(directory)[resource];
+        let orphans: u128 = self.orphans_below(directory).values().map(|used| used[resource]).sum();
+        (limit, [named, named + orphans])
+    }
+
     pub(super) fn quota_verdict(&self, key: NodeKey, caller: &Caller, operation: &Op) -> Verdict {
-        if self.limited().next().is_none() && self.nodes.values().all(|node| node.size_max.is_none()) {
+        if self.limited().next().is_none() {
             return Verdict::Allowed;
         }
         let mut after = self.clone();
         after.change(key, caller, operation);
-        let outgrown = self.nodes.iter().any(|(key, node)| {
-            node.size_max
-                .is_some_and(|max| after.nodes.get(key).is_some_and(|new| new.size > max.max(node.size)))
+        // The operation would fail without its own inodes, and the orphans that it makes are not collected yet.
+        let own = Vec::from_iter(operation.inodes().into_iter().flatten().filter_map(|id| self.find(id)));
+        let exists = |node: NodeKey| {
+            own.contains(&node) || self.nodes.get(&node).is_none_or(|before| before.orphaned_in.is_none())
+        };
+        let directories = self.limited().filter(|directory| after.nodes.contains_key(directory));
+        let verdicts = directories.flat_map(|directory| {
+            [0, 1].map(|resource| self.limit_verdict(&after, directory, resource, &exists))
         });
-        let mut verdict = if outgrown { Verdict::Refused } else { Verdict::Allowed };
-        for directory in self.limited().filter(|directory| after.nodes.contains_key(directory)) {
-            let has_grace = self.nodes[&directory].limits.grace_seconds > 0;
-            for ((limit, old), (_, new)) in self.uses(directory).into_iter().zip(after.uses(directory)) {
-                verdict = verdict.max(match () {
-                    () if new <= old => Verdict::Allowed,
-                    () if exceeds(new, limit.hard) || (exceeds(new, limit.soft) && !has_grace) => {
-                        Verdict::Refused
-                    }
-                    () if exceeds(old, limit.soft) => Verdict::AllowedDuringGrace,
-                    () => Verdict::Allowed,
-                });
-            }
-        }
-        verdict
+        verdicts.max().unwrap_or(Verdict::Allowed)
     }
 
-    /// The size up to which a file may grow that has lost its last name in this directory.
-    pub(super) fn orphan_size_max(&self, directory: NodeKey) -> Option<u64> {
-        let uses = self.limited_above(directory).map(|limited| self.uses(limited)[0]);
-        uses.filter_map(|(limit, used)| Some(limit.hard.or(limit.soft)?.saturating_sub(clamped(used)))).min()
+    /// `exists` says whether an orphan is known not to be collected.
+    fn limit_verdict(
+        &self,
+        after: &Self,
+        directory: NodeKey,
+        resource: usize,
+        exists: &dyn Fn(NodeKey) -> bool,
+    ) -> Verdict {
+        let (limit, [mut old, old_max]) = self.use_range(directory, resource);
+        let (_, [mut new, new_max]) = after.use_range(directory, resource);
+        let orphans = [self, after].map(|model| model.orphans_below(directory));
+        // What the other orphans lose and gain, if they exist.
+        let mut lost = 0;
+        let mut gained = 0;
+        for orphan in BTreeSet::from_iter(orphans.iter().flat_map(BTreeMap::keys)) {
+            let [was, is] = orphans.each_ref().map(|all| all.get(orphan).map_or(0, |used| used[resource]));
+            if exists(*orphan) {
+                old += was;
+                new += is;
+            } else {
+                lost += was.saturating_sub(is);
+                gained += is.saturating_sub(was);
+            }
+        }
+        let has_grace = self.nodes[&directory].limits.grace_seconds > 0;
+        let forbids = |used| exceeds(used, limit.hard) || (exceeds(used, limit.soft) && !has_grace);
+        if new > old + lost && forbids(new) {
+            Verdict::Refused
+        } else if new + gained > old && (forbids(new_max) || exceeds(old_max, limit.soft)) {
+            Verdict::Uncertain
+        } else {
+            Verdict::Allowed
+        }
     }
 
     pub(super) fn observe_usage(
@@ -91,31 +129,39 @@ impl Model {
         quota: Option<Quota>,
     ) -> Result<(), Expected> {
         let directory = self.live(id);
-        let uses @ [(_, bytes), (_, inodes)] = self.uses(directory);
+        let [(_, bytes), (_, inodes)] = self.uses(directory);
         let directories =
             self.below(directory).into_iter().filter(|node| self.is_directory(*node)).count() as u64;
         let expected = Totals { files: clamped(inodes) - directories, directories, bytes: clamped(bytes) };
-        let in_grace = uses.map(|(limit, used)| exceeds(used, limit.soft));
+        let in_grace = [0, 1].map(|resource| {
+            let (limit, range) = self.use_range(directory, resource);
+            range.map(|used| exceeds(used, limit.soft))
+        });
         let is_limited = self.limited().any(|limited| limited == directory);
-        let limits = is_limited.then_some((self.nodes[&directory].limits, in_grace));
-        let shown = |quota: Quota| [quota.bytes_grace_end.is_some(), quota.inodes_grace_end.is_some()];
-        if (totals, quota.map(|quota| (quota.limits, shown(quota)))) == (expected, limits) {
+        let limits = is_limited.then_some(self.nodes[&directory].limits);
+        let shows_grace = quota.is_none_or(|quota| {
+            in_grace[0].contains(&quota.bytes_grace_end.is_some())
+                && in_grace[1].contains(&quota.inodes_grace_end.is_some())
+        });
+        if totals == expected && quota.map(|quota| quota.limits) == limits && shows_grace {
             return Ok(());
         }
-        wrong(format!("{expected:?}, with the limits and running grace periods {limits:?}"))
+        wrong(format!("{expected:?}, with the limits {limits:?} and running grace periods {in_grace:?}"))
     }
 
     /// Of several limits that leave equally little, any may be shown.
     pub(super) fn observe_space(&self, id: InodeId, shown: [Option<LimitUse>; 2]) -> Result<(), Expected> {
         for (resource, shown) in shown.into_iter().enumerate() {
-            let uses = self.limited_above(self.live(id)).map(|limited| self.uses(limited)[resource]);
-            let all: Vec<LimitUse> = uses
-                .filter_map(|(limit, used)| {
-                    Some(LimitUse { limit: limit.soft.or(limit.hard)?, used: clamped(used) })
-                })
+            let uses = self.limited_above(self.live(id)).map(|limited| self.use_range(limited, resource));
+            let all: Vec<(u64, [u64; 2])> = uses
+                .filter_map(|(limit, range)| Some((limit.soft.or(limit.hard)?, range.map(clamped))))
                 .collect();
-            let least = all.iter().map(|one| one.free()).min();
-            if shown.map(LimitUse::free) != least || shown.is_some_and(|shown| !all.contains(&shown)) {
+            let is_right = shown.map_or(all.is_empty(), |shown| {
+                all.iter().any(|&(limit, [least, most])| {
+                    limit == shown.limit && (least..=most).contains(&shown.used)
+                }) && all.iter().all(|&(limit, [used, _])| shown.free() <= LimitUse { limit, used }.free())
+            });
+            if !is_right {
                 return wrong(format!("the tightest of {all:?}"));
             }
         }

@@ -312,13 +312,13 @@ impl Model {
                 Some(self.create(key, caller, *parent, name, (node, *umasked)))
             }
             Op::CreateUnnamed { parent, mode, umasked, uid, gid } => {
-                let size_max = self.orphan_size_max(self.live(*parent));
+                let orphaned_in = self.has_had_quota.then_some(self.live(*parent));
                 let node = ModelNode::new(FileKind::Regular, *mode, *uid, *gid);
                 self.add_node(
                     key,
                     caller,
                     *parent,
-                    ModelNode { size_max, awaits_name: true, ..node },
+                    ModelNode { orphaned_in, awaits_name: true, ..node },
                     *umasked,
                 );
                 Some(key)
@@ -358,7 +358,7 @@ impl Model {
                 let (node, parent) = (self.live(*inode), self.live(*parent));
                 self.insert_entry(parent, name, node, None);
                 self.node(node).awaits_name = false;
-                self.node(node).size_max = None;
+                self.node(node).orphaned_in = None;
                 self.node(node).observed.attributes_change();
                 Some(node)
             }
@@ -391,6 +391,7 @@ impl Model {
             }
             Op::SetQuota { directory, limits } => {
                 self.node(self.live(*directory)).limits = *limits;
+                self.has_had_quota |= !limits.is_unlimited();
                 None
             }
             Op::SetRetention { directory, retention } => {
@@ -484,9 +485,12 @@ impl Model {
         if self.is_directory(node) {
             let gone = self.nodes.remove(&node).expect("the node exists");
             assert!(gone.entries.is_empty(), "removed a non-empty directory");
+            for orphan in self.nodes.values_mut().filter(|orphan| orphan.orphaned_in == Some(node)) {
+                orphan.orphaned_in = Some(parent);
+            }
         } else {
             self.node(node).observed.attributes_change();
-            self.node(node).size_max = self.orphan_size_max(parent).filter(|_| self.is_orphan(node));
+            self.node(node).orphaned_in = (self.has_had_quota && self.is_orphan(node)).then_some(parent);
         }
     }
 

@@ -232,7 +232,13 @@ pub enum Fact<'a> {
     /// The calls and bytes that count against a server's capacity for one kind of caller.
     InFlight { node: NodeName, calls: usize, bytes: usize },
     /// The first replica applied a command. `inodes` are all inodes of its group afterwards, sorted by id.
-    Command { command: &'a Command, applied: &'a Applied, inodes: &'a [Attr], batch: &'a [AppliedChange] },
+    Command {
+        index: u64,
+        command: &'a Command,
+        applied: &'a Applied,
+        inodes: &'a [Attr],
+        batch: &'a [AppliedChange],
+    },
     /// The intents and commit records of a group, after each of its commands.
     Unresolved { intents: &'a [IntentId] },
     /// The live slices after repair has had its time, and the rack of each chunk server.

@@ -190,7 +190,13 @@ pub fn apply(
     feed(
         oracle,
         script,
-        Fact::Command { command: &command, applied: &Applied { reply, effects }, inodes, batch: &[] },
+        Fact::Command {
+            index: 0,
+            command: &command,
+            applied: &Applied { reply, effects },
+            inodes,
+            batch: &[],
+        },
     )
 }
 

@@ -219,7 +219,7 @@ impl Oracle for InodeTimes {
     }
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
-        let Fact::Command { command, applied, inodes, batch } = seen.fact else { return Ok(()) };
+        let Fact::Command { command, applied, inodes, batch, .. } = seen.fact else { return Ok(()) };
         self.group = seen.source.unwrap_or(GroupId::ROOT);
         if let Reply::SlotsMoved(departure) = &applied.reply {
             self.in_transit = &self.in_transit ^ &departure.slots();

@@ -1,5 +1,6 @@
 //! G1: no command grows a directory beyond a hard limit, or beyond a soft limit whose grace period has ended. Replies
-//! show the totals and grace periods that follow from the log. The model cannot check times.
+//! show the totals and grace periods that follow from the log. The model cannot check times, and does not know when
+//! an orphan stops counting.
 
 use crate::history::CallInput;
 use crate::{Fact, Observation, Oracle, Promise, Violation, find_inode, find_whiteout};
@@ -9,24 +10,31 @@ use mooseng_core::time::WallTime;
 use mooseng_meta_state::command::{CommandKind, Reply};
 use std::collections::BTreeMap;
 
-/// A quota with its bytes and inodes in use.
-type Account = (Quota, [u128; 2]);
+/// A quota with the bytes and inodes that its names use, and those that its orphans use.
+type Account = (Quota, [[u128; 2]; 2]);
 
 #[derive(Default)]
 pub struct QuotaTotals {
     names: BTreeMap<(InodeId, Name), InodeId>,
+    /// The last directory of each orphan that counts, or the nearest one above that still exists.
+    orphans: BTreeMap<InodeId, InodeId>,
     accounts: BTreeMap<InodeId, Account>,
-    /// The accounts after each request, by log index, since the first quota was set.
+    /// The accounts after each request and collection, by log index, since the first quota was set.
     past: BTreeMap<u64, BTreeMap<InodeId, Account>>,
     /// The log index of the last request that took effect. A retry has a lower one.
     executed: u64,
 }
 
 impl QuotaTotals {
-    fn used(&self, directory: InodeId, inodes: &[Attr]) -> [u128; 2] {
+    fn used(&self, directory: InodeId, inodes: &[Attr]) -> [[u128; 2]; 2] {
         let (mut used, mut left) = ([0; 2], vec![directory]);
+        let mut orphans = [0; 2];
         // A planted bug may have made a cycle.
         while let Some(at) = left.pop().filter(|_| used[1] <= self.names.len() as u128) {
+            let own = self.orphans.iter().filter(|(_, directory)| **directory == at);
+            for orphan in own.filter_map(|(file, _)| find_inode(inodes, *file)) {
+                orphans = [orphans[0] + u128::from(orphan.size), orphans[1] + 1];
+            }
             for (_, inode) in self.names.iter().filter(|((parent, _), _)| *parent == at) {
                 used = [
                     used[0] + find_inode(inodes, *inode).map_or(0, |attr| u128::from(attr.size)),
@@ -35,7 +43,15 @@ impl QuotaTotals {
                 left.extend(Some(*inode).filter(|inode| inode.kind() == IdKind::Directory));
             }
         }
-        used
+        [used, orphans]
+    }
+
+    /// Follows an inode that has lost a name, or was created without one.
+    fn note_removal(&mut self, directory: InodeId, inode: InodeId, inodes: &[Attr]) {
+        self.orphans.values_mut().filter(|at| **at == inode).for_each(|at| *at = directory);
+        if !self.past.is_empty() && find_inode(inodes, inode).is_some_and(|attr| attr.links == 0) {
+            self.orphans.insert(inode, directory);
+        }
     }
 
     fn execute(&mut self, op: &Op, answer: &Answer, inodes: &[Attr]) {
@@ -45,9 +61,15 @@ impl QuotaTotals {
                 let account = (Quota { limits: *limits, ..Quota::default() }, self.used(*directory, inodes));
                 self.accounts.insert(*directory, account);
             }
+            (Op::CreateUnnamed { parent, .. }, Answer::Attr(attr), ..) => {
+                self.note_removal(*parent, attr.inode, inodes)
+            }
             (Op::Rename { mode, .. }, _, Some(source), Some(target)) => {
                 let [moved, replaced] = [&source, &target].map(|name| self.names.get(name).copied());
                 if moved != replaced {
+                    if let Some(replaced) = replaced.filter(|_| *mode != RenameMode::Exchange) {
+                        self.note_removal(target.0, replaced, inodes);
+                    }
                     self.names.remove(&source);
                     self.names
                         .extend(find_whiteout(inodes, op).map(|whiteout| (source.clone(), whiteout.inode)));
@@ -57,15 +79,22 @@ impl QuotaTotals {
                 }
             }
             (_, Answer::Attr(attr), Some(name), _) => _ = self.names.insert(name, attr.inode),
-            (_, _, Some(name), _) => _ = self.names.remove(&name),
+            (_, _, Some(name), _) => {
+                if let Some(removed) = self.names.remove(&name) {
+                    self.note_removal(name.0, removed, inodes);
+                }
+            }
             _ => {}
         }
     }
 
-    /// Updates each account after a command at `now`.
-    fn count(&mut self, now: WallTime, inodes: &[Attr]) -> Result<(), String> {
+    /// Updates each account after the command of this log index, at `now`.
+    fn count(&mut self, index: u64, now: WallTime, inodes: &[Attr]) -> Result<(), String> {
+        self.orphans.retain(|file, _| find_inode(inodes, *file).is_some_and(|attr| attr.links == 0));
         for (directory, (mut quota, before)) in std::mem::take(&mut self.accounts) {
-            let (used, limits) = (self.used(directory, inodes), quota.limits);
+            let (parts, limits) = (self.used(directory, inodes), quota.limits);
+            let [before, used] =
+                [before, parts].map(|[named, orphans]| [0, 1].map(|at| named[at] + orphans[at]));
             let resources =
                 [(limits.bytes, &mut quota.bytes_grace_end), (limits.inodes, &mut quota.inodes_grace_end)];
             for (at, (limit, end)) in resources.into_iter().enumerate() {
@@ -79,8 +108,11 @@ impl QuotaTotals {
                 }
             }
             if !limits.is_unlimited() && find_inode(inodes, directory).is_some() {
-                self.accounts.insert(directory, (quota, used));
+                self.accounts.insert(directory, (quota, parts));
             }
+        }
+        if !self.accounts.is_empty() || !self.past.is_empty() {
+            self.past.insert(index, self.accounts.clone());
         }
         Ok(())
     }
@@ -91,7 +123,7 @@ impl QuotaTotals {
         let account =
             self.past.range(..=index).next_back().and_then(|(_, accounts)| accounts.get(&directory));
         let expected =
-            account.map(|(quota, used)| (*quota, used.map(|used| used.min(u64::MAX.into()) as u64)));
+            account.map(|(quota, [named, _])| (*quota, named.map(|used| used.min(u64::MAX.into()) as u64)));
         if shown == expected {
             Ok(())
         } else {
@@ -107,17 +139,16 @@ impl Oracle for QuotaTotals {
 
     fn observe(&mut self, seen: &Observation<'_>) -> Result<(), Violation> {
         let checked = match seen.fact {
-            Fact::Command { command, applied, inodes, .. } => match (&command.kind, &applied.reply) {
+            Fact::Command { index, command, applied, inodes, .. } => match (&command.kind, &applied.reply) {
                 (CommandKind::Mutate { op, .. }, Reply::Outcome { outcome: Ok(answer), index })
                     if *index > self.executed =>
                 {
                     self.executed = *index;
                     self.execute(op, answer, inodes);
-                    let counted = self.count(command.time, inodes);
-                    if !self.accounts.is_empty() || !self.past.is_empty() {
-                        self.past.insert(*index, self.accounts.clone());
-                    }
-                    counted
+                    self.count(*index, command.time, inodes)
+                }
+                (CommandKind::Collect { .. }, _) if !self.orphans.is_empty() => {
+                    self.count(index, command.time, inodes)
                 }
                 _ => Ok(()),
             },
@@ -157,6 +188,31 @@ mod tests {
             apply(&mut oracle, &script, request(number, create_in(InodeId::ROOT, name), created), &root)
                 .is_ok()
         })
+    }
+
+    #[test]
+    fn an_orphan_counts_until_it_is_gone() {
+        for is_gone in [false, true] {
+            let (script, mut oracle) = (Script::new(), QuotaTotals::default());
+            let parent = InodeId::ROOT;
+            let limits =
+                QuotaLimits { inodes: Limit { soft: None, hard: Some(1) }, ..QuotaLimits::default() };
+            let changes = [
+                (Op::SetQuota { directory: parent, limits }, Answer::Done),
+                (
+                    Op::CreateUnnamed { parent, mode: 0, umasked: 0, uid: 0, gid: 0 },
+                    Answer::Attr(attr(file(2), 0, 1)),
+                ),
+            ];
+            let mut inodes = vec![attr(parent, 2, 1), attr(file(2), 0, 1)];
+            inodes.sort_by_key(|attr| attr.inode);
+            for (number, (op, answer)) in (1..).zip(changes) {
+                apply(&mut oracle, &script, request(number, op, Ok(answer)), &inodes).unwrap();
+            }
+            inodes.retain(|attr| attr.links > 0 || !is_gone);
+            let create = request(3, create_in(parent, "a"), Ok(Answer::Attr(attr(file(3), 1, 1))));
+            assert_eq!(apply(&mut oracle, &script, create, &inodes).is_ok(), is_gone);
+        }
     }
 
     #[test]

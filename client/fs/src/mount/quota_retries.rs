@@ -1,7 +1,7 @@
 //! Decides whether a change that a quota has refused is tried again. Pure.
 //!
-//! Bytes that another group has freed still count for a short time, and a refused write-back loses its data. For its
-//! owner, a removed file also counts until the leader has collected it.
+//! Bytes that another group has freed still count for a short time, and a refused write-back loses its data. A
+//! removed file also counts until the leader has collected it.
 
 use mooseng_core::id::Slot;
 use mooseng_core::namespace::{ContentChange, Op, Outcome, Refusal, Subject};

@@ -355,10 +355,8 @@ impl MountSessions {
     }
 
     fn waits_for_quota(&self, op: &Op, outcome: &Outcome, refused: &mut Option<Instant>) -> bool {
-        let retries = || self.quota_retries.lock().unwrap_or_else(PoisonError::into_inner);
-        // Only another group can have freed bytes that still count for a directory.
-        let is_final = matches!(outcome, Err(Refusal::QuotaExceeded)) && self.slots.map().slots.is_single();
-        !is_final && retries().is_due(op, outcome, refused, self.env.clock().now())
+        let mut retries = self.quota_retries.lock().unwrap_or_else(PoisonError::into_inner);
+        retries.is_due(op, outcome, refused, self.env.clock().now())
     }
 
     /// Runs an idempotent call, and retries it under the next session if its session is lost.

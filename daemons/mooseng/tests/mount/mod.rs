@@ -196,6 +196,7 @@ fn basic_file_system_operations_work() {
     quotas::totals_match_du_and_find(&mounted);
     quotas::quotas_are_enforced(&mounted);
     quotas::a_moved_directory_counts_with_its_buffered_data(&mounted);
+    quotas::a_removed_file_counts_while_it_is_open(&mounted);
     quotas::a_program_recovers_from_dropped_data(&mounted);
     admin::http_reports_health(&mounted);
     admin::mount_by_fstab(&mounted);

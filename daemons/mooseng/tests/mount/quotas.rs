@@ -81,6 +81,31 @@ pub(super) fn quotas_are_enforced(mounted: &Mounted) {
     assert_eq!(mounted.cluster.json(&["quota", "ls"]), json!([]));
 }
 
+pub(super) fn a_removed_file_counts_while_it_is_open(mounted: &Mounted) {
+    mounted.shell("mkdir claim");
+    mounted.cluster.run_ok(&["quota", "set", "/claim", "--bytes", "1M"]);
+    // A read lets the mount defer its close, which must not keep the space.
+    mounted.shell(
+        "for name in a b c; do
+             dd if=/dev/zero of=claim/$name bs=1M count=1 conv=fsync status=none; cat claim/$name >/dev/null
+             rm claim/$name
+         done
+         mkdir claim/gone",
+    );
+    let held = File::create(mounted.path("claim/gone/held")).expect("create");
+    mounted.shell("rm -r claim/gone");
+    held.write_all_at(&vec![1; 600_000], 0).expect("write");
+    held.sync_all().expect("fsync");
+    let other = File::create(mounted.path("claim/other")).expect("create");
+    assert_eq!(errno(other.set_len(600_000)), EDQUOT);
+    other.set_len(400_000).expect("ftruncate");
+    assert_eq!(errno(held.set_len(700_000)), EDQUOT);
+    drop(held);
+    wait_for("the closed file no longer counts", || errno(other.set_len(1 << 20)), Option::is_none);
+    drop(other);
+    mounted.shell("rm -r claim");
+}
+
 pub(super) fn a_program_recovers_from_dropped_data(mounted: &Mounted) {
     mounted.shell("mkdir small");
     mounted.cluster.run_ok(&["quota", "set", "/small", "--bytes", "0.5M"]);

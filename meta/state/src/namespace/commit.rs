@@ -5,13 +5,26 @@ use super::plan::{EntryChange, NewInode, TreeChange};
 use crate::apply::ApplyContext;
 use crate::deltas::{Delta, DeltaEdit};
 use crate::trash::RemovedEntry;
-use crate::{Amount, Edit, EntryRecord, Fact, IntentId, Keyed, State, SymlinkTarget};
+use crate::{Amount, Edit, EntryRecord, Fact, Inode, IntentId, Keyed, State, SymlinkTarget};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::Refusal;
 use mooseng_core::namespace::rules::links::{NameChange, links_gained};
 use mooseng_core::plant;
+use mooseng_core::time::WallTime;
 use mooseng_volume::Place;
 use std::collections::BTreeMap;
+
+/// What quotas still count of an inode that loses its last name.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Remains {
+    Orphan {
+        inode: InodeId,
+        directory: InodeId,
+        weight: Amount,
+    },
+    /// The total of this directory, which may have orphans.
+    Total(InodeId),
+}
 
 impl State {
     /// Checks the quotas, and applies this group's edits. Returns those for the items that other groups hold.
@@ -23,26 +36,9 @@ impl State {
     ) -> Result<BTreeMap<IntentId, Vec<Edit>>, Refusal> {
         let time = ctx.time;
         let holder = |inode| held.iter().find(|(_, fact)| fact.item.inode == inode && fact.item.may_change());
-        let known_weight = |inode| match &change.created {
-            Some(created) if created.id == inode => Some(Amount::of(&created.inode)),
-            _ => holder(inode)?.1.weight,
-        };
-        if let Some(created) = &change.created {
-            self.check_owners_of_new(created.id, &created.inode, time)?;
-        }
         let names = change.names();
-        if plant!("link-ignores-quota", true, change.created.is_some() || names.len() > 1) {
-            self.check_names(&names, known_weight, time)?;
-        }
-        // Nothing fails from here on. Totals come first, because a removed directory forgets its weight.
-        for name in &names {
-            if change.is_counted(name)
-                && (held.is_empty() || plant!("transaction-frees-nothing", true, name.is_added))
-            {
-                let weight = known_weight(name.inode).unwrap_or_else(|| self.weight(name.inode));
-                self.add_difference(name.directory, name.gain(weight));
-            }
-        }
+        let remains = self.count_change(&change, &names, held, time)?;
+        // Nothing fails from here on.
         if let Some(NewInode { id, target, is_reserved, .. }) = change.created {
             // Only a directory is created in another group, which has reserved its id.
             if !is_reserved && holder(id).is_none() {
@@ -81,9 +77,76 @@ impl State {
         if let Some((inode, edit)) = trashed {
             emit(inode, edit);
         }
-        change.edits(&names, emit);
+        if let Some(Remains::Total(directory)) = remains {
+            emit(directory, Edit::KeepTotal(directory));
+        }
+        change.edits(&names, &mut emit);
+        if let Some(Remains::Orphan { inode, directory, .. }) = remains {
+            emit(inode, Edit::CountOrphan { inode, directory });
+        }
         self.begin_delta(|| Delta::of(ctx, change.delta_edits()));
         Ok(remote)
+    }
+
+    /// Checks the quotas, and changes the totals. This precedes the edits, because a removed directory forgets its weight.
+    fn count_change(
+        &mut self,
+        change: &TreeChange<'_>,
+        names: &[NameChange],
+        held: &[(IntentId, &Fact)],
+        time: WallTime,
+    ) -> Result<Option<Remains>, Refusal> {
+        let holder = |inode| held.iter().find(|(_, fact)| fact.item.inode == inode && fact.item.may_change());
+        let known_weight = |inode| match &change.created {
+            Some(created) if created.id == inode => Some(Amount::of(&created.inode)),
+            _ => holder(inode)?.1.weight,
+        };
+        if let Some(created) = &change.created {
+            self.check_owners_of_new(created.id, &created.inode, time)?;
+        }
+        let record_of = |inode| match holder(inode) {
+            Some((_, fact)) => fact.inode.as_ref().map(|held| &held.record),
+            None => self.inodes.get(&inode),
+        };
+        let remains = change
+            .removed()
+            .and_then(|(entry, inode)| self.remains(entry.key.directory, inode, record_of(inode)?));
+        let orphan = match (remains, names) {
+            (Some(Remains::Orphan { directory, weight, .. }), _) => Some((directory, weight)),
+            (_, [linked]) if linked.is_added => record_of(linked.inode)
+                .and_then(|file| Some((file.orphaned_in()?, -Amount::orphan(file.size())))),
+            _ => None,
+        };
+        if plant!("link-ignores-quota", true, change.created.is_some() || names.len() > 1) {
+            self.check_names(names, orphan, known_weight, time)?;
+        }
+        for name in names {
+            if change.is_counted(name)
+                && (held.is_empty() || plant!("transaction-frees-nothing", true, name.is_added))
+            {
+                let weight = if remains == Some(Remains::Total(name.inode)) {
+                    Amount::named(name.inode, Amount::default())
+                } else {
+                    known_weight(name.inode).unwrap_or_else(|| self.weight(name.inode))
+                };
+                self.add_difference(name.directory, name.gain(weight));
+            }
+        }
+        if let Some((directory, gain)) = orphan {
+            self.add_difference(directory, gain);
+        }
+        Ok(remains)
+    }
+
+    fn remains(&self, directory: InodeId, inode: InodeId, record: &Inode) -> Option<Remains> {
+        if !self.counts_orphans(directory) || inode.volume().is_some() {
+            return None;
+        }
+        if record.is_directory() {
+            return Some(Remains::Total(inode));
+        }
+        let is_orphaned = record.links == 1 && plant!("orphan-leaves-its-quota", true, false);
+        is_orphaned.then(|| Remains::Orphan { inode, directory, weight: Amount::orphan(record.size()) })
     }
 }
 

@@ -60,7 +60,7 @@ pub(crate) fn node<'a>(
     create(state, ctx, parent, name, Inode::node(kind, rdev, file).ok_or(Refusal::Invalid)?, umasked)
 }
 
-/// Creates an orphan. As for a removed file, the bytes that the quotas of `parent` leave free limit its size.
+/// Creates an orphan. The quotas of `parent` limit it like a removed file.
 pub(crate) fn unnamed(
     state: &mut State,
     ctx: &ApplyContext<'_>,
@@ -76,6 +76,7 @@ pub(crate) fn unnamed(
     // Such files never change their directory, so the changes of the whole group count.
     let id = state.next_file_id(ctx.region, parent, state.applied()).ok_or(Refusal::NoSpace)?;
     state.check_owners_of_new(id, &inode, ctx.time)?;
+    state.count_unnamed(&mut inode, parent, ctx.time)?;
     state.reserve_id(id);
     inherited_acls(id, &inode, default_acl).iter().for_each(|acl| state.acls.insert_keyed(acl));
     let attr = inode.attr(id);

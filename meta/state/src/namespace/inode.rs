@@ -42,7 +42,7 @@ pub struct Inode {
     covered: u64,
     /// A directory's parent id, a device's number, or otherwise the size. No inode needs two of these.
     payload: u64,
-    /// The directory of one of a file's names, or 0. It may be in another group.
+    /// The directory of one of a file's names, or that in which an orphan counts, or 0. It may be in another group.
     named_in: u64,
     pub(crate) atime: WallTime,
     pub(crate) mtime: WallTime,
@@ -205,7 +205,12 @@ impl Inode {
     }
 
     pub(crate) fn named_in(&self) -> Option<InodeId> {
-        InodeId::from_raw(self.named_in)
+        InodeId::from_raw(self.named_in).filter(|_| self.orphaned_in().is_none())
+    }
+
+    /// The directory for whose quotas an orphan counts.
+    pub(crate) fn orphaned_in(&self) -> Option<InodeId> {
+        InodeId::from_raw(self.named_in).filter(|directory| self.links == 0 && directory.volume().is_none())
     }
 
     pub(crate) fn set_named_in(&mut self, directory: Option<InodeId>) {

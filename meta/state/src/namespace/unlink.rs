@@ -70,10 +70,12 @@ pub(crate) fn collect(state: &mut State, orphans: &[InodeId]) -> Reply {
             && !state.is_locked(*inode)
             && volumes::before_collection(state, *inode)
             && state.orphans.remove(inode).is_some()
-            && !state.hide_if_trashed(*inode)
         {
-            data::drop_extents(state, *inode);
-            state.remove_inode(*inode);
+            state.uncount_orphan(*inode);
+            if !state.hide_if_trashed(*inode) {
+                data::drop_extents(state, *inode);
+                state.remove_inode(*inode);
+            }
         }
     }
     Reply::Done

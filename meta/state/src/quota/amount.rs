@@ -5,6 +5,10 @@ use crate::{Field, Inode};
 use mooseng_core::id::{IdKind, InodeId};
 use std::ops::{Add, Neg, Sub};
 
+/// Bits of the byte that says which parts of an [`Amount`] follow.
+const HAS_RESERVED: u8 = 1;
+const HAS_ORPHANS: u8 = 2;
+
 /// Totals, or a difference of them. The bytes are wide, because each sparse file may have 2^63.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Amount {
@@ -13,6 +17,8 @@ pub(crate) struct Amount {
     pub(super) bytes: i128,
     /// What allowances have not spent yet.
     pub(super) reserved: Resources,
+    /// Files without a name. Only quotas count them.
+    pub(super) orphans: Resources,
 }
 
 /// What an allowance reserves.
@@ -51,6 +57,14 @@ impl Amount {
         Self { bytes: bytes * i128::from(names), ..Self::default() }
     }
 
+    pub(crate) fn orphan(size: u64) -> Self {
+        Self { orphans: Resources { bytes: size.into(), inodes: 1, shares: 0 }, ..Self::default() }
+    }
+
+    pub(super) fn orphan_growth(bytes: i128) -> Self {
+        Self { orphans: Resources { bytes, ..Resources::default() }, ..Self::default() }
+    }
+
     pub(super) fn reservation(reserved: Resources) -> Self {
         Self { reserved, ..Self::default() }
     }
@@ -61,6 +75,7 @@ impl Amount {
 
     pub(super) fn used(self) -> Resources {
         Resources { bytes: self.bytes, inodes: self.files.wrapping_add(self.directories), shares: 0 }
+            + self.orphans
     }
 
     /// The use once all allowances are spent.
@@ -132,6 +147,7 @@ impl Add for Amount {
             directories: self.directories.wrapping_add(other.directories),
             bytes: self.bytes.wrapping_add(other.bytes),
             reserved: self.reserved + other.reserved,
+            orphans: self.orphans + other.orphans,
         }
     }
 }
@@ -145,6 +161,7 @@ impl Neg for Amount {
             directories: self.directories.wrapping_neg(),
             bytes: self.bytes.wrapping_neg(),
             reserved: Resources::default() - self.reserved,
+            orphans: Resources::default() - self.orphans,
         }
     }
 }
@@ -170,16 +187,23 @@ impl Field for Amount {
         sink.u64(self.files.cast_unsigned());
         sink.u64(self.directories.cast_unsigned());
         self.bytes.cast_unsigned().write(sink);
-        (self.reserved != Resources::default()).then_some(self.reserved).write(sink);
+        let parts = [(HAS_RESERVED, self.reserved), (HAS_ORPHANS, self.orphans)];
+        let parts = parts.iter().filter(|(_, part)| *part != Resources::default());
+        sink.u8(parts.clone().map(|(bit, _)| bit).sum());
+        parts.for_each(|(_, part)| part.write(sink));
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
-        Ok(Self {
-            files: reader.u64("files")?.cast_signed(),
-            directories: reader.u64("directories")?.cast_signed(),
-            bytes: reader.u128("bytes")?.cast_signed(),
-            reserved: Option::read(reader)?.unwrap_or_default(),
-        })
+        let files = reader.u64("files")?.cast_signed();
+        let directories = reader.u64("directories")?.cast_signed();
+        let bytes = reader.u128("bytes")?.cast_signed();
+        let parts = reader.u8("parts of an amount")?;
+        if parts > (HAS_RESERVED | HAS_ORPHANS) {
+            return Err("parts of an amount");
+        }
+        let mut part =
+            |bit: u8| if parts & bit == 0 { Ok(Resources::default()) } else { Resources::read(reader) };
+        Ok(Self { files, directories, bytes, reserved: part(HAS_RESERVED)?, orphans: part(HAS_ORPHANS)? })
     }
 }
 

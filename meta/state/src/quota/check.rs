@@ -27,7 +27,7 @@ impl Sums {
 }
 
 /// Makes all totals and the names that files record anew, for all groups of a new generation. They have no intents
-/// and no delegations.
+/// and no delegations. No orphan is open, so none counts.
 pub fn count_again(states: &mut [State]) {
     let has_quotas = states.iter().any(|state| !state.quotas.is_empty());
     states.iter_mut().for_each(State::forget_all_totals);
@@ -74,9 +74,17 @@ impl TotalsCheck {
             if record.is_directory() && self.directories.insert(inode) && record.parent() != inode {
                 self.left.add(record.parent(), state.weight(inode));
             }
+            if let Some(directory) = record.orphaned_in() {
+                self.left.add(directory, Amount::orphan(record.size()));
+            }
             for (directory, count) in state.names_of(inode) {
                 self.count_names(inode, directory, -i64::from(count));
                 (0..count).for_each(|_| self.left.add(directory, Amount::of(record)));
+            }
+        }
+        for (&directory, removed) in state.removed_directories.iter() {
+            if self.directories.insert(directory) {
+                self.left.add(removed.parent, state.total_of(directory));
             }
         }
         let left = &mut self.left;
@@ -137,6 +145,7 @@ impl State {
             self.inodes.change(&file, |record| record.set_named_in(None));
         }
         self.totals = Default::default();
+        self.removed_directories = Default::default();
         self.further_names.clone().iter().for_each(|(key, _)| _ = self.further_names.remove(key));
         self.receipts = Default::default();
         self.unpropagated = Default::default();
@@ -159,8 +168,13 @@ impl State {
                 return Err(format!("{file} records {names} names, and has {} links", record.links));
             }
         }
-        let mut directories =
-            self.totals.iter().map(|(at, _)| *at).chain(self.quotas.iter().map(|(at, _)| *at));
+        let mut removed = self.removed_directories.iter().map(|(at, _)| *at);
+        if let Some(directory) = removed.find(|at| self.inodes.contains(at) || self.total_of(*at).is_zero()) {
+            return Err(format!("{directory} is kept as a removed directory without need"));
+        }
+        let with_totals =
+            self.totals.iter().map(|(at, _)| *at).filter(|at| self.former_parent(*at).is_none());
+        let mut directories = with_totals.chain(self.quotas.iter().map(|(at, _)| *at));
         if let Some(inode) = directories.find(|at| self.directory(*at).is_err()) {
             return Err(format!("{inode} has a total or a quota, and is no directory"));
         }

@@ -8,7 +8,7 @@ use super::credit::counts_credits;
 use super::names::of_rename;
 use super::usage::Gain;
 use crate::command::Plan;
-use crate::{Amount, Claim, Item, Shortage, State};
+use crate::{Amount, Claim, Inode, Item, Shortage, State};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::rules::links::NameChange;
 use mooseng_core::namespace::{Op, Refusal};
@@ -17,14 +17,14 @@ use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A rename between directories whose nearest places differ.
-struct Crossing {
+pub(super) struct Crossing {
     parents: [InodeId; 2],
     /// A moved directory with allowances below it.
     shared_out: Option<InodeId>,
 }
 
 impl State {
-    /// Checks the growth of a file to `size`, under all its names.
+    /// Checks the growth of a file to `size`, under all its names or as an orphan.
     pub(crate) fn check_size(&mut self, file: InodeId, size: u64, time: WallTime) -> Result<(), Refusal> {
         if !self.has_quotas() && self.orphan_limits.is_empty() {
             return Ok(());
@@ -37,27 +37,32 @@ impl State {
         if !self.has_quotas() {
             return Ok(());
         }
-        let gains = self.gains_of_growth(file, growth.into());
+        let gains = match self.inodes.get(&file).and_then(Inode::orphaned_in) {
+            Some(directory) => vec![(self.nearest_place(directory), Amount::orphan_growth(growth.into()))],
+            None => self.gains_of_growth(file, growth.into()),
+        };
         self.check_gains(&gains, None, time)
     }
 
     /// Checks the net effect of one operation's names. `known_weight` covers new inodes and those of other groups.
+    /// `orphan` is what a directory gains because a file becomes an orphan, or stops being one.
     pub(crate) fn check_names(
         &mut self,
         changes: &[NameChange],
+        orphan: Option<(InodeId, Amount)>,
         known_weight: impl Fn(InodeId) -> Option<Amount>,
         time: WallTime,
     ) -> Result<(), Refusal> {
         if !self.has_quotas() || !changes.iter().any(|change| change.is_added) {
             return Ok(());
         }
-        let places = Vec::from_iter(changes.iter().map(|change| self.nearest_place(change.directory)));
+        let directories = changes.iter().map(|change| change.directory);
+        let directories = Vec::from_iter(directories.chain(orphan.map(|(directory, _)| directory)));
+        let places = Vec::from_iter(directories.iter().map(|directory| self.nearest_place(*directory)));
         let other = places.iter().position(|place| *place != places[0]);
-        let mut crossing = other.map(|other| Crossing {
-            parents: [changes[0].directory, changes[other].directory],
-            shared_out: None,
-        });
-        let mut gains = Vec::new();
+        let mut crossing =
+            other.map(|other| Crossing { parents: [directories[0], directories[other]], shared_out: None });
+        let mut gains = Vec::from_iter(orphan.map(|(_, gain)| (places[changes.len()], gain)));
         for (change @ &NameChange { inode, is_added, .. }, place) in changes.iter().zip(places) {
             let is_moved = changes.iter().any(|other| other.inode == inode && other.is_added != is_added);
             let weight = match (inode.kind(), known_weight(inode)) {
@@ -106,12 +111,12 @@ impl State {
         }
         let changes = of_rename([*source_parent, *target_parent], source, target, *mode);
         let mut copy = self.clone();
-        copy.check_names(&changes, |inode| weights.get(&inode).copied(), self.time()).err()?;
+        copy.check_names(&changes, None, |inode| weights.get(&inode).copied(), self.time()).err()?;
         let Shortage::Claims(claims) = copy.shortage.take()? else { return None };
         Some(claims)
     }
 
-    fn check_gains(
+    pub(super) fn check_gains(
         &mut self,
         gains: &[Gain],
         crossing: Option<Crossing>,

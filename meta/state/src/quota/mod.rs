@@ -9,6 +9,7 @@ pub(crate) mod credit;
 mod enforce;
 pub(crate) mod names;
 pub(crate) mod orphan_limit;
+pub(crate) mod orphans;
 pub(crate) mod recount;
 pub(crate) mod set_quota;
 pub(crate) mod totals;

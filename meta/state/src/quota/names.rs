@@ -64,6 +64,10 @@ impl State {
         let record = changed?;
         if record.size() != before {
             let growth = i128::from(record.size()) - i128::from(before);
+            if let Some(directory) = record.orphaned_in() {
+                self.add_difference(directory, Amount::orphan_growth(growth));
+                return Some(record);
+            }
             self.charge_growth(inode, growth);
             let is_linked = plant!("write-counted-under-one-name", self.has_further_names(inode), false);
             if is_linked || self.recounts.get(&inode).is_some() {

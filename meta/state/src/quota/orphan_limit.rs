@@ -1,4 +1,5 @@
-//! No total counts a file without a name. Instead, the bytes that were free at its last name limit its size.
+//! No total counts an orphan of a volume, because other regions can keep it long after its last close. Instead, the bytes
+//! that were free at its last name limit its size.
 
 use super::amount::Resources;
 use crate::store::field::keyed_records;
@@ -19,7 +20,7 @@ keyed_records! { 109 => OrphanLimit: InodeId, }
 impl State {
     /// Limits a file that has just lost its last name, in `directory`.
     pub(crate) fn limit_orphan(&mut self, file: InodeId, directory: InodeId) {
-        if !self.has_quotas() {
+        if !self.has_quotas() || self.counts_orphans(directory) {
             return;
         }
         let mut places = self.places_over(directory);

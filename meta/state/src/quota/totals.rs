@@ -142,22 +142,32 @@ impl State {
 
     /// Adds a difference to a directory of any group, and to the quotas above it.
     pub(crate) fn add_difference(&mut self, directory: InodeId, amount: Amount) {
-        self.add_unpropagated(directory, amount);
+        // This comes first, because the difference may end a removed directory.
         if let Some(place) = self.nearest_place(directory) {
             self.charge(&[(Some(place), amount)]);
         }
+        self.add_unpropagated(directory, amount);
     }
 
-    pub(super) fn add_unpropagated(&mut self, directory: InodeId, amount: Amount) {
+    /// A removed directory passes a difference on at once, so that its total shows when it can end.
+    pub(super) fn add_unpropagated(&mut self, mut directory: InodeId, amount: Amount) {
+        while let Some(parent) = self.former_parent(directory)
+            && !self.is_border(directory)
+        {
+            self.add_propagated(directory, amount);
+            directory = parent;
+        }
         add_to!(self.unpropagated, Unpropagated, directory, amount);
     }
 
-    /// Forgets a directory that is about to be removed. Its parent subtracts the total.
+    /// Forgets a directory that is about to be removed. Its parent subtracts the total, unless that is kept.
     pub(crate) fn forget_totals(&mut self, directory: InodeId) {
-        if let Some(&Unpropagated(amount)) = self.unpropagated.get(&directory) {
-            self.add_difference(directory, -amount);
+        if self.former_parent(directory).is_none() {
+            if let Some(&Unpropagated(amount)) = self.unpropagated.get(&directory) {
+                self.add_difference(directory, -amount);
+            }
+            self.totals.remove(&directory);
         }
-        self.totals.remove(&directory);
         self.nearest_places.remove(&directory);
         self.remove_quota(directory);
     }
@@ -170,8 +180,9 @@ impl State {
         }
         for directory in Vec::from_iter(self.unpropagated.iter().take(count).map(|(at, _)| *at)) {
             let Some(Unpropagated(amount)) = self.unpropagated.remove(&directory) else { continue };
+            let parent = self.parent_of(directory);
             self.add_propagated(directory, amount);
-            if let Some(parent) = self.parent_of(directory) {
+            if let Some(parent) = parent {
                 self.add_unpropagated(parent, amount);
             }
         }
@@ -192,6 +203,11 @@ impl State {
             add_to!(self.unsent, Unsent, (directory.slot(), directory), amount);
         } else if self.inodes.get(&directory).is_some() {
             add_to!(self.totals, Total, directory, amount);
+        } else if self.former_parent(directory).is_some() {
+            add_to!(self.totals, Total, directory, amount);
+            if self.total_of(directory).is_zero() {
+                self.removed_directories.remove(&directory);
+            }
         }
     }
 
@@ -214,6 +230,7 @@ impl State {
         if directory == InodeId::ROOT || is_root(directory) || self.is_border(directory) {
             return None;
         }
-        self.recorded_parent(directory).filter(|parent| *parent != directory)
+        let parent = self.recorded_parent(directory).or_else(|| self.former_parent(directory));
+        parent.filter(|parent| *parent != directory)
     }
 }

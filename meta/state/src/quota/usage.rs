@@ -53,6 +53,10 @@ impl State {
             if self.is_border(at) {
                 break Some(at);
             }
+            if let Some(parent) = self.former_parent(at) {
+                next = Some(parent);
+                continue;
+            }
             // Only a cycle is longer.
             if self.inodes.get(&at).is_none() || path.len() > self.inodes.len() {
                 break None;

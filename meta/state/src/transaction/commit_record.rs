@@ -56,6 +56,13 @@ pub(crate) enum Edit {
         directory: InodeId,
         expiry: WallTime,
     },
+    /// The coordinator has counted the new orphan in `directory`. This follows the file's other edits.
+    CountOrphan {
+        inode: InodeId,
+        directory: InodeId,
+    },
+    /// The coordinator has left the directory's total in its parent. This precedes `DeleteDirectory`.
+    KeepTotal(InodeId),
 }
 
 fields!(struct CommitRecord { transaction, time, edits });
@@ -69,6 +76,8 @@ fields!(enum Edit {
     152 => GrantLoans { item, serial },
     7 => RecordName(change),
     8 => Trash { inode, directory, expiry },
+    9 => CountOrphan { inode, directory },
+    10 => KeepTotal(inode),
 });
 
 keyed_records! { 119 => CommitRecord: IntentId, }
@@ -126,6 +135,9 @@ impl State {
                     }
                 }
                 let changed = self.inodes.change(&inode, |record| {
+                    if record.orphaned_in().is_some() {
+                        record.set_named_in(None);
+                    }
                     // The name of a volume's root is regional, and its ctime is not.
                     if !is_root(inode) {
                         record.relink(links, ctime(record.ctime));
@@ -158,6 +170,10 @@ impl State {
             Edit::Trash { inode, directory, expiry } => {
                 self.trash_inode(inode, directory, expiry, ctime(WallTime(0)));
             }
+            Edit::CountOrphan { inode, directory } => {
+                return self.inodes.change(&inode, |record| record.set_named_in(Some(directory))).is_some();
+            }
+            Edit::KeepTotal(directory) => self.keep_total(directory),
             Edit::DeleteDirectory(inode) => self.remove_inode(inode),
         }
         true

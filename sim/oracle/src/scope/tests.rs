@@ -113,6 +113,7 @@ impl Run {
         let (kind, reply): (_, Reply) = request(change.0, change.1, change.2);
         let command = Command { time: WallTime(time), stamp: Stamp(0), region: 0, deleted_max: 1, kind };
         let fact = Fact::Command {
+            index: 0,
             command: &command,
             applied: &Applied { reply, effects: Vec::new() },
             inodes,

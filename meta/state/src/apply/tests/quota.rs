@@ -175,6 +175,9 @@ fn a_replica_with_empty_caches_agrees_on_every_change() {
     for seed in 0..6 {
         let (mut rng, mut shard) = (random::stream(seed, "quotas", 0, 0), Shard::new(StateConfig::default()));
         for second in 0..300 {
+            if second % 10 == 0 {
+                shard.collect();
+            }
             let (op, time) = (random_op(&mut rng, &shard.state), second * 1_000_000_000);
             let mut restored = Shard { state: restore(image(&shard.state)).unwrap(), ..shard.clone() };
             restored.run_unchecked(time, op.clone());
@@ -235,7 +238,10 @@ fn a_hard_limit_refuses_only_net_growth() {
          rename /out /q/out => QuotaExceeded
          rename /out/f /q/in/f exchange
          rename /q/in/f /out/f exchange
+         rename /out/f /q/in/f => QuotaExceeded
+         truncate /q/in/f 2
          rename /out/f /q/in/f
+         collect
          link /q/in/f /out/f
          truncate /out/f 11 => QuotaExceeded
          mkdir /q/d
@@ -249,7 +255,7 @@ fn a_hard_limit_refuses_only_net_growth() {
 }
 
 #[test]
-fn an_unlinked_file_may_grow_only_by_what_was_free() {
+fn an_unlinked_file_grows_only_within_its_quota() {
     let mut shard =
         run_with(StateConfig::default(), "quota / bytes=10\ncreate /f\nsymlink /s abc\nopen /f\nunlink /f");
     shard.state = restore(image(&shard.state)).unwrap();
@@ -257,6 +263,57 @@ fn an_unlinked_file_may_grow_only_by_what_was_free() {
     let results = [8, 7].map(|size| shard.run(9, Op::Lengthen { inode, size }).err());
     assert_eq!(results, [Some(Refusal::QuotaExceeded), None]);
     shard.collect();
+}
+
+#[test]
+fn orphans_count_until_they_are_collected() {
+    run("quota / bytes=10 inodes=3
+         create /a
+         truncate /a 6
+         link /a /b => QuotaExceeded
+         unlink /a
+         du / 0 0 0
+         create /b
+         truncate /b 5 => QuotaExceeded
+         truncate /b 4
+         create /c
+         rename /c /b
+         create /d => QuotaExceeded
+         truncate /b 1 => QuotaExceeded
+         collect
+         create /d
+         truncate /b 10");
+}
+
+#[test]
+fn an_orphan_outlives_its_directories_and_their_quotas() {
+    let script = "mkdir /q
+                  mkdir /q/a
+                  mkdir /q/a/b
+                  mkdir /q/new
+                  quota /q bytes=10
+                  quota /q/a bytes=5
+                  create /q/a/b/f
+                  truncate /q/a/b/f 5
+                  open /q/a/b/f
+                  unlink /q/a/b/f
+                  rmdir /q/a/b
+                  rename /q/new /q/a
+                  rename /q /moved
+                  create /moved/g
+                  truncate /moved/g 6 => QuotaExceeded
+                  truncate /moved/g 2
+                  du /moved 1 1 2";
+    let mut shard = run_with(StateConfig::default(), script);
+    shard.state = restore(image(&shard.state)).unwrap();
+    let inode = shard.opened.unwrap();
+    let results = [9, 8].map(|size| shard.run(99, Op::Lengthen { inode, size }).err());
+    assert_eq!(results, [Some(Refusal::QuotaExceeded), None]);
+    assert_eq!(shard.state.removed_directories.len(), 2);
+    shard.collect();
+    assert!(shard.state.removed_directories.is_empty());
+    let inode = walk(&shard, "/moved/g").unwrap().inode;
+    shard.run(99, Op::Lengthen { inode, size: 10 }).unwrap();
 }
 
 #[test]
@@ -316,9 +373,11 @@ fn the_bytes_of_a_quota_are_pinned() {
 
 #[test]
 fn an_unnamed_file_is_limited_like_an_orphan_until_its_only_link() {
-    let mut shard = run_with(StateConfig::default(), "quota / bytes=10");
+    let mut shard = run_with(StateConfig::default(), "quota / bytes=10 inodes=1");
     let parent = InodeId::ROOT;
-    shard.run(9, Op::CreateUnnamed { parent, mode: 0o600, umasked: 0, uid: 0, gid: 0 }).unwrap();
+    let create = Op::CreateUnnamed { parent, mode: 0o600, umasked: 0, uid: 0, gid: 0 };
+    shard.run(9, create.clone()).unwrap();
+    assert_eq!(shard.run(9, create), Err(Refusal::QuotaExceeded));
     shard.state = restore(image(&shard.state)).unwrap();
     let inode = shard.state.orphans_from(None).next().unwrap();
     let results = [11, 7].map(|size| shard.run(9, Op::Lengthen { inode, size }).err());
@@ -337,5 +396,8 @@ fn a_whiteout_counts_as_a_file() {
          rename /a /b whiteout
          du / 2 0 0
          rename /b /c whiteout => QuotaExceeded
-         rename /b /a whiteout");
+         rename /b /a whiteout => QuotaExceeded
+         quota / inodes=3
+         rename /b /a whiteout
+         du / 2 0 0");
 }

@@ -48,6 +48,8 @@ pub(super) struct World {
     /// The namespace after all decided changes.
     names: Names,
     sizes: BTreeMap<InodeId, u64>,
+    /// Each orphan's last directory, or the nearest one above that still exists.
+    pub(super) orphans: BTreeMap<InodeId, InodeId>,
     limits: BTreeMap<InodeId, [u64; 2]>,
     last_outcome: Option<Outcome>,
     serial: u64,
@@ -202,14 +204,30 @@ impl World {
         if let Answer::Attr(attr) = answer {
             self.sizes.insert(attr.inode, attr.size);
         }
+        let mut removed = Vec::new();
         for (directory, name) in op.names().into_iter().flatten() {
             let mut state = self.states.iter().find(|state| state.owns(directory)).unwrap().clone();
             for (intent, commit) in self.states.iter().flat_map(State::commit_records) {
                 state.resolve(intent, Some(commit));
             }
-            self.names.remove(&(directory, name.clone()));
+            removed.extend(self.names.remove(&(directory, name.clone())).map(|inode| (inode, directory)));
             self.names
                 .extend(state.find(directory, name).map(|(_, inode)| ((directory, name.clone()), inode)));
+        }
+        removed.retain(|(inode, _)| self.names.values().all(|named| named != inode));
+        for (inode, directory) in removed {
+            self.orphans.values_mut().filter(|at| **at == inode).for_each(|at| *at = directory);
+            self.orphans.extend((inode.kind() == IdKind::File).then_some((inode, directory)));
+        }
+    }
+
+    pub(super) fn collect(&mut self) {
+        for state in &mut self.states {
+            let orphans =
+                state.orphans_from(None).filter(|file| state.owns(*file) && !state.is_frozen(file.slot()));
+            let orphans = Vec::from_iter(orphans);
+            apply_next(state, CommandKind::Collect { orphans: orphans.clone() });
+            self.orphans.retain(|file, _| !orphans.contains(file) || state.is_orphan(*file));
         }
     }
 
@@ -367,7 +385,8 @@ impl World {
         let parents = self.parents();
         let directories = parents.keys().filter(|inode| inode.kind() == IdKind::Directory);
         let mut sums = BTreeMap::from_iter(directories.map(|directory| (*directory, [0; 2])));
-        for ((directory, _), inode) in &self.names {
+        let named = self.names.iter().map(|((directory, _), inode)| (inode, directory));
+        for (inode, directory) in named.chain(&self.orphans) {
             for at in std::iter::successors(Some(*directory), |at| parents.get(at).copied()) {
                 let [bytes, inodes] = sums.entry(at).or_default();
                 *bytes += self.sizes.get(inode).unwrap_or(&0);

@@ -1,0 +1,71 @@
+//! An orphan counts for the quotas of its last directory, until the leader collects it. `du` does not show it.
+//!
+//! That directory may be removed first. It then keeps its total and its parent, so differences still reach the quotas
+//! above. Each total is an upper bound (see `allowance`). So once it is zero, no orphan is left there in any group.
+
+use crate::store::field::keyed_records;
+use crate::{Amount, Inode, State, fields};
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::Refusal;
+use mooseng_core::probe;
+use mooseng_core::time::WallTime;
+
+/// A removed directory whose total is not zero yet.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct RemovedDirectory {
+    pub(super) parent: InodeId,
+}
+
+fields!(struct RemovedDirectory { parent });
+keyed_records! { 173 => RemovedDirectory: InodeId, }
+
+impl State {
+    /// Does a new orphan of this directory count? For volumes, see `orphan_limit`.
+    pub(crate) fn counts_orphans(&self, directory: InodeId) -> bool {
+        self.has_quotas() && directory.volume().is_none()
+    }
+
+    /// Checks and counts a file that is about to be created without a name.
+    pub(crate) fn count_unnamed(
+        &mut self,
+        file: &mut Inode,
+        directory: InodeId,
+        time: WallTime,
+    ) -> Result<(), Refusal> {
+        if self.counts_orphans(directory) {
+            let gains = [(self.nearest_place(directory), Amount::orphan(0))];
+            self.check_gains(&gains, None, time)?;
+            self.add_difference(directory, Amount::orphan(0));
+            file.set_named_in(Some(directory));
+        }
+        Ok(())
+    }
+
+    /// Call this when an orphan is collected.
+    pub(crate) fn uncount_orphan(&mut self, file: InodeId) {
+        if let Some(record) = self.inodes.get(&file)
+            && let Some(directory) = record.orphaned_in()
+        {
+            self.add_difference(directory, -Amount::orphan(record.size()));
+            self.inodes.change(&file, |record| record.set_named_in(None));
+        }
+    }
+
+    /// Call this just before a directory is removed whose parent goes on counting its total.
+    pub(crate) fn keep_total(&mut self, directory: InodeId) {
+        let Some(parent) = self.recorded_parent(directory) else { return };
+        self.removed_directories.insert(directory, RemovedDirectory { parent });
+        let pending = self.unpropagated.remove(&directory).map(|pending| pending.0);
+        self.add_unpropagated(directory, pending.unwrap_or_default());
+        if self.total_of(directory).is_zero() {
+            self.removed_directories.remove(&directory);
+        } else {
+            probe!("a removed directory keeps its total");
+        }
+    }
+
+    /// The last parent of a removed directory that keeps its total.
+    pub(super) fn former_parent(&self, directory: InodeId) -> Option<InodeId> {
+        self.removed_directories.get(&directory).map(|removed| removed.parent)
+    }
+}
