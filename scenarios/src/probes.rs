@@ -77,6 +77,7 @@ pub const PROBES_ELSEWHERE: &[(&str, &str)] = &[
     ("a slice of a snapshot may have later bytes", "`exports` reaches it"),
     ("a query of the trash waits for a transaction", "a rare race between groups"),
     ("a page of a listing is fetched ahead", "needs the short pages of the scenario `limits`"),
+    ("a directory is listed ahead", "needs listings in order: the client's tests reach it"),
     ("a file takes another slot than its directory", "the scenario `limits` reaches it"),
     ("a rebuild outlasts its round", "the scenario `cluster-beyond` reaches it"),
     ("rpc call denied", "`attacks` reaches it"),

@@ -6,6 +6,7 @@ use mooseng_client::mount::{AccessMode, Mount, NewFile, WriteMode};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Name, Op};
 use mooseng_core::plant;
+use mooseng_sim_model::testing::mkdir_in;
 
 #[test]
 fn lookups_after_a_plain_listing_fetch_the_attributes_of_the_other_files() {
@@ -144,5 +145,51 @@ fn removals_do_not_end_the_prefetch_of_attributes() {
         }
         let lookup = |number| mount.lookup(ROOT, parent, file_name(number)).now_or_never();
         assert!((8..20).all(|number| matches!(lookup(number), Some(Ok(_)))));
+    });
+}
+
+const TREE_DIRECTORIES: usize = 6;
+const DIRECTORY_FILES: usize = 5;
+
+/// Mount 1 has made a directory whose subdirectories have empty files.
+fn with_tree() -> MountWorld {
+    let mut world = MountWorld::leased(2);
+    world.run(1, |hosts| async move {
+        let make = |op| {
+            let mount = &hosts[1].mount;
+            async move { Box::pin(mount.change_inode(ROOT, &op)).await.unwrap().inode }
+        };
+        let tree = make(mkdir_in(InodeId::ROOT, "tree")).await;
+        for number in 0..TREE_DIRECTORIES {
+            let parent = make(mkdir_in(tree, &number.to_string())).await;
+            for name in (0..DIRECTORY_FILES).map(file_name) {
+                make(Op::Create { parent, name, mode: 0o644, umasked: 0, uid: 0, gid: 0 }).await;
+            }
+        }
+        hosts[1].pause(2_000).await;
+    });
+    world
+}
+
+async fn list(mount: &Mount, directory: InodeId) -> Vec<(Name, InodeId)> {
+    let handle = mount.opendir(ROOT, directory, true).await.unwrap();
+    let entries = Box::pin(mount.readdir_with_attributes(handle, 0, 100)).await.unwrap();
+    mount.releasedir(handle).unwrap();
+    let entries = entries.into_iter().map(|(entry, _)| entry).filter(|entry| !entry.is_dot());
+    entries.map(|entry| (Name::new(entry.name).unwrap(), entry.inode)).collect()
+}
+
+#[test]
+fn a_walk_lists_its_next_directories_without_a_call() {
+    with_tree().run(0, |hosts| async move {
+        let mount = &hosts[0].mount;
+        let directories = list(mount, hosts[0].lookup("tree").await.inode).await;
+        for (_, directory) in &directories[..2] {
+            list(mount, *directory).await;
+        }
+        hosts[0].pause(20).await;
+        for (_, directory) in &directories[2..] {
+            assert_eq!(list(mount, *directory).now_or_never().unwrap().len(), DIRECTORY_FILES);
+        }
     });
 }

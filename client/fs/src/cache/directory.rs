@@ -218,6 +218,13 @@ impl CachedDir {
         self.is_prefetched = next.is_none();
     }
 
+    /// Returns whether a listing ahead would be the first one. `by_lookups`: it counts as that of lookups.
+    pub(super) fn begin_ahead(&mut self, by_lookups: bool) -> bool {
+        let is_first = !self.was_listed && !self.names_complete;
+        self.is_walked |= is_first && by_lookups;
+        is_first
+    }
+
     /// All entries, once, if lookups have listed them.
     pub(super) fn take_walked(&mut self) -> Option<Vec<DirEntry>> {
         if !self.listing_complete || !std::mem::take(&mut self.is_walked) {

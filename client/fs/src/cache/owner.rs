@@ -209,6 +209,11 @@ impl Cache {
         self.lock().table_of(directory).take_walked(directory)
     }
 
+    /// See [`CacheTable::begin_listing_ahead`].
+    pub(crate) fn begin_listing_ahead(&self, caller: &Caller, directory: InodeId, by_lookups: bool) -> bool {
+        self.lock().table_of(directory).begin_listing_ahead(caller, directory, by_lookups)
+    }
+
     pub(crate) fn attr(&self, inode: InodeId) -> Option<Attr> {
         self.lock().table_of(inode).attr(inode)
     }

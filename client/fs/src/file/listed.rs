@@ -1,4 +1,4 @@
-//! Notices a program that reads the files of a directory in order. Pure.
+//! Notices a program that reads the files of a directory in order, or lists its subdirectories so. Pure.
 
 use mooseng_core::id::InodeId;
 use mooseng_core::limit;
@@ -35,7 +35,7 @@ enum FileOrder {
 const ORDERS: [FileOrder; 3] = [FileOrder::Listing, FileOrder::Inode, FileOrder::Name];
 
 #[derive(Default)]
-pub(super) struct ListedFiles {
+pub(crate) struct ListedFiles {
     successors: BTreeMap<InodeId, [Option<InodeId>; ORDERS.len()]>,
     /// The directory that was listed last, and its files until the listing ends.
     directory: Option<InodeId>,
@@ -61,6 +61,22 @@ impl ListedFiles {
         is_end: bool,
         now: Instant,
     ) -> Vec<InodeId> {
+        let first = self.record(directory, cookie, files, is_end);
+        if first.is_none() || self.listings_left == 0 || now >= self.walks_until {
+            return Vec::new();
+        }
+        self.listings_left -= 1;
+        self.request_from(first)
+    }
+
+    /// Like [`Self::list`], without a prefetch. At the end of a listing, returns its first file in the order of the last walk.
+    pub(crate) fn record(
+        &mut self,
+        directory: InodeId,
+        cookie: u64,
+        files: impl Iterator<Item = (InodeId, Name)>,
+        is_end: bool,
+    ) -> Option<InodeId> {
         if self.directory.replace(directory) != Some(directory)
             || cookie == 0
             || self.files.len() >= FILES_MAX
@@ -74,7 +90,7 @@ impl ListedFiles {
         self.files.extend(files);
         self.link(FileOrder::Listing, last);
         if !is_end {
-            return Vec::new();
+            return None;
         }
         let first_listed = self.first();
         self.files.sort_unstable_by_key(|(inode, _)| inode.raw());
@@ -84,11 +100,7 @@ impl ListedFiles {
         self.link(FileOrder::Name, 0);
         let first = [first_listed, first_inode, self.first()][self.order as usize];
         self.files = Vec::new();
-        if first.is_none() || self.listings_left == 0 || now >= self.walks_until {
-            return Vec::new();
-        }
-        self.listings_left -= 1;
-        self.request_from(first)
+        first
     }
 
     fn first(&self) -> Option<InodeId> {
@@ -106,7 +118,7 @@ impl ListedFiles {
     }
 
     /// Records a read at the start of a file. Returns the files to prefetch.
-    pub(super) fn read(&mut self, file: InodeId, now: Instant) -> Vec<InodeId> {
+    pub(crate) fn read(&mut self, file: InodeId, now: Instant) -> Vec<InodeId> {
         // Several orders may fit two files.
         let orders = std::iter::once(self.order).chain(ORDERS);
         let found = self.recent.iter().enumerate().find_map(|(at, earlier)| {
@@ -150,8 +162,8 @@ impl ListedFiles {
         files
     }
 
-    /// Records the end of a prefetch. It is useless if the leader has left out all files.
-    pub(super) fn on_prefetched(&mut self, is_useful: bool) {
+    /// Records the end of a prefetch. One of files is useless if the leader has left out all of them.
+    pub(crate) fn on_prefetched(&mut self, is_useful: bool) {
         self.useless_prefetches = if is_useful { 0 } else { self.useless_prefetches + 1 };
         self.paused_reads = if self.useless_prefetches >= USELESS_MAX { PAUSE_READS } else { 0 };
     }

@@ -30,6 +30,7 @@ mod write_back;
 
 pub use cache_control::{CacheAction, CacheStep};
 pub use error::FileError;
+pub(crate) use listed::ListedFiles;
 pub use open::{OpenFile, WriteMode};
 pub(crate) use service::RangeMap;
 pub use service::{Delegation, FileService, PendingAnswer, Size};

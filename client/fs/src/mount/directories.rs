@@ -1,6 +1,7 @@
 //! Open directories.
 
 use super::listing::{ListEntry, ListStep, Listing, shows_parent};
+use super::walks::ListedPage;
 use super::{FsError, HandleId, Mount, attr, unexpected_reply};
 use futures::channel::oneshot;
 use futures::future::{Either, join, select};
@@ -160,7 +161,14 @@ impl Mount {
             };
             match answer {
                 Ok(Answer::Entries { entries, end }) => {
-                    self.open_files.on_listed(directory.inode, cookie, &entries, end);
+                    let page = ListedPage {
+                        directory: directory.inode,
+                        cookie,
+                        entries: &entries,
+                        is_end: end,
+                        by_lookups: false,
+                    };
+                    self.on_listed(&directory.caller, &page);
                     // Many programs read only the first page, and the kernel always wants its attributes.
                     if let Some(last) = entries.last().filter(|_| cookie != 0 && !end) {
                         *next_page = Some(self.prefetch_page(directory, last.cookie, attributes));

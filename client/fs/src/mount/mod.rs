@@ -30,6 +30,7 @@ mod space;
 mod sync_pattern;
 mod unsafe_changes;
 mod views;
+mod walks;
 mod write_back;
 mod write_behind;
 mod xattrs;
@@ -66,6 +67,7 @@ use sessions::MountSessions;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use walks::TreeWalks;
 use write_back::WriteBack;
 
 /// Max refetches of attributes that are older than an open file's state.
@@ -119,6 +121,7 @@ pub struct Mount {
     open_files: OpenFileSet,
     files: Handles<MountFile>,
     directories: Handles<OpenDir>,
+    walks: TreeWalks,
     locks: Arc<MountLocks>,
     access_times: Arc<AccessTimes>,
     operation_timeout: Duration,
@@ -151,6 +154,7 @@ impl Mount {
             sessions,
             files: Handles::new(config.handles_max, config.first_handle),
             directories: Handles::new(config.handles_max, config.first_handle),
+            walks: TreeWalks::default(),
         })
     }
 

@@ -1,5 +1,6 @@
 //! Lookups by name, by inode number and of a parent directory.
 
+use super::walks::ListedPage;
 use super::{FsError, Mount, unexpected_reply};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, Caller, Name, Query, Refusal};
@@ -11,7 +12,14 @@ impl Mount {
     pub async fn lookup(&self, caller: &Caller, parent: InodeId, name: Name) -> Result<Attr, FsError> {
         let found = self.query_attr(caller, &Query::Lookup { parent, name }).await;
         if let Some(entries) = self.cache().and_then(|cache| cache.take_walked(parent)) {
-            self.open_files.on_listed(parent, 0, &entries, true);
+            let page = ListedPage {
+                directory: parent,
+                cookie: 0,
+                entries: &entries,
+                is_end: true,
+                by_lookups: true,
+            };
+            self.on_listed(caller, &page);
         }
         found
     }

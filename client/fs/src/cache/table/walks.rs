@@ -4,7 +4,7 @@ use super::CacheTable;
 use crate::cache::directory::NameState;
 use mooseng_core::delegation::BATCH_DIRECTORIES_MAX;
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::namespace::{Answer, DirEntry, Outcome, Query};
+use mooseng_core::namespace::{Access, Answer, Caller, DirEntry, Outcome, Query};
 use mooseng_core::probe;
 use mooseng_core::time::Instant;
 use std::time::Duration;
@@ -52,6 +52,22 @@ impl CacheTable {
     /// The entries of a directory, once, if lookups have listed them all.
     pub(crate) fn take_walked(&mut self, directory: InodeId) -> Option<Vec<DirEntry>> {
         self.slots.get_mut(&directory)?.cached.directory.as_mut()?.take_walked()
+    }
+
+    /// Returns whether to list a directory before a program needs it. That takes a lease on it, which shows that no other
+    /// mount has its delegation. It takes no flush.
+    pub(crate) fn begin_listing_ahead(
+        &mut self,
+        caller: &Caller,
+        directory: InodeId,
+        by_lookups: bool,
+    ) -> bool {
+        if self.leases.time_left(self.now).is_zero() || self.queue.is_dirty(directory) {
+            return false;
+        }
+        let Some(slot) = self.slots.get_mut(&directory) else { return false };
+        slot.cached.may(caller, Access::READ) == Some(Ok(()))
+            && slot.cached.directory().begin_ahead(by_lookups)
     }
 
     /// Asks for the siblings of a removed directory. `rm -r` visits them next.
