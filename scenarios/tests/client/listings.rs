@@ -1,8 +1,9 @@
 //! What a mount caches while a program walks a directory.
 
-use crate::locks::{MountWorld, READ_AND_WRITE};
+use crate::locks::{Host, MountWorld, READ_AND_WRITE};
 use futures::FutureExt;
 use mooseng_client::mount::{AccessMode, Mount, NewFile, WriteMode};
+use mooseng_client::write_behind::WriteBehind;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Name, Op};
 use mooseng_core::plant;
@@ -191,5 +192,41 @@ fn a_walk_lists_its_next_directories_without_a_call() {
         for (_, directory) in &directories[2..] {
             assert_eq!(list(mount, *directory).now_or_never().unwrap().len(), DIRECTORY_FILES);
         }
+    });
+}
+
+/// Returns whether the change has waited for a server.
+async fn waits(host: &Host, op: Op) -> bool {
+    let mut change = Box::pin(host.mount.change(ROOT, &op));
+    let Some(result) = (&mut change).now_or_never() else {
+        change.await.unwrap();
+        return true;
+    };
+    result.unwrap();
+    host.pause(10).await;
+    false
+}
+
+#[test]
+fn only_the_first_removal_in_a_tree_waits_for_a_commit() {
+    let mut world = with_tree();
+    world.run(1, |hosts| async move { hosts[1].mount.close().await.unwrap() });
+    world.run(0, |hosts| async move {
+        let host = &hosts[0];
+        let mount = &host.mount;
+        mount.set_write_behind(WriteBehind::On);
+        host.pause(2_000).await;
+        mount.getattr(ROOT, InodeId::ROOT).await.unwrap();
+        let tree = host.lookup("tree").await.inode;
+        let mut waited = Vec::new();
+        for (own_name, parent) in list(mount, tree).await {
+            for (name, _) in list(mount, parent).await {
+                waited.push(waits(host, Op::Unlink { parent, name, expected: None }).await);
+            }
+            waited.push(waits(host, Op::Rmdir { parent: tree, name: own_name }).await);
+        }
+        waited.push(waits(host, Op::Rmdir { parent: InodeId::ROOT, name: Name::new("tree").unwrap() }).await);
+        assert!(!waited[1..].contains(&true), "{waited:?}");
+        assert_eq!(mount.write_behind_stats().local_changes, waited.len() as u64);
     });
 }

@@ -23,6 +23,8 @@ const PAGES_MAX: usize = 64;
 const FREE_NAMES_MIN: usize = 16;
 /// Such a listing has one page for this many of them, so it adds little if the directory turns out too large.
 const FREE_NAMES_PER_PAGE: usize = 64;
+/// In a shorter listing, a change often meets the first entry by chance.
+const ORDERED_ENTRIES_MIN: usize = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum NameState {
@@ -54,6 +56,8 @@ pub(super) struct CachedDir {
     entries_due: usize,
     /// Lookups have listed the whole directory, and [`Self::take_walked`] has not reported that.
     is_walked: bool,
+    /// The last change was one of [`Self::first_listed`].
+    has_changed_first: bool,
     /// Lookups of names that were neither known to exist nor to be free.
     unknown_names: u32,
     /// Lookups for which the leader found no entry, and the pages that they have made worth listing.
@@ -88,6 +92,18 @@ impl CachedDir {
         self.names
             .values()
             .filter_map(|state| if let NameState::Present(child) = state { Some(*child) } else { None })
+    }
+
+    /// The entry with which `rm -r` begins. The order is that of hashes, so other programs rarely do.
+    pub(super) fn first_listed(&self) -> Option<(&Name, InodeId)> {
+        if self.listing.len() < limit!(ORDERED_ENTRIES_MIN, 1) {
+            return None;
+        }
+        self.listing.values().next().map(|(name, inode, _)| (name, *inode))
+    }
+
+    pub(super) fn has_changed_first(&self) -> bool {
+        self.has_changed_first
     }
 
     pub(super) fn insert(&mut self, name: &Name, child: Option<InodeId>) {
@@ -136,6 +152,7 @@ impl CachedDir {
 
     /// Invalidates a name that is about to change, and the whole listing.
     pub(super) fn invalidate(&mut self, name: &Name) {
+        self.has_changed_first = self.first_listed().is_some_and(|(first, _)| first == name);
         if plant!(
             "complete-directory-misses-rename-target",
             self.names_complete || self.names.contains_key(name),

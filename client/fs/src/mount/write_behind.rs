@@ -234,10 +234,18 @@ impl MountSessions {
             (Op::Mkdir { .. }, Answer::Attr(made), _) if self.writes_behind() => {
                 self.with_queue(made.inode, |queue| queue.demand.on_made(made.inode));
             }
-            (Op::Rmdir { parent, .. }, _, Some(cache)) if self.writes_behind() => {
+            (Op::Unlink { parent, .. } | Op::Rmdir { parent, .. }, _, Some(cache))
+                if self.writes_behind() =>
+            {
                 let group = self.slots.owner_of(*parent);
                 let is_owned = self.slots.owned_by(group);
-                cache.with_table(group, |table, _| table.on_rmdir(*parent, is_owned, self.env.clock().now()));
+                let now = self.env.clock().now();
+                cache.with_table(group, |table, _| {
+                    table.on_removal(*parent, &is_owned, now);
+                    if matches!(op, Op::Rmdir { .. }) {
+                        table.on_rmdir(*parent, &is_owned, now);
+                    }
+                });
             }
             _ => {}
         }

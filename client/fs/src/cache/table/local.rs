@@ -98,7 +98,7 @@ impl CacheTable {
         }
         let directories = self.held_directories(call, mount, now);
         if let Err(Obstacle::NotHeld(missing)) = &directories {
-            self.protect_held(call.action, missing, now);
+            self.count_twice_if_due(call.action, missing, now);
         }
         let directories = directories?;
         let may_be_outside =
@@ -277,11 +277,13 @@ impl CacheTable {
         Some(Query::Lookup { parent, name: name.clone() })
     }
 
-    /// Makes a change a reason to ask for its directories, if it would otherwise cause the recall of another one.
-    fn protect_held(&mut self, action: &LocalAction, missing: &[InodeId], now: Instant) {
+    /// Makes a change a reason to ask for its directories, if it would otherwise cause the recall of another one, or if
+    /// it begins a series of removals.
+    fn count_twice_if_due(&mut self, action: &LocalAction, missing: &[InodeId], now: Instant) {
         let LocalAction::Op { op, .. } = action else { return };
         let removed = if let Op::Rmdir { parent, name } = op { self.resolve((*parent, name)) } else { None };
-        if op.inodes().into_iter().flatten().chain(removed).any(|inode| self.queue.holds(inode)) {
+        let recalls = op.inodes().into_iter().flatten().chain(removed).any(|inode| self.queue.holds(inode));
+        if recalls || self.begins_removals(op) {
             for directory in missing {
                 self.queue.demand.on_change(*directory, now);
             }

@@ -1,10 +1,10 @@
 //! Notices a program that walks a tree, and says what to ask for before it does.
 
 use super::CacheTable;
-use crate::cache::directory::NameState;
+use crate::cache::directory::{CachedDir, NameState};
 use mooseng_core::delegation::BATCH_DIRECTORIES_MAX;
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::namespace::{Access, Answer, Caller, DirEntry, Outcome, Query};
+use mooseng_core::namespace::{Access, Answer, Caller, DirEntry, Op, Outcome, Query};
 use mooseng_core::probe;
 use mooseng_core::time::Instant;
 use std::time::Duration;
@@ -70,6 +70,37 @@ impl CacheTable {
             && slot.cached.directory().begin_ahead(by_lookups)
     }
 
+    /// Is it the first unlink of a program that empties a directory?
+    pub(super) fn begins_removals(&self, op: &Op) -> bool {
+        let Op::Unlink { parent, name, .. } = op else { return false };
+        self.names(*parent).and_then(CachedDir::first_listed).is_some_and(|(first, _)| first == name)
+    }
+
+    /// If a program has begun to empty the directory, asks for what its rmdir and the next removals need. That batch
+    /// commits while the program removes the other entries.
+    pub(crate) fn on_removal(
+        &mut self,
+        directory: InodeId,
+        is_owned: impl Fn(InodeId) -> bool,
+        now: Instant,
+    ) {
+        let has_begun = self.names(directory).is_some_and(CachedDir::has_changed_first);
+        if !has_begun || !self.queue.holds(directory) || !self.queue.may_ask_ahead() {
+            return;
+        }
+        let Some(parent) = self.cached(directory).and_then(|cached| cached.parent) else { return };
+        if is_owned(parent) && parent.volume() == directory.volume() && self.queue.may_ask(parent, now) {
+            drop(self.queue.ask(parent));
+        }
+        if self.names(parent).and_then(CachedDir::first_listed).is_some_and(|(_, first)| first == directory) {
+            self.ask_ahead(parent, is_owned, now);
+        }
+    }
+
+    fn names(&self, directory: InodeId) -> Option<&CachedDir> {
+        self.cached(directory)?.directory.as_deref()
+    }
+
     /// Asks for the siblings of a removed directory. `rm -r` visits them next.
     pub(crate) fn on_rmdir(&mut self, parent: InodeId, is_owned: impl Fn(InodeId) -> bool, now: Instant) {
         self.walks.removes_until = now + WALK_PAUSE_MAX;
@@ -95,7 +126,7 @@ impl CacheTable {
         if !self.queue.may_ask_ahead() {
             return;
         }
-        let Some(names) = self.cached(parent).and_then(|cached| cached.directory.as_ref()) else { return };
+        let Some(names) = self.names(parent) else { return };
         let is_wanted = |child: &InodeId| {
             child.kind() == IdKind::Directory && is_owned(*child) && self.queue.may_ask(*child, now)
         };
