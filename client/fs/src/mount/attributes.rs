@@ -11,7 +11,7 @@ impl Mount {
     pub async fn getattr(&self, caller: &Caller, inode: InodeId) -> Result<Attr, FsError> {
         // The kernel ends a read at this size.
         if self.may_miss_writes(inode) {
-            let (attr, _) = self.open_again(inode).await?;
+            let (attr, _) = Box::pin(self.open_again(inode)).await?;
             return Ok(self.current_attr(attr).await);
         }
         self.query_attr(caller, &Query::GetAttr { inode }).await

@@ -14,18 +14,18 @@ impl Mount {
     /// Makes a change that needs no handle. Data and locks change through the methods that take one.
     pub async fn change(&self, caller: &Caller, op: &Op) -> Result<Answer, FsError> {
         let attr = match op {
-            Op::SetAttr { inode, change } => self.setattr(caller, *inode, None, *change).await,
+            Op::SetAttr { inode, change } => Box::pin(self.setattr(caller, *inode, None, *change)).await,
             // These affect no existing file.
             _ if matches!(op.shape().subject, Subject::NewDirectory | Subject::NewFile) => {
                 self.change_attr(caller, op).await
             }
             Op::Link { inode, .. } => {
-                self.open_files.flush(*inode).await;
+                Box::pin(self.open_files.flush(*inode)).await;
                 self.change_attr(caller, op).await
             }
             Op::SetFlags { inode, flags } => {
                 // Flags would refuse the commit of earlier writes, so these must not wait for space.
-                self.open_files.try_flush(*inode).await?;
+                Box::pin(self.open_files.try_flush(*inode)).await?;
                 self.open_files.expect_flags(*inode, *flags);
                 self.change_attr(caller, op).await.inspect(|attr| self.open_files.update_flags(attr))
             }
@@ -60,13 +60,13 @@ impl Mount {
             if let Some((new_parent, _)) = other.filter(|(new_parent, _)| *new_parent != parent)
                 && inode.kind() == IdKind::Directory
             {
-                self.flush_before_move(new_parent).await?;
+                Box::pin(self.flush_before_move(new_parent)).await?;
             }
         }
         written.retain(|inode| self.open_files.buffers_writes(*inode));
         // After an outage this change could overtake a commit, which would then fail with a version conflict.
         for inode in &written {
-            self.open_files.flush(*inode).await;
+            Box::pin(self.open_files.flush(*inode)).await;
         }
         let answer = self.sessions.change(caller, op).await?;
         // The change created new versions of these files, usually already cached from the reply. Record them

@@ -252,7 +252,11 @@ impl Mount {
         match found {
             Ok(attr) => Ok(Some((entry, Some(attr)))),
             Err(FsError::Refused(Refusal::Stale)) => {
-                plant!("listing-drops-replaced-entry", self.look_up_again(directory, entry).await, Ok(None))
+                plant!(
+                    "listing-drops-replaced-entry",
+                    Box::pin(self.look_up_again(directory, entry)).await,
+                    Ok(None)
+                )
             }
             Err(error) => Err(error),
         }

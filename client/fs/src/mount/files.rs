@@ -242,7 +242,7 @@ impl Mount {
 
     /// Keeps an inode other than a directory beyond its last name, until [`Self::release_inode`]. Needs no permission.
     pub async fn hold_inode(&self, inode: InodeId) -> Result<Hold, FsError> {
-        Ok(self.hold(&Caller::ROOT, inode, Default::default()).await?.1)
+        Ok(Box::pin(self.hold(&Caller::ROOT, inode, Default::default())).await?.1)
     }
 
     /// Does the mount have a lease on an inode that the removal of a name in `parent` leaves in force? The leader

@@ -168,12 +168,12 @@ impl MountSessions {
                     *takeover_queries = self.locks.takeover_queries(session.id());
                     *evicted = loss.at < loss.granted_until;
                 }
-                *session = session.open_successor().await?;
+                *session = Box::pin(session.open_successor()).await?;
                 self.lost.fetch_add(1, Ordering::Relaxed);
                 continue;
             }
             let Some(query) = takeover_queries.last() else { return Ok(session.clone()) };
-            match session.query(query).await {
+            match Box::pin(session.query(query)).await {
                 Ok(Answered { outcome, group, index, .. })
                     if *evicted || matches!(outcome, Ok(Answer::Lock(Some(_)))) =>
                 {
@@ -303,14 +303,24 @@ impl MountSessions {
         replacements: &[u32],
         opens: Opens,
     ) -> Result<(Outcome, Option<Hold>), ClientError> {
-        let mut refused = None;
         if let Some((answer, hold)) = self.change_locally(caller, op, opens).await? {
             let outcome = Ok(answer);
             // A removal makes the next refusal worth a wait.
-            self.waits_for_quota(op, &outcome, &mut refused);
+            self.waits_for_quota(op, &outcome, &mut None);
             self.changed(op, &outcome);
             return Ok((outcome, hold));
         }
+        Box::pin(self.mutate_at_leader(caller, op, replacements, opens)).await
+    }
+
+    async fn mutate_at_leader(
+        &self,
+        caller: &Caller,
+        op: &Op,
+        replacements: &[u32],
+        opens: Opens,
+    ) -> Result<(Outcome, Option<Hold>), ClientError> {
+        let mut refused = None;
         let _excluded = self.exclude(op);
         self.flush_before(op).await?;
         Box::pin(self.check_source(caller, op)).await?;

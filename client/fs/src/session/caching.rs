@@ -275,6 +275,16 @@ impl SessionShared {
         {
             return Ok(cached);
         }
+        Box::pin(self.query_missed(cache_owner, caller, query, cache_mode)).await
+    }
+
+    async fn query_missed(
+        &self,
+        cache_owner: &CacheOwner,
+        caller: &Caller,
+        query: &Query,
+        cache_mode: CacheMode<'_>,
+    ) -> Result<Answered, ClientError> {
         if let Some(listing) = cache_owner.prefetch_after(query) {
             Box::pin(self.prefetch_page(cache_owner, caller, &listing)).await;
             if let Some(cached) = cache_owner.answer(caller, query, self.env.clock().now()) {

@@ -56,7 +56,7 @@ impl Session {
             Some(cache_owner) if cache_mode != CacheMode::Nothing && is_cacheable(query) => {
                 self.shared.query_cached(&cache_owner, caller, query, cache_mode).await
             }
-            _ => Ok(self.shared.query(caller, query, CacheMode::Nothing).await?.0),
+            _ => Ok(Box::pin(self.shared.query(caller, query, CacheMode::Nothing)).await?.0),
         }
     }
 }
