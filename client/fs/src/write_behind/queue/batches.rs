@@ -20,6 +20,8 @@ const BATCH_DELAY: Duration = Duration::from_millis(5);
 /// The same once so many changes are queued, from a removal to a removal. A batch costs as much as a dozen of them.
 const REMOVALS_BATCH_DELAY: Duration = Duration::from_millis(50);
 const REMOVALS_MIN: usize = 4;
+/// So many go at once. The leader applies them while the program goes on, and a sync then waits for few.
+const REMOVALS_MAX: usize = 64;
 /// A directory is returned after this long without a change, together with those that are nearly as idle.
 const IDLE_MAX: Duration = Duration::from_secs(10);
 const IDLE_MIN: Duration = Duration::from_secs(9);
@@ -143,20 +145,24 @@ impl Queue {
     }
 
     pub(super) fn fills_batch(&self) -> bool {
-        self.changes.len() >= BATCH_CHANGES_MAX || self.bytes >= self.capacity() || self.uploads_fill_batch()
+        let changes_max = if self.is_removing() { REMOVALS_MAX } else { BATCH_CHANGES_MAX };
+        self.changes.len() >= changes_max || self.bytes >= self.capacity() || self.uploads_fill_batch()
+    }
+
+    fn is_removing(&self) -> bool {
+        let is_removal = |queued: &Queued| {
+            matches!(queued.change.action, LocalAction::Op { op: Op::Unlink { .. } | Op::Rmdir { .. }, .. })
+        };
+        self.changes.len() >= REMOVALS_MIN
+            && self.changes.front().is_some_and(is_removal)
+            && self.changes.back().is_some_and(is_removal)
     }
 
     fn batch_due_at(&self) -> Option<Instant> {
         let head = self.changes.front()?;
-        let is_removal = |queued: &Queued| {
-            matches!(queued.change.action, LocalAction::Op { op: Op::Unlink { .. } | Op::Rmdir { .. }, .. })
-        };
         let delay = if self.upload_bytes > 0 {
             UPLOAD_BATCH_DELAY
-        } else if self.changes.len() >= REMOVALS_MIN
-            && is_removal(head)
-            && self.changes.back().is_some_and(is_removal)
-        {
+        } else if self.is_removing() {
             REMOVALS_BATCH_DELAY
         } else {
             BATCH_DELAY
