@@ -230,3 +230,18 @@ fn only_the_first_removal_in_a_tree_waits_for_a_commit() {
         assert_eq!(mount.write_behind_stats().local_changes, waited.len() as u64);
     });
 }
+
+#[test]
+fn one_lock_file_asks_for_no_delegation_but_a_second_one_does() {
+    MountWorld::leased(1).run(0, |hosts| async move {
+        let mount = &hosts[0].mount;
+        mount.set_write_behind(WriteBehind::On);
+        let parent = InodeId::ROOT;
+        let create = Op::Create { parent, name: file_name(0), mode: 0o644, umasked: 0, uid: 0, gid: 0 };
+        let unlink = Op::Unlink { parent, name: file_name(0), expected: None };
+        for (op, asks) in [(&create, false), (&unlink, false), (&create, true)] {
+            Box::pin(mount.change(ROOT, op)).await.unwrap();
+            assert_eq!(mount.write_behind_stats().batches > 0, asks);
+        }
+    });
+}

@@ -1,6 +1,7 @@
 //! Decides when a mount asks for the delegation of a directory. Each request costs a commit.
 
 use mooseng_core::id::{InodeId, VolumeId};
+use mooseng_core::namespace::{Name, Op};
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,6 +20,8 @@ pub(crate) struct Demand {
     declined: BTreeMap<InodeId, Backoff>,
     /// The leader usually declines all directories of a volume, or none.
     declined_volumes: BTreeMap<VolumeId, Backoff>,
+    /// The last change without a delegation has created this name.
+    created: Option<(InodeId, Name)>,
 }
 
 #[derive(Debug, Default)]
@@ -44,6 +47,22 @@ impl Demand {
     /// Counts a change. Returns whether it is a reason to ask.
     pub(crate) fn on_change(&mut self, directory: InodeId, now: Instant) -> bool {
         self.activate(directory, now + REPEAT_WITHIN).is_some_and(|until| now < until)
+    }
+
+    /// Records a change without a delegation. Returns whether it removes the file of the last one, such as a lock file.
+    /// More changes are then unlikely.
+    pub(crate) fn undoes_create(&mut self, op: &Op) -> bool {
+        let created = self.created.take();
+        match op {
+            Op::Create { parent, name, .. } => {
+                self.created = Some((*parent, name.clone()));
+                false
+            }
+            Op::Unlink { parent, name, .. } => {
+                created.is_some_and(|last| last.0 == *parent && last.1 == *name)
+            }
+            _ => false,
+        }
     }
 
     fn activate(&mut self, directory: InodeId, until: Instant) -> Option<Instant> {

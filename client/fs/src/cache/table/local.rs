@@ -97,10 +97,7 @@ impl CacheTable {
             self.queue.expect_mkdir(*parent);
         }
         let directories = self.held_directories(call, mount, now);
-        if let Err(Obstacle::NotHeld(missing)) = &directories {
-            self.count_twice_if_due(call.action, missing, now);
-        }
-        let directories = directories?;
+        let directories = directories.map_err(|obstacle| self.on_obstacle(call.action, obstacle, now))?;
         let may_be_outside =
             |directory: &&InodeId| call.is_confined && !self.queue.is_in_reach(**directory, now);
         if let Some(directory) = directories.iter().find(may_be_outside) {
@@ -277,10 +274,20 @@ impl CacheTable {
         Some(Query::Lookup { parent, name: name.clone() })
     }
 
+    /// Decides whether a change whose directories are not held may ask for them.
+    fn on_obstacle(&mut self, action: &LocalAction, obstacle: Obstacle, now: Instant) -> Obstacle {
+        if let (Obstacle::NotHeld(missing), LocalAction::Op { op, .. }) = (&obstacle, action) {
+            if self.queue.demand.undoes_create(op) {
+                return Obstacle::Synchronous;
+            }
+            self.count_twice_if_due(op, missing, now);
+        }
+        obstacle
+    }
+
     /// Makes a change a reason to ask for its directories, if it would otherwise cause the recall of another one, or if
     /// it begins a series of removals.
-    fn count_twice_if_due(&mut self, action: &LocalAction, missing: &[InodeId], now: Instant) {
-        let LocalAction::Op { op, .. } = action else { return };
+    fn count_twice_if_due(&mut self, op: &Op, missing: &[InodeId], now: Instant) {
         let removed = if let Op::Rmdir { parent, name } = op { self.resolve((*parent, name)) } else { None };
         let recalls = op.inodes().into_iter().flatten().chain(removed).any(|inode| self.queue.holds(inode));
         if recalls || self.begins_removals(op) {
