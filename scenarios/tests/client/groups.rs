@@ -10,7 +10,7 @@ use mooseng_core::id::{GroupId, IdKind, InodeId, ServerId, Slot};
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::{Answer, Attr, Caller, FileKind, Name, Op, Query, Refusal};
 use mooseng_core::slot_table::{Ownership, SlotTable};
-use mooseng_core::time::WallTime;
+use mooseng_core::time::{Instant, WallTime};
 use mooseng_net::convert;
 use mooseng_net::proto::metadata::hold_request::What;
 use mooseng_net::proto::metadata::*;
@@ -63,6 +63,8 @@ struct World {
     version: u64,
     /// The second group's recalls: the number of the last one, and of the last one acknowledged.
     recalls: (u64, u64),
+    /// The time of each poll of the second group, and whether it has offered leases.
+    polls: Vec<(Instant, bool)>,
     /// Each query's group.
     reads: Vec<GroupId>,
     /// The open files that each group knows.
@@ -142,7 +144,13 @@ impl Metadata for Fake {
     }
 
     async fn recalls(&self, _: Call, request: RecallsRequest) -> Result<RecallsReply, Status> {
-        sleep(&self.env, SECOND / 20).await;
+        let has_offer = !request.unused.is_empty();
+        if self.group == OTHER {
+            self.world().polls.push((self.env.clock().now(), has_offer));
+        }
+        if !has_offer {
+            sleep(&self.env, SECOND / 20).await;
+        }
         let mut reply =
             RecallsReply { epoch: self.epoch(request.group), lease_ms: 5_000, ..Default::default() };
         if self.group == OTHER {
@@ -245,6 +253,21 @@ fn a_lease_of_another_group_is_returned_while_the_change_waits_for_it() {
         let link = Op::Link { inode: file(7), parent: InodeId::ROOT, name: Name::new("g").unwrap() };
         mount.change(&Caller::ROOT, &link).await.unwrap();
         assert_eq!(look_up(&mount, &fake).await, (1, vec![2]));
+    });
+}
+
+/// The FUSE adapter holds each file that it removes from another group. The next removal needs a recall.
+#[test]
+fn the_next_poll_follows_an_offer_without_a_pause() {
+    run(|mount, fake| async move {
+        fake.world().polls.clear();
+        let hold = mount.hold_inode(file(8)).await.unwrap();
+        mount.release_inode(hold).await;
+        sleep(&fake.env, SECOND).await;
+        let polls = fake.world().polls.clone();
+        let offer = polls.iter().position(|(_, has_offer)| *has_offer).expect("the closed file is offered");
+        let pause = polls[offer + 1].0.since(polls[offer].0);
+        assert!(pause < Duration::from_millis(10), "{pause:?}");
     });
 }
 

@@ -419,8 +419,12 @@ impl SessionShared {
             Attempt::Answered(reply) => {
                 self.with_link(group, |link, _| link.route.hit());
                 *history = PollHistory { server: Some(server), timeouts: 0 };
-                self.handle_recalls(group, cache_owner, SentPoll { at: sent_at, epoch, given_up }, reply)
-                    .await
+                let sent = SentPoll { at: sent_at, epoch, given_up };
+                match self.handle_recalls(group, cache_owner, sent, reply).await {
+                    // The leader answers an offer at once. A pause would delay the next recall.
+                    PollResult::Idle if !request.unused.is_empty() => PollResult::PollAgain,
+                    result => result,
+                }
             }
             Attempt::Fatal(ClientError::SessionLost) => {
                 self.mark_lost(self.env.clock().now()).await;
