@@ -5,9 +5,9 @@ use crate::partition::open;
 use futures::future::{BoxFuture, FutureExt};
 use mooseng_client::WITHOUT_LIMIT;
 use mooseng_client::cache::{CacheListener, Invalidation};
-use mooseng_client::mount::{AccessMode, HandleId, NewFile};
+use mooseng_client::mount::{AccessMode, FsError, HandleId, NewFile};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Caller, Name, Op};
+use mooseng_core::namespace::{AttrChange, Caller, Limit, Name, Op, QuotaLimits, Refusal};
 use mooseng_sim_machine::Fault;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -263,6 +263,40 @@ fn with_a_deferred_close() -> (MountWorld, InodeId) {
         |hosts| async move { hosts[1].mount.release(open_log_to_read(&hosts[1]).await).await.unwrap() },
     );
     (world, inode)
+}
+
+/// Creates a file of this size in the root directory, and closes it.
+async fn create_sparse(host: &Host, name: &'static str, size: u64) -> Result<(), FsError> {
+    let new = NewFile::plain(InodeId::ROOT, Name::new(name).unwrap());
+    let (attr, file) = host.mount.create(&Caller::ROOT, new, READ_AND_WRITE).await?;
+    let change = AttrChange { size: Some(size), ..AttrChange::default() };
+    let resized = host.mount.setattr(&Caller::ROOT, attr.inode, Some(file), change).await;
+    host.mount.release(file).await?;
+    resized.map(drop)
+}
+
+async fn unlink(host: &Host, name: &'static str) {
+    let op = Op::Unlink { parent: InodeId::ROOT, name: Name::new(name).unwrap(), expected: None };
+    host.mount.change(&Caller::ROOT, &op).await.unwrap();
+}
+
+#[test]
+fn a_full_quota_refuses_at_once_until_any_mount_removes_a_file() {
+    let mut world = MountWorld::leased(2);
+    world.run(0, |hosts| async move {
+        let host = &hosts[0];
+        let limits = QuotaLimits { bytes: Limit { soft: None, hard: Some(100) }, ..QuotaLimits::default() };
+        host.mount.change(&Caller::ROOT, &Op::SetQuota { directory: InodeId::ROOT, limits }).await.unwrap();
+        create_sparse(host, "big", 100).await.unwrap();
+        let start = host.env.clock().now();
+        for _ in 0..3 {
+            assert_eq!(create_sparse(host, "new", 1).await, Err(FsError::Refused(Refusal::QuotaExceeded)));
+            unlink(host, "new").await;
+        }
+        assert!(host.env.clock().now() < start + SECOND);
+    });
+    world.run(1, |hosts| async move { unlink(&hosts[1], "big").await });
+    world.run(0, |hosts| async move { create_sparse(&hosts[0], "new", 100).await.unwrap() });
 }
 
 #[test]

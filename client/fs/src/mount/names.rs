@@ -10,7 +10,10 @@ const MOVES_MAX: u32 = 8;
 
 impl Mount {
     pub async fn lookup(&self, caller: &Caller, parent: InodeId, name: Name) -> Result<Attr, FsError> {
-        let found = self.query_attr(caller, &Query::Lookup { parent, name }).await;
+        let found = self.query_attr(caller, &Query::Lookup { parent, name: name.clone() }).await;
+        if let Ok(attr) = &found {
+            self.sessions.quota_retries().note_name(attr.inode, parent, &name);
+        }
         if let Some(entries) = self.cache().and_then(|cache| cache.take_walked(parent)) {
             let page = ListedPage {
                 directory: parent,

@@ -342,11 +342,15 @@ impl MountSessions {
             if matches!(result, Ok((Answered { outcome: Err(Refusal::LocksLost), .. }, _))) {
                 continue;
             }
-            if result
-                .as_ref()
-                .is_ok_and(|(answered, _)| self.waits_for_quota(op, &answered.outcome, &mut refused))
+            let is_first = refused.is_none();
+            if let Ok((answered, _)) = &result
+                && self.waits_for_quota(op, &answered.outcome, &mut refused)
             {
                 drop(change);
+                let is_directory_quota = matches!(answered.outcome, Err(Refusal::QuotaExceeded));
+                if is_first && is_directory_quota && Box::pin(self.is_refusal_final(op)).await {
+                    break (Err(Refusal::QuotaExceeded), None);
+                }
                 sleep(&self.env, RETRY_PAUSE).await;
                 continue;
             }
@@ -365,8 +369,11 @@ impl MountSessions {
     }
 
     fn waits_for_quota(&self, op: &Op, outcome: &Outcome, refused: &mut Option<Instant>) -> bool {
-        let mut retries = self.quota_retries.lock().unwrap_or_else(PoisonError::into_inner);
-        retries.is_due(op, outcome, refused, self.env.clock().now())
+        self.quota_retries().is_due(op, outcome, refused, self.env.clock().now())
+    }
+
+    pub(super) fn quota_retries(&self) -> std::sync::MutexGuard<'_, QuotaRetries> {
+        self.quota_retries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs an idempotent call, and retries it under the next session if its session is lost.
