@@ -6,7 +6,7 @@
 //! higher number.
 //!
 //! The last close of a delegated read-only file is *deferred*: the leader still counts the file as open, so the next
-//! open needs no request. The release follows when the lease ends.
+//! open needs no request. The release follows when the lease ends, or the mount is idle.
 
 use mooseng_core::id::{GroupId, InodeId, VolumeId};
 use mooseng_core::namespace::OPENS_MAX;

@@ -312,6 +312,18 @@ fn a_local_open_checks_permissions() {
 }
 
 #[test]
+fn a_mount_that_dies_when_idle_keeps_no_removed_file() {
+    let (mut world, inode) = with_a_deferred_close();
+    world.sim.run_for(8 * SECOND);
+    world.sim.apply(&Fault::Kill { node: "mount-1".into(), restart_ms: None }).unwrap();
+    world.run(0, |hosts| async move {
+        unlink(&hosts[0], "log").await;
+        hosts[0].pause(15_000).await;
+        assert!(hosts[0].mount.getattr(&Caller::ROOT, inode).await.is_err());
+    });
+}
+
+#[test]
 fn a_removed_file_is_deleted_despite_a_deferred_close() {
     for remover in 0..2 {
         let (mut world, inode) = with_a_deferred_close();

@@ -410,8 +410,12 @@ impl CacheOwner {
         self.with(|table| table.reopen(caller, inode, access, now)).flatten()
     }
 
-    pub(crate) fn take_due_closes(&self) -> Vec<InodeId> {
-        self.with(CacheTable::take_due_closes).unwrap_or_default()
+    pub(crate) fn take_due_closes(&self, now: Instant) -> Vec<InodeId> {
+        let due = self.with(|table| {
+            table.end_idle_closes(now);
+            table.take_due_closes()
+        });
+        due.unwrap_or_default()
     }
 
     /// Clears the cache and gives up all leases.

@@ -34,6 +34,9 @@ use std::time::Duration;
 /// Max time other clients wait for this client's write-back. After that it returns the lease, and its data
 /// are committed only if the file has not changed since.
 pub const RETURN_MAX: Duration = Duration::from_secs(10);
+/// Deferred closes end once none has been added for this long. If the mount died, they would keep removed files, which
+/// count for quotas, until its session ends.
+const DEFERRED_IDLE_MAX: Duration = Duration::from_secs(5);
 
 /// A local change in flight.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -96,6 +99,8 @@ pub struct CacheTable {
     read_leases: BTreeMap<InodeId, u64>,
     /// Closed files that are still delegated, because the leader counts them as open. They have a slot.
     deferred_closes: BTreeMap<InodeId, u64>,
+    /// The time of the first poll reply since the last close was deferred.
+    deferred_idle_since: Option<Instant>,
     /// Deferred closes that must be reported now.
     due_closes: Vec<InodeId>,
     recalled: BTreeMap<InodeId, Recall>,
@@ -305,6 +310,9 @@ impl CacheTable {
         let defers = may_defer && self.claims.is_none() && self.slots.contains_key(&inode);
         let delegated_at = self.delegated.remove(&inode).filter(|_| defers);
         self.deferred_closes.extend(delegated_at.map(|index| (inode, index)));
+        if delegated_at.is_some() {
+            self.deferred_idle_since = None;
+        }
         self.offer_if_unused(inode);
         delegated_at.is_some()
     }
@@ -323,6 +331,13 @@ impl CacheTable {
         self.delegated.insert(inode, self.deferred_closes.remove(&inode)?);
         probe!("a file is opened under its lease");
         Some(answered)
+    }
+
+    /// Makes the deferred closes of an idle mount due. The files keep their leases.
+    pub(crate) fn end_idle_closes(&mut self, now: Instant) {
+        if now >= *self.deferred_idle_since.get_or_insert(now) + DEFERRED_IDLE_MAX {
+            self.due_closes.extend(std::mem::take(&mut self.deferred_closes).into_keys());
+        }
     }
 
     /// Takes the files whose close can no longer be deferred.

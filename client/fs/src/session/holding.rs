@@ -378,9 +378,9 @@ impl SessionShared {
         Ok((reply, group))
     }
 
-    /// Reports the deferred closes whose leases have ended.
+    /// Reports the deferred closes whose leases have ended, or all if the mount is idle.
     pub(super) fn report_due_closes(&self, cache_owner: &CacheOwner) {
-        let due = cache_owner.take_due_closes();
+        let due = cache_owner.take_due_closes(self.env.clock().now());
         if !due.is_empty() {
             due.into_iter().for_each(|inode| self.holds().end_deferred(inode));
             self.report_closes();
