@@ -519,7 +519,7 @@ pub fn address(number: u32) -> Address {
     Address::new(format!("{}:{PORT}", name(number)))
 }
 
-fn state_config(plan: &Plan) -> StateConfig {
+pub(super) fn state_config(plan: &Plan) -> StateConfig {
     let knobs = &plan.knobs;
     StateConfig {
         name_hash_bits: knobs.name_hash_bits,

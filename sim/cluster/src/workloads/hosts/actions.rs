@@ -88,13 +88,15 @@ impl HostsRun<'_, '_> {
         self.wait_for_spread_groups()
     }
 
-    /// Does what `cluster init` does, and returns the token.
+    /// Does what `cluster init` does, but with the plan's trash, and returns the token.
     fn found(&mut self, uses: u32) -> Token {
         let host = self.own.hosts[0].clone();
         let journal = servers::server_config(self.cluster.plan, 1).journal;
         let (description, address) = (host.description().try_into().expect("a valid host"), host.address());
-        let found = |env: Env| async move {
-            let mut founding = Founding::new(&env, StateConfig::default(), CERTIFICATES)?;
+        let StateConfig { root_retention, trash_age_min, .. } = servers::state_config(self.cluster.plan);
+        let state = StateConfig { root_retention, trash_age_min, ..StateConfig::default() };
+        let found = move |env: Env| async move {
+            let mut founding = Founding::new(&env, state, CERTIFICATES)?;
             founding.cluster = CLUSTER;
             founding.encrypt()?;
             let (number, principal) = founding.add_host(&description, Some(address))?;
