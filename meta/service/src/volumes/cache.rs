@@ -46,11 +46,12 @@ struct Demand {
 }
 
 /// Whether the other regions may never send the file. They do not always notify a member of its removal.
-/// A full member that lacks data, and gets none, may have no space for them.
+/// A full member fetches all that it lacks, also of orphans. If it gets nothing, it may have no space.
 fn is_uncertain(state: &State, file: InodeId, is_filling: bool) -> bool {
     let member = file.volume().and_then(|volume| state.volume_member(volume));
-    state.is_orphan(file)
-        || (!is_filling && file.volume().is_some_and(|volume| state.is_unfilled(volume)))
+    let is_unfilled = file.volume().is_some_and(|volume| state.is_unfilled(volume));
+    let may_never_arrive = if is_unfilled { !is_filling } else { state.is_orphan(file) };
+    may_never_arrive
         || member.is_some_and(|member| matches!(member.phase, Phase::Leaving | Phase::Stopped { .. }))
 }
 
