@@ -2,17 +2,19 @@
 //!
 //! Changes are still merged in order. But the large writes are merged without their payloads, which the member then
 //! fetches in the background. Their region may be lost meanwhile, so nothing that this member has may depend on them:
-//! their maker has marked them as growth, and a change that could destroy the last whole copy of large data waits.
+//! their maker has marked them as growth, and a change that destroys data from before that growth waits, because the
+//! growth may be their only other copy. The one exception is an *edit*, which gives a small file new small contents.
 
+use mooseng_core::id::InodeId;
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
-use mooseng_volume::{Change, Effect, Version};
+use mooseng_volume::{Change, ChangeId, Effect, FileWrite, Vector, Version};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// A member that has lacked data for this long defers no more. The others keep their history until it is complete.
 const INCOMPLETE_MAX: Duration = Duration::from_secs(60);
-const SIZES_MAX: usize = 16_384;
+const FACTS_MAX: usize = 16_384;
 
 /// The first changes of a delivery, up to a small write, and the payloads that their merge leaves out.
 pub(crate) struct Shortcut {
@@ -20,31 +22,96 @@ pub(crate) struct Shortcut {
     pub(crate) deferred: BTreeSet<Version>,
 }
 
-/// Finds shortcuts. If it forgets the size of a file, the removal of that file waits.
+/// Finds shortcuts. If it forgets a fact, the change that needs it waits.
 pub(crate) struct Overtaking {
     large_bytes: u64,
-    /// The sizes of the versions that have arrived lately.
-    sizes: BTreeMap<Version, u64>,
+    /// Several streams may bring a change. Only its first arrival counts.
+    arrived: Vector,
+    facts: Facts,
     /// When the member last began to defer while it had all data.
     began: Option<Instant>,
 }
 
+#[derive(Default)]
+struct Facts {
+    /// The sizes of the versions that have arrived.
+    sizes: BTreeMap<Version, u64>,
+    /// Whether older versions are small.
+    measured: BTreeMap<Version, bool>,
+    /// The files that were created after the latest large growth, which therefore has none of their data.
+    new_files: BTreeSet<InodeId>,
+    /// The changes that destroy data only in files that were new at their arrival.
+    of_new_files: BTreeSet<ChangeId>,
+    /// The versions that a small write has followed.
+    rewritten: BTreeSet<Version>,
+}
+
 impl Overtaking {
     pub(crate) fn new(large_bytes: u64) -> Self {
-        Self { large_bytes, sizes: BTreeMap::new(), began: None }
+        Self { large_bytes, arrived: Vector::default(), facts: Facts::default(), began: None }
     }
 
     pub(crate) fn on_arrival(&mut self, changes: &[Change]) {
-        if self.sizes.len() > SIZES_MAX {
-            self.sizes.clear();
+        if self.facts.sizes.len() + self.facts.measured.len() + self.facts.of_new_files.len() > FACTS_MAX {
+            self.facts = Facts::default();
         }
-        for effect in changes.iter().flat_map(|change| &change.effects) {
+        for change in changes {
+            for effect in &change.effects {
+                self.note_size(effect);
+            }
+            if !self.arrived.has(change.id) {
+                self.arrived.advance(change.id);
+                self.note_new_files(change);
+            }
+        }
+    }
+
+    fn note_size(&mut self, effect: &Effect) {
+        match effect {
+            Effect::Create { inode, .. } => {
+                self.facts.sizes.insert(*inode, 0);
+            }
+            Effect::Write { write, base, .. } => {
+                self.facts.sizes.insert(write.version, write.size);
+                if self.is_small_write(write) {
+                    self.facts.rewritten.insert(*base);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn note_new_files(&mut self, change: &Change) {
+        let facts = &mut self.facts;
+        if change.is_growth() && change.writes().any(|write| write.payload_bytes() >= self.large_bytes) {
+            facts.new_files.clear();
+            return;
+        }
+        let mut changed = Vec::new();
+        for effect in &change.effects {
             match effect {
-                Effect::Create { inode, .. } => self.sizes.insert(*inode, 0),
-                Effect::Write { write, .. } => self.sizes.insert(write.version, write.size),
-                _ => None,
-            };
+                Effect::Create { inode, .. } => {
+                    facts.new_files.insert(*inode);
+                }
+                Effect::Write { write, .. } => changed.push(write.file),
+                Effect::RemoveLink { file, deletes: true, .. } => changed.push(*file),
+                _ => {}
+            }
         }
+        if !changed.is_empty() && changed.iter().all(|file| facts.new_files.contains(file)) {
+            facts.of_new_files.insert(change.id);
+        }
+    }
+
+    /// The files that renames of small ones replace, in versions of an unknown size.
+    pub(crate) fn unmeasured(&self, changes: &[Change], count_max: usize) -> Vec<(InodeId, Version)> {
+        let edits = changes.iter().filter(|change| self.moves_small_file(change));
+        let unknown = edits.flat_map(deleted).filter(|(_, version)| self.is_small(*version).is_none());
+        unknown.take(count_max).collect()
+    }
+
+    pub(crate) fn on_measured(&mut self, version: Version, is_small: bool) {
+        self.facts.measured.insert(version, is_small);
     }
 
     /// Finds the growth among the changes that keeps a small write to another file waiting. The member has the
@@ -87,30 +154,68 @@ impl Overtaking {
         changes.iter().take_while(|change| self.is_harmless(change)).count()
     }
 
-    /// A deleted file must be small. If a rename replaces it, the new file must be small instead, and so is whole.
     fn is_harmless(&self, change: &Change) -> bool {
-        let mut deleted = None;
-        let mut moved = None;
-        for effect in &change.effects {
-            match effect {
-                Effect::Overwrite => return false,
-                Effect::RemoveLink { deletes: true, version, .. } => deleted = Some(version),
-                Effect::RemoveLink { version, .. } => moved = Some(version),
-                _ => {}
-            }
+        if change.effects.contains(&Effect::Overwrite) {
+            return false;
         }
-        let Some(deleted) = deleted else { return true };
-        self.sizes.get(moved.unwrap_or(deleted)).is_some_and(|size| *size < self.large_bytes)
+        if change.is_growth() || self.facts.of_new_files.contains(&change.id) {
+            return true;
+        }
+        change.effects.iter().all(|effect| match effect {
+            Effect::RemoveLink { deletes: true, version, .. } => {
+                self.facts.sizes.get(version) == Some(&0)
+                    || (self.moves_small_file(change) && self.is_small(*version) == Some(true))
+            }
+            // Without the mark of an overwrite, it destroys data only in a small file.
+            Effect::Write { write, base, .. } => self.keeps_data(write, *base) || self.is_edit(write),
+            _ => true,
+        })
     }
+
+    fn keeps_data(&self, write: &FileWrite, base: Version) -> bool {
+        // A small file of an unknown size ends before `large_bytes`.
+        let end = self.facts.sizes.get(&base).copied().unwrap_or(self.large_bytes);
+        write.size >= end && write.hole.iter().chain(&write.ranges).all(|range| range.offset >= end)
+    }
+
+    /// A truncation belongs to an edit once the new contents have arrived.
+    fn is_edit(&self, write: &FileWrite) -> bool {
+        self.is_small_write(write)
+            || (write.payload_bytes() == 0 && self.facts.rewritten.contains(&write.version))
+    }
+
+    fn is_small_write(&self, write: &FileWrite) -> bool {
+        (1..self.large_bytes).contains(&write.payload_bytes())
+    }
+
+    fn moves_small_file(&self, change: &Change) -> bool {
+        change.effects.iter().any(|effect| match effect {
+            Effect::RemoveLink { deletes: false, version, .. } => {
+                self.facts.sizes.get(version).is_some_and(|size| (1..self.large_bytes).contains(size))
+            }
+            _ => false,
+        })
+    }
+
+    fn is_small(&self, version: Version) -> Option<bool> {
+        let arrived = self.facts.sizes.get(&version).map(|size| *size < self.large_bytes);
+        arrived.or_else(|| self.facts.measured.get(&version).copied())
+    }
+}
+
+fn deleted(change: &Change) -> impl Iterator<Item = (InodeId, Version)> {
+    change.effects.iter().filter_map(|effect| match effect {
+        Effect::RemoveLink { file, deletes: true, version, .. } => Some((*file, *version)),
+        _ => None,
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use mooseng_core::id::InodeId;
-    use mooseng_core::namespace::Name;
+    use mooseng_core::namespace::{FileKind, Name};
     use mooseng_core::time::Stamp;
-    use mooseng_volume::{ByteRange, ChangeId, Epoch, FileWrite, MemberId, Place, Vector};
+    use mooseng_volume::{ByteRange, Epoch, MemberId, Node, Place};
 
     fn id(number: u64) -> InodeId {
         InodeId::from_raw(number).unwrap()
@@ -149,7 +254,32 @@ mod tests {
 
     fn removal(version: u64, deletes: bool) -> Effect {
         let place = Place { directory: id(1), name: Name::new("a").unwrap() };
-        Effect::RemoveLink { file: id(2), tag: id(2), place, is_last: true, deletes, version: id(version) }
+        let file = id(version / 10);
+        Effect::RemoveLink { file, tag: file, place, is_last: true, deletes, version: id(version) }
+    }
+
+    fn remove(version: u64) -> Change {
+        change(vec![removal(version, true)])
+    }
+
+    fn create(file: u64) -> Change {
+        let node = Node { kind: FileKind::Regular, rdev: 0, target: None, attributes: Vec::new() };
+        change(vec![Effect::Create { inode: id(file), node }])
+    }
+
+    /// Numbers the changes, and lets them arrive through two streams.
+    fn after_arrival(changes: &mut [Change]) -> Overtaking {
+        for (number, change) in (1..).zip(changes.iter_mut()) {
+            change.id.number = number;
+        }
+        let mut overtaking = Overtaking::new(10);
+        overtaking.on_arrival(changes);
+        overtaking.on_arrival(changes);
+        overtaking
+    }
+
+    fn count_harmless(mut changes: Vec<Change>) -> usize {
+        after_arrival(&mut changes).count_harmless(&changes)
     }
 
     fn deferred(changes: &[Change]) -> Vec<u64> {
@@ -162,26 +292,48 @@ mod tests {
     #[test]
     fn only_marked_growth_before_a_small_write_is_deferred() {
         let large =
-            [write(11, 0, 10), growth(12, 10, 10), write(13, 20, 10), growth(14, 30, 10), write(15, 40, 1)];
+            [write(11, 10, 10), growth(12, 20, 10), write(13, 30, 10), growth(14, 40, 10), write(15, 50, 1)];
         assert!(deferred(&large).is_empty());
-        assert_eq!(deferred(&[&large[..], &[write(21, 0, 1), growth(16, 41, 10)]].concat()), [12, 14]);
-        for barrier in [removal(9, true), Effect::Overwrite] {
+        assert_eq!(deferred(&[&large[..], &[write(21, 0, 1), growth(16, 51, 10)]].concat()), [12, 14]);
+        for barrier in [removal(99, true), Effect::Overwrite] {
             assert!(deferred(&[&large[..], &[change(vec![barrier]), write(21, 0, 1)]].concat()).is_empty());
         }
     }
 
     #[test]
-    fn only_small_files_are_deleted_or_replace_others() {
-        let mut overtaking = Overtaking::new(10);
-        overtaking.on_arrival(&[write(11, 0, 10), write(21, 0, 9)]);
-        let is_harmless = |effects| overtaking.is_harmless(&change(effects));
-        assert_eq!(
-            [9, 11, 21].map(|version| is_harmless(vec![removal(version, true)])),
-            [false, false, true]
-        );
-        assert!(is_harmless(vec![removal(11, false)]));
-        assert!(is_harmless(vec![removal(21, false), removal(9, true)]));
-        assert!(!is_harmless(vec![removal(11, false), removal(21, true)]));
+    fn a_removal_waits_unless_its_file_is_empty_or_newer_than_all_growth() {
+        let large = || growth(11, 0, 10);
+        let small = || write(21, 0, 1);
+        assert_eq!(count_harmless(vec![create(2), small(), large(), remove(21)]), 3);
+        assert_eq!(count_harmless(vec![large(), small(), remove(21)]), 2);
+        assert_eq!(count_harmless(vec![large(), create(2), small(), growth(12, 10, 10), remove(21)]), 4);
+        assert_eq!(count_harmless(vec![large(), create(2), small(), remove(21), growth(12, 10, 10)]), 5);
+        assert_eq!(count_harmless(vec![write(21, 0, 0), write(22, 0, 1), large(), remove(21)]), 4);
+    }
+
+    #[test]
+    fn an_old_file_is_cut_or_overwritten_only_by_an_edit() {
+        let after_growth =
+            |changes: &[Change]| count_harmless([&[growth(11, 0, 10)][..], changes].concat()) - 1;
+        assert_eq!(after_growth(&[write(21, 0, 0), write(31, 0, 1)]), 0);
+        assert_eq!(after_growth(&[write(21, 0, 0), growth(22, 0, 10)]), 0);
+        assert_eq!(after_growth(&[write(21, 0, 10)]), 0);
+        assert_eq!(after_growth(&[write(21, 0, 0), write(22, 0, 9)]), 2);
+        assert_eq!(after_growth(&[write(21, 0, 9), write(22, 9, 10)]), 2);
+    }
+
+    #[test]
+    fn a_rename_replaces_an_old_file_only_if_both_are_small() {
+        let rename = |source| change(vec![removal(source, false), removal(99, true)]);
+        let mut changes = [growth(11, 0, 10), create(2), write(21, 0, 1), rename(21), rename(11)];
+        let mut overtaking = after_arrival(&mut changes);
+        assert_eq!(overtaking.count_harmless(&changes), 3);
+        assert_eq!(overtaking.unmeasured(&changes, 8), [(id(9), id(99))]);
+        for (is_small, count) in [(false, 3), (true, 4)] {
+            overtaking.on_measured(id(99), is_small);
+            assert_eq!(overtaking.count_harmless(&changes), count);
+            assert!(overtaking.unmeasured(&changes, 8).is_empty());
+        }
     }
 
     #[test]

@@ -155,12 +155,16 @@ impl Merger {
         if !allows_overtaking(status) || !may_lack_data {
             return Ok(changes);
         }
-        let count = lock(&volume.overtaking).count_harmless(changes);
-        if count > 0 {
-            return Ok(&changes[..count]);
-        }
         let began = volume.now();
-        while volume.status().await?.progress.lacks_data {
+        loop {
+            // Changes that arrive meanwhile can show that the first one is part of an edit.
+            let count = lock(&volume.overtaking).count_harmless(changes);
+            if count > 0 {
+                return Ok(&changes[..count]);
+            }
+            if !volume.status().await?.progress.lacks_data {
+                break;
+            }
             if volume.is_fill_stuck_despite(source) {
                 return Ok(changes);
             }

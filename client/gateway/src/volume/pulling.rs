@@ -15,9 +15,13 @@ use futures::channel::mpsc;
 use futures::stream::{FuturesOrdered, FuturesUnordered, Peekable};
 use futures::{FutureExt, SinkExt, StreamExt};
 use mooseng_core::env::{sleep, timeout};
+use mooseng_core::extent::SIZE_MAX;
 use mooseng_core::id::RegionId;
 use mooseng_core::{limit, probe};
-use mooseng_volume::{MemberStatus, Mode, PeerCall, PeerReply, Phase, Progress, VolumeError};
+use mooseng_volume::{
+    ByteRange, Change, MemberStatus, Mode, PeerCall, PeerReply, Phase, Progress, Source, VolumeError,
+    VolumeQuery, VolumeReply,
+};
 use std::collections::BTreeSet;
 use std::future::pending;
 use std::pin::Pin;
@@ -30,6 +34,8 @@ const DEPTH: usize = 8;
 const REFUSALS_MAX: u32 = 3;
 /// A slow merge looks this often for small writes that wait behind it.
 const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+/// Max replaced files that one look measures.
+const MEASURES_MAX: usize = 64;
 /// A delivery takes no further batch once it has this many changes, or bytes of small payloads.
 const DELIVERY_CHANGES_MAX: usize = 8_192;
 const DELIVERY_BYTES_MAX: usize = 8 << 20;
@@ -311,11 +317,24 @@ async fn find_shortcut(volume: &Volume, delivery: &mut Delivery, arrived: &mut A
         let changes = &delivery.batch.changes;
         let merged = changes.iter().take_while(|change| own.vector.has(change.id)).count();
         lock(&volume.overtaking).on_arrival(&changes[known..]);
+        measure_replaced(volume, &changes[merged..]).await;
         let found = lock(&volume.overtaking).shortcut(volume.now(), own.lacks_data, changes, merged);
         if let Some(shortcut) = found {
             return shortcut;
         }
         sleep(volume.env(), interval).await;
+    }
+}
+
+/// Asks the leader whether the files that renames replace are small. Without an answer, a rename waits.
+async fn measure_replaced(volume: &Volume, changes: &[Change]) {
+    let offset = volume.gateway.config.large_write_bytes.saturating_sub(1);
+    let range = ByteRange { offset, length: SIZE_MAX.saturating_sub(offset) };
+    let unmeasured = lock(&volume.overtaking).unmeasured(changes, MEASURES_MAX);
+    for (file, version) in unmeasured {
+        let query = VolumeQuery::Map { source: Source::File { file, version }, range };
+        let Ok(VolumeReply::Map { stored, .. }) = volume.query(query).await else { return };
+        lock(&volume.overtaking).on_measured(version, stored.extents.is_empty());
     }
 }
 
