@@ -1,4 +1,6 @@
 """What the end-to-end scripts share: they run commands, wait for conditions, and write in the background."""
+import fcntl
+import itertools
 import os
 import re
 import subprocess
@@ -40,6 +42,26 @@ def check_posix(prefix, local):
     command = ["pjdfstest", "-c", local / "settings.toml", "-p", directory, "-s", local]
     output = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True).stdout
     assert "Summary: 0 failed, " in output, (directory, re.findall(r".* FAILED\n.*", output) or output)
+
+
+def check_lock_handovers(tops, settle=lambda: None):
+    """Two mounts of one directory take turns. Each reads what the other has written under its exclusive lock."""
+    for name in "data", "lock":
+        (tops[0] / name).write_bytes(bytes(8))
+    settle()
+    files, lock_files = ([os.open(top / name, os.O_RDWR) for top in tops] for name in ("data", "lock"))
+    ways = itertools.product([fcntl.flock, fcntl.lockf], [files, lock_files], [fcntl.LOCK_UN, fcntl.LOCK_SH], [0, 0, 1, 1])
+    for number, (lock, locked, release, writer) in enumerate(ways):
+        reader, record = 1 - writer, b"%08d" % number
+        lock(locked[writer], fcntl.LOCK_EX)
+        os.pwrite(files[writer], record, 0)
+        lock(locked[writer], release)
+        lock(locked[reader], fcntl.LOCK_SH)
+        assert os.pread(files[reader], 8, 0) == record, (tops, lock, locked is files, release)
+        for file in locked:
+            lock(file, fcntl.LOCK_UN)
+    for file in files + lock_files:
+        os.close(file)
 
 
 def wait_until(what, condition):

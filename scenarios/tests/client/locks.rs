@@ -26,9 +26,7 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    async fn new(env: Env, operation_timeout: Duration) -> Self {
-        let session = SessionConfig::new(metadata_addresses());
-        let config = MountConfig::new(SessionConfig { operation_timeout, ..session });
+    async fn new(env: Env, config: MountConfig) -> Self {
         let mount = Mount::open(&env, config).await.unwrap();
         let open = |name: &'static str| {
             let (entry, mount) = ((InodeId::ROOT, Name::new(name).unwrap()), &mount);
@@ -89,11 +87,24 @@ impl MountWorld {
     }
 
     /// Adds mounts to a simulation that has metadata servers.
-    pub(crate) fn on(mut sim: Sim, mounts: usize, operation_timeout: Duration) -> Self {
+    pub(crate) fn on(sim: Sim, mounts: usize, operation_timeout: Duration) -> Self {
+        let session = SessionConfig::new(metadata_addresses());
+        Self::with_config(sim, mounts, &MountConfig::new(SessionConfig { operation_timeout, ..session }))
+    }
+
+    fn lazy(mounts: usize) -> Self {
+        let mut sim = Sim::new(1, MachineConfig::calm());
+        add_metadata_servers(&mut sim);
+        let mut config = MountConfig::new(SessionConfig::new(metadata_addresses()));
+        config.file.is_lazy = true;
+        Self::with_config(sim, mounts, &config)
+    }
+
+    fn with_config(mut sim: Sim, mounts: usize, config: &MountConfig) -> Self {
         let (mut nodes, mut hosts) = (Vec::new(), Vec::new());
         for number in 0..mounts {
             let node = add_idle_node(&mut sim, &format!("mount-{number}"));
-            let host = Host::new(sim.env(node), operation_timeout);
+            let host = Host::new(sim.env(node), config.clone());
             hosts.push(Arc::new(sim.run(node, LONG, host).expect("mounting finishes")));
             nodes.push(node);
         }
@@ -323,4 +334,44 @@ fn concurrent_flock_upgrades_do_not_deadlock() {
         host.unlock(0, flock(1)).await;
     });
     assert!(world.lock(1, flock(1), true).is_ok());
+}
+
+fn shared_lock(owner: LockOwner) -> FileLock {
+    FileLock { owner, held: HeldRange { range: LockRange::ALL, exclusive: false, pid: 1 } }
+}
+
+/// Host 0 locks file `0`, and buffers a write to `file`.
+fn write_under_lock(owner: LockOwner, file: usize) -> MountWorld {
+    let mut world = MountWorld::lazy(2);
+    world.run(0, |hosts| async move {
+        hosts[0].lock(0, owner, false).await.unwrap();
+        hosts[0].write(hosts[0].files[file], 0, b"new").await.unwrap();
+    });
+    world
+}
+
+fn read_under_shared_lock(world: &mut MountWorld, owner: LockOwner, file: usize) -> Vec<u8> {
+    world.run(1, |hosts| async move {
+        let Host { mount, files, .. } = &*hosts[1];
+        mount.lock(files[0], shared_lock(owner), false).await.unwrap();
+        mount.read(files[file], 0, 9).await.unwrap().to_vec()
+    })
+}
+
+#[test]
+fn a_downgrade_commits_the_writes_under_the_lock() {
+    for owner in [fcntl(7), flock(7)] {
+        let mut world = write_under_lock(owner, 0);
+        world.run(0, |hosts| async move {
+            hosts[0].mount.lock(hosts[0].files[0], shared_lock(owner), false).await.unwrap();
+        });
+        assert_eq!(read_under_shared_lock(&mut world, owner, 0), b"new");
+    }
+}
+
+#[test]
+fn an_unlock_commits_the_lazy_writes_to_other_files() {
+    let mut world = write_under_lock(fcntl(7), 1);
+    world.run(0, |hosts| async move { hosts[0].unlock(0, fcntl(7)).await });
+    assert_eq!(read_under_shared_lock(&mut world, fcntl(7), 1), b"new");
 }

@@ -395,8 +395,19 @@ impl OpenFileSet {
         }
     }
 
+    /// Flushes a locked file, and the others whose data the lock's next owner cannot recall.
+    pub(crate) async fn flush_for_next_owner(&self, locked: InodeId) {
+        if self.mount.config.is_lazy {
+            return self.flush_all().await;
+        }
+        self.flush(locked).await;
+        if let Some(volume) = locked.volume() {
+            self.flush_forwarding(volume).await;
+        }
+    }
+
     /// Flushes the files of a volume whose commits go to its home. No other region can recall their data.
-    pub(crate) async fn flush_forwarding(&self, volume: VolumeId) {
+    async fn flush_forwarding(&self, volume: VolumeId) {
         let mut files = self.all();
         files.retain(|file| {
             file.inode.volume() == Some(volume) && self.mount.service.is_forwarding(file.inode)

@@ -3,8 +3,8 @@
 //! A lock request runs to completion even if its caller is interrupted; otherwise a granted lock could never
 //! be released. Requests of one owner for one file are serialized, so they cannot be reordered.
 //!
-//! Writes under a lock are committed before it is released. A grant returns the file's current attributes, so
-//! the new owner sees the previous owner's writes.
+//! Writes under a lock are committed before it is released or downgraded. A grant returns the file's current
+//! attributes, so the new owner sees the previous owner's writes.
 
 use super::sessions::MountSessions;
 use super::{FsError, HandleId, Mount, attr, unexpected_reply};
@@ -77,6 +77,12 @@ struct RangeChange {
 }
 
 impl RangeChange {
+    /// Is it an unlock, or a downgrade of an exclusive range in `before`?
+    fn admits_others(&self, before: &[HeldRange]) -> bool {
+        let was_exclusive = before.iter().any(|held| held.exclusive && held.range.overlaps(self.range));
+        self.to.is_none_or(|to| was_exclusive && !to.exclusive)
+    }
+
     fn op(&self) -> Op {
         let Self { inode, owner, range, to } = *self;
         match to {
@@ -196,14 +202,10 @@ impl MountLocks {
             let key = (change.inode, change.owner);
             let held = locks.enter(key);
             let serial = held.serial.lock().await;
-            if change.to.is_none() {
-                // The next owner must see the writes made under the lock.
-                locks.files.flush(change.inode).await;
-                if let Some(volume) = change.inode.volume() {
-                    locks.files.flush_forwarding(volume).await;
-                }
-            }
             let before = held.state().ranges.clone();
+            if change.admits_others(&before) {
+                locks.files.flush_for_next_owner(change.inode).await;
+            }
             let done = loop {
                 match locks.execute(&held, change).await {
                     // The owner had no lock to lose, and a lock that was granted has ended with the session.
