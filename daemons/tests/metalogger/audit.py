@@ -97,6 +97,17 @@ def check_shipper(cluster, logger):
     assert [json.loads(line) for line in shipped.read_bytes().split(b"\n")[: len(expected)]] == expected
 
 
+def audit_shows_opens_under_delegation(cluster):
+    point = cluster.start()
+    cluster.metalogger()
+    run("bash", "-ec", "mkdir -p in/a/b; echo x | tee in/a/b/{read,written}; sync .", cwd=point)
+    laptop, _ = export(cluster, "laptop", "/in", "rw,squash=none,audit")
+    script = "sleep 2; for _ in {1..8}; do touch new; rm new; sleep 0.1; done; cat <>read; echo y >written; sync ."
+    run("bash", "-ec", script, cwd=laptop / "a/b")
+    paths = {"/in/a/b/read", "/in/a/b/written"}
+    wait_until("both opens have a line", lambda: paths <= {line.get("path") for line in search(cluster, "--op", "open")})
+
+
 def audit_counts_lost_notes(cluster):
     cluster.start()
     logger = cluster.metalogger()
@@ -164,4 +175,4 @@ def audit_verify_finds_tampering(cluster):
     cluster.run("audit verify --since 15s")
 
 
-CASES = [audit_shows_who_did_it, audit_counts_lost_notes, audit_verify_finds_tampering]
+CASES = [audit_shows_who_did_it, audit_shows_opens_under_delegation, audit_counts_lost_notes, audit_verify_finds_tampering]

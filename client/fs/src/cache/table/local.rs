@@ -174,6 +174,10 @@ impl CacheTable {
         mount: &MountState,
         now: Instant,
     ) -> Option<Attr> {
+        // The audit log has only the opens that reach the leader.
+        if call.rule.is_some_and(|rule| rule.audit) {
+            return None;
+        }
         let LocalAction::Op { op, .. } = call.action else { return None };
         let inode = op.written_file()?;
         let directory = *self.held_directories(call, mount, now).ok()?.first()?;

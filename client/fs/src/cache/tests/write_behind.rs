@@ -6,6 +6,7 @@ use mooseng_core::delegation::{
     BATCH_BYTES_MAX, BUDGET_MAX, BatchAnswer, BatchLimits, Credit, DirectoryGrant, IdRange, LocalAction,
     TenureStatus,
 };
+use mooseng_core::export::{ExportRule, Squash};
 use mooseng_core::id::SessionId;
 
 const TENURE: u64 = 20;
@@ -64,6 +65,24 @@ impl Holder {
             is_owned: &|_| true,
         };
         Ok(self.table.change_locally(&call, &self.mount, self.now)?.prediction.attrs)
+    }
+
+    /// Returns whether an open of the first new file is local.
+    fn open(&mut self, rule: Option<&ExportRule>, access: Access) -> bool {
+        let change = AttrChange { size: Some(0), ..AttrChange::default() };
+        let action = &LocalAction::Op { op: Op::SetAttr { inode: file(100), change }, created: None };
+        let caller = &user(0);
+        let call = LocalCall {
+            session: SessionId(1),
+            rule,
+            caller,
+            action,
+            time: WallTime(9),
+            opens: Opens::Any,
+            is_confined: false,
+            is_owned: &|_| true,
+        };
+        self.table.open_locally(&call, access, false, &self.mount, self.now).is_some()
     }
 
     fn step(&mut self) -> Next {
@@ -175,6 +194,16 @@ fn an_open_file_is_registered_before_its_removal_or_a_return() {
     assert!(matches!(holder.step(), Next::Wait(..)));
     holder.table.closed(file(100), false);
     assert_eq!(holder.send().batch.returned, [home()]);
+}
+
+#[test]
+fn an_audited_open_is_not_local() {
+    for audit in [false, true] {
+        let mut holder = Holder::holding();
+        holder.change(create("a")).unwrap();
+        let rule = ExportRule { writable: true, squash: Squash::None, audit, ..ExportRule::default() };
+        assert_eq!(holder.open(Some(&rule), Access::WRITE), !audit);
+    }
 }
 
 #[test]
