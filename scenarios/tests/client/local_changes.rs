@@ -7,7 +7,7 @@ use mooseng_client::mount::{AccessMode, HandleId, Mount, MountConfig, NewFile, W
 use mooseng_client::write_behind::WriteBehind;
 use mooseng_core::env::{Env, sleep, timeout};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{AttrChange, Caller};
+use mooseng_core::namespace::{AttrChange, Caller, Op};
 use mooseng_sim_machine::{Fault, MachineConfig, NodeId, Sim};
 use mooseng_sim_model::testing::{mkdir_in, name};
 use std::sync::Arc;
@@ -28,8 +28,14 @@ struct User {
 }
 
 impl World {
-    /// The writer holds `/home`, which has the file `old`, and has spares. Then it is cut off for 15 s.
     fn cut_off() -> Self {
+        let mut world = Self::new();
+        world.cut_writer_off();
+        world
+    }
+
+    /// The writer holds `/home`, which has the file `old`, and has spares.
+    fn new() -> Self {
         let mut sim = Sim::new(1, MachineConfig::calm());
         add_metadata_servers(&mut sim);
         add_chunk_servers(&mut sim, &metadata_addresses());
@@ -55,11 +61,10 @@ impl World {
             user.find(InodeId::ROOT, &["home"]).await;
         });
         world
-            .sim
-            .control()
-            .apply(&Fault::Isolate { node: "writer".to_owned(), for_ms: Some(15_000) })
-            .unwrap();
-        world
+    }
+
+    fn cut_writer_off(&mut self) {
+        self.sim.apply(&Fault::Isolate { node: "writer".to_owned(), for_ms: Some(15_000) }).unwrap();
     }
 
     fn run<T: Send + 'static, F: Future<Output = T> + Send + 'static>(
@@ -173,4 +178,34 @@ fn a_late_directory_and_a_late_rewrite_give_way_to_another_mount() {
     assert_eq!(world.read(&["home", "old"]), "of the rival");
     assert_eq!(world.read(&["lost+found", "0", &old.raw().to_string()]), "second");
     assert_eq!(world.read(&["lost+found", "0", &format!("{}-new", new.raw()), "deep", "file"]), "deep");
+}
+
+#[test]
+fn an_open_file_outlasts_the_delegation_of_its_directory() {
+    for read in [true, false] {
+        let mut world = World::new();
+        let (old, handle) = world.run(WRITER, |user| async move {
+            let old = user.find(InodeId::ROOT, &["home", "old"]).await;
+            let mode = AccessMode { read, write: true, ..AccessMode::default() };
+            let handle = Box::pin(user.mount.open_file(ROOT, old, mode)).await.unwrap().handle;
+            if !read {
+                sleep(&user.env, Duration::from_millis(200)).await;
+            }
+            (old, handle)
+        });
+        world.cut_writer_off();
+        world.run(RIVAL, |user| async move {
+            let parent = user.find(InodeId::ROOT, &["home"]).await;
+            let unlink = Op::Unlink { parent, name: name("old"), expected: None };
+            Box::pin(user.mount.change(ROOT, &unlink)).await.unwrap();
+        });
+        world.sim.run_for(Duration::from_secs(20));
+        world.run(WRITER, |user| async move {
+            assert_eq!(Box::pin(user.mount.getattr(ROOT, old)).await.unwrap().links, 0);
+            if read {
+                assert_eq!(Box::pin(user.mount.read(handle, 0, 100)).await.unwrap(), "old contents");
+            }
+            Box::pin(user.mount.release(handle)).await.unwrap();
+        });
+    }
 }

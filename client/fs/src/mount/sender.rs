@@ -203,7 +203,8 @@ impl Sender {
             return;
         }
         let mut tasks = vec![self.spawn(invalidated)];
-        for file in self.cache.with_queue(self.group, Queue::take_chores).unregistered {
+        let now = self.now();
+        for file in self.cache.with_queue(self.group, |queue| queue.take_chores(now)).unregistered {
             let registered = self.spawn(self.clone().register(file));
             if !self.sessions.is_late(file) {
                 tasks.push(registered);
@@ -260,6 +261,11 @@ impl Sender {
         while is_due() && self.sessions.register(file).await.is_err() {
             sleep(&self.sessions.env, RETRY_PAUSE).await;
         }
-        self.sessions.remove_unregistered(file);
+        self.sessions.for_each_queue(|queue| {
+            // A program may have closed the file, and opened it locally again.
+            if !queue.is_open_locally(file) {
+                queue.remove_unregistered(file);
+            }
+        });
     }
 }

@@ -32,6 +32,8 @@ use std::time::Duration;
 const QUEUED_MAX: usize = 4_096;
 const QUEUED_BYTES_MAX: usize = 4 << 20;
 const AGE_MAX: Duration = Duration::from_secs(1);
+/// The kernel sends `O_TRUNC` as a request after the open. Without it, the file is registered after this long.
+const TRUNCATION_WAIT_MAX: Duration = Duration::from_millis(50);
 /// Min time between two requests for nothing but a refill.
 const REFILL_PAUSE: Duration = Duration::from_secs(1);
 /// How long a mount trusts that a directory is in its export. An ancestor may be closed or moved without a recall.
@@ -138,6 +140,8 @@ struct Unregistered {
     is_registering: bool,
     /// A local create or truncation has emptied it since it was opened.
     is_new: bool,
+    /// When it is registered, unless a truncation comes first.
+    register_at: Option<Instant>,
 }
 
 impl Held {
@@ -415,12 +419,26 @@ impl Queue {
     // What delays the return of a directory.
 
     pub(crate) fn add_unregistered(&mut self, file: InodeId, directory: InodeId) {
-        self.unregistered.insert(file, Unregistered { directory, is_registering: false, is_new: false });
+        let unregistered =
+            Unregistered { directory, is_registering: false, is_new: false, register_at: None };
+        self.unregistered.insert(file, unregistered);
+    }
+
+    /// An existing file was opened locally.
+    pub(crate) fn expect_truncation(&mut self, file: InodeId, now: Instant) {
+        self.unregistered.entry(file).and_modify(|file| file.register_at = Some(now + TRUNCATION_WAIT_MAX));
+        // Otherwise the next batch wakes the sender in time.
+        if self.changes.is_empty() || self.upload_bytes > 0 {
+            self.wake_sender();
+        }
     }
 
     /// A local create or truncation has left the open file empty.
     pub(crate) fn on_emptied(&mut self, file: InodeId) {
-        self.unregistered.entry(file).and_modify(|file| file.is_new = true);
+        self.unregistered.entry(file).and_modify(|file| {
+            file.is_new = true;
+            file.register_at = None;
+        });
     }
 
     pub(crate) fn is_unregistered(&self, file: InodeId) -> bool {

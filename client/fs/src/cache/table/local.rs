@@ -174,8 +174,8 @@ impl CacheTable {
         mount: &MountState,
         now: Instant,
     ) -> Option<Attr> {
-        // The audit log has only the opens that reach the leader.
-        if call.rule.is_some_and(|rule| rule.audit) {
+        // A reader needs the file to outlast the delegation. The audit log has only the opens that reach the leader.
+        if access.contains(Access::READ) || call.rule.is_some_and(|rule| rule.audit) {
             return None;
         }
         let LocalAction::Op { op, .. } = call.action else { return None };
@@ -199,6 +199,7 @@ impl CacheTable {
         };
         if !is_open {
             self.add_unregistered(inode, directory);
+            self.queue.expect_truncation(inode, now);
         }
         Some(attr)
     }

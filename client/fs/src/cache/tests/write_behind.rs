@@ -197,6 +197,21 @@ fn an_open_file_is_registered_before_its_removal_or_a_return() {
 }
 
 #[test]
+fn a_local_open_is_registered_unless_a_truncation_follows() {
+    for truncates in [false, true] {
+        let mut holder = Holder::holding();
+        holder.change(create("a")).unwrap();
+        assert!(!holder.open(None, Access::READ.and(Access::WRITE)));
+        assert!(holder.open(None, Access::WRITE));
+        assert!(holder.table.queue.take_chores(at(0)).unregistered.is_empty());
+        if truncates {
+            holder.table.queue.on_emptied(file(100));
+        }
+        assert_eq!(holder.table.queue.take_chores(at(0) + LEASE).unregistered.is_empty(), truncates);
+    }
+}
+
+#[test]
 fn an_audited_open_is_not_local() {
     for audit in [false, true] {
         let mut holder = Holder::holding();

@@ -61,7 +61,7 @@ impl Queue {
             self.return_all();
         }
         self.return_idle(now);
-        let chores = self.take_chores();
+        let chores = self.take_chores(now);
         if !chores.stale.is_empty() || !chores.unregistered.is_empty() {
             return Next::Start(chores);
         }
@@ -88,7 +88,9 @@ impl Queue {
         let idle_at = self.oldest_use().unwrap_or(now) + IDLE_MAX;
         let (wake, woken) = oneshot::channel();
         self.wake = Some(wake);
-        Next::Wait(upload_deadline.or(self.batch_due_at()).unwrap_or(idle_at), woken)
+        let until = upload_deadline.or(self.batch_due_at()).unwrap_or(idle_at);
+        let registrations = self.unregistered.values().filter_map(|file| file.register_at);
+        Next::Wait(registrations.fold(until, Ord::min), woken)
     }
 
     /// The sender task ends. The next request for a directory starts another one.
@@ -116,15 +118,18 @@ impl Queue {
         }
     }
 
-    pub(crate) fn take_chores(&mut self) -> Chores {
+    pub(crate) fn take_chores(&mut self, now: Instant) -> Chores {
         let stale = std::mem::take(&mut self.stale);
         for directory in stale.keys() {
             *self.invalidating.entry(*directory).or_default() += 1;
         }
         let mut unregistered = Vec::new();
         for (inode, file) in &mut self.unregistered {
-            if !file.is_registering && self.held.get(&file.directory).is_none_or(|held| held.is_returning) {
+            let is_due = file.register_at.is_some_and(|at| now >= at)
+                || self.held.get(&file.directory).is_none_or(|held| held.is_returning);
+            if is_due && !file.is_registering {
                 file.is_registering = true;
+                file.register_at = None;
                 unregistered.push(*inode);
             }
         }
