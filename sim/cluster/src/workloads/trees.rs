@@ -111,10 +111,12 @@ impl Workload for Trees {
                 return run.record.require(DELEGATIONS, false, || format!("the set-up ends with {other:?}"));
             }
         };
+        // The workload `copies` sets a quota, which recalls all credit that was granted without one.
+        let has_quota = variant.names_max.is_some() || has_owner_quota || plan.workloads.copies;
         self.scene = Some(Arc::new(Scene {
             monitor: run.monitor.clone(),
             config,
-            has_lone_writer: variant.names_max.is_none() && !has_owner_quota && plan.knobs.slot_move_ms == 0,
+            has_lone_writer: !has_quota && plan.knobs.slot_move_ms == 0,
             is_closed_at_times,
             has_owner_quota,
             newest: Mutex::default(),
