@@ -64,6 +64,13 @@ impl State {
         }
     }
 
+    /// The orphans that count and the removed directories that keep a total, each with its last directory.
+    pub fn last_directories(&self) -> impl Iterator<Item = (InodeId, InodeId)> + '_ {
+        let files =
+            self.orphans_from(None).filter_map(|file| Some((file, self.inodes.get(&file)?.orphaned_in()?)));
+        files.chain(self.removed_directories.iter().map(|(directory, removed)| (*directory, removed.parent)))
+    }
+
     /// The last parent of a removed directory that keeps its total.
     pub(super) fn former_parent(&self, directory: InodeId) -> Option<InodeId> {
         self.removed_directories.get(&directory).map(|removed| removed.parent)

@@ -9,7 +9,7 @@ use mooseng_meta_state::State;
 use mooseng_meta_state::query::query;
 use mooseng_meta_state::quota::check_sums;
 use mooseng_sim_machine::lock;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 struct Borders;
 
@@ -34,8 +34,9 @@ impl Workload for Borders {
 struct Namespace<'a> {
     /// Each inode's size and state.
     inodes: BTreeMap<InodeId, (u64, &'a State)>,
-    /// The directory of each name of an inode.
+    /// The directory of each name of an inode, or the last directory of a removed one that counts.
     parents: BTreeMap<InodeId, Vec<InodeId>>,
+    removed: BTreeSet<InodeId>,
 }
 
 impl<'a> Namespace<'a> {
@@ -44,6 +45,10 @@ impl<'a> Namespace<'a> {
         for state in states {
             all.inodes.extend(state.attrs().map(|attr| (attr.inode, (attr.size, state))));
             state.names().for_each(|(parent, _, inode)| all.parents.entry(inode).or_default().push(parent));
+            for (inode, directory) in state.last_directories() {
+                all.parents.entry(inode).or_default().push(directory);
+                all.removed.insert(inode);
+            }
         }
         all
     }
@@ -52,15 +57,18 @@ impl<'a> Namespace<'a> {
     fn above(&self, inode: InodeId) -> impl Iterator<Item = InodeId> {
         let path = |first: &InodeId| {
             std::iter::successors(Some(*first), |at| self.parents.get(at)?.first().copied())
-                .take(self.inodes.len())
+                .take(self.parents.len())
         };
         self.parents.get(&inode).into_iter().flatten().flat_map(path)
     }
 
     fn check(&self) -> Result<(), String> {
         let mut sums: BTreeMap<InodeId, [u64; 2]> = BTreeMap::new();
+        // Quotas count orphans, too.
+        let mut charged: BTreeMap<InodeId, u64> = BTreeMap::new();
         for (inode, (size, _)) in &self.inodes {
-            for directory in self.above(*inode) {
+            self.above(*inode).for_each(|directory| *charged.entry(directory).or_default() += 1);
+            for directory in self.above(*inode).filter(|_| !self.removed.contains(inode)) {
                 let [bytes, inodes] = sums.entry(directory).or_default();
                 (*bytes, *inodes) = (bytes.saturating_add(*size), *inodes + 1);
             }
@@ -75,9 +83,12 @@ impl<'a> Namespace<'a> {
             if !state.claims_for_limits(inode).is_empty() {
                 continue;
             }
+            let used = |at| charged.get(&at).copied().unwrap_or_default();
             let free =
-                |at| Some(self.inodes.get(&at)?.1.quota(at)?.limits.inodes.hard?.saturating_sub(sum(at)[1]));
-            let expected = self.above(inode).chain([inode]).filter_map(free).min();
+                |at| Some(self.inodes.get(&at)?.1.quota(at)?.limits.inodes.hard?.saturating_sub(used(at)));
+            // An orphan itself shows the space of the cluster.
+            let places = self.above(inode).chain([inode]).filter(|_| !self.removed.contains(&inode));
+            let expected = places.filter_map(free).min();
             match query(state, &Caller::ROOT, &Query::Space { inode }) {
                 Ok(Answer::Space { inodes, .. }) if inodes.map(|one| one.free()) == expected => {}
                 shown => return Err(format!("{inode:?} shows {shown:?}, but {expected:?} inodes are free")),
