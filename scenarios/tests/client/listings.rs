@@ -152,7 +152,7 @@ fn removals_do_not_end_the_prefetch_of_attributes() {
 const TREE_DIRECTORIES: usize = 6;
 const DIRECTORY_FILES: usize = 5;
 
-/// Mount 1 has made a directory whose subdirectories have empty files.
+/// Mount 1 has made `/top/tree`, whose subdirectories have empty files.
 fn with_tree() -> MountWorld {
     let mut world = MountWorld::leased(2);
     world.run(1, |hosts| async move {
@@ -160,7 +160,8 @@ fn with_tree() -> MountWorld {
             let mount = &hosts[1].mount;
             async move { Box::pin(mount.change_inode(ROOT, &op)).await.unwrap().inode }
         };
-        let tree = make(mkdir_in(InodeId::ROOT, "tree")).await;
+        let top = make(mkdir_in(InodeId::ROOT, "top")).await;
+        let tree = make(mkdir_in(top, "tree")).await;
         for number in 0..TREE_DIRECTORIES {
             let parent = make(mkdir_in(tree, &number.to_string())).await;
             for name in (0..DIRECTORY_FILES).map(file_name) {
@@ -170,6 +171,12 @@ fn with_tree() -> MountWorld {
         hosts[1].pause(2_000).await;
     });
     world
+}
+
+/// Returns `/top` and `/top/tree`.
+async fn find_tree(host: &Host) -> (InodeId, InodeId) {
+    let top = host.lookup("top").await.inode;
+    (top, Box::pin(host.mount.lookup(ROOT, top, Name::new("tree").unwrap())).await.unwrap().inode)
 }
 
 async fn list(mount: &Mount, directory: InodeId) -> Vec<(Name, InodeId)> {
@@ -184,7 +191,7 @@ async fn list(mount: &Mount, directory: InodeId) -> Vec<(Name, InodeId)> {
 fn a_walk_lists_its_next_directories_without_a_call() {
     with_tree().run(0, |hosts| async move {
         let mount = &hosts[0].mount;
-        let directories = list(mount, hosts[0].lookup("tree").await.inode).await;
+        let directories = list(mount, find_tree(&hosts[0]).await.1).await;
         for (_, directory) in &directories[..2] {
             list(mount, *directory).await;
         }
@@ -217,7 +224,7 @@ fn only_the_first_removal_in_a_tree_waits_for_a_commit() {
         mount.set_write_behind(WriteBehind::On);
         host.pause(2_000).await;
         mount.getattr(ROOT, InodeId::ROOT).await.unwrap();
-        let tree = host.lookup("tree").await.inode;
+        let (top, tree) = find_tree(host).await;
         let mut waited = Vec::new();
         for (own_name, parent) in list(mount, tree).await {
             for (name, _) in list(mount, parent).await {
@@ -225,7 +232,7 @@ fn only_the_first_removal_in_a_tree_waits_for_a_commit() {
             }
             waited.push(waits(host, Op::Rmdir { parent: tree, name: own_name }).await);
         }
-        waited.push(waits(host, Op::Rmdir { parent: InodeId::ROOT, name: Name::new("tree").unwrap() }).await);
+        waited.push(waits(host, Op::Rmdir { parent: top, name: Name::new("tree").unwrap() }).await);
         assert!(!waited[1..].contains(&true), "{waited:?}");
         assert_eq!(mount.write_behind_stats().local_changes, waited.len() as u64);
     });
