@@ -144,7 +144,7 @@ pub const PROBES_ELSEWHERE: &[(&str, &str)] = &[
     ("a change returns before most regions have it", "`regions` reaches it"),
     ("a small write overtakes the data of large ones", "`regions` reaches it"),
     ("a removal waits for deferred payloads", "`regions` reaches it"),
-    ("a lost region takes along the growth of a file that others show", "`regions` reaches it"),
+    ("a page of objects is read ahead", "`objects` reaches it"),
     ("a schedule removes a snapshot", "`regions` reaches it"),
     ("a recovery drops a name", "`recover` reaches it"),
     ("a recovery finds inodes without a name", "`recover` reaches it"),
