@@ -35,6 +35,7 @@ impl FileStateMachine {
     /// Queues a batch for the log. The lease table must track it already.
     pub(crate) fn propose_batch(&mut self, mut proposal: Proposal) {
         if let CommandKind::Mutate { session, op: Op::Batch(batch), plan, .. } = &mut proposal.kind {
+            self.delegations.flushes.on_batch(*session);
             let terms = self.batch_terms(*session, batch, proposal.change.number);
             // The old budget pays for the changes, so only the new one adds to what is promised.
             proposal.change.inline = terms.budget.inline_bytes;

@@ -14,6 +14,8 @@ use std::time::Duration;
 
 /// After this many flushes without a pause, queries recall their directories. Such a reader needs leases.
 const IN_A_ROW_MAX: u32 = 64;
+/// The same, if the holder sends no batch meanwhile. A plain `ls` needs fewer.
+const IDLE_IN_A_ROW_MAX: u32 = 8;
 const PAUSE: Duration = Duration::from_millis(50);
 /// How long a holder is remembered after its last reader. It outlasts a held query.
 const REMEMBERED_FOR: Duration = Duration::from_secs(1);
@@ -33,6 +35,8 @@ struct HolderFlushes {
     sent: u64,
     done: u64,
     in_a_row: u32,
+    /// Those of them that followed the holder's last batch.
+    idle_in_a_row: u32,
     /// When a query last needed a flush, or one ended.
     used_at: Instant,
 }
@@ -53,13 +57,21 @@ impl FlushTable {
         let flushes = self.holders.entry(holder).or_default();
         if now >= flushes.used_at + PAUSE && flushes.done >= flushes.wanted {
             flushes.in_a_row = 0;
+            flushes.idle_in_a_row = 0;
         }
         flushes.used_at = now;
-        let is_allowed = flushes.in_a_row < limit!(IN_A_ROW_MAX, 2);
+        let is_allowed =
+            flushes.in_a_row < limit!(IN_A_ROW_MAX, 2) && flushes.idle_in_a_row < IDLE_IN_A_ROW_MAX;
         if is_allowed {
             flushes.wanted = flushes.wanted.max(number);
         }
         is_allowed
+    }
+
+    pub(super) fn on_batch(&mut self, holder: SessionId) {
+        if let Some(flushes) = self.holders.get_mut(&holder) {
+            flushes.idle_in_a_row = 0;
+        }
     }
 
     pub(super) fn is_awaited(&self, holder: SessionId) -> bool {
@@ -76,6 +88,7 @@ impl FlushTable {
             self.last += 1;
             flushes.sent = self.last;
             flushes.in_a_row += 1;
+            flushes.idle_in_a_row += 1;
         }
         flushes.sent
     }
@@ -125,14 +138,19 @@ mod tests {
 
     #[test]
     fn only_a_reader_without_a_pause_takes_the_directory() {
-        let mut table = FlushTable::default();
-        for _ in 0..IN_A_ROW_MAX {
-            assert!(query(&mut table, START).is_some());
-            let sent = table.send(HOLDER);
-            table.finish(HOLDER, sent, START);
+        for (is_busy, flushes) in [(true, IN_A_ROW_MAX), (false, IDLE_IN_A_ROW_MAX)] {
+            let mut table = FlushTable::default();
+            for _ in 0..flushes {
+                assert!(query(&mut table, START).is_some());
+                let sent = table.send(HOLDER);
+                if is_busy {
+                    table.on_batch(HOLDER);
+                }
+                table.finish(HOLDER, sent, START);
+            }
+            assert_eq!(query(&mut table, START), None);
+            assert_eq!(table.send(HOLDER), 0);
+            assert!(query(&mut table, START + PAUSE).is_some());
         }
-        assert_eq!(query(&mut table, START), None);
-        assert_eq!(table.send(HOLDER), 0);
-        assert!(query(&mut table, START + PAUSE).is_some());
     }
 }
