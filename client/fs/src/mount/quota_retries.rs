@@ -35,6 +35,20 @@ impl QuotaRetries {
         self.names.push_front((inode, parent, name.clone()));
     }
 
+    /// A change that may free space makes the next refusal worth a wait.
+    pub(super) fn note_success(&mut self, op: &Op, answer: &Answer) {
+        let shape = op.shape();
+        if let (Answer::Attr(attr), [Some((parent, name)), None]) = (answer, shape.names) {
+            self.note_name(attr.inode, parent, name);
+        }
+        if matches!(
+            shape.subject,
+            Subject::Rename | Subject::Removal | Subject::Contents(ContentChange::Resize(_))
+        ) {
+            self.gave_up.clear();
+        }
+    }
+
     /// `refused` keeps the time of this change's first refusal.
     pub(super) fn is_due(
         &mut self,
@@ -43,11 +57,8 @@ impl QuotaRetries {
         refused: &mut Option<Instant>,
         now: Instant,
     ) -> bool {
-        if let (Ok(Answer::Attr(attr)), [Some((parent, name)), None]) = (outcome, op.shape().names) {
-            self.note_name(attr.inode, parent, name);
-        }
-        match (outcome, op.shape().subject) {
-            (Err(Refusal::QuotaExceeded | Refusal::OwnerQuotaExceeded), _)
+        match outcome {
+            Err(Refusal::QuotaExceeded | Refusal::OwnerQuotaExceeded)
                 if refused.is_some()
                     || self.gave_up.get(&op.slot()).is_none_or(|at| now >= *at + FINAL_FOR) =>
             {
@@ -56,10 +67,8 @@ impl QuotaRetries {
                 }
                 self.gave_up.insert(op.slot(), now);
             }
-            (Ok(_), Subject::Rename | Subject::Removal | Subject::Contents(ContentChange::Resize(_))) => {
-                self.gave_up.clear()
-            }
-            _ => {}
+            Ok(answer) => self.note_success(op, answer),
+            Err(_) => {}
         }
         false
     }

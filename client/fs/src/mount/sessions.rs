@@ -304,9 +304,8 @@ impl MountSessions {
         opens: Opens,
     ) -> Result<(Outcome, Option<Hold>), ClientError> {
         if let Some((answer, hold)) = self.change_locally(caller, op, opens).await? {
+            self.quota_retries().note_success(op, &answer);
             let outcome = Ok(answer);
-            // A removal makes the next refusal worth a wait.
-            self.waits_for_quota(op, &outcome, &mut None);
             self.changed(op, &outcome);
             return Ok((outcome, hold));
         }
