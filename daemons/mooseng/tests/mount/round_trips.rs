@@ -19,6 +19,7 @@ fn common_programs_need_no_extra_call_for_each_file() {
 fn expect_calls(mounted: &Mounted, option: &str, changes_per_file: u64) {
     let endpoint = format!("127.0.0.1:{}", free_port());
     let here = ExtraMount::start(&mounted.cluster, &["--http", &endpoint, option]);
+    let idle_holder = ExtraMount::start(&mounted.cluster, &["--write-behind=on"]);
     let source = TempDir::fresh();
     let archive = format!("{}/archive", source.as_str());
     mounted
@@ -40,7 +41,8 @@ fn expect_calls(mounted: &Mounted, option: &str, changes_per_file: u64) {
     let unpack =
         |name| format!("mkdir {name}; tar xf {archive} -C {name} --no-same-owner --no-same-permissions");
     let round = || {
-        mounted.shell(&format!("rm -rf other shared; mkdir shared; {}", unpack("other")));
+        mounted.shell("rm -rf other shared; mkdir shared");
+        mounted.shell(&format!("cd {}; {}", idle_holder.point.as_str(), unpack("other")));
         let changes = calls_per_file("Mutate", &unpack("own"));
         let opens = calls_per_file("Hold", "test $(stat -c %Y own/xaa) = 1000; rm -r own");
         // The leader grants no lease on a directory for a second after it has recalled one.
