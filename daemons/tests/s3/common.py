@@ -222,7 +222,9 @@ class S3Cluster(Cluster):
     def frozen_mount(self):
         """The first change in the bucket `data` waits for 5 s, until the mount's lease has expired."""
         mount = int(run("pgrep", "-P", str(os.getpid()), "-f", " mount --state "))
-        time.sleep(1)
+        # A reader gets no lease while the S3 server holds the directory, nor for a second after its recall.
+        os.utime(self.point / "data")
+        time.sleep(1.5)
         os.listdir(self.point / "data")
         os.kill(mount, signal.SIGSTOP)
         try:
