@@ -23,6 +23,7 @@ import time
 from pathlib import Path
 
 BINARY = os.path.abspath(sys.argv[1])
+WRITE_BEHIND = os.environ.get("WRITE_BEHIND", "on")
 LIBC = ctypes.CDLL(None, use_errno=True)
 
 
@@ -86,7 +87,7 @@ class Cluster:
         if export:
             token = re.search(r"mooseng1\.\S+", self.run("access", "grant", point.name, export, "rw").stdout)[0]
             source = [token, point, "--credential", f"{point}.pem"]
-        options = ["--state", self.folder / "state", "--write-behind=" + os.environ.get("WRITE_BEHIND", "on")]
+        options = ["--state", self.folder / "state", f"--write-behind={WRITE_BEHIND}"]
         log = Path(f"{point}.log")
         command = [BINARY, "mount", *source, *options]
         self.mounts[point] = subprocess.Popen(command, stdout=open(log, "w"), stderr=subprocess.STDOUT)
@@ -369,6 +370,10 @@ def contents(top):
     return {str(path.relative_to(top)): path.read_bytes() for path in top.rglob("*") if path.is_file()}
 
 
+class NoLateChange(RuntimeError):
+    pass
+
+
 def race(cluster, first, second, queued, meanwhile):
     """`first` queues changes in a directory with the file `f`, and freezes while `second` works there. Returns its path."""
     for attempt in range(5):
@@ -390,7 +395,7 @@ def race(cluster, first, second, queued, meanwhile):
         if is_late:
             time.sleep(3)
             return job
-    raise RuntimeError("no change was late")
+    raise NoLateChange("no change was late")
 
 
 def late_change_keeps_synced_data(queued, kept):
@@ -493,6 +498,16 @@ def unrelated_names_are_no_conflict():
         return synced and not error and found == b"second", f"sync succeeds: {synced}; a write gets {error}; {found}"
 
 
+def no_change_is_late():
+    """Without write-behind, other mounts see every change of a mount that has frozen."""
+    with Cluster() as cluster:
+        try:
+            job = race(cluster, cluster.mount(), cluster.mount(), lambda job: None, lambda job: None)
+        except NoLateChange as error:
+            return True, error
+        return False, f"a change in {job} was late"
+
+
 CASES = [
     parallel_links_lose_files,
     parallel_links_stall,
@@ -503,6 +518,8 @@ CASES = [
     stale_name_in_large_directory,
     lock_file_has_two_owners,
     dead_mount_blocks_slot_moves,
+]
+LATE_CASES = [
     late_unlink,
     late_rename,
     late_chmod,
@@ -511,6 +528,7 @@ CASES = [
     quota_of_export,
     unrelated_names_are_no_conflict,
 ]
+CASES += [no_change_is_late] if WRITE_BEHIND == "off" else LATE_CASES
 
 if __name__ == "__main__":
     by_name = {case.__name__: case for case in CASES}
