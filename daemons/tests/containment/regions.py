@@ -278,7 +278,9 @@ def full_resync_frees_space():
     """A resync that does not fit ends once files are removed in the home."""
     with Regions(small_disks="r2") as regions:
         mirror = regions.path("r1", "mirror")
-        regions.run("volume set /mirror --held 8MiB")
+        # Otherwise r3 may pass on the changes that r1 has dropped.
+        for region in "r1", "r3":
+            regions.run("volume set /mirror --held 8MiB", region)
         for name, size in ("old", 50), ("overwritten", 10):
             write(mirror / name, os.urandom(size * MIB))
         regions.sync("/mirror")
