@@ -249,12 +249,15 @@ def points_give_way_on_full_disks(cluster):
         return True
 
     def fill_and_remove(between):
-        count = next(number for number in range(100) if not fits(f"file-{number}"))
+        # A mount refuses writes for a few seconds after space has returned.
+        wait_until("a file fits", lambda: fits("file-0"))
+        count = next(number for number in range(1, 100) if not fits(f"file-{number}"))
+        # A disk is full below 128 MiB free, and the store's own files take less than one of these. A fast writer gets more.
+        assert count >= (700 - 128) // 16 - 1, count
         between()
         # The sync commits the removals, and reports the write that has failed.
         shell("rm file-*; sync . || true", point)
         cluster.run("trash purge / --yes")
-        return count
 
     def replace_soon():
         now = time.time()
@@ -264,10 +267,10 @@ def points_give_way_on_full_disks(cluster):
 
     for _ in range(3):
         next_point(cluster, logger)
-    count = fill_and_remove(lambda: (replace_soon(), cluster.run("set points.keep 1d=2")))
+    fill_and_remove(lambda: (replace_soon(), cluster.run("set points.keep 1d=2")))
     wait_until("the space has returned", lambda: cluster.stored_bytes() < 2 * 16 * MIB)
     cluster.run("set points.keep 2s=4")
-    assert fill_and_remove(lambda: (replace_soon(), logger.kill())) >= count - 2
+    fill_and_remove(lambda: (replace_soon(), logger.kill()))
     time.sleep(GARBAGE_SECONDS)
     assert not fits("late") and "points.keep off" in cluster.attempt("status").stdout
     cluster.run("set points.keep off")
