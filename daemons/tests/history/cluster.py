@@ -112,6 +112,10 @@ class Cluster(contextlib.ExitStack):
         wait_until("only the root is left", lambda: sum(group["inodes"] for group in self.status()["groups"]) == 1)
         self.run("fsck")
 
+    def kill_server(self, server):
+        """Kills a metadata server, which `up` restarts."""
+        os.kill(int(run("pgrep", "-P", str(self.up.pid), "-f", f" meta --data .* --server {server} ")), signal.SIGKILL)
+
     @contextlib.contextmanager
     def faults(self):
         """Kills leaders, which `up` restarts, and moves slots."""
@@ -120,8 +124,7 @@ class Cluster(contextlib.ExitStack):
             groups = wait_until("the groups are healthy", healthy_groups)
             first = random.randrange(3_072)
             self.run(f"slot move {first}-{first + 1_023} --to {random.choice(groups)['group']}")
-            leader = groups[step % len(groups)]["leader"]
-            os.kill(int(run("pgrep", "-P", str(self.up.pid), "-f", f" meta --data .* --server {leader} ")), signal.SIGKILL)
+            self.kill_server(groups[step % len(groups)]["leader"])
 
         def healthy_groups():
             groups = self.status()["groups"]
