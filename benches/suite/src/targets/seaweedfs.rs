@@ -52,14 +52,17 @@ impl SeaweedFs {
         Ok(system)
     }
 
-    /// Writes fail while it creates its first volumes.
+    /// In its first 15 s, the master creates one volume at most. A small file may fit, but large writes fail.
     pub(super) fn wait_for_volumes(&self, mount: &Path) -> Result<()> {
         let write = || -> io::Result<()> {
             let mut file = File::create(mount.join("first"))?;
             file.write_all(&[1; 4_096])?;
             file.sync_all()
         };
-        self.host.wait_until("SeaweedFS stores a file", || Ok(write().is_ok() || self.watchdog.has_killed()))
+        let has_second_volume = |number| self.host.path(format!("server-{number}/2.dat")).exists();
+        self.host.wait_until("SeaweedFS has created its volumes", || {
+            Ok((write().is_ok() && (0..SERVERS.len()).any(has_second_volume)) || self.watchdog.has_killed())
+        })
     }
 
     /// The mount starts with an empty cache. It can hang, so the watchdog gets it.
