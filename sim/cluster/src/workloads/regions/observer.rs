@@ -153,9 +153,11 @@ impl Observed {
         let volume = snapshot.root.volume().expect("it is in a volume");
         let member = past.instants[&snapshot.number].volume_member(volume).expect("it has a member");
         let members = &self.volumes[&volume].members;
-        let is_safe = |hash: &u128| {
-            2 * members.values().filter(|one| one.merged.contains(hash)).count() > members.len()
-        };
+        let status = past.instants[&snapshot.number].volume_status(volume).expect("it has a member");
+        // A removed region no longer votes.
+        let voters = members.len().min(status.members.len());
+        let is_safe =
+            |hash: &u128| 2 * members.values().filter(|one| one.merged.contains(hash)).count() > voters;
         if member.mode == Mode::Strong && !member.progress().hashes.values().all(is_safe) {
             return Err((SAFE, format!("{snapshot:?} has a change that no majority has")));
         }
