@@ -33,12 +33,14 @@ const SCATTERED_EXTENTS: u64 = 48;
 const LOCAL_EXTENTS: u64 = 8;
 /// The observer knows the writes of users by their lengths, which differ from the multiples of this.
 const SCATTERED_BYTES: u64 = 3_000;
-/// With full maps, a commit waits until nothing was compacted for 30 s, and only then gets ENOSPC.
-const SCATTER_TIMEOUT: Duration = Duration::from_secs(35);
+/// A change waits for 30 s before it gets ENOSPC: with full maps for a compaction, on a full metadata disk for a purge.
+const FREEING_TIMEOUT: Duration = Duration::from_secs(35);
 
 #[derive(Clone, Copy)]
 enum Action {
     Write,
+    /// Writes while the trash of a full metadata disk gives way.
+    WriteDuringPurge,
     SetAttribute,
     /// Writes many extents.
     Scatter,
@@ -51,7 +53,7 @@ async fn execute(mount: &Mount, parent: InodeId, text: &str, action: Action) -> 
         return mount.change(ROOT, &Op::Unlink { parent, name, expected: None }).await.map(drop);
     }
     let (attr, handle) = mount.create(ROOT, NewFile::plain(parent, name), READ_AND_WRITE).await?;
-    let result = if let Action::Write = action {
+    let result = if let Action::Write | Action::WriteDuringPurge = action {
         let written = mount.write(handle, 0, &pattern(FILE_BYTES), WriteMode::default()).await;
         written.and(mount.fsync(handle).await)
     } else if let Action::Scatter = action {
@@ -107,9 +109,9 @@ impl Ballast<'_> {
         let parent = self.parent;
         let env = run.sim.env(region.client);
         let mut config = region.mount_config();
-        if let Action::Scatter = action {
-            config.session.operation_timeout = SCATTER_TIMEOUT;
-            config.file.operation_timeout = SCATTER_TIMEOUT;
+        if let Action::Scatter | Action::WriteDuringPurge = action {
+            config.session.operation_timeout = FREEING_TIMEOUT;
+            config.file.operation_timeout = FREEING_TIMEOUT;
         }
         region.finish(run, FREES, async move {
             let mount = Mount::open(&env, config).await?;
@@ -118,7 +120,7 @@ impl Ballast<'_> {
             match (action, result) {
                 (Action::Remove, Err(FsError::Refused(Refusal::NotFound)))
                 | (
-                    Action::Write | Action::SetAttribute | Action::Scatter,
+                    Action::Write | Action::WriteDuringPurge | Action::SetAttribute | Action::Scatter,
                     Err(FsError::Refused(Refusal::NoSpace) | FsError::NoSpace { .. }),
                 ) => Ok(false),
                 (_, result) => result.map(|()| true),
@@ -243,7 +245,8 @@ impl Regions {
         self.wait_for_members(run)?;
         leave_free(run, run.plan.knobs.segment_bytes + u64::from(ATTRIBUTES_MAX + 4) * ATTRIBUTE_BYTES);
         run.run_for(CUT / 3);
-        ballast.apply(run, ballast.maker, ATTRIBUTES_MAX, Action::Write)?;
+        let write = if run.plan.knobs.trash_seconds > 0 { Action::WriteDuringPurge } else { Action::Write };
+        ballast.apply(run, ballast.maker, ATTRIBUTES_MAX, write)?;
         ballast.remove(run, ballast.maker)?;
         self.check_resumed(run, Action::Write)?;
         leave_free(run, 1 << 30);
