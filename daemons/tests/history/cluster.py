@@ -112,9 +112,13 @@ class Cluster(contextlib.ExitStack):
         wait_until("only the root is left", lambda: sum(group["inodes"] for group in self.status()["groups"]) == 1)
         self.run("fsck")
 
+    def server_pid(self, server):
+        """The process of a metadata server."""
+        return int(run("pgrep", "-P", str(self.up.pid), "-f", f" meta --data .* --server {server} "))
+
     def kill_server(self, server):
         """Kills a metadata server, which `up` restarts."""
-        os.kill(int(run("pgrep", "-P", str(self.up.pid), "-f", f" meta --data .* --server {server} ")), signal.SIGKILL)
+        os.kill(self.server_pid(server), signal.SIGKILL)
 
     @contextlib.contextmanager
     def faults(self):

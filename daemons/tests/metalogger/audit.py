@@ -4,7 +4,6 @@ import io
 import json
 import os
 import re
-import signal
 import subprocess
 import time
 from pathlib import Path
@@ -132,7 +131,7 @@ def audit_counts_lost_notes(cluster):
     logger.kill()
     calls(range(20, 25))
     time.sleep(0.5)
-    os.kill(cluster.server_pid(cluster.status()["groups"][0]["leader"]), signal.SIGKILL)
+    cluster.kill_server(cluster.status()["groups"][0]["leader"])
     logger.start().catch_up("events")
     lost = wait_until("the loss has a line", lambda: [event for event in logger.events() if event["op"] == "lost"])
     assert [event["count"] for event in lost] == [5] and noted() == list(range(10, 20)), lost

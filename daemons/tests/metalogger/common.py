@@ -76,7 +76,3 @@ class LoggedCluster(Cluster):
         logger = Metalogger(self, name, options).start()
         wait_until(f"{name} has a backup", lambda: logger.has("the archive begins"))
         return logger
-
-    def server_pid(self, server):
-        """The process of a metadata server."""
-        return int(run("pgrep", "-P", str(self.up.pid), "-f", f" meta --data .* --server {server} "))

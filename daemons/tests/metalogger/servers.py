@@ -1,6 +1,5 @@
 """The metadata servers: they keep entries for an absent metalogger, list a dead one, and limit the two roles."""
 import os
-import signal
 
 from archive import check_complete, report
 from harness import wait_until
@@ -29,7 +28,7 @@ def a_dead_metalogger_is_listed_until_it_is_revoked(cluster):
     report(cluster)
     logger.kill()
     for server in 1, 2, 3:
-        os.kill(cluster.server_pid(server), signal.SIGKILL)
+        cluster.kill_server(server)
     states = lambda: [(one["name"], one["state"]) for one in cluster.status().get("metaloggers") or ()]
     wait_until("it is silent", lambda: states() == [("logger", "silent")])
     cluster.run("credential revoke metalogger/logger --yes")
