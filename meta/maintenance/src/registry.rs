@@ -153,7 +153,12 @@ impl Registry {
     pub fn lead(&mut self, term: u64, now: Instant) {
         if term != self.term {
             let started = plant!("new-leader-declares-servers-lost", now, self.started);
-            *self = Self { term, started, ..Self::new(self.config) };
+            let trash = plant!(
+                "new-leader-expects-no-space",
+                DiskPressure::of_new_leader(now),
+                DiskPressure::default()
+            );
+            *self = Self { term, started, trash, ..Self::new(self.config) };
         }
     }
 

@@ -70,6 +70,12 @@ pub struct DiskPressure {
 }
 
 impl DiskPressure {
+    /// A new leader does not know what has left the trash before its term. So writers wait until it sees no deletion.
+    pub fn of_new_leader(now: Instant) -> Self {
+        let freed_by = now + DELETION_REPORTED_WITHIN;
+        Self { peak: Some((0, now)), freed_by, reclaimable: Some(0), ..Self::default() }
+    }
+
     pub fn report(&mut self, group: GroupId, trash: GroupTrash, now: Instant) {
         self.groups.insert(group, (trash, now));
     }

@@ -114,3 +114,18 @@ fn a_writer_waits_for_what_was_removed_on_full_disks_until_that_is_deleted() {
         }
     }
 }
+
+#[test]
+fn under_a_new_leader_a_writer_waits_only_while_data_are_deleted() {
+    for (deleted_at, ends_at) in [(0, 5), (15, 19), (99, 30)] {
+        let pressure = &mut DiskPressure::of_new_leader(at_second(0));
+        assert_eq!(pressure.reclaimable(), Some(0));
+        for second in 0..40 {
+            let other = GroupTrash { is_deleting: second < deleted_at, ..GroupTrash::default() };
+            pressure.report(GroupId(3), other, at_second(second));
+            pressure.demand(at_second(second));
+            limit(pressure, second, 0, [-1; 3]);
+            assert_eq!(pressure.reclaimable().is_some(), second < ends_at, "{second} of {ends_at}");
+        }
+    }
+}

@@ -17,6 +17,7 @@ use mooseng_sim_machine::{Fault, lock};
 use mooseng_sim_model::testing::{name, unlink};
 use mooseng_sim_oracle::past::{GIVES_WAY, TRASH};
 use mooseng_sim_plan::{NodeName, Pressure};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -52,7 +53,19 @@ impl History {
                 }
             }
         }
-        self.attempt(run, exhaust).unwrap_or_else(|what| self.scene.fail(GIVES_WAY, what));
+        let outcome = self.attempt(run, exhaust).and_then(|()| self.kill_leader_during_purge(run));
+        outcome.unwrap_or_else(|what| self.scene.fail(GIVES_WAY, what));
+    }
+
+    /// Only the root group's leader has seen the trash whose space is about to return.
+    fn kill_leader_during_purge(&self, run: &mut ClusterRun<'_>) -> Result<(), String> {
+        if run.plan.workloads.pressure != Pressure::Disks {
+            return Ok(());
+        }
+        self.attempt(run, fill_and_remove)?;
+        let node = NodeName::Server(run.monitor.leader().unwrap_or(1)).to_string();
+        run.inject(&Fault::Kill { node, restart_ms: Some(1_000) });
+        self.attempt(run, write_again)
     }
 
     /// The leader's clock jumps beyond the retention of the copies.
@@ -76,13 +89,19 @@ impl History {
     }
 }
 
-async fn exhaust(env: Env, scene: Arc<Scene>) -> Turn {
-    let mut config = scene.mount_config(&env);
+/// Returns a client and the directory for its ballast.
+async fn open(env: &Env, scene: &Arc<Scene>) -> Turn<(Client, InodeId)> {
+    let mut config = scene.mount_config(env);
     config.session.operation_timeout = CALL_MAX;
     config.file.operation_timeout = CALL_MAX;
     config.store.write_max = CALL_MAX;
-    let mut client = Client::open(&env, &scene, config).await?;
+    let client = Client::open(env, scene, config).await?;
     let directory = client.ensure_directory(InodeId::ROOT, "ballast").await?;
+    Ok((client, directory))
+}
+
+async fn exhaust(env: Env, scene: Arc<Scene>) -> Turn {
+    let (mut client, directory) = open(&env, &scene).await?;
     client.change(Op::SetRetention { directory, retention: LONG }).await?;
     let shared = match scene.workloads.pressure {
         Pressure::Memory => Some(client.remove_shared_directory(directory).await?),
@@ -100,11 +119,7 @@ async fn exhaust(env: Env, scene: Arc<Scene>) -> Turn {
         client.add_ballast(directory, number, "beside a full trash").await?;
     }
     let taken = client.take("ballast", directory).await?;
-    let mut count = SNAPSHOT_FILES;
-    while client.try_ballast(directory, count).await? {
-        count += 1;
-        require(GIVES_WAY, count < FILES_MAX, || "the space never runs out".to_owned())?;
-    }
+    let count = client.fill(directory, SNAPSHOT_FILES..FILES_MAX).await?;
     let trashed: u64 = client.past().states.all().map(|state| state.trash_total().files).sum();
     require(GIVES_WAY, trashed == 0, || format!("a write gets ENOSPC while the trash has {trashed} files"))?;
     // The snapshot keeps the space of its files, and must not give way.
@@ -124,7 +139,37 @@ async fn exhaust(env: Env, scene: Arc<Scene>) -> Turn {
     client.close(Ok(())).await
 }
 
+/// Follows [`exhaust`], and removes most of its files too.
+async fn fill_and_remove(env: Env, scene: Arc<Scene>) -> Turn {
+    let (client, directory) = open(&env, &scene).await?;
+    let end = client.fill(directory, FILES_MAX..2 * FILES_MAX).await?;
+    for text in (SNAPSHOT_FILES..end).map(|number| number.to_string()) {
+        if client.find(directory, &name(&text)).await?.is_some() {
+            client.change(unlink(directory, &text)).await?;
+        }
+    }
+    client.close(Ok(())).await
+}
+
+async fn write_again(env: Env, scene: Arc<Scene>) -> Turn {
+    let (client, directory) = open(&env, &scene).await?;
+    for number in SNAPSHOT_FILES / 3..SNAPSHOT_FILES {
+        client.add_ballast(directory, number, "under a new leader").await?;
+    }
+    client.close(Ok(())).await
+}
+
 impl Client {
+    /// Returns the number of the first file that finds no space.
+    async fn fill(&self, directory: InodeId, numbers: Range<u32>) -> Turn<u32> {
+        for number in numbers {
+            if !self.try_ballast(directory, number).await? {
+                return Ok(number);
+            }
+        }
+        Err(Failure::Wrong(GIVES_WAY, "the space never runs out".to_owned()))
+    }
+
     /// Removes two directories that root owns. One has the only file of another user; returns that one.
     async fn remove_shared_directory(&self, top: InodeId) -> Turn<InodeId> {
         self.ensure_directory(top, "empty").await?;
