@@ -10,12 +10,16 @@ use crate::volume::Volume;
 use futures::future::{join_all, try_join_all};
 use mooseng_core::env::timeout;
 use mooseng_core::id::RegionId;
+use mooseng_core::plant;
 use mooseng_volume::{
     Control, Epoch, MemberCommand, MemberStatus, Mode, PeerCall, Phase, Position, Settings, TableEdit,
     Vector, VolumeCommand, VolumeError,
 };
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+/// Within this time, a live member answers on a new connection or on a detour.
+const LOST_AFTER: Duration = CONNECT_MAX.saturating_add(SILENCE_MAX);
 const LAST_COPY: &str = "the region is the last full member; add another, or remove the caches first";
 
 /// All that any member had when a sync began.
@@ -381,7 +385,7 @@ async fn answering_peers(volume: &Volume, own: &MemberStatus) -> Vec<MemberStatu
 /// The members that a forced promotion must not take for lost.
 async fn surviving_peers(volume: &Volume, own: &MemberStatus) -> Result<Vec<MemberStatus>, Failure> {
     // A gateway that has just started would take all peers for silent.
-    if volume.now() < volume.gateway.started_at + CONNECT_MAX + SILENCE_MAX {
+    if volume.now() < volume.gateway.started_at + LOST_AFTER {
         return Err(Failure::unavailable("the gateway has just started"));
     }
     let peers = answering_peers(volume, own).await;
@@ -390,7 +394,17 @@ async fn surviving_peers(volume: &Volume, own: &MemberStatus) -> Result<Vec<Memb
     }
     // A link may have failed just now.
     volume.find_detours(own).await;
-    Ok(answering_peers(volume, own).await)
+    let peers = answering_peers(volume, own).await;
+    let heard = volume.heard();
+    let may_live = |region: &RegionId| {
+        let vouched_at = heard.get(region).and_then(|seen| seen.vouched_at);
+        peers.iter().all(|peer| peer.region != *region)
+            && vouched_at.is_some_and(|time| volume.now() < time + LOST_AFTER)
+    };
+    match plant!("short-silence-taken-for-a-loss", other_regions(own).into_iter().find(may_live), None) {
+        Some(region) => Err(waits(volume, region, "was alive a few seconds ago, and may still answer")),
+        None => Ok(peers),
+    }
 }
 
 /// A resync returns to the old copy only if no active member can complete it.
