@@ -60,6 +60,11 @@ impl Control {
         self.shared.lock().node_mut(node).disk.damage.open_error = error.map(|error| (prefix, error));
     }
 
+    /// Changes how often the enabled buggify points fire. Returns the previous rate.
+    pub fn replace_buggify_rate(&self, fire_ppm: u32) -> u32 {
+        std::mem::replace(&mut Arc::make_mut(&mut self.shared.lock().config).buggify_fire_ppm, fire_ppm)
+    }
+
     /// Permanently ends all active, pending and random faults. Links, clocks, disks and CPUs work normally
     /// and paused nodes resume. Damaged data stays damaged, and down nodes stay down.
     pub fn heal(&self) {

@@ -69,9 +69,12 @@ impl Workload for Tiers {
     fn set_up(&mut self, run: &mut ClusterRun<'_>) {
         let workloads = run.plan.workloads;
         run.without_faults(|run| {
+            // Buggify points drop connections and depose leaders. The operator meets them after the set-up.
+            let fire_ppm = run.sim.replace_buggify_rate(0);
             for operator in &self.operators {
                 complete(run, operator, STAGES, Operator::set_up);
             }
+            run.sim.replace_buggify_rate(fire_ppm);
             if workloads.has_volumes() && workloads.encryption == Encryption::FromStart {
                 run.run_for(ANNOUNCEMENT_MAX);
             }
