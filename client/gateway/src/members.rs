@@ -24,7 +24,11 @@ pub(crate) struct Observation {
 
 impl Observation {
     pub(crate) fn is_live(&self, now: Instant) -> bool {
-        self.vouched_at.is_some_and(|time| now.since(time) < LIVE_FOR)
+        self.is_vouched_within(LIVE_FOR, now)
+    }
+
+    pub(crate) fn is_vouched_within(&self, span: Duration, now: Instant) -> bool {
+        self.vouched_at.is_some_and(|time| now.since(time) < span)
     }
 
     /// Ignores a report that a newer one has overtaken. Returns whether the progress has changed.

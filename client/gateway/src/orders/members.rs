@@ -397,9 +397,8 @@ async fn surviving_peers(volume: &Volume, own: &MemberStatus) -> Result<Vec<Memb
     let peers = answering_peers(volume, own).await;
     let heard = volume.heard();
     let may_live = |region: &RegionId| {
-        let vouched_at = heard.get(region).and_then(|seen| seen.vouched_at);
         peers.iter().all(|peer| peer.region != *region)
-            && vouched_at.is_some_and(|time| volume.now() < time + LOST_AFTER)
+            && heard.get(region).is_some_and(|seen| seen.is_vouched_within(LOST_AFTER, volume.now()))
     };
     match plant!("short-silence-taken-for-a-loss", other_regions(own).into_iter().find(may_live), None) {
         Some(region) => Err(waits(volume, region, "was alive a few seconds ago, and may still answer")),
