@@ -43,6 +43,15 @@ pub(crate) struct DrainService {
     pub(crate) server: Arc<MetaServer>,
 }
 
+/// What the retirement of a chunk server may give up.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum GivesUp {
+    Nothing,
+    /// The parts of a lost server, if their slices can be read without them.
+    Redundancy,
+    Data,
+}
+
 fn unknown(server: ServerId) -> Status {
     Status::new(
         Code::Invalid,
@@ -83,7 +92,11 @@ impl MetaServer {
     }
 
     /// Retires a registered chunk server, or that of a host's disk. Succeeds if it is retired already.
-    pub(crate) async fn retire_chunk_server(&self, server: ServerId, force: bool) -> Result<(), Status> {
+    pub(crate) async fn retire_chunk_server(
+        &self,
+        server: ServerId,
+        gives_up: GivesUp,
+    ) -> Result<(), Status> {
         let state = self.current_state().await?;
         // This completes an earlier call, and names a silent group sooner than a check would.
         let followed = self.ask_all(Question::Follow(true)).await;
@@ -101,28 +114,28 @@ impl MetaServer {
         if state.chunk_server(server).is_none() {
             state.host_of(&Principal::chunk(server)).ok_or_else(|| unknown(server))?;
             // It may register at any time. After a restore, it may also hold parts.
-            if !force {
+            if gives_up != GivesUp::Data {
                 let why = format!("server: {} has never registered; start it, or use --force", server.0);
                 return Err(Status::new(Code::Invalid, why));
             }
         }
-        if force {
+        if gives_up == GivesUp::Data {
             return self.change_mode(server, ModeChange::RetireByForce).await.map(drop);
         }
         followed?;
         // The log tracks new parts only of a draining server. The first check keeps a refusal from starting a drain,
         // or from sealing a server that writes may need.
         let is_draining = state.server_mode(server).is_draining();
-        self.check_retirement(state, server).await?;
+        self.check_retirement(state, server, gives_up).await?;
         if !is_draining {
             self.change_mode(server, ModeChange::Drain(Drain::KeepSpread)).await?;
         }
-        self.seal_and_retire(server).await
+        self.seal_and_retire(server, gives_up).await
     }
 
     /// The root group's log does not show the commits of other groups. So all groups refuse new parts on the server
     /// before any is checked. Then no slot gains one, wherever it moves. If this fails, maintenance ends the seal.
-    async fn seal_and_retire(&self, server: ServerId) -> Result<(), Status> {
+    async fn seal_and_retire(&self, server: ServerId, gives_up: GivesUp) -> Result<(), Status> {
         let tables = self.tables(GroupId::ROOT);
         let _alone = tables.changing_modes.lock().await;
         let since = self.change_mode(server, ModeChange::Seal { since: 0 }).await?;
@@ -131,17 +144,25 @@ impl MetaServer {
             return Err(changed(server));
         }
         let checked = state.applied();
-        self.check_retirement(state, server).await?;
+        self.check_retirement(state, server, gives_up).await?;
         self.change_mode(server, ModeChange::Retire { checked }).await.map(drop)
     }
 
-    async fn check_retirement(&self, root: State, server: ServerId) -> Result<(), Status> {
-        self.check_retirement_in(root.clone(), server).await?;
-        require_all_slots(&root, &self.ask_all(Question::CheckRetirement(server.0)).await?)
+    async fn check_retirement(&self, root: State, server: ServerId, gives_up: GivesUp) -> Result<(), Status> {
+        let own = self.check_retirement_in(root.clone(), server).await?;
+        let replies = self.ask_all(Question::CheckRetirement(server.0)).await?;
+        require_all_slots(&root, &replies)?;
+        let others = replies.iter().flat_map(|reply| &reply.parts).map(|held| held.parts);
+        match others.fold(own, u64::saturating_add) {
+            parts @ 1.. if gives_up == GivesUp::Nothing => {
+                Err(still_needed(server, StillNeeded::Parts(parts)))
+            }
+            _ => Ok(()),
+        }
     }
 
-    /// Checks the server's slices in one group, a batch at a time.
-    pub(crate) async fn check_retirement_in(&self, state: State, server: ServerId) -> Result<(), Status> {
+    /// Checks the server's slices in one group, a batch at a time. Returns how many parts it still has there.
+    pub(crate) async fn check_retirement_in(&self, state: State, server: ServerId) -> Result<u64, Status> {
         let registry = self.tables(state.group()).with_registry(|registry| registry.clone());
         let now = self.env.clock().now();
         let mut from = None;
@@ -166,7 +187,7 @@ impl MetaServer {
             after = slices.last().map(|info| PartId { slice: info.slice, index: u8::MAX });
             from = next;
             if from.is_none() {
-                return Ok(());
+                return Ok(state.parts_digest(server).parts);
             }
         }
     }
@@ -297,7 +318,8 @@ impl drain::Drain for DrainService {
         request: RetireChunkServerRequest,
     ) -> Result<RetireChunkServerReply, Status> {
         let server = ServerId(convert::count("server", request.server)?);
-        self.server.retire_chunk_server(server, request.force).await?;
+        let gives_up = if request.force { GivesUp::Data } else { GivesUp::Redundancy };
+        self.server.retire_chunk_server(server, gives_up).await?;
         Ok(RetireChunkServerReply {})
     }
 

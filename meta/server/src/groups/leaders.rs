@@ -231,7 +231,10 @@ impl MetaServer {
             }
             Question::FindFiles(request) => reply.files = Some(self.find_files_in(state, request).await?),
             Question::FindDamage(request) => reply.damaged = self.find_damage_in(&state, &request.slices)?,
-            Question::CheckRetirement(server) => self.check_retirement_in(state, ServerId(server)).await?,
+            Question::CheckRetirement(server) => {
+                let parts = self.check_retirement_in(state, ServerId(server)).await?;
+                reply.parts = vec![ServerParts { server, parts }];
+            }
             Question::CheckStop(request) => {
                 reply.unreadable_classes.extend(self.check_stop_in(state, request).await?)
             }

@@ -2,6 +2,7 @@
 //! The groups move their votes by themselves.
 
 use crate::MetaServer;
+use crate::chunk_servers::drain::GivesUp;
 use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
 use mooseng_core::setting::Drain;
@@ -35,7 +36,9 @@ async fn round(server: &MetaServer) -> Result<(), Status> {
             if !state.server_mode(chunk).is_draining() {
                 server.change_mode(chunk, ModeChange::Drain(Drain::KeepSpread)).await?;
             }
-            is_empty &= server.retire_chunk_server(chunk, false).await.is_ok();
+            // The operator takes the removal as the sign that the next host may go.
+            let gives_up = plant!("host-leaves-before-its-repair", GivesUp::Nothing, GivesUp::Redundancy);
+            is_empty &= server.retire_chunk_server(chunk, gives_up).await.is_ok();
         }
         let has_replica = view.answer.members.iter().any(|(_, member)| member.server == number)
             || (host.metadata && Box::pin(server.may_be_member(number)).await);

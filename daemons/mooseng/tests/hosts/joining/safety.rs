@@ -90,6 +90,30 @@ fn health_and_maintenance_count_hosts_and_voters() {
 }
 
 #[test]
+fn a_dead_host_stays_until_its_parts_are_rebuilt_or_given_up() {
+    if !can_mount("a_dead_host_stays_until_its_parts_are_rebuilt_or_given_up") {
+        return;
+    }
+    let (mut nodes, _) = build(3);
+    nodes[0].expect(0, &["3 of 3 voters"]);
+    for node in &mut nodes {
+        node.servers.clear();
+        node.variables = &[("MOOSENG_META_LOST_AFTER", "5s")];
+        node.start();
+    }
+    nodes[0].expect(0, &["3 of 3 voters", "3 of 3 alive"]);
+    let laptop = Laptop::mount(&nodes[0], "laptop");
+    nodes[0].run(&words("class set / copies=3,strict"));
+    write(&laptop, "file", 200_000);
+    nodes[2].servers.clear();
+    let first = &nodes[0];
+    first.expect_status("/chunk_servers/2/liveness", &json!("lost"));
+    first.refuses("node remove node3 --force --wait --yes", "too few other servers are alive and staying");
+    first.run_when_safe(&words("node retire 103"));
+    first.run(&words("node remove node3 --wait"));
+}
+
+#[test]
 fn irreversible_commands_ask_and_a_retirement_waits_for_late_parts() {
     if !can_mount("irreversible_commands_ask_and_a_retirement_waits_for_late_parts") {
         return;

@@ -383,6 +383,12 @@ impl HostsRun<'_, '_> {
                     view.answer.members
                 )),
             }
+        })?;
+        let (server, _) = host.files().chunk.clone().expect("the host has joined");
+        let parts: u64 =
+            lock(&self.cluster.record.states).values().map(|state| state.parts_digest(server).parts).sum();
+        self.ensure(parts == 0, "departures", || {
+            format!("{} is removed before the repair of its {parts} parts", host.number())
         })
     }
 

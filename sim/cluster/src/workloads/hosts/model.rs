@@ -9,6 +9,7 @@
 //! | `rotation` | a rotation waits for each member, and makes the old CA, master key and tokens useless |
 //! | `standbys` | in every group, a standby replaces a dead voter: in time, not early, and not during maintenance |
 //! | `brokers` | a broker gets only what the operator has allowed it, and only for hours |
+//! | `departures` | a host is removed only after all its parts have moved or are rebuilt |
 //! | `removed` | a removed host is refused everywhere |
 //! | `voters` | voters are odd in number, reachable, admitted, spread over racks, and replaced by their successors |
 
@@ -67,7 +68,7 @@ impl Model {
     pub(super) fn ensure(&self, holds: bool, oracle: &'static str, what: impl FnOnce() -> String) {
         let promise = Promise(match oracle {
             "voters" | "standbys" => 6,
-            "progress" => 9,
+            "progress" | "departures" => 9,
             _ => 12,
         });
         if !holds {
