@@ -39,6 +39,8 @@ struct MonitorState {
     elections: u64,
     /// Nodes whose disks were permanently swapped.
     swapped: BTreeSet<String>,
+    /// During a temporary swap: whose disk each of the two nodes has.
+    disk_owners: BTreeMap<String, String>,
     /// Nodes whose wire version was changed.
     version_changed: BTreeSet<String>,
     /// Running replicas that cannot yet rule out that their log lost its tail.
@@ -387,7 +389,9 @@ impl Monitor {
             Harm::Damaged => false,
             Harm::Undetectable => true,
         };
-        for node in fault.nodes().iter().filter_map(|name| name.parse().ok()) {
+        let (named, owners) = (fault.nodes(), self.lock().disk_owners.clone());
+        let lenders = named.iter().filter_map(|name| owners.get(*name)).map(String::as_str);
+        for node in named.iter().copied().chain(lenders).filter_map(|name| name.parse().ok()) {
             self.record.check(|judge| judge.observe(at, Fact::DiskFault { node, silent }));
         }
     }
@@ -399,6 +403,11 @@ impl Monitor {
             FaultClass::Other => {
                 if let Fault::SwapDisks { left, right, for_ms: None, .. } = fault {
                     self.lock().swapped.extend([left.clone(), right.clone()]);
+                }
+                if let Fault::SwapDisks { left, right, for_ms: Some(_), .. } = fault {
+                    self.lock()
+                        .disk_owners
+                        .extend([(left.clone(), right.clone()), (right.clone(), left.clone())]);
                 }
                 if let Fault::Version { node, .. } = fault {
                     self.lock().version_changed.insert(node.clone());
@@ -415,6 +424,9 @@ impl Monitor {
             FaultClass::Outage(node, _) => Some(Fact::CameUp { node }),
             FaultClass::Other => {
                 let mut inner = self.lock();
+                if let Fault::SwapDisks { left, right, .. } = fault {
+                    inner.disk_owners.retain(|node, _| node != left && node != right);
+                }
                 inner.active_faults = inner.active_faults.saturating_sub(1);
                 (inner.active_faults == 0).then_some(Fact::FaultsOver)
             }
