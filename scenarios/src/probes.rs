@@ -8,6 +8,7 @@ pub const CLUSTER_PROBES: &[&str] = &[
     "a tombstone moves after its part was stored again",
     "a worker has compacted a file",
     "back pressure delays a commit",
+    "a read is hedged",
     "a stray part is deleted",
     "inventory scan finds garbage parts",
     "a part could not be rebuilt",
@@ -33,6 +34,7 @@ pub const CLUSTER_PROBES: &[&str] = &[
 pub const MOUNT_PROBES: &[&str] = &[
     "a file is opened under its lease",
     "a read uses a prefetched map",
+    "a busy file is not opened ahead",
     "a commit starts before its fsync",
     "a read lease is granted beside a writer",
     "a shared file is read again after a change of leader",
@@ -144,6 +146,7 @@ pub const PROBES_ELSEWHERE: &[(&str, &str)] = &[
     ("a change returns before most regions have it", "`regions` reaches it"),
     ("a small write overtakes the data of large ones", "`regions` reaches it"),
     ("a removal waits for deferred payloads", "`regions` reaches it"),
+    ("the quota of an owner refuses a change", "`write-behind` reaches it"),
     ("a page of objects is read ahead", "`objects` reaches it"),
     ("a schedule removes a snapshot", "`regions` reaches it"),
     ("a recovery drops a name", "`recover` reaches it"),

@@ -4,7 +4,7 @@ use mooseng_scenarios::probes::{CLUSTER_PROBES, MOUNT_PROBES};
 use mooseng_scenarios::source::swarm_probes;
 use mooseng_scenarios::tally::{Tally, percentile};
 
-const WRITE_BEHIND_PROBES: [&str; 8] = [
+const WRITE_BEHIND_PROBES: [&str; 9] = [
     "a local mkdir is committed",
     "a truncation is local",
     "an upload joins the queue of write-behind",
@@ -13,6 +13,7 @@ const WRITE_BEHIND_PROBES: [&str; 8] = [
     "a file goes to lost+found",
     "a forger's honest batch takes effect",
     "a holder flushes for a reader",
+    "the quota of an owner refuses a change",
 ];
 
 const REGION_PROBES: [&str; 9] = [
