@@ -104,13 +104,9 @@ impl Cluster<'_> {
     pub(super) fn fill_disks(&mut self) -> Checked {
         self.within(4_000, Self::check_idle)?;
         let full: Vec<u32> = (1..=self.servers).filter(|_| one_in(&mut self.trial.rng, 2)).collect();
-        for server in &full {
-            lock(&self.watcher).may_halt.insert(*server);
-            let free_bytes = self.config.journal.segment_bytes;
-            self.inject(Fault::DiskFull { node: name(*server), free_bytes, for_ms: None });
-        }
+        lock(&self.watcher).may_halt.extend(&full);
         self.check_growth(&full)?;
-        self.wait(1_200)?;
+        self.keep_full(&full, 1_200)?;
         let has_majority = 2 * full.len() < self.servers as usize;
         ensure!(
             !has_majority || !full.contains(&self.leader(ROOT)),
@@ -121,8 +117,24 @@ impl Cluster<'_> {
         self.check_growth(&[])
     }
 
+    /// Fills the disks, and also any space that their servers free within `ms`.
+    fn keep_full(&mut self, full: &[u32], ms: u64) -> Checked {
+        let free_bytes = self.config.journal.segment_bytes;
+        for _ in 0..ms {
+            for server in self.running().into_iter().filter(|server| full.contains(server)) {
+                let env = self.trial.sim.env(NodeId(server));
+                let space = self.call(server, async move { env.disk().space().await });
+                if matches!(space, Ok(Ok(space)) if space.free > free_bytes) {
+                    self.inject(Fault::DiskFull { node: name(server), free_bytes, for_ms: None });
+                }
+            }
+            self.wait(1)?;
+        }
+        Ok(())
+    }
+
     fn check_growth(&mut self, full: &[u32]) -> Checked {
-        self.wait(600)?;
+        self.keep_full(full, 600)?;
         let (leader, root) = (self.leader(ROOT), InodeId::ROOT);
         let spacious =
             (1..=self.servers).filter(|server| *server != leader && !full.contains(server)).count();
