@@ -38,6 +38,7 @@ pub(crate) fn copy_across_groups(
     held: &[(IntentId, &Fact)],
     transaction: TransactionId,
 ) -> Outcome {
+    crate::trash::refuse_hidden(state, op)?;
     flags::check_data_change(state, op)?;
     let source =
         held.iter().map(|(_, fact)| *fact).find(|fact| matches!(fact.item.aspect, Aspect::Range { .. }));
