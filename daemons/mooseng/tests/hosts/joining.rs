@@ -207,6 +207,19 @@ fn build(count: usize) -> (Vec<Node>, String) {
     (nodes, token)
 }
 
+/// Builds a cluster of three hosts that takes a server for lost after 5 s.
+fn build_three_impatient() -> Vec<Node> {
+    let (mut nodes, _) = build(3);
+    nodes[0].expect(0, &["3 of 3 voters"]);
+    for node in &mut nodes {
+        node.servers.clear();
+        node.variables = &[("MOOSENG_META_LOST_AFTER", "5s")];
+        node.start();
+    }
+    nodes[0].expect(0, &["3 of 3 voters", "3 of 3 alive"]);
+    nodes
+}
+
 #[test]
 fn seven_hosts_join_and_a_dead_one_is_replaced_while_the_first_is_down() {
     let (mut nodes, _) = build(7);

@@ -1,7 +1,7 @@
 //! Runs the commands of docs/manual/disasters.md on three hosts.
 
 use super::rotation::Laptop;
-use super::{Node, build, token_in};
+use super::{Node, build_three_impatient, token_in};
 use crate::binary::{failure, stdout};
 use crate::mount::can_mount;
 use crate::support::{TempDir, wait_for};
@@ -38,15 +38,8 @@ impl Runbook {
     /// Each host's second process is its metadata server.
     fn start() -> Self {
         assert_eq!(PAGE.matches("```sh\n").count(), Step::RecoverAgain as usize + 1);
-        let (mut nodes, _) = build(3);
-        nodes[0].expect(0, &["3 of 3 voters"]);
-        for node in &mut nodes {
-            node.servers.clear();
-            node.variables = &[("MOOSENG_META_LOST_AFTER", "5s")];
-            node.start();
-            node.servers.reverse();
-        }
-        nodes[0].expect(0, &["3 of 3 voters", "3 of 3 alive"]);
+        let mut nodes = build_three_impatient();
+        nodes.iter_mut().for_each(|node| node.servers.reverse());
         nodes[0].run(&["group", "split", "1"]);
         Self { nodes, backups: TempDir::fresh() }
     }

@@ -1,7 +1,7 @@
 //! The commands that keep an operator from losing data, on three hosts.
 
 use super::rotation::Laptop;
-use super::{Node, build};
+use super::{Node, build, build_three_impatient};
 use crate::binary::{failure, stdout};
 use crate::mount::can_mount;
 use crate::support::wait_for;
@@ -94,14 +94,7 @@ fn a_dead_host_stays_until_its_parts_are_rebuilt_or_given_up() {
     if !can_mount("a_dead_host_stays_until_its_parts_are_rebuilt_or_given_up") {
         return;
     }
-    let (mut nodes, _) = build(3);
-    nodes[0].expect(0, &["3 of 3 voters"]);
-    for node in &mut nodes {
-        node.servers.clear();
-        node.variables = &[("MOOSENG_META_LOST_AFTER", "5s")];
-        node.start();
-    }
-    nodes[0].expect(0, &["3 of 3 voters", "3 of 3 alive"]);
+    let mut nodes = build_three_impatient();
     let laptop = Laptop::mount(&nodes[0], "laptop");
     nodes[0].run(&words("class set / copies=3,strict"));
     write(&laptop, "file", 200_000);
