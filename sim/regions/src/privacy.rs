@@ -3,7 +3,7 @@
 use crate::store::{Store, permissions};
 use crate::{Checked, ensure};
 use mooseng_core::id::InodeId;
-use mooseng_volume::{Attribute, Change, Effect, Vector, Version};
+use mooseng_volume::{Attribute, Change, ChangeId, Effect, Vector, Version};
 use std::collections::BTreeSet;
 
 /// A file in the tree of a member that has just changed it.
@@ -50,7 +50,11 @@ fn version_of(store: &Store, file: InodeId) -> Option<Version> {
 }
 
 #[derive(Default)]
-pub(crate) struct Privacy(Vec<Observation>);
+pub(crate) struct Privacy {
+    observations: Vec<Observation>,
+    /// The files to which a user has given a name.
+    links: Vec<(ChangeId, InodeId)>,
+}
 
 impl Privacy {
     /// `store` has just made the change.
@@ -67,10 +71,14 @@ impl Privacy {
                 Effect::RemoveLink { file, is_last: false, .. } => {
                     (*file, vec![Access::directories(store, *file)])
                 }
+                Effect::AddLink { file, .. } => {
+                    self.links.push((change.id, *file));
+                    continue;
+                }
                 _ => continue,
             };
             let version = version_of(store, file);
-            self.0.extend(found.into_iter().map(|access| Observation {
+            self.observations.extend(found.into_iter().map(|access| Observation {
                 change: change.clone(),
                 file,
                 version,
@@ -81,10 +89,13 @@ impl Privacy {
 
     /// Judges the copies that no user has changed as such. Of concurrent changes, any may decide.
     pub(crate) fn check(&self, store: &Store, merged: &Vector) -> Checked {
-        let known = Vec::from_iter(self.0.iter().filter(|seen| merged.has(seen.change.id)));
+        let known = Vec::from_iter(self.observations.iter().filter(|seen| merged.has(seen.change.id)));
         for &copy in store.tree.values().filter(|file| known.iter().all(|seen| seen.file != **file)) {
             let version @ Some(_) = version_of(store, copy) else { continue };
-            for shown in [Access::mode(store, copy), Access::directories(store, copy)] {
+            // A hard link is where its user has put it, and outlasts a removal of the first name.
+            let is_linked = self.links.iter().any(|(change, file)| *file == copy && merged.has(*change));
+            let directories = (!is_linked).then(|| Access::directories(store, copy));
+            for shown in [Access::mode(store, copy)].into_iter().chain(directories) {
                 let all = known
                     .iter()
                     .filter(|seen| seen.version == version && seen.access.allows(&shown).is_some());
