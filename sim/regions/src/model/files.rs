@@ -22,7 +22,6 @@ pub(super) struct Files<'a> {
     pub(super) claims: Vec<Claim>,
 }
 
-#[derive(Clone)]
 struct Link {
     claim: Claim,
     tag: Tag,
@@ -180,10 +179,9 @@ impl<'a> Files<'a> {
             if let Some(index) = deleted_last
                 && !deleted_versions.contains(&version)
             {
-                let mut link = links[index].clone();
+                let link = &mut links[index];
                 link.claim.removed.clear();
                 link.restored_by = Some(self.writes.get(&version).map_or(turn, |written| written.turn));
-                links.push(link);
             }
         }
         links
