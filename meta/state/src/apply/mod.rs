@@ -176,9 +176,14 @@ pub fn request_has_to_wait(
 }
 
 pub fn execute(state: &mut State, ctx: &ApplyContext<'_>, op: &Op) -> Outcome {
-    trash::refuse_hidden(state, op)?;
-    flags::check_data_change(state, op)?;
+    check_target(state, op)?;
     run_rule(state, ctx, op).inspect(|_| state.report_op(ctx, op))
+}
+
+/// Refuses a change of an inode that the trash or a flag protects. It comes before every rule.
+pub(crate) fn check_target(state: &State, op: &Op) -> Result<(), Refusal> {
+    trash::refuse_hidden(state, op)?;
+    flags::check_data_change(state, op)
 }
 
 fn run_rule(state: &mut State, ctx: &ApplyContext<'_>, op: &Op) -> Outcome {

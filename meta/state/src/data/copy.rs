@@ -3,9 +3,8 @@
 
 use super::source_range::SourceRange;
 use super::{check_file, clear, mark_written};
-use crate::apply::{ApplyContext, DataMode, update};
+use crate::apply::{ApplyContext, DataMode, check_target, update};
 use crate::exports::reach::may_use;
-use crate::namespace::flags;
 use crate::{Aspect, CommitRecord, Edit, Fact, IntentId, Item, State, TransactionId};
 use mooseng_core::class::SLICE_BYTES_MAX;
 use mooseng_core::extent::{COMMIT_EXTENTS_MAX, SIZE_MAX};
@@ -38,8 +37,7 @@ pub(crate) fn copy_across_groups(
     held: &[(IntentId, &Fact)],
     transaction: TransactionId,
 ) -> Outcome {
-    crate::trash::refuse_hidden(state, op)?;
-    flags::check_data_change(state, op)?;
+    check_target(state, op)?;
     let source =
         held.iter().map(|(_, fact)| *fact).find(|fact| matches!(fact.item.aspect, Aspect::Range { .. }));
     let answer = copy_range(state, ctx, op, source)?;
