@@ -149,16 +149,17 @@ impl MetaServer {
     }
 
     async fn check_retirement(&self, root: State, server: ServerId, gives_up: GivesUp) -> Result<(), Status> {
-        let own = self.check_retirement_in(root.clone(), server).await?;
+        let require_no_parts = |parts| match parts {
+            1.. if gives_up == GivesUp::Nothing => Err(still_needed(server, StillNeeded::Parts(parts))),
+            _ => Ok(()),
+        };
+        // This spares the survivors the reading of their inventories while they repair.
+        require_no_parts(root.parts_digest(server).parts)?;
+        self.check_retirement_in(root.clone(), server).await?;
         let replies = self.ask_all(Question::CheckRetirement(server.0)).await?;
         require_all_slots(&root, &replies)?;
         let others = replies.iter().flat_map(|reply| &reply.parts).map(|held| held.parts);
-        match others.fold(own, u64::saturating_add) {
-            parts @ 1.. if gives_up == GivesUp::Nothing => {
-                Err(still_needed(server, StillNeeded::Parts(parts)))
-            }
-            _ => Ok(()),
-        }
+        require_no_parts(others.fold(0, u64::saturating_add))
     }
 
     /// Checks the server's slices in one group, a batch at a time. Returns how many parts it still has there.
