@@ -67,7 +67,11 @@ impl DrainCounter {
     pub fn new(state: &State, registry: &Registry, now: Instant) -> Self {
         let view = View { state, registry, now };
         let draining = state.server_modes().filter(|(_, mode)| mode.is_draining());
-        let drains: BTreeMap<_, _> = draining.map(|(server, mode)| (server, mode.drain)).collect();
+        // Repair rebuilds the parts of a lost server in any rack.
+        let is_repaired = |server| view.liveness(server) == ServerLiveness::Lost && !view.is_away(server);
+        let drains: BTreeMap<_, _> = draining
+            .map(|(server, mode)| (server, if is_repaired(server) { Drain::IgnoreRacks } else { mode.drain }))
+            .collect();
         let stays = |server: &ServerId| {
             view.liveness(*server) == ServerLiveness::Alive && !drains.contains_key(server)
         };

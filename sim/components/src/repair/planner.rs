@@ -191,12 +191,14 @@ fn check_reports(view @ View { state, registry, now }: View<'_>) -> Checked {
     same("the counts", repair::count(state, registry, now, None, 10_000), view.count(None, 10_000))?;
     let counter = DrainCounter::new(state, registry, now);
     let (mut actual, mut expected) = (BTreeMap::new(), BTreeMap::<_, DrainCounts>::new());
+    let may_return = |server| view.is_maintained(server) || view.liveness(server) != ServerLiveness::Lost;
     for mut info in state.slices_from(None) {
         counter.add(&mut actual, &info, view.is_readable(&info));
         for (_, source) in located(&info).filter(|(_, server)| state.server_mode(*server).is_draining()) {
             let counts = expected.entry(source).or_default();
             (counts.parts, counts.bytes) = (counts.parts + 1, counts.bytes + part_bytes(&info));
-            let fitness = |target| (view.may_drain_to(&info, source, target), view.has_space(target));
+            let is_allowed = |target| !may_return(source) || view.may_drain_to(&info, source, target);
+            let fitness = |target| (is_allowed(target), view.has_space(target));
             match view.other_servers(&info).map(fitness).max() {
                 _ if !view.is_readable(&info) => counts.unreadable += 1,
                 None => counts.without_server += 1,
@@ -207,7 +209,6 @@ fn check_reports(view @ View { state, registry, now }: View<'_>) -> Checked {
                 [counts.unreadable, counts.without_server, counts.without_rack, counts.without_space];
             same("the blocked parts", counts.blocked(), reasons.iter().sum())?;
         }
-        let may_return = |server| view.is_maintained(server) || view.liveness(server) != ServerLiveness::Lost;
         let kept = Vec::from_iter(located(&info).filter(|(_, server)| may_return(*server)));
         repair::forget_lost(state, registry, now, &mut info);
         same("the parts that are not lost", located(&info).collect(), kept)?;

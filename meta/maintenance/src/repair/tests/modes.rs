@@ -53,6 +53,17 @@ fn a_drain_keeps_the_spread_or_says_why_it_cannot_move_a_part() {
 }
 
 #[test]
+fn racks_do_not_block_the_drain_of_a_lost_server() {
+    let mut cluster = Cluster::new();
+    cluster.slice(1, "copies=3", &[1, 2, 3]);
+    [1, 4].into_iter().for_each(|server| cluster.drain(server));
+    let blocked = |cluster: &Cluster| cluster.health().drains[&ServerId(1)].blocked();
+    assert_eq!((cluster.plan().orders.len(), blocked(&cluster)), (0, 1));
+    cluster.wait(60, &[2, 3, 4, 5, 6]);
+    assert_eq!((cluster.plan().orders.len(), blocked(&cluster)), (1, 0));
+}
+
+#[test]
 fn repair_uses_a_draining_server_only_as_a_last_resort() {
     let mut cluster = Cluster::new();
     cluster.slice(1, "copies=5", &[1, 2, 3, 4, 0]);
