@@ -102,6 +102,11 @@ impl Liar {
             while !kept.iter().any(|(holder, ..)| *holder == client) {
                 let before = self.capabilities.len();
                 let opened = self.open_session(client).await;
+                // The leader refuses a query without a session, and the search for it would begin again.
+                if !self.sessions.contains_key(&client) {
+                    self.note(client, opened);
+                    continue;
+                }
                 self.note_if_several(client, opened);
                 let listed = self
                     .query(self.sent(client), Query::ReadDir { directory: top, cookie: 0, limit: 100 }, 0)
