@@ -297,6 +297,21 @@ fn a_pause_yields_to_a_backup_and_its_barrier_then_fails() {
     });
 }
 
+/// As if the root group's leader had died between two rounds.
+#[test]
+fn the_pause_of_an_abandoned_backup_ends_by_itself() {
+    assert_guards(&["barrier-waits-for-its-end"], || {
+        let mut cluster = Cluster::start();
+        let leader = cluster.leader(1);
+        let backup = CommandKind::Groups(GroupCommand::Barrier { backup: None });
+        let paused = cluster.testbed.call(leader, |handle| async move { handle.propose(backup).await });
+        paused.expect("in time").expect("a leader");
+        cluster.testbed.wait(1);
+        let changed = cluster.testbed.call(leader, |handle| async move { handle.propose(change(1)).await });
+        matches!(changed, Some(Ok(_)))
+    });
+}
+
 #[test]
 fn an_rmdir_across_groups_outlasts_abandoned_barriers() {
     let mut cluster = Cluster::start();

@@ -148,7 +148,7 @@ impl MetaServer {
                 }
                 Round::End(_) => {
                     let confirmed = self.confirmed(group).await;
-                    handle.end_barrier();
+                    plant!("pause-outlasts-its-barrier", handle.end_barrier(), ());
                     reply.share = Some(share(&confirmed?.2));
                 }
             }
