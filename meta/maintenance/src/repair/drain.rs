@@ -68,9 +68,10 @@ impl DrainCounter {
         let view = View { state, registry, now };
         let draining = state.server_modes().filter(|(_, mode)| mode.is_draining());
         // Repair rebuilds the parts of a lost server in any rack.
-        let is_repaired = |server| view.liveness(server) == ServerLiveness::Lost && !view.is_away(server);
         let drains: BTreeMap<_, _> = draining
-            .map(|(server, mode)| (server, if is_repaired(server) { Drain::IgnoreRacks } else { mode.drain }))
+            .map(|(server, mode)| {
+                (server, if view.may_return(server) { mode.drain } else { Drain::IgnoreRacks })
+            })
             .collect();
         let stays = |server: &ServerId| {
             view.liveness(*server) == ServerLiveness::Alive && !drains.contains_key(server)

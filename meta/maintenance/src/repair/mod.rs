@@ -223,8 +223,7 @@ pub fn note_damaged(state: &State, registry: &mut Registry, now: Instant, part: 
 pub fn forget_lost(state: &State, registry: &Registry, now: Instant, info: &mut SliceInfo) {
     let view = View { state, registry, now };
     for server in &mut info.parts {
-        *server =
-            server.filter(|server| view.liveness(*server) != ServerLiveness::Lost || view.is_away(*server));
+        *server = server.filter(|server| view.may_return(*server));
     }
 }
 
@@ -253,6 +252,11 @@ impl View<'_> {
     fn is_away(&self, server: ServerId) -> bool {
         let is_maintained = self.state.server_mode(server).maintenance.is_some();
         is_maintained && self.liveness(server) == ServerLiveness::Lost
+    }
+
+    /// Is the server not lost, or away for maintenance?
+    fn may_return(&self, server: ServerId) -> bool {
+        self.liveness(server) != ServerLiveness::Lost || self.is_away(server)
     }
 
     fn candidates(&self) -> Candidates {
