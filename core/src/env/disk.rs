@@ -50,6 +50,9 @@ pub trait Extent: Any + Send + Sync + fmt::Debug {
     fn is_empty(&self) -> bool {
         self.len() == 0
     }
+
+    /// A range of this extent, which must lie within it.
+    fn slice(&self, offset: u64, len: u64) -> Arc<dyn Extent>;
 }
 
 impl dyn Extent {

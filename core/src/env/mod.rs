@@ -18,7 +18,7 @@ pub use bucket::{Bucket, BucketError, ObjectPage, ObjectRange};
 pub use disk::{Disk, DiskError, DiskSpace, Extent, File, OpenMode};
 pub use machine::{Clock, Job, JobOutput, Machine};
 pub use net::{
-    Accepted, Address, Body, Conn, FRAME_BODY_BYTES_MAX, FRAME_HEAD_BYTES_MAX, Frame, FrameReceiver,
+    Accepted, Address, Arrival, Body, Conn, FRAME_BODY_BYTES_MAX, FRAME_HEAD_BYTES_MAX, Frame, FrameReceiver,
     FrameSender, Listener, Net, NetError, Received,
 };
 pub use wait::{Elapsed, sleep, timeout, timeout_at};

@@ -83,6 +83,21 @@ impl Body {
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
+
+    /// Removes the first `len` bytes and returns them. The body must be that long.
+    pub fn split_to(&mut self, len: u64) -> Self {
+        assert!(len <= self.len(), "a piece lies within its body");
+        match self {
+            Body::Empty => Body::Empty,
+            Body::Bytes(bytes) => Body::Bytes(bytes.split_to(len as usize)),
+            Body::Checksummed(bytes) => Body::Checksummed(bytes.split_to(len as usize)),
+            Body::Extent(extent) => {
+                let first = extent.slice(0, len);
+                *extent = extent.slice(len, extent.len() - len);
+                Body::Extent(first)
+            }
+        }
+    }
 }
 
 /// An outgoing frame.
@@ -98,6 +113,22 @@ pub struct Frame {
 pub struct Received {
     pub head: Bytes,
     pub body: Bytes,
+}
+
+/// What a receiver has got.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Arrival {
+    Frame(Received),
+    /// Some bytes of the next frame. On a slow link, only they show that the peer lives.
+    Bytes,
+    /// The peer has closed the connection cleanly.
+    End,
+}
+
+impl From<Option<Received>> for Arrival {
+    fn from(received: Option<Received>) -> Self {
+        received.map_or(Self::End, Self::Frame)
+    }
 }
 
 #[async_trait]
@@ -190,5 +221,16 @@ pub trait FrameSender: Send + 'static {
 #[async_trait]
 pub trait FrameReceiver: Send + 'static {
     /// The next frame, or `None` if the peer closed cleanly. Cancel-safe.
-    async fn recv(&mut self) -> Result<Option<Received>, NetError>;
+    async fn recv(&mut self) -> Result<Option<Received>, NetError> {
+        loop {
+            match self.next().await? {
+                Arrival::Frame(received) => return Ok(Some(received)),
+                Arrival::Bytes => {}
+                Arrival::End => return Ok(None),
+            }
+        }
+    }
+
+    /// Like [`Self::recv`], but also returns when more of an incomplete frame has arrived. Cancel-safe.
+    async fn next(&mut self) -> Result<Arrival, NetError>;
 }

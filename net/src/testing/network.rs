@@ -5,8 +5,8 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::channel::mpsc;
 use mooseng_core::env::{
-    Accepted, Address, Authority, Body, Conn, Frame, FrameReceiver, FrameSender, Listener, Net, NetError,
-    Received, async_trait,
+    Accepted, Address, Arrival, Authority, Body, Conn, Frame, FrameReceiver, FrameSender, Listener, Net,
+    NetError, Received, async_trait,
 };
 use mooseng_core::identity::records::Records;
 use mooseng_core::identity::{Claims, Credential, Fingerprint, IdentityError, Validity};
@@ -235,15 +235,15 @@ impl Drop for TestReceiver {
 
 #[async_trait]
 impl FrameReceiver for TestReceiver {
-    async fn recv(&mut self) -> Result<Option<Received>, NetError> {
+    async fn next(&mut self) -> Result<Arrival, NetError> {
         poll_fn(|context| {
             let mut pipe = self.0.state.lock().unwrap();
             if let Some(error) = &pipe.broken {
                 return Poll::Ready(Err(error.clone()));
             }
             match pipe.frames.pop_front() {
-                Some(frame) => Poll::Ready(Ok(Some(frame))),
-                None if pipe.ended => Poll::Ready(Ok(None)),
+                Some(frame) => Poll::Ready(Ok(Arrival::Frame(frame))),
+                None if pipe.ended => Poll::Ready(Ok(Arrival::End)),
                 None => {
                     pipe.wakers.push(context.waker().clone());
                     Poll::Pending

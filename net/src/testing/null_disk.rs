@@ -15,6 +15,10 @@ impl Extent for TestExtent {
     fn len(&self) -> u64 {
         self.0.len() as u64
     }
+
+    fn slice(&self, offset: u64, len: u64) -> Arc<dyn Extent> {
+        Arc::new(Self(self.0.slice(offset as usize..(offset + len) as usize)))
+    }
 }
 
 fn not_found<T>(path: &str) -> Result<T, DiskError> {

@@ -217,6 +217,10 @@ impl Extent for NoExtent {
     fn len(&self) -> u64 {
         0
     }
+
+    fn slice(&self, _offset: u64, _len: u64) -> Arc<dyn Extent> {
+        Arc::new(Self)
+    }
 }
 
 #[async_trait]

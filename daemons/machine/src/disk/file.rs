@@ -289,6 +289,10 @@ impl Extent for RealExtent {
     fn len(&self) -> u64 {
         self.len
     }
+
+    fn slice(&self, offset: u64, len: u64) -> Arc<dyn Extent> {
+        Arc::new(Self { offset: self.offset + offset, len, ..self.clone() })
+    }
 }
 
 impl fmt::Debug for RealExtent {

@@ -5,7 +5,8 @@ use super::secure::Reader;
 use super::{SocketCloseReason, Streams, describe_stream_error};
 use crate::RECORDER;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use mooseng_core::env::{FrameReceiver, NetError, Received, async_trait};
+use futures::FutureExt;
+use mooseng_core::env::{Arrival, FrameReceiver, NetError, Received, async_trait};
 use mooseng_core::telemetry::Counter;
 use mooseng_net::frame::{self, FrameError, PREFIX_BYTES, Prefix};
 use tokio::io::AsyncReadExt;
@@ -116,10 +117,10 @@ impl<S: Streams> TcpReceiver<S> {
     }
 
     /// Handles the end of the stream, which is a clean close only between frames.
-    fn at_end(&self) -> Result<Option<Received>, NetError> {
+    fn at_end(&self) -> Result<Arrival, NetError> {
         self.closed.check()?;
         if self.prefix.is_none() && self.collected.is_empty() {
-            return Ok(None);
+            return Ok(Arrival::End);
         }
         self.fail(NetError::Closed { what: "the peer closed the connection mid-frame".to_owned() })
     }
@@ -127,10 +128,11 @@ impl<S: Streams> TcpReceiver<S> {
 
 #[async_trait]
 impl<S: Streams> FrameReceiver for TcpReceiver<S> {
-    async fn recv(&mut self) -> Result<Option<Received>, NetError> {
+    async fn next(&mut self) -> Result<Arrival, NetError> {
+        let mut has_read = false;
         loop {
             match self.take() {
-                Ok(Some(received)) => return Ok(Some(received)),
+                Ok(Some(received)) => return Ok(Arrival::Frame(received)),
                 Ok(None) => {}
                 Err(error) => return self.fail(NetError::Malformed { what: error.to_string() }),
             }
@@ -143,9 +145,12 @@ impl<S: Streams> FrameReceiver for TcpReceiver<S> {
             let limit = self.reserve();
             // Cancel-safe: what was read is in `collected`, or was not read.
             let mut spare = (&mut self.collected).limit(limit);
-            match self.reader.read_buf(&mut spare).await {
+            let read = self.reader.read_buf(&mut spare);
+            let read = if has_read { read.now_or_never() } else { Some(read.await) };
+            let Some(read) = read else { return Ok(Arrival::Bytes) };
+            match read {
                 Ok(0) => return self.at_end(),
-                Ok(_) => {}
+                Ok(_) => has_read = true,
                 Err(error) => return self.fail(NetError::Closed { what: describe_stream_error(&error) }),
             }
         }

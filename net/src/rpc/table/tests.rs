@@ -12,6 +12,10 @@ impl Extent for TestExtent {
     fn len(&self) -> u64 {
         self.0
     }
+
+    fn slice(&self, _offset: u64, len: u64) -> Arc<dyn Extent> {
+        Arc::new(Self(len))
+    }
 }
 
 fn config() -> ChannelConfig {

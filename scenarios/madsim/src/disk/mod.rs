@@ -187,4 +187,8 @@ impl Extent for MadExtent {
     fn len(&self) -> u64 {
         self.len
     }
+
+    fn slice(&self, offset: u64, len: u64) -> Arc<dyn Extent> {
+        Arc::new(Self { offset: self.offset + offset, len, ..self.clone() })
+    }
 }

@@ -4,7 +4,7 @@ use super::link::{ConnEnd, Segment, Window};
 use bytes::{Buf, Bytes, BytesMut};
 use futures::StreamExt;
 use madsim::net::Receiver;
-use mooseng_core::env::{FrameReceiver, NetError, Received, async_trait};
+use mooseng_core::env::{Arrival, FrameReceiver, NetError, Received, async_trait};
 use mooseng_net::frame::{self, FrameError, PREFIX_BYTES, Prefix};
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -91,8 +91,8 @@ impl MadReceiver {
 #[async_trait]
 impl FrameReceiver for MadReceiver {
     /// Cancel-safe: each segment is either buffered or still in the channel.
-    async fn recv(&mut self) -> Result<Option<Received>, NetError> {
-        poll_fn(|context| self.poll(context)).await
+    async fn next(&mut self) -> Result<Arrival, NetError> {
+        poll_fn(|context| self.poll(context)).await.map(Arrival::from)
     }
 }
 

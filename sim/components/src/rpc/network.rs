@@ -148,8 +148,8 @@ impl FrameSender for Wire {
 
 #[async_trait]
 impl FrameReceiver for Wire {
-    async fn recv(&mut self) -> Arrival {
-        self.wait_for(|wire| wire.arrivals.pop_front()).await
+    async fn next(&mut self) -> Result<mooseng_core::env::Arrival, NetError> {
+        self.wait_for(|wire| wire.arrivals.pop_front()).await.map(Into::into)
     }
 }
 

@@ -11,8 +11,8 @@ use super::super::world::SimWorld;
 use super::packet::{Packet, PacketPayload, wire_bytes};
 use bytes::Bytes;
 use mooseng_core::env::{
-    Body, Conn, FRAME_BODY_BYTES_MAX, FRAME_HEAD_BYTES_MAX, Frame, FrameReceiver, FrameSender, NetError,
-    Received, async_trait,
+    Arrival, Body, Conn, FRAME_BODY_BYTES_MAX, FRAME_HEAD_BYTES_MAX, Frame, FrameReceiver, FrameSender,
+    NetError, Received, async_trait,
 };
 use mooseng_core::identity::{Claims, Trust};
 use mooseng_core::random::Rng;
@@ -268,8 +268,8 @@ impl Drop for SimSender {
 
 #[async_trait]
 impl FrameReceiver for SimReceiver {
-    async fn recv(&mut self) -> Result<Option<Received>, NetError> {
-        poll_fn(|context| self.poll_recv(context)).await
+    async fn next(&mut self) -> Result<Arrival, NetError> {
+        poll_fn(|context| self.poll_recv(context)).await.map(Arrival::from)
     }
 }
 
