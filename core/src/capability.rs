@@ -68,6 +68,9 @@ impl Tagged {
 }
 
 impl PrincipalId {
+    /// Stands for every chunk server, in the capability with which they copy a new part for its writer.
+    pub const RELAY: Self = Self(0);
+
     pub fn of(principal: &Principal) -> Self {
         let mut hasher = blake3::Hasher::new();
         hasher.update(principal.role().as_str().as_bytes()).update(b"/").update(principal.name().as_bytes());

@@ -140,6 +140,20 @@ impl Placer {
             })
     }
 
+    /// Is there a vacant disk for which `is_wanted` holds, and whose rack or host has fewer parts than that of `server`?
+    pub fn has_emptier_domain(
+        &self,
+        server: ServerId,
+        taken: &[ServerId],
+        is_wanted: impl Fn(ServerId) -> bool,
+    ) -> bool {
+        let held = Vec::from_iter(taken.iter().filter_map(|server| self.locations.get(server).copied()));
+        let own = self.locations.get(&server).map_or((0, 0), |location| location.crowding(&held));
+        self.locations.iter().any(|(other, location)| {
+            is_wanted(*other) && !taken.contains(other) && location.crowding(&held) < own
+        })
+    }
+
     /// Adds a new part to the crowding of its neighbours.
     fn count_part(&self, part: Location, choices: &mut BinaryHeap<Reverse<Choice>>) {
         let mut all = std::mem::take(choices).into_vec();

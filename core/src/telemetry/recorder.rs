@@ -61,17 +61,25 @@ pub enum Counter {
     DiskWritten,
     NetworkReceived,
     NetworkSent,
+    /// Body bytes that have arrived and reached their call, and those whose call had ended.
+    TransferUseful,
+    TransferDiscarded,
+    /// The time in which bodies have waited for the window of a connection.
+    WindowWaitMicros,
     DroppedReports,
     DroppedEvents,
 }
 
-const COUNTERS: [(Counter, &str); 8] = [
+const COUNTERS: [(Counter, &str); 11] = [
     (Counter::MountRead, "mooseng_mount_read_bytes_total"),
     (Counter::MountWritten, "mooseng_mount_written_bytes_total"),
     (Counter::DiskRead, "mooseng_disk_read_bytes_total"),
     (Counter::DiskWritten, "mooseng_disk_written_bytes_total"),
     (Counter::NetworkReceived, "mooseng_network_received_bytes_total"),
     (Counter::NetworkSent, "mooseng_network_sent_bytes_total"),
+    (Counter::TransferUseful, "mooseng_transfer_useful_bytes_total"),
+    (Counter::TransferDiscarded, "mooseng_transfer_discarded_bytes_total"),
+    (Counter::WindowWaitMicros, "mooseng_transfer_window_wait_microseconds_total"),
     (Counter::DroppedReports, "mooseng_telemetry_dropped_reports_total"),
     (Counter::DroppedEvents, "mooseng_telemetry_dropped_events_total"),
 ];
