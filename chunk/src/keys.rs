@@ -40,6 +40,12 @@ impl CapabilityKeys {
         }
     }
 
+    /// The capability with which other chunk servers read a slice that its writer has stored here.
+    pub(crate) fn for_relay(&self, slice: SliceId) -> u64 {
+        let current = self.0.as_ref().and_then(|held| held.keys.first());
+        current.map_or(0, |key| key.capability(PrincipalId::RELAY, slice, PartRight::Read))
+    }
+
     pub(crate) fn check(
         &self,
         principal: &Principal,
@@ -66,9 +72,9 @@ impl CapabilityKeys {
             return unavailable();
         }
         let id = PrincipalId::of(principal);
-        if held.revoked.contains(&id)
-            || !held.keys.iter().any(|key| key.capability(id, slice, right) == capability)
-        {
+        let is_for = |id| held.keys.iter().any(|key| key.capability(id, slice, right) == capability);
+        let may_relay = principal.role() == Role::Chunk && right == PartRight::Read;
+        if held.revoked.contains(&id) || !(is_for(id) || (may_relay && is_for(PrincipalId::RELAY))) {
             return Err(Status::new(
                 Code::Denied,
                 format!("{principal} has no valid capability for slice {slice}"),

@@ -2,7 +2,7 @@
 //! other's objects as garbage.
 
 use super::object::PARTS_PREFIX;
-use mooseng_core::env::{Bucket, BucketError};
+use mooseng_core::env::{Bucket, BucketError, Progress};
 use mooseng_core::id::{ClusterId, ServerId};
 use mooseng_core::label::Label;
 use mooseng_core::random::Rng;
@@ -45,7 +45,7 @@ impl BucketIdentity {
 
     /// `None` if the object is no identity.
     pub async fn read(bucket: &dyn Bucket) -> Result<Option<Self>, BucketError> {
-        Ok(Self::decode(&bucket.read(NAME, 0..BYTES_MAX).await?.bytes))
+        Ok(Self::decode(&bucket.read(NAME, 0..BYTES_MAX, &Progress::default()).await?.bytes))
     }
 
     /// Gives an unused prefix this identity, or returns the one that another host of the cluster has stored. It also
@@ -60,7 +60,7 @@ impl BucketIdentity {
             }
             Err(BucketError::Absent) => {
                 self.check_writes(bucket).await?;
-                match bucket.create(NAME, self.encode().into(), "").await {
+                match bucket.create(NAME, self.encode().into(), "", &Progress::default()).await {
                     Ok(()) | Err(BucketError::Exists) => Self::read(bucket).await,
                     Err(error) => return Err(Self::failure("write to", &error)),
                 }
@@ -82,10 +82,11 @@ impl BucketIdentity {
 
     async fn check_writes(&self, bucket: &dyn Bucket) -> Result<(), String> {
         let name = format!("trials/{}", self.number().0);
-        let create = || bucket.create(&name, HEADER.into(), "00");
+        let progress = Progress::default();
+        let create = || bucket.create(&name, HEADER.into(), "00", &progress);
         create().await.map_err(|error| Self::failure("write to", &error))?;
         let second = create().await;
-        let read = bucket.read(&name, 1..3).await;
+        let read = bucket.read(&name, 1..3, &Progress::default()).await;
         bucket.delete(&[name]).await.map_err(|error| Self::failure("delete from", &error))?;
         let read = read.map_err(|error| Self::failure("read", &error))?;
         match second {

@@ -48,6 +48,10 @@ impl Pieces {
         Ok(())
     }
 
+    pub(super) fn keep(&mut self, slice: SliceId, now: Instant) {
+        self.0.entry(slice).and_modify(|upload| upload.touched = now);
+    }
+
     /// Ends an upload. Returns its pieces and checksums, if they make a part of this length.
     pub(super) fn take(&mut self, slice: SliceId, length: u32) -> Option<(Vec<Bytes>, Vec<u32>)> {
         let upload = self.0.remove(&slice)?;

@@ -8,13 +8,13 @@ use crate::incoming::is_valid_run;
 use crate::keys::CapabilityKeys;
 use crate::server::content::ContentCheck;
 use crate::server::lock;
-use crate::server::service::{invalid, outcome_of, part, part_to_read};
+use crate::server::service::{invalid, only_keeps_upload, outcome_of, part, part_to_read};
 use bytes::Bytes;
 use futures::lock::Mutex as TaskLock;
 use mooseng_core::capability::{PartRight, is_restricted};
 use mooseng_core::checksum::{decode_checksums, encode_checksums, first_bad_leaf};
 use mooseng_core::class::{LEAF_BYTES, SLICE_BYTES_MAX};
-use mooseng_core::env::{Body, BucketError, Env, FRAME_BODY_BYTES_MAX};
+use mooseng_core::env::{Body, BucketError, Env, FRAME_BODY_BYTES_MAX, Progress};
 use mooseng_core::id::{PartId, SliceId};
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::random::mix;
@@ -39,6 +39,8 @@ pub(crate) struct BucketService {
     /// The newest generation that the process has followed.
     pub(super) generation: Arc<AtomicU64>,
     turns: [TaskLock<()>; WHOLE_OBJECTS_MAX],
+    /// That of all whole objects, because they wait for each other's turns.
+    pub(crate) progress: Progress,
 }
 
 impl BucketService {
@@ -49,6 +51,7 @@ impl BucketService {
             pieces: Mutex::default(),
             generation,
             turns: Default::default(),
+            progress: Progress::default(),
         }
     }
 
@@ -82,11 +85,15 @@ impl BucketService {
     ) -> Result<PutPartReply, Status> {
         let part = part(request.slice, request.index)?;
         self.check(call, part, PartRight::Write, request.capability)?;
+        let reply = |outcome: PartOutcome| PutPartReply { outcome: outcome.into(), ..Default::default() };
+        if only_keeps_upload(&request, &body) {
+            lock(&self.pieces).keep(part.slice, self.now());
+            return Ok(reply(PartOutcome::Done));
+        }
         let sums = decode_checksums(&request.sums);
         if body.is_empty() || !is_valid_run(request.offset, body.len(), sums.len()) {
             return Err(invalid("sums: expected one checksum per leaf of an aligned range within a slice"));
         }
-        let reply = |outcome: PartOutcome| PutPartReply { outcome: outcome.into(), ..Default::default() };
         if first_bad_leaf(part, u64::from(request.offset / LEAF_BYTES), &body, &sums).is_some() {
             return Ok(reply(PartOutcome::Mismatch));
         }
@@ -118,7 +125,7 @@ impl BucketService {
         let Ok(content) = check.of_bytes(env, data.clone()).await else { return Ok(PartOutcome::Mismatch) };
         let object = env.compute(data.len(), move || object::encode(&data, &sums)).await;
         Trace::current().enter(Stage::Disk, env);
-        let is_stored = self.store.put(slice, content, object).await.map_err(uncertain)?;
+        let is_stored = self.store.put(slice, content, object, &self.progress).await.map_err(uncertain)?;
         Ok(if is_stored { PartOutcome::Done } else { PartOutcome::Conflict })
     }
 
@@ -126,12 +133,15 @@ impl BucketService {
         &self,
         call: &Call,
         request: ReadPartRequest,
+        progress: &Progress,
     ) -> Result<(ReadPartReply, Body), Status> {
         let part = part_to_read(&request)?;
         self.check(call, part, PartRight::Read, request.capability)?;
         Trace::current().enter(Stage::Disk, &self.store.env);
         let length = request.length.min(FRAME_BODY_BYTES_MAX as u32);
-        let Some(leaves) = self.store.read(part, request.offset, length).await.map_err(uncertain)? else {
+        let Some(leaves) =
+            self.store.read(part, request.offset, length, progress).await.map_err(uncertain)?
+        else {
             self.store.condition().on_verified(part.slice, false, self.now());
             return Ok((
                 ReadPartReply { outcome: PartOutcome::Absent.into(), ..Default::default() },
@@ -157,7 +167,7 @@ impl BucketService {
         let part = part(request.slice, request.index)?;
         self.check(call, part, PartRight::Read, request.capability)?;
         let _turn = self.turn(part.slice).lock().await;
-        let found = self.store.read(part, 0, SLICE_BYTES_MAX).await.map_err(uncertain)?;
+        let found = self.store.read(part, 0, SLICE_BYTES_MAX, &self.progress).await.map_err(uncertain)?;
         let outcome = match &found {
             Some(leaves) if leaves.is_intact => PartOutcome::Done,
             Some(_) => PartOutcome::Damaged,

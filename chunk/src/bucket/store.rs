@@ -9,14 +9,14 @@ use super::identity::BucketIdentity;
 use super::object::{self, Leaves, PARTS_PREFIX, object_name, slice_of_object};
 use bytes::Bytes;
 use mooseng_core::cross_checksum::ContentId;
-use mooseng_core::env::{BucketError, Env, timeout};
+use mooseng_core::env::{BucketError, Env, Progress, timeout_if_idle};
 use mooseng_core::id::{PartId, SliceId, Slot};
 use mooseng_core::plant;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
-/// Callers have deadlines of their own.
+/// The longest time without progress. Callers have limits of their own.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// Max reads of a range whose bytes differ each time.
 const READS_MAX: usize = 3;
@@ -43,9 +43,18 @@ impl BucketStore {
         request: Request,
         call: impl Future<Output = Result<T, BucketError>>,
     ) -> Result<T, BucketError> {
+        self.transfer(request, &Progress::default(), call).await
+    }
+
+    async fn transfer<T>(
+        &self,
+        request: Request,
+        progress: &Progress,
+        call: impl Future<Output = Result<T, BucketError>>,
+    ) -> Result<T, BucketError> {
         let wait = if request == Request::Check { CHECK_TIMEOUT } else { REQUEST_TIMEOUT };
         let late = |_| Err(BucketError::Unavailable(format!("no answer within {} s", wait.as_secs())));
-        let result = timeout(&self.env, wait, call).await.unwrap_or_else(late);
+        let result = timeout_if_idle(&self.env, wait, progress.watch(), call).await.unwrap_or_else(late);
         self.condition().on_result(request, result.as_ref().err(), self.env.clock().now());
         result
     }
@@ -64,21 +73,24 @@ impl BucketStore {
         slice: SliceId,
         content: ContentId,
         bytes: Bytes,
+        progress: &Progress,
     ) -> Result<bool, BucketError> {
         let name = object_name(slice);
         let tag = object::tag(content);
         self.check_identity().await?;
-        let is_stored =
-            match self.send(Request::Put, self.config.bucket.create(&name, bytes.clone(), &tag)).await {
-                Ok(()) => true,
-                // The reply to an earlier put may have been lost.
-                Err(BucketError::Exists) => {
-                    let read = self.config.bucket.read(&name, 0..bytes.len() as u64 + 1);
-                    let found = self.send(Request::Read, read).await?;
-                    found.bytes == bytes && found.tag == tag
-                }
-                Err(error) => plant!("failed-put-to-a-bucket-counts", Err(error), Ok(true))?,
-            };
+        let is_stored = match self
+            .transfer(Request::Put, progress, self.config.bucket.create(&name, bytes.clone(), &tag, progress))
+            .await
+        {
+            Ok(()) => true,
+            // The reply to an earlier put may have been lost.
+            Err(BucketError::Exists) => {
+                let read = self.config.bucket.read(&name, 0..bytes.len() as u64 + 1, progress);
+                let found = self.transfer(Request::Read, progress, read).await?;
+                found.bytes == bytes && found.tag == tag
+            }
+            Err(error) => plant!("failed-put-to-a-bucket-counts", Err(error), Ok(true))?,
+        };
         self.check_identity().await?;
         Ok(is_stored)
     }
@@ -89,12 +101,13 @@ impl BucketStore {
         part: PartId,
         offset: u32,
         length: u32,
+        progress: &Progress,
     ) -> Result<Option<Leaves>, BucketError> {
         let name = object_name(part.slice);
         let mut earlier = None;
         for _ in 0..READS_MAX {
-            let read = self.config.bucket.read(&name, object::range(offset, length));
-            let found = match self.send(Request::Read, read).await {
+            let read = self.config.bucket.read(&name, object::range(offset, length), progress);
+            let found = match self.transfer(Request::Read, progress, read).await {
                 Ok(read) => {
                     let bytes = read.bytes.len();
                     Some(self.env.compute(bytes, move || object::decode(part, offset, &read)).await)
@@ -159,7 +172,10 @@ impl BucketStore {
     pub(super) async fn record_generation(&self, generation: u64) -> Result<(), BucketError> {
         let name = generation_name(generation);
         self.check_identity().await?;
-        match self.send(Request::Put, self.config.bucket.create(&name, Bytes::new(), "")).await {
+        match self
+            .send(Request::Put, self.config.bucket.create(&name, Bytes::new(), "", &Progress::default()))
+            .await
+        {
             Err(BucketError::Exists) => Ok(()),
             result => result,
         }

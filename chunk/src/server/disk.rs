@@ -10,7 +10,7 @@ use super::uploads::Uploads;
 use super::{ChunkServerConfig, ChunkServerError, identity, lock, maintenance, scrub};
 use crate::keys::CapabilityKeys;
 use crate::rebuilt::RecentRebuilds;
-use mooseng_core::env::Env;
+use mooseng_core::env::{Env, Progress};
 use mooseng_core::event::Event;
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
@@ -36,6 +36,10 @@ pub(super) struct ChunkShared {
     pub(super) scrub_rate: Rate,
     /// Channels to the sources of rebuilds.
     pub(super) sources: rpc::Channels,
+    /// Advances when a call ends that has had to wait. Then the disk is slow, but does not hang.
+    pub(super) slow_calls: Progress,
+    /// Advances while rebuilds read from their sources.
+    pub(super) rebuild_reads: Progress,
     rebuilt: Mutex<RecentRebuilds>,
     keys: Mutex<CapabilityKeys>,
     /// Chosen at random whenever the disk is opened.
@@ -87,6 +91,8 @@ impl ChunkShared {
             generation,
             revocations,
             store,
+            slow_calls: Progress::default(),
+            rebuild_reads: Progress::default(),
             rebuilt: Mutex::default(),
             keys: Mutex::default(),
             incarnation: env.rng("chunk server life", env.clock().now().as_nanos()).word(),

@@ -63,8 +63,9 @@ pub(super) struct Disks {
     pub(super) incarnation: u64,
     /// The newest generation that any disk has followed.
     pub(super) generation: Arc<AtomicU64>,
-    /// Channels to the sources of rebuilds.
+    /// Channels to the sources of rebuilds and relays.
     pub(super) sources: rpc::Channels,
+    pub(super) relayed_bytes: AtomicUsize,
     pub(super) revoked: rpc::Revoked,
     /// Clients and servers have separate limits.
     pub(super) client_calls: Mutex<CallShares>,
@@ -83,6 +84,7 @@ impl Disks {
             incarnation: env.rng("chunk server process", env.clock().now().as_nanos()).word(),
             generation: Arc::default(),
             sources: rpc::Channels::new(env.clone(), config.channel),
+            relayed_bytes: AtomicUsize::new(0),
             revoked: config.revoked.clone().unwrap_or_default(),
             client_calls: Mutex::new(CallShares::new(config.rpc.clients)),
             server_calls: Mutex::new(CallShares::new(config.rpc.control)),

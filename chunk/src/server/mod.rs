@@ -12,6 +12,7 @@ mod identity;
 mod maintenance;
 mod process;
 mod rate;
+mod relay;
 mod repair;
 mod repair_gate;
 mod repair_share;

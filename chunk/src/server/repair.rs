@@ -10,12 +10,12 @@ use futures::future::join_all;
 use mooseng_core::checksum::{decode_checksums, first_bad_leaf, leaves};
 use mooseng_core::class::{LEAF_BYTES, SLICE_BYTES_MAX, StorageClass};
 use mooseng_core::cross_checksum::ContentId;
-use mooseng_core::env::{Address, timeout};
+use mooseng_core::env::{Address, timeout, timeout_if_idle};
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::{plant, probe};
 use mooseng_net::proto::chunk::{
-    ChunkClient, PartOutcome, PartSource, ReadPartRequest, RebuildPartReply, RebuildPartRequest,
-    ReportBadRequest,
+    ChunkClient, PartOutcome, PartSource, ReadPartReply, ReadPartRequest, RebuildPartReply,
+    RebuildPartRequest, ReportBadRequest,
 };
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code, Status};
 use mooseng_storage::store::{Health, Sealed};
@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// Sources with longer addresses are ignored, because the server keeps a channel per address.
-const ADDRESS_BYTES_MAX: usize = 1_024;
+pub(super) const ADDRESS_BYTES_MAX: usize = 1_024;
 const LATE_PUT_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// A validated rebuild request.
@@ -199,19 +199,17 @@ impl RebuildJob {
             length,
             capability: from.capability,
         };
-        let deadline = server.env.clock().now() + server.config.source_timeout;
-
         let mut client =
             ChunkClient::new(holder.map_or_else(
                 || server.sources.to(address),
                 |holder| server.sources.to_server(address, holder),
             ));
-        let mut result = client.read(&request, deadline).await;
+        let mut result = read_source(server, &client, &request).await;
         // An unreadable sector of another part may have closed the shared connection.
         if matches!(result, Err(CallError::Lost(_) | CallError::Unreachable(_))) {
             let config = ChannelConfig { server: holder, ..server.config.channel };
             client = ChunkClient::new(Channel::new(&server.env, address.clone(), config));
-            result = client.read(&request, deadline).await;
+            result = read_source(server, &client, &request).await;
         }
         let (reply, bytes) = match result {
             Ok(reply) => reply,
@@ -247,6 +245,23 @@ impl RebuildJob {
         }
         Ok(bytes[..wanted].to_vec())
     }
+}
+
+/// The read ends by itself if nothing moves. Until then, the rebuild and those that wait for it make progress.
+async fn read_source(
+    server: &ChunkShared,
+    source: &ChunkClient,
+    request: &ReadPartRequest,
+) -> Result<(ReadPartReply, Bytes), CallError> {
+    let ChunkShared { env, config, rebuild_reads, .. } = server;
+    let advance = || {
+        rebuild_reads.advance();
+        true
+    };
+    let read = source.read(request, env.clock().now() + config.source_timeout);
+    let result = timeout_if_idle(env, config.source_timeout, advance, read).await;
+    rebuild_reads.advance();
+    result.unwrap_or(Err(CallError::Deadline))
 }
 
 /// Asks a source to verify its part. A server that hits an unreadable sector sends the reply header and then

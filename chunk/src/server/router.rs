@@ -1,19 +1,20 @@
 //! Passes each call to the disk or the bucket that it names. One that hangs or fails delays no call to another.
+//!
+//! A call is refused at its deadline only if its disk or bucket has made no progress. A slow one gets more time.
 
 use super::disks::Disks;
-use super::lock;
 use super::service::ChunkService;
+use super::{lock, relay};
 use crate::bucket::BucketService;
 use crate::shares::CallShares;
 use bytes::Bytes;
-use futures::future::{BoxFuture, Either, select};
-use mooseng_core::env::{Body, timeout_at};
+use futures::future::{BoxFuture, Either, pending, select};
+use mooseng_core::env::{Body, Elapsed, Env, Progress, timeout_if_idle};
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::Roles;
 use mooseng_core::plant;
-use mooseng_core::time::Instant;
 use mooseng_net::proto::chunk::*;
-use mooseng_net::rpc::{Call, Code, Status};
+use mooseng_net::rpc::{Call, Code, Extension, Status};
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -21,6 +22,8 @@ use std::time::Duration;
 /// A call is refused up to this long before its deadline. A caller that gets no replies opens its circuit breaker,
 /// which would also fail its calls to the other disks.
 const REPLY_MARGIN_MAX: Duration = Duration::from_millis(100);
+/// A faster call may have been served from memory, while the disk hangs.
+const SLOW_CALL_MIN: Duration = Duration::from_millis(100);
 
 #[derive(Clone)]
 pub(super) struct DiskRouter {
@@ -33,7 +36,7 @@ struct DiskCall<'a> {
     /// `None` for the only disk of a process.
     shares: Option<&'a Mutex<CallShares>>,
     bytes: usize,
-    deadline: Instant,
+    time: CallTime,
 }
 
 /// Likewise, for a bucket.
@@ -43,11 +46,30 @@ struct BucketCall<'a> {
     shares: &'a Mutex<CallShares>,
     bucket: ServerId,
     bytes: usize,
-    deadline: Instant,
+    time: CallTime,
 }
 
-fn reply_deadline(deadline: Instant, now: Instant) -> Instant {
-    deadline - (deadline.since(now) / 8).min(REPLY_MARGIN_MAX)
+/// How long a call may make no progress.
+struct CallTime {
+    idle_max: Duration,
+    extension: Extension,
+}
+
+impl CallTime {
+    fn of(call: &Call, env: &Env) -> Self {
+        let left = call.deadline.since(env.clock().now());
+        Self { idle_max: left - (left / 8).min(REPLY_MARGIN_MAX), extension: call.extension.clone() }
+    }
+
+    async fn run<T>(
+        &self,
+        env: &Env,
+        mut has_progressed: impl FnMut() -> bool,
+        work: impl Future<Output = T>,
+    ) -> Result<T, Elapsed> {
+        let renew = || has_progressed().then(|| self.extension.renew()).is_some();
+        timeout_if_idle(env, self.idle_max, renew, work).await
+    }
 }
 
 impl DiskRouter {
@@ -73,7 +95,7 @@ impl DiskRouter {
         if !lock(shares).admit(bucket, bytes) {
             return Err(Status::overloaded("too many calls wait for this bucket"));
         }
-        Ok(Some(BucketCall { service, disks, shares, bucket, bytes, deadline: call.deadline }))
+        Ok(Some(BucketCall { service, disks, shares, bucket, bytes, time: CallTime::of(call, &disks.env) }))
     }
 
     fn admit(&self, call: &Call, server: u64, bytes: usize) -> Result<DiskCall<'_>, Status> {
@@ -84,17 +106,32 @@ impl DiskRouter {
         if shares.is_some_and(|shares| !lock(shares).admit(service.server.config.server, bytes)) {
             return Err(Status::overloaded("too many calls wait for this disk"));
         }
-        Ok(DiskCall { service, shares, bytes, deadline: call.deadline })
+        Ok(DiskCall { service, shares, bytes, time: CallTime::of(call, &disks.env) })
     }
 }
 
 impl DiskCall<'_> {
     async fn run<T>(&self, work: Pin<&mut impl Future<Output = Result<T, Status>>>) -> Result<T, Status> {
+        self.run_while(|| false, work).await
+    }
+
+    /// `has_progressed` reports other progress than that of the disk.
+    async fn run_while<T>(
+        &self,
+        mut has_progressed: impl FnMut() -> bool,
+        work: Pin<&mut impl Future<Output = Result<T, Status>>>,
+    ) -> Result<T, Status> {
         let disk = &self.service.server;
-        let Some(halted) = disk.halted.clone() else { return work.await };
-        let deadline = reply_deadline(self.deadline, disk.env.clock().now());
-        match timeout_at(&disk.env, deadline, select(halted, work)).await {
-            Ok(Either::Right((result, _))) => result,
+        let halted = disk.halted.clone().map_or_else(|| Either::Right(pending()), Either::Left);
+        let started = disk.env.clock().now();
+        let mut has_disk_progressed = disk.slow_calls.watch();
+        let has_any_progress = || has_progressed() | has_disk_progressed();
+        match self.time.run(&disk.env, has_any_progress, select(halted, work)).await {
+            Ok(Either::Right((result, _))) => result.inspect(|_| {
+                if disk.env.clock().now().since(started) >= SLOW_CALL_MIN {
+                    disk.slow_calls.advance();
+                }
+            }),
             Ok(Either::Left(_)) => Err(Status::new(Code::Uncertain, "the disk was closed during the call")),
             Err(_) => Err(Status::new(Code::Deadline, "the disk has not answered in time")),
         }
@@ -112,8 +149,15 @@ impl Drop for DiskCall<'_> {
 impl BucketCall<'_> {
     /// The box keeps the calls to disks small.
     async fn run<T>(&self, work: BoxFuture<'_, Result<T, Status>>) -> Result<T, Status> {
-        let env = &self.disks.env;
-        let result = timeout_at(env, reply_deadline(self.deadline, env.clock().now()), work).await;
+        self.transfer(&Progress::default(), work).await
+    }
+
+    async fn transfer<T>(
+        &self,
+        progress: &Progress,
+        work: BoxFuture<'_, Result<T, Status>>,
+    ) -> Result<T, Status> {
+        let result = self.time.run(&self.disks.env, progress.watch(), work).await;
         result.unwrap_or_else(|_| Err(Status::new(Code::Deadline, "the bucket has not answered in time")))
     }
 }
@@ -127,15 +171,30 @@ impl Drop for BucketCall<'_> {
 impl Chunk for DiskRouter {
     async fn put(&self, call: Call, request: PutPartRequest, body: Bytes) -> Result<PutPartReply, Status> {
         if let Some(admitted) = self.admit_to_bucket(&call, request.server, body.len())? {
-            return admitted.run(Box::pin(admitted.service.put(&call, request, body))).await;
+            return admitted
+                .transfer(&admitted.service.progress, Box::pin(admitted.service.put(&call, request, body)))
+                .await;
         }
         let admitted = self.admit(&call, request.server, body.len())?;
+        let Some(source) = &request.source else {
+            return admitted.run(pin!(admitted.service.put(call, request, body))).await;
+        };
+        admitted.service.part_to_put(&call, &request)?;
+        let Some((body, _permit)) = Box::pin(relay::fetch(&self.disks, &call, &request, source)).await else {
+            return Ok(PutPartReply { outcome: PartOutcome::TooFewSources.into(), ..Default::default() });
+        };
+        if self.disks.env.clock().now() + admitted.time.idle_max > call.deadline {
+            call.extension.renew();
+        }
         admitted.run(pin!(admitted.service.put(call, request, body))).await
     }
 
     async fn read(&self, call: Call, request: ReadPartRequest) -> Result<(ReadPartReply, Body), Status> {
         if let Some(admitted) = self.admit_to_bucket(&call, request.server, 0)? {
-            return admitted.run(Box::pin(admitted.service.read(&call, request))).await;
+            let progress = Progress::default();
+            return admitted
+                .transfer(&progress, Box::pin(admitted.service.read(&call, request, &progress)))
+                .await;
         }
         let admitted = self.admit(&call, self.disks.or_only(request.server), 0)?;
         admitted.run(pin!(admitted.service.read(call, request))).await
@@ -173,7 +232,9 @@ impl Chunk for DiskRouter {
 
     async fn report_bad(&self, call: Call, request: ReportBadRequest) -> Result<ReportBadReply, Status> {
         if let Some(admitted) = self.admit_to_bucket(&call, request.server, 0)? {
-            return admitted.run(Box::pin(admitted.service.report_bad(&call, request))).await;
+            return admitted
+                .transfer(&admitted.service.progress, Box::pin(admitted.service.report_bad(&call, request)))
+                .await;
         }
         let admitted = self.admit(&call, self.disks.or_only(request.server), 0)?;
         admitted.run(pin!(admitted.service.report_bad(call, request))).await
@@ -181,7 +242,12 @@ impl Chunk for DiskRouter {
 
     async fn rebuild(&self, call: Call, request: RebuildPartRequest) -> Result<RebuildPartReply, Status> {
         let admitted = self.admit(&call, request.server, 0)?;
-        admitted.run(pin!(admitted.service.rebuild(call, request))).await
+        admitted
+            .run_while(
+                admitted.service.server.rebuild_reads.watch(),
+                pin!(admitted.service.rebuild(call, request)),
+            )
+            .await
     }
 
     async fn status(&self, call: Call, request: ChunkStatusRequest) -> Result<ChunkStatusReply, Status> {

@@ -72,7 +72,21 @@ fn status_of(error: StoreError) -> Status {
     }
 }
 
+/// Is this a put that only keeps its upload from expiring?
+pub(crate) fn only_keeps_upload(request: &PutPartRequest, body: &Bytes) -> bool {
+    !request.seal && request.sums.is_empty() && body.is_empty()
+}
+
 impl ChunkService {
+    /// The part of a put, if the caller may write it here.
+    pub(super) fn part_to_put(&self, call: &Call, request: &PutPartRequest) -> Result<PartId, Status> {
+        let part = part(request.slice, request.index)?;
+        // The leader ignores parts with a higher index in an inventory, so it would never delete them.
+        part_index("index", request.index)?;
+        self.check_capability(call, part, PartRight::Write, request.capability)?;
+        Ok(part)
+    }
+
     fn check_capability(
         &self,
         call: &Call,
@@ -171,10 +185,12 @@ impl ChunkService {
 
 impl Chunk for ChunkService {
     async fn put(&self, call: Call, request: PutPartRequest, body: Bytes) -> Result<PutPartReply, Status> {
-        let part = part(request.slice, request.index)?;
-        // The leader ignores parts with a higher index in an inventory, so it would never delete them.
-        part_index("index", request.index)?;
-        self.check_capability(&call, part, PartRight::Write, request.capability)?;
+        let part = self.part_to_put(&call, &request)?;
+        let reply = |outcome: PartOutcome| PutPartReply { outcome: outcome.into(), ..Default::default() };
+        if only_keeps_upload(&request, &body) {
+            self.server.uploads.keep(part, self.server.env.clock().now());
+            return Ok(reply(PartOutcome::Done));
+        }
         self.record_use(&call);
         let sums = decode_checksums(&request.sums);
         if !request.sums.len().is_multiple_of(4) || !is_valid_run(request.offset, body.len(), sums.len()) {
@@ -182,10 +198,15 @@ impl Chunk for ChunkService {
         }
         let piece = UploadPiece { offset: request.offset, sums, data: body };
         let done = self.store_piece(&call.claims()?.principal, part, &request, piece).await;
-        let reply = |outcome: PartOutcome| PutPartReply { outcome: outcome.into(), ..Default::default() };
         match done {
             Ok(Some(Sealed { root, incarnation })) => {
-                Ok(PutPartReply { root: root.to_vec().into(), incarnation, ..reply(PartOutcome::Done) })
+                let relay_capability = self.server.keys().for_relay(part.slice);
+                Ok(PutPartReply {
+                    root: root.to_vec().into(),
+                    incarnation,
+                    relay_capability,
+                    ..reply(PartOutcome::Done)
+                })
             }
             Ok(None) if request.seal => Ok(reply(PartOutcome::Incomplete)),
             Ok(None) => Ok(reply(PartOutcome::Done)),

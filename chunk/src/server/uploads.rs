@@ -108,6 +108,11 @@ impl Uploads {
         Ok(upload)
     }
 
+    /// Keeps an upload from expiring.
+    pub(super) fn keep(&self, part: PartId, now: Instant) {
+        self.lock().entry(part).and_modify(|slot| slot.last_used = now);
+    }
+
     /// Adds a run of bytes to the part's upload. Fails with `Conflict` if the run overlaps a different one.
     pub(super) async fn put(&self, part: PartId, piece: UploadPiece, now: Instant) -> Result<(), StoreError> {
         let slot = self.slot(part, now)?;

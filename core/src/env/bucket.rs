@@ -1,5 +1,6 @@
 //! An object store with the semantics of S3. It is no part of a machine: several chunk servers use the same one.
 
+use super::Progress;
 use async_trait::async_trait;
 use bytes::Bytes;
 use std::fmt::Debug;
@@ -7,14 +8,26 @@ use std::ops::Range;
 
 /// The objects below one prefix of a bucket. Each call sees the effects of all calls that have succeeded.
 ///
-/// A call may never return. One that has failed or was dropped may still take effect, at any later time.
+/// A call may never return. One that has failed or was dropped may still take effect, at any later time. `progress`
+/// advances while the bytes of an object travel.
 #[async_trait]
 pub trait Bucket: Debug + Send + Sync + 'static {
     /// Stores an object durably, unless its name exists. `tag` is a short text that each read returns.
-    async fn create(&self, name: &str, bytes: Bytes, tag: &str) -> Result<(), BucketError>;
+    async fn create(
+        &self,
+        name: &str,
+        bytes: Bytes,
+        tag: &str,
+        progress: &Progress,
+    ) -> Result<(), BucketError>;
 
     /// Reads a range that is not empty. The result is shorter where the object ends, and its bytes may be wrong.
-    async fn read(&self, name: &str, range: Range<u64>) -> Result<ObjectRange, BucketError>;
+    async fn read(
+        &self,
+        name: &str,
+        range: Range<u64>,
+        progress: &Progress,
+    ) -> Result<ObjectRange, BucketError>;
 
     /// Deletes objects. Those that do not exist count as deleted.
     async fn delete(&self, names: &[String]) -> Result<(), BucketError>;

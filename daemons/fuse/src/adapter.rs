@@ -30,7 +30,6 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::runtime;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
-use tokio::time::timeout;
 
 /// TTL for entries and attributes that the mount would not invalidate. Zero costs an extra request per system
 /// call, but the shortest nonzero TTL is a jiffy or two: enough for another mount to change and close a file.
@@ -158,7 +157,14 @@ impl Adapter {
         let process = Process::of(request);
         // A request may wait for several calls in a row, each with this timeout. One deadline covers them all.
         let limit = self.mount.operation_timeout() + DEADLINE_MARGIN;
-        async move { timeout(limit, process.fatal_signal()).await.map_or(Errno::ETIMEDOUT, |()| Errno::EINTR) }
+        let mount = self.mount.clone();
+        async move {
+            mount
+                .store()
+                .unless_stalled(limit, process.fatal_signal())
+                .await
+                .map_or(Errno::ETIMEDOUT, |()| Errno::EINTR)
+        }
     }
 
     /// Like [`Self::serve`], but `interrupted` decides when to give up and with which error.

@@ -5,13 +5,14 @@
 use super::backoff::BackoffConfig;
 use super::breaker::{Breaker, FailureEffect};
 use super::config::ChannelConfig;
+use super::flow::is_large;
 use super::link::{self, Disconnect};
 use super::liveness::PeerLiveness;
 use super::method::Method;
 use super::payload::Payload;
 use super::relay::RelayChoice;
 use super::status::{CallError, Code, Status};
-use super::table::{CallResult, CallTable, fits};
+use super::table::{CallResult, CallTable, ReplyWatch, Traffic, fits};
 use bytes::Bytes;
 use futures::channel::oneshot;
 use mooseng_core::env::{Address, Body, Env, Received};
@@ -35,14 +36,10 @@ const LISTENERS: Roles =
 const ROUND_TRIP_INTERVAL: Duration = Duration::from_millis(100);
 const ROUND_TRIP_BYTES_MAX: usize = 64 << 10;
 
+#[derive(Clone)]
 pub struct Channel {
     guard: Arc<ChannelGuard>,
-}
-
-impl Clone for Channel {
-    fn clone(&self) -> Self {
-        Self { guard: self.guard.clone() }
-    }
+    watch: Option<ReplyWatch>,
 }
 
 impl Channel {
@@ -75,7 +72,7 @@ impl Channel {
         };
         let shared =
             ChannelInner { env: env.clone(), address, config, forwarded: client, state: Mutex::new(state) };
-        Self { guard: Arc::new(ChannelGuard { shared: Arc::new(shared) }) }
+        Self { guard: Arc::new(ChannelGuard { shared: Arc::new(shared) }), watch: None }
     }
 
     /// A channel that sends nothing unless the peer is `principal`.
@@ -87,6 +84,15 @@ impl Channel {
 
     pub fn address(&self) -> &Address {
         &self.guard.shared.address
+    }
+
+    /// A handle whose calls report to `watch`.
+    pub fn watched(&self, watch: &ReplyWatch) -> Self {
+        Self { guard: self.guard.clone(), watch: Some(watch.clone()) }
+    }
+
+    pub fn traffic(&self) -> Traffic {
+        self.guard.shared.lock().table.traffic
     }
 
     /// Why the last connection was refused, if a certificate was the reason. Retries will hardly change that.
@@ -193,7 +199,10 @@ impl Channel {
         let span = shared.begin_span(&state, method, now);
         shared.admit(&mut state, now)?;
         shared.expect(&mut state, method)?;
-        let (number, result) = state.table.begin(method.number, payload, body, deadline)?;
+        let (number, result) = state.table.begin(method.number, payload, body, (now, deadline))?;
+        if let Some(watch) = &self.watch {
+            state.table.watch(number, watch.clone());
+        }
         if let Some(span) = span {
             state.table.measure(number, span);
         }
@@ -203,7 +212,7 @@ impl Channel {
 }
 
 /// Releases the lock, then wakes the link's task.
-fn wake(mut state: MutexGuard<'_, ChannelState>) {
+pub(super) fn wake(mut state: MutexGuard<'_, ChannelState>) {
     if let Some(waker) = state.waker.take() {
         drop(state);
         waker.wake();
@@ -316,15 +325,29 @@ impl ChannelState {
     /// Records a reply to a call or a ping. A hello does not count: a server that crashes on every request
     /// still completes the handshake.
     pub(super) fn succeeded(&mut self, now: Instant) {
+        self.heard(now);
+        self.failures = 0;
+        if self.breaker.succeeded() {
+            probe!("rpc breaker closed again");
+        }
+    }
+
+    /// Records that the peer lives.
+    pub(super) fn heard(&mut self, now: Instant) {
         self.liveness.on_receive();
         // The peer may die with calls or a send still outstanding, so restart the silence timer. A peer that
         // is only slow replies to the ping.
         if plant!("reply-stops-silence-timer", self.sending || self.table.expects_replies(), self.sending) {
             self.liveness.on_send(now);
         }
-        self.failures = 0;
-        if self.breaker.succeeded() {
-            probe!("rpc breaker closed again");
+    }
+
+    /// Records that data have moved. `is_slowed`: others wait for them.
+    pub(super) fn moved(&mut self, now: Instant, is_slowed: bool) {
+        self.heard(now);
+        self.table.traffic.moved_at = now;
+        if is_slowed {
+            self.table.traffic.slowed_at = now;
         }
     }
 
@@ -394,7 +417,8 @@ impl ChannelInner {
         };
         call.span.answered(state.direct_peer(), result.is_ok().then(|| times.unwrap_or_default()), now);
         if let (Ok(reply), Some(times)) = (result, times)
-            && call.bytes + reply.head.len() + reply.body.len() <= ROUND_TRIP_BYTES_MAX
+            && !is_large(reply.body.len() as u64)
+            && call.bytes.is_some_and(|bytes| bytes + reply.head.len() <= ROUND_TRIP_BYTES_MAX)
         {
             self.sample_round_trip(state, call.sent + times.total(), now);
         }
@@ -453,7 +477,8 @@ impl ChannelInner {
         let now = self.env.clock().now();
         let mut state = self.lock();
         let never_connected = !state.is_connected();
-        let calls_failed = state.table.fail_all(&format!("{}: {why}", self.address));
+        let calls_failed = state.table.fail_all(&format!("{}: {why}", self.address), !never_connected);
+        state.table.flow.report(self.env.recorder());
         state.link = LinkState::Disconnected;
         (state.peer, state.wanted) = (None, LISTENERS);
         state.distrust = is_untrusted.then(|| why.clone());
@@ -462,7 +487,7 @@ impl ChannelInner {
             state.relay.on_unreachable();
         }
         state.waker = None;
-        plant!("new-link-inherits-the-silence", state.liveness = PeerLiveness::new(self.config.liveness), ());
+        plant!("new-link-inherits-the-silence", state.liveness.on_receive(), ());
         state.sending = false;
         if !std::mem::take(&mut state.is_spare) && (never_connected || calls_failed) {
             state.failures = state.failures.saturating_add(1);

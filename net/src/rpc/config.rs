@@ -27,7 +27,7 @@ pub struct ChannelConfig {
     pub breaker: BreakerConfig,
     /// Max calls waiting for a reply.
     pub calls_max: usize,
-    /// Max frames and bytes in the send queue.
+    /// Max frames and bytes in the send queue. Large bodies wait apart from it, and count only as calls.
     pub queue_frames_max: usize,
     pub queue_bytes_max: usize,
 }

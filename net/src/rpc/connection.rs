@@ -5,6 +5,7 @@ use super::admission::{Admission, ConnectionSlot, SlotPool};
 use super::alarm::Alarm;
 use super::config::ServerConfig;
 use super::dispatcher::{Access, Dispatcher, FrameAction, Task, times_of_aborted};
+use super::header::Header;
 use super::hello::{self, LocalHello, Negotiated, Versions};
 use super::link::{self, Connected, Halves};
 use super::method::{CallReply, Handler, Method};
@@ -16,7 +17,7 @@ use futures::channel::oneshot;
 use futures::future::{Abortable, Aborted, select};
 use futures::stream::{FuturesUnordered, Stream, StreamExt, unfold};
 use mooseng_core::env::{
-    Address, Body, Conn, Env, Frame, FrameReceiver, FrameSender, NetError, Received, timeout,
+    Address, Arrival, Body, Conn, Env, Frame, FrameReceiver, FrameSender, NetError, timeout,
 };
 use mooseng_core::identity::{Claims, Role, Trust};
 use mooseng_core::telemetry::{ServerTimes, Span};
@@ -53,7 +54,7 @@ enum CloseReason {
     ProtocolError(String),
 }
 
-type Arrival = Result<Option<Received>, NetError>;
+pub(super) type Arrived = Result<Arrival, NetError>;
 /// A call's number and its result. An aborted call has only its times, if it was traced.
 type Completion = (u64, Result<Result<CallReply, Status>, Option<ServerTimes>>);
 
@@ -63,7 +64,7 @@ impl<H: Handler> ServerConnection<H> {
     pub(super) async fn run(self, conn: Box<dyn Conn>, drain: oneshot::Receiver<()>) {
         let (mut sender, receiver) = conn.split();
         let receive =
-            |mut receiver: Box<dyn FrameReceiver>| async move { Some((receiver.recv().await, receiver)) };
+            |mut receiver: Box<dyn FrameReceiver>| async move { Some((receiver.next().await, receiver)) };
         let mut frames = pin!(unfold(receiver, receive));
         let hello_max = self.config.hello_max;
         let end = match timeout(&self.env, hello_max, self.handshake(&mut sender, frames.as_mut())).await {
@@ -88,12 +89,15 @@ impl<H: Handler> ServerConnection<H> {
     async fn handshake(
         &self,
         sender: &mut Box<dyn FrameSender>,
-        mut frames: Pin<&mut impl Stream<Item = Arrival>>,
+        mut frames: Pin<&mut impl Stream<Item = Arrived>>,
     ) -> Result<Admitted<'_>, CloseReason> {
-        let first = match frames.next().await {
-            Some(Ok(Some(first))) => first,
-            Some(Err(NetError::Malformed { what })) => return Err(CloseReason::ProtocolError(what)),
-            Some(Ok(None) | Err(_)) | None => return Err(CloseReason::Done),
+        let first = loop {
+            match frames.next().await {
+                Some(Ok(Arrival::Frame(first))) => break first,
+                Some(Ok(Arrival::Bytes)) => {}
+                Some(Err(NetError::Malformed { what })) => return Err(CloseReason::ProtocolError(what)),
+                Some(Ok(Arrival::End) | Err(_)) | None => return Err(CloseReason::Done),
+            }
         };
         let mut ours = LocalHello::new(self.config.versions, self.config.cluster, self.config.build);
         let admitted = match hello::negotiate(&ours, &first.head) {
@@ -152,14 +156,14 @@ impl<H: Handler> ServerConnection<H> {
     /// Reads calls and sends replies until the connection closes.
     async fn serve(
         &self,
-        mut frames: Pin<&mut impl Stream<Item = Arrival>>,
+        mut frames: Pin<&mut impl Stream<Item = Arrived>>,
         sender: Box<dyn FrameSender>,
         mut drain: oneshot::Receiver<()>,
         Admitted { caller, pool, mut slot, .. }: Admitted<'_>,
     ) -> CloseReason {
         let clock = self.env.clock();
         let mut dispatcher = Dispatcher::new(self.peer.clone(), caller, self.config, pool, clock.now());
-        let replies = ReplyQueue::new(pool.capacity().connection_calls_max);
+        let replies = ReplyQueue::new(&self.env, pool.capacity().connection_calls_max);
         let mut sending = pin!(send(sender, &replies));
         let mut running = FuturesUnordered::new();
         let mut alarm = Alarm::new();
@@ -170,6 +174,7 @@ impl<H: Handler> ServerConnection<H> {
                 }
                 // Collect finished calls first: that frees capacity.
                 collect(&mut running, &mut dispatcher, &replies, context);
+                dispatcher.extend_calls(|| clock.now()).into_iter().for_each(|frame| replies.push(frame));
                 slot.idle(dispatcher.idle_since());
                 if Pin::new(&mut slot.evicted).poll(context).is_ready() {
                     return Poll::Ready(CloseReason::Done);
@@ -182,7 +187,7 @@ impl<H: Handler> ServerConnection<H> {
                 }
                 let was_full = replies.is_full();
                 if !was_full && let Poll::Ready(arrival) = frames.as_mut().poll_next(context) {
-                    match self.on_frame(&mut dispatcher, arrival) {
+                    match self.on_arrival(&mut dispatcher, &replies, arrival) {
                         Ok(FrameAction::Nothing) => {}
                         Ok(FrameAction::Send(frame)) => replies.push(frame),
                         Ok(FrameAction::Execute(task)) => {
@@ -219,30 +224,40 @@ impl<H: Handler> ServerConnection<H> {
         )
     }
 
-    fn on_frame(
+    fn on_arrival(
         &self,
         dispatcher: &mut Dispatcher,
-        arrival: Option<Arrival>,
+        replies: &ReplyQueue<'_>,
+        arrival: Option<Arrived>,
     ) -> Result<FrameAction, CloseReason> {
+        let now = self.env.clock().now();
         match arrival {
             // The caller learns the reason when it connects again.
-            Some(Ok(Some(_))) if self.trust.is_withdrawn() => Err(CloseReason::Done),
-            Some(Ok(Some(_))) if self.is_revoked(dispatcher.caller()) => Err(CloseReason::Done),
-            Some(Ok(Some(_))) if self.has_sign_in_ended(dispatcher.caller()) => Err(CloseReason::Done),
-            Some(Ok(Some(received))) => {
+            Some(Ok(_)) if self.trust.is_withdrawn() => Err(CloseReason::Done),
+            Some(Ok(_)) if self.is_revoked(dispatcher.caller()) => Err(CloseReason::Done),
+            Some(Ok(_)) if self.has_sign_in_ended(dispatcher.caller()) => Err(CloseReason::Done),
+            Some(Ok(Arrival::Bytes)) => {
+                dispatcher.on_bytes(now);
+                replies.on_bytes(now);
+                Ok(FrameAction::Nothing)
+            }
+            Some(Ok(Arrival::Frame(mut received))) => {
+                if let Ok(head) = Header::decode(&received.head) {
+                    replies.on_frame(head, &mut received, now).map_err(CloseReason::ProtocolError)?;
+                }
                 let force_overload = self.env.buggify("rpc-server-overloaded");
                 let access = |method| Access {
                     callers: self.handler.callers(method),
                     high_priority: self.handler.is_high_priority(method),
                 };
-                let action = dispatcher.on_frame(self.env.clock().now(), received, access, force_overload);
+                let action = dispatcher.on_frame(now, received, access, force_overload);
                 if let Some(denial) = dispatcher.take_denial() {
                     self.handler.on_denied(denial.method, &denial.call, &denial.status);
                 }
                 action.map_err(CloseReason::ProtocolError)
             }
             Some(Err(NetError::Malformed { what })) => Err(CloseReason::ProtocolError(what)),
-            Some(Ok(None) | Err(_)) | None => Err(CloseReason::Done),
+            Some(Ok(Arrival::End) | Err(_)) | None => Err(CloseReason::Done),
         }
     }
 }
@@ -263,7 +278,7 @@ async fn execute<H: Handler>(env: &Env, handler: &H, task: Task) -> Completion {
 fn collect(
     running: &mut FuturesUnordered<impl Future<Output = Completion>>,
     dispatcher: &mut Dispatcher,
-    replies: &ReplyQueue,
+    replies: &ReplyQueue<'_>,
     context: &mut Context<'_>,
 ) {
     while let Poll::Ready(Some((number, result))) = running.poll_next_unpin(context) {
@@ -273,12 +288,12 @@ fn collect(
             Err(times) => times.map(|times| times_of_aborted(number, times)),
         };
         if let Some(frame) = frame {
-            replies.push(frame);
+            replies.push_reply(number, frame);
         }
     }
 }
 
-fn expire(dispatcher: &mut Dispatcher, replies: &ReplyQueue, now: mooseng_core::time::Instant) {
+fn expire(dispatcher: &mut Dispatcher, replies: &ReplyQueue<'_>, now: mooseng_core::time::Instant) {
     while let Some(action) = dispatcher.expire(now) {
         if let FrameAction::Send(frame) = action {
             replies.push(frame);
@@ -287,7 +302,7 @@ fn expire(dispatcher: &mut Dispatcher, replies: &ReplyQueue, now: mooseng_core::
 }
 
 /// Sends queued frames until a send fails.
-async fn send(mut sender: Box<dyn FrameSender>, replies: &ReplyQueue) {
+async fn send(mut sender: Box<dyn FrameSender>, replies: &ReplyQueue<'_>) {
     loop {
         let frame = replies.next().await;
         if sender.send(frame).await.is_err() {

@@ -3,9 +3,10 @@
 
 use super::admission::SlotPool;
 use super::config::ServerConfig;
+use super::flow::signal;
 use super::header::{CALL_NUMBER_END, HEADER_BYTES, Header, Kind};
 use super::in_flight::{AdmitError, CallClass, InFlightTable, is_one_way};
-use super::method::{Call, CallReply, Incoming};
+use super::method::{Call, CallReply, Extension, Incoming};
 use super::payload::Payload;
 use super::status::{Code, Status};
 use super::table::{fits, header_only};
@@ -16,6 +17,7 @@ use mooseng_core::identity::{Claims, Roles};
 use mooseng_core::telemetry::{ServerTimes, TraceId};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 /// A larger call is never high priority, whatever its method.
@@ -42,6 +44,8 @@ pub(super) struct Dispatcher {
     last_received: Instant,
     drain_until: Option<Instant>,
     denial: Option<Box<Denial>>,
+    /// See [`Extension`].
+    extensions: Arc<Mutex<Vec<u64>>>,
 }
 
 /// A call that was refused for its caller's role.
@@ -88,6 +92,7 @@ impl Dispatcher {
             last_received: now,
             drain_until: None,
             denial: None,
+            extensions: Arc::default(),
         }
     }
 
@@ -129,10 +134,26 @@ impl Dispatcher {
             Kind::Ping => {
                 Ok(FrameAction::Send(Frame { head: header_only(Header::of(Kind::Pong)), body: Body::Empty }))
             }
-            Kind::Hello | Kind::Reply | Kind::Refusal | Kind::Pong => {
+            // Pieces would evade the limit on an anonymous caller's frames.
+            Kind::Piece if self.who.is_none() => Err("a large body from an anonymous caller".to_owned()),
+            Kind::Piece | Kind::Mark | Kind::Ack => Ok(FrameAction::Nothing),
+            Kind::Hello | Kind::Reply | Kind::Refusal | Kind::Pong | Kind::Progress => {
                 Err(format!("unexpected {:?} frame from a caller", head.kind))
             }
         }
+    }
+
+    /// Records that more of an incomplete frame has arrived.
+    pub(super) fn on_bytes(&mut self, now: Instant) {
+        self.last_received = now;
+    }
+
+    /// Gives more time to the calls that have asked for it. Returns the frames that say so to the caller.
+    pub(super) fn extend_calls(&mut self, now: impl Fn() -> Instant) -> Vec<Frame> {
+        let mut numbers =
+            std::mem::take(&mut *self.extensions.lock().unwrap_or_else(PoisonError::into_inner));
+        numbers.retain(|number| self.in_flight.extend(*number, now()) && !is_one_way(*number));
+        numbers.into_iter().map(|number| signal(Kind::Progress, number)).collect()
     }
 
     pub(super) fn caller(&self) -> Option<&Claims> {
@@ -147,7 +168,12 @@ impl Dispatcher {
     fn deny(&mut self, now: Instant, method: u32, callers: Roles) -> &Status {
         let who = self.who.as_ref().map_or("an anonymous caller".to_owned(), |who| who.principal.to_string());
         let message = format!("{who} may not do this; use a credential with the role {callers}");
-        let call = Call { peer: self.peer.clone(), who: self.who.clone(), deadline: now };
+        let call = Call {
+            peer: self.peer.clone(),
+            who: self.who.clone(),
+            deadline: now,
+            extension: Extension::default(),
+        };
         &self
             .denial
             .insert(Box::new(Denial { method, call, status: Status::new(Code::Denied, message) }))
@@ -216,9 +242,10 @@ impl Dispatcher {
         let deadline = now + head.time_left().min(self.config.deadline_max);
         let bytes = received.head.len() + received.body.len();
         let (handle, abort) = AbortHandle::new_pair();
-        self.in_flight.admit(number, class, deadline, bytes, handle)?;
+        self.in_flight.admit(number, class, (now, deadline), bytes, handle)?;
         let message = received.head.slice(HEADER_BYTES..);
-        let call = Call { peer: self.peer.clone(), who: self.who.clone(), deadline };
+        let extension = Extension { number, requests: Some(self.extensions.clone()) };
+        let call = Call { peer: self.peer.clone(), who: self.who.clone(), deadline, extension };
         let incoming = Incoming { call, message, body: received.body };
         Ok(Task { number, method: head.method, incoming, trace: None, abort })
     }

@@ -24,6 +24,10 @@
 //! | 6 cancel | caller | none | the caller no longer waits for that call |
 //! | 7 ping | caller | none | |
 //! | 8 pong | server | none | |
+//! | 9 piece | both | none | the next bytes of that call's or reply's body; none: the body waits for the link |
+//! | 10 mark | both | none | asks for an acknowledgement; marks have their own numbers |
+//! | 11 ack | both | none | that mark and all before it have arrived |
+//! | 12 progress | server | none | that call's time starts anew; number 0: a frame of the caller is arriving |
 
 use bytes::Bytes;
 use std::time::Duration;
@@ -47,6 +51,10 @@ pub enum Kind {
     Cancel = 6,
     Ping = 7,
     Pong = 8,
+    Piece = 9,
+    Mark = 10,
+    Ack = 11,
+    Progress = 12,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -104,7 +112,8 @@ impl Header {
         let word = |at: usize| u64::from_le_bytes(std::array::from_fn(|index| bytes[at + index]));
         let method = u32::from_le_bytes(std::array::from_fn(|index| bytes[4 + index]));
         let number = word(8);
-        let has_number = matches!(kind, Kind::Call | Kind::Reply | Kind::Refusal | Kind::Cancel);
+        let has_number =
+            matches!(kind, Kind::Call | Kind::Reply | Kind::Refusal | Kind::Cancel | Kind::Piece);
         if number >= CALL_NUMBER_END || (has_number && number == 0) {
             return Err(HeaderError::Number(number));
         }
@@ -136,6 +145,10 @@ fn kind(byte: u8) -> Result<Kind, HeaderError> {
         6 => Kind::Cancel,
         7 => Kind::Ping,
         8 => Kind::Pong,
+        9 => Kind::Piece,
+        10 => Kind::Mark,
+        11 => Kind::Ack,
+        12 => Kind::Progress,
         other => return Err(HeaderError::Kind(other)),
     })
 }

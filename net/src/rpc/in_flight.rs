@@ -9,6 +9,7 @@ use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 /// Max high-priority calls in flight per connection. A server may lead 1,024 groups. A client then needs a poll and its
 /// replacement for each, and keep-alives. The groups limit how many of these calls wait.
@@ -103,6 +104,8 @@ pub(super) struct InFlightTable {
 
 struct InFlightCall {
     deadline: Instant,
+    /// The time from its arrival to its first deadline.
+    time_max: Duration,
     /// Aborts the call's handler.
     abort: AbortHandle,
     permit: Permit,
@@ -146,7 +149,7 @@ impl InFlightTable {
         &mut self,
         number: u64,
         class: CallClass,
-        deadline: Instant,
+        (now, deadline): (Instant, Instant),
         bytes: usize,
         abort: AbortHandle,
     ) -> Result<(), AdmitError> {
@@ -181,9 +184,18 @@ impl InFlightTable {
         self.high_priority += usize::from(class == CallClass::HighPriority);
         self.beyond_capacity += usize::from(permit.class == CallClass::Reserved);
         assert!(self.beyond_capacity <= 1, "a connection runs at most one call beyond the shared capacity");
-        self.calls.insert(number, InFlightCall { deadline, abort, permit });
+        self.calls.insert(number, InFlightCall { deadline, time_max: deadline.since(now), abort, permit });
         self.deadlines.insert((deadline, number));
         Ok(())
+    }
+
+    /// Lets the time of a call start anew. Returns false if it has ended.
+    pub(super) fn extend(&mut self, number: u64, now: Instant) -> bool {
+        let Some(call) = self.calls.get_mut(&number) else { return false };
+        self.deadlines.remove(&(call.deadline, number));
+        call.deadline = now + call.time_max;
+        self.deadlines.insert((call.deadline, number));
+        true
     }
 
     /// Removes a finished call. Returns false if it was already cancelled or expired.
@@ -192,7 +204,7 @@ impl InFlightTable {
     }
 
     fn remove(&mut self, number: u64) -> Option<AbortHandle> {
-        let InFlightCall { deadline, abort, permit } = self.calls.remove(&number)?;
+        let InFlightCall { deadline, abort, permit, .. } = self.calls.remove(&number)?;
         self.one_way -= usize::from(permit.class == CallClass::OneWay);
         self.high_priority -= usize::from(permit.class == CallClass::HighPriority);
         self.beyond_capacity -= usize::from(permit.class == CallClass::Reserved);

@@ -2,8 +2,9 @@
 //! replies, and runs the timers.
 
 use super::alarm::Alarm;
-use super::channel::ChannelInner;
+use super::channel::{ChannelInner, ChannelState, wake};
 use super::config::ChannelConfig;
+use super::flow::is_large;
 use super::header::{HEADER_BYTES, Header, Kind};
 use super::hello::{self, LocalHello};
 use super::liveness::LivenessAction;
@@ -12,13 +13,13 @@ use crate::proto::rpc::StatusDetail;
 use futures::FutureExt;
 use futures::future::{Either, select};
 use mooseng_core::env::{
-    Address, Body, Env, Frame, FrameReceiver, FrameSender, NetError, Received, sleep, timeout_at,
+    Address, Arrival, Body, Env, Frame, FrameReceiver, FrameSender, NetError, Received, sleep, timeout_at,
 };
 use mooseng_core::event::Event;
 use mooseng_core::identity::{Claims, Fingerprint, Trust};
-use mooseng_core::probe;
 use mooseng_core::telemetry::ServerTimes;
 use mooseng_core::time::Instant;
+use mooseng_core::{plant, probe};
 use prost::Message;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
@@ -129,6 +130,7 @@ async fn connect(shared: &ChannelInner, relay: Option<&Address>) -> Result<Conne
         ..LocalHello::new(versions, cluster, build)
     };
     let round_trip = OnceLock::new();
+    let connect_max = connect_max + shared.lock().liveness.extra_time(shared.env.clock().now());
     let attempt = handshake(&shared.env, relay.unwrap_or(&shared.address), anonymous, &ours, &round_trip);
     limit_connect(&shared.env, connect_max, &round_trip, attempt).await.unwrap_or_else(|limit| {
         let has_answered = round_trip.get().is_some() && relay.is_none();
@@ -221,16 +223,31 @@ fn next_frame(shared: &ChannelInner) -> impl Future<Output = Frame> {
 }
 
 async fn receive(shared: &ChannelInner, mut receiver: Box<dyn FrameReceiver>, trust: Trust) -> Disconnect {
+    // The last arrival was in the middle of a frame or a body.
+    let mut is_incomplete = false;
     loop {
-        match receiver.recv().await {
-            Ok(Some(_)) if trust.is_withdrawn() => return Disconnect::quiet("a CA is no longer trusted"),
-            Ok(Some(received)) => {
-                if let Err(what) = deliver(shared, received) {
+        let arrival = receiver.next().await;
+        let now = shared.env.clock().now();
+        if is_incomplete && arrival.is_ok() {
+            shared.lock().liveness.on_pause_end(now);
+        }
+        match arrival {
+            Ok(Arrival::Bytes) => {
+                is_incomplete = true;
+                plant!("only-whole-frames-count", shared.lock().moved(now, false), ());
+            }
+            Ok(Arrival::Frame(_)) if trust.is_withdrawn() => {
+                return Disconnect::quiet("a CA is no longer trusted");
+            }
+            Ok(Arrival::Frame(received)) => match deliver(shared, received, now) {
+                Ok(Kind::Mark) => {}
+                Ok(kind) => is_incomplete = kind == Kind::Piece,
+                Err(what) => {
                     probe!("rpc caller disconnects a peer for a protocol error");
                     return Disconnect::logged(format!("protocol error: {what}"));
                 }
-            }
-            Ok(None) => return Disconnect::quiet("the peer closed the connection"),
+            },
+            Ok(Arrival::End) => return Disconnect::quiet("the peer closed the connection"),
             Err(error @ NetError::Closed { .. }) if shared.lock().failures == 0 => {
                 return Disconnect::quiet(format!("{error}; {STALE}"));
             }
@@ -239,40 +256,74 @@ async fn receive(shared: &ChannelInner, mut receiver: Box<dyn FrameReceiver>, tr
     }
 }
 
-/// Delivers a frame to its call. An error describes a protocol violation.
-fn deliver(shared: &ChannelInner, mut received: Received) -> Result<(), String> {
+/// Handles a frame, and returns its kind. An error describes a protocol violation.
+fn deliver(shared: &ChannelInner, received: Received, now: Instant) -> Result<Kind, String> {
     let head = Header::decode(&received.head).map_err(|error| error.to_string())?;
-    let times = head.take_trace(&mut received.head).map_err(|error| error.to_string())?;
-    let now = shared.env.clock().now();
-    received.head = received.head.slice(HEADER_BYTES..);
-    let result = match head.kind {
-        Kind::Reply => Ok(received),
-        Kind::Refusal if let Some(times) = times => {
-            shared.lock().table.add_times(head.number, ServerTimes::from_bytes(times));
-            return Ok(());
-        }
-        Kind::Refusal => {
-            let detail =
-                StatusDetail::decode(received.head).map_err(|error| format!("malformed refusal: {error}"))?;
-            Err(Status::from(detail).into())
-        }
+    let mut state = shared.lock();
+    if matches!(head.kind, Kind::Reply | Kind::Refusal | Kind::Piece)
+        && state.table.was_never_sent(head.number)
+    {
+        return Err(format!("reply to call {}, which was never sent", head.number));
+    }
+    match head.kind {
+        Kind::Reply | Kind::Refusal => end_call(shared, &mut state, head, received, now)?,
         Kind::Pong => {
-            let mut state = shared.lock();
             if let Some(sent) = state.table.ping_sent.take() {
                 shared.sample_round_trip(&mut state, sent, now);
             }
             state.succeeded(now);
-            return Ok(());
+        }
+        Kind::Piece => {
+            state.table.on_piece(head.number, &received.body)?;
+            state.moved(now, true);
+        }
+        Kind::Mark => state.table.flow.on_mark(head.number),
+        Kind::Ack => {
+            let round_trip = state.table.flow.on_ack(head.number, now, shared.env.clock().wall())?;
+            state.liveness.on_delay(round_trip, now);
+            let has_backlog = state.table.flow.len() > 0;
+            state.moved(now, has_backlog);
+        }
+        Kind::Progress if head.number == 0 => state.moved(now, false),
+        Kind::Progress => {
+            state.table.extend(head.number, now);
+            state.table.traffic.slowed_at = now;
+            state.heard(now);
         }
         Kind::Hello | Kind::Call | Kind::Notify | Kind::Cancel | Kind::Ping => {
             return Err(format!("unexpected {:?} frame from a server", head.kind));
         }
-    };
-    let mut state = shared.lock();
-    if state.table.was_never_sent(head.number) {
-        return Err(format!("reply to call {}, which was never sent", head.number));
     }
-    shared.end_span(&mut state, head.number, &result, times.map(ServerTimes::from_bytes), now);
+    state.table.flow.report(shared.env.recorder());
+    if matches!(head.kind, Kind::Mark | Kind::Ack) {
+        wake(state);
+    }
+    Ok(head.kind)
+}
+
+fn end_call(
+    shared: &ChannelInner,
+    state: &mut ChannelState,
+    head: Header,
+    mut received: Received,
+    now: Instant,
+) -> Result<(), String> {
+    let times = head.take_trace(&mut received.head).map_err(|error| error.to_string())?;
+    let times = times.map(ServerTimes::from_bytes);
+    let message = received.head.slice(HEADER_BYTES..);
+    let result = if head.kind == Kind::Reply {
+        if is_large(received.body.len() as u64) {
+            state.moved(now, false);
+        }
+        Ok(Received { head: message, body: state.table.complete_body(head.number, received.body)? })
+    } else if let Some(times) = times {
+        state.table.add_times(head.number, times);
+        return Ok(());
+    } else {
+        let detail = StatusDetail::decode(message).map_err(|error| format!("malformed refusal: {error}"))?;
+        Err(Status::from(detail).into())
+    };
+    shared.end_span(state, head.number, &result, times, now);
     state.table.end(head.number, result);
     state.succeeded(now);
     Ok(())
@@ -316,6 +367,9 @@ fn on_timer(shared: &ChannelInner, context: &Context<'_>) -> Option<Disconnect> 
     if expired.unanswered > 0 {
         probe!("rpc deadline passed without a reply");
         state.failed(now);
+    }
+    if expired.has_cancels {
+        context.waker().wake_by_ref();
     }
     match state.liveness.check(now) {
         LivenessAction::Nothing => None,

@@ -1,17 +1,21 @@
 //! Detects dead peers: a peer that loses power does not close its connections. If nothing arrives after a
 //! send, the peer is pinged; if the ping gets no reply either, the connection is closed. The caller supplies
-//! the time.
+//! the time. Every byte counts as a reply, and a link that has delayed data lately gets more time.
 
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use std::time::Duration;
 
+/// A full link loses packets, and TCP then pauses for some of its round trips.
+const DELAYS_TOLERATED: u32 = 4;
+const EXTRA_TIME_MAX: Duration = Duration::from_secs(8);
+const DELAY_LIFETIME: Duration = Duration::from_secs(10);
+
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LivenessConfig {
     /// Silence after which a ping is sent.
     pub ping_after: Duration,
-    /// Silence after which the connection is closed. Must exceed the transfer time of the largest body,
-    /// because only complete frames count.
+    /// Silence after which the connection is closed.
     pub silence_max: Duration,
 }
 
@@ -35,12 +39,42 @@ pub struct PeerLiveness {
     /// Time of the first send since the last received frame.
     unanswered_since: Option<Instant>,
     pinged: bool,
+    /// The longest recent delay of data on the link, and when it ended.
+    delay: (Duration, Instant),
 }
 
 impl PeerLiveness {
     pub fn new(config: LivenessConfig) -> Self {
         assert!(config.ping_after < config.silence_max, "ping_after must be less than silence_max");
-        Self { config, unanswered_since: None, pinged: false }
+        Self { config, unanswered_since: None, pinged: false, delay: (Duration::ZERO, Instant::ZERO) }
+    }
+
+    /// Records how long data have taken.
+    pub fn on_delay(&mut self, delay: Duration, now: Instant) {
+        if delay >= self.delay.0 || now >= self.delay.1 + DELAY_LIFETIME {
+            self.delay = (delay, now);
+        }
+    }
+
+    /// Records that a body goes on. Call this before [`Self::on_receive`].
+    pub fn on_pause_end(&mut self, now: Instant) {
+        if let Some(since) = self.unanswered_since {
+            self.on_delay(now.since(since), now);
+        }
+    }
+
+    /// How much longer than usual a silence may last if it begins at `since`.
+    pub fn extra_time(&self, since: Instant) -> Duration {
+        let (delay, at) = self.delay;
+        if since < at + DELAY_LIFETIME {
+            (delay * DELAYS_TOLERATED).min(EXTRA_TIME_MAX)
+        } else {
+            Duration::ZERO
+        }
+    }
+
+    fn give_up_at(&self, since: Instant) -> Instant {
+        since + self.config.silence_max + self.extra_time(since)
     }
 
     pub fn on_send(&mut self, now: Instant) {
@@ -55,13 +89,13 @@ impl PeerLiveness {
 
     /// When to call `check` next; `None` if no response is outstanding.
     pub fn due(&self) -> Option<Instant> {
-        let wait = if self.pinged { self.config.silence_max } else { self.config.ping_after };
-        self.unanswered_since.map(|since| since + wait)
+        let since = self.unanswered_since?;
+        Some(if self.pinged { self.give_up_at(since) } else { since + self.config.ping_after })
     }
 
     pub fn check(&mut self, now: Instant) -> LivenessAction {
         match self.unanswered_since {
-            Some(since) if now >= since + self.config.silence_max && self.pinged => LivenessAction::GiveUp,
+            Some(since) if now >= self.give_up_at(since) && self.pinged => LivenessAction::GiveUp,
             Some(since) if now >= since + self.config.ping_after && !self.pinged => {
                 // A ping sent late (after a suspend, for example) still gets its full timeout.
                 let late = now.since(since + self.config.ping_after);

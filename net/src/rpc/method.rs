@@ -16,7 +16,7 @@ use mooseng_core::time::Instant;
 use prost::Message;
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 /// A method of a service. Its number is assigned in the .proto file and never changes.
 #[derive(Clone, Copy, Debug)]
@@ -77,7 +77,34 @@ pub struct Call {
     /// The caller's certificate, whose role is among the method's `callers`. `None`: the caller is anonymous.
     pub who: Option<Claims>,
     pub deadline: Instant,
+    pub extension: Extension,
 }
+
+/// Lets a handler whose work advances keep its call beyond the deadline.
+#[derive(Clone, Debug, Default)]
+pub struct Extension {
+    pub(super) number: u64,
+    /// The calls of the connection that have asked for more time.
+    pub(super) requests: Option<Arc<Mutex<Vec<u64>>>>,
+}
+
+impl Extension {
+    /// Lets the call's time start anew, on both sides. Only the handler's own future may do this.
+    pub fn renew(&self) {
+        if let Some(requests) = &self.requests {
+            requests.lock().unwrap_or_else(PoisonError::into_inner).push(self.number);
+        }
+    }
+}
+
+/// It is no property of a call.
+impl PartialEq for Extension {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for Extension {}
 
 impl Call {
     /// The caller's certificate. Refuses an anonymous caller.

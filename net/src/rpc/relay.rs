@@ -7,10 +7,11 @@
 //! After the hellos, the relay copies frames without reading them. The leader checks the client's rights as usual.
 
 use super::admission::ConnectionSlot;
+use super::connection::Arrived;
 use super::link::Halves;
 use futures::future::select;
 use futures::{Stream, StreamExt};
-use mooseng_core::env::{Address, Body, Env, Frame, FrameSender, NetError, Received, timeout};
+use mooseng_core::env::{Address, Arrival, Body, Env, Frame, FrameSender, Received, timeout};
 use mooseng_core::time::Instant;
 use std::pin::{Pin, pin};
 use std::time::Duration;
@@ -66,7 +67,7 @@ impl Relay<'_> {
     /// Copies frames until either side closes, or the client is idle, evicted or no longer admitted.
     pub(super) async fn run(
         self,
-        mut calls: Pin<&mut impl Stream<Item = Result<Option<Received>, NetError>>>,
+        mut calls: Pin<&mut impl Stream<Item = Arrived>>,
         mut client: Box<dyn FrameSender>,
         is_admitted: impl Fn() -> bool,
     ) {
@@ -74,7 +75,12 @@ impl Relay<'_> {
         // The relay does not know whether calls are in flight.
         slot.idle(None);
         let forth = async {
-            while let Ok(Some(Ok(Some(call)))) = timeout(env, idle_max, calls.next()).await {
+            while let Ok(Some(Ok(arrival))) = timeout(env, idle_max, calls.next()).await {
+                let call = match arrival {
+                    Arrival::Frame(call) => call,
+                    Arrival::Bytes => continue,
+                    Arrival::End => break,
+                };
                 if !is_admitted() || target.send(copy(call)).await.is_err() {
                     break;
                 }

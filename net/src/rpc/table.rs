@@ -1,7 +1,11 @@
 //! The calls of one channel: the send queue, the calls awaiting a reply, and their deadlines. A pure state
 //! machine under the channel's lock.
+//!
+//! A call expires only if the connection has moved no data for all of the call's time. Until then it may be waiting for
+//! the link. A call that waits at the server is ended by the server, which counts from its arrival.
 
 use super::config::ChannelConfig;
+use super::flow::{self, Flow, Step};
 use super::header::{Header, Kind};
 use super::payload::Payload;
 use super::status::CallError;
@@ -12,6 +16,9 @@ use mooseng_core::telemetry::{CallHandle, CallSpan, ServerTimes};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 const FAILED_MAX: usize = 256;
 
@@ -27,25 +34,62 @@ pub(super) struct CallTable {
     deadlines: BTreeSet<(Instant, u64)>,
     queue: VecDeque<Outgoing>,
     queue_bytes: usize,
+    /// Its messages are a method and a request.
+    pub(super) flow: Flow<(u32, Payload)>,
+    pub(super) traffic: Traffic,
     /// When the oldest unanswered ping was sent.
     pub(super) ping_sent: Option<Instant>,
     /// The latest measured calls that have ended without a reply. The server may still send their times.
     failed: BTreeMap<u64, CallHandle>,
 }
 
+/// What a channel has seen of its link.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Traffic {
+    /// When a part of a large frame last arrived, on either side.
+    pub moved_at: Instant,
+    /// The last such progress while data waited for the link, or for a busy disk.
+    pub slowed_at: Instant,
+}
+
+/// Shows whether the server has answered a call, while the reply is still on the link. Clones share that.
+#[derive(Clone, Default)]
+pub struct ReplyWatch(Arc<AtomicBool>);
+
+impl ReplyWatch {
+    pub fn is_answered(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
 /// The measurement of a call.
 pub(super) struct MeasuredCall {
     pub(super) span: CallSpan,
     pub(super) sent: Instant,
-    pub(super) bytes: usize,
+    /// `None` if the request has waited for the window.
+    pub(super) bytes: Option<usize>,
 }
 
 struct PendingCall {
     caller: oneshot::Sender<CallResult>,
     deadline: Instant,
+    /// The time from its start to its first deadline.
+    time_max: Duration,
+    has_large_body: bool,
+    watch: Option<ReplyWatch>,
     /// Set when the call leaves the queue: from then on it may have reached the peer.
     sent: bool,
     measured: Option<MeasuredCall>,
+}
+
+impl PendingCall {
+    fn deadline_after(&self, traffic: Traffic) -> Instant {
+        plant!(
+            "transfers-have-fixed-deadlines",
+            self.deadline.max(traffic.moved_at + self.time_max),
+            self.deadline
+        )
+    }
 }
 
 enum Outgoing {
@@ -60,6 +104,8 @@ enum Outgoing {
 pub(super) struct Expired {
     /// Calls that were sent and got no reply.
     pub(super) unanswered: usize,
+    /// A cancel frame was queued.
+    pub(super) has_cancels: bool,
 }
 
 impl CallTable {
@@ -73,6 +119,8 @@ impl CallTable {
             deadlines: BTreeSet::new(),
             queue: VecDeque::new(),
             queue_bytes: 0,
+            flow: Flow::default(),
+            traffic: Traffic::default(),
             ping_sent: None,
             failed: BTreeMap::new(),
         }
@@ -84,15 +132,30 @@ impl CallTable {
         method: u32,
         payload: Payload,
         body: Body,
-        deadline: Instant,
+        (now, deadline): (Instant, Instant),
     ) -> Result<(u64, oneshot::Receiver<CallResult>), CallError> {
         if self.waiting.len() >= self.calls_max {
             return Err(CallError::Overloaded);
         }
         let number = self.fresh_number();
-        self.enqueue(Outgoing::Call { number, method, payload, body })?;
+        let has_large_body = flow::is_large(body.len());
+        if has_large_body {
+            self.flow.push(number, (method, payload), body);
+        } else {
+            self.enqueue(Outgoing::Call { number, method, payload, body })?;
+        }
         let (caller, result) = oneshot::channel();
-        self.waiting.insert(number, PendingCall { caller, deadline, sent: false, measured: None });
+        let time_max = deadline.since(now);
+        let call = PendingCall {
+            caller,
+            deadline,
+            time_max,
+            has_large_body,
+            watch: None,
+            sent: false,
+            measured: None,
+        };
+        self.waiting.insert(number, call);
         self.deadlines.insert((deadline, number));
         Ok((number, result))
     }
@@ -100,7 +163,11 @@ impl CallTable {
     /// Lets a span last as long as a queued call.
     pub(super) fn measure(&mut self, number: u64, span: CallSpan) {
         let waiting = self.waiting.get_mut(&number).expect("a queued call waits");
-        waiting.measured = Some(MeasuredCall { span, sent: Instant::ZERO, bytes: 0 });
+        waiting.measured = Some(MeasuredCall { span, sent: Instant::ZERO, bytes: None });
+    }
+
+    pub(super) fn watch(&mut self, number: u64, watch: ReplyWatch) {
+        self.waiting.get_mut(&number).expect("a queued call waits").watch = Some(watch);
     }
 
     /// Call this before a call ends without a reply.
@@ -134,23 +201,19 @@ impl CallTable {
 
     /// Dequeues the next frame to send. A call's remaining time is computed from `now`.
     pub(super) fn next_frame(&mut self, now: Instant) -> Option<Frame> {
-        let outgoing = self.queue.pop_front()?;
-        let bytes = outgoing.bytes();
-        self.queue_bytes -= bytes;
+        if let Some(frame) = self.flow.next_signal(now) {
+            return Some(frame);
+        }
+        let Some(outgoing) = self.queue.pop_front() else {
+            return Some(match self.flow.next_step(now, false)? {
+                Step::Piece(frame) => frame,
+                Step::Last { number, message, body } => self.send_call(number, message, body, now),
+            });
+        };
+        self.queue_bytes -= outgoing.bytes();
         let (head, body) = match outgoing {
             Outgoing::Call { number, method, payload, body } => {
-                let waiting = self.waiting.get_mut(&number).expect("a queued call waits");
-                waiting.sent = true;
-                let left = waiting.deadline.since(now);
-                let time_left_micros = u64::try_from(left.as_micros()).unwrap_or(u64::MAX);
-                let head = Header { method, time_left_micros, ..Header::for_call(Kind::Call, number) };
-                let mut trace = None;
-                if let Some(measured) = &mut waiting.measured {
-                    measured.sent = now;
-                    measured.bytes = bytes;
-                    trace = Some(measured.span.id().to_bytes());
-                }
-                (payload.into_traced_head(head, trace), body)
+                return Some(self.send_call(number, (method, payload), body, now));
             }
             Outgoing::Notify { method, payload } => {
                 (payload.into_head(&Header { method, ..Header::of(Kind::Notify) }), Body::Empty)
@@ -164,6 +227,61 @@ impl CallTable {
         Some(Frame { head, body })
     }
 
+    fn send_call(
+        &mut self,
+        number: u64,
+        (method, payload): (u32, Payload),
+        body: Body,
+        now: Instant,
+    ) -> Frame {
+        let waiting = self.waiting.get_mut(&number).expect("a queued call waits");
+        waiting.sent = true;
+        let left = waiting.deadline_after(self.traffic).since(now);
+        let time_left_micros = u64::try_from(left.as_micros()).unwrap_or(u64::MAX);
+        let head = Header { method, time_left_micros, ..Header::for_call(Kind::Call, number) };
+        let mut trace = None;
+        if let Some(measured) = &mut waiting.measured {
+            measured.sent = now;
+            measured.bytes = (!waiting.has_large_body).then(|| payload.head_bytes() + body.len() as usize);
+            trace = Some(measured.span.id().to_bytes());
+        }
+        Frame { head: payload.into_traced_head(head, trace), body }
+    }
+
+    /// Takes a piece of a reply. An error describes a protocol violation.
+    pub(super) fn on_piece(&mut self, number: u64, piece: &[u8]) -> Result<(), String> {
+        let Some(waiting) = self.waiting.get(&number) else {
+            self.flow.discard(piece);
+            return Ok(());
+        };
+        if let Some(watch) = &waiting.watch {
+            watch.0.store(true, Ordering::Relaxed);
+        }
+        self.flow.on_piece(number, piece)
+    }
+
+    /// The whole body of a reply, given the body of its frame.
+    pub(super) fn complete_body(&mut self, number: u64, last: Bytes) -> Result<Bytes, String> {
+        if self.waiting.contains_key(&number) {
+            return self.flow.complete(number, last);
+        }
+        self.flow.discard(&last);
+        Ok(last)
+    }
+
+    /// Lets the time of a call start anew, because the server's work on it advances.
+    pub(super) fn extend(&mut self, number: u64, now: Instant) {
+        if let Some(waiting) = self.waiting.get(&number) {
+            self.set_deadline(number, now + waiting.time_max);
+        }
+    }
+
+    fn set_deadline(&mut self, number: u64, deadline: Instant) {
+        let waiting = self.waiting.get_mut(&number).expect("only a waiting call has a deadline");
+        self.deadlines.remove(&(std::mem::replace(&mut waiting.deadline, deadline), number));
+        self.deadlines.insert((deadline, number));
+    }
+
     /// Completes a call with the peer's reply. Returns false if the call was abandoned.
     pub(super) fn end(&mut self, number: u64, result: CallResult) -> bool {
         let number = plant!("answer-to-wrong-call", number, self.oldest_sent().unwrap_or(number));
@@ -172,6 +290,9 @@ impl CallTable {
             return false;
         };
         self.deadlines.remove(&(waiting.deadline, number));
+        if result.is_err() {
+            self.flow.forget(number);
+        }
         // The caller may be dropping its receiver right now.
         waiting.caller.send(result).ok();
         true
@@ -189,9 +310,9 @@ impl CallTable {
         self.deadlines.remove(&(waiting.deadline, number));
         if !waiting.sent {
             probe!("rpc call cancelled before it was sent");
-            self.unqueue(number);
-            return false;
+            return self.unqueue(number, &waiting);
         }
+        self.flow.forget(number);
         if send_cancel {
             probe!("rpc call cancelled after it was sent");
             // There is at most one cancel per sent call, so the call limit bounds these too.
@@ -217,14 +338,21 @@ impl CallTable {
             if deadline > now {
                 break;
             }
+            let extended = self.waiting[&number].deadline_after(self.traffic);
+            if extended > now {
+                probe!("rpc call outlives its deadline while data move");
+                self.set_deadline(number, extended);
+                continue;
+            }
             self.deadlines.pop_first();
             self.expect_times(number);
             let waiting = self.waiting.remove(&number).expect("a deadline belongs to a call");
             let result = if waiting.sent {
                 expired.unanswered += 1;
+                self.flow.forget(number);
                 plant!("expired-call-reported-unsent", CallError::Deadline, CallError::too_late())
             } else {
-                self.unqueue(number);
+                expired.has_cancels |= self.unqueue(number, &waiting);
                 CallError::too_late()
             };
             waiting.caller.send(Err(result)).ok();
@@ -233,15 +361,16 @@ impl CallTable {
     }
 
     /// Fails all calls and clears the queue after a lost connection or a failed connect. Returns true if
-    /// there were any calls.
-    pub(super) fn fail_all(&mut self, why: &str) -> bool {
+    /// there were any calls. A large body that has waited on a connection counts as lost, because the peer was reached.
+    pub(super) fn fail_all(&mut self, why: &str, was_connected: bool) -> bool {
         let any = !self.waiting.is_empty();
         self.queue.clear();
+        self.flow.reset();
         self.ping_sent = None;
         self.queue_bytes = plant!("lost-connection-keeps-queued-bytes", 0, self.queue_bytes);
         self.deadlines.clear();
         for (_, waiting) in std::mem::take(&mut self.waiting) {
-            let result = if waiting.sent {
+            let result = if waiting.sent || (waiting.has_large_body && was_connected) {
                 CallError::Lost(why.to_owned())
             } else {
                 CallError::Unreachable(why.to_owned())
@@ -275,14 +404,21 @@ impl CallTable {
         Ok(())
     }
 
-    /// Removes an unsent call. This is rare and the queue is short, so a scan is cheaper than an index.
-    fn unqueue(&mut self, wanted: u64) {
+    /// Removes an unsent call. This is rare and the queue is short, so a scan is cheaper than an index. Returns true
+    /// if a cancel frame was queued, which frees the pieces that the server has.
+    fn unqueue(&mut self, wanted: u64, call: &PendingCall) -> bool {
+        if call.has_large_body {
+            let has_begun = self.flow.forget(wanted);
+            self.queue.extend(has_begun.then_some(Outgoing::Cancel { number: wanted }));
+            return has_begun;
+        }
         let index = self
             .queue
             .iter()
             .position(|outgoing| matches!(outgoing, Outgoing::Call { number, .. } if *number == wanted));
         let outgoing = index.and_then(|index| self.queue.remove(index)).expect("an unsent call is queued");
         self.queue_bytes -= outgoing.bytes();
+        false
     }
 }
 

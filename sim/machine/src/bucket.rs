@@ -2,7 +2,7 @@
 
 use crate::{Simulated, lock};
 use bytes::Bytes;
-use mooseng_core::env::{Bucket, BucketError, Env, ObjectPage, ObjectRange, async_trait, sleep};
+use mooseng_core::env::{Bucket, BucketError, Env, ObjectPage, ObjectRange, Progress, async_trait, sleep};
 use mooseng_core::random::{self, Rng};
 use mooseng_core::time::Instant;
 use rand_chacha::ChaCha8Rng;
@@ -24,7 +24,7 @@ pub struct MemoryBucket(pub Mutex<BTreeMap<String, Object>>);
 
 #[async_trait]
 impl Bucket for MemoryBucket {
-    async fn create(&self, name: &str, bytes: Bytes, tag: &str) -> Result<(), BucketError> {
+    async fn create(&self, name: &str, bytes: Bytes, tag: &str, _: &Progress) -> Result<(), BucketError> {
         let mut objects = lock(&self.0);
         if objects.contains_key(name) {
             return Err(BucketError::Exists);
@@ -33,7 +33,7 @@ impl Bucket for MemoryBucket {
         Ok(())
     }
 
-    async fn read(&self, name: &str, range: Range<u64>) -> Result<ObjectRange, BucketError> {
+    async fn read(&self, name: &str, range: Range<u64>, _: &Progress) -> Result<ObjectRange, BucketError> {
         assert!(!range.is_empty(), "S3 has no empty range");
         let (bytes, tag) = lock(&self.0).get(name).cloned().ok_or(BucketError::Absent)?;
         let [start, end] = [range.start, range.end].map(|at| bytes.len().min(at as usize));
@@ -181,7 +181,13 @@ impl Connection {
 
 #[async_trait]
 impl Bucket for Connection {
-    async fn create(&self, name: &str, bytes: Bytes, tag: &str) -> Result<(), BucketError> {
+    async fn create(
+        &self,
+        name: &str,
+        bytes: Bytes,
+        tag: &str,
+        progress: &Progress,
+    ) -> Result<(), BucketError> {
         let (objects, fate) = self.send().await?;
         if fate == Fate::Late {
             // Half of them outlast the run's slices.
@@ -195,14 +201,19 @@ impl Bucket for Connection {
             let due = self.env.true_time() + Duration::from_secs(86_400);
             lock(&self.store.faults).late.push((due, name.to_owned(), (bytes.clone(), tag.to_owned())));
         }
-        let result = objects.create(name, bytes, tag).await;
+        let result = objects.create(name, bytes, tag, progress).await;
         self.travel().await;
         if fate == Fate::Garbled { Err(failure()) } else { result }
     }
 
-    async fn read(&self, name: &str, range: Range<u64>) -> Result<ObjectRange, BucketError> {
+    async fn read(
+        &self,
+        name: &str,
+        range: Range<u64>,
+        progress: &Progress,
+    ) -> Result<ObjectRange, BucketError> {
         let (objects, fate) = self.send().await?;
-        let result = objects.read(name, range).await;
+        let result = objects.read(name, range, progress).await;
         self.travel().await;
         let mut found = result?;
         if fate == Fate::Garbled && !found.bytes.is_empty() {

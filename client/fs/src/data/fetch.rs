@@ -139,13 +139,17 @@ impl Fetch {
         chosen.into_iter().filter_map(|part| self.part_read(part, first, last + 1)).collect()
     }
 
-    /// Marks the reads in flight as slow, which allows hedged reads of other parts.
-    pub(super) fn mark_slow(&mut self) {
+    /// The parts whose reads are in flight and still expected, if another part could replace them.
+    pub(super) fn replaceable(&self) -> Vec<u8> {
+        let has_spare = self.states.iter().any(|state| matches!(state, PartState::Untried));
+        (0..self.layout.class().parts()).filter(|part| has_spare && self.is_expected(*part)).collect()
+    }
+
+    /// Marks a read in flight as slow, which allows a hedged read of another part.
+    pub(super) fn mark_slow(&mut self, part: u8) {
         probe!("a read is hedged");
-        for state in &mut self.states {
-            if let PartState::InFlight { slow } = state {
-                *slow = true;
-            }
+        if let PartState::InFlight { slow } = &mut self.states[usize::from(part)] {
+            *slow = true;
         }
     }
 

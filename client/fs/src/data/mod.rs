@@ -12,6 +12,9 @@ mod buckets;
 mod encode;
 mod error;
 mod fetch;
+mod hedges;
+mod pace;
+mod putting;
 mod reading;
 mod rectangle;
 mod server_source;
@@ -33,11 +36,13 @@ use fetch::{Fetch, FetchStatus, RetryReason};
 use futures::channel::mpsc;
 use futures::future::{Either, select};
 use futures::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
+use hedges::Hedges;
 use mooseng_core::class::{FileClass, LEAF_BYTES, SLICE_BYTES_MAX, SliceTarget, StorageClass};
-use mooseng_core::env::{Env, sleep, timeout};
+use mooseng_core::env::{Elapsed, Env, sleep, timeout, timeout_if_idle};
 use mooseng_core::erasure::Layout;
 use mooseng_core::extent::SliceInfo;
 use mooseng_core::id::{ServerId, SliceId};
+use mooseng_core::limit;
 use mooseng_core::time::Instant;
 use mooseng_net::rpc::ChannelConfig;
 use mooseng_net::rpc::backoff::BackoffConfig;
@@ -49,6 +54,9 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use upload::{SliceUpload, UploadStatus};
+
+/// A shorter copy is not worth a second step.
+const RELAYED_BYTES_MIN: usize = 256 << 10;
 
 /// Provides the list of chunk servers.
 pub trait ServerSource: Send + Sync + 'static {
@@ -71,10 +79,10 @@ pub struct SliceStoreConfig {
     pub channel: ChannelConfig,
     /// Max bytes per put request; a multiple of 4,096.
     pub put_bytes_max: usize,
-    /// How long one server may take for one request before another is tried.
+    /// How long one server may make no progress with a request before another is tried.
     pub put_timeout: Duration,
     pub read_timeout: Duration,
-    /// Total time limit for writing a slice.
+    /// How long a write retries unavailable servers before it fails.
     pub write_max: Duration,
     /// How long a read retries unavailable servers before it fails. The caller may then try a newer map.
     pub read_max: Duration,
@@ -120,6 +128,56 @@ pub struct SliceRange<'a> {
 pub struct SliceStore {
     servers: Arc<ServerChannels>,
     tables: Arc<Mutex<reading::TableCache>>,
+    /// The writer sends each copy itself.
+    is_direct: bool,
+}
+
+/// Bytes that write-behind has queued. They count until this is dropped.
+pub(crate) struct QueuedUpload {
+    servers: Arc<ServerChannels>,
+    bytes: u64,
+}
+
+impl Drop for QueuedUpload {
+    fn drop(&mut self) {
+        self.servers.with_pace(|pace, _| pace.end_queued(self.bytes));
+    }
+}
+
+/// An upload that counts toward the pace.
+struct MeasuredUpload<'a> {
+    servers: &'a ServerChannels,
+    bytes: u64,
+    is_stored: bool,
+}
+
+impl Drop for MeasuredUpload<'_> {
+    fn drop(&mut self) {
+        self.servers.with_pace(|pace, now| pace.end(self.bytes, self.is_stored, now));
+    }
+}
+
+/// When a transfer stops retrying.
+struct RetryTime {
+    started: Instant,
+    has_failed: bool,
+}
+
+impl RetryTime {
+    fn new(servers: &ServerChannels) -> Self {
+        Self { started: servers.now(), has_failed: false }
+    }
+
+    /// The time before the first failure does not count while the link was full.
+    fn on_failure(&mut self, servers: &ServerChannels) {
+        if !std::mem::replace(&mut self.has_failed, true) {
+            self.started = self.started.max(servers.slowed_at());
+        }
+    }
+
+    fn spent(&self, servers: &ServerChannels) -> Duration {
+        servers.now().since(self.started)
+    }
 }
 
 impl SliceStore {
@@ -133,7 +191,35 @@ impl SliceStore {
         let (refresh, refreshes) = mpsc::channel(0);
         let servers = Arc::new(ServerChannels::new(env, config, refresh, source.authorizer()));
         env.spawn("table of chunk servers", refresh_table(Arc::downgrade(&servers), source, refreshes));
-        Self { servers, tables: Arc::default() }
+        Self { servers, tables: Arc::default(), is_direct: false }
+    }
+
+    /// A clone that relays no copy, for a write whose program waits for it.
+    pub(crate) fn direct(&self) -> Self {
+        Self { is_direct: true, ..self.clone() }
+    }
+
+    /// Runs `work` for at most `idle_max`, and beyond that for as long as data keep moving through a full link or a
+    /// busy disk.
+    pub async fn unless_stalled<T>(
+        &self,
+        idle_max: Duration,
+        work: impl Future<Output = T>,
+    ) -> Result<T, Elapsed> {
+        let servers = &*self.servers;
+        let mut asked_at = servers.now();
+        let has_progressed = || {
+            // Each new connection begins with a small window, so only the later half counts.
+            let before = std::mem::replace(&mut asked_at, servers.now());
+            servers.slowed_at() > before + asked_at.since(before) / 2
+        };
+        timeout_if_idle(&servers.env, idle_max, has_progressed, work).await
+    }
+
+    /// `None` unless these bytes would be stored within about a second.
+    pub(crate) fn queue_upload(&self, bytes: u64) -> Option<QueuedUpload> {
+        let fits = self.servers.with_pace(|pace, now| pace.try_queue(bytes, now));
+        fits.then(|| QueuedUpload { servers: self.servers.clone(), bytes })
     }
 
     /// Were too many chunk servers full for this class when the table was fetched last?
@@ -171,24 +257,49 @@ impl SliceStore {
         choose: impl Fn(&table::ServerTable, Instant) -> table::UploadTargets,
     ) -> Result<Vec<Option<ServerId>>, DataError> {
         let servers = &*self.servers;
+        let bytes = parts.iter().take(class.data().into()).map(|part| part.bytes.len() as u64).sum();
+        servers.with_pace(|pace, now| pace.begin(bytes, now));
+        let mut measured = MeasuredUpload { servers, bytes, is_stored: false };
         let targets = || servers.with_table(&choose);
-        let deadline = servers.now() + servers.config.write_max;
+        let may_relay = class.is_copies() && !self.is_direct && bytes >= limit!(RELAYED_BYTES_MIN, 1) as u64;
+        let mut time = RetryTime::new(servers);
         let mut upload = SliceUpload::new(slice, class, targets());
+        // Further copies wait for the first, which is their source.
+        let (mut unsent, mut source) = (Vec::new(), None);
         let mut sends = FuturesUnordered::new();
         let mut rounds = 0;
         loop {
-            for (index, server) in upload.sends() {
-                let part = &parts[usize::from(index)];
-                sends.push(async move { (index, server, servers.put(server, part).await) });
-            }
-            match self.upload_status(&upload, servers.now() >= deadline) {
+            unsent.extend(upload.sends());
+            unsent.retain(|&(index, server)| {
+                let is_relayed = may_relay && !servers.with_table(|table, _| table.is_on_loopback(server));
+                let waits = is_relayed && source.is_none() && !sends.is_empty();
+                if !waits {
+                    let put = servers.put(
+                        server,
+                        &parts[usize::from(index)],
+                        if is_relayed { source.clone() } else { None },
+                    );
+                    sends.push(async move { (index, server, put.await) });
+                }
+                waits
+            });
+            match self.upload_status(&upload, time.spent(servers) >= servers.config.write_max) {
                 UploadStatus::Waiting => match sends.next().await {
-                    Some((index, server, Ok(Ok(())))) => upload.stored(index, server),
-                    Some((index, server, Ok(Err(failure)))) => upload.failed(index, server, failure),
+                    Some((index, server, Ok(Ok(stored)))) => {
+                        upload.stored(index, server);
+                        source = source.or(stored);
+                    }
+                    Some((index, server, Ok(Err(failure)))) => {
+                        upload.failed(index, server, failure);
+                        time.on_failure(servers);
+                    }
                     Some((_, _, Err(refusal))) => return Err(DataError::Refused { slice, refusal }),
                     None => unreachable!("a put is in flight"),
                 },
-                UploadStatus::Durable(parts) => return Ok(parts),
+                UploadStatus::Durable(parts) => {
+                    measured.is_stored = true;
+                    return Ok(parts);
+                }
                 UploadStatus::Failed(error) => return Err(error),
                 UploadStatus::Retry => {
                     rounds += 1;
@@ -196,6 +307,9 @@ impl SliceStore {
                     sleep(&servers.env, servers.backoff(rounds)).await;
                     upload.retry(targets());
                 }
+            }
+            if time.spent(servers) >= servers.config.write_max / 2 {
+                upload.allow_crowding();
             }
         }
     }
@@ -273,15 +387,17 @@ impl SliceStore {
         let (rack, slice) = (&servers.config.rack, info.stored_id());
         let order = servers.with_table(|table, now| table.order(slice, &info.parts, rack, servers.salt, now));
         let mut fetch = Fetch::new(slice, layout, rectangle, &info.parts, order);
-        let deadline = servers.now() + servers.config.read_max;
+        let mut time = RetryTime::new(servers);
+        let mut hedges = Hedges::default();
         let mut calls = FuturesUnordered::new();
         let at_once = servers.env.buggify("read hedged at once");
         let mut hedge_delay = if at_once { Duration::ZERO } else { self.hedge_delay(&info.parts) };
+        let hedge_delay_max = hedge_delay.max(servers.config.hedge_max).max(servers.config.hedge_min);
         let mut hedge_at = servers.now() + hedge_delay;
         let mut rounds = 0;
         loop {
             for read in fetch.next_reads() {
-                calls.push(self.servers.get(read, info.content_id()));
+                calls.push(self.servers.get(read, info.content_id(), hedges.watch(&read)));
             }
             match fetch.status() {
                 FetchStatus::Done => break,
@@ -292,13 +408,14 @@ impl SliceStore {
                             let reply = reply.expect("a read is in flight");
                             let (read, reply) =
                                 reply.map_err(|refusal| DataError::Refused { slice, refusal })?;
+                            hedges.on_reply(&read, reply.is_ok());
                             if let [first, ..] = fetch.on_reply(&read, reply)[..] {
                                 self.servers.report(&read, first);
                             }
                         }
                         Either::Right(_) => {
-                            fetch.mark_slow();
-                            hedge_delay = (hedge_delay * 2).max(servers.config.hedge_min);
+                            hedges.start(servers, &mut fetch);
+                            hedge_delay = (hedge_delay * 2).clamp(servers.config.hedge_min, hedge_delay_max);
                             hedge_at = servers.now() + hedge_delay;
                         }
                     }
@@ -306,9 +423,10 @@ impl SliceStore {
                 FetchStatus::Stuck { retry, what } => {
                     rounds += 1;
                     servers.request_refresh();
+                    time.on_failure(servers);
                     match retry {
                         RetryReason::None => return Err(DataError::Lost { slice, what }),
-                        RetryReason::Unavailable if servers.now() >= deadline => {
+                        RetryReason::Unavailable if time.spent(servers) >= servers.config.read_max => {
                             return Err(DataError::TimedOut { slice, what });
                         }
                         RetryReason::Unavailable | RetryReason::Corrupt => {
@@ -320,6 +438,7 @@ impl SliceStore {
             }
         }
         drop(calls);
+        servers.on_read(hedges.refunds());
         if !fetch.needs_rebuild() {
             return Ok(fetch.finish());
         }

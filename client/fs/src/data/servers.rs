@@ -1,29 +1,26 @@
-//! RPCs to chunk servers, over one channel per process. Translates replies into the types of [`super::fetch`]
-//! and [`super::upload`].
+//! RPCs to chunk servers, over one channel per process. Translates replies into the types of [`super::fetch`].
+//! Puts are in [`super::putting`].
 
 use super::batch::ReadBatch;
-use super::encode::Encoded;
 use super::fetch::{PartData, PartRead, ReadFailure};
+use super::pace::UploadPace;
 use super::table::{ServerList, ServerTable};
-use super::upload::PutFailure;
 use super::{Authorizer, SliceStoreConfig};
 use bytes::Bytes;
 use futures::channel::mpsc;
-use futures::stream::{self, StreamExt};
 use mooseng_core::capability::{PartAccess, PartRight};
-use mooseng_core::checksum::{decode_checksums, encode_checksums};
+use mooseng_core::checksum::decode_checksums;
 use mooseng_core::class::LEAF_BYTES;
 use mooseng_core::cross_checksum::ContentId;
-use mooseng_core::env::{Address, Body, Env};
+use mooseng_core::env::{Address, Env};
 use mooseng_core::id::{PartId, ServerId};
 use mooseng_core::namespace::Refusal;
 use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
-use mooseng_core::{limit, plant, probe};
-use mooseng_net::proto::chunk::{
-    ChunkClient, PartOutcome, PutPartReply, PutPartRequest, ReadPartReply, ReadPartRequest, ReportBadRequest,
-};
-use mooseng_net::rpc::{CallError, Channel, Code};
+use mooseng_core::{plant, probe};
+use mooseng_net::proto::chunk::{ChunkClient, PartOutcome, ReadPartReply, ReadPartRequest, ReportBadRequest};
+use mooseng_net::rpc::backoff::{RetryBudget, RetryConfig, Spent};
+use mooseng_net::rpc::{CallError, Channel, Code, ReplyWatch};
 use rand_chacha::ChaCha8Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
@@ -32,10 +29,8 @@ use std::time::Duration;
 
 /// Max entries in each of `reported` and `lost`.
 const REPORTED_MAX: usize = 1_024;
-/// Max puts of one part in flight.
-const PUTS_MAX: usize = 4;
-/// A part is resent to the same server once if the server lost some of it or the connection broke.
-const TRIES_MAX: u32 = 2;
+/// Hedged reads that turn out needless may add one read to every 20.
+const HEDGES: RetryConfig = RetryConfig { tokens_max: 8, tries_per_token: 20 };
 
 pub(super) struct ServerChannels {
     pub(super) env: Env,
@@ -56,6 +51,8 @@ struct ServersState {
     reported: BTreeSet<PartId>,
     /// When a read of each part first failed with a lost connection.
     lost: BTreeMap<PartId, Instant>,
+    hedges: RetryBudget,
+    pace: UploadPace,
     rng: ChaCha8Rng,
 }
 
@@ -68,8 +65,9 @@ impl ServerChannels {
     ) -> Self {
         let mut rng = env.rng("data store", env.clock().now().as_nanos());
         let salt = rng.word();
-        let (table, channels, reported, lost) = Default::default();
-        let inner = Mutex::new(ServersState { table, channels, reported, lost, rng });
+        let (table, channels, reported, lost, pace) = Default::default();
+        let hedges = RetryBudget::new(HEDGES);
+        let inner = Mutex::new(ServersState { table, channels, reported, lost, hedges, pace, rng });
         Self {
             env: env.clone(),
             config,
@@ -104,102 +102,46 @@ impl ServerChannels {
         f(&self.lock().table, now)
     }
 
+    pub(super) fn change_table(&self, change: impl FnOnce(&mut ServerTable, Instant)) {
+        let now = self.now();
+        change(&mut self.lock().table, now);
+    }
+
+    pub(super) fn with_pace<T>(&self, f: impl FnOnce(&mut UploadPace, Instant) -> T) -> T {
+        let now = self.now();
+        f(&mut self.lock().pace, now)
+    }
+
+    /// When data last moved while others waited for a full link or a busy disk.
+    pub(super) fn slowed_at(&self) -> Instant {
+        self.lock().channels.values().map(|channel| channel.traffic().slowed_at).max().unwrap_or_default()
+    }
+
+    /// Is the reply to a read on its way, behind other data that move? Another read would only add to them.
+    pub(super) fn is_on_link(&self, server: ServerId, watch: &ReplyWatch) -> bool {
+        let is_moving = |client: ChunkClient| {
+            self.now().since(client.channel().traffic().moved_at) < self.config.hedge_max
+        };
+        watch.is_answered() && (server.is_bucket() || self.client(server).is_ok_and(is_moving))
+    }
+
+    pub(super) fn take_hedge_token(&self) -> bool {
+        self.lock().hedges.spend() == Spent::Token
+    }
+
+    /// Records a complete read. `refunds` is the number of its hedges that have wasted nothing.
+    pub(super) fn on_read(&self, refunds: u32) {
+        let hedges = &mut self.lock().hedges;
+        (0..=refunds * HEDGES.tries_per_token).for_each(|_| hedges.tried());
+    }
+
     pub(super) fn now(&self) -> Instant {
         self.env.clock().now()
     }
 
     /// The end of a call to a server, where flash gets the time `usual`.
-    fn deadline(&self, server: ServerId, usual: Duration) -> Instant {
+    pub(super) fn deadline(&self, server: ServerId, usual: Duration) -> Instant {
         self.with_table(|table, now| now + table.timeout(server, usual))
-    }
-
-    /// Sends a part and returns when it is durable there.
-    pub(super) async fn put(
-        &self,
-        server: ServerId,
-        encoded: &Encoded,
-    ) -> Result<Result<(), PutFailure>, Refusal> {
-        if self.env.buggify("chunk server passed over") {
-            return Ok(Err(PutFailure::Unavailable));
-        }
-        let access = PartAccess { slice: encoded.part.slice, server, right: PartRight::Write };
-        for _ in 0..TRIES_MAX {
-            match self.authorized(access, |capability| self.put_once(server, encoded, capability)).await? {
-                Ok(PartOutcome::Done) => {
-                    self.lock().table.succeeded(server, None);
-                    return Ok(Ok(()));
-                }
-                Ok(PartOutcome::NoSpace) => return Ok(Err(PutFailure::Full)),
-                // Corrupted in transit, or lost in a restart.
-                Ok(PartOutcome::Mismatch | PartOutcome::Incomplete) | Err(CallError::Lost(_)) => {}
-                Ok(_) | Err(_) => break,
-            }
-        }
-        let now = self.now();
-        self.lock().table.failed(server, now);
-        Ok(Err(PutFailure::Unavailable))
-    }
-
-    /// Sends a part in pieces. The last piece seals it, after all others have arrived.
-    async fn put_once(
-        &self,
-        server: ServerId,
-        encoded: &Encoded,
-        capability: u64,
-    ) -> Result<PartOutcome, CallError> {
-        let (process, client) = self.route(server, encoded.part)?;
-        let result = self.put_pieces(&client, server, encoded, capability).await;
-        result.inspect_err(|error| self.on_error(server, process, error))
-    }
-
-    async fn put_pieces(
-        &self,
-        client: &ChunkClient,
-        server: ServerId,
-        encoded: &Encoded,
-        capability: u64,
-    ) -> Result<PartOutcome, CallError> {
-        let step = self.config.put_bytes_max;
-        let last = encoded.bytes.len().saturating_sub(1) / step * step;
-        let puts: Vec<_> = (0..last)
-            .step_by(step)
-            .map(|start| self.put_piece(client, (server, capability), encoded, start, false))
-            .collect();
-        let mut responses = stream::iter(puts).buffer_unordered(limit!(PUTS_MAX, 1));
-        while let Some(response) = responses.next().await {
-            let outcome = response?.outcome();
-            if outcome != PartOutcome::Done {
-                return Ok(outcome);
-            }
-        }
-        Ok(self.put_piece(client, (server, capability), encoded, last, true).await?.outcome())
-    }
-
-    async fn put_piece(
-        &self,
-        client: &ChunkClient,
-        (server, capability): (ServerId, u64),
-        encoded: &Encoded,
-        start: usize,
-        seal: bool,
-    ) -> Result<PutPartReply, CallError> {
-        let end = encoded.bytes.len().min(start + self.config.put_bytes_max);
-        let leaf = LEAF_BYTES as usize;
-        let sums = &encoded.sums[start / leaf..end.div_ceil(leaf)];
-        let request = PutPartRequest {
-            server: server.0,
-            slice: encoded.part.slice.raw(),
-            index: u32::from(encoded.part.index),
-            offset: start as u32,
-            sums: encode_checksums(sums).into(),
-            capability,
-            seal,
-            length: if seal { encoded.bytes.len() as u32 } else { 0 },
-            cross_checksum: if seal { encoded.cross_checksum.clone() } else { Bytes::new() },
-        };
-        let body =
-            if start == end { Body::Empty } else { Body::Checksummed(encoded.bytes.slice(start..end)) };
-        client.put(&request, body, self.deadline(server, self.config.put_timeout)).await
     }
 
     /// Reads a range of a part. Returns the request with its result.
@@ -207,10 +149,11 @@ impl ServerChannels {
         self: &Arc<Self>,
         read: PartRead,
         content: ContentId,
+        watch: ReplyWatch,
     ) -> Result<(PartRead, Result<PartData, ReadFailure>), Refusal> {
         let started = self.now();
         let access = to_read(read.part, read.server);
-        let response = self.authorized(access, |capability| self.get_once(&read, capability)).await?;
+        let response = self.authorized(access, |capability| self.get_once(&read, capability, &watch)).await?;
         let now = self.now();
         if matches!(response, Err(CallError::Lost(_))) && self.is_lost_again(read.part, started, now) {
             self.report(&read, read.offset / LEAF_BYTES);
@@ -248,7 +191,12 @@ impl ServerChannels {
         }
     }
 
-    async fn get_once(&self, read: &PartRead, capability: u64) -> Result<(ReadPartReply, Bytes), CallError> {
+    async fn get_once(
+        &self,
+        read: &PartRead,
+        capability: u64,
+        watch: &ReplyWatch,
+    ) -> Result<(ReadPartReply, Bytes), CallError> {
         let request = ReadPartRequest {
             server: read.server.0,
             slice: read.part.slice.raw(),
@@ -258,6 +206,7 @@ impl ServerChannels {
             capability,
         };
         let (process, client) = self.route(read.server, read.part)?;
+        let client = ChunkClient::new(client.channel().watched(watch));
         let result = client.read(&request, self.deadline(read.server, self.config.read_timeout)).await;
         result.inspect_err(|error| self.on_error(read.server, process, error))
     }
@@ -307,7 +256,11 @@ impl ServerChannels {
     }
 
     /// The client for calls about a part. For a bucket, it also returns the chunk server that it has chosen.
-    fn route(&self, server: ServerId, part: PartId) -> Result<(Option<ServerId>, ChunkClient), CallError> {
+    pub(super) fn route(
+        &self,
+        server: ServerId,
+        part: PartId,
+    ) -> Result<(Option<ServerId>, ChunkClient), CallError> {
         if !server.is_bucket() {
             return Ok((None, self.client(server)?));
         }
@@ -320,7 +273,7 @@ impl ServerChannels {
     }
 
     /// Lets the next call to a bucket try another chunk server, unless only a capability has expired.
-    fn on_error(&self, bucket: ServerId, process: Option<ServerId>, error: &CallError) {
+    pub(super) fn on_error(&self, bucket: ServerId, process: Option<ServerId>, error: &CallError) {
         if let Some(process) = process
             && !matches!(error, CallError::Status(status) if status.code == Code::Denied)
         {

@@ -4,7 +4,7 @@
 use super::buckets::{self, BucketTable};
 use mooseng_core::class::{Classes, StorageClass};
 use mooseng_core::env::Address;
-use mooseng_core::id::{ServerId, SliceId};
+use mooseng_core::id::{PartId, ServerId, SliceId};
 use mooseng_core::label::{DiskKind, Label, Labels};
 use mooseng_core::placement::{Candidate, FREE_BYTES_MIN, Placer, host_of};
 use mooseng_core::plant;
@@ -12,8 +12,10 @@ use mooseng_core::random::mix;
 use mooseng_core::time::Instant;
 use mooseng_net::buckets::ListedBuckets;
 use mooseng_net::disks::space_of;
+use mooseng_net::proto::chunk::PartSource;
 use mooseng_net::proto::cluster::PoolSpace;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -106,6 +108,8 @@ impl ListedServer {
 /// How long a failed server is tried last. Doubles with each consecutive failure.
 const SUSPECT_MIN: Duration = Duration::from_millis(500);
 const SUSPECT_MAX: Duration = Duration::from_secs(16);
+/// A slice waits this long for a disk that fails although the leader lists it as alive, if that keeps its parts apart.
+const SPREAD_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Each sample has a weight of 1/`SMOOTHING` in the moving average of the latency.
 const SMOOTHING: u32 = 8;
 /// A read from a spinning disk may wait for several seeks, or for a batch of writes.
@@ -116,7 +120,18 @@ const SPINNING_TIMEOUT_FACTOR: u32 = 4;
 #[derive(Clone, Debug, Default)]
 struct Suspicion {
     failures: u32,
+    since: Instant,
     until: Instant,
+}
+
+impl Suspicion {
+    fn is_recent(&self, now: Instant) -> bool {
+        self.failures > 0 && now < self.until + SUSPECT_MAX
+    }
+
+    fn is_overdue(&self, now: Instant) -> bool {
+        self.is_recent(now) && now >= self.since + SPREAD_WAIT_MAX
+    }
 }
 
 type Servers = BTreeMap<ServerId, ListedServer>;
@@ -132,6 +147,8 @@ pub(super) struct UploadTargets {
     pub(super) preferred: Option<Label>,
     pub(super) required: Option<Label>,
     suspects: BTreeSet<ServerId>,
+    /// They have failed for [`SPREAD_WAIT_MAX`].
+    overdue: BTreeSet<ServerId>,
     worst: Fitness,
 }
 
@@ -148,6 +165,17 @@ impl UploadTargets {
     /// Is this a disk of the pool that is not being drained?
     pub(super) fn stays_in(&self, server: ServerId, pool: Option<Label>) -> bool {
         self.servers.get(&server).is_some_and(|info| info.is_in(pool) && !info.draining)
+    }
+
+    pub(super) fn has_suspects(&self) -> bool {
+        !self.suspects.is_empty()
+    }
+
+    /// Is this a disk of the pool that should answer soon, even if a call to it has just failed?
+    pub(super) fn is_worth_waiting_for(&self, server: ServerId, pool: Option<Label>) -> bool {
+        let is_fit =
+            |info: &ListedServer| info.is_in(pool) && info.fitness(&self.overdue) == Fitness::Staying;
+        self.servers.get(&server).is_some_and(is_fit)
     }
 
     pub(super) fn is_usable(&self, server: ServerId, pool: Option<Label>) -> bool {
@@ -240,6 +268,20 @@ impl ServerTable {
         self.servers.get(&server).map(|info| (info.process, &info.address))
     }
 
+    /// How other chunk servers fetch a part from this disk.
+    pub(super) fn source(&self, server: ServerId, part: PartId, capability: u64) -> Option<PartSource> {
+        let (process, address) = self.process(server)?;
+        let (index, address) = (u32::from(part.index), address.to_string());
+        Some(PartSource { index, address, server: server.0, process: process.0, capability })
+    }
+
+    /// Does a put to this disk cross no link?
+    pub(super) fn is_on_loopback(&self, server: ServerId) -> bool {
+        let Some((_, address)) = self.process(server) else { return false };
+        let host = host_of(address.as_str()).trim_matches(['[', ']']);
+        host == "localhost" || host.parse::<IpAddr>().is_ok_and(|host| host.is_loopback())
+    }
+
     pub(super) fn processes(&self) -> BTreeSet<(ServerId, &Address)> {
         self.servers.values().map(|info| (info.process, &info.address)).collect()
     }
@@ -263,6 +305,8 @@ impl ServerTable {
         let parts = usize::from(class.parts());
         let suspects = self.suspicions.keys().copied().filter(|server| self.is_suspect(*server, now));
         let suspects = with_neighbours(&self.servers, suspects.collect());
+        let overdue = self.suspicions.iter().filter(|(_, suspicion)| suspicion.is_overdue(now));
+        let overdue = with_neighbours(&self.servers, overdue.map(|(server, _)| *server).collect());
         let suffices = |worst: &Fitness| {
             self.in_pool(pool).filter(|info| info.fitness(&suspects) <= *worst).take(parts).count() == parts
         };
@@ -275,6 +319,7 @@ impl ServerTable {
             preferred: pool,
             required: pool,
             suspects,
+            overdue,
             worst,
         }
     }
@@ -360,6 +405,9 @@ impl ServerTable {
             return;
         }
         let suspicion = self.suspicions.entry(server).or_default();
+        if !suspicion.is_recent(now) {
+            suspicion.since = now;
+        }
         let wait = (SUSPECT_MIN * (1 << suspicion.failures.min(8))).min(SUSPECT_MAX);
         suspicion.failures = suspicion.failures.saturating_add(1);
         suspicion.until = now + wait;

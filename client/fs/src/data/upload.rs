@@ -1,5 +1,8 @@
 //! Writes one slice: places its parts, replaces failed servers, and decides when enough parts are durable to
 //! commit. Pure: results go in, placements come out.
+//!
+//! A part does not crowd a rack or a host while an emptier one is only late. If the other parts suffice, it is left to
+//! repair. Otherwise the slice waits.
 
 use super::error::DataError;
 use super::table::{UploadTargets, with_neighbours};
@@ -41,12 +44,20 @@ pub(super) struct SliceUpload {
     targets: UploadTargets,
     placements: Vec<PartPlacement>,
     failed: Vec<(ServerId, PutFailure)>,
+    may_crowd: bool,
+    /// A part is held back for an emptier rack or host.
+    is_held_back: bool,
 }
 
 impl SliceUpload {
     pub(super) fn new(slice: SliceId, class: StorageClass, targets: UploadTargets) -> Self {
         let placements = vec![PartPlacement::Unplaced; usize::from(class.parts())];
-        Self { slice, class, targets, placements, failed: Vec::new() }
+        Self { slice, class, targets, placements, failed: Vec::new(), may_crowd: false, is_held_back: false }
+    }
+
+    /// Ends the wait for emptier racks and hosts.
+    pub(super) fn allow_crowding(&mut self) {
+        self.may_crowd = true;
     }
 
     /// The parts to send now, and where to.
@@ -71,6 +82,14 @@ impl SliceUpload {
                 && !self.failed.contains(&(disk, PutFailure::Full))
         };
         let is_absent = |disk| targets.stays_in(disk, pool) && !is_usable(disk);
+        let is_late = |disk| {
+            targets.is_worth_waiting_for(disk, pool)
+                && !is_usable(disk)
+                && !self.failed.contains(&(disk, PutFailure::Full))
+        };
+        let keeps_apart = plant!("failed-put-crowds-a-host", !self.may_crowd, false)
+            && (!unavailable.is_empty() || targets.has_suspects());
+        self.is_held_back = false;
         let mut held = taken.clone();
         let mut servers = targets.placer.place(self.slice, &taken, |disk| is_usable(disk.server));
         let mut sends = Vec::new();
@@ -78,6 +97,11 @@ impl SliceUpload {
             if *place == PartPlacement::Unplaced {
                 let Some(server) = servers.next() else { break };
                 if pool != targets.required && targets.placer.crowds_for_lack_of(server, &held, is_absent) {
+                    break;
+                }
+                if keeps_apart && targets.placer.has_emptier_domain(server, &held, is_late) {
+                    probe!("a part is held back for an emptier host");
+                    self.is_held_back = true;
                     break;
                 }
                 held.push(server);
@@ -136,7 +160,7 @@ impl SliceUpload {
     fn retry_or_fail(&self, stored: usize, needed: usize, timed_out: bool) -> UploadStatus {
         let count = |kind| self.failed.iter().filter(|(_, failure)| *failure == kind).count();
         let (full, unavailable) = (self.targets.full + count(PutFailure::Full), self.unavailable().len());
-        if !timed_out && (full == 0 || unavailable > 0) {
+        if !timed_out && (full == 0 || unavailable > 0 || self.is_held_back) {
             return UploadStatus::Retry;
         }
         let limit = self.targets.required.map_or(String::new(), |label| format!(" in the pool `{label}`"));

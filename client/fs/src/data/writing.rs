@@ -129,7 +129,7 @@ impl SliceStore {
             chosen = chosen.or_else(|| servers.with_table(|table, _| table.buckets.bucket_for(pool)));
             if let Some(bucket) = chosen
                 && servers
-                    .put(bucket, encoded)
+                    .put(bucket, encoded, None)
                     .await
                     .map_err(|refusal| DataError::Refused { slice, refusal })?
                     .is_ok()

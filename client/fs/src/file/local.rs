@@ -5,19 +5,23 @@ use super::dirty::Run;
 use super::service::Size;
 use super::shared::{MountContext, SharedFile};
 use super::state::FileState;
-use crate::data::scaled;
+use crate::data::{QueuedUpload, scaled};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use mooseng_core::class::{SliceFormat, SliceTarget};
 use mooseng_core::delegation::LocalAppend;
 use mooseng_core::extent::{INLINE_BYTES_MAX, NewSlice};
 use mooseng_core::id::SliceId;
-use mooseng_core::probe;
 use mooseng_core::telemetry::{Family, Span};
+use mooseng_core::{limit, probe};
 use std::pin::pin;
+use std::time::Duration;
 
 /// Chunk servers pack parts up to this size into segments. Those that arrive together share one write and one sync.
 const GATHERED_BYTES_MAX: usize = 256 << 10;
+/// An upload without progress fails after this long. The mount then gives up its tenure, so that calls can overtake
+/// the queue.
+const UPLOAD_TIME_MAX: Duration = Duration::from_secs(8);
 
 impl SharedFile {
     /// Is this a set without gaps in a new file? Synchronous writes need a commit.
@@ -97,6 +101,8 @@ impl SharedFile {
     /// Takes the slice ids first. A grant waits for the queue, so the queue must not wait for a grant.
     async fn queue_upload(&self, number: u64, offset: u64, bytes: Bytes) -> Option<Size> {
         let MountContext { service, grants, store, config, .. } = &*self.mount;
+        // A recall waits for the queue, so the queue must stay short in time.
+        let queued = store.queue_upload(bytes.len() as u64)?;
         let target = store.likely_target(self.class());
         let slice_bytes = scaled(config.slice_bytes_max, &target);
         let pieces = Vec::from_iter(bytes.chunks(slice_bytes).map(|piece| bytes.slice_ref(piece)));
@@ -109,7 +115,7 @@ impl SharedFile {
         let slices = slice_ids.iter().zip(&pieces).map(unstored).collect();
         let size = self.queue_append(number, offset, bytes, slices).await;
         if size.is_some() {
-            self.upload_for_queue(slice_ids, pieces);
+            self.upload_for_queue(slice_ids, pieces, queued);
         } else if service.lost_sessions() == lost_sessions {
             grants.put_back(self.inode.slot(), slice_ids);
         }
@@ -117,7 +123,7 @@ impl SharedFile {
     }
 
     /// The task does not keep the file, which counts as closed meanwhile.
-    fn upload_for_queue(&self, slice_ids: Vec<SliceId>, pieces: Vec<Bytes>) {
+    fn upload_for_queue(&self, slice_ids: Vec<SliceId>, pieces: Vec<Bytes>, queued: QueuedUpload) {
         probe!("an upload joins the queue of write-behind");
         let mount = self.mount.clone();
         let class = self.class();
@@ -131,8 +137,10 @@ impl SharedFile {
             let writes = slice_ids.into_iter().zip(pieces);
             let writes =
                 Vec::from_iter(writes.map(|(slice, piece)| mount.store.write_slice(slice, class, piece)));
-            let stored = span.run(pin!(try_join_all(writes))).await;
-            mount.service.on_uploaded(first, stored.as_deref().ok());
+            let idle_max = limit!(UPLOAD_TIME_MAX, Duration::from_secs(2));
+            let stored = span.run(pin!(mount.store.unless_stalled(idle_max, try_join_all(writes)))).await;
+            drop(queued);
+            mount.service.on_uploaded(first, stored.ok().and_then(Result::ok).as_deref());
         });
     }
 }

@@ -132,6 +132,17 @@ impl Stream {
         Some(block.clone())
     }
 
+    /// Has a block been on its way for a second? That second then ages no block, because the reader could not go on.
+    fn waits_for_link(&mut self, now: Instant) -> bool {
+        let waits =
+            self.blocks.iter().any(|block| block.bytes.peek().is_none() && block.requested + IDLE <= now);
+        if waits {
+            self.read_at = now;
+            self.blocks.iter_mut().for_each(|block| block.requested = now.min(block.requested + IDLE));
+        }
+        waits
+    }
+
     /// Drops the blocks that are stale, or that the reader has left behind.
     fn drop_needless(&mut self, generation: u64, oldest: Instant) {
         for block in self.blocks.iter().filter(|block| !block.is_current(generation, oldest)) {
@@ -336,6 +347,9 @@ impl OpenFile {
                 sleep(&timer, IDLE).await;
                 let Some(stream) = stream.upgrade() else { return };
                 let mut stream = stream.lock().unwrap_or_else(PoisonError::into_inner);
+                if stream.waits_for_link(timer.clock().now()) {
+                    continue;
+                }
                 let idle_max = if budget.available() < short { IDLE } else { age };
                 if timer.clock().now().since(stream.read_at) >= idle_max {
                     stream.blocks.clear();

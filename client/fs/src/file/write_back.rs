@@ -26,6 +26,8 @@ use std::time::Duration;
 /// Delay between two attempts.
 const PAUSE: Duration = Duration::from_millis(200);
 const PAUSE_FOR_SPACE: Duration = Duration::from_secs(1);
+/// A set up to this size that a program waits for goes to all its servers at once.
+const SYNCED_BYTES_MAX: usize = 1 << 20;
 /// Max extents checked to find out whether a commit took effect.
 const EXTENTS_CHECKED_MAX: usize = 16;
 
@@ -99,7 +101,7 @@ impl SharedFile {
                     match self.commit(number, set).await {
                         Ok(size) => return Ok(Some(size)),
                         Err(FileError::StoreFirst) => {
-                            prepared = self.store(class, &packed, false).await;
+                            prepared = self.store(number, class, &packed, false).await;
                             continue;
                         }
                         Err(error) => error,
@@ -135,7 +137,7 @@ impl SharedFile {
         class: FileClass,
         packed: &[Packed],
     ) -> Result<PreparedSet, FileError> {
-        self.store(class, packed, self.may_be_inline(number, class)).await
+        self.store(number, class, packed, self.may_be_inline(number, class)).await
     }
 
     /// Is the error transient? A soft mount also gives up after its timeout.
@@ -179,11 +181,14 @@ impl SharedFile {
     /// Writes slices concurrently, each under a new id. Inline ones wait for their commit.
     async fn store(
         &self,
+        number: u64,
         class: FileClass,
         packed: &[Packed],
         is_inline: bool,
     ) -> Result<PreparedSet, FileError> {
-        let store = &self.mount.store;
+        let is_synced =
+            self.with(|state| state.is_write_through(number) || state.is_awaited(number, SYNCED_BYTES_MAX));
+        let store = if is_synced { self.mount.store.direct() } else { self.mount.store.clone() };
         let slice_ids = self.slice_ids(packed.len()).await?;
         let writes = slice_ids.iter().zip(packed).map(|(slice, packed)| {
             let (store, bytes) = (store.clone(), packed.bytes.clone());

@@ -119,6 +119,7 @@ pub struct Mount {
     sessions: Arc<MountSessions>,
     /// Per-inode state, shared by all handles of a file.
     open_files: OpenFileSet,
+    store: SliceStore,
     files: Handles<MountFile>,
     directories: Handles<OpenDir>,
     walks: TreeWalks,
@@ -136,7 +137,7 @@ impl Mount {
         let atime =
             if is_read_only { AtimeConfig { mode: AtimeMode::Never, ..config.atime } } else { config.atime };
         let store = SliceStore::new(env, config.store, sessions.clone());
-        let open_files = OpenFileSet::new(env, config.file, store, sessions.clone());
+        let open_files = OpenFileSet::new(env, config.file, store.clone(), sessions.clone());
         sessions.files.get_or_init(|| open_files.downgrade());
         if let Some(cache) = sessions.cache() {
             cache.write_back_through(Arc::new(WriteBack {
@@ -151,6 +152,7 @@ impl Mount {
             sync_streak_min: config.sync_streak_min,
             access_times: AccessTimes::new(env, atime, sessions.clone()),
             open_files,
+            store,
             sessions,
             files: Handles::new(config.handles_max, config.first_handle),
             directories: Handles::new(config.handles_max, config.first_handle),
@@ -239,6 +241,11 @@ impl Mount {
     /// How long an operation may take.
     pub fn operation_timeout(&self) -> Duration {
         self.operation_timeout
+    }
+
+    /// The connections to the chunk servers.
+    pub fn store(&self) -> &SliceStore {
+        &self.store
     }
 
     /// The metadata cache, if enabled.

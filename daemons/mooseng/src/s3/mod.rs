@@ -7,7 +7,7 @@ pub(crate) use access::{S3Access, S3Secret};
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use mooseng_core::env::{Bucket, BucketError, ObjectPage, ObjectRange, async_trait};
+use mooseng_core::env::{Bucket, BucketError, ObjectPage, ObjectRange, Progress, async_trait};
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
@@ -82,15 +82,29 @@ impl fmt::Debug for S3Bucket {
 
 #[async_trait]
 impl Bucket for S3Bucket {
-    async fn create(&self, name: &str, bytes: Bytes, tag: &str) -> Result<(), BucketError> {
+    async fn create(
+        &self,
+        name: &str,
+        bytes: Bytes,
+        tag: &str,
+        progress: &Progress,
+    ) -> Result<(), BucketError> {
         let attributes = Attributes::from_iter((!tag.is_empty()).then(|| (TAG, tag.to_owned())));
-        let options = PutOptions { mode: PutMode::Create, attributes, ..PutOptions::default() };
+        let mut options = PutOptions { mode: PutMode::Create, attributes, ..PutOptions::default() };
+        options.extensions.insert(progress.clone());
         // The signature covers the bytes, so the store refuses those that were altered on their way.
         self.store.put_opts(&self.path(name), bytes.into(), options).await.map(drop).map_err(classify)
     }
 
-    async fn read(&self, name: &str, range: Range<u64>) -> Result<ObjectRange, BucketError> {
-        match self.get(name, GetOptions { range: Some(range.into()), ..GetOptions::default() }).await {
+    async fn read(
+        &self,
+        name: &str,
+        range: Range<u64>,
+        progress: &Progress,
+    ) -> Result<ObjectRange, BucketError> {
+        let mut options = GetOptions { range: Some(range.into()), ..GetOptions::default() };
+        options.extensions.insert(progress.clone());
+        match self.get(name, options).await {
             // The object ends before the range.
             Err(BucketError::Unavailable(why)) if why.starts_with("InvalidRange") => {
                 self.get(name, GetOptions { head: true, ..GetOptions::default() }).await

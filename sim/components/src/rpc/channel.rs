@@ -19,7 +19,9 @@ use mooseng_net::rpc::backoff::BackoffConfig;
 use mooseng_net::rpc::breaker::BreakerConfig;
 use mooseng_net::rpc::header::{HEADER_BYTES, Kind};
 use mooseng_net::rpc::liveness::LivenessConfig;
-use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Channels, Code, Method, Payload, REMOVED, Status};
+use mooseng_net::rpc::{
+    CallError, Channel, ChannelConfig, Channels, Code, Method, Payload, REMOVED, SMALL_BODY_BYTES_MAX, Status,
+};
 use mooseng_sim_machine::{Fault, lock};
 use mooseng_sim_plan::NodeName;
 use rand_chacha::ChaCha8Rng;
@@ -192,7 +194,9 @@ impl Driver<'_> {
                 packet.message = zeros(FRAME_HEAD_BYTES_MAX - HEADER_BYTES + excess)
             }
             _ if method.one_way => {}
-            2..10 => packet.body_bytes = FRAME_BODY_BYTES_MAX + rng.below(2) as usize,
+            2..10 => {
+                packet.body_bytes = *rng.pick(&[SMALL_BODY_BYTES_MAX as usize, FRAME_BODY_BYTES_MAX + 1])
+            }
             _ => packet.body_bytes = *rng.pick(&[0, 0, 1, 32, 64]),
         }
         let deadline =
@@ -354,7 +358,7 @@ impl Driver<'_> {
             (_, 4) => peer.deliver(Packet::new(Kind::Refusal, model.last_number, &[0xff]).arrival()),
             _ => peer.deliver(packet::draw_fatal(
                 rng,
-                &[Kind::Hello, Kind::Call, Kind::Notify, Kind::Cancel, Kind::Ping],
+                &[Kind::Hello, Kind::Call, Kind::Notify, Kind::Cancel, Kind::Ping, Kind::Ack],
             )),
         }
         model.disconnect(cause);

@@ -147,7 +147,7 @@ pub(super) fn draw_fatal(rng: &mut ChaCha8Rng, forbidden: &[Kind]) -> Arrival {
         1 => return Err(NetError::Malformed { what: "a flipped bit".into() }),
         2 => return Packet::new(kind, *rng.pick(&[0, 1 << 63]), &[]).arrival(),
         3 => head.truncate(HEADER_BYTES - 1),
-        4 => head[rng.below(4) as usize] = 9,
+        4 => head[rng.below(4) as usize] = 99,
         _ => head[0] = *rng.pick(forbidden) as u8,
     }
     Ok(Some(Received { head: head.into(), body: Bytes::new() }))

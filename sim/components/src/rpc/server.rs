@@ -15,7 +15,7 @@ use mooseng_core::id::ClusterId;
 use mooseng_core::random::Rng;
 use mooseng_net::proto::rpc::StatusCode;
 use mooseng_net::rpc::header::Kind;
-use mooseng_net::rpc::{Admission, CallReply, Capacity, ServerConfig, serve};
+use mooseng_net::rpc::{Admission, CallReply, Capacity, SMALL_BODY_BYTES_MAX, ServerConfig, serve};
 use mooseng_sim_machine::lock;
 use mooseng_sim_plan::NodeName;
 use rand_chacha::ChaCha8Rng;
@@ -265,7 +265,7 @@ impl Driver<'_> {
     fn complete(&mut self) {
         let Some(index) = self.pick_index(self.running.len()) else { return };
         let (rng, call) = (&mut self.trial.rng, self.model.calls.remove(index));
-        let body_bytes = *rng.pick(&[0, 0, 7, FRAME_BODY_BYTES_MAX, FRAME_BODY_BYTES_MAX + 1]);
+        let body_bytes = *rng.pick(&[0, 0, 7, SMALL_BODY_BYTES_MAX as usize, FRAME_BODY_BYTES_MAX + 1]);
         let reply = Ok(CallReply::from_bytes(&call.message, Body::Bytes(zeros(body_bytes))));
         let (result, packet) = if rng.chance(300_000) {
             let (status, detail) = packet::draw_status(rng);
@@ -301,7 +301,10 @@ impl Driver<'_> {
                 self.model.close(id);
             }
             _ => {
-                let fatal = packet::draw_fatal(rng, &[Kind::Hello, Kind::Reply, Kind::Refusal, Kind::Pong]);
+                let fatal = packet::draw_fatal(
+                    rng,
+                    &[Kind::Hello, Kind::Reply, Kind::Refusal, Kind::Pong, Kind::Ack, Kind::Progress],
+                );
                 connection.peer.deliver(if rng.chance(200_000) { Err(reset()) } else { fatal });
                 connection.unread.push_back(None);
             }

@@ -68,9 +68,8 @@ impl Queue {
         if self.dirty.remembered(self.answered) > REMEMBERED_MAX {
             self.dirty.forget(self.answered);
         }
-        let upload_deadline = self.upload_deadline();
         if let Some(head) = self.changes.front()
-            && upload_deadline.is_some_and(|deadline| now >= deadline)
+            && head.has_failed
         {
             return Next::GiveUp(Box::new(self.cut(group, mode, head.payer)));
         }
@@ -88,7 +87,9 @@ impl Queue {
         let idle_at = self.oldest_use().unwrap_or(now) + IDLE_MAX;
         let (wake, woken) = oneshot::channel();
         self.wake = Some(wake);
-        let until = upload_deadline.or(self.batch_due_at()).unwrap_or(idle_at);
+        // The end of an upload wakes the sender.
+        let awaits_upload = self.changes.front().is_some_and(|head| !head.is_ready());
+        let until = if awaits_upload { now + IDLE_MAX } else { self.batch_due_at().unwrap_or(idle_at) };
         let registrations = self.unregistered.values().filter_map(|file| file.register_at);
         Next::Wait(registrations.fold(until, Ord::min), woken)
     }

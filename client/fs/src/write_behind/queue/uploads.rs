@@ -16,8 +16,6 @@ const UPLOAD_BYTES_MAX: u64 = 32 << 20;
 pub(super) const UPLOAD_BATCH_DELAY: Duration = Duration::from_millis(50);
 /// If the queue lags by this much, a growing file leaves it. The group's other changes would wait behind its data.
 const LAG_MAX: Duration = Duration::from_millis(500);
-/// The mount gives up its tenure if an upload takes longer, so that calls can overtake the queue.
-const UPLOAD_TIME_MAX: Duration = Duration::from_secs(8);
 
 fn stored_append(change: &LocalChange) -> Option<&LocalAppend> {
     match &change.action {
@@ -102,15 +100,5 @@ impl Queue {
                 return;
             }
         }
-    }
-
-    /// If the first change waits for its upload: the time at which the mount gives up.
-    pub(super) fn upload_deadline(&self) -> Option<Instant> {
-        let head = self.changes.front().filter(|head| !head.is_ready())?;
-        Some(if head.has_failed {
-            head.at
-        } else {
-            head.at + limit!(UPLOAD_TIME_MAX, Duration::from_secs(2))
-        })
     }
 }

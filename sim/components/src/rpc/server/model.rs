@@ -10,7 +10,7 @@ use mooseng_core::env::Address;
 use mooseng_core::time::Instant;
 use mooseng_net::proto::rpc::{Hello, StatusCode, StatusDetail};
 use mooseng_net::rpc::header::{Header, Kind};
-use mooseng_net::rpc::{Call, Capacity, Incoming, REMOVED, ServerConfig};
+use mooseng_net::rpc::{Call, Capacity, Extension, Incoming, REMOVED, ServerConfig};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
@@ -339,7 +339,12 @@ impl Model {
         let asked =
             if class == Class::OneWay { Duration::MAX } else { Duration::from_micros(time_left_micros) };
         let (deadline, message) = (self.now + asked.min(self.config.deadline_max), packet.message.clone());
-        let call = Call { peer: address.clone(), who: caller.map(claims), deadline };
+        let call = Call {
+            peer: address.clone(),
+            who: caller.map(claims),
+            deadline,
+            extension: Extension::default(),
+        };
         self.started
             .push((method, Incoming { call, message: message.clone(), body: zeros(packet.body_bytes) }));
         self.calls.push(RunningCall { connection: id, number, class, message, bytes, charged_to, deadline });
