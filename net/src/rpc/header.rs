@@ -172,7 +172,7 @@ mod tests {
     fn malformed_headers_are_refused() {
         assert_eq!(Header::decode(&[2; 23]), Err(HeaderError::Short(23)));
         assert_eq!(Header::decode(&[0; 24]), Err(HeaderError::Kind(0)));
-        assert_eq!(Header::decode(&[9; 24]), Err(HeaderError::Kind(9)));
+        assert_eq!(Header::decode(&[99; 24]), Err(HeaderError::Kind(99)));
         assert_eq!(Header::decode(&[7; 24]), Err(HeaderError::Padding));
         assert_eq!(Header::decode(&Header::of(Kind::Call).encode()), Err(HeaderError::Number(0)));
         let traced = Header { is_traced: true, ..Header::for_call(Kind::Call, 1) };

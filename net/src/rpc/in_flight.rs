@@ -265,31 +265,41 @@ mod tests {
         let mut in_flight = InFlightTable::new(limits(2, 2));
         let one_way = [CALL_NUMBER_END, CALL_NUMBER_END + 1, CALL_NUMBER_END + 2];
         assert_eq!(
-            [1, 2].map(|number| in_flight.admit(number, CallClass::Ordinary, at(9), 1, handle())),
+            [1, 2].map(|number| in_flight.admit(number, CallClass::Ordinary, (at(0), at(9)), 1, handle())),
             [Ok(()); 2]
         );
-        assert_eq!(in_flight.admit(3, CallClass::Ordinary, at(9), 1, handle()), Err(AdmitError::Overloaded));
-        let admitted = one_way.map(|number| in_flight.admit(number, CallClass::OneWay, at(9), 1, handle()));
+        assert_eq!(
+            in_flight.admit(3, CallClass::Ordinary, (at(0), at(9)), 1, handle()),
+            Err(AdmitError::Overloaded)
+        );
+        let admitted =
+            one_way.map(|number| in_flight.admit(number, CallClass::OneWay, (at(0), at(9)), 1, handle()));
         assert_eq!(admitted, [Ok(()), Ok(()), Err(AdmitError::Overloaded)]);
         assert!(in_flight.finish(one_way[0]));
-        assert_eq!(in_flight.admit(3, CallClass::Ordinary, at(9), 1, handle()), Err(AdmitError::Overloaded));
-        assert_eq!(in_flight.admit(one_way[2], CallClass::OneWay, at(9), 1, handle()), Ok(()));
+        assert_eq!(
+            in_flight.admit(3, CallClass::Ordinary, (at(0), at(9)), 1, handle()),
+            Err(AdmitError::Overloaded)
+        );
+        assert_eq!(in_flight.admit(one_way[2], CallClass::OneWay, (at(0), at(9)), 1, handle()), Ok(()));
     }
 
     /// A caller that has exhausted the capacity must still be able to renew its session.
     #[test]
     fn high_priority_calls_bypass_the_capacity_up_to_their_own_limit() {
         let mut in_flight = InFlightTable::new(limits(1, 1));
-        let mut admit = |number, class| in_flight.admit(number, class, at(9), 90, handle());
+        let mut admit = |number, class| in_flight.admit(number, class, (at(0), at(9)), 90, handle());
         assert_eq!(admit(1, CallClass::Ordinary), Ok(()));
         assert_eq!(admit(2, CallClass::Ordinary), Err(AdmitError::Overloaded));
         let admitted = (3..9_999).filter(|number| admit(*number, CallClass::HighPriority).is_ok());
         assert!(admitted.eq(3..3 + CONNECTION_HIGH_PRIORITY_MAX as u64));
         assert!(in_flight.finish(3));
-        assert_eq!(in_flight.admit(9_999, CallClass::HighPriority, at(9), 90, handle()), Ok(()));
-        assert_eq!(in_flight.admit(2, CallClass::Ordinary, at(9), 1, handle()), Err(AdmitError::Overloaded));
+        assert_eq!(in_flight.admit(9_999, CallClass::HighPriority, (at(0), at(9)), 90, handle()), Ok(()));
+        assert_eq!(
+            in_flight.admit(2, CallClass::Ordinary, (at(0), at(9)), 1, handle()),
+            Err(AdmitError::Overloaded)
+        );
         assert!(in_flight.finish(1));
-        assert_eq!(in_flight.admit(2, CallClass::Ordinary, at(9), 1, handle()), Ok(()));
+        assert_eq!(in_flight.admit(2, CallClass::Ordinary, (at(0), at(9)), 1, handle()), Ok(()));
     }
 
     #[test]
@@ -297,13 +307,19 @@ mod tests {
         let limits = limits(3, 2);
         let mut first = InFlightTable::new(limits.clone());
         let mut second = InFlightTable::new(limits.clone());
-        assert_eq!(first.admit(1, CallClass::Ordinary, at(9), 40, handle()), Ok(()));
-        assert_eq!(first.admit(2, CallClass::Ordinary, at(9), 40, handle()), Ok(()));
-        assert_eq!(first.admit(3, CallClass::Ordinary, at(9), 1, handle()), Err(AdmitError::Overloaded));
-        assert_eq!(second.admit(1, CallClass::Ordinary, at(9), 21, handle()), Ok(()));
+        assert_eq!(first.admit(1, CallClass::Ordinary, (at(0), at(9)), 40, handle()), Ok(()));
+        assert_eq!(first.admit(2, CallClass::Ordinary, (at(0), at(9)), 40, handle()), Ok(()));
+        assert_eq!(
+            first.admit(3, CallClass::Ordinary, (at(0), at(9)), 1, handle()),
+            Err(AdmitError::Overloaded)
+        );
+        assert_eq!(second.admit(1, CallClass::Ordinary, (at(0), at(9)), 21, handle()), Ok(()));
         assert_eq!(second.reserved, Some(1), "the bytes exceed the shared capacity");
-        assert_eq!(second.admit(2, CallClass::Ordinary, at(9), 21, handle()), Err(AdmitError::Overloaded));
-        assert_eq!(second.admit(2, CallClass::Ordinary, at(9), 20, handle()), Ok(()));
+        assert_eq!(
+            second.admit(2, CallClass::Ordinary, (at(0), at(9)), 21, handle()),
+            Err(AdmitError::Overloaded)
+        );
+        assert_eq!(second.admit(2, CallClass::Ordinary, (at(0), at(9)), 20, handle()), Ok(()));
         assert!(limits.admit(CallClass::Ordinary, 0).is_none());
         assert!(first.finish(1));
         assert!(limits.admit(CallClass::Ordinary, 40).is_some());
@@ -315,10 +331,13 @@ mod tests {
     fn each_connection_gets_one_call_while_others_fill_the_capacity() {
         let limits = limits(1, 9);
         let (mut busy, mut other) = (InFlightTable::new(limits.clone()), InFlightTable::new(limits.clone()));
-        assert_eq!(busy.admit(1, CallClass::Ordinary, at(9), 100, handle()), Ok(()));
+        assert_eq!(busy.admit(1, CallClass::Ordinary, (at(0), at(9)), 100, handle()), Ok(()));
         for number in [1, 2] {
-            assert_eq!(other.admit(number, CallClass::Ordinary, at(9), 1, handle()), Ok(()));
-            assert_eq!(other.admit(3, CallClass::Ordinary, at(9), 1, handle()), Err(AdmitError::Overloaded));
+            assert_eq!(other.admit(number, CallClass::Ordinary, (at(0), at(9)), 1, handle()), Ok(()));
+            assert_eq!(
+                other.admit(3, CallClass::Ordinary, (at(0), at(9)), 1, handle()),
+                Err(AdmitError::Overloaded)
+            );
             assert!(other.finish(number));
         }
         assert_eq!(limits.calls(), 1);
@@ -337,10 +356,10 @@ mod tests {
     fn calls_expire_in_deadline_order_and_are_aborted() {
         let mut in_flight = InFlightTable::new(limits(9, 9));
         let late = handle();
-        in_flight.admit(1, CallClass::Ordinary, at(20), 0, late.clone()).unwrap();
-        in_flight.admit(2, CallClass::Ordinary, at(10), 0, handle()).unwrap();
+        in_flight.admit(1, CallClass::Ordinary, (at(0), at(20)), 0, late.clone()).unwrap();
+        in_flight.admit(2, CallClass::Ordinary, (at(0), at(10)), 0, handle()).unwrap();
         assert_eq!(
-            in_flight.admit(2, CallClass::Ordinary, at(10), 0, handle()),
+            in_flight.admit(2, CallClass::Ordinary, (at(0), at(10)), 0, handle()),
             Err(AdmitError::NumberInUse)
         );
         assert_eq!(in_flight.due(), Some(at(10)));

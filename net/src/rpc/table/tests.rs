@@ -31,7 +31,7 @@ fn table() -> CallTable {
 }
 
 fn begin(table: &mut CallTable, deadline: u64) -> (u64, oneshot::Receiver<CallResult>) {
-    table.begin(7, Payload::from_bytes(b"ask"), Body::Empty, at(deadline)).unwrap()
+    table.begin(7, Payload::from_bytes(b"ask"), Body::Empty, (at(0), at(deadline))).unwrap()
 }
 
 fn sent(table: &mut CallTable, now: u64) -> Option<Header> {
@@ -80,8 +80,8 @@ fn deadlines_end_calls_sent_or_not() {
     let (_, mut late_end) = begin(&mut table, 30);
     sent(&mut table, 0);
     assert_eq!(table.due(), Some(at(10)));
-    assert_eq!(table.expire(at(9)), Expired { unanswered: 0 });
-    assert_eq!(table.expire(at(20)), Expired { unanswered: 1 });
+    assert_eq!(table.expire(at(9)), Expired { unanswered: 0, has_cancels: false });
+    assert_eq!(table.expire(at(20)), Expired { unanswered: 1, has_cancels: false });
     assert_eq!(ended(&mut sent_end), Some(Err(CallError::Deadline)));
     assert_eq!(ended(&mut unsent_end), Some(Err(CallError::too_late())));
     assert_eq!(ended(&mut late_end), None);
@@ -91,15 +91,31 @@ fn deadlines_end_calls_sent_or_not() {
 }
 
 #[test]
+fn a_call_expires_only_after_its_time_without_progress() {
+    let mut table = table();
+    let large = Body::Extent(Arc::new(TestExtent(1 << 20)));
+    let (number, mut end) = table.begin(7, Payload::empty(), large, (at(0), at(100))).unwrap();
+    let (_, _small_end) = begin(&mut table, 10_000);
+    assert_eq!(sent(&mut table, 0).map(|head| head.kind), Some(Kind::Call), "a small call overtakes");
+    assert_eq!(sent(&mut table, 0), Some(Header::for_call(Kind::Piece, number)));
+    table.traffic.moved_at = at(90);
+    assert_eq!(table.expire(at(189)), Expired::default());
+    assert_eq!(table.expire(at(190)), Expired { unanswered: 0, has_cancels: true });
+    assert_eq!(ended(&mut end), Some(Err(CallError::too_late())));
+    let kinds = Vec::from_iter(std::iter::from_fn(|| sent(&mut table, 190)).map(|head| head.kind));
+    assert_eq!(kinds, [Kind::Mark, Kind::Cancel]);
+}
+
+#[test]
 fn a_lost_connection_distinguishes_sent_from_unsent_calls() {
     let mut table = table();
     let (_, mut sent_end) = begin(&mut table, 10);
     let (_, mut unsent_end) = begin(&mut table, 10);
     sent(&mut table, 0);
-    assert!(table.fail_all("gone"));
+    assert!(table.fail_all("gone", true));
     assert_eq!(ended(&mut sent_end), Some(Err(CallError::Lost("gone".into()))));
     assert_eq!(ended(&mut unsent_end), Some(Err(CallError::Unreachable("gone".into()))));
-    assert_eq!((sent(&mut table, 0), table.due(), table.fail_all("again")), (None, None, false));
+    assert_eq!((sent(&mut table, 0), table.due(), table.fail_all("again", true)), (None, None, false));
 }
 
 #[test]
@@ -125,7 +141,7 @@ fn calls_frames_and_bytes_are_limited() {
     let ends: Vec<_> = (0..3).map(|_| begin(&mut table, 10)).collect();
     let more = |table: &mut CallTable, bytes: u64| {
         table
-            .begin(7, Payload::empty(), Body::Extent(Arc::new(TestExtent(bytes))), at(10))
+            .begin(7, Payload::empty(), Body::Extent(Arc::new(TestExtent(bytes))), (at(0), at(10)))
             .map(|(number, _)| number)
     };
     assert_eq!(more(&mut table, 0), Err(CallError::Overloaded), "a fourth call");
@@ -160,7 +176,7 @@ fn every_call_ends_once() {
             match rng.below(6) {
                 0 | 1 => {
                     let deadline = at(now + rng.between(1, 30));
-                    if let Ok(call) = table.begin(1, Payload::empty(), Body::Empty, deadline) {
+                    if let Ok(call) = table.begin(1, Payload::empty(), Body::Empty, (at(now), deadline)) {
                         calls.push(call);
                     }
                 }
@@ -178,7 +194,7 @@ fn every_call_ends_once() {
                 _ => drop(table.expire(at(now))),
             }
         }
-        table.fail_all("over");
+        table.fail_all("over", true);
         for (number, mut result) in calls {
             assert!(ended(&mut result).is_some(), "call {number} never ended");
         }

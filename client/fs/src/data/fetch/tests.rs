@@ -73,7 +73,9 @@ impl StoredSlice {
             match fetch.status() {
                 FetchStatus::Done => return true,
                 FetchStatus::Stuck { .. } => return false,
-                FetchStatus::Waiting if rng.chance(200_000) => fetch.mark_slow(),
+                FetchStatus::Waiting if rng.chance(200_000) => {
+                    fetch.replaceable().into_iter().for_each(|part| fetch.mark_slow(part))
+                }
                 FetchStatus::Waiting => {
                     let read = in_flight.swap_remove(rng.below(in_flight.len() as u64) as usize);
                     let bad = fetch.on_reply(&read, self.reply(&read));
@@ -100,7 +102,7 @@ fn a_healthy_stripe_is_read_without_parity() {
     for read in &reads[1..] {
         fetch.on_reply(read, stored.reply(read));
     }
-    fetch.mark_slow();
+    fetch.mark_slow(reads[0].part.index);
     let more = fetch.next_reads();
     assert!(matches!(more[..], [PartRead { part: PartId { index: 4 | 5, .. }, .. }]));
     fetch.on_reply(&more[0], stored.reply(&more[0]));
