@@ -26,6 +26,16 @@ impl NanosRange {
     }
 }
 
+/// The link of a host that differs from the others.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LinkConfig {
+    /// The nodes on this host. They share the link, and their traffic with each other is free.
+    pub nodes: Vec<String>,
+    pub bytes_per_second: u64,
+    pub queue_ns: u64,
+}
+
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NetworkConfig {
     /// Minimum latency of a link, drawn once per link and direction.
@@ -35,7 +45,10 @@ pub struct NetworkConfig {
     /// Probability of a latency spike, per message.
     pub spike_ppm: u32,
     pub spike_ns: NanosRange,
+    /// The rate of each host's link in each direction. Its queue holds what it sends in `queue_ns`, plus 128 KiB.
     pub bytes_per_second: u64,
+    pub queue_ns: u64,
+    pub links: Vec<LinkConfig>,
     /// Max bytes in flight or unread in one direction of a connection.
     pub window_bytes: u64,
     /// Max connections waiting to be accepted.
@@ -114,6 +127,8 @@ impl MachineConfig {
                 spike_ppm: 0,
                 spike_ns: NanosRange::new(MILLI, 20 * MILLI),
                 bytes_per_second: 1_250_000_000,
+                queue_ns: 20 * MILLI,
+                links: Vec::new(),
                 window_bytes: 1 << 20,
                 backlog: 128,
                 connect_timeout_ns: 3 * SECOND,

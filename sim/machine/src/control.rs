@@ -13,6 +13,7 @@ use mooseng_core::env::DiskError;
 use mooseng_core::time::Instant;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 /// Resources that the simulator holds for its processes. None may grow without bound.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -132,6 +133,28 @@ impl Control {
     /// The bytes of all frames that have been sent to a node.
     pub fn bytes_sent_to(&self, node: NodeId) -> u64 {
         self.shared.lock().network.links_to(node).map(|link| link.sent_bytes).sum()
+    }
+
+    /// The bytes that one node has sent to another. Those that wait for the links do not count yet.
+    pub fn bytes_sent(&self, source: NodeId, target: NodeId) -> u64 {
+        self.shared.lock().network.link(source, target).sent_bytes
+    }
+
+    /// For how long the outgoing and the incoming link of the node's host have been sending.
+    pub fn link_busy(&self, node: NodeId) -> [Duration; 2] {
+        let world = self.shared.lock();
+        world.network.busy_ns(node, world.now).map(Duration::from_nanos)
+    }
+
+    /// Applies the rates of [`super::NetworkConfig::links`], as at the start, or lifts them.
+    pub fn limit_links(&self, is_limited: bool) {
+        let world = &mut *self.shared.lock();
+        world.network.limit_links(&world.config.network, is_limited);
+    }
+
+    /// A node that has closed a connection amid a transfer since the last call, and its peer.
+    pub fn take_broken_transfer(&self) -> Option<(NodeId, NodeId)> {
+        self.shared.lock().network.broken_transfer.take()
     }
 
     /// The rolling hash over everything that happened.

@@ -174,7 +174,7 @@ impl SimWorld {
                 Fault::DropLarge { bytes_max, .. } => link.frame_bytes_max = Some(*bytes_max),
                 Fault::SlowLink { extra_us, bytes_per_second, .. } => {
                     link.extra_ns = extra_us.saturating_mul(1_000);
-                    link.slow_bytes_per_second = *bytes_per_second;
+                    link.slow_down(*bytes_per_second);
                 }
                 Fault::Corrupt { frames, .. } => link.corrupt_frames += frames,
                 Fault::Malformed { frames, .. } => link.malformed_frames += frames,

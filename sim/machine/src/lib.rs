@@ -44,7 +44,7 @@ mod world;
 mod tests;
 
 pub use bench::{PingLoad, PingResult, bench};
-pub use config::{ClockConfig, DiskConfig, MachineConfig, NanosRange, NetworkConfig};
+pub use config::{ClockConfig, DiskConfig, LinkConfig, MachineConfig, NanosRange, NetworkConfig};
 pub use control::{Control, ResourceUsage};
 pub use disk::{FileEdit, FileView, SimExtent};
 pub use fault::{Fault, Spot};

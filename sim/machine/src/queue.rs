@@ -12,6 +12,8 @@ pub(crate) enum Scheduled {
     Timer(SlabKey),
     /// The first in-flight frame from `side` reaches the peer, if `delivery_id` is still current.
     Deliver { connection: SlabKey, side: u8, delivery_id: u16 },
+    /// A piece of a frame gets its turn at a link, or is retransmitted.
+    Piece(SlabKey),
     /// A connection request reaches the peer.
     Syn(SlabKey),
     /// The reply to a connection request arrives.
@@ -44,6 +46,7 @@ impl Scheduled {
             Scheduled::AckTimeout { connection, side, .. } => (8, side, connection),
             Scheduled::Disk(key) => (9, 0, key),
             Scheduled::Deferred(key) => (10, 0, key),
+            Scheduled::Piece(key) => (11, 0, key),
         };
         kind << 40 | u64::from(side) << 32 | u64::from(key.index)
     }

@@ -25,6 +25,8 @@ pub struct Stats {
     pub frame_bytes: u64,
     /// Frames that were really encoded and decoded.
     pub frames_encoded: u64,
+    /// Pieces of frames that have met a full queue.
+    pub dropped_pieces: u64,
     /// Of files and of directories.
     pub syncs: u64,
     /// Of spinning disks.

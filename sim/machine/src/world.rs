@@ -145,7 +145,7 @@ impl SimWorld {
             deferred: Slab::default(),
             nodes: Vec::new(),
             names: BTreeMap::new(),
-            network: Network::new(seed),
+            network: Network::new(seed, &config.network),
             issuer: Issuer::new(config.clock.wall_ns),
             operations: Slab::default(),
             triggers: Triggers::default(),
@@ -247,6 +247,7 @@ impl SimWorld {
             Scheduled::Deliver { connection, side, delivery_id } => {
                 self.deliver(connection, side, delivery_id)
             }
+            Scheduled::Piece(key) => self.resume_piece(key),
             Scheduled::Syn(connection) => self.syn(connection),
             Scheduled::SynAck { connection, refused } => self.syn_ack(connection, refused),
             Scheduled::ConnectTimeout(connection) => self.connect_timeout(connection),

@@ -9,6 +9,7 @@ use super::super::slab::SlabKey;
 use super::super::trace::{Tag, text_hash};
 use super::super::world::SimWorld;
 use super::packet::{Packet, PacketPayload};
+use super::transmit::{SMALL_BYTES_MAX, Transmitter};
 use mooseng_core::identity::Claims;
 use mooseng_core::identity::records::Dialler;
 use mooseng_core::random::Rng;
@@ -33,6 +34,9 @@ pub(super) struct TcpPipe {
     /// The first `arrived` packets are ready to be received. The rest are in flight.
     pub(super) packets: VecDeque<Packet>,
     pub(super) arrived: usize,
+    /// More of an incomplete frame has arrived since the receiver last looked.
+    pub(super) has_new_bytes: bool,
+    pub(super) transmitter: Transmitter,
     /// Total size of `packets`.
     pub(super) bytes: u64,
     pub(super) last_arrival: u64,
@@ -73,7 +77,7 @@ pub(crate) struct TcpConnection {
 }
 
 impl TcpConnection {
-    fn path(&self, side: u8) -> (NodeId, NodeId) {
+    pub(super) fn path(&self, side: u8) -> (NodeId, NodeId) {
         (self.ends[side as usize].node, self.ends[1 - side as usize].node)
     }
 
@@ -90,10 +94,11 @@ impl SimWorld {
         self.trace.absorb(Tag::Connection, self.now, Some(node), details, line);
     }
 
-    /// Arrival time at `target` of a small packet that leaves `source` now, ignoring loss.
+    /// Arrival time at `target` of a small packet that leaves `source` now, ignoring loss. It waits in the queues.
     pub(super) fn arrival(&mut self, source: NodeId, target: NodeId) -> u64 {
         let (now, config) = (self.now, &self.config.network);
-        self.network.links[source.0 as usize][target.0 as usize].arrival(now, config)
+        let delay_ns = self.network.delay_ns(source, target, now);
+        self.network.links[source.0 as usize][target.0 as usize].arrival(now, config) + delay_ns
     }
 
     /// Schedules a pipe's next delivery, unless there is none or it is already scheduled.
@@ -103,10 +108,10 @@ impl SimWorld {
         if pipe.scheduled {
             return;
         }
-        let Some(next) = pipe.packets.get(pipe.arrived) else { return };
+        let Some(next) = pipe.packets.get(pipe.arrived).and_then(Packet::next_arrival) else { return };
         pipe.scheduled = true;
         pipe.delivery_id = pipe.delivery_id.wrapping_add(1);
-        let (time, delivery_id) = (next.arrival.max(not_before), pipe.delivery_id);
+        let (time, delivery_id) = (next.max(not_before), pipe.delivery_id);
         self.queue.push(time, Scheduled::Deliver { connection: key, side, delivery_id });
     }
 
@@ -139,10 +144,14 @@ impl SimWorld {
             return self.reply_with_reset(key, side);
         }
         let pipe = &mut connection.pipes[side as usize];
-        let Some(packet) = pipe.packets.get(pipe.arrived) else { return };
-        pipe.arrived += 1;
+        let Some(packet) = pipe.packets.get_mut(pipe.arrived) else { return };
+        if packet.next_arrival().is_none() {
+            return;
+        }
+        pipe.has_new_bytes = packet.pieces.pop_front().is_some();
+        pipe.arrived += usize::from(!pipe.has_new_bytes);
         let serial = packet.serial;
-        let next = pipe.packets.get(pipe.arrived).map(|packet| packet.arrival);
+        let next = pipe.packets.get(pipe.arrived).and_then(Packet::next_arrival);
         if let Some(time) = next {
             pipe.scheduled = true;
             pipe.delivery_id = pipe.delivery_id.wrapping_add(1);
@@ -150,6 +159,9 @@ impl SimWorld {
             self.queue.push(time.max(self.now), what);
         }
         self.actions.wake(&mut pipe.receiver);
+        if pipe.has_new_bytes {
+            return;
+        }
         let details = [serial, u64::from(key.index)];
         let line = || SimEvent::Delivered { source, serial };
         self.trace.absorb(Tag::Delivered, self.now, Some(target), details, line);
@@ -270,11 +282,21 @@ impl SimWorld {
         let has_unread = incoming.arrived > 0
             && incoming.packets.iter().any(|packet| !matches!(packet.payload, PacketPayload::End));
         let (node, peer) = connection.path(side);
+        self.note_broken_transfer(key, side);
         self.trace_connection(node, peer, "closed", key);
         if has_unread {
             self.send_reset(key, 1 - side);
         }
         self.remove_if_unused(key);
+    }
+
+    /// Records that `side` gives up a connection, if that has bulk data on their way.
+    pub(super) fn note_broken_transfer(&mut self, key: SlabKey, side: u8) {
+        let Some(connection) = self.network.connections.get(key) else { return };
+        let in_flight = connection.pipes.iter().flat_map(|pipe| pipe.packets.iter().skip(pipe.arrived));
+        if in_flight.map(|packet| packet.bytes).sum::<u64>() > SMALL_BYTES_MAX {
+            self.network.broken_transfer = Some(connection.path(side));
+        }
     }
 
     /// Closes the sockets of a stopped process. Its kernel resets the connections. After a power cut they are
@@ -314,7 +336,7 @@ impl SimWorld {
         }
         if power && was_alive {
             let link = &mut self.network.links[source.0 as usize][target.0 as usize];
-            let in_flight = out.packets.len() - out.arrived;
+            let in_flight = out.transmitted() - out.arrived;
             let left = if link.is_open() { link.rng(now).below(in_flight as u64 + 1) as usize } else { 0 };
             out.packets.truncate(out.arrived + left);
             out.unacked = false;

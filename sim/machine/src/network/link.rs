@@ -1,7 +1,8 @@
-//! One direction between two hosts: its latency, bandwidth and active faults.
+//! One direction between two hosts: its latency and active faults. The rates are those of the hosts' links.
 
 use super::super::config::NetworkConfig;
 use super::super::rng::TimedRng;
+use super::host_link::Rate;
 use mooseng_core::random::Rng;
 
 /// Latency from a host to itself.
@@ -11,12 +12,13 @@ const LOOPBACK_NS: u64 = 15_000;
 pub(crate) struct Link {
     base_ns: u64,
     jitter_ns: u64,
-    picoseconds_per_byte: u64,
-    /// When the last queued byte will have been transmitted.
+    /// The rate under a `SlowLink` fault, and when the last byte will have passed at that rate.
+    pub(super) slow_rate: Option<Rate>,
     busy_until: u64,
     rng: TimedRng,
     /// Frames sent so far.
     sent: u64,
+    /// The bytes that have passed the links of both hosts.
     pub(crate) sent_bytes: u64,
     /// Numbers of active faults that cut and that clog the link.
     pub(crate) cuts: u32,
@@ -24,7 +26,6 @@ pub(crate) struct Link {
     /// The link drops larger frames.
     pub(crate) frame_bytes_max: Option<u64>,
     pub(crate) extra_ns: u64,
-    pub(crate) slow_bytes_per_second: Option<u64>,
     /// Number of upcoming frames that get a bit flipped.
     pub(crate) corrupt_frames: u32,
     /// Number of upcoming frames that get a malformed header.
@@ -40,7 +41,6 @@ impl Link {
         Self {
             base_ns: if loopback { LOOPBACK_NS } else { drawn },
             jitter_ns: if loopback { LOOPBACK_NS } else { config.latency_jitter_ns },
-            picoseconds_per_byte: picoseconds_per_byte(config.bytes_per_second),
             rng,
             ..Self::default()
         }
@@ -59,7 +59,7 @@ impl Link {
         self.clogs = 0;
         self.frame_bytes_max = None;
         self.extra_ns = 0;
-        self.slow_bytes_per_second = None;
+        self.slow_rate = None;
         self.corrupt_frames = 0;
         self.malformed_frames = 0;
     }
@@ -74,16 +74,12 @@ impl Link {
         now + wait
     }
 
-    /// Queues `bytes` for transmission and returns the arrival time of the last byte.
-    pub(super) fn transmit(&mut self, now: u64, bytes: u64, config: &NetworkConfig) -> u64 {
-        let rate = match self.slow_bytes_per_second {
-            Some(bytes_per_second) => picoseconds_per_byte(bytes_per_second).max(self.picoseconds_per_byte),
-            None => self.picoseconds_per_byte,
-        };
+    /// Counts `bytes`, and returns when the last of them has passed.
+    pub(super) fn transmit(&mut self, now: u64, bytes: u64) -> u64 {
         self.sent_bytes += bytes;
-        let begins = self.busy_until.max(now);
-        self.busy_until = begins + bytes.saturating_mul(rate) / 1_000;
-        self.busy_until - now + self.arrival(now, config)
+        let Some(rate) = self.slow_rate else { return now };
+        self.busy_until = self.busy_until.max(now) + rate.time_ns(bytes);
+        self.busy_until
     }
 
     /// The number of the next frame.
@@ -96,13 +92,13 @@ impl Link {
         self.rng.at(now)
     }
 
+    pub(crate) fn slow_down(&mut self, bytes_per_second: Option<u64>) {
+        self.slow_rate = bytes_per_second.map(Rate::new);
+    }
+
     pub(crate) fn restore_speed(&mut self) {
         self.extra_ns = 0;
-        self.slow_bytes_per_second = None;
+        self.slow_rate = None;
         self.busy_until = 0;
     }
-}
-
-fn picoseconds_per_byte(bytes_per_second: u64) -> u64 {
-    1_000_000_000_000 / bytes_per_second.max(1)
 }

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use mooseng_core::env::{NetError, Received};
 use mooseng_net::frame::{PREFIX_BYTES, decode_whole, encode_whole};
+use std::collections::VecDeque;
 
 /// The contents of a packet.
 pub(super) enum PacketPayload {
@@ -15,10 +16,26 @@ pub(super) enum PacketPayload {
 }
 
 pub(super) struct Packet {
-    pub(super) arrival: u64,
+    pub(super) sent_at: u64,
+    /// The bytes that have yet to pass the links.
+    pub(super) unsent: u64,
+    /// When its earlier pieces arrive, and when the last one does.
+    pub(super) pieces: VecDeque<u64>,
+    pub(super) arrival: Option<u64>,
     pub(super) serial: u64,
     pub(super) bytes: u64,
     pub(super) payload: PacketPayload,
+}
+
+impl Packet {
+    pub(super) fn new(sent_at: u64, serial: u64, bytes: u64, payload: PacketPayload) -> Self {
+        Self { sent_at, unsent: bytes, pieces: VecDeque::new(), arrival: None, serial, bytes, payload }
+    }
+
+    /// When the receiver gets more of it, if that is known.
+    pub(super) fn next_arrival(&self) -> Option<u64> {
+        self.pieces.front().copied().or(self.arrival)
+    }
 }
 
 pub(super) fn wire_bytes(head: &Bytes, body_bytes: u64) -> u64 {

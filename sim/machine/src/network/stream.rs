@@ -137,11 +137,13 @@ impl Socket {
     /// Aborts the connection on both sides.
     fn abort(&self, why: &'static str) {
         if let Some(mut world) = self.env.world() {
+            world.note_broken_transfer(self.key, self.side);
             world.fail_end(self.key, self.side, why);
             if let Some(connection) = world.network.connections.get_mut(self.key) {
                 let pipe = &mut connection.pipes[1 - self.side as usize];
                 pipe.packets.clear();
                 pipe.arrived = 0;
+                pipe.has_new_bytes = false;
             }
             world.send_reset(self.key, 1 - self.side);
         }
@@ -169,32 +171,27 @@ impl SimWorld {
         let payload = self.payload(source, target, received, body_checked);
         let config = &self.config.network;
         let link = &mut self.network.links[source.0 as usize][target.0 as usize];
-        let arrival = link.transmit(now, bytes, config);
         if config.reset_ppm > 0 && link.rng(now).chance(config.reset_ppm) {
             self.stats.struck("reset");
+            let arrival = link.arrival(now, config);
             self.queue.push(arrival, Scheduled::Reset { connection: key, side: 0 });
             self.queue.push(arrival, Scheduled::Reset { connection: key, side: 1 });
         }
         let serial = link.next_serial();
         self.stats.frames += 1;
         self.stats.frame_bytes += bytes;
-        self.push_packet(key, side, Packet { arrival, serial, bytes, payload });
+        self.push_packet(key, side, Packet::new(now, serial, bytes, payload));
         let line = || SimEvent::Sent { target, serial, bytes };
         self.trace.absorb(Tag::Sent, now, Some(source), [serial, bytes << 32 | u64::from(target.0)], line);
         Ok(())
     }
 
-    fn push_packet(&mut self, key: SlabKey, side: u8, mut packet: Packet) {
+    fn push_packet(&mut self, key: SlabKey, side: u8, packet: Packet) {
         let Some(connection) = self.network.connections.get_mut(key) else { return };
         let pipe = &mut connection.pipes[side as usize];
-        packet.arrival = packet.arrival.max(pipe.last_arrival + 1);
-        pipe.last_arrival = packet.arrival;
         pipe.bytes += packet.bytes;
         pipe.packets.push_back(packet);
-        // A stalled pipe resumes only when its path recovers.
-        if pipe.packets.len() == pipe.arrived + 1 {
-            self.schedule_delivery(key, side, 0);
-        }
+        self.transmit(key, side);
     }
 
     /// Builds a frame's payload. Most frames stay unencoded, some are encoded, and a few of those are
@@ -257,9 +254,8 @@ impl Drop for SimSender {
         let (alive, source) = (end.alive, end.node);
         let target = connection.ends[1 - socket.side as usize].node;
         if alive {
-            let arrival = world.arrival(source, target);
             let serial = world.network.link_mut(source, target).next_serial();
-            let packet = Packet { arrival: arrival.max(now), serial, bytes: 0, payload: PacketPayload::End };
+            let packet = Packet::new(now, serial, 0, PacketPayload::End);
             world.push_packet(socket.key, socket.side, packet);
         }
         world.close_if_unheld(socket.key, socket.side);
@@ -269,12 +265,12 @@ impl Drop for SimSender {
 #[async_trait]
 impl FrameReceiver for SimReceiver {
     async fn next(&mut self) -> Result<Arrival, NetError> {
-        poll_fn(|context| self.poll_recv(context)).await.map(Arrival::from)
+        poll_fn(|context| self.poll_recv(context)).await
     }
 }
 
 impl SimReceiver {
-    fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Received>, NetError>> {
+    fn poll_recv(&mut self, context: &mut Context<'_>) -> Poll<Result<Arrival, NetError>> {
         let socket = &self.0;
         let Some(mut guard) = socket.env.world() else { return Poll::Pending };
         let world = &mut *guard;
@@ -286,11 +282,14 @@ impl SimReceiver {
         let failure = connection.ends[socket.side as usize].failure;
         let pipe = &mut connection.pipes[from as usize];
         if pipe.ended {
-            return Poll::Ready(Ok(None));
+            return Poll::Ready(Ok(Arrival::End));
         }
         if pipe.arrived == 0 {
             if let Some(why) = failure {
                 return Poll::Ready(Err(closed(why)));
+            }
+            if std::mem::take(&mut pipe.has_new_bytes) {
+                return Poll::Ready(Ok(Arrival::Bytes));
             }
             world.actions.park(&mut pipe.receiver, context.waker());
             return Poll::Pending;
@@ -308,7 +307,7 @@ impl SimReceiver {
         if found.is_err() {
             socket.abort("the peer sent a malformed frame");
         }
-        Poll::Ready(found)
+        Poll::Ready(found.map(Arrival::from))
     }
 }
 

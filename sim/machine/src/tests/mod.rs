@@ -7,6 +7,7 @@ mod disk;
 mod disk_faults;
 mod executor;
 mod fuzz;
+mod links;
 mod neighbours;
 mod network;
 mod snapshots;
