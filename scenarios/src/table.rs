@@ -51,6 +51,8 @@ const OF_CLUSTERS: &[Scenario] = &[
     row("write-behind", Drawn, Plan::write_behind),
     // Two S3 servers and a mount work on the same keys, under the faults of `write-behind`.
     row("objects", Drawn, Plan::objects),
+    // Mounts fill slow links with large files, beside a repair.
+    row("streams", One, Plan::streams),
     // The trash, snapshots and the copier: alone, with full disks or memory, or beside other workloads.
     row("history", Drawn, Plan::history),
     // Stages, codecs and keys, beside the workloads of `history`, `cluster`, `write-behind`, `backup` or `regions`.
@@ -109,7 +111,7 @@ const OF_CLUSTERS: &[Scenario] = &[
     row("combined", Several, Plan::combined),
 ];
 
-/// The scenarios that cover all kinds of clients.
+/// The scenarios that cover all kinds of clients. Some of their seeds have slow links.
 const WITH_CLIENTS: &[&str] = &["cluster", "swarm", "mounts", "races"];
 
 /// The scenarios that `limits` varies.
@@ -202,6 +204,7 @@ pub fn scenarios() -> Vec<&'static str> {
 /// Generates the plan for one of the [`scenarios`] and a seed, before its [`variation`](crate::variation).
 pub fn draw(scenario: &str, seed: u64) -> Plan {
     let plan = draw_without_metaloggers(scenario, seed);
+    let plan = if WITH_CLIENTS.contains(&scenario) { plan.with_some_slow_links() } else { plan };
     if WITH_METALOGGERS.contains(&scenario) { plan.with_some_metaloggers() } else { plan }
 }
 

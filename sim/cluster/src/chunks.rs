@@ -23,6 +23,7 @@ use mooseng_net::rpc::{Channel, ChannelConfig};
 use mooseng_sim_machine::simulated::Simulated;
 use mooseng_sim_machine::{Fault, NodeId, Sim};
 use mooseng_sim_oracle::FinalChunkServer;
+use mooseng_sim_oracle::racks::Domains;
 use mooseng_sim_oracle::settings::RateInForce;
 use mooseng_sim_plan::{NodeName, NodeRole, Plan, WIRE_VERSION};
 use mooseng_storage::{Identity, Role, StoreConfig};
@@ -151,6 +152,14 @@ impl ChunkServers {
             .filter(|config| !self.retired.contains(&config.server))
             .map(|config| (config.server, config.rack.clone()))
             .collect()
+    }
+
+    pub(super) fn domains(&self) -> BTreeMap<ServerId, Domains> {
+        let domains = |config: &ChunkServerConfig| Domains {
+            rack: config.rack.clone(),
+            host: config.address.to_string(),
+        };
+        self.configs.iter().map(|config| (config.server, domains(config))).collect()
     }
 
     pub(super) fn is_empty(&self) -> bool {

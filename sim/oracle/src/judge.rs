@@ -26,8 +26,8 @@ use std::time::Duration;
 const FAILOVER_MAX: Duration = Duration::from_secs(1);
 
 /// The oracles that need no history of calls, and make no assumption about the members of the cluster.
-const OF_SCRIPTED_RUNS: [&str; 7] =
-    ["bounded", "leaders", "long-steps", "replicas", "rights", "slots", "timestamps"];
+const OF_SCRIPTED_RUNS: [&str; 8] =
+    ["bounded", "leaders", "long-steps", "racks", "replicas", "rights", "slots", "timestamps"];
 
 /// The parameters of a run that the oracles depend on.
 #[derive(Clone, PartialEq, Eq, Debug)]

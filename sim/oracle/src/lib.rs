@@ -21,6 +21,7 @@ pub mod exactly_once;
 pub mod failover;
 pub mod fsynced;
 pub mod gone;
+pub mod goodput;
 pub mod history;
 pub mod impairment;
 pub mod incarnations;
@@ -243,6 +244,8 @@ pub enum Fact<'a> {
     Unresolved { intents: &'a [IntentId] },
     /// The live slices after repair has had its time, and the rack of each chunk server.
     Placed { slices: &'a [SliceInfo], racks: &'a BTreeMap<ServerId, String> },
+    /// A new slice is committed, while these disks are alive and at most slow.
+    SliceCommitted { slice: &'a SliceInfo, disks: &'a BTreeMap<ServerId, racks::Domains> },
     /// The first replica's state right after a command that changes the mode of a chunk server. The root group's report
     /// has the slices of all groups.
     ServerModes { modes: &'a BTreeMap<ServerId, ServerMode>, slices: &'a [SliceInfo] },

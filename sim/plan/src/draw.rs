@@ -50,6 +50,7 @@ mod sharing;
 mod slots;
 mod spares;
 mod steps;
+mod streams;
 mod stripes;
 pub mod tiers;
 mod write_behind;

@@ -28,7 +28,7 @@ pub use knobs::{Differences, Knobs, Topology};
 pub use member::{NodeName, NodeRole};
 pub use path::{Base, StepPath};
 pub use selection::{
-    Disaster, Encryption, FsckRuns, Metaloggers, Pressure, RestoreSource, Volumes, Workloads,
+    Disaster, Encryption, FsckRuns, Metaloggers, Pressure, RestoreSource, Streams, Volumes, Workloads,
 };
 pub use text::{BadPlan, GROUPS_MAX};
 pub use upgrade::{UpgradeAction, UpgradeKnobs, UpgradeStep};
@@ -163,6 +163,13 @@ impl Plan {
                 !matches!(planned.fault, Fault::DiskFull { .. })
                     && planned.nodes().iter().all(is_chunk_server)
             })
+    }
+
+    /// Are all faults pauses of chunk servers, too short for the leader to notice?
+    pub fn has_only_short_stalls(&self) -> bool {
+        let is_short =
+            |fault: &Fault| matches!(fault, Fault::Pause { for_ms: Some(..=Streams::STALL_MS_MAX), .. });
+        self.has_only_chunk_outages() && self.faults.iter().all(|planned| is_short(&planned.fault))
     }
 
     /// Does the operator give orders that concern chunk servers?

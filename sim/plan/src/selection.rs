@@ -1,9 +1,10 @@
 //! Selects the workloads that a plan's steps and knobs do not imply, and says which of them go together.
 //!
-//! Hosts, exports, trees, objects, backups, copies, volumes and a recovery are *scripts*: they draw their steps from the seed while they run,
+//! Hosts, exports, trees, objects, streams, backups, copies, volumes and a recovery are *scripts*: they draw their steps from the seed while they run,
 //! and have their own oracles. A plan with scripts has no steps, because their model must know every change.
 
 use crate::{Harm, Milestone, NodeName, NodeRole, Plan, PlannedFault, harm};
+use mooseng_core::class::StorageClass;
 use mooseng_sim_machine::Fault;
 use serde::{Deserialize, Serialize};
 
@@ -46,6 +47,32 @@ pub struct Workloads {
     /// All chunk servers stop in the end, and the health report must name every file with data.
     pub health_report: bool,
     pub metaloggers: Metaloggers,
+    pub streams: Streams,
+}
+
+/// Mounts that read and write large files over the links in `machine.network.links`. The first is on `client-2`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Streams {
+    pub mounts: u32,
+    /// The streams of each mount. Each has a file of its own.
+    pub readers: u32,
+    pub writers: u32,
+    pub file_kib: u32,
+    /// The storage class. Copies have one data part.
+    pub data_parts: u8,
+    pub parity_parts: u8,
+    /// The size of a file that has lost a host, and is repaired beside the streams. With 0, no host is lost.
+    pub degraded_kib: u32,
+}
+
+impl Streams {
+    /// After a stall of this length, the leader still lists a chunk server as alive.
+    pub const STALL_MS_MAX: u64 = 1_500;
+
+    pub fn class(self) -> Option<StorageClass> {
+        StorageClass::new(self.data_parts, self.parity_parts, false)
+    }
 }
 
 /// The metaloggers of the first region. They change no file, so they also go with steps.
@@ -183,6 +210,7 @@ impl Workloads {
             || self.exports
             || self.trees
             || self.objects
+            || self.streams.mounts > 0
             || self.backups
             || self.copies
             || self.pressure != Pressure::None
@@ -235,13 +263,14 @@ fn hosts_bear(fault: &Fault) -> bool {
 }
 
 impl Plan {
-    /// The number of `client-N` nodes. Scripts run on the first. Exports, trees and objects use up to four more.
+    /// The number of `client-N` nodes. Scripts run on the first. Exports, trees and objects use up to four more, and
+    /// streams one for each mount.
     pub fn client_machines(&self) -> usize {
         match self.workloads {
             Workloads { exports: true, .. }
             | Workloads { trees: true, .. }
             | Workloads { objects: true, .. } => 5,
-            workloads if workloads.is_scripted() => 1,
+            workloads if workloads.is_scripted() => 1 + workloads.streams.mounts as usize,
             _ => self.clients.len(),
         }
     }
@@ -283,7 +312,26 @@ impl Plan {
         Err(format!("workloads: {problem}"))
     }
 
+    fn check_streams(&self) -> Result<(), String> {
+        let Workloads { streams, shared_host, .. } = self.workloads;
+        let disks = self.topology.chunk_servers.saturating_sub(u32::from(streams.degraded_kib > 0));
+        let problem = match streams.class() {
+            _ if streams.mounts == 0 => return Ok(()),
+            _ if self.workloads != Workloads { streams, shared_host, ..Workloads::default() } => {
+                "go with no other workload: remove those"
+            }
+            _ if self.topology.groups > 1 => "need a single group: set topology.groups",
+            None => "need a storage class: set `data_parts` and `parity_parts`",
+            Some(class) if disks < u32::from(class.parts()).max(2) => {
+                "need a live chunk server for each part, and at least 2: set topology.chunk_servers"
+            }
+            Some(_) => return Ok(()),
+        };
+        Err(format!("workloads.streams: {problem}"))
+    }
+
     pub(super) fn check_workloads(&self) -> Result<(), String> {
+        self.check_streams()?;
         self.check_history()?;
         self.check_tiers()?;
         self.check_metaloggers()?;

@@ -150,6 +150,7 @@ impl Plan {
         self.check_groups()?;
         self.check_regions()?;
         self.check_workloads()?;
+        self.check_links()?;
         self.check_fault_nodes()?;
         self.check_steps()?;
         Ok(budget::check(self)?)
@@ -202,6 +203,12 @@ impl Plan {
             _ => return Ok(()),
         };
         Err(problem.to_owned())
+    }
+
+    fn check_links(&self) -> Result<(), String> {
+        let mut nodes = self.machine.network.links.iter().flat_map(|link| &link.nodes);
+        let checked = nodes.try_for_each(|node| node.parse::<NodeName>().and_then(|_| self.check_node(node)));
+        checked.map_err(|line| format!("machine.network.links: {line}"))
     }
 
     fn check_fault_nodes(&self) -> Result<(), String> {

@@ -37,6 +37,7 @@ const SEEDS: &[(&str, u64, u64)] = &[
     ("group-exports", 2, 6),
     ("write-behind", 24, 600),
     ("objects", 5, 200),
+    ("streams", 12, 300),
     ("history", 16, 400),
     ("tiers", 6, 400),
     ("metalogger", 8, 240),

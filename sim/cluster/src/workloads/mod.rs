@@ -21,6 +21,7 @@ pub(crate) mod regions;
 pub(crate) mod slot_moves;
 pub(crate) mod spares;
 mod steps;
+mod streams;
 pub(crate) mod tiers;
 mod tolerance;
 mod trees;
@@ -88,6 +89,7 @@ pub(super) const ALL: &[fn(&mut ClusterRun<'_>) -> Selected] = &[
     exports::select,
     trees::select,
     objects::select,
+    streams::select,
     backup::select,
     backup::recover::select,
     // It reads the snapshots that have survived those disasters.
