@@ -76,6 +76,7 @@ fn bad_input_gets_one_line() {
         ("run target", 2, "benchmarks: `target` is a path; "),
         ("run create nowhere", 2, "target: nowhere: not found; "),
         ("run failover target", 2, "benchmarks: failover needs a build of mooseng"),
+        ("run full-link target", 2, "benchmarks: full-link needs a limited link; "),
         ("run create target --rounds 0", 2, "rounds: "),
         ("export 7", 1, "run: there is no run 7; "),
         ("import target/kept", 1, "target/kept: the file is empty; "),

@@ -1,10 +1,10 @@
 //! All benchmarks, in the order in which they run.
 
-use super::Need::{ColdCaches, Postgres, Program, SharedWrites, TwoMounts};
+use super::Need::{ColdCaches, LimitedLink, Postgres, Program, SharedWrites, TwoMounts};
 use super::trees::Caches::{Cold, Warm};
 use super::{
-    BenchmarkKind, Description, Need, Prepare, cliffs, data, failures, groups, micro, names, overwrite,
-    programs, regions, s3, sharing, trees,
+    BenchmarkKind, Description, Need, Prepare, cliffs, data, failures, full_link, groups, micro, names,
+    overwrite, programs, regions, s3, sharing, trees,
 };
 use crate::targets::Build;
 
@@ -76,6 +76,8 @@ pub(super) static CATALOG: &[Description] = &[
         data::sync_write(site, 16)
     }),
     mount("append", "Append 4 KiB, with an fsync each", |_| data::append()),
+    mount("full-link", "The share of a limited link that readers and writers get", full_link::prepare)
+        .needs(&[LimitedLink]),
     mount("shared-create", "Two clients create files of 4 KiB in one directory", |site| {
         sharing::create(site, 2)
     })

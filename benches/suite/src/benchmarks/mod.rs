@@ -5,6 +5,7 @@ mod cliffs;
 mod data;
 mod failures;
 mod figure;
+mod full_link;
 mod groups;
 mod large_file;
 mod load;
@@ -73,6 +74,7 @@ enum Need {
     ColdCaches,
     TwoMounts,
     SharedWrites,
+    LimitedLink,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, ToSchema)]
@@ -147,11 +149,12 @@ impl Description {
             is_local_build && matches!(system, System::Build(build) if build.s3_binary().is_file());
         match self.kind {
             BenchmarkKind::Mount if *system == System::Minio => Some("a mounted file system".to_owned()),
-            BenchmarkKind::S3 if !is_peer && !has_s3_server => {
-                Some("minio, seaweedfs, or a build with mooseng-s3 beside it and without `remote`".to_owned())
-            }
+            BenchmarkKind::S3 if !is_peer && !has_s3_server => Some(
+                "minio, seaweedfs, or a build with mooseng-s3 beside it and without `remote` or `link`"
+                    .to_owned(),
+            ),
             BenchmarkKind::Cluster if !is_local_build => {
-                Some("a build of mooseng, without `remote`".to_owned())
+                Some("a build of mooseng, without `remote` or `link`".to_owned())
             }
             BenchmarkKind::Micro if !is_checkout => Some("a checkout of the source as its target".to_owned()),
             _ => self.needs.iter().find_map(|need| need.missing(system)),
@@ -170,6 +173,9 @@ impl Need {
             }
             Self::SharedWrites if *system == System::SeaweedFs => {
                 Some("a file system that keeps the writes of two clients to one file".to_owned())
+            }
+            Self::LimitedLink if system.link_mbit().is_none() => {
+                Some("a limited link; specify mooseng,link=MBIT or moosefs,link=MBIT".to_owned())
             }
             Self::ColdCaches if std::fs::File::options().write(true).open(DROP_CACHES).is_err() => {
                 Some("root, to drop the kernel's caches".to_owned())

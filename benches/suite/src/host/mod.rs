@@ -1,5 +1,6 @@
 //! The computer that runs a benchmark: scratch directories, child processes, and waits that Ctrl-C can end.
 
+mod link;
 mod namespace;
 mod postgres;
 mod process;
@@ -7,6 +8,7 @@ mod scratch;
 pub(crate) mod usage;
 mod watchdog;
 
+pub(crate) use link::Link;
 pub(crate) use namespace::Namespace;
 pub(crate) use postgres::Postgres;
 pub(crate) use process::{Paused, Process, command};

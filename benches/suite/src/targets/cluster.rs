@@ -2,7 +2,7 @@
 
 use super::{Mounted, write_behind_at};
 use crate::error::ensure;
-use crate::host::{Host, Namespace, Paused, Process, usage};
+use crate::host::{Host, Link, Namespace, Paused, Process, usage};
 use crate::{Error, Result};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -10,9 +10,7 @@ use std::process::Command;
 
 const LOOPBACK_SERVERS: &str = "127.0.0.1:9421,127.0.0.1:9422,127.0.0.1:9423";
 const SECOND_REGION_SERVERS: &str = "127.0.0.1:9521,127.0.0.1:9522,127.0.0.1:9523";
-/// The two ends of the link to a remote mount.
-const SERVER_HOST: &str = "10.9.0.1";
-const CLIENT_HOST: &str = "10.9.0.2";
+const SERVER_HOST: &str = Link::SERVER_ADDRESS;
 const CHUNK_PORT_FIRST: u32 = 9_501;
 const CHUNK_SERVER_FIRST: u32 = 101;
 
@@ -35,6 +33,8 @@ pub(crate) struct Build {
     pub(crate) lazy_io: bool,
     /// Mounts are in another network namespace, so their traffic is encrypted.
     pub(crate) remote: bool,
+    /// Limits the link of remote mounts.
+    pub(crate) link_mbit: Option<u32>,
     /// A console runs, so all processes send reports.
     pub(crate) console: bool,
     /// It is the first of three regions.
@@ -60,6 +60,7 @@ impl Build {
             write_behind: "on",
             lazy_io: false,
             remote: false,
+            link_mbit: None,
             console: false,
             has_regions: false,
             lost_after: "60s",
@@ -70,7 +71,7 @@ impl Build {
 pub(crate) struct Cluster {
     pub(super) processes: Vec<Process>,
     pub(crate) namespace: Namespace,
-    client_namespace: Option<Namespace>,
+    link: Option<Link>,
     pub(crate) build: Build,
     pub(crate) host: Host,
 }
@@ -78,8 +79,7 @@ pub(crate) struct Cluster {
 impl Cluster {
     pub(super) fn start(host: &Host, build: Build) -> Result<Self> {
         let namespace = Namespace::new(host)?;
-        let mut cluster =
-            Self { processes: Vec::new(), namespace, client_namespace: None, build, host: host.clone() };
+        let mut cluster = Self { processes: Vec::new(), namespace, link: None, build, host: host.clone() };
         cluster.up()?;
         if cluster.build.remote {
             cluster.restart_on_a_link()?;
@@ -141,14 +141,7 @@ impl Cluster {
     /// `up` listens only on loopback, and a redirect would lead there. So this cluster has one metadata server.
     fn restart_on_a_link(&mut self) -> Result<()> {
         self.processes.clear();
-        let client = Namespace::new(&self.host)?;
-        self.namespace
-            .ip(&self.host, &format!("link add wire type veth peer name wire netns {}", client.id()))?;
-        for (namespace, address) in [(&self.namespace, SERVER_HOST), (&client, CLIENT_HOST)] {
-            namespace.ip(&self.host, &format!("address add {address}/24 dev wire"))?;
-            namespace.ip(&self.host, "link set wire up")?;
-        }
-        self.client_namespace = Some(client);
+        self.link = Some(Link::new(&self.host, &self.namespace, self.build.link_mbit)?);
         self.start_server(
             "meta",
             1,
@@ -179,7 +172,7 @@ impl Cluster {
 
     /// The mount is soft, so that a failed cluster ends the benchmark.
     pub(crate) fn mount(&self, name: &str) -> Result<Mounted> {
-        let namespace = self.client_namespace.as_ref().unwrap_or(&self.namespace);
+        let namespace = self.link.as_ref().map_or(&self.namespace, |link| &link.client);
         let mut arguments = format!("mount --soft --state state --meta {}", self.addresses());
         if self.build.lazy_io {
             arguments += " --lazy-io";

@@ -36,6 +36,7 @@ pub(crate) enum System {
     Build(Build),
     MooseFs {
         syncs: bool,
+        link_mbit: Option<u32>,
     },
     SeaweedFs,
     Memory,
@@ -71,7 +72,7 @@ impl Target {
         let problem = match self.system {
             System::Directory(_) | System::TwoMounts(..) => return Ok(()),
             System::Build(Build { remote: true, console: true, .. }) => {
-                "cannot have both `remote` and `console`; remove one"
+                "cannot have `console` with `remote` or `link`; remove one"
             }
             _ if !host::can_mount() => "needs root and /dev/fuse; use sudo, or specify a directory",
             System::MooseFs { .. } if !moosefs::PROGRAMS.into_iter().all(host::is_installed) => {
@@ -81,6 +82,9 @@ impl Target {
             System::SeaweedFs if !host::is_installed("weed") => "needs `weed`; add it to the path",
             System::Memory => return Ok(()),
             _ if !host::is_installed("ip") => "needs `ip`; install iproute2",
+            _ if self.system.link_mbit().is_some() && !host::is_installed("tc") => {
+                "needs `tc`; install iproute2"
+            }
             _ => return Ok(()),
         };
         Err(Error::Invalid(format!("target: {} {problem}", self.name)))
@@ -88,16 +92,25 @@ impl Target {
 }
 
 impl System {
+    /// The rate of the link between the mounts and the servers in Mbit/s, if it is limited.
+    pub(crate) fn link_mbit(&self) -> Option<u32> {
+        match self {
+            Self::Build(Build { link_mbit, .. }) | Self::MooseFs { link_mbit, .. } => *link_mbit,
+            _ => None,
+        }
+    }
+
     fn parse(text: &str, work: &Path) -> Result<Self, String> {
         let absolute = |path: &str| std::path::absolute(path).map_err(|error| error.to_string());
         let (first, options) = text.split_once(',').unwrap_or((text, ""));
         let binary = match text {
             "disk" => return Ok(Self::Directory(work.to_owned())),
-            "moosefs" => return Ok(Self::MooseFs { syncs: false }),
-            "moosefs,sync" => return Ok(Self::MooseFs { syncs: true }),
             "memory" => return Ok(Self::Memory),
             "minio" => return Ok(Self::Minio),
             "seaweedfs" => return Ok(Self::SeaweedFs),
+            _ if first == "moosefs" => {
+                return parse_moosefs(options).ok_or_else(|| "the options are sync and link=MBIT".to_owned());
+            }
             _ if first == "mooseng" => std::env::current_exe().map_err(|error| error.to_string())?,
             _ if Path::new(text).is_dir() => return Ok(Self::Directory(absolute(text)?)),
             _ if Path::new(first).is_dir() && Path::new(options).is_dir() => {
@@ -109,7 +122,7 @@ impl System {
         let mut build = Build::new(binary);
         for option in options.split_terminator(',') {
             set_option(&mut build, option)
-                .ok_or("the options are chunks=N, groups=N, files=N, class=CLASS, lz4, zstd, encrypted, write-behind=on|off, remote and console")?;
+                .ok_or("the options are chunks=N, groups=N, files=N, class=CLASS, lz4, zstd, encrypted, write-behind=on|off, remote, link=MBIT and console")?;
         }
         Ok(Self::Build(build))
     }
@@ -120,6 +133,19 @@ pub(crate) fn write_behind_at(path: &Path) -> Option<&'static str> {
     let mut value = [0_u8; 3];
     let length = rustix::fs::getxattr(path, "system.mooseng.write-behind", &mut value).ok()?;
     ["on", "off"].into_iter().find(|mode| mode.as_bytes() == &value[..length])
+}
+
+fn parse_moosefs(options: &str) -> Option<System> {
+    let mut syncs = false;
+    let mut link_mbit = None;
+    for option in options.split_terminator(',') {
+        match option.split_once('=').unwrap_or((option, "")) {
+            ("sync", "") => syncs = true,
+            ("link", mbit) => link_mbit = Some(mbit.parse::<NonZero<u32>>().ok()?.get()),
+            _ => return None,
+        }
+    }
+    Some(System::MooseFs { syncs, link_mbit })
 }
 
 fn set_option(build: &mut Build, option: &str) -> Option<()> {
@@ -133,6 +159,10 @@ fn set_option(build: &mut Build, option: &str) -> Option<()> {
         (codec @ ("lz4" | "zstd"), "") => build.codec = Some(codec.to_owned()),
         ("encrypted", "") => build.encrypted = true,
         ("remote", "") => build.remote = true,
+        ("link", mbit) => {
+            build.link_mbit = Some(mbit.parse::<NonZero<u32>>().ok()?.get());
+            build.remote = true;
+        }
         ("console", "") => build.console = true,
         _ => return None,
     }
@@ -154,7 +184,7 @@ mod tests {
         assert_eq!(parse("new=mooseng").unwrap().label(), "new (write-behind on)");
         assert_eq!(parse("mooseng,write-behind=off").unwrap().label(), "mooseng (write-behind off)");
         assert_eq!(parse("moosefs").unwrap().label(), "moosefs");
-        assert_eq!(parse("moosefs,sync").unwrap().system, System::MooseFs { syncs: true });
+        assert_eq!(parse("moosefs,sync").unwrap().system, System::MooseFs { syncs: true, link_mbit: None });
         assert_eq!(parse("/usr,/bin").unwrap().system, System::TwoMounts("/usr".into(), "/bin".into()));
         for wrong in [
             "",
@@ -165,9 +195,23 @@ mod tests {
             "mooseng,fast",
             "mooseng,write-behind",
             "moosefs,chunks=4",
+            "moosefs,link=0",
+            "mooseng,link",
+            "mooseng,link=1G",
         ] {
             assert!(matches!(parse(wrong), Err(Error::Invalid(_))), "{wrong}");
         }
+    }
+
+    #[test]
+    fn a_build_and_moosefs_can_have_a_limited_link() {
+        let parse = |text| Target::parse(text, Path::new("/work")).unwrap().system;
+        assert!(matches!(
+            parse("mooseng,link=100"),
+            System::Build(Build { remote: true, link_mbit: Some(100), .. })
+        ));
+        assert_eq!(parse("moosefs,link=1000,sync"), System::MooseFs { syncs: true, link_mbit: Some(1_000) });
+        assert_eq!(parse("mooseng,remote").link_mbit(), None);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use super::Mounted;
 use crate::Result;
-use crate::host::{Host, Namespace, Process};
+use crate::host::{Host, Link, Namespace, Process};
 use rustix::process::Signal;
 use std::fs;
 use std::path::Path;
@@ -15,13 +15,16 @@ const CHUNK_SERVERS: [&str; 3] = ["10.99.7.2", "10.99.7.3", "10.99.7.4"];
 pub(super) struct MooseFs {
     pub(super) servers: Vec<Process>,
     namespace: Namespace,
+    link: Option<Link>,
     host: Host,
 }
 
 impl MooseFs {
     /// With `syncs`, the master syncs each change, and a chunk server each chunk that it closes.
-    pub(super) fn start(host: &Host, syncs: bool) -> Result<Self> {
-        let mut system = Self { servers: Vec::new(), namespace: Namespace::new(host)?, host: host.clone() };
+    pub(super) fn start(host: &Host, syncs: bool, link_mbit: Option<u32>) -> Result<Self> {
+        let namespace = Namespace::new(host)?;
+        let link = link_mbit.map(|mbit| Link::new(host, &namespace, Some(mbit))).transpose()?;
+        let mut system = Self { servers: Vec::new(), namespace, link, host: host.clone() };
         let exports = host.path("exports");
         fs::write(&exports, "* / rw,alldirs,admin,maproot=0:0\n")?;
         fs::create_dir(host.path(MASTER))?;
@@ -75,7 +78,8 @@ impl MooseFs {
     }
 
     pub(super) fn mount(&self, name: &str) -> Result<Mounted> {
-        let mut command = self.namespace.command("mfsmount");
+        let namespace = self.link.as_ref().map_or(&self.namespace, |link| &link.client);
+        let mut command = namespace.command("mfsmount");
         Mounted::start(&self.host, name, command.args(["-f", "-H", MASTER, "-o", "mfsnice=0"]))
     }
 }

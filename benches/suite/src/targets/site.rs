@@ -26,6 +26,7 @@ pub(crate) struct Site {
     root: PathBuf,
     pub(crate) profile: Profile,
     pub(crate) sizes: Sizes,
+    pub(crate) link_mbit: Option<u32>,
     directories: u64,
 }
 
@@ -48,11 +49,12 @@ impl Site {
         profile: Profile,
         watchdog: Arc<Watchdog>,
     ) -> Result<Self> {
+        let link_mbit = system.link_mbit();
         let backend = match system {
             System::Directory(parent) => Backend::Directory(Scratch::create(&parent)?, None),
             System::TwoMounts(parent, second) => Backend::Directory(Scratch::create(&parent)?, Some(second)),
             System::Build(build) => Backend::Cluster(Box::new(Cluster::start(&host, build)?)),
-            System::MooseFs { syncs } => Backend::MooseFs(MooseFs::start(&host, syncs)?),
+            System::MooseFs { syncs, .. } => Backend::MooseFs(MooseFs::start(&host, syncs, link_mbit)?),
             System::SeaweedFs => Backend::SeaweedFs(SeaweedFs::start(&host, watchdog)?),
             System::Memory => Backend::Memory,
             System::Minio => Backend::Minio(Namespace::new(&host)?),
@@ -64,6 +66,7 @@ impl Site {
         };
         let mut site = Self::checkout(host, root, profile);
         site.backend = backend;
+        site.link_mbit = link_mbit;
         site.mounted = site.mount(FIRST_MOUNT)?;
         if site.mounted.is_some() {
             // Every user may write to the root of a new MooseFS.
@@ -90,6 +93,7 @@ impl Site {
             root,
             profile,
             sizes: profile.sizes(),
+            link_mbit: None,
             directories: 0,
         }
     }
