@@ -32,7 +32,7 @@ GOODPUT_PLAIN_MIN = 0.8
 # Max bytes on the wire for each useful byte. Headers add 5 %.
 WIRE_MAX = 1.3
 # The max time that a dead host may add to a transfer. The leader reports the host as lost only after 60 s.
-BYPASS_SECONDS_MAX = 10
+BYPASS_SECONDS_MAX = 5
 
 
 def wait_for(condition, seconds, sleep_seconds=0.2):
@@ -314,8 +314,9 @@ def writers(network, files, mib, copies):
     point = cluster.mount(client)
     client.limit()
     judge(client, "out", Load(client, "write", files_in(point, files), mib), GOODPUT_PLAIN_MIN)
-    received = sum(host.received_bytes() for host in cluster.hosts) / (files * mib * MIB)
-    assert received >= copies, f"after the fsync, the servers have received only {received:.2f} copies"
+    # An fsync need not wait for the third copy.
+    received = lambda: sum(host.received_bytes() for host in cluster.hosts) / (files * mib * MIB)
+    assert wait_for(lambda: received() >= copies, 5), f"the servers have received only {received():.2f} copies"
 
 
 def one_reader(network):
