@@ -99,6 +99,10 @@ impl SlowOperation {
 /// The last stage takes the rest of the call.
 fn stages(call: &CallRecord) -> impl Iterator<Item = (Stage, Duration)> {
     let (times, rest) = match call.outcome {
+        CallOutcome::Replied(times) if call.is_link_full => (times, Stage::Link),
+        CallOutcome::NoReply if call.is_link_full && call.end == Instant::MAX => {
+            (ServerTimes::default(), Stage::Link)
+        }
         CallOutcome::Replied(times) => (times, Stage::Network),
         CallOutcome::Aborted(times) => (times, Stage::NoReply),
         CallOutcome::Refused => (ServerTimes::default(), Stage::Retry),
@@ -155,6 +159,7 @@ mod tests {
                         CallOutcome::Refused,
                         CallOutcome::NoReply,
                     ]),
+                    is_link_full: rng.chance(200_000),
                 }
             };
             let calls: Vec<_> = (0..round % 99).map(call).collect();

@@ -172,6 +172,13 @@ impl CallSpan {
         self.owner.clone()
     }
 
+    /// Records that the call's body waits while others move.
+    pub fn on_full_link(&self) {
+        if let Some(CallHandle { record, number }) = &self.owner {
+            record.change_call(*number, |call| call.is_link_full = true);
+        }
+    }
+
     /// Ends the call with the server's answer. A refusal has no times.
     pub fn answered(mut self, server: Option<&Principal>, times: Option<ServerTimes>, now: Instant) {
         self.end(server, times.map_or(CallOutcome::Refused, CallOutcome::Replied), now);

@@ -44,6 +44,8 @@ pub enum Stage {
     Disk,
     /// The time of a call that the server has not measured.
     Network,
+    /// That time, if the call's body has waited for a full link.
+    Link,
     /// The call is still open, or has ended without a reply.
     NoReply,
     /// A refused call, or the pause after a failure.
@@ -62,6 +64,7 @@ impl Stage {
             Stage::Commit => "commit",
             Stage::Disk => "disk",
             Stage::Network => "network",
+            Stage::Link => "full link",
             Stage::NoReply => "no reply",
             Stage::Retry => "retry",
             Stage::Client => "client",
@@ -134,6 +137,7 @@ pub(super) struct CallRecord {
     /// `Instant::MAX` while the call is open.
     pub(super) end: Instant,
     pub(super) outcome: CallOutcome,
+    pub(super) is_link_full: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -190,6 +194,7 @@ impl TraceRecord {
             start,
             end: Instant::MAX,
             outcome: CallOutcome::NoReply,
+            is_link_full: false,
         });
         number
     }

@@ -347,7 +347,7 @@ impl ChannelState {
         self.heard(now);
         self.table.traffic.moved_at = now;
         if is_slowed {
-            self.table.traffic.slowed_at = now;
+            self.table.on_full_link(now);
         }
     }
 

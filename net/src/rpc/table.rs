@@ -21,6 +21,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 const FAILED_MAX: usize = 256;
+/// A call that waits for a moving link is marked as such within this time.
+const BLAME_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) type CallResult = Result<Received, CallError>;
 
@@ -37,6 +39,7 @@ pub(super) struct CallTable {
     /// Its messages are a method and a request.
     pub(super) flow: Flow<(u32, Payload)>,
     pub(super) traffic: Traffic,
+    blamed_at: Instant,
     /// When the oldest unanswered ping was sent.
     pub(super) ping_sent: Option<Instant>,
     /// The latest measured calls that have ended without a reply. The server may still send their times.
@@ -76,6 +79,8 @@ struct PendingCall {
     /// The time from its start to its first deadline.
     time_max: Duration,
     has_large_body: bool,
+    /// The server has announced its reply.
+    is_answered: bool,
     watch: Option<ReplyWatch>,
     /// Set when the call leaves the queue: from then on it may have reached the peer.
     sent: bool,
@@ -121,6 +126,7 @@ impl CallTable {
             queue_bytes: 0,
             flow: Flow::default(),
             traffic: Traffic::default(),
+            blamed_at: Instant::ZERO,
             ping_sent: None,
             failed: BTreeMap::new(),
         }
@@ -151,6 +157,7 @@ impl CallTable {
             deadline,
             time_max,
             has_large_body,
+            is_answered: false,
             watch: None,
             sent: false,
             measured: None,
@@ -250,14 +257,27 @@ impl CallTable {
 
     /// Takes a piece of a reply. An error describes a protocol violation.
     pub(super) fn on_piece(&mut self, number: u64, piece: &[u8]) -> Result<(), String> {
-        let Some(waiting) = self.waiting.get(&number) else {
+        let Some(waiting) = self.waiting.get_mut(&number) else {
             self.flow.discard(piece);
             return Ok(());
         };
+        waiting.is_answered = true;
         if let Some(watch) = &waiting.watch {
             watch.0.store(true, Ordering::Relaxed);
         }
         self.flow.on_piece(number, piece)
+    }
+
+    /// Records that data have moved while others wait. Those are the unsent requests and the announced replies.
+    pub(super) fn on_full_link(&mut self, now: Instant) {
+        self.traffic.slowed_at = now;
+        if now < self.blamed_at + BLAME_INTERVAL {
+            return;
+        }
+        self.blamed_at = now;
+        let delayed =
+            self.waiting.values().filter(|call| call.is_answered || (call.has_large_body && !call.sent));
+        delayed.flat_map(|call| &call.measured).for_each(|measured| measured.span.on_full_link());
     }
 
     /// The whole body of a reply, given the body of its frame.
