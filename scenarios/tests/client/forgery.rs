@@ -19,10 +19,10 @@ use mooseng_core::id::{InodeId, PartId, ServerId, SliceId};
 use mooseng_core::namespace::{Answer, CommitTerms, FileExtent, Name, Op, Query, SliceInfo};
 use mooseng_core::plant::with_bug;
 use mooseng_net::hosts::LeaderRoute;
-use mooseng_net::proto::chunk::{ChunkClient, PutPartRequest};
+use mooseng_net::proto::chunk::{ChunkClient, PartOutcome, PartSource, PutPartRequest, ReadPartRequest};
 use mooseng_net::proto::exports::{ExportsClient, GrantExportRequest};
-use mooseng_net::rpc::{ChannelConfig, Channels};
-use mooseng_sim_machine::{Control, Fault, MachineConfig, Sim, Simulated};
+use mooseng_net::rpc::{CallError, ChannelConfig, Channels, Code};
+use mooseng_sim_machine::{Control, Fault, MachineConfig, NodeId, Sim, Simulated};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -121,6 +121,7 @@ impl Client {
                 length: bytes.len() as u32,
                 capability: self.session.known(to_write(part.slice, server)).unwrap(),
                 cross_checksum: sum.map(CrossChecksum::encode).unwrap_or_default(),
+                source: None,
             };
             client.put(&request, Body::Bytes(piece), self.env.clock().now() + CALL_MAX).await.unwrap();
         }
@@ -238,11 +239,75 @@ async fn play(env: Env, control: Control) -> Vec<Forgery> {
     forgeries
 }
 
-fn successful_attacks() -> BTreeSet<Attack> {
+/// The writer stores a copy on server 1, and has no capability for server 3.
+async fn abuse_relay(env: Env) {
+    let writer = Client::with_export(&env).await;
+    let name = Name::new("file").unwrap();
+    let create = Op::Create { parent: InodeId::ROOT, name, mode: 0o600, umasked: 0, uid: 0, gid: 0 };
+    let Answer::Attr(attr) = writer.change(create).await else { panic!("no attributes") };
+    let slice = <dyn FileService>::grant(&writer.session, attr.inode, 1).await.unwrap()[0];
+    let layout = Layout::new("copies=2".parse().unwrap(), 5_000);
+    let copies = parts(layout, 10);
+    let client = |server| ChunkClient::new(writer.channels.to(&listing(server).address));
+    let deadline = || env.clock().now() + CALL_MAX;
+    let mut requests = Vec::new();
+    for index in 0..2 {
+        let server = u64::from(index) + 1;
+        requests.push(PutPartRequest {
+            server,
+            slice: slice.raw(),
+            index: index.into(),
+            sums: encode_checksums(&leaves(PartId { slice, index }, 0, &copies[0])).into(),
+            seal: true,
+            length: layout.length(),
+            capability: writer.session.fetch(to_write(slice, server)).await.unwrap().unwrap(),
+            cross_checksum: CrossChecksum::new(layout, &copies).encode(),
+            ..PutPartRequest::default()
+        });
+    }
+    let first = client(1).put(&requests[0], Body::Bytes(copies[0].clone()), deadline()).await.unwrap();
+    let capability = first.relay_capability;
+    let address = listing(1).address.to_string();
+    let source = PartSource { index: 0, address, server: 1, process: listing(1).process.0, capability };
+    let relay = async |server, capability, source| {
+        let request = PutPartRequest { server, capability, source: Some(source), ..requests[1].clone() };
+        client(server).put(&request, Body::Empty, deadline()).await.map(|reply| reply.outcome())
+    };
+    let is_denied = |error| matches!(error, CallError::Status(status) if status.code == Code::Denied);
+
+    for wrong in [0, capability, requests[0].capability, requests[1].capability] {
+        assert!(
+            relay(3, wrong, source.clone()).await.is_err_and(is_denied),
+            "a relay needs the right to write"
+        );
+    }
+    let read =
+        ReadPartRequest { server: 1, slice: slice.raw(), index: 0, offset: 0, length: 4_096, capability };
+    assert!(client(1).read(&read, deadline()).await.is_err_and(is_denied), "only chunk servers relay");
+    let no_chunk_server = PartSource { address: metadata_addresses()[0].to_string(), ..source.clone() };
+    let other_process = PartSource { process: 2, ..source.clone() };
+    for wrong in [no_chunk_server, other_process] {
+        assert_eq!(relay(2, requests[1].capability, wrong).await, Ok(PartOutcome::TooFewSources));
+    }
+    assert_eq!(relay(2, requests[1].capability, source).await, Ok(PartOutcome::Done));
+}
+
+fn cluster() -> (Sim, NodeId) {
     let mut sim = Sim::new(1, MachineConfig::calm());
     add_metadata_servers(&mut sim);
     add_chunk_servers(&mut sim, &metadata_addresses());
     let node = add_idle_node(&mut sim, "client");
+    (sim, node)
+}
+
+#[test]
+fn a_relay_gives_a_writer_no_further_right() {
+    let (mut sim, node) = cluster();
+    sim.run(node, Duration::from_secs(60), abuse_relay(sim.env(node))).expect("the story ends");
+}
+
+fn successful_attacks() -> BTreeSet<Attack> {
+    let (mut sim, node) = cluster();
     let story = play(sim.env(node), sim.control().clone());
     let forgeries = sim.run(node, Duration::from_secs(900), story).expect("the story ends");
     let changed = forgeries.iter().filter(|forgery| forgery.seen.values().any(|results| results.len() > 1));
