@@ -31,8 +31,8 @@ pub(crate) const CALL_MAX: Duration = Duration::from_secs(3_600);
 /// Max calls on one connection. The pulls of all volumes wait there.
 pub(crate) const CALLS_MAX: usize = 1 << 16;
 const ANSWERS_MAX: usize = 512;
-/// A frame of one MiB must arrive within this time.
-const FRAME_TIME_MAX: Duration = Duration::from_secs(20);
+/// On a full link, TCP may pause for long. Heartbeats notice a dead gateway earlier.
+const DATA_SILENCE_MAX: Duration = Duration::from_secs(20);
 
 /// Under a rate limit, a larger batch of changes waits like bulk data.
 const SMALL_BATCH_BYTES_MAX: usize = 128 << 10;
@@ -51,7 +51,7 @@ pub(crate) enum Lane {
 
 impl Lane {
     pub(crate) fn config(self) -> ChannelConfig {
-        let silence_max = if self == Lane::Control { SILENCE_MAX } else { FRAME_TIME_MAX };
+        let silence_max = if self == Lane::Control { SILENCE_MAX } else { DATA_SILENCE_MAX };
         let liveness = LivenessConfig { ping_after: SILENCE_MAX / 2, silence_max };
         ChannelConfig { connect_max: CONNECT_MAX, liveness, calls_max: CALLS_MAX, ..ChannelConfig::default() }
     }

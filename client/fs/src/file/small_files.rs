@@ -212,7 +212,7 @@ impl MountContext {
         };
         drop(opened);
         if !ranges.is_empty()
-            && let Ok(Ok(read)) = timeout(&self.env, PREFETCH_MAX, self.read_slices(&ranges)).await
+            && let Ok(Ok(read)) = self.store.unless_stalled(PREFETCH_MAX, self.read_slices(&ranges)).await
         {
             senders.into_iter().zip(read).for_each(|(sender, bytes)| drop(sender.send(bytes)));
         }
