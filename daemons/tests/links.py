@@ -11,6 +11,7 @@ import http.server
 import json
 import os
 import re
+import signal
 import subprocess
 import sys
 import time
@@ -181,11 +182,14 @@ class Cluster:
     def bytes_in_bucket(self):
         return sum(one["stages"][-1]["bytes"] for one in json.loads(self.status("--json"))["classes"])
 
-    def mount(self, host):
+    def mount(self, host, is_export=True):
         point = host.root / f"mount{len(host.processes)}"
         point.mkdir()
         token = self.token(f"access grant {host.name}-{point.name} / rw squash=none")
         files = "--credential", f"{point}.pem", "--state", f"{point}.state"
+        if not is_export:
+            token = self.hosts[0].address
+            files = "--credential", self.hosts[0].root / "etc/mooseng/operator.pem"
         # Write-behind is the default on a host, but not in the PID namespace of a case.
         host.start(BINARY, "mount", "--write-behind=on", token, point, *files)
         assert wait_for(point.is_mount, 60), "no mount"
@@ -513,10 +517,35 @@ def bucket_readers(network):
     judge(store, "out", Load(client, "read", files_in(point, 12), 4))
 
 
+def operator_sees_it(network):
+    """`profile` names a full link. Only a write-back without progress shows in the log and in `status`."""
+    cluster = Cluster(network)
+    client = Host(network, "client")
+    point = cluster.mount(client, is_export=False)
+    client.limit(10)
+    load = Load(client, "write", [point / "file"], 32)
+    profile = json.loads(run(*client.enter, BINARY, "profile", point, "--for", "15s", "--json"))
+    cause = profile["slowest"][0]["causes"][0]["stage"]
+    check(cause == "full link", f"the slowest operation waits for: {cause}")
+    is_logged = lambda text: text in (client.root / "log").read_text()
+    assert not is_logged("no progress") and cluster.status().startswith("HEALTHY"), "a full link counts as a stall"
+    servers = [host.processes[-1] for host in cluster.hosts]
+    for server in servers:
+        server.send_signal(signal.SIGSTOP)
+    assert wait_for(lambda: is_logged("no progress"), 20), "the mount does not log the stall"
+    assert wait_for(lambda: "makes no progress" in cluster.status(), 10), cluster.status()
+    client.limit(UNLIMITED)
+    for server in servers:
+        server.send_signal(signal.SIGCONT)
+    assert load.wait(60), str(load)
+    assert wait_for(lambda: cluster.status().startswith("HEALTHY"), 30), cluster.status()
+    assert is_logged("stalled any more"), "the mount does not log the end of the stall"
+
+
 CASES = [
     one_reader, parallel_readers, many_mounts_read, one_writer, parallel_writers, one_writer_three_copies,
     parallel_writers_three_copies, slow_link, very_slow_link, dead_host, dead_host_and_full_links, copies_stay_apart,
-    closed_files_are_visible, writers_spare_metadata, coded_repair, bucket_readers,
+    closed_files_are_visible, writers_spare_metadata, coded_repair, bucket_readers, operator_sees_it,
 ]
 
 if __name__ == "__main__":

@@ -147,6 +147,7 @@ struct SessionShared {
     proofs: Arc<ProofStore>,
     slots: KnownSlots,
     lost_and_found: LostAndFound,
+    is_stalled: Arc<AtomicBool>,
     /// Set when the leader has refused a successor because of a restore.
     is_restored: Arc<AtomicBool>,
     inner: Mutex<SessionInner>,
@@ -163,6 +164,7 @@ struct Inherited {
     proofs: Arc<ProofStore>,
     slots: KnownSlots,
     lost_and_found: LostAndFound,
+    is_stalled: Arc<AtomicBool>,
     is_restored: Arc<AtomicBool>,
 }
 
@@ -227,7 +229,7 @@ impl Session {
     async fn open_with(
         env: &Env,
         config: SessionConfig,
-        Inherited { holds, proofs, slots, lost_and_found, is_restored }: Inherited,
+        Inherited { holds, proofs, slots, lost_and_found, is_stalled, is_restored }: Inherited,
         cache: Option<Cache>,
         predecessor: SessionId,
     ) -> Result<Self, ClientError> {
@@ -258,6 +260,7 @@ impl Session {
             proofs,
             slots,
             lost_and_found,
+            is_stalled,
             is_restored,
             inner,
             holds,

@@ -91,6 +91,7 @@ impl Verdict {
                 storage::judge_incomplete(of_data, file);
             }
             storage::judge_lost_and_found(of_data, &report.lost_and_found);
+            storage::judge_stalls(of_data, report);
             of_data.facts.extend(crate::classes::facts(report));
             of_data.facts.extend(crate::owners::fact(report));
             of_data.reasons.extend(crate::classes::warnings(report));

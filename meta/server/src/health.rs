@@ -51,7 +51,10 @@ impl MetaServer {
         own.time = self.env.clock().wall().0;
         own.owner_quotas = state.owner_caps().count() as u64;
         own.owners_over_limit = state.owners_over_limit() as u64;
-        own.lost_and_found = handle.lost_and_found().await.unwrap_or_default();
+        let problems = handle.client_problems().await.unwrap_or_default();
+        own.lost_and_found = problems.lost_and_found;
+        own.stalled_sessions = problems.stalled_sessions;
+        own.stalled_export_sessions = problems.stalled_export_sessions;
         own.workers_label = state.workers_label().map(|label| label.to_string()).unwrap_or_default();
         if request.brief {
             own.chunk_servers.iter_mut().for_each(health::clear_parts);

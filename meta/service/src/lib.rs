@@ -208,7 +208,7 @@ impl StateMachine for FileStateMachine {
             FileRequest::ListSessions { after, reply } => drop(reply.send(self.list_sessions(after))),
             FileRequest::ListClients(reply) => drop(reply.send(Ok(self.clients.clone()))),
             FileRequest::ListHoldings { question, reply } => drop(reply.send(self.list_holdings(question))),
-            FileRequest::ListLostAndFound(reply) => drop(reply.send(Ok(self.lost_and_found()))),
+            FileRequest::ListClientProblems(reply) => drop(reply.send(Ok(self.client_problems()))),
             FileRequest::ListLockWaits(reply) => {
                 drop(reply.send(Ok(self.lock_waits.edges(&self.group.state))))
             }
@@ -241,7 +241,7 @@ impl StateMachine for FileStateMachine {
             FileRequest::ListSessions { reply, .. } => drop(reply.send(Err(denied))),
             FileRequest::ListClients(reply) => drop(reply.send(Err(denied))),
             FileRequest::ListHoldings { reply, .. } => drop(reply.send(Err(denied))),
-            FileRequest::ListLostAndFound(reply) => drop(reply.send(Err(denied))),
+            FileRequest::ListClientProblems(reply) => drop(reply.send(Err(denied))),
             FileRequest::Volume { call, .. } => call.refuse(denied),
             FileRequest::HandOver { step, .. } => step.refuse(denied),
             FileRequest::Evict { reply, .. } => drop(reply.send(Err(denied))),

@@ -5,7 +5,7 @@ use crate::exports::Requester;
 use crate::locks::deadlock::WaitEdge;
 use crate::locks::waits::WaitRequest;
 use crate::pause::BarrierStep;
-use crate::sessions::clients::{ClientRecord, ClientRecords};
+use crate::sessions::clients::{ClientProblems, ClientRecord, ClientRecords};
 use crate::sessions::opens::{AttachTarget, OpenUpdate};
 use crate::slots::handover::HandoverStep;
 use crate::slots::redirect::planned_slot_moves;
@@ -87,7 +87,7 @@ pub enum FileRequest {
         question: HoldingsQuestion,
         reply: Responder<ListHoldingsReply>,
     },
-    ListLostAndFound(Responder<Vec<String>>),
+    ListClientProblems(Responder<ClientProblems>),
     Evict {
         session: SessionId,
         reply: Responder<bool>,
@@ -264,8 +264,8 @@ impl FileServiceHandle {
         self.ask(Lane::Report, |reply| Input::Request(FileRequest::ListHoldings { question, reply })).await
     }
 
-    pub async fn lost_and_found(&self) -> Result<Vec<String>, Denied> {
-        self.ask(Lane::Report, |reply| Input::Request(FileRequest::ListLostAndFound(reply))).await
+    pub async fn client_problems(&self) -> Result<ClientProblems, Denied> {
+        self.ask(Lane::Report, |reply| Input::Request(FileRequest::ListClientProblems(reply))).await
     }
 
     /// Starts to evict a session. Returns whether it exists.

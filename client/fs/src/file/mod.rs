@@ -25,6 +25,7 @@ mod service;
 mod shared;
 mod small_files;
 mod spans;
+mod stalls;
 mod state;
 mod write_back;
 
@@ -243,6 +244,7 @@ impl OpenFileSet {
             small_files: Mutex::default(),
             inline_backoff: Mutex::default(),
             timers,
+            stalls: Mutex::default(),
             config,
         };
         Self { mount: Arc::new(mount), open: Arc::default() }

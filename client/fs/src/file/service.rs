@@ -88,6 +88,9 @@ pub trait FileService: Send + Sync + 'static {
         self.delegation(inode)
     }
 
+    /// Lets operators see whether a write-back makes no progress.
+    fn set_stalled(&self, _is_stalled: bool) {}
+
     /// Called after buffered data of the file were dropped. Caches may still count them.
     fn on_data_dropped(&self, _inode: InodeId) {}
 }

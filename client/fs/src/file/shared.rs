@@ -48,6 +48,8 @@ pub(super) struct MountContext {
     pub(super) inline_backoff: Mutex<BTreeMap<FileClass, Instant>>,
     /// Leads to [`seal_when_due`].
     pub(super) timers: mpsc::UnboundedSender<SealTimer>,
+    /// The number of write-backs without progress.
+    pub(super) stalls: Mutex<usize>,
 }
 
 pub(super) struct SealTimer {

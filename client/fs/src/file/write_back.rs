@@ -43,7 +43,10 @@ impl SharedFile {
             let mut task = async move {
                 let started = file.mount.env.clock().now();
                 let span = Span::begin(&file.mount.env, Family::Background, "write-back", Some(file.inode));
-                let outcome = span.run(pin!(file.write_back(number, class, &runs, started))).await;
+                let outcome = {
+                    let work = pin!(file.write_back(number, class, &runs, started));
+                    span.run(pin!(file.mount.watch_write_back(file.inode, work))).await
+                };
                 file.wait_for_turn(number).await;
                 file.finish(number, started, outcome);
             }

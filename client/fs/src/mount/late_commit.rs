@@ -14,6 +14,7 @@ use mooseng_core::event::Event;
 use mooseng_core::extent::FileExtent;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Answer, Attr, Caller, CommitTerms, Op, Outcome, Query, Refusal, RequestFate};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -160,11 +161,12 @@ impl<'a> LateCommit<'a> {
                 }
                 refused => return Ok(refused),
             };
-            let store = self.sessions.open_files().ok_or_else(ClientError::queue_lost)?.store().clone();
+            let files = self.sessions.open_files().ok_or_else(ClientError::queue_lost)?;
+            let store = files.store();
             let stored = if is_inline {
                 store.inline_slice(slice, file.class, bytes.clone()).await
             } else {
-                store.write_slice(slice, file.class, bytes.clone()).await
+                files.watch_write_back(inode, pin!(store.write_slice(slice, file.class, bytes.clone()))).await
             };
             let extents = FileExtent { offset, length, slice, slice_offset: 0 }.moved(offset).collect();
             let terms = CommitTerms { clear_set_id, keeps_data: true, ..CommitTerms::default() };

@@ -127,6 +127,10 @@ impl FileService for MountSessions {
         self.cache()?.cached_since(inode, self.env.clock().now()).map(Delegation::Leased)
     }
 
+    fn set_stalled(&self, is_stalled: bool) {
+        self.is_stalled.store(is_stalled, Ordering::Relaxed);
+    }
+
     fn on_data_dropped(&self, inode: InodeId) {
         self.pages().invalidate(inode);
         if let Some(cache) = self.cache() {

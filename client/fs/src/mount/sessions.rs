@@ -82,6 +82,7 @@ pub(super) struct MountSessions {
     current: Mutex<Current>,
     /// How many sessions were lost so far.
     pub(super) lost: AtomicU64,
+    pub(super) is_stalled: Arc<AtomicBool>,
     is_abandoned: AtomicBool,
     takeover: std::sync::Mutex<Takeover>,
     quota_retries: std::sync::Mutex<QuotaRetries>,
@@ -106,6 +107,7 @@ impl MountSessions {
             export: session.export().cloned(),
             proofs: session.proofs().clone(),
             slots: session.slots().clone(),
+            is_stalled: session.stall_flag(),
             current: Mutex::new(Current { session, takeover_queries: Vec::new(), evicted: false }),
             lost: AtomicU64::new(0),
             is_abandoned: AtomicBool::new(false),

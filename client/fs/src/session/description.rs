@@ -7,7 +7,8 @@ use mooseng_core::id::InodeId;
 use mooseng_core::time::Instant;
 use mooseng_net::proto::metadata as wire;
 use std::collections::BTreeMap;
-use std::sync::{MutexGuard, PoisonError, Weak};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 const REPORT_PAUSE: Duration = Duration::from_secs(1);
@@ -45,6 +46,11 @@ impl Session {
         self.shared.lost_and_found().remove(&directory);
     }
 
+    /// The flag that reports a write-back without progress. Successors share it.
+    pub(crate) fn stall_flag(&self) -> Arc<AtomicBool> {
+        self.shared.is_stalled.clone()
+    }
+
     /// Sends the description now.
     pub(crate) async fn describe(&self) -> Result<(), ClientError> {
         self.shared.send_description(self.shared.description()).await
@@ -68,6 +74,7 @@ impl SessionShared {
     fn description(&self) -> Option<wire::ClientInfo> {
         let mut client = self.config.client.clone()?;
         client.lost_and_found = self.lost_and_found().values().cloned().collect();
+        client.is_stalled = self.is_stalled.load(Ordering::Relaxed);
         client.open_files = self.cache_owner.is_some().then(|| self.holds().report());
         Some(client)
     }

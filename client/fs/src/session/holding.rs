@@ -281,8 +281,9 @@ impl Session {
 
     /// Opens a session to replace this lost one. Open files carry over if they still exist.
     pub async fn open_successor(&self) -> Result<Self, ClientError> {
-        let SessionShared { env, config, holds, proofs, slots, lost_and_found, is_restored, .. } =
-            &*self.shared;
+        let SessionShared {
+            env, config, holds, proofs, slots, lost_and_found, is_stalled, is_restored, ..
+        } = &*self.shared;
         if is_restored.load(Ordering::Relaxed) {
             return Err(ClientError::restored());
         }
@@ -291,6 +292,7 @@ impl Session {
             proofs: proofs.clone(),
             slots: slots.clone(),
             lost_and_found: lost_and_found.clone(),
+            is_stalled: is_stalled.clone(),
             is_restored: is_restored.clone(),
         };
         let cache = self.cache().cloned();

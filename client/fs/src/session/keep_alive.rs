@@ -12,6 +12,7 @@ use mooseng_core::plant;
 use mooseng_net::convert::put_group;
 use mooseng_net::proto::metadata as wire;
 use std::sync::Weak;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// How often a session without a cache asks a group whether it wants the list of open files.
@@ -24,6 +25,7 @@ pub(super) async fn run(session: Weak<SessionShared>, mut lifetime: Duration) {
     const RETRY_MAX: Duration = Duration::from_secs(1);
     let mut has_failed = false;
     let mut is_client_known = true;
+    let mut was_stalled = false;
     // The next request follows at once if a new leader lacks the description, or the session has left a group.
     let mut has_news = false;
     loop {
@@ -38,7 +40,10 @@ pub(super) async fn run(session: Weak<SessionShared>, mut lifetime: Duration) {
             sleep(&env, if has_failed { delay.min(RETRY_MAX) } else { delay }).await;
         }
         let Some(shared) = session.upgrade() else { return };
-        let client = if is_client_known { None } else { shared.short_description() };
+        // A session with a cache has a task that reports each change.
+        let is_stalled = shared.cache_owner.is_none() && shared.is_stalled.load(Ordering::Relaxed);
+        let is_current = is_client_known && is_stalled == was_stalled;
+        let client = if is_current { None } else { shared.short_description() };
         let slot_map_version = shared.slots.map().version;
         let groups_left = shared.groups_left();
         let request =
@@ -51,6 +56,7 @@ pub(super) async fn run(session: Weak<SessionShared>, mut lifetime: Duration) {
                 lifetime = Duration::from_millis(reply.lifetime_ms);
                 has_news = is_client_known && !reply.client_known && shared.config.client.is_some();
                 is_client_known = reply.client_known;
+                was_stalled = is_stalled;
                 shared.lock().granted(at, lifetime);
                 shared.on_alive(GroupId::ROOT, reply);
                 has_news |= shared.groups_left() > groups_left;

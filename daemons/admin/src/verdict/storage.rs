@@ -273,6 +273,18 @@ pub(super) fn judge_lost_and_found(topic: &mut Topic, directories: &[String]) {
     }
 }
 
+/// The claim of an export changes no verdict.
+pub(super) fn judge_stalls(topic: &mut Topic, report: &LeaderReport) {
+    for session in &report.stalled_sessions {
+        topic.warn(format!(
+            "the write-back of session {session} makes no progress; `mooseng session ls` names its mount, and \
+             `mooseng profile` there shows the cause"
+        ));
+    }
+    let sessions = report.stalled_export_sessions.iter();
+    topic.facts.extend(sessions.map(|session| format!("session {session} reports a stalled write-back")));
+}
+
 pub(super) fn judge_backup(topic: &mut Topic, backup: &BackupReport) {
     let held = human_size(backup.held_bytes);
     if backup.unconfirmed {

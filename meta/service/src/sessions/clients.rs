@@ -19,8 +19,8 @@ use std::sync::Arc;
 const PAGE_SESSIONS_MAX: usize = 256;
 /// Max bytes of each text in a description.
 const TEXT_BYTES_MAX: usize = 255;
-/// Max directories of lost+found in a description, and in a report.
-const LOST_AND_FOUND_MAX: usize = 8;
+/// Max directories of lost+found in a description, and max entries in each list of a report.
+const LISTED_MAX: usize = 8;
 
 /// A client's description of itself. It is not replicated and not verified.
 pub struct ClientRecord {
@@ -33,15 +33,22 @@ pub struct ClientRecord {
 
 pub type ClientRecords = BTreeMap<SessionId, Arc<ClientRecord>>;
 
+/// Some of the problems that running mounts report. The fields are those of the leader's report.
+#[derive(Default)]
+pub struct ClientProblems {
+    pub lost_and_found: Vec<String>,
+    pub stalled_sessions: Vec<u64>,
+    pub stalled_export_sessions: Vec<u64>,
+}
+
 impl ClientRecord {
     pub fn new(peer: Address, principal: Option<Principal>, info: &ClientInfo) -> Self {
         let cut = |text: &str| {
             let end = (0..=TEXT_BYTES_MAX).rfind(|end| text.is_char_boundary(*end));
             text[..end.unwrap_or(0)].to_owned()
         };
-        let ClientInfo { program, build, host, process, mount_point, levels, lost_and_found, open_files } =
-            info;
-        let lost_and_found = lost_and_found.iter().take(LOST_AND_FOUND_MAX).map(|path| cut(path)).collect();
+        let ClientInfo { program, build, host, mount_point, lost_and_found, open_files, .. } = info;
+        let lost_and_found = lost_and_found.iter().take(LISTED_MAX).map(|path| cut(path)).collect();
         let (program, build, host, mount_point) = (cut(program), cut(build), cut(host), cut(mount_point));
         Self {
             peer,
@@ -50,9 +57,10 @@ impl ClientRecord {
                 program,
                 build,
                 host,
-                process: *process,
+                process: info.process,
                 mount_point,
-                levels: *levels,
+                levels: info.levels,
+                is_stalled: info.is_stalled,
                 lost_and_found,
                 open_files: open_files.as_ref().map(OpenFiles::without_lists),
             },
@@ -105,10 +113,22 @@ impl FileStateMachine {
         Ok(page.collect())
     }
 
-    /// Some of the directories in lost+found to which running mounts have added files.
-    pub(crate) fn lost_and_found(&self) -> Vec<String> {
+    pub(crate) fn client_problems(&self) -> ClientProblems {
         let paths = BTreeSet::from_iter(self.clients.values().flat_map(|client| &client.info.lost_and_found));
-        paths.into_iter().take(LOST_AND_FOUND_MAX).cloned().collect()
+        let stalled = |of_exports: bool| {
+            let sessions =
+                self.clients.iter().filter(|(_, client)| client.info.is_stalled).map(|(id, _)| *id);
+            let is_export = |session| {
+                let state = &self.group.state;
+                state.session_owner(session).is_some_and(|owner| state.exports.get(&owner).is_some())
+            };
+            sessions.filter(|id| is_export(*id) == of_exports).take(LISTED_MAX).map(|id| id.0).collect()
+        };
+        ClientProblems {
+            lost_and_found: paths.into_iter().take(LISTED_MAX).cloned().collect(),
+            stalled_sessions: stalled(false),
+            stalled_export_sessions: stalled(true),
+        }
     }
 
     /// Starts an eviction. Returns whether the session exists.
