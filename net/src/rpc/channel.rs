@@ -95,6 +95,13 @@ impl Channel {
         self.guard.shared.lock().table.traffic
     }
 
+    /// Have data moved within this time, or within the longer pauses that the link has shown lately?
+    pub fn has_moved_within(&self, time: Duration) -> bool {
+        let state = self.guard.shared.lock();
+        let moved_at = state.table.traffic.moved_at;
+        self.guard.shared.env.clock().now() < moved_at + time + state.liveness.extra_time(moved_at)
+    }
+
     /// Why the last connection was refused, if a certificate was the reason. Retries will hardly change that.
     pub fn distrust(&self) -> Option<String> {
         self.guard.shared.lock().distrust.clone()

@@ -179,7 +179,11 @@ impl<H: Handler> ServerConnection<H> {
                 if Pin::new(&mut slot.evicted).poll(context).is_ready() {
                     return Poll::Ready(CloseReason::Done);
                 }
-                while alarm.poll_due(dispatcher.due(), |due| clock.sleep_until(due), context) {
+                while alarm.poll_due(
+                    dispatcher.due().min(replies.due()),
+                    |due| clock.sleep_until(due),
+                    context,
+                ) {
                     expire(&mut dispatcher, &replies, clock.now());
                     if dispatcher.should_close(clock.now(), replies.is_flushed()) {
                         return Poll::Ready(CloseReason::Done);
@@ -294,6 +298,7 @@ fn collect(
 }
 
 fn expire(dispatcher: &mut Dispatcher, replies: &ReplyQueue<'_>, now: mooseng_core::time::Instant) {
+    replies.on_timer(now);
     while let Some(action) = dispatcher.expire(now) {
         if let FrameAction::Send(frame) = action {
             replies.push(frame);

@@ -1,11 +1,11 @@
 //! The large bodies of one connection, in both directions. Caller and server use it alike. Pure.
 //!
-//! A large body waits for the [`Window`], and is cut into pieces if it exceeds that. All other frames overtake it. Its
+//! A large body waits for the [`Window`], and is cut into pieces if it exceeds a quarter of that. All other frames overtake it. Its
 //! last piece travels with the message. So the window covers only the network: a call that waits for a disk holds none.
 
 use super::header::{Header, Kind};
 use super::table::header_only;
-use super::window::{WINDOW_BYTES_MIN, Window};
+use super::window::{Ack, Window};
 use bytes::{Bytes, BytesMut};
 use mooseng_core::env::{Body, FRAME_BODY_BYTES_MAX, Frame};
 use mooseng_core::probe;
@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 /// A body up to this length is sent at once, in the order of all other frames.
-pub const SMALL_BODY_BYTES_MAX: u64 = WINDOW_BYTES_MIN / 2;
+pub const SMALL_BODY_BYTES_MAX: u64 = 8 << 10;
 /// Bodies up to this length have their own lane, so that a small file does not wait behind all streams.
 const SHORT_LANE_BYTES_MAX: u64 = 256 << 10;
 const LANES: usize = 2;
@@ -29,7 +29,7 @@ pub(super) struct Flow<M> {
     /// Since when bodies have waited for the window.
     blocked_at: Option<Instant>,
     /// The newest mark of the peer that has no acknowledgement yet.
-    ack_due: Option<u64>,
+    ack_due: Option<Ack>,
     /// The pieces that have arrived, by call.
     incomplete: BTreeMap<u64, BytesMut>,
     counts: Counts,
@@ -114,8 +114,11 @@ impl<M> Flow<M> {
     /// An acknowledgement or a mark. These precede all other frames.
     pub(super) fn next_signal(&mut self, now: Instant) -> Option<Frame> {
         match self.ack_due.take() {
-            Some(number) => Some(signal(Kind::Ack, number)),
-            None => self.window.next_mark(now).map(|number| signal(Kind::Mark, number)),
+            Some(Ack { number, arrival_micros }) => {
+                let head = Header { time_left_micros: arrival_micros, ..Header::for_call(Kind::Ack, number) };
+                Some(Frame { head: header_only(head), body: Body::Empty })
+            }
+            None => self.window.next_mark(now, self.len() > 0).map(|number| signal(Kind::Mark, number)),
         }
     }
 
@@ -131,12 +134,11 @@ impl<M> Flow<M> {
             return self.next_announcement().map(Step::Piece);
         }
         self.lane_next = 1 - lane;
-        let window_bytes = self.window.bytes();
         let first = self.lanes[lane].front_mut()?;
-        if first.body.len() > window_bytes {
+        if first.body.len() > self.window.piece_bytes() {
             probe!("rpc body sent in pieces");
             first.is_announced = true;
-            let body = first.body.split_to(window_bytes / 2);
+            let body = first.body.split_to(self.window.piece_bytes());
             self.window.on_send(body.len());
             return Some(Step::Piece(Frame { body, ..signal(Kind::Piece, first.number) }));
         }
@@ -155,13 +157,23 @@ impl<M> Flow<M> {
         })
     }
 
-    pub(super) fn on_mark(&mut self, number: u64) {
-        self.ack_due = Some(number);
+    pub(super) fn on_mark(&mut self, number: u64, now: Instant) {
+        self.ack_due = Some(Ack { number, arrival_micros: now.as_nanos() / 1_000 });
+    }
+
+    pub(super) fn due(&self) -> Option<Instant> {
+        self.window.due()
+    }
+
+    /// Returns whether more may be sent now.
+    pub(super) fn on_timer(&mut self, now: Instant) -> bool {
+        self.window.on_timer(now)
     }
 
     /// Returns the round trip of the mark. An error describes a protocol violation.
-    pub(super) fn on_ack(&mut self, number: u64, now: Instant, wall: WallTime) -> Result<Duration, String> {
-        self.window.on_ack(number, now, wall).ok_or_else(|| format!("mark {number} is not under way"))
+    pub(super) fn on_ack(&mut self, head: Header, now: Instant, wall: WallTime) -> Result<Duration, String> {
+        let ack = Ack { number: head.number, arrival_micros: head.time_left_micros };
+        self.window.on_ack(ack, now, wall).ok_or_else(|| format!("mark {} is not under way", ack.number))
     }
 
     /// Keeps a piece for the frame that ends its body. An error describes a protocol violation.

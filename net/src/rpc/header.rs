@@ -26,7 +26,7 @@
 //! | 8 pong | server | none | |
 //! | 9 piece | both | none | the next bytes of that call's or reply's body; none: the body waits for the link |
 //! | 10 mark | both | none | asks for an acknowledgement; marks have their own numbers |
-//! | 11 ack | both | none | that mark and all before it have arrived |
+//! | 11 ack | both | none | that mark and all before it have arrived; the time is the clock at its arrival |
 //! | 12 progress | server | none | that call's time starts anew; number 0: a frame of the caller is arriving |
 
 use bytes::Bytes;

@@ -277,9 +277,9 @@ fn deliver(shared: &ChannelInner, received: Received, now: Instant) -> Result<Ki
             state.table.on_piece(head.number, &received.body)?;
             state.moved(now, true);
         }
-        Kind::Mark => state.table.flow.on_mark(head.number),
+        Kind::Mark => state.table.flow.on_mark(head.number, now),
         Kind::Ack => {
-            let round_trip = state.table.flow.on_ack(head.number, now, shared.env.clock().wall())?;
+            let round_trip = state.table.flow.on_ack(head, now, shared.env.clock().wall())?;
             state.liveness.on_delay(round_trip, now);
             let has_backlog = state.table.flow.len() > 0;
             state.moved(now, has_backlog);
@@ -356,7 +356,7 @@ fn next_due(shared: &ChannelInner, context: &Context<'_>) -> Option<Instant> {
         return None;
     }
     state.register(context);
-    let dues = [state.table.due(), state.liveness.due()];
+    let dues = [state.table.due(), state.table.flow.due(), state.liveness.due()];
     Some(dues.into_iter().flatten().min().unwrap_or(Instant::MAX))
 }
 
@@ -368,7 +368,7 @@ fn on_timer(shared: &ChannelInner, context: &Context<'_>) -> Option<Disconnect> 
         probe!("rpc deadline passed without a reply");
         state.failed(now);
     }
-    if expired.has_cancels {
+    if state.table.flow.on_timer(now) || expired.has_cancels {
         context.waker().wake_by_ref();
     }
     match state.liveness.check(now) {

@@ -62,8 +62,8 @@ impl<'a> ReplyQueue<'a> {
     pub(super) fn on_frame(&self, head: Header, received: &mut Received, now: Instant) -> Result<(), String> {
         let flow = &mut self.lock().flow;
         match head.kind {
-            Kind::Mark => flow.on_mark(head.number),
-            Kind::Ack => drop(flow.on_ack(head.number, now, self.env.clock().wall())?),
+            Kind::Mark => flow.on_mark(head.number, now),
+            Kind::Ack => drop(flow.on_ack(head, now, self.env.clock().wall())?),
             Kind::Piece => flow.on_piece(head.number, &received.body)?,
             Kind::Call => received.body = flow.complete(head.number, std::mem::take(&mut received.body))?,
             Kind::Cancel => drop(flow.forget(head.number)),
@@ -71,6 +71,15 @@ impl<'a> ReplyQueue<'a> {
         }
         flow.report(self.env.recorder());
         Ok(())
+    }
+
+    /// When to call [`Self::on_timer`].
+    pub(super) fn due(&self) -> Instant {
+        self.lock().flow.due().unwrap_or(Instant::MAX)
+    }
+
+    pub(super) fn on_timer(&self, now: Instant) {
+        self.lock().flow.on_timer(now);
     }
 
     pub(super) fn is_full(&self) -> bool {

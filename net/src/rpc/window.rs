@@ -2,8 +2,8 @@
 //!
 //! TCP fills every queue on its path, and the votes of Raft would wait there. So the sender puts a mark behind its
 //! bytes, and the receiver acknowledges it. The bytes before the mark, over the time until then, are the delivery rate.
-//! The window is that rate times the least round trip plus [`QUEUE_TIME`]. Each connection adds [`WINDOW_BYTES_MIN`],
-//! which moves those that share a link toward equal rates.
+//! The window is what that rate carries in a round trip, if the mark waits for [`QUEUE_TIME`] on its way out. Each
+//! connection adds about the root of its window, which moves those that share a link toward equal rates.
 
 use mooseng_core::time::{Instant, WallTime};
 use std::collections::VecDeque;
@@ -11,18 +11,27 @@ use std::time::Duration;
 
 /// How long bytes should wait in the queue of a full link.
 const QUEUE_TIME: Duration = Duration::from_millis(15);
-pub(super) const WINDOW_BYTES_MIN: u64 = 16 << 10;
-const WINDOW_BYTES_FIRST: u64 = 32 << 10;
+/// Smaller pieces would lose a tenth to headers.
+const WINDOW_BYTES_MIN: u64 = 4 << 10;
 const WINDOW_BYTES_MAX: u64 = 256 << 20;
+/// Many connections on a slow link overfill it even with the least windows. Beyond this queue, they leave gaps.
+const GAPS_AFTER: Duration = Duration::from_millis(70);
+const GAP_MAX: Duration = Duration::from_millis(500);
 /// A window grows to at most this multiple of what was in flight.
 const GROWTH_MAX: u64 = 4;
 const MARK_INTERVAL: Duration = Duration::from_millis(10);
 /// A peer that acknowledges nothing gets no more marks than this.
 const MARKS_MAX: usize = 256;
-/// The least round trip is measured anew in each period, because a route may change. Periods follow the wall clock,
-/// so that all connections of a link pause together, and find its queue empty.
+/// A connection with a queue measures its least delay anew in each period, because a route may change. Periods follow
+/// the wall clock, so that all connections of a link pause together, and find its queue empty.
 const PERIOD_NANOS: i64 = 10_000_000_000;
+/// A new connection takes the queue of the others for its least delay, and so pushes them aside. If that may be the
+/// case, it begins with some short periods, which can only lower its least delay.
+const EARLY_PERIOD_NANOS: i64 = 500_000_000;
+const EARLY_PERIODS: u32 = 6;
+const PAUSE_MAX: Duration = Duration::from_secs(1);
 
+#[derive(Default)]
 pub(super) struct Window {
     /// The latest results. The largest counts, so that one late acknowledgement shrinks nothing.
     sizes: [u64; 3],
@@ -33,11 +42,27 @@ pub(super) struct Window {
     marks: VecDeque<Mark>,
     mark_last: u64,
     marked_at: Instant,
-    /// The least round trips of this period and the one before.
-    round_trips: [Duration; 2],
-    period: Option<i64>,
-    /// Nothing is sent until a mark with no bytes before it has returned.
-    is_paused: bool,
+    /// The least delays since the last pause began.
+    least: Delay,
+    /// The latest round trip, its time in the queue, and the wall time at its end.
+    latest: Option<(Duration, Duration, WallTime)>,
+    pause: Option<Pause>,
+    early_pauses: u32,
+    gap_until: Option<Instant>,
+    has_met_queue: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Delay {
+    round_trip: Duration,
+    /// The way out, plus the difference between the two clocks.
+    outward_micros: i128,
+}
+
+/// No bytes are sent until a mark without bytes before it returns after `until`.
+struct Pause {
+    until: Instant,
+    least: Delay,
 }
 
 struct Mark {
@@ -47,43 +72,74 @@ struct Mark {
     in_flight: u64,
 }
 
-impl Default for Window {
+/// The acknowledgement of a mark, with the receiver's clock at its arrival.
+#[derive(Clone, Copy)]
+pub(super) struct Ack {
+    pub(super) number: u64,
+    pub(super) arrival_micros: u64,
+}
+
+impl Default for Delay {
     fn default() -> Self {
-        Self {
-            sizes: [0, 0, WINDOW_BYTES_FIRST],
-            sent: 0,
-            marked: 0,
-            acknowledged: 0,
-            marks: VecDeque::new(),
-            mark_last: 0,
-            marked_at: Instant::ZERO,
-            round_trips: [Duration::MAX; 2],
-            period: None,
-            is_paused: false,
-        }
+        Self { round_trip: Duration::MAX, outward_micros: i128::MAX }
+    }
+}
+
+impl Delay {
+    fn lower_to(&mut self, other: Self) {
+        self.round_trip = self.round_trip.min(other.round_trip);
+        self.outward_micros = self.outward_micros.min(other.outward_micros);
+    }
+
+    /// The time in queues on the way out. The round trip bounds it, because clocks drift.
+    fn beyond(self, least: Self) -> Duration {
+        let micros = u64::try_from(self.outward_micros - least.outward_micros).unwrap_or(u64::MAX);
+        Duration::from_micros(micros).min(self.round_trip - least.round_trip)
     }
 }
 
 impl Window {
-    pub(super) fn bytes(&self) -> u64 {
+    fn bytes(&self) -> u64 {
         self.sizes.into_iter().fold(WINDOW_BYTES_MIN, u64::max)
     }
 
+    /// A longer body goes in pieces of this length.
+    pub(super) fn piece_bytes(&self) -> u64 {
+        (self.bytes() / 4).max(WINDOW_BYTES_MIN)
+    }
+
     pub(super) fn is_open(&self) -> bool {
-        !self.is_paused && self.sent - self.acknowledged < self.bytes()
+        let has_measured = self.latest.is_some();
+        has_measured
+            && self.pause.is_none()
+            && self.gap_until.is_none()
+            && self.sent - self.acknowledged < self.bytes()
+    }
+
+    /// When to call [`Self::on_timer`].
+    pub(super) fn due(&self) -> Option<Instant> {
+        self.gap_until
+    }
+
+    /// Returns whether a gap has ended.
+    pub(super) fn on_timer(&mut self, now: Instant) -> bool {
+        self.gap_until.take_if(|until| now >= *until).is_some()
     }
 
     pub(super) fn on_send(&mut self, bytes: u64) {
         self.sent += bytes;
     }
 
-    /// The number of the mark to send now, if one is due. A closed window always has a mark under way.
-    pub(super) fn next_mark(&mut self, now: Instant) -> Option<u64> {
+    /// The number of the mark to send now, if one is due. A closed window always has a mark under way, or a timer.
+    pub(super) fn next_mark(&mut self, now: Instant, has_backlog: bool) -> Option<u64> {
         let unmarked = self.sent - self.marked;
-        let is_due = if self.is_paused {
+        let is_due = if self.pause.is_some() {
             unmarked > 0 || self.marks.is_empty()
+        } else if self.mark_last == 0 {
+            // All bytes wait for the first one, which finds the least delay.
+            has_backlog
         } else {
-            unmarked >= self.bytes() / 2 || (unmarked > 0 && now >= self.marked_at + MARK_INTERVAL)
+            unmarked >= self.piece_bytes() || (unmarked > 0 && now >= self.marked_at + MARK_INTERVAL)
         };
         if !is_due || self.marks.len() >= MARKS_MAX {
             return None;
@@ -97,35 +153,77 @@ impl Window {
     }
 
     /// Records that a mark and all before it have arrived. Returns its round trip, or `None` if it is not under way.
-    pub(super) fn on_ack(&mut self, number: u64, now: Instant, wall: WallTime) -> Option<Duration> {
-        let position = self.marks.iter().position(|mark| mark.number == number)?;
+    pub(super) fn on_ack(&mut self, ack: Ack, now: Instant, wall: WallTime) -> Option<Duration> {
+        let position = self.marks.iter().position(|mark| mark.number == ack.number)?;
         let mark = self.marks.drain(..=position).next_back()?;
-        let round_trip = now.since(mark.at);
         self.acknowledged = mark.sent;
-        self.is_paused &= mark.in_flight > 0;
-        let period = wall.0.div_euclid(PERIOD_NANOS);
-        if self.period.replace(period).is_some_and(|before| before != period) {
-            self.round_trips = [Duration::MAX, self.round_trips[0]];
-            self.is_paused = mark.in_flight > 0;
-        }
-        self.round_trips[0] = self.round_trips[0].min(round_trip);
+        let round_trip = now.since(mark.at);
+        let outward_micros = i128::from(ack.arrival_micros) - i128::from(mark.at.as_nanos() / 1_000);
+        let queue = self.measure(Delay { round_trip, outward_micros }, &mark, now);
+        self.pause_if_due(now, wall);
+        self.latest = Some((round_trip, queue, wall));
         if mark.in_flight > 0 {
-            let size = self.size_for(mark.in_flight, round_trip);
+            let size = self.size_for(mark.in_flight, round_trip, queue);
             self.sizes = [self.sizes[1], self.sizes[2], size];
+            if self.bytes() == WINDOW_BYTES_MIN && queue > GAPS_AFTER {
+                self.gap_until = Some(now + (2 * (queue - GAPS_AFTER)).min(GAP_MAX));
+            }
         }
         Some(round_trip)
     }
 
-    fn size_for(&self, in_flight: u64, round_trip: Duration) -> u64 {
-        let least = self.round_trips[0].min(self.round_trips[1]);
-        // The quarter lets the window of a long path grow in a few round trips.
-        let wanted = least + least / 4 + QUEUE_TIME;
+    /// Returns how long the mark has waited in the queue.
+    fn measure(&mut self, delay: Delay, mark: &Mark, now: Instant) -> Duration {
+        self.least.lower_to(delay);
+        if let Some(pause) = &mut self.pause {
+            pause.least.lower_to(delay);
+        }
+        if let Some(pause) = self.pause.take_if(|pause| now >= pause.until && mark.in_flight == 0) {
+            self.least = pause.least;
+        }
+        delay.beyond(self.least)
+    }
+
+    fn pause_if_due(&mut self, now: Instant, wall: WallTime) {
+        let Some((round_trip, queue, before)) = self.latest else { return };
+        let has_begun = |period: i64| {
+            let is_on_time = Duration::from_nanos(wall.0.rem_euclid(period) as u64) < 4 * round_trip;
+            before.0.div_euclid(period) != wall.0.div_euclid(period) && is_on_time
+        };
+        if !self.is_long(queue) || self.pause.is_some() {
+            return;
+        }
+        let is_suspect = (QUEUE_TIME / 8..QUEUE_TIME * 5).contains(&self.least.round_trip);
+        if has_begun(PERIOD_NANOS) {
+            // After two round trips, the other connections have paused, and their bytes have left the queue.
+            self.pause =
+                Some(Pause { until: now + (2 * round_trip).min(PAUSE_MAX), least: Delay::default() });
+        } else if is_suspect && self.early_pauses < EARLY_PERIODS && has_begun(EARLY_PERIOD_NANOS) {
+            self.early_pauses += 1;
+            self.pause = Some(Pause { until: now + round_trip.min(PAUSE_MAX), least: self.least });
+        }
+    }
+
+    /// The quarter lets the window of a long path grow in a few round trips.
+    fn queue_time(&self) -> Duration {
+        self.least.round_trip / 4 + QUEUE_TIME
+    }
+
+    fn is_long(&self, queue: Duration) -> bool {
+        queue > self.queue_time() / 2
+    }
+
+    fn size_for(&mut self, in_flight: u64, round_trip: Duration, queue: Duration) -> u64 {
+        let wanted = round_trip - queue + self.queue_time();
         let delivered = u128::from(in_flight) * wanted.as_nanos() / round_trip.as_nanos().max(1);
-        let size = delivered.min(WINDOW_BYTES_MAX.into()) as u64 + WINDOW_BYTES_MIN;
+        let delivered = delivered.min(WINDOW_BYTES_MAX.into()) as u64;
+        let size = delivered + (delivered << 10).isqrt();
+        self.has_met_queue |= self.is_long(queue);
         if round_trip > wanted {
             return size;
         }
         // A sender with little to send has not tried the link's rate.
-        size.min(in_flight * GROWTH_MAX).max(self.bytes())
+        let size_max = if self.has_met_queue { size } else { WINDOW_BYTES_MAX };
+        size_max.min(in_flight * GROWTH_MAX).max(self.bytes())
     }
 }

@@ -25,6 +25,10 @@ fn header(frame: &Frame) -> Header {
     Header::decode(&frame.head).unwrap()
 }
 
+fn ack(number: u64, arrival_micros: u64) -> Header {
+    Header { time_left_micros: arrival_micros, ..Header::for_call(Kind::Ack, number) }
+}
+
 /// Senders with endless bodies, behind one link with an endless queue.
 struct SharedLink {
     flows: Vec<Flow<()>>,
@@ -32,7 +36,7 @@ struct SharedLink {
     round_trip_micros: u64,
     now: u64,
     busy_until: f64,
-    /// The flow and the number of each mark, by the time of its acknowledgement.
+    /// The flow and the number of each mark, by the time of its acknowledgement. Number 0 is a timer.
     acks: BTreeSet<(u64, usize, u64)>,
 }
 
@@ -90,7 +94,13 @@ impl SharedLink {
         while self.now < end {
             let (now, index, number) = self.acks.pop_first().expect("a closed window has a mark under way");
             self.now = now;
-            self.flows[index].on_ack(number, at(now), wall(now)).unwrap();
+            let flow = &mut self.flows[index];
+            if number == 0 {
+                flow.on_timer(at(now));
+            } else {
+                flow.on_ack(ack(number, now), at(now), wall(now)).unwrap();
+                self.acks.extend(flow.due().map(|due| (due.as_nanos().div_ceil(1_000), index, 0)));
+            }
             micros[index] += self.send(index);
             queue_max = queue_max.max(self.busy_until - now as f64);
         }
@@ -114,11 +124,12 @@ impl Measured {
 #[test]
 fn flows_fill_their_link_and_keep_its_queue_short() {
     for (megabits, flows, queue_millis_max) in [
-        (2.0, 3, 600.0),
+        (1.0, 6, 300.0),
+        (2.0, 3, 150.0),
         (10.0, 3, 150.0),
         (100.0, 1, 50.0),
         (100.0, 3, 50.0),
-        (100.0, 18, 130.0),
+        (100.0, 6, 60.0),
         (1_000.0, 3, 50.0),
     ] {
         let mut link = SharedLink::new(megabits, 200);
@@ -169,7 +180,8 @@ fn bodies_arrive_intact_amid_cancels() {
         let micros = now * 10_000;
         if let Some(mark) = sender.next_signal(at(micros)) {
             let micros = micros + rng.below(100_000);
-            sender.on_ack(header(&mark).number, at(micros), wall(0)).unwrap();
+            sender.on_ack(ack(header(&mark).number, micros), at(micros), wall(0)).unwrap();
+            sender.on_timer(Instant::MAX);
         }
         match sender.next_step(at(micros), false) {
             Some(Step::Piece(piece)) => {
@@ -190,5 +202,5 @@ fn a_peer_cannot_pile_up_pieces() {
     let mut flow = Flow::<()>::default();
     assert_eq!([1, 2, 3].map(|number| flow.on_piece(number, b"x").is_ok()), [true, true, false]);
     assert!(flow.on_piece(1, &vec![0; FRAME_BODY_BYTES_MAX]).is_err());
-    assert!(flow.on_ack(1, at(0), wall(0)).is_err());
+    assert!(flow.on_ack(ack(1, 0), at(0), wall(0)).is_err());
 }
