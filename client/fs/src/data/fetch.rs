@@ -153,6 +153,32 @@ impl Fetch {
         }
     }
 
+    /// If the first few of these reads in flight suffice, gives up all others and returns their parts.
+    pub(super) fn narrow_to(&mut self, arriving: &[u8]) -> Vec<u8> {
+        let class = self.layout.class();
+        let in_flight = |part: &u8| matches!(self.states[usize::from(*part)], PartState::InFlight { .. });
+        let suffices = |kept: &&[u8]| {
+            self.unresolved().all(|leaf| {
+                let is_sure = |part: &u8| kept.contains(part) || self.is_valid(*part, leaf);
+                (0..class.parts()).filter(is_sure).count() >= usize::from(class.data())
+                    || (!class.is_copies() && self.rectangle.wanted.iter().all(is_sure))
+            })
+        };
+        let Some(kept) = (1..=arriving.len()).map(|count| &arriving[..count]).find(suffices) else {
+            return Vec::new();
+        };
+        let needless =
+            Vec::from_iter((0..class.parts()).filter(|part| in_flight(part) && !kept.contains(part)));
+        for part in kept {
+            self.states[usize::from(*part)] = PartState::InFlight { slow: false };
+        }
+        for part in &needless {
+            probe!("a hedged read is cancelled for a reply that arrives");
+            self.states[usize::from(*part)] = PartState::Failed(ReadFailure::Unavailable);
+        }
+        needless
+    }
+
     /// Records a reply. Returns the leaves that failed verification.
     pub(super) fn on_reply(&mut self, read: &PartRead, reply: Result<PartData, ReadFailure>) -> Vec<u32> {
         let index = usize::from(read.part.index);

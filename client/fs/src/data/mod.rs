@@ -194,7 +194,7 @@ impl SliceStore {
         Self { servers, tables: Arc::default(), is_direct: false }
     }
 
-    /// A clone that relays no copy, for a write whose program waits for it.
+    /// A clone for a write whose program waits for it. It relays no copy, unless other uploads fill the link.
     pub(crate) fn direct(&self) -> Self {
         Self { is_direct: true, ..self.clone() }
     }
@@ -258,10 +258,11 @@ impl SliceStore {
     ) -> Result<Vec<Option<ServerId>>, DataError> {
         let servers = &*self.servers;
         let bytes = parts.iter().take(class.data().into()).map(|part| part.bytes.len() as u64).sum();
+        let is_direct = self.is_direct && !servers.with_pace(|pace, _| pace.has_backlog());
         servers.with_pace(|pace, now| pace.begin(bytes, now));
         let mut measured = MeasuredUpload { servers, bytes, is_stored: false };
         let targets = || servers.with_table(&choose);
-        let may_relay = class.is_copies() && !self.is_direct && bytes >= limit!(RELAYED_BYTES_MIN, 1) as u64;
+        let may_relay = class.is_copies() && !is_direct && bytes >= limit!(RELAYED_BYTES_MIN, 1) as u64;
         let mut time = RetryTime::new(servers);
         let mut upload = SliceUpload::new(slice, class, targets());
         // Further copies wait for the first, which is their source.
@@ -288,6 +289,7 @@ impl SliceStore {
                     Some((index, server, Ok(Ok(stored)))) => {
                         upload.stored(index, server);
                         source = source.or(stored);
+                        time = RetryTime::new(servers);
                     }
                     Some((index, server, Ok(Err(failure)))) => {
                         upload.failed(index, server, failure);
@@ -306,10 +308,10 @@ impl SliceStore {
                     servers.request_refresh();
                     sleep(&servers.env, servers.backoff(rounds)).await;
                     upload.retry(targets());
+                    if rounds > 1 && time.spent(servers) >= servers.config.write_max / 2 {
+                        upload.allow_crowding();
+                    }
                 }
-            }
-            if time.spent(servers) >= servers.config.write_max / 2 {
-                upload.allow_crowding();
             }
         }
     }
@@ -397,7 +399,7 @@ impl SliceStore {
         let mut rounds = 0;
         loop {
             for read in fetch.next_reads() {
-                calls.push(self.servers.get(read, info.content_id(), hedges.watch(&read)));
+                calls.push(hedges.watch(read, |watch| self.servers.get(read, info.content_id(), watch)));
             }
             match fetch.status() {
                 FetchStatus::Done => break,
@@ -405,7 +407,7 @@ impl SliceStore {
                     let timer = pin!(servers.env.clock().sleep_until(hedge_at));
                     match select(calls.next(), timer).await {
                         Either::Left((reply, _)) => {
-                            let reply = reply.expect("a read is in flight");
+                            let Ok(reply) = reply.expect("a read is in flight") else { continue };
                             let (read, reply) =
                                 reply.map_err(|refusal| DataError::Refused { slice, refusal })?;
                             hedges.on_reply(&read, reply.is_ok());
@@ -414,7 +416,7 @@ impl SliceStore {
                             }
                         }
                         Either::Right(_) => {
-                            hedges.start(servers, &mut fetch);
+                            hedges.on_timer(servers, &mut fetch);
                             hedge_delay = (hedge_delay * 2).clamp(servers.config.hedge_min, hedge_delay_max);
                             hedge_at = servers.now() + hedge_delay;
                         }

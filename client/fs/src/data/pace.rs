@@ -45,6 +45,11 @@ impl UploadPace {
         fits
     }
 
+    /// Would another upload wait for the link, even if it went to all its servers at once?
+    pub(super) fn has_backlog(&self) -> bool {
+        self.in_flight > BACKLOG_BYTES_MIN
+    }
+
     pub(super) fn end_queued(&mut self, bytes: u64) {
         self.queued -= bytes;
     }

@@ -81,7 +81,11 @@ impl ServerChannels {
                 Ok(_) | Err(_) => break,
             }
         }
-        self.change_table(|table, now| table.failed(server, now));
+        let moved_at = self.client(server).map(|client| client.channel().traffic().moved_at);
+        self.change_table(|table, now| {
+            table.failed(server, now);
+            table.was_reached(server, moved_at.unwrap_or_default());
+        });
         Ok(Err(PutFailure::Unavailable))
     }
 }

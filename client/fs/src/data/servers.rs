@@ -30,7 +30,7 @@ use std::time::Duration;
 /// Max entries in each of `reported` and `lost`.
 const REPORTED_MAX: usize = 1_024;
 /// Hedged reads that turn out needless may add one read to every 20.
-const HEDGES: RetryConfig = RetryConfig { tokens_max: 8, tries_per_token: 20 };
+const HEDGES: RetryConfig = RetryConfig { tokens_max: 4, tries_per_token: 20 };
 
 pub(super) struct ServerChannels {
     pub(super) env: Env,
@@ -119,9 +119,7 @@ impl ServerChannels {
 
     /// Is the reply to a read on its way, behind other data that move? Another read would only add to them.
     pub(super) fn is_on_link(&self, server: ServerId, watch: &ReplyWatch) -> bool {
-        let is_moving = |client: ChunkClient| {
-            self.now().since(client.channel().traffic().moved_at) < self.config.hedge_max
-        };
+        let is_moving = |client: ChunkClient| client.channel().has_moved_within(self.config.hedge_max);
         watch.is_answered() && (server.is_bucket() || self.client(server).is_ok_and(is_moving))
     }
 
@@ -282,7 +280,7 @@ impl ServerChannels {
         }
     }
 
-    fn client(&self, server: ServerId) -> Result<ChunkClient, CallError> {
+    pub(super) fn client(&self, server: ServerId) -> Result<ChunkClient, CallError> {
         let mut inner = self.lock();
         let ServersState { table, channels, .. } = &mut *inner;
         let Some((process, address)) = table.process(server) else {

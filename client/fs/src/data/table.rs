@@ -268,6 +268,11 @@ impl ServerTable {
         self.servers.get(&server).map(|info| (info.process, &info.address))
     }
 
+    /// Records that data have reached a failing disk's host. Its earlier failures then do not make it overdue.
+    pub(super) fn was_reached(&mut self, server: ServerId, at: Instant) {
+        self.suspicions.entry(server).and_modify(|suspicion| suspicion.since = suspicion.since.max(at));
+    }
+
     /// How other chunk servers fetch a part from this disk.
     pub(super) fn source(&self, server: ServerId, part: PartId, capability: u64) -> Option<PartSource> {
         let (process, address) = self.process(server)?;

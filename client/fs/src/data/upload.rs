@@ -1,8 +1,7 @@
 //! Writes one slice: places its parts, replaces failed servers, and decides when enough parts are durable to
 //! commit. Pure: results go in, placements come out.
 //!
-//! A part does not crowd a rack or a host while an emptier one is only late. If the other parts suffice, it is left to
-//! repair. Otherwise the slice waits.
+//! A part does not crowd a rack or a host while an emptier one is only late: the slice waits.
 
 use super::error::DataError;
 use super::table::{UploadTargets, with_neighbours};
@@ -47,12 +46,23 @@ pub(super) struct SliceUpload {
     may_crowd: bool,
     /// A part is held back for an emptier rack or host.
     is_held_back: bool,
+    /// That was so in the last round.
+    tries_suspects: bool,
 }
 
 impl SliceUpload {
     pub(super) fn new(slice: SliceId, class: StorageClass, targets: UploadTargets) -> Self {
         let placements = vec![PartPlacement::Unplaced; usize::from(class.parts())];
-        Self { slice, class, targets, placements, failed: Vec::new(), may_crowd: false, is_held_back: false }
+        Self {
+            slice,
+            class,
+            targets,
+            placements,
+            failed: Vec::new(),
+            may_crowd: false,
+            is_held_back: false,
+            tries_suspects: false,
+        }
     }
 
     /// Ends the wait for emptier racks and hosts.
@@ -77,7 +87,8 @@ impl SliceUpload {
         let unavailable = self.unavailable();
         let targets = &self.targets;
         let is_usable = |disk: ServerId| {
-            targets.is_usable(disk, pool)
+            (targets.is_usable(disk, pool)
+                || (self.tries_suspects && targets.is_worth_waiting_for(disk, pool)))
                 && !unavailable.contains(&disk)
                 && !self.failed.contains(&(disk, PutFailure::Full))
         };
@@ -145,7 +156,7 @@ impl SliceUpload {
         let stored =
             self.placements.iter().filter(|place| matches!(place, PartPlacement::Durable(_))).count();
         let needed = usize::from(self.class.parts_to_commit());
-        if stored >= needed {
+        if stored >= needed && (timed_out || !self.is_held_back) {
             let servers: Vec<_> = self.placements.iter().map(|place| place.server()).collect();
             if stored < self.placements.len() {
                 probe!("slice committed under-replicated");
@@ -187,6 +198,7 @@ impl SliceUpload {
     pub(super) fn retry(&mut self, targets: UploadTargets) {
         plant!("upload-round-keeps-failed-servers", self.failed.clear(), ());
         self.targets = targets;
+        self.tries_suspects = self.is_held_back;
     }
 }
 
