@@ -188,7 +188,7 @@ class Cluster:
         token = self.token(f"access grant {host.name}-{point.name} / rw squash=none")
         files = "--credential", f"{point}.pem", "--state", f"{point}.state"
         if not is_export:
-            token = self.hosts[0].address
+            token = f"{self.hosts[0].address}:/"
             files = "--credential", self.hosts[0].root / "etc/mooseng/operator.pem"
         # Write-behind is the default on a host, but not in the PID namespace of a case.
         host.start(BINARY, "mount", "--write-behind=on", token, point, *files)

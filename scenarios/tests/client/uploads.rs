@@ -111,6 +111,8 @@ impl World {
 fn a_close_waits_for_no_upload_and_another_mount_reads_the_whole_file() {
     for length in [BYTES, 10 << 20] {
         run(move |world| async move {
+            // The mount queues only what it has been seen to store in a second.
+            world.writer.fsync(world.create("first", 12 << 20).await).await.unwrap();
             world.cut_off_chunk_servers(1_000);
             world.save("saved", length).await;
             world.verify("saved", length).await;

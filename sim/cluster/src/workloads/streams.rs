@@ -196,8 +196,12 @@ impl Workload for StreamsWorkload {
     fn operate(&mut self, run: &mut ClusterRun<'_>) {
         if self.scene.is_calm {
             let time_max = self.time_max(run);
-            let judged = Meter::new(run, &self.scene, &self.commits).measure(run, time_max);
+            let sessions = self.mounts.iter().filter_map(|mount| mount.session_id()).collect();
+            let judged = Meter::new(run, &self.scene, &self.commits, sessions).measure(run, time_max);
             run.record.check_queues(|_, _| judged);
+        } else if run.plan.has_only_short_stalls() {
+            // Healing restarts the servers, and that would excuse a poor spread.
+            run.wait_until(self.time_max(run), CONVERGE_STEP, |_| !self.scene.is_working());
         }
     }
 

@@ -12,8 +12,10 @@ const MILLI: u64 = 1_000_000;
 const QUEUES_MS: [u64; 5] = [1, 5, 20, 100, 300];
 /// Data and parity parts.
 const CLASSES: [(u8, u8); 6] = [(1, 1), (1, 1), (1, 2), (1, 2), (2, 1), (4, 2)];
-/// Smaller copies do not count as large, so the writer sends each itself.
-const FILE_KIB_MIN: u64 = 1 << 10;
+/// The writer sends each copy of a synced file of up to 1 MiB itself.
+const FILE_KIB_MIN: u64 = 1_100;
+/// On a slower link, one piece of each connection already delays a server's votes by most of their timeout.
+const SERVER_MEGABITS_MIN: u64 = 10;
 /// The cost of a seed grows with its bytes.
 const TOTAL_KIB_MAX: u64 = 192 << 10;
 /// It counts from the end of the set-up.
@@ -88,6 +90,7 @@ impl Plan {
 fn draw_load(plan: &mut Plan, has_repair: bool, rng: &mut impl Rng) {
     let limited = *rng.pick(&[Limited::Mounts, Limited::Mounts, Limited::Servers, Limited::Both]);
     let megabits = [1, 2, 5, 10, 20, 50, 100][rng.weighted(&[2, 3, 3, 6, 3, 1, 1])];
+    let megabits = if limited == Limited::Mounts { megabits } else { megabits.max(SERVER_MEGABITS_MIN) };
     let link_kib = megabits * MEGABIT * rng.between(12, 16) / 1_024;
     let mounts = (*rng.pick(&[1, 1, 1, 2, 3, 6])).min((TOTAL_KIB_MAX / 2 / link_kib).max(1));
     let chunk_servers = u64::from(plan.topology.chunk_servers);

@@ -49,6 +49,8 @@ impl Aims {
         let mut plan = Plan::quiet_regions(seed, 3);
         plan.machine.network.latency_base_ns = NanosRange::new(LINK_NS, LINK_NS);
         let mut aims = measure_in(&plan, Regions::measure)?;
+        // Linux lets a socket's buffer grow to this size on a long path.
+        plan.machine.network.window_bytes = 4 << 20;
         aims.extend(measure_in(&plan, Regions::measure_wan)?);
         for workload in CutLoad::ALL {
             let what = format!("records that one merge visits after a long cut: {workload:?}");

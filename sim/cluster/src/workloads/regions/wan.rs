@@ -13,8 +13,10 @@ use mooseng_core::env::{Env, sleep};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{AttrChange, NewTime};
 use mooseng_core::time::{Instant, WallTime};
+use mooseng_sim_machine::Fault;
 use mooseng_sim_machine::Simulated;
 use mooseng_sim_oracle::queues::Surroundings;
+use mooseng_sim_plan::NodeRole;
 use mooseng_sim_regions::model::pattern;
 use mooseng_sim_regions::name;
 use mooseng_volume::{FederationCommand, FederationRequest, Order};
@@ -113,6 +115,15 @@ impl Regions {
         self.federate(run, false)?;
         self.wait_for_members(run)?;
         self.set_distances(run, ROUND_TRIP.as_micros() as u64 / 2);
+        // An older connection would take the longer way for a queue, until its next period.
+        for region in &self.regions {
+            for right in self.gateways_outside(region) {
+                for left in region.nodes(&[NodeRole::Gateway]) {
+                    run.inject(&Fault::Reset { left, right: right.clone() });
+                }
+            }
+        }
+        run.run_for(Duration::from_secs(2));
         self.limit_rates(run, &self.regions, LINK_BYTES_PER_SECOND)?;
         let [shared, mirror, strong] = [0, 1, 2].map(|index| self.volumes[index].id.root());
         let [home, second, third] = [0, 1, 2].map(|index| &self.regions[index]);

@@ -18,10 +18,9 @@ pub(super) struct Commits {
     disks: BTreeMap<ServerId, Domains>,
     lost: Option<ServerId>,
     parts: BTreeMap<SliceId, Vec<Option<ServerId>>>,
-    sessions: BTreeSet<SessionId>,
+    pub(super) sessions: BTreeSet<SessionId>,
     /// The bytes that writers and repairs have had to send.
     pub(super) needed_bytes: u64,
-    pub(super) ended_sessions: usize,
 }
 
 impl Commits {
@@ -52,9 +51,7 @@ impl Commits {
             return;
         }
         self.applied = index;
-        let sessions = BTreeSet::from_iter(state.sessions());
-        self.ended_sessions += self.sessions.difference(&sessions).count();
-        self.sessions = sessions;
+        self.sessions = state.sessions().collect();
         let before = std::mem::take(&mut self.parts);
         for info in state.slices_from(None).filter(|info| !info.is_inline()) {
             if !before.contains_key(&info.slice) && !self.disks.is_empty() {

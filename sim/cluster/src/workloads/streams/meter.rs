@@ -3,11 +3,13 @@
 use super::Scene;
 use super::commits::Commits;
 use crate::ClusterRun;
+use mooseng_core::id::SessionId;
 use mooseng_core::time::Instant;
 use mooseng_sim_machine::{NodeId, lock};
 use mooseng_sim_oracle::goodput::{Bottleneck, GOODPUT, Traffic, check_mount};
 use mooseng_sim_oracle::queues::Judged;
 use mooseng_sim_plan::{NodeName, Streams};
+use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -23,10 +25,17 @@ pub(super) struct Meter<'a> {
     /// The counts at that time.
     elections: u64,
     sent: Vec<u64>,
+    /// Those of the mounts.
+    sessions: BTreeSet<SessionId>,
 }
 
 impl<'a> Meter<'a> {
-    pub(super) fn new(run: &ClusterRun<'_>, scene: &'a Scene, commits: &'a Mutex<Commits>) -> Self {
+    pub(super) fn new(
+        run: &ClusterRun<'_>,
+        scene: &'a Scene,
+        commits: &'a Mutex<Commits>,
+        sessions: BTreeSet<SessionId>,
+    ) -> Self {
         let links = &run.plan.machine.network.links;
         let mut meter = Self {
             scene,
@@ -36,12 +45,11 @@ impl<'a> Meter<'a> {
             began: run.sim.now(),
             elections: run.monitor.elections(),
             sent: Vec::new(),
+            sessions,
         };
         meter.sent = meter.sent(run);
         run.sim.take_broken_transfer();
-        let mut commits = lock(commits);
-        commits.needed_bytes = 0;
-        commits.ended_sessions = 0;
+        lock(commits).needed_bytes = 0;
         meter
     }
 
@@ -97,7 +105,8 @@ impl<'a> Meter<'a> {
         }
         GOODPUT
             .require(run.monitor.elections() == self.elections, || "streams cause an election".to_owned())?;
-        GOODPUT.require(lock(self.commits).ended_sessions == 0, || "streams cost a session".to_owned())
+        let has_sessions = self.sessions.is_subset(&lock(self.commits).sessions);
+        GOODPUT.require(has_sessions, || "a mount loses its session".to_owned())
     }
 
     /// If no server's link is limited, each mount must fill its own.
