@@ -5,6 +5,7 @@
 //! The window is what that rate carries in a round trip, if the mark waits for [`QUEUE_TIME`] on its way out. Each
 //! connection adds about the root of its window, which moves those that share a link toward equal rates.
 
+use mooseng_core::plant;
 use mooseng_core::time::{Instant, WallTime};
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,6 +15,9 @@ const QUEUE_TIME: Duration = Duration::from_millis(15);
 /// Smaller pieces would lose a tenth to headers.
 const WINDOW_BYTES_MIN: u64 = 4 << 10;
 const WINDOW_BYTES_MAX: u64 = 256 << 20;
+/// Others may have filled the link while a connection was idle.
+const IDLE_MAX: Duration = Duration::from_secs(1);
+const WINDOW_BYTES_AFTER_IDLE: u64 = 32 << 10;
 /// Many connections on a slow link overfill it even with the least windows. Beyond this queue, they leave gaps.
 const GAPS_AFTER: Duration = Duration::from_millis(70);
 const GAP_MAX: Duration = Duration::from_millis(500);
@@ -105,7 +109,7 @@ impl Window {
 
     /// A longer body goes in pieces of this length.
     pub(super) fn piece_bytes(&self) -> u64 {
-        (self.bytes() / 4).max(WINDOW_BYTES_MIN)
+        plant!("only-whole-frames-count", (self.bytes() / 4).max(WINDOW_BYTES_MIN), u64::MAX)
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -132,6 +136,10 @@ impl Window {
 
     /// The number of the mark to send now, if one is due. A closed window always has a mark under way, or a timer.
     pub(super) fn next_mark(&mut self, now: Instant, has_backlog: bool) -> Option<u64> {
+        if has_backlog && self.marks.is_empty() && now >= self.marked_at + IDLE_MAX {
+            self.sizes = [self.bytes().min(WINDOW_BYTES_AFTER_IDLE); 3];
+            self.has_met_queue = false;
+        }
         let unmarked = self.sent - self.marked;
         let is_due = if self.pause.is_some() {
             unmarked > 0 || self.marks.is_empty()
@@ -139,7 +147,7 @@ impl Window {
             // All bytes wait for the first one, which finds the least delay.
             has_backlog
         } else {
-            unmarked >= self.piece_bytes() || (unmarked > 0 && now >= self.marked_at + MARK_INTERVAL)
+            unmarked >= self.bytes() / 4 || (unmarked > 0 && now >= self.marked_at + MARK_INTERVAL)
         };
         if !is_due || self.marks.len() >= MARKS_MAX {
             return None;
