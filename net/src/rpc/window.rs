@@ -17,7 +17,7 @@ const WINDOW_BYTES_MIN: u64 = 4 << 10;
 const WINDOW_BYTES_MAX: u64 = 256 << 20;
 /// Others may have filled the link while a connection was idle.
 const IDLE_MAX: Duration = Duration::from_secs(1);
-const WINDOW_BYTES_AFTER_IDLE: u64 = 32 << 10;
+const WINDOW_BYTES_AFTER_IDLE: u64 = 128 << 10;
 /// Many connections on a slow link overfill it even with the least windows. Beyond this queue, they leave gaps.
 const GAPS_AFTER: Duration = Duration::from_millis(70);
 const GAP_MAX: Duration = Duration::from_millis(500);
@@ -198,10 +198,13 @@ impl Window {
             let is_on_time = Duration::from_nanos(wall.0.rem_euclid(period) as u64) < 4 * round_trip;
             before.0.div_euclid(period) != wall.0.div_euclid(period) && is_on_time
         };
-        if !self.is_long(queue) || self.pause.is_some() {
+        // Even without a queue, a least delay may contain that of other connections.
+        let may_queue = self.is_long(queue) || self.least.round_trip > QUEUE_TIME / 8;
+        if !may_queue || self.pause.is_some() {
             return;
         }
-        let is_suspect = (QUEUE_TIME / 8..QUEUE_TIME * 5).contains(&self.least.round_trip);
+        let is_suspect =
+            self.is_long(queue) && (QUEUE_TIME / 8..QUEUE_TIME * 5).contains(&self.least.round_trip);
         if has_begun(PERIOD_NANOS) {
             // After two round trips, the other connections have paused, and their bytes have left the queue.
             self.pause =

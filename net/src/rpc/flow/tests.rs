@@ -153,7 +153,8 @@ fn the_window_follows_a_longer_route() {
     link.run(1, 5);
     link.round_trip_micros = 100_000;
     link.run(1, 30);
-    link.run(1, 30).check(120.0);
+    // After a pause, a whole window leaves at once.
+    link.run(1, 30).check(200.0);
 }
 
 #[test]
@@ -162,7 +163,7 @@ fn bodies_arrive_intact_amid_cancels() {
     let source = Bytes::from_iter((0..2 * MIB).map(|_| rng.word() as u8));
     let (mut sender, mut receiver) = (Flow::<()>::default(), Flow::<()>::default());
     let (mut waiting, mut arrived) = (BTreeMap::new(), 0);
-    for now in 1..20_000 {
+    for now in 1..30_000 {
         if waiting.len() < 6 {
             let length_max = *rng.pick(&[100_000, MIB as u64]);
             let length = rng.between(SMALL_BODY_BYTES_MAX + 1, length_max);

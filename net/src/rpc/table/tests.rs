@@ -3,6 +3,7 @@
 use super::*;
 use mooseng_core::env::Extent;
 use mooseng_core::random::{Rng, stream};
+use mooseng_core::time::WallTime;
 use std::sync::Arc;
 
 #[derive(Clone, Debug)]
@@ -96,6 +97,8 @@ fn a_call_expires_only_after_its_time_without_progress() {
     let large = Body::Extent(Arc::new(TestExtent(1 << 20)));
     let (number, mut end) = table.begin(7, Payload::empty(), large, (at(0), at(100))).unwrap();
     let (_, _small_end) = begin(&mut table, 10_000);
+    assert_eq!(sent(&mut table, 0), Some(Header::for_call(Kind::Mark, 1)));
+    table.flow.on_ack(Header::for_call(Kind::Ack, 1), at(0), WallTime(0)).unwrap();
     assert_eq!(sent(&mut table, 0).map(|head| head.kind), Some(Kind::Call), "a small call overtakes");
     assert_eq!(sent(&mut table, 0), Some(Header::for_call(Kind::Piece, number)));
     table.traffic.moved_at = at(90);
