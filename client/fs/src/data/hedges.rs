@@ -1,7 +1,7 @@
 //! Decides which reads of one rectangle get a second read from another server.
 //!
 //! On a full link, a second read only delays the others. So a reply that is on its way gets none, and ends those that have
-//! begun. Each needs a token. It returns if the first server never answered: a dead host or a hung disk is always bypassed.
+//! begun. There, each needs a token. It returns if the first server never answered: a dead host or a hung disk is always bypassed.
 
 use super::fetch::{Fetch, PartRead};
 use super::servers::ServerChannels;
@@ -63,11 +63,12 @@ impl Hedges {
         for read in &mut self.0 {
             if needless.contains(&read.part) {
                 read.abort.take().inspect(AbortHandle::abort);
-            } else if replaceable.contains(&read.part)
-                && !arriving.contains(&read.part)
-                && plant!("hedges-are-free", servers.take_hedge_token(), true)
-            {
-                read.has_token = true;
+            } else if replaceable.contains(&read.part) && !arriving.contains(&read.part) {
+                let needs_token = plant!("hedges-are-free", servers.is_congested(), false);
+                if needs_token && !servers.take_hedge_token() {
+                    continue;
+                }
+                read.has_token = needs_token;
                 fetch.mark_slow(read.part);
             }
         }

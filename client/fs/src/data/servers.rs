@@ -123,6 +123,11 @@ impl ServerChannels {
         watch.is_answered() && (server.is_bucket() || self.client(server).is_ok_and(is_moving))
     }
 
+    /// Have data waited for a link or a disk lately? Otherwise a hedge delays nothing.
+    pub(super) fn is_congested(&self) -> bool {
+        self.now() < self.slowed_at() + 4 * self.config.hedge_max
+    }
+
     pub(super) fn take_hedge_token(&self) -> bool {
         self.lock().hedges.spend() == Spent::Token
     }
