@@ -5,7 +5,7 @@ use std::time::Duration;
 
 /// Always allowed, and allowed before anything is measured.
 const BACKLOG_BYTES_MIN: u64 = 1 << 20;
-/// After this much time with uploads, older ones count half.
+/// After this much time, older uploads count half.
 const HALF_LIFE: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
@@ -58,6 +58,10 @@ impl UploadPace {
         let passed = now.since(std::mem::replace(&mut self.changed_at, now));
         if self.in_flight > 0 {
             self.busy += passed;
+        } else {
+            // The link may have filled meanwhile.
+            let halvings = passed.as_secs() / HALF_LIFE.as_secs();
+            self.stored = self.stored.unbounded_shr(halvings.min(64) as u32);
         }
     }
 }
@@ -76,7 +80,7 @@ mod tests {
             now = now + Duration::from_millis(millis_per_mib);
             pace.end(MIB, true, now);
         }
-        (pace, now + Duration::from_secs(600))
+        (pace, now)
     }
 
     #[test]
@@ -87,6 +91,12 @@ mod tests {
         assert_eq!(queued(measured(2)), 64);
         assert_eq!(queued(measured(125)), 8);
         assert_eq!(queued(measured(4_000)), 1);
+    }
+
+    #[test]
+    fn an_idle_mount_forgets_its_rate() {
+        let (mut pace, now) = measured(2);
+        assert!(!pace.try_queue(2 * MIB, now + Duration::from_secs(60)));
     }
 
     #[test]

@@ -363,10 +363,9 @@ impl MountSessions {
 
     async fn wait_for_flush(&self, flush: Option<oneshot::Receiver<()>>) -> Result<(), ClientError> {
         let Some(flush) = flush else { return Ok(()) };
-        timeout(&self.env, self.operation_timeout, flush)
-            .await
-            .map(drop)
-            .map_err(|_| ClientError::queue_stalled())
+        let files = self.open_files().ok_or_else(ClientError::queue_lost)?;
+        let flushed = files.store().unless_stalled(self.operation_timeout, flush).await;
+        flushed.map(drop).map_err(|_| ClientError::queue_stalled())
     }
 
     /// Like [`Self::wait_for_flush`], but fails if a file's changes are lost meanwhile.
