@@ -298,6 +298,11 @@ impl Chunk for PeerService {
     async fn put(&self, call: Call, request: PutPartRequest, body: Bytes) -> Result<PutPartReply, Status> {
         let part =
             self.authorize(part_id(request.slice, request.index), PartRight::Write, request.capability)?;
+        let body = request.source.as_ref().map_or(body, |source| {
+            let state = self.peers.lock();
+            let copy = &state.parts[&(source.server, part_id(request.slice, source.index))];
+            clip(&copy.bytes, request.offset as usize, request.sums.len() / 4 * LEAF)
+        });
         let is_valid =
             request.server == self.server && request.sums == sums(part, request.offset as usize, &body);
         assert!(is_valid, "an invalid put: {request:?}");

@@ -183,6 +183,10 @@ impl UploadTrial {
 
     /// The bytes that a put seals, or else its result.
     fn predict(&mut self, piece: &PutPiece) -> Result<Bytes, PutResult> {
+        if piece.bytes.is_empty() && piece.seal.is_none() {
+            self.uploads.entry(piece.part).and_modify(|upload| upload.used_at = self.driver.now());
+            return Err(Ok(PartOutcome::Done));
+        }
         let is_large = piece.bytes.len() > self.server.config.store.small_bytes_max as usize;
         let bytes = if piece.offset == 0 && piece.seal == Some(piece.bytes.len()) {
             self.open_error.filter(|_| is_large).map_or(Ok(piece.bytes.clone()), Err)?

@@ -240,14 +240,22 @@ impl WriteTrial {
             Err(error) => return self.check_error(&slice, &error, took).map(|()| None),
         };
         let used = self.check_parts(&slice, &info)?;
-        if accepting.len() >= needed {
+        let late = &self.servers(|listed| listed.alive && !listed.draining && has_space(listed)) - &accepting;
+        let count = parts.min(accepting.len());
+        let all = &accepting | &late;
+        let is_crowded = |usable: &Servers| {
+            let crowding = |among| self.crowding(&self.best(&slice, among, parts.min(usable.len())));
+            crowding(&all) < crowding(usable)
+        };
+        let may_wait = is_crowded(&accepting) || late.iter().any(|one| is_crowded(&(&all - &[*one].into())));
+        if accepting.len() >= needed && may_wait {
+            // The slice waits for a late server in an emptier rack or host. Each round has its own preferences.
+            ensure!(used.len() >= count, "{accepting:?} accept parts, but only {used:?} have one");
+        } else if accepting.len() >= needed {
             ensure!(called.is_subset(&preferred), "{called:?} get parts, but {preferred:?} are preferred");
-            ensure!(
-                used.len() == parts.min(accepting.len()),
-                "{accepting:?} accept parts, but only {used:?} have one"
-            );
+            ensure!(used.len() == count, "{accepting:?} accept parts, but only {used:?} have one");
             // With shared hosts, the order of the failures matters.
-            let best = self.best(&slice, &accepting);
+            let best = self.best(&slice, &accepting, count);
             ensure!(
                 used == best || (self.shares_hosts && called != used),
                 "parts are on {used:?}, not on {best:?}"
@@ -256,8 +264,18 @@ impl WriteTrial {
         Ok(Some(info))
     }
 
-    /// Where the leader would place the slice.
-    fn best(&self, slice: &ModelSlice, usable: &Servers) -> Servers {
+    /// How many pairs of these servers share a rack, and how many share a host.
+    fn crowding(&self, servers: &Servers) -> [usize; 2] {
+        let source = self.source.lock();
+        let chosen = Vec::from_iter(source.listed.iter().filter(|listed| servers.contains(&listed.server.0)));
+        let pairs = |domain: fn(&ListedServer) -> &str| {
+            chosen.iter().map(|one| chosen.iter().filter(|other| domain(one) == domain(other)).count()).sum()
+        };
+        [pairs(|listed| &listed.rack), pairs(|listed| host_of(listed.address.as_str()))]
+    }
+
+    /// Where the leader would place that many parts of the slice.
+    fn best(&self, slice: &ModelSlice, usable: &Servers, count: usize) -> Servers {
         let listed = &self.source.lock().listed;
         let largest = listed.iter().map(|listed| listed.total).fold(1, u64::max);
         let candidates = listed.iter().map(|listed| Candidate {
@@ -268,7 +286,7 @@ impl WriteTrial {
         });
         Placer::new(candidates)
             .place(slice.id, &[], |disk| usable.contains(&disk.server.0))
-            .take(slice.class.parts().into())
+            .take(count)
             .map(|id| id.0)
             .collect()
     }
