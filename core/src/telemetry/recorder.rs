@@ -79,7 +79,7 @@ const COUNTERS: [(Counter, &str); 11] = [
     (Counter::NetworkSent, "mooseng_network_sent_bytes_total"),
     (Counter::TransferUseful, "mooseng_transfer_useful_bytes_total"),
     (Counter::TransferDiscarded, "mooseng_transfer_discarded_bytes_total"),
-    (Counter::WindowWaitMicros, "mooseng_transfer_window_wait_microseconds_total"),
+    (Counter::WindowWaitMicros, "mooseng_transfer_window_wait_seconds_total"),
     (Counter::DroppedReports, "mooseng_telemetry_dropped_reports_total"),
     (Counter::DroppedEvents, "mooseng_telemetry_dropped_events_total"),
 ];
@@ -287,7 +287,10 @@ impl Recorder {
 
     /// The name of each counter's metric, and its value.
     pub fn counters(&self) -> impl Iterator<Item = (&'static str, u64)> + '_ {
-        COUNTERS.into_iter().map(|(counter, name)| (name, self.counters[counter as usize].load(Relaxed)))
+        COUNTERS.into_iter().map(|(counter, name)| {
+            let per_unit = if matches!(counter, Counter::WindowWaitMicros) { 1_000_000 } else { 1 };
+            (name, self.counters[counter as usize].load(Relaxed) / per_unit)
+        })
     }
 
     /// The reads and the changes of each slot. Empty if there were none.
