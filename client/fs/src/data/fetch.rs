@@ -167,8 +167,10 @@ impl Fetch {
         let Some(kept) = (1..=arriving.len()).map(|count| &arriving[..count]).find(suffices) else {
             return Vec::new();
         };
-        let needless =
-            Vec::from_iter((0..class.parts()).filter(|part| in_flight(part) && !kept.contains(part)));
+        // A wanted shard may still answer, and then saves the bytes of a decoding.
+        let is_kept =
+            |part: &u8| kept.contains(part) || (!class.is_copies() && self.rectangle.wanted.contains(part));
+        let needless = Vec::from_iter((0..class.parts()).filter(|part| in_flight(part) && !is_kept(part)));
         for part in kept {
             self.states[usize::from(*part)] = PartState::InFlight { slow: false };
         }

@@ -1,7 +1,8 @@
 //! Decides which reads of one rectangle get a second read from another server.
 //!
-//! On a full link, a second read only delays the others. So a reply that is on its way gets none, and ends those that have
-//! begun. There, each needs a token. It returns if the first server never answered: a dead host or a hung disk is always bypassed.
+//! On a full link, a second read only delays the others. So a reply that is on its way gets none, and ends those that
+//! have begun. There, each needs a token. The token returns if the first server never answered, so a dead host or a hung
+//! disk is always bypassed.
 
 use super::fetch::{Fetch, PartRead};
 use super::servers::ServerChannels;
