@@ -242,13 +242,7 @@ impl WriteTrial {
         let used = self.check_parts(&slice, &info)?;
         let late = &self.servers(|listed| listed.alive && !listed.draining && has_space(listed)) - &accepting;
         let count = parts.min(accepting.len());
-        let all = &accepting | &late;
-        let is_crowded = |usable: &Servers| {
-            let crowding = |among| self.crowding(&self.best(&slice, among, parts.min(usable.len())));
-            crowding(&all) < crowding(usable)
-        };
-        let may_wait = is_crowded(&accepting) || late.iter().any(|one| is_crowded(&(&all - &[*one].into())));
-        if accepting.len() >= needed && may_wait {
+        if accepting.len() >= needed && self.may_wait(&slice, &accepting, &(&preferred - &accepting), &late) {
             // The slice waits for a late server in an emptier rack or host. Each round has its own preferences.
             ensure!(used.len() >= count, "{accepting:?} accept parts, but only {used:?} have one");
         } else if accepting.len() >= needed {
@@ -262,6 +256,19 @@ impl WriteTrial {
             );
         }
         Ok(Some(info))
+    }
+
+    /// Could a late server give some part an emptier rack or host? That depends on which servers have failed so far.
+    fn may_wait(&self, slice: &ModelSlice, accepting: &Servers, failing: &Servers, late: &Servers) -> bool {
+        let unsure = failing | late;
+        (0..1u32 << unsure.len()).any(|mask| {
+            let tried = unsure.iter().enumerate().filter(|(bit, _)| mask >> bit & 1 == 1);
+            let usable: Servers = accepting.iter().chain(tried.map(|(_, server)| server)).copied().collect();
+            (2..=slice.parts.len().min(usable.len())).any(|count| {
+                let crowding = |among| self.crowding(&self.best(slice, among, count));
+                crowding(&(&usable | late)) < crowding(&usable)
+            })
+        })
     }
 
     /// How many pairs of these servers share a rack, and how many share a host.
