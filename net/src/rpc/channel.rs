@@ -57,6 +57,7 @@ impl Channel {
             sending: false,
             is_spare: false,
             relay: RelayChoice::default(),
+            is_measuring: false,
             link: LinkState::Disconnected,
             peer: None,
             wanted: LISTENERS,
@@ -206,6 +207,7 @@ impl Channel {
         let span = shared.begin_span(&state, method, now);
         shared.admit(&mut state, now)?;
         shared.expect(&mut state, method)?;
+        let deadline = deadline + state.liveness.extra_call_time(now);
         let (number, result) = state.table.begin(method.number, payload, body, (now, deadline))?;
         if let Some(watch) = &self.watch {
             state.table.watch(number, watch.clone());
@@ -284,6 +286,8 @@ pub(super) struct ChannelState {
     /// No call has used the link yet.
     is_spare: bool,
     pub(super) relay: RelayChoice,
+    /// An earlier link still measures the path.
+    pub(super) is_measuring: bool,
     link: LinkState,
     /// The server's certificate, while connected.
     peer: Option<Claims>,
@@ -480,7 +484,7 @@ impl ChannelInner {
     }
 
     /// Records the end of the link; the next call reconnects. Logs `why` if `log` is set.
-    pub(super) fn disconnected(&self, Disconnect { why, log, is_untrusted, is_unreachable }: Disconnect) {
+    pub(super) fn disconnected(&self, Disconnect { why, log, is_untrusted, is_unreachable, .. }: Disconnect) {
         let now = self.env.clock().now();
         let mut state = self.lock();
         let never_connected = !state.is_connected();

@@ -30,6 +30,9 @@ use std::time::Duration;
 /// The round trips of a new connection: TCP, TLS, the choice of plain text, and the hello.
 const CONNECT_ROUND_TRIPS: u32 = 4;
 
+/// A peer that takes longer to answer counts as dead.
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(3);
+
 /// How often a relayed link checks whether the direct path works again.
 const DIRECT_CHECK_PAUSE: Duration = Duration::from_secs(10);
 
@@ -42,15 +45,17 @@ pub(super) struct Disconnect {
     pub(super) is_untrusted: bool,
     /// The peer did not answer, so another path may help.
     pub(super) is_unreachable: bool,
+    /// A connection attempt has run out of time.
+    pub(super) is_late: bool,
 }
 
 impl Disconnect {
     fn quiet(why: impl Into<String>) -> Self {
-        Self { why: why.into(), log: false, is_untrusted: false, is_unreachable: false }
+        Self { why: why.into(), log: false, is_untrusted: false, is_unreachable: false, is_late: false }
     }
 
     fn logged(why: impl Into<String>) -> Self {
-        Self { why: why.into(), log: true, is_untrusted: false, is_unreachable: false }
+        Self { log: true, ..Self::quiet(why) }
     }
 
     fn unreachable(why: impl Into<String>) -> Self {
@@ -83,7 +88,20 @@ pub(super) async fn run(shared: Arc<ChannelInner>) {
             Either::Left((end, _)) | Either::Right((end, _)) => end,
         }
     };
+    let may_be_slow = end.is_late;
     shared.disconnected(end);
+    if may_be_slow {
+        measure_path(&shared).await;
+    }
+}
+
+/// Tells a long round trip from a dead peer, while no call waits for that. The next attempt then gets enough time.
+async fn measure_path(shared: &ChannelInner) {
+    if shared.lock().failures < 2 || std::mem::replace(&mut shared.lock().is_measuring, true) {
+        return;
+    }
+    let _ = connect(shared, None, ROUND_TRIP_MAX).await;
+    shared.lock().is_measuring = false;
 }
 
 async fn connection(shared: &ChannelInner) -> Disconnect {
@@ -93,10 +111,11 @@ async fn connection(shared: &ChannelInner) -> Disconnect {
         clock.sleep_until(connect_after).await;
     }
     let relay = shared.lock().relay.choose(clock.now());
-    let Connected { peer, trust, halves: (sender, receiver) } = match connect(shared, relay.as_ref()).await {
-        Ok(connected) => connected,
-        Err(end) => return end,
-    };
+    let Connected { peer, trust, halves: (sender, receiver), .. } =
+        match connect(shared, relay.as_ref(), shared.config.connect_max).await {
+            Ok(connected) => connected,
+            Err(end) => return end,
+        };
     if let Err(why) = shared.connected(peer) {
         return Disconnect::untrusted(why);
     }
@@ -116,14 +135,18 @@ async fn until_direct(shared: &ChannelInner, relay: Address) -> Disconnect {
     shared.env.note(Event::Note(line));
     loop {
         sleep(&shared.env, DIRECT_CHECK_PAUSE).await;
-        if connect(shared, None).await.is_ok() {
+        if connect(shared, None, shared.config.connect_max).await.is_ok() {
             return Disconnect::logged("can be reached directly again");
         }
     }
 }
 
-async fn connect(shared: &ChannelInner, relay: Option<&Address>) -> Result<Connected, Disconnect> {
-    let ChannelConfig { versions, cluster, build, anonymous, connect_max, .. } = shared.config;
+async fn connect(
+    shared: &ChannelInner,
+    relay: Option<&Address>,
+    connect_max: Duration,
+) -> Result<Connected, Disconnect> {
+    let ChannelConfig { versions, cluster, build, anonymous, .. } = shared.config;
     let ours = LocalHello {
         forwarded: shared.forwarded.clone(),
         relay_target: relay.is_some().then(|| shared.address.clone()),
@@ -132,11 +155,16 @@ async fn connect(shared: &ChannelInner, relay: Option<&Address>) -> Result<Conne
     let round_trip = OnceLock::new();
     let connect_max = connect_max + shared.lock().liveness.extra_time(shared.env.clock().now());
     let attempt = handshake(&shared.env, relay.unwrap_or(&shared.address), anonymous, &ours, &round_trip);
-    limit_connect(&shared.env, connect_max, &round_trip, attempt).await.unwrap_or_else(|limit| {
-        let has_answered = round_trip.get().is_some() && relay.is_none();
-        let what = if has_answered { HANDSHAKE_STALLED } else { "no connection" };
-        Err(Disconnect::unreachable(format!("{what} within {limit:?}")))
-    })
+    let connected =
+        limit_connect(&shared.env, connect_max, &round_trip, attempt).await.unwrap_or_else(|limit| {
+            let has_answered = round_trip.get().is_some() && relay.is_none();
+            let what = if has_answered { HANDSHAKE_STALLED } else { "no connection" };
+            Err(Disconnect { is_late: true, ..Disconnect::unreachable(format!("{what} within {limit:?}")) })
+        })?;
+    for round_trip in round_trip.get().into_iter().chain([&connected.hello_time]) {
+        shared.lock().liveness.on_round_trip(*round_trip, shared.env.clock().now());
+    }
+    Ok(connected)
 }
 
 /// Gives an attempt `connect_max`, plus the time of its round trips if the peer has answered the first. So a distant
@@ -161,6 +189,7 @@ pub(super) type Halves = (Box<dyn FrameSender>, Box<dyn FrameReceiver>);
 pub(super) struct Connected {
     pub(super) peer: Claims,
     trust: Trust,
+    hello_time: Duration,
     pub(super) halves: Halves,
 }
 
@@ -176,14 +205,18 @@ pub(super) async fn handshake(
     let peer = conn.who().cloned().ok_or_else(|| Disconnect::untrusted("the server has no certificate"))?;
     let trust = conn.trust().in_peer(Some(&peer));
     let (mut sender, mut receiver) = conn.split();
+    let sent_at = env.clock().now();
     sender.send(Frame { head: ours.head(), body: Body::Empty }).await?;
     let Some(first) = receiver.recv().await? else {
         return Err(Disconnect::quiet("the peer closed the connection during the handshake"));
     };
     match hello::negotiate(ours, &first.head) {
-        Ok(negotiated) if negotiated.refusal.is_empty() => {
-            Ok(Connected { peer, trust, halves: (sender, receiver) })
-        }
+        Ok(negotiated) if negotiated.refusal.is_empty() => Ok(Connected {
+            peer,
+            trust,
+            hello_time: env.clock().now().since(sent_at),
+            halves: (sender, receiver),
+        }),
         Ok(negotiated) => {
             probe!("rpc caller rejected by the server");
             Err(Disconnect::quiet(format!("the server rejected the connection: {}", negotiated.refusal)))
@@ -270,6 +303,7 @@ fn deliver(shared: &ChannelInner, received: Received, now: Instant) -> Result<Ki
         Kind::Pong => {
             if let Some(sent) = state.table.ping_sent.take() {
                 shared.sample_round_trip(&mut state, sent, now);
+                state.liveness.on_round_trip(now.since(sent), now);
             }
             state.succeeded(now);
         }
@@ -283,11 +317,14 @@ fn deliver(shared: &ChannelInner, received: Received, now: Instant) -> Result<Ki
             state.liveness.on_delay(round_trip, now);
             let has_backlog = state.table.flow.len() > 0;
             state.moved(now, has_backlog);
+            if has_backlog {
+                state.table.traffic.sent_at = Some(now);
+            }
         }
         Kind::Progress if head.number == 0 => state.moved(now, false),
         Kind::Progress => {
             state.table.extend(head.number, now);
-            state.table.traffic.slowed_at = now;
+            (state.table.traffic.slowed_at, state.table.traffic.sent_at) = (now, Some(now));
             state.heard(now);
         }
         Kind::Hello | Kind::Call | Kind::Notify | Kind::Cancel | Kind::Ping => {

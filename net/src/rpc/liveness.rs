@@ -10,6 +10,8 @@ use std::time::Duration;
 const DELAYS_TOLERATED: u32 = 4;
 const EXTRA_TIME_MAX: Duration = Duration::from_secs(8);
 const DELAY_LIFETIME: Duration = Duration::from_secs(10);
+/// The default timeouts suit round trips up to this.
+const ROUND_TRIP_USUAL: Duration = Duration::from_millis(150);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LivenessConfig {
@@ -41,12 +43,20 @@ pub struct PeerLiveness {
     pinged: bool,
     /// The longest recent delay of data on the link, and when it ended.
     delay: (Duration, Instant),
+    /// The last two round trips of pings. One alone may show a pause of the peer.
+    round_trips: [Duration; 2],
 }
 
 impl PeerLiveness {
     pub fn new(config: LivenessConfig) -> Self {
         assert!(config.ping_after < config.silence_max, "ping_after must be less than silence_max");
-        Self { config, unanswered_since: None, pinged: false, delay: (Duration::ZERO, Instant::ZERO) }
+        Self {
+            config,
+            unanswered_since: None,
+            pinged: false,
+            delay: Default::default(),
+            round_trips: Default::default(),
+        }
     }
 
     /// Records how long data have taken.
@@ -54,6 +64,20 @@ impl PeerLiveness {
         if delay >= self.delay.0 || now >= self.delay.1 + DELAY_LIFETIME {
             self.delay = (delay, now);
         }
+    }
+
+    /// Records the round trip of a message that has waited for no data of this connection.
+    pub fn on_round_trip(&mut self, round_trip: Duration, now: Instant) {
+        self.round_trips = [self.round_trips[1], round_trip];
+        if self.round_trips.iter().all(|round_trip| *round_trip > ROUND_TRIP_USUAL) {
+            self.on_delay(self.round_trips[0].min(round_trip), now);
+        }
+    }
+
+    /// How much longer a call may take, because the path is long or other programs fill its queue.
+    pub fn extra_call_time(&self, now: Instant) -> Duration {
+        let is_long = self.round_trips.iter().all(|round_trip| *round_trip > ROUND_TRIP_USUAL);
+        if is_long { self.extra_time(now) } else { Duration::ZERO }
     }
 
     /// Records that a body goes on. Call this before [`Self::on_receive`].
@@ -147,6 +171,16 @@ mod tests {
         assert_eq!(liveness.check(at(999)), LivenessAction::Nothing);
         liveness.on_send(at(1_000));
         assert_eq!(liveness.due(), Some(at(1_100)));
+    }
+
+    #[test]
+    fn only_a_repeated_long_round_trip_gives_more_time() {
+        let mut liveness = liveness();
+        let extra = [1, 900, 1, 700, 800, 1].map(|millis| {
+            liveness.on_round_trip(Duration::from_millis(millis), at(0));
+            liveness.extra_call_time(at(0)).as_millis()
+        });
+        assert_eq!(extra, [0, 0, 0, 0, 2_800, 0]);
     }
 
     /// After a suspend, the first check runs late. The peer still gets the full time to reply.

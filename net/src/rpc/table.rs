@@ -53,6 +53,8 @@ pub struct Traffic {
     pub moved_at: Instant,
     /// The last such progress while data waited for the link, or for a busy disk.
     pub slowed_at: Instant,
+    /// The same without replies.
+    pub sent_at: Option<Instant>,
 }
 
 /// Shows whether the server has answered a call, while the reply is still on the link. Clones share that.

@@ -168,6 +168,7 @@ impl Driver<'_> {
         self.trial.sim.run_for(Duration::ZERO);
         model.now = self.env.clock().now();
         lock(&self.env.dials).drain(..).try_for_each(|peer| model.dialed(peer))?;
+        self.trial.sim.run_for(Duration::ZERO);
         model.advance()?;
         model.closed.take().map_or(Ok(()), |mut peer| peer.check(false))?;
         model.peer.as_mut().map_or(Ok(()), |peer| peer.check(true))?;
@@ -266,22 +267,27 @@ impl Driver<'_> {
         let (Trial { rng, log, .. }, model) = (&mut *self.trial, &mut self.model);
         let Some(peer) = &mut model.peer else { return };
         match model.link.clone() {
-            Link::Dialing { since } => {
+            Link::Dialing { since, until } => {
                 let server = claims(rng.pick::<&str>(&self.servers));
                 log.step(|| format!("{} accepts the connection", server.principal));
                 peer.answer_dial(Ok(server.clone()));
                 let forwarded = self.forwards_for.map(packet::forwarded);
                 peer.expect(Packet::hello(&Hello { forwarded, ..packet::own_hello(model.config.cluster) }));
-                let until = since + model.config.connect_max + model.now.since(since) * 4;
-                model.link = Link::Greeting { server: server.principal, until };
+                let round_trip = model.now.since(since);
+                let until = until + round_trip * 4;
+                model.link = Link::Greeting { server: server.principal, since: model.now, round_trip, until };
             }
-            Link::Greeting { server, .. } => {
+            Link::Greeting { server, since, round_trip, .. } => {
                 let (mut hello, is_compatible) = packet::draw_hello(rng, model.config.cluster);
                 hello.refusal = ["", REFUSED, REMOVED][rng.weighted(&[20, 1, 1])].into();
                 log.step(|| format!("{hello:?}"));
                 peer.deliver(Packet::hello(&hello).arrival());
                 match hello.refusal.as_str() {
-                    "" if is_compatible => model.greeted(server),
+                    "" if is_compatible => {
+                        model.measured(round_trip);
+                        model.measured(model.now.since(since));
+                        model.greeted(server);
+                    }
                     REMOVED if is_compatible => model.disconnect(Cause::Removal),
                     _ => model.disconnect(Cause::Other),
                 }
@@ -329,7 +335,7 @@ impl Driver<'_> {
         if let (Link::Up { .. }, Some(peer)) = (&self.model.link, &self.model.peer) {
             self.trial.log.step(|| "pong".into());
             peer.deliver(Packet::new(Kind::Pong, 0, &[]).arrival());
-            self.model.heard();
+            self.model.ponged();
         }
     }
 

@@ -1,6 +1,6 @@
 //! What a channel must send, when it must connect and give up, and how each call must end.
 
-use crate::rpc::network::Peer;
+use crate::rpc::network::{Peer, reset};
 use crate::rpc::packet::Packet;
 use crate::{Checked, ensure};
 use mooseng_core::env::{FRAME_BODY_BYTES_MAX, FRAME_HEAD_BYTES_MAX, Received};
@@ -31,9 +31,12 @@ pub(super) enum Link {
     BackingOff,
     Dialing {
         since: Instant,
+        until: Instant,
     },
     Greeting {
         server: Principal,
+        since: Instant,
+        round_trip: Duration,
         until: Instant,
     },
     Up {
@@ -79,6 +82,12 @@ pub(super) struct Model {
     /// The earliest and the latest end of the backoff.
     backoff: (Instant, Instant),
     failures: Failures,
+    /// The channel must connect once more, only to measure the path.
+    must_measure: bool,
+    ping_sent: Option<Instant>,
+    round_trips: [Duration; 2],
+    /// The longest repeated round trip of the last 10 s, and when it is forgotten.
+    delay: (Duration, Instant),
 }
 
 /// What has gone wrong since the peer's last reply.
@@ -140,7 +149,8 @@ impl Model {
         if self.queue.len() >= self.config.queue_frames_max || bytes > self.config.queue_bytes_max {
             return Err(Outcome::Overloaded);
         }
-        self.calls.extend(deadline.map(|deadline| (self.last_number, deadline)));
+        let extra = if self.has_long_path() { self.extra_time(self.now) } else { Duration::ZERO };
+        self.calls.extend(deadline.map(|deadline| (self.last_number, deadline + extra)));
         self.queue.push_back(packet);
         if self.link == Link::Down {
             self.link = Link::BackingOff;
@@ -205,10 +215,41 @@ impl Model {
         }
     }
 
+    fn has_long_path(&self) -> bool {
+        self.round_trips.iter().all(|round_trip| *round_trip > Duration::from_millis(150))
+    }
+
+    fn extra_time(&self, since: Instant) -> Duration {
+        if since < self.delay.1 { (4 * self.delay.0).min(Duration::from_secs(8)) } else { Duration::ZERO }
+    }
+
+    pub(super) fn measured(&mut self, round_trip: Duration) {
+        self.round_trips = [self.round_trips[1], round_trip];
+        let repeated = self.round_trips[0].min(round_trip);
+        if self.has_long_path() && (repeated >= self.delay.0 || self.now >= self.delay.1) {
+            self.delay = (repeated, self.now + Duration::from_secs(10));
+        }
+    }
+
+    pub(super) fn ponged(&mut self) {
+        if let Some(sent) = self.ping_sent.take() {
+            self.measured(self.now.since(sent));
+        }
+        self.heard();
+    }
+
     pub(super) fn dialed(&mut self, peer: Peer) -> Checked {
+        if self.link != Link::BackingOff {
+            self.expire()?;
+        }
+        if std::mem::take(&mut self.must_measure) {
+            peer.answer_dial(Err(reset()));
+            return Ok(());
+        }
         ensure!(self.link == Link::BackingOff, "the channel connects without need");
         ensure!(self.backoff.0 <= self.now, "the backoff ends {:?} early", self.backoff.0.since(self.now));
-        (self.link, self.peer) = (Link::Dialing { since: self.now }, Some(peer));
+        let until = self.now + self.config.connect_max + self.extra_time(self.now);
+        (self.link, self.peer) = (Link::Dialing { since: self.now, until }, Some(peer));
         Ok(())
     }
 
@@ -230,7 +271,7 @@ impl Model {
         self.heard();
     }
 
-    pub(super) fn heard(&mut self) {
+    fn heard(&mut self) {
         let is_waiting = !self.calls.is_empty() || self.peer.as_mut().is_some_and(|peer| !peer.flush());
         self.silence = is_waiting.then_some(Silence::PingAt(self.now + self.config.liveness.ping_after));
         self.failures = Failures::default();
@@ -255,6 +296,7 @@ impl Model {
         }
         (self.link, self.closed, self.silence) = (Link::Down, self.peer.take(), None);
         self.is_distrusted = cause == Cause::Certificate;
+        self.ping_sent = None;
         self.queue.clear();
         self.requested.clear();
     }
@@ -262,8 +304,7 @@ impl Model {
     fn link_due(&self) -> Instant {
         match (&self.link, self.silence) {
             (Link::BackingOff, _) => self.backoff.1,
-            (Link::Dialing { since }, _) => *since + self.config.connect_max,
-            (Link::Greeting { until, .. }, _) => *until,
+            (Link::Dialing { until, .. } | Link::Greeting { until, .. }, _) => *until,
             (_, Some(Silence::PingAt(at) | Silence::CloseAt(at))) => at,
             (_, None) => Instant::MAX,
         }
@@ -274,8 +315,7 @@ impl Model {
         self.calls.values().copied().fold(self.link_due(), Instant::min)
     }
 
-    /// Does everything that is due.
-    pub(super) fn advance(&mut self) -> Checked {
+    fn expire(&mut self) -> Checked {
         let liveness = self.config.liveness;
         let mut is_unanswered = false;
         while let Some((&number, _)) = self.calls.iter().find(|(_, deadline)| **deadline <= self.now) {
@@ -289,12 +329,22 @@ impl Model {
         if self.link_due() <= self.now {
             ensure!(self.link != Link::BackingOff, "the channel does not connect after its backoff");
             if let Some(Silence::PingAt(_)) = self.silence {
-                self.silence = Some(Silence::CloseAt(self.now + liveness.silence_max - liveness.ping_after));
+                let since = self.now - liveness.ping_after;
+                self.silence = Some(Silence::CloseAt(since + liveness.silence_max + self.extra_time(since)));
                 self.ping();
             } else {
+                let was_up = self.is_up();
                 self.disconnect(Cause::Other);
+                self.must_measure = !was_up && self.failures.links >= 2;
             }
         }
+        Ok(())
+    }
+
+    /// Does everything that is due.
+    pub(super) fn advance(&mut self) -> Checked {
+        self.expire()?;
+        ensure!(!self.must_measure, "the channel does not measure a path that may be long");
         while let (Link::Up { .. }, Some(peer)) = (&self.link, &mut self.peer)
             && peer.flush()
             && let Some(mut packet) = self.queue.pop_front()
@@ -302,8 +352,11 @@ impl Model {
             if let Some(deadline) = self.calls.get(&packet.header.number) {
                 packet.header.time_left_micros = deadline.since(self.now).as_micros() as u64;
             }
+            if packet.header.kind == Kind::Ping {
+                self.ping_sent.get_or_insert(self.now);
+            }
             peer.expect(packet);
-            self.silence.get_or_insert(Silence::PingAt(self.now + liveness.ping_after));
+            self.silence.get_or_insert(Silence::PingAt(self.now + self.config.liveness.ping_after));
         }
         Ok(())
     }
