@@ -2,7 +2,10 @@
 
 use crate::id::InodeId;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+/// The time to answer a recall does not run while a write-back moves through a full link. This bounds that pause.
+pub const STORING_MAX: Duration = Duration::from_secs(300);
 /// Max leases that a client may reclaim after a leader change.
 pub const CLAIMS_MAX: usize = 4_096;
 /// Max leases that a client offers back in one poll.
@@ -24,6 +27,8 @@ pub struct Poll {
     pub flushing: Vec<InodeId>,
     /// The last [`crate::delegation::TenureStatus::flush`] that the client has completed.
     pub flushed: u64,
+    /// The client's write-back moves through a full link. See [`STORING_MAX`].
+    pub is_storing: bool,
     /// Inodes that the client no longer caches. The leader recalls their leases, and replies at once.
     pub unused: Vec<InodeId>,
     /// Unexpired leases from an earlier leader. Each has the log index since which the client has held it

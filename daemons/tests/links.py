@@ -301,6 +301,17 @@ class Store(http.server.BaseHTTPRequestHandler):
     do_GET = do_HEAD = do_PUT = do_POST = answer
 
 
+def download_for_ever(source, host):
+    """Starts a plain TCP stream to the host, and lets it fill the queue."""
+    script = """import socket
+connection, _ = socket.create_server(("", 9000)).accept()
+while True: connection.sendall(bytes(1 << 16))"""
+    source.start(sys.executable, "-c", script)
+    assert wait_for(lambda: run(*source.enter, "ss", "-Hltn"), 20), "the source does not listen"
+    host.start("bash", "-c", f"exec cat < /dev/tcp/{source.address}/9000 > /dev/null")
+    time.sleep(12)
+
+
 def readers(network, mounts, files, mib, goodput_min):
     cluster = Cluster(network)
     client = Host(network, "client")
@@ -460,6 +471,46 @@ def closed_files_are_visible(network):
     check(whole == 30, f"`cp` has written 30 files; another mount lists {len(sizes)}, and {whole} of them are complete")
 
 
+def recalls_wait_for_uploads(network):
+    """Another mount sees closed files and returned writes, also if a link slows down and their uploads take 25 s."""
+    cluster = Cluster(network)
+    near = cluster.mount(cluster.hosts[0])
+    copier, writer = Host(network, "copier"), Host(network, "writer")
+    copied, written = cluster.mount(copier), cluster.mount(writer)
+    source = network.random_file(2)
+    sources = files_in(network.folder, 12)
+    for path in sources:
+        os.link(source, path)
+    run("mkdir", copied / "warm", copied / "cold")
+    with open(written / "open", "wb", buffering=0) as file:
+        run("cp", *sources, copied / "warm")
+        run("sync", copied)
+        copier.limit(8)
+        writer.limit(8)
+        run("cp", *sources, copied / "cold", timeout=120)
+        file.write(source.read_bytes() * 12)
+        looker = cluster.hosts[0].start("cmp", source, near / "open", "--ignore-initial=0:22M")
+        sizes = run("find", near / "cold", "-type", "f", "-printf", "%s\n", timeout=120).split()
+        check(sizes == [str(2 * MIB)] * 12, f"`cp` has written 12 files; another mount lists the sizes {sizes}")
+        check(looker.wait(120) == 0, f"`cmp` of a file that another mount has open exits with {looker.returncode}")
+
+
+def foreign_download(network):
+    """A mount works while another program's download lengthens its round trips beyond the timeouts."""
+    cluster = Cluster(network)
+    near = fill(cluster, 1, 1)
+    client = Host(network, "client")
+    point = cluster.mount(client)
+    sessions = cluster.sessions()
+    client.limit(5, queue_ms=700)
+    download_for_ever(Host(network, "source"), client)
+    for verb, path in ("read", point / "file0"), ("write", point / "new"):
+        load = Load(client, verb, [path], 1)
+        check(load.wait(120), f"beside a download: {load}")
+    check_contents(network, [near / "new"], 1)
+    assert sessions <= cluster.sessions(), "a mount has lost its session"
+
+
 def writers_spare_metadata(network):
     """One mount that fills the servers' links does not stop the small changes of another, also behind deep queues."""
     cluster = Cluster(network, voters=3)
@@ -545,7 +596,8 @@ def operator_sees_it(network):
 CASES = [
     one_reader, parallel_readers, many_mounts_read, one_writer, parallel_writers, one_writer_three_copies,
     parallel_writers_three_copies, slow_link, very_slow_link, dead_host, dead_host_and_full_links, copies_stay_apart,
-    closed_files_are_visible, writers_spare_metadata, coded_repair, bucket_readers, operator_sees_it,
+    closed_files_are_visible, recalls_wait_for_uploads, foreign_download, writers_spare_metadata,
+    coded_repair, bucket_readers, operator_sees_it,
 ]
 
 if __name__ == "__main__":

@@ -18,8 +18,8 @@ use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::lease::Poll;
 use mooseng_core::namespace::rules::Facts;
 use mooseng_core::namespace::{Access, AccessTime, Attr, Caller, DirEntry, Name, Op, Query};
-use mooseng_core::probe;
 use mooseng_core::time::Instant;
+use mooseng_core::{plant, probe};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -40,6 +40,11 @@ pub trait CacheListener: Send + Sync + 'static {
     /// The number of items that the listener tracks, for metrics.
     fn entries(&self) -> usize {
         0
+    }
+
+    /// When the listener's write-back last moved through a full link. Recalls wait for as long as it does.
+    fn stored_at(&self) -> Option<Instant> {
+        None
     }
 
     /// Resolves once an invalidated inode has no pages or names left. That can take long, so only its own lease waits for it.
@@ -139,6 +144,12 @@ impl Cache {
     /// after the kernel, which may hold some of the dirty data.
     pub(crate) fn write_back_through(&self, files: Arc<dyn CacheListener>) {
         self.lock().files = Some(files);
+    }
+
+    /// See [`CacheListener::stored_at`].
+    pub(crate) fn stored_at(&self) -> Option<Instant> {
+        let files = self.lock().files.clone();
+        files?.stored_at()
     }
 
     /// Makes the kernel ask for the attributes again.
@@ -426,7 +437,11 @@ impl CacheOwner {
 
     /// Returns the next poll request. `None` if another session owns the cache.
     pub(crate) fn poll(&self, now: Instant) -> Option<Poll> {
-        self.with(|table| Poll { unused: table.offer_unused(), ..table.poll(now) })
+        let stored_at = plant!("recall-ignores-moving-write-back", self.cache.stored_at(), None);
+        self.with(|table| {
+            table.stored_at = table.stored_at.max(stored_at);
+            Poll { unused: table.offer_unused(), ..table.poll(now) }
+        })
     }
 
     /// Handles a poll reply. The future resolves once all listeners have applied the invalidation. If it is

@@ -22,7 +22,7 @@ use super::{CacheConfig, Invalidation};
 use crate::Answered;
 use crate::write_behind::Queue;
 use mooseng_core::id::{GroupId, IdKind, InodeId};
-use mooseng_core::lease::{CLAIMS_MAX, Poll};
+use mooseng_core::lease::{CLAIMS_MAX, Poll, STORING_MAX};
 use mooseng_core::namespace::{
     Access, AccessTime, Answer, Attr, Caller, DirEntry, Name, Op, Outcome, Query, Refusal,
 };
@@ -31,9 +31,11 @@ use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Max time other clients wait for this client's write-back. After that it returns the lease, and its data
-/// are committed only if the file has not changed since.
+/// Max time other clients wait for a write-back that does not move. After that this client returns the lease, and its
+/// data are committed only if the file has not changed since.
 pub const RETURN_MAX: Duration = Duration::from_secs(10);
+/// A write-back counts as moving for this long. It outlasts the pause between two polls.
+const STORING_FOR: Duration = Duration::from_secs(3);
 /// Deferred closes end once none has been added for this long. If the mount died, they would keep removed files, which
 /// count for quotas, until its session ends.
 const DEFERRED_IDLE_MAX: Duration = Duration::from_secs(5);
@@ -104,6 +106,8 @@ pub struct CacheTable {
     /// Deferred closes that must be reported now.
     due_closes: Vec<InodeId>,
     recalled: BTreeMap<InodeId, Recall>,
+    /// See [`super::CacheListener::stored_at`].
+    pub(super) stored_at: Option<Instant>,
     /// Number of the last recall received. `returned` lists the inodes of those recalls that are already
     /// handled.
     received: u64,
@@ -570,10 +574,14 @@ impl CacheTable {
 
     // Leases.
 
+    fn return_at(&self, recall: &Recall) -> Instant {
+        self.stored_at.unwrap_or_default().clamp(recall.at, recall.at + STORING_MAX) + RETURN_MAX
+    }
+
     /// Builds the next poll request, without [`Self::offer_unused`].
     pub fn poll(&self, now: Instant) -> Poll {
         let claims = self.claims.as_ref().filter(|claims| now < claims.until);
-        let overdue = self.recalled.iter().filter(|(_, recall)| now >= recall.at + RETURN_MAX);
+        let overdue = self.recalled.iter().filter(|(_, recall)| now >= self.return_at(recall));
         let overdue = overdue.map(|(inode, _)| inode);
         Poll {
             epoch: self.leases.epoch(),
@@ -583,6 +591,7 @@ impl CacheTable {
             returned: self.returned.iter().chain(overdue).copied().collect(),
             flushing: self.flushing.difference(&self.returned).copied().collect(),
             flushed: self.queue.flushed_for_readers(),
+            is_storing: self.stored_at.is_some_and(|at| now < at + STORING_FOR),
             unused: Vec::new(),
             claims: claims.map(|claims| claims.inodes.clone()),
         }
@@ -632,7 +641,7 @@ impl CacheTable {
     fn claim(&mut self, until: Instant, now: Instant) -> Invalidation {
         self.drop_unregistered();
         // A lease that was returned before the data were stored is not held any more.
-        let recalled = self.recalled.iter().filter(|(_, recall)| now < recall.at + RETURN_MAX);
+        let recalled = self.recalled.iter().filter(|(_, recall)| now < self.return_at(recall));
         let mut inodes: BTreeMap<InodeId, u64> =
             recalled.map(|(inode, recall)| (*inode, recall.delegated_at)).collect();
         inodes.extend(&self.delegated);

@@ -347,6 +347,18 @@ fn refused_claims_prove_nothing_to_the_next_leader() {
 }
 
 #[test]
+fn a_lease_is_kept_while_its_write_back_moves() {
+    let (mut table, _, child) = with_a_file();
+    delegate(&mut table, child);
+    recall(&mut table, 0, &[child]);
+    for (stored_at, returned_at) in [(60_000, 70_000), (305_000, 310_000)] {
+        table.stored_at = Some(at(stored_at));
+        assert!(table.poll(at(stored_at)).is_storing && table.poll(at(returned_at - 1)).returned.is_empty());
+        assert_eq!(table.poll(at(returned_at)).returned, [child]);
+    }
+}
+
+#[test]
 fn leases_are_returned_individually_or_by_timeout() {
     let (mut table, parent, child) = with_a_file();
     delegate(&mut table, child);

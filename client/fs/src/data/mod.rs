@@ -149,10 +149,21 @@ struct MeasuredUpload<'a> {
     servers: &'a ServerChannels,
     bytes: u64,
     is_stored: bool,
+    is_stuck: bool,
+}
+
+impl MeasuredUpload<'_> {
+    fn set_stuck(&mut self, is_stuck: bool) {
+        if std::mem::replace(&mut self.is_stuck, is_stuck) != is_stuck {
+            self.servers
+                .with_pace(|pace, _| pace.stuck = if is_stuck { pace.stuck + 1 } else { pace.stuck - 1 });
+        }
+    }
 }
 
 impl Drop for MeasuredUpload<'_> {
     fn drop(&mut self) {
+        self.set_stuck(false);
         self.servers.with_pace(|pace, now| pace.end(self.bytes, self.is_stored, now));
     }
 }
@@ -216,6 +227,11 @@ impl SliceStore {
         timeout_if_idle(&servers.env, idle_max, has_progressed, work).await
     }
 
+    /// When an upload last moved through a full link or a busy disk. `None` while any upload finds no server.
+    pub(crate) fn stored_at(&self) -> Option<Instant> {
+        self.servers.stored_at()
+    }
+
     /// `None` unless these bytes would be stored within about a second.
     pub(crate) fn queue_upload(&self, bytes: u64) -> Option<QueuedUpload> {
         let fits = self.servers.with_pace(|pace, now| pace.try_queue(bytes, now));
@@ -260,7 +276,7 @@ impl SliceStore {
         let bytes = parts.iter().take(class.data().into()).map(|part| part.bytes.len() as u64).sum();
         let is_direct = self.is_direct && !servers.with_pace(|pace, _| pace.has_backlog());
         servers.with_pace(|pace, now| pace.begin(bytes, now));
-        let mut measured = MeasuredUpload { servers, bytes, is_stored: false };
+        let mut measured = MeasuredUpload { servers, bytes, is_stored: false, is_stuck: false };
         let targets = || servers.with_table(&choose);
         let may_relay = class.is_copies() && !is_direct && bytes >= limit!(RELAYED_BYTES_MIN, 1) as u64;
         let mut time = RetryTime::new(servers);
@@ -289,6 +305,7 @@ impl SliceStore {
                     Some((index, server, Ok(Ok(stored)))) => {
                         upload.stored(index, server);
                         source = source.or(stored);
+                        measured.set_stuck(false);
                         time = RetryTime::new(servers);
                     }
                     Some((index, server, Ok(Err(failure)))) => {
@@ -305,6 +322,7 @@ impl SliceStore {
                 UploadStatus::Failed(error) => return Err(error),
                 UploadStatus::Retry => {
                     rounds += 1;
+                    measured.set_stuck(rounds > 1);
                     servers.request_refresh();
                     sleep(&servers.env, servers.backoff(rounds)).await;
                     upload.retry(targets());

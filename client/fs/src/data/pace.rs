@@ -17,6 +17,8 @@ pub(super) struct UploadPace {
     stored: u64,
     busy: Duration,
     changed_at: Instant,
+    /// The uploads that no server takes at the moment.
+    pub(super) stuck: usize,
 }
 
 impl UploadPace {

@@ -117,6 +117,13 @@ impl ServerChannels {
         self.lock().channels.values().map(|channel| channel.traffic().slowed_at).max().unwrap_or_default()
     }
 
+    /// The same for uploads alone. `None` while one of them waits for a server instead.
+    pub(super) fn stored_at(&self) -> Option<Instant> {
+        let state = self.lock();
+        let sent_at = state.channels.values().filter_map(|channel| channel.traffic().sent_at).max();
+        sent_at.filter(|_| state.pace.stuck == 0)
+    }
+
     /// Is the reply to a read on its way, behind other data that move? Another read would only add to them.
     pub(super) fn is_on_link(&self, server: ServerId, watch: &ReplyWatch) -> bool {
         let is_moving = |client: ChunkClient| client.channel().has_moved_within(self.config.hedge_max);

@@ -2,6 +2,7 @@
 
 use super::OpenFileSet;
 use super::shared::MountContext;
+use mooseng_core::env::timeout_if_idle;
 use mooseng_core::event::Event;
 use mooseng_core::id::InodeId;
 use mooseng_core::probe;
@@ -31,7 +32,9 @@ impl MountContext {
         file: InodeId,
         mut work: Pin<&mut impl Future<Output = T>>,
     ) -> T {
-        if let Ok(done) = self.store.unless_stalled(STALL_AFTER, work.as_mut()).await {
+        let is_moving =
+            || self.store.stored_at().is_some_and(|at| self.env.clock().now() < at + STALL_AFTER / 2);
+        if let Ok(done) = timeout_if_idle(&self.env, STALL_AFTER, is_moving, work.as_mut()).await {
             return done;
         }
         let _stall = self.begin_stall(file);

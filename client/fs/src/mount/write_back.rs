@@ -5,6 +5,7 @@ use crate::cache::{CacheListener, Invalidation};
 use crate::file::WeakOpenFileSet;
 use futures::future::{BoxFuture, FutureExt, join_all};
 use mooseng_core::id::InodeId;
+use mooseng_core::time::Instant;
 use std::sync::Weak;
 
 pub(super) struct WriteBack {
@@ -15,6 +16,10 @@ pub(super) struct WriteBack {
 impl CacheListener for WriteBack {
     /// Nothing to do: a local change has already flushed the writes that must precede it.
     fn before_change(&self, _: &[InodeId]) {}
+
+    fn stored_at(&self) -> Option<Instant> {
+        self.files.upgrade()?.store().stored_at()
+    }
 
     fn invalidate(&self, dropped: Invalidation) -> BoxFuture<'static, ()> {
         let Some(sessions) = self.sessions.upgrade() else { return async {}.boxed() };

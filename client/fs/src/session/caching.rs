@@ -155,6 +155,7 @@ fn recalls_request(
         unused: poll.unused.into_iter().map(InodeId::raw).collect(),
         flushing: poll.flushing.into_iter().map(InodeId::raw).collect(),
         flushed: poll.flushed,
+        storing: poll.is_storing,
         returned: poll.returned.into_iter().map(InodeId::raw).collect(),
     }
 }

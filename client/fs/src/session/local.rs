@@ -7,7 +7,7 @@ use crate::error::ClientError;
 use crate::write_behind::{Obstacle, Opens, Queue, QueueEvent};
 use futures::channel::oneshot;
 use mooseng_core::delegation::LocalAction;
-use mooseng_core::env::timeout;
+use mooseng_core::env::timeout_if_idle;
 use mooseng_core::export::Operation;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Access, Answer, Attr, AttrChange, Caller, Op, Outcome, Query};
@@ -163,7 +163,12 @@ impl SessionShared {
     /// A loss is no error here: the leader then has the truth.
     async fn wait_for_flush(&self, flush: Option<oneshot::Receiver<()>>) -> Result<(), ClientError> {
         let Some(flush) = plant!("miss-skips-flush", flush, None) else { return Ok(()) };
-        timeout(&self.env, self.config.operation_timeout, flush)
+        let mut stored_at = Some(self.env.clock().now());
+        let has_progressed = || {
+            let latest = self.cache_owner.as_ref().and_then(|owner| owner.cache().stored_at());
+            std::mem::replace(&mut stored_at, latest) < latest
+        };
+        timeout_if_idle(&self.env, self.config.operation_timeout, has_progressed, flush)
             .await
             .map(drop)
             .map_err(|_| ClientError::queue_stalled())

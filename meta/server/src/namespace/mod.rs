@@ -513,6 +513,7 @@ impl Metadata for MetadataService {
             returned,
             flushing: convert::inodes("flushing", request.flushing)?,
             flushed: request.flushed,
+            is_storing: request.storing,
             unused: convert::inodes("unused", request.unused)?,
             claims: request.claiming.then_some(claims),
         };

@@ -62,6 +62,10 @@ impl Delegations {
         self.table.has_unsent(session) || self.flushes.is_awaited(session)
     }
 
+    pub(crate) fn on_storing(&mut self, session: SessionId) {
+        self.table.on_storing(session);
+    }
+
     /// Has the session ignored a recall for too long? Then its leases must not be renewed.
     pub(crate) fn is_overdue(&self, session: SessionId) -> bool {
         self.table.is_overdue(session)

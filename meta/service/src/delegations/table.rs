@@ -3,6 +3,7 @@
 //! A recall has no number and no acknowledgement. Every reply to a poll lists it until the delegation has ended.
 
 use mooseng_core::id::{InodeId, SessionId, VolumeId};
+use mooseng_core::lease::STORING_MAX;
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -55,6 +56,8 @@ struct SessionRecalls {
     directories: BTreeMap<InodeId, Recall>,
     /// A clock that runs only while the session polls.
     polled: Duration,
+    /// When, on that clock, its write-back last moved through a full link.
+    stored: Duration,
     sent_at: Instant,
 }
 
@@ -90,7 +93,7 @@ impl SessionRecalls {
         self.directories
             .values()
             .filter_map(|recall| recall.sent)
-            .any(|sent| self.polled >= sent + RETURN_MAX)
+            .any(|sent| self.polled >= self.stored.clamp(sent, sent + STORING_MAX) + RETURN_MAX)
     }
 }
 
@@ -138,6 +141,10 @@ impl DelegationTable {
             recall.sent.get_or_insert(recalls.polled);
         }
         recalls.directories.keys().copied().collect()
+    }
+
+    pub(super) fn on_storing(&mut self, session: SessionId) {
+        self.recalls.entry(session).and_modify(|recalls| recalls.stored = recalls.polled);
     }
 
     pub(super) fn is_overdue(&self, session: SessionId) -> bool {
@@ -272,6 +279,21 @@ mod tests {
         }
         assert!(table.is_overdue(HOLDER));
         assert_eq!(table.revocable(at(50)).count(), 0, "no rival waits");
+    }
+
+    #[test]
+    fn a_moving_write_back_gets_more_time_but_not_for_ever() {
+        let overdue_at = |stores_until| {
+            let mut table = recalled(Cause::Rival);
+            (0..).find(|now| {
+                table.send(HOLDER, at(*now));
+                if *now <= stores_until {
+                    table.on_storing(HOLDER);
+                }
+                table.is_overdue(HOLDER)
+            })
+        };
+        assert_eq!([0, 60, 1_000].map(overdue_at), [Some(10), Some(70), Some(310)]);
     }
 
     #[test]

@@ -433,6 +433,9 @@ impl FileStateMachine {
             true => self.leasing.table.poll(session, &poll, now),
             false => PollAction::Defer,
         };
+        if poll.is_storing {
+            self.delegations.on_storing(session);
+        }
         // A deferred poll would enable caching again, perhaps just before the revocation.
         if self.delegations.is_overdue(session) {
             return self.refuse_renewal(session, reply);
@@ -442,7 +445,7 @@ impl FileStateMachine {
             return self.defer_poll(session, entry);
         }
         self.recall_deposed_claims(&poll, now);
-        if self.leasing.table.is_overdue(session, now) {
+        if self.leasing.table.is_overdue(session, &self.opens, now) {
             return self.refuse_renewal(session, reply);
         }
         // Simulates several polls that each proposed to enable caching.

@@ -151,6 +151,8 @@ struct SessionLeases {
     /// How many changes the client has reported as abandoned.
     given_up: u64,
     claims_granted: bool,
+    /// The last poll with [`Poll::is_storing`].
+    stored_at: Instant,
     /// The log names the session for an overdue recall.
     is_reported: bool,
     /// Where [`LeaseTable::reclaim`] continues.
@@ -317,6 +319,9 @@ impl LeaseTable {
         let entry = self.sessions.get_mut(&session).filter(|entry| !entry.disabling);
         let Some(entry) = entry else { return PollAction::Defer };
         entry.given_up = entry.given_up.max(poll.given_up);
+        if poll.is_storing {
+            entry.stored_at = now;
+        }
         if poll.epoch == 0 || poll.epoch != entry.epoch {
             probe!("a session begins a new epoch of leases");
             self.epoch += 1;

@@ -3,14 +3,16 @@
 //! A session that ignores a recall gets no renewal, so its leases expire. The inode is meanwhile kept for the session
 //! that waits. Otherwise a client could pass the lease from one of its sessions to the next.
 
-use super::LeaseTable;
+use super::{LeaseTable, Recall};
+use crate::sessions::opens::Opens;
 use mooseng_core::id::{InodeId, SessionId};
+use mooseng_core::lease::STORING_MAX;
 use mooseng_core::plant;
 use mooseng_core::time::Instant;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Max time to answer a recall. A mount returns a lease after 10 s, even if its write-back has not ended.
+/// Max time to answer a recall. A mount returns a lease if its write-back has not moved for 10 s.
 pub const RECALL_MAX: Duration = Duration::from_secs(15);
 /// How long an inode is kept for a session that does not repeat its request.
 const KEPT_FOR: Duration = Duration::from_secs(2);
@@ -49,10 +51,14 @@ impl Waiters {
 
 impl LeaseTable {
     /// Has the session left a recall unanswered for too long? Then its leases must not be renewed.
-    pub(super) fn is_overdue(&self, session: SessionId, now: Instant) -> bool {
-        let oldest = self.sessions.get(&session).and_then(|entry| entry.recalls.values().next());
-        oldest.is_some_and(|recall| now >= recall.at + RECALL_MAX)
-            && plant!("ignored-recall-renewed", true, false)
+    pub(super) fn is_overdue(&self, session: SessionId, opens: &Opens, now: Instant) -> bool {
+        let Some(entry) = self.sessions.get(&session) else { return false };
+        let is_storing = |recall: &Recall| {
+            now < entry.stored_at.min(recall.at + STORING_MAX) + RECALL_MAX
+                && opens.writes(session, recall.inode)
+        };
+        let mut old = entry.recalls.values().take_while(|recall| now >= recall.at + RECALL_MAX);
+        !old.all(is_storing) && plant!("ignored-recall-renewed", true, false)
     }
 
     /// Returns true the first time that it is called for a session.

@@ -79,6 +79,8 @@ struct StreamsWorkload {
     scene: Arc<Scene>,
     commits: Arc<Mutex<Commits>>,
     mounts: Vec<Arc<Mount>>,
+    /// It looks at the first file of each writing mount, and so recalls its lease.
+    rival: Option<Arc<Mount>>,
 }
 
 pub(super) fn select(run: &mut ClusterRun<'_>) -> Selected {
@@ -92,7 +94,7 @@ pub(super) fn select(run: &mut ClusterRun<'_>) -> Selected {
         is_calm: run.plan.faults.is_empty(),
         working: Mutex::new(vec![streams.readers + streams.writers; streams.mounts as usize]),
     });
-    Some(Box::new(StreamsWorkload { scene, commits: Commits::watch(run), mounts: Vec::new() }))
+    Some(Box::new(StreamsWorkload { scene, commits: Commits::watch(run), mounts: Vec::new(), rival: None }))
 }
 
 fn mount_config(run: &ClusterRun<'_>, machine: usize) -> MountConfig {
@@ -144,6 +146,9 @@ impl StreamsWorkload {
             });
             self.mounts.push(mount);
         }
+        if self.scene.is_calm {
+            self.rival = with_mount(run, 0, |mount| async { Ok(Arc::new(mount)) });
+        }
         run.sim.limit_links(true);
         Some(())
     }
@@ -179,9 +184,16 @@ impl Workload for StreamsWorkload {
         for (number, mount) in self.mounts.iter().enumerate() {
             let node = run.machines[number + 1];
             for (files, is_written) in self.scene.files(number as u32).into_iter().zip([false, true]) {
+                let mut rival = self.rival.clone();
                 for file in files {
-                    let stream =
-                        Stream { scene: self.scene.clone(), mount: mount.clone(), number, file, is_written };
+                    let stream = Stream {
+                        scene: self.scene.clone(),
+                        mount: mount.clone(),
+                        rival: rival.take(),
+                        number,
+                        file,
+                        is_written,
+                    };
                     run.sim.spawn(node, "stream", stream.run(run.sim.env(node)));
                 }
             }
@@ -228,6 +240,7 @@ impl Workload for StreamsWorkload {
 struct Stream {
     scene: Arc<Scene>,
     mount: Arc<Mount>,
+    rival: Option<Arc<Mount>>,
     /// The position of its mount.
     number: usize,
     file: StreamFile,
@@ -237,11 +250,21 @@ struct Stream {
 impl Stream {
     /// Starts again after an error.
     async fn run(self, env: Env) {
-        let Self { scene, mount, number, file, is_written } = self;
+        let Self { scene, mount, rival, number, file, is_written } = self;
         let node = NodeName::Client(number as u32 + 2);
         loop {
+            let look = async {
+                let Some(rival) = &rival else { return Ok(()) };
+                // It waits as a hard mount does.
+                loop {
+                    match file.look(rival, &scene.monitor.record).await {
+                        Err(FsError::TimedOut { .. }) => {}
+                        result => return result,
+                    }
+                }
+            };
             let result = match is_written {
-                true => Box::pin(file.write(&mount)).await,
+                true => Box::pin(file.write(&mount, look)).await,
                 false => Box::pin(file.read(&mount, &scene.monitor.record)).await,
             };
             scene.monitor.trace_note(node, || format!("streams: {file} ends with {result:?}"));

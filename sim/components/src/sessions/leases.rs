@@ -96,6 +96,7 @@ impl Driver {
             returned: rng.subset(self.inodes.clone()),
             flushing: Vec::new(),
             flushed: 0,
+            is_storing: false,
             unused: if rng.one_in(8) { rng.subset(self.inodes.clone()) } else { Vec::new() },
             claims: rng.one_in(2).then(|| claimed.map(|inode| (inode, at_most(self.applied, rng))).collect()),
         };

@@ -7,8 +7,10 @@ use mooseng_core::namespace::{Caller, Refusal};
 use mooseng_sim_model::contents::bytes_of;
 use mooseng_sim_model::testing::{mkdir_in, name};
 use mooseng_sim_oracle::Promise;
+use mooseng_sim_oracle::goodput::GOODPUT;
 use mooseng_sim_oracle::queues::Property;
 use std::fmt;
+use std::future::ready;
 use std::sync::LazyLock;
 
 const CONTENTS: Property = Property("contents", Promise(4));
@@ -38,8 +40,12 @@ impl StreamFile {
         })
     }
 
-    /// Creates or overwrites the file, and waits until it is durable.
-    pub(super) async fn write(self, mount: &Mount) -> Result<(), FsError> {
+    /// Creates or overwrites the file, and waits until it is durable. `written` runs before the file is closed.
+    pub(super) async fn write(
+        self,
+        mount: &Mount,
+        written: impl Future<Output = Result<(), FsError>>,
+    ) -> Result<(), FsError> {
         let parent = match mount.change_inode(ROOT, &mkdir_in(InodeId::ROOT, &self.to_string())).await {
             Err(FsError::Refused(Refusal::Exists)) => self.directory(mount).await?,
             result => result?.inode,
@@ -55,6 +61,7 @@ impl StreamFile {
             for (offset, bytes) in self.calls() {
                 mount.write(handle, offset, bytes, WriteMode::default()).await?;
             }
+            written.await?;
             mount.flush(handle).await?;
             mount.fsync(handle).await
         };
@@ -78,6 +85,18 @@ impl StreamFile {
         read.and(mount.release(handle).await)
     }
 
+    /// Checks that another mount sees all writes that have returned.
+    pub(super) async fn look(self, mount: &Mount, record: &RunRecord) -> Result<(), FsError> {
+        let mode = AccessMode { read: true, ..AccessMode::default() };
+        let inode = self.inode(mount).await?;
+        let opened = mount.open_file(ROOT, inode, mode).await?;
+        let size = mount.getattr(ROOT, inode).await?.size;
+        record.require(GOODPUT, size == self.bytes, || {
+            format!("another mount sees only {size} bytes of {self}")
+        });
+        mount.release(opened.handle).await
+    }
+
     async fn directory(self, mount: &Mount) -> Result<InodeId, FsError> {
         Ok(mount.lookup(ROOT, InodeId::ROOT, name(&self.to_string())).await?.inode)
     }
@@ -97,7 +116,7 @@ impl fmt::Display for StreamFile {
 /// Writes files one after another, and closes the mount.
 pub(super) async fn write_all(mount: Mount, files: Vec<StreamFile>) -> Result<(), FsError> {
     for file in files {
-        file.write(&mount).await?;
+        file.write(&mount, ready(Ok(()))).await?;
     }
     Ok(mount.close().await?)
 }
