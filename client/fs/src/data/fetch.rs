@@ -153,8 +153,9 @@ impl Fetch {
         }
     }
 
-    /// If the first few of these reads in flight suffice, gives up all others and returns their parts.
-    pub(super) fn narrow_to(&mut self, arriving: &[u8]) -> Vec<u8> {
+    /// If the first few of these reads in flight suffice, gives up all later ones and returns their parts. Both lists
+    /// begin with the oldest read.
+    pub(super) fn narrow_to(&mut self, arriving: &[u8], begun: &[u8]) -> Vec<u8> {
         let class = self.layout.class();
         let in_flight = |part: &u8| matches!(self.states[usize::from(*part)], PartState::InFlight { .. });
         let suffices = |kept: &&[u8]| {
@@ -167,10 +168,9 @@ impl Fetch {
         let Some(kept) = (1..=arriving.len()).map(|count| &arriving[..count]).find(suffices) else {
             return Vec::new();
         };
-        // A wanted shard may still answer, and then saves the bytes of a decoding.
-        let is_kept =
-            |part: &u8| kept.contains(part) || (!class.is_copies() && self.rectangle.wanted.contains(part));
-        let needless = Vec::from_iter((0..class.parts()).filter(|part| in_flight(part) && !is_kept(part)));
+        // An earlier read may be half done, or may save the bytes of a decoding.
+        let later = begun.iter().rev().take_while(|part| !kept.contains(part));
+        let needless = Vec::from_iter(later.copied().filter(in_flight));
         for part in kept {
             self.states[usize::from(*part)] = PartState::InFlight { slow: false };
         }

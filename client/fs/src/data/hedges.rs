@@ -59,7 +59,7 @@ impl Hedges {
             |read: &&WatchedRead| read.abort.is_some() && servers.is_on_link(read.server, &read.watch);
         let arriving = Vec::from_iter(self.0.iter().filter(is_arriving).map(|read| read.part));
         let arriving = plant!("hedges-are-free", arriving, Vec::new());
-        let needless = fetch.narrow_to(&arriving);
+        let needless = fetch.narrow_to(&arriving, &Vec::from_iter(self.0.iter().map(|read| read.part)));
         let replaceable = fetch.replaceable();
         for read in &mut self.0 {
             if needless.contains(&read.part) {
