@@ -6,7 +6,7 @@
 use super::allocator::{StoreAllocatorJob, table_name};
 use super::index::{IndexEntry, Location};
 use super::layout::{Put, SegmentRecord, StoreSegmentHeader, Tombstone};
-use super::shared::{WriteOp, WriteOutcome};
+use super::shared::{StoreState, WriteOp, WriteOutcome};
 use super::table::SegmentTable;
 use super::writer::bytes_of;
 use super::{Store, StoreError, scan};
@@ -46,11 +46,18 @@ struct PendingMoves {
 impl Store {
     /// Compacts the segment with the fewest live bytes, if it is within the threshold.
     pub async fn compact(&self) -> Result<Compacted, StoreError> {
+        let config = &self.shared.config;
+        let candidate = |state: &mut StoreState, is_nearly_full| {
+            state.index.candidate(state.active, config.needed_bytes_max(is_nearly_full))
+        };
+        if candidate(&mut self.shared.lock(), true).is_none() {
+            return Ok(Compacted::default());
+        }
+        let space = self.space().await?;
+        let is_nearly_full = space.free.saturating_sub(config.withheld_bytes()) < space.total / 10;
         let sequence = {
             let mut state = self.shared.lock();
-            let open = state.active;
-            let needed_bytes_max = self.shared.config.needed_bytes_max();
-            let Some(sequence) = state.index.candidate(open, needed_bytes_max) else {
+            let Some(sequence) = candidate(&mut state, is_nearly_full) else {
                 return Ok(Compacted::default());
             };
             state.index.begin_move(sequence);
