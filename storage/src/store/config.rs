@@ -4,6 +4,9 @@ use super::layout::{BATCH_HEADER_BYTES, RECORD_BYTES, area_bytes};
 use crate::error::StorageError;
 use crate::segment::{SEGMENT_BYTES_MAX, check_sector_bytes};
 
+/// Compaction then writes nine bytes for each that it frees.
+const NEEDED_PERCENT_MAX: u8 = 90;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreConfig {
     /// Size of new segments: a multiple of `sector_bytes`, from 8 KiB to 1 GiB. Existing segments keep their
@@ -17,8 +20,10 @@ pub struct StoreConfig {
     pub batch_bytes_max: usize,
     /// Max bytes queued for the writer. Further requests fail with `Busy`.
     pub queue_bytes_max: usize,
-    /// A segment is compacted when at most this percentage of it is live.
+    /// A segment is compacted when at most this percentage of it is live. On a nearly full disk, it is 90.
     pub needed_percent_max: u8,
+    /// Further large parts go to another directory. Ext4 refuses new names at some millions.
+    pub directory_parts_max: u32,
     /// New parts are refused when the disk has less free space than this.
     pub free_bytes_min: u64,
     /// Max files kept open for reading.
@@ -40,6 +45,7 @@ impl Default for StoreConfig {
             batch_bytes_max: 4 << 20,
             queue_bytes_max: 64 << 20,
             needed_percent_max: 50,
+            directory_parts_max: 500_000,
             free_bytes_min: 64 << 20,
             files_open_max: 512,
             writes_zeros: true,
@@ -94,8 +100,11 @@ impl StoreConfig {
                 format!("a part of {small} bytes does not fit a segment of {segment}"),
             );
         }
-        if self.needed_percent_max > 90 {
-            return refuse("needed_percent_max", format!("{} is more than 90", self.needed_percent_max));
+        if self.needed_percent_max > NEEDED_PERCENT_MAX {
+            return refuse(
+                "needed_percent_max",
+                format!("{} is more than {NEEDED_PERCENT_MAX}", self.needed_percent_max),
+            );
         }
         if self.files_open_max == 0 {
             return refuse("files_open_max", "must be at least 1".to_owned());
@@ -106,12 +115,13 @@ impl StoreConfig {
     /// Max live bytes in a segment that is worth compacting. Compaction itself can leave the size of the
     /// largest small part unused in a segment, plus a sector at each end. A segment that full is skipped, or
     /// the same bytes would move forever.
-    pub(super) fn needed_bytes_max(&self) -> u64 {
+    pub(super) fn needed_bytes_max(&self, is_nearly_full: bool) -> u64 {
+        let percent = if is_nearly_full { NEEDED_PERCENT_MAX } else { self.needed_percent_max };
         let sector = u64::from(self.sector_bytes);
         let largest = (BATCH_HEADER_BYTES + RECORD_BYTES + area_bytes(self.small_bytes_max)) as u64;
         let overhead = sector + largest + BATCH_HEADER_BYTES as u64 + sector;
         let full = self.segment_bytes.saturating_sub(overhead);
-        (self.segment_bytes / 100 * u64::from(self.needed_percent_max)).min(full)
+        (self.segment_bytes / 100 * u64::from(percent)).min(full)
     }
 }
 
@@ -121,12 +131,12 @@ mod tests {
 
     #[test]
     fn the_compaction_threshold_allows_for_packing_overhead() {
-        assert_eq!(StoreConfig::default().needed_bytes_max(), (32 << 20) / 100 * 50);
+        assert_eq!(StoreConfig::default().needed_bytes_max(false), (32 << 20) / 100 * 50);
         let large =
             StoreConfig { segment_bytes: 128 << 10, small_bytes_max: 64 << 10, ..StoreConfig::default() };
         assert_eq!(large.check(), Ok(()));
-        assert!(large.needed_bytes_max() < 60_000, "{}", large.needed_bytes_max());
+        assert!(large.needed_bytes_max(false) < 60_000, "{}", large.needed_bytes_max(false));
         let huge = StoreConfig { small_bytes_max: 120 << 10, ..large };
-        assert_eq!((huge.check(), huge.needed_bytes_max()), (Ok(()), 0));
+        assert_eq!((huge.check(), huge.needed_bytes_max(false)), (Ok(()), 0));
     }
 }

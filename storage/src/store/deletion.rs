@@ -3,13 +3,13 @@
 
 use super::index::{DeletePlan, IndexEntry};
 use super::large::halt;
-use super::shared::{FileKey, StoreShared, WriteOp, WriteOutcome, large_file};
+use super::shared::{FileKey, StoreShared, WriteOp, WriteOutcome};
 use super::{DeleteOutcome, Store, StoreError};
 use crate::disk::remove_if_exists;
 use futures::channel::oneshot;
 use futures::future::join_all;
 use mooseng_core::id::PartId;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 impl Store {
@@ -65,15 +65,18 @@ impl Store {
 async fn remove(shared: &Arc<StoreShared>, parts: &BTreeMap<PartId, IndexEntry>) -> Result<(), StoreError> {
     let disk = shared.env.disk();
     for (part, entry) in parts {
-        let path = shared.large_path(&large_file(*part, entry));
+        let path = shared.large_path(*part, entry);
         remove_if_exists(&shared.env, &path).await.map_err(|error| halt(shared, error))?;
     }
-    disk.sync_dir(&shared.large_directory()).await.map_err(|error| halt(shared, error))?;
+    for number in BTreeSet::from_iter(parts.values().map(IndexEntry::directory)) {
+        disk.sync_dir(&shared.large_directory(number)).await.map_err(|error| halt(shared, error))?;
+    }
     let mut state = shared.lock();
     for (part, entry) in parts {
         state.close_file(FileKey::Large(*part, entry.incarnation));
         if state.index.get(*part).is_some_and(|current| current.incarnation == entry.incarnation) {
             state.index.remove(*part);
+            state.large_counts[entry.directory() as usize] -= 1;
         }
     }
     Ok(())

@@ -5,6 +5,7 @@ use super::PartInfo;
 use super::layout::{Put, RECORD_BYTES, Tombstone, area_bytes};
 use super::part_map::PartMap;
 use super::quarantine::Quarantine;
+use super::table::LargeFile;
 use mooseng_core::cross_checksum::ContentId;
 use mooseng_core::id::{PartId, SliceId, Slot};
 use mooseng_core::parts_digest::PartsDigest;
@@ -28,6 +29,7 @@ pub(super) struct IndexEntry {
     pub(super) content: ContentId,
     pub(super) length: u32,
     sequence: u32,
+    /// For a large part, the number of its directory.
     offset: u32,
     pub(super) damaged: bool,
 }
@@ -40,6 +42,15 @@ impl IndexEntry {
             Self { incarnation, content, length, sequence: NO_SEGMENT, offset: 0, damaged: false };
         entry.set_location(location);
         entry
+    }
+
+    pub(super) fn of_large(file: &LargeFile, directory: u32) -> Self {
+        Self { offset: directory, ..Self::new(file.incarnation, file.content, file.length, Location::Large) }
+    }
+
+    /// Only for a large part.
+    pub(super) fn directory(&self) -> u32 {
+        self.offset
     }
 
     pub(super) fn of_put(sequence: u32, put: &Put) -> Self {

@@ -2,8 +2,9 @@
 //! directory is synced. A file with its final name is therefore complete.
 
 use super::allocator::StoreAllocatorJob;
-use super::index::{IndexEntry, Location};
-use super::shared::{Reservation, StoreShared, large_file};
+use super::index::IndexEntry;
+use super::shared::{Reservation, StoreShared};
+use super::table::LargeFile;
 use super::{Sealed, Store, StoreError};
 use crate::disk::remove_if_exists;
 use crate::error::StorageError;
@@ -24,6 +25,7 @@ pub(super) const INCOMING: &str = "incoming-";
 pub struct PartUpload {
     store: Store,
     file: Arc<dyn File>,
+    directory: u32,
     path: String,
     /// The temporary file was renamed or removed.
     closed: bool,
@@ -51,13 +53,38 @@ impl Store {
     async fn create_upload(self) -> Result<PartUpload, StoreError> {
         let shared = &self.shared;
         let number = shared.lock().next_tick();
-        let path = join(&shared.large_directory(), &format!("{INCOMING}{number:020}"));
-        let file = match shared.env.disk().open(&path, OpenMode::New).await {
-            Ok(file) => file,
-            Err(DiskError::NoSpace { .. }) => return Err(StoreError::NoSpace),
-            Err(error) => return Err(error.into()),
+        let created = async {
+            let directory = self.directory_with_space().await?;
+            let path = join(&shared.large_directory(directory), &format!("{INCOMING}{number:020}"));
+            Ok((shared.env.disk().open(&path, OpenMode::New).await?, directory, path))
         };
-        Ok(PartUpload { store: self, file, path, closed: false })
+        match created.await {
+            Ok((file, directory, path)) => {
+                Ok(PartUpload { store: self, file, directory, path, closed: false })
+            }
+            Err(DiskError::NoSpace { .. }) => Err(StoreError::NoSpace),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// The first directory that may take another part. Adds one if all are full.
+    async fn directory_with_space(&self) -> Result<u32, DiskError> {
+        let shared = &self.shared;
+        let (full, existing) = {
+            let counts = &shared.lock().large_counts;
+            (
+                counts.iter().take_while(|count| **count >= shared.config.directory_parts_max).count(),
+                counts.len(),
+            )
+        };
+        if full == existing {
+            shared.env.disk().create_dir(&shared.large_directory(full as u32)).await?;
+            let synced = shared.env.disk().sync_dir(&shared.large_directory(0)).await;
+            synced.inspect_err(|error| drop(halt(shared, error.clone())))?;
+            let counts = &mut shared.lock().large_counts;
+            counts.resize(counts.len().max(full + 1), 0);
+        }
+        Ok(full as u32)
     }
 
     /// Fails with `NoSpace` if the disk is too full for new parts.
@@ -133,14 +160,14 @@ impl PartUpload {
         }
         let root = root(part, u64::from(length), &sums);
         let incarnation = shared.incarnation();
-        let entry = IndexEntry::new(incarnation, content, length, Location::Large);
-        let large = large_file(part, &entry);
+        let large = LargeFile { part, content, incarnation, length };
+        let entry = IndexEntry::of_large(&large, self.directory);
         let disk = shared.env.disk();
         let renamed = async {
             self.file.write_at(large.sums_at(), large.encode_end(&sums, &root).into()).await?;
             shared.count_sync(self.file.sync()).await?;
-            disk.rename(&self.path, &shared.large_path(&large)).await?;
-            shared.count_sync(disk.sync_dir(&shared.large_directory())).await
+            disk.rename(&self.path, &shared.large_path(part, &entry)).await?;
+            shared.count_sync(disk.sync_dir(&shared.large_directory(self.directory))).await
         };
         match renamed.await {
             Ok(()) => self.closed = true,
@@ -150,6 +177,7 @@ impl PartUpload {
             }
             Err(error) => return Err(self.halt(error)),
         }
+        shared.lock().large_counts[self.directory as usize] += 1;
         plant!("chunk-index-forgets-large-part", shared.lock().index.insert(part, entry), ());
         Ok(Sealed { root, incarnation })
     }

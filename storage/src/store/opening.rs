@@ -8,7 +8,7 @@ use super::large::INCOMING;
 use super::layout::{SEGMENT, SEQUENCE_MAX, SegmentRecord, StoreSegmentHeader};
 use super::replay::IndexReplay;
 use super::scan::{Damage, SegmentScan, scan};
-use super::shared::{LARGE_DIRECTORY, StoreSegment, StoreShared, StoreState};
+use super::shared::{LARGE_DIRECTORY, StoreSegment, StoreShared, StoreState, large_directory};
 use super::table::{LargeFile, SegmentTable};
 use super::table_cache::{TABLE_CACHE, TableCache};
 use super::writer::StoreWriter;
@@ -67,14 +67,21 @@ pub(super) async fn open(
     let large = opening.list_large().await?;
     // The listed directory entries may not be durable yet.
     env.disk().sync_dir(directory).await?;
-    plant!(
-        "listed-large-parts-not-synced",
-        env.disk().sync_dir(&join(directory, LARGE_DIRECTORY)).await?,
-        ()
-    );
+    for number in 0..large.len() as u32 {
+        plant!(
+            "listed-large-parts-not-synced",
+            env.disk().sync_dir(&join(directory, &large_directory(number))).await?,
+            ()
+        );
+    }
     opening.build_index(&large).await?;
-    opening.finish().await
+    let (store, opened) = opening.finish().await?;
+    store.shared.lock().large_counts = large.iter().map(|files| files.len() as u32).collect();
+    Ok((store, opened))
 }
+
+/// A higher number is a foreign file.
+const LARGE_DIRECTORIES_MAX: u32 = 9_999;
 
 /// A scanned segment that has no table.
 struct Scanned {
@@ -170,31 +177,44 @@ impl<'a> StoreOpening<'a> {
         Ok(())
     }
 
-    async fn list_large(&mut self) -> Result<Vec<LargeFile>, StorageError> {
-        let directory = self.path(LARGE_DIRECTORY);
+    /// The large parts of each directory.
+    async fn list_large(&mut self) -> Result<Vec<Vec<LargeFile>>, StorageError> {
+        let (first, last) = self.list_large_in(0).await?;
+        let mut large = vec![first];
+        for number in 1..=last {
+            large.push(self.list_large_in(number).await?.0);
+        }
+        Ok(large)
+    }
+
+    /// Also returns the highest number of a directory in it.
+    async fn list_large_in(&mut self, number: u32) -> Result<(Vec<LargeFile>, u32), StorageError> {
+        let directory = self.path(&large_directory(number));
         let names = match self.env.disk().list(&directory).await {
             Ok(names) => names,
             Err(DiskError::NotFound { .. }) => {
-                self.damage(directory.clone(), "missing; all large parts are lost on this server");
+                self.damage(directory.clone(), "missing; all its large parts are lost on this server");
                 self.env.disk().create_dir(&directory).await?;
                 Vec::new()
             }
             Err(error) => return Err(error.into()),
         };
-        let mut large = Vec::new();
+        let (mut large, mut last) = (Vec::new(), 0);
         for name in names {
             if let Some(file) = LargeFile::from_name(&name) {
                 large.push(file);
+            } else if let (0, Ok(further @ 1..=LARGE_DIRECTORIES_MAX)) = (number, name.parse()) {
+                last = last.max(further);
             } else if name.starts_with(INCOMING) {
                 remove_if_exists(self.env, &join(&directory, &name)).await?;
             } else {
                 self.damage(join(&directory, &name), "unexpected file in the chunk store");
             }
         }
-        Ok(large)
+        Ok((large, last))
     }
 
-    async fn build_index(&mut self, large: &[LargeFile]) -> Result<(), StorageError> {
+    async fn build_index(&mut self, large: &[Vec<LargeFile>]) -> Result<(), StorageError> {
         self.replay = IndexReplay::new(&self.sequences, self.tables.last().copied().unwrap_or(0));
         // Scans come first, so that their memory is free again before the index grows.
         for sequence in &self.sequences - &self.tables {

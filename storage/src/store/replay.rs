@@ -2,7 +2,7 @@
 //!
 //! Of the puts of a part that no tombstone names, the last one in the log wins.
 
-use super::index::{Index, IndexEntry, Location};
+use super::index::{Index, IndexEntry};
 use super::layout::{Put, SegmentRecord};
 use super::table::LargeFile;
 use mooseng_core::id::PartId;
@@ -67,7 +67,7 @@ impl IndexReplay {
     }
 
     /// Completes the index, after the last segment.
-    pub(super) fn finish(&mut self, large: &[LargeFile]) {
+    pub(super) fn finish(&mut self, large: &[Vec<LargeFile>]) {
         for is_recent in [false, true] {
             let mut tombstones = std::mem::take(&mut self.tombstones[usize::from(is_recent)]);
             tombstones.sort_unstable();
@@ -88,9 +88,8 @@ impl IndexReplay {
                 self.index.add_old_copy(part, loser.location());
             }
         }
-        for file in large {
-            let entry = IndexEntry::new(file.incarnation, file.content, file.length, Location::Large);
-            self.index.insert(file.part, entry);
+        for (directory, files) in (0..).zip(large) {
+            files.iter().for_each(|file| self.index.insert(file.part, IndexEntry::of_large(file, directory)));
         }
         self.index.rank_changed();
     }

@@ -95,6 +95,8 @@ pub(super) enum FileKey {
 
 pub(super) struct StoreState {
     pub(super) index: Index,
+    /// The number of parts in each directory of large parts. All of these directories are durable.
+    pub(super) large_counts: Vec<u32>,
     pub(super) holes: PendingHoles,
     /// Prepared segments, in order.
     pub(super) prepared: VecDeque<StoreSegment>,
@@ -123,6 +125,7 @@ impl StoreState {
     ) -> Self {
         Self {
             index,
+            large_counts: Vec::new(),
             holes: PendingHoles::default(),
             prepared,
             is_reserve_missing: false,
@@ -297,22 +300,19 @@ impl StoreShared {
         self.path(&segment_name(u64::from(sequence)))
     }
 
-    pub(super) fn large_directory(&self) -> String {
-        self.path(LARGE_DIRECTORY)
+    pub(super) fn large_directory(&self, number: u32) -> String {
+        self.path(&large_directory(number))
     }
 
-    pub(super) fn large_path(&self, large: &LargeFile) -> String {
-        join(&self.large_directory(), &large.name())
+    pub(super) fn large_path(&self, part: PartId, entry: &IndexEntry) -> String {
+        join(&self.large_directory(entry.directory()), &large_file(part, entry).name())
     }
 
     /// Opens the file that holds a part. Fails with `Absent` if the file no longer exists.
     pub(super) async fn file(&self, part: PartId, entry: &IndexEntry) -> Result<Arc<dyn File>, StoreError> {
         let (key, path) = match entry.location() {
             Location::Segment { sequence, .. } => (FileKey::Segment(sequence), self.segment_path(sequence)),
-            Location::Large => {
-                let large = large_file(part, entry);
-                (FileKey::Large(part, entry.incarnation), self.large_path(&large))
-            }
+            Location::Large => (FileKey::Large(part, entry.incarnation), self.large_path(part, entry)),
         };
         {
             let mut state = self.lock();
@@ -338,6 +338,11 @@ impl StoreShared {
         state.files.insert(key, (file.clone(), tick));
         Ok(file)
     }
+}
+
+/// The further directories lie in the first.
+pub(super) fn large_directory(number: u32) -> String {
+    if number == 0 { LARGE_DIRECTORY.to_owned() } else { format!("{LARGE_DIRECTORY}/{number}") }
 }
 
 pub(super) fn large_file(part: PartId, entry: &IndexEntry) -> LargeFile {

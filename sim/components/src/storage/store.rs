@@ -85,6 +85,7 @@ fn draw_config(host: &mut Host<'_>, small_bytes_max: u32) -> StoreConfig {
         batch_bytes_max: *host.rng.pick(&[1, 2_000, UNLIMITED_BYTES, UNLIMITED_BYTES]),
         queue_bytes_max: *host.rng.pick(&[150, 4_000, UNLIMITED_BYTES, UNLIMITED_BYTES, UNLIMITED_BYTES]),
         needed_percent_max: *host.rng.pick(&[0, 10, 30, 50, 90, 90]),
+        directory_parts_max: *host.rng.pick(&[1, 3, 1_000]),
         free_bytes_min: *host.rng.pick(&[0, 16 << 10]),
         files_open_max: *host.rng.pick(&[1, 3, 100]),
         writes_zeros: !is_spinning,

@@ -35,6 +35,29 @@ fn parts_are_readable_after_a_restart() {
 }
 
 #[test]
+fn large_parts_spread_over_directories_and_fill_gaps() {
+    let machine = formatted(1, &config());
+    let parts_in = async |directory: &str| {
+        let names = machine.env().disk().list(&format!("{DIRECTORY}/{directory}")).await.unwrap();
+        names.iter().filter(|name| name.ends_with(".part")).count()
+    };
+    with_store(&machine, async |store| {
+        for number in 0..7 {
+            put(&store, part(number), 9_000).await.unwrap();
+        }
+        store.delete(&[(part(4), 0)]).await.unwrap();
+    });
+    with_store(&machine, async |store| {
+        put(&store, part(7), 9_000).await.unwrap();
+        assert_eq!(
+            [parts_in("parts").await, parts_in("parts/1").await, parts_in("parts/2").await],
+            [3, 3, 1]
+        );
+        assert_eq!(store.read_whole(part(6)).await.unwrap().0, bytes(part(6), 9_000));
+    });
+}
+
+#[test]
 fn put_is_idempotent_and_rejects_different_data() {
     let machine = formatted(1, &config());
     with_store(&machine, async |store| {

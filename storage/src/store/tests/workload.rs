@@ -23,6 +23,7 @@ pub(super) fn config() -> StoreConfig {
         batch_bytes_max: 8_192,
         queue_bytes_max: 64 << 10,
         needed_percent_max: 50,
+        directory_parts_max: 3,
         free_bytes_min: 0,
         files_open_max: 3,
         ..StoreConfig::default()
