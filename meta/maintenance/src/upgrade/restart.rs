@@ -10,7 +10,7 @@ use mooseng_core::time::Instant;
 use mooseng_net::proto::cluster::DiskState;
 use mooseng_net::proto::level::Levels;
 use mooseng_net::proto::upgrade::{GroupSurvey, ProcessReport, ServerKind, SurveyedServer};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// How long all servers must have run unchanged. By then a restarted voter votes again, and clients have reconnected.
@@ -51,6 +51,9 @@ pub struct RestartPlanner {
     steady: Option<Steady>,
     /// The server that got the latest permit, and when.
     restarting: Option<(SurveyedServer, Instant)>,
+    /// The chunk servers that were lost before the first restart. Any other may have failed on the new build, also under
+    /// an earlier leader.
+    lost_before: Option<BTreeSet<u64>>,
 }
 
 impl RestartPlanner {
@@ -71,14 +74,31 @@ impl RestartPlanner {
             server.restarting = server.report.as_ref().is_some_and(|report| report.permitted);
             if let Some((before, at)) = &self.restarting
                 && (before.server, before.replica) == (server.server, server.replica)
-                && now < *at + RESTART_MAX
             {
                 // If it replies, it has restarted, refused the permit, or says that it is about to stop.
                 is_back = server.report.is_some() && !server.restarting;
-                (server.restarting, server.host) = (server.restarting || !is_back, before.host.clone());
+                server.restarting |= !is_back && now < *at + RESTART_MAX;
+                server.host.clone_from(&before.host);
             }
         }
         self.restarting.take_if(|_| is_back);
+    }
+
+    /// A server that the new build may have stopped. The next one could follow it.
+    fn failed_server<'a>(
+        &mut self,
+        survey: &'a BuildSurvey,
+        next: &SurveyedServer,
+    ) -> Option<&'a SurveyedServer> {
+        let mut silent = survey.servers.iter().filter(|server| server.report.is_none() && !server.restarting);
+        let lost = silent.clone().filter(|server| server.lost).map(|server| server.server);
+        let lost_before = self.lost_before.get_or_insert_with(|| lost.collect());
+        silent.find(|server| {
+            let is_alike = [server.kind(), next.kind()] == [ServerKind::Chunk; 2];
+            let has_permit =
+                self.restarting.as_ref().is_some_and(|(before, _)| before.server == server.server);
+            has_permit || (is_alike && server.lost && !lost_before.contains(&server.server))
+        })
     }
 
     /// `slices` is the result of the check that the previous step asked for, if it did.
@@ -91,8 +111,18 @@ impl RestartPlanner {
         let steady = self.steady.take();
         let next = match next_server(survey) {
             Ok(next) => next,
-            Err(step) => return step,
+            Err(step) => {
+                self.lost_before.take_if(|_| step == RestartStep::Idle);
+                return step;
+            }
         };
+        if let Some(failed) = self.failed_server(survey, next) {
+            return RestartStep::Blocked(format!(
+                "{} has stopped during the upgrade; see its log. To go back, install the previous build on all hosts and \
+                 start that server. If its host has failed, remove it",
+                name(failed)
+            ));
+        }
         if let Some(step) = absence(survey).or_else(|| groups::absence(survey)) {
             return step;
         }

@@ -131,6 +131,24 @@ fn no_server_restarts_while_another_is_missing_or_behind() {
 }
 
 #[test]
+fn an_upgrade_stops_at_the_first_server_that_does_not_return() {
+    for is_new_leader in [false, true] {
+        let (mut survey, mut planner) = (survey(NEW), RestartPlanner::default());
+        survey.servers.retain(|server| server.server > 100);
+        if !is_new_leader {
+            planner.on_permit(server(&mut survey, 103).clone(), at_second(0));
+        }
+        server(&mut survey, 103).report = None;
+        let steps = [1, 100, 102].map(|second| {
+            server(&mut survey, 103).lost = second > 60;
+            planner.mark_restarting(&mut survey, at_second(second));
+            planner.decide(&survey, Some(Ok(())), at_second(second))
+        });
+        assert!(matches!(&steps[2], RestartStep::Blocked(why) if why.contains("To go back")), "{steps:?}");
+    }
+}
+
+#[test]
 fn a_restart_waits_for_each_disk_that_is_not_lost() {
     for (state, is_lost, obstacle) in [
         (DiskState::Serving, false, None),
