@@ -4,15 +4,16 @@ use super::reporting::mark_of;
 use super::search::{Piece, Search, gap, next_piece};
 use crate::events::{Cursor, EventFile, EventStore, list_files};
 use bytes::Bytes;
-use mooseng_core::env::{DiskError, Env, OpenMode};
+use mooseng_core::env::{DiskError, Env, FRAME_HEAD_BYTES_MAX, OpenMode};
 use mooseng_net::proto::audit::{
     Audit, ReadAuditReply, ReadAuditRequest, SearchAuditReply, SearchAuditRequest,
 };
 use mooseng_net::rpc::{Call, Code, Status};
 use std::ops::Range;
 
-const PIECE_BYTES: u64 = 1 << 20;
-const PIECES_MAX: usize = 4;
+/// A reply must fit into a frame.
+const PIECE_BYTES: u64 = FRAME_HEAD_BYTES_MAX as u64 / 2;
+const PIECES_MAX: usize = 8;
 /// A file covers an hour. The rest allows for the clocks of the metadata servers.
 const FILE_SPAN_NANOS: i64 = 65 * 60 * 1_000_000_000;
 

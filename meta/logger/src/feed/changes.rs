@@ -94,6 +94,8 @@ impl Steps<'_> {
                         !occupied.contains(&key(target))
                             && !unplaced.contains(&target.directory)
                             && (one.kind != FileKind::Directory
+                                // A new directory has nothing below it.
+                                || (one.source.is_none() && !is_root(one.inode))
                                 || !self.names.is_at_or_below(target.directory, one.inode))
                     }
                     None => {
@@ -151,8 +153,7 @@ impl Steps<'_> {
     }
 
     fn move_name(&mut self, one: &Move<'_>) {
-        one.source.iter().for_each(|source| self.names.remove(one.inode, source));
-        one.target.iter().for_each(|target| self.names.add(one.inode, one.kind, target));
+        self.names.move_name(one.inode, one.kind, one.source, one.target);
     }
 
     fn skip(&mut self, moves: &[Move<'_>], top: InodeId, reason: &str) {

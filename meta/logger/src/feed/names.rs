@@ -4,9 +4,11 @@ use super::round::PATH_BYTES_MAX;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{FileKind, NAME_BYTES_MAX};
 use mooseng_meta_state::State;
+use mooseng_meta_state::volumes::is_root;
 use mooseng_volume::Place;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// A directory, and a name in it.
 pub(super) type Link = (InodeId, Box<[u8]>);
@@ -22,6 +24,8 @@ struct Named {
 pub(super) struct Names {
     inodes: BTreeMap<InodeId, Named>,
     further: BTreeSet<(InodeId, Link)>,
+    /// The cut paths of directories that lie too deep. Without them, each event there would visit all its ancestors.
+    cut_paths: Mutex<BTreeMap<InodeId, Arc<[u8]>>>,
 }
 
 fn link_of(place: &Place) -> Link {
@@ -41,8 +45,28 @@ impl Names {
         names
     }
 
-    pub(super) fn add(&mut self, inode: InodeId, kind: FileKind, place: &Place) {
-        self.insert(inode, kind, link_of(place));
+    pub(super) fn move_name(
+        &mut self,
+        inode: InodeId,
+        kind: FileKind,
+        source: Option<&Place>,
+        target: Option<&Place>,
+    ) {
+        if let Some(source) = source {
+            self.remove(inode, source);
+        }
+        if let Some(target) = target {
+            self.insert(inode, kind, link_of(target));
+        }
+        // The root of a volume has entries before it gets a name, and after it has lost that.
+        if kind == FileKind::Directory && ((source.is_some() && target.is_some()) || is_root(inode)) {
+            self.cut_paths().clear();
+        }
+        self.cut_paths().remove(&inode);
+    }
+
+    fn cut_paths(&self) -> MutexGuard<'_, BTreeMap<InodeId, Arc<[u8]>>> {
+        self.cut_paths.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn insert(&mut self, inode: InodeId, kind: FileKind, mut link: Link) {
@@ -59,7 +83,7 @@ impl Names {
         named.links += u32::from(link != named.first && self.further.insert((inode, link)));
     }
 
-    pub(super) fn remove(&mut self, inode: InodeId, place: &Place) {
+    fn remove(&mut self, inode: InodeId, place: &Place) {
         let Some(named) = self.inodes.get_mut(&inode) else { return };
         let link = link_of(place);
         if link != named.first {
@@ -88,19 +112,29 @@ impl Names {
     /// `None` for an inode without a name, and in a volume that is not attached. A path that is too long for a line
     /// is cut, but stays too long.
     pub(super) fn path(&self, inode: InodeId) -> Option<Vec<u8>> {
-        let links = Vec::from_iter(self.ascent(inode));
-        if links.last().map_or(inode, |link| link.0) != InodeId::ROOT {
-            return None;
-        }
-        let mut path = Vec::new();
-        for (_, name) in links.into_iter().rev() {
-            path.push(b'/');
-            path.extend_from_slice(name);
-            if path.len() > PATH_BYTES_MAX {
+        let mut cut_paths = self.cut_paths();
+        let mut links = Vec::new();
+        let mut cut = None;
+        for link in self.ascent(inode) {
+            links.push(link);
+            cut = cut_paths.get(&link.0).cloned();
+            if cut.is_some() {
                 break;
             }
         }
-        Some(if path.is_empty() { b"/".to_vec() } else { path })
+        if cut.is_none() && links.last().map_or(inode, |link| link.0) != InodeId::ROOT {
+            return None;
+        }
+        let mut path = Vec::new();
+        for (directory, name) in links.into_iter().rev() {
+            if cut.is_some() || path.len() > PATH_BYTES_MAX {
+                cut_paths.insert(*directory, cut.get_or_insert_with(|| path.as_slice().into()).clone());
+            } else {
+                path.push(b'/');
+                path.extend_from_slice(name);
+            }
+        }
+        Some(cut.map_or_else(|| if path.is_empty() { b"/".to_vec() } else { path }, |cut| cut.to_vec()))
     }
 
     /// The names of a file besides that of [`Self::path`], each with its directory.

@@ -2,6 +2,7 @@
 
 use super::event::{Event, EventOp};
 use mooseng_core::id::InodeId;
+use mooseng_core::namespace::path_text;
 use mooseng_core::plant;
 use std::collections::BTreeMap;
 
@@ -11,14 +12,14 @@ const ROUND_BYTES_MAX: usize = 4 << 20;
 const LINE_BYTES: usize = 256;
 /// Max bytes of a path in a line. Directories can be nested without limit, so one user could otherwise fill the store fast.
 pub(super) const PATH_BYTES_MAX: usize = 8 << 10;
-/// Max bytes in a line for each byte of a path: an escape, and two hex digits.
-const ESCAPED_BYTES_MAX: usize = 8;
+/// Max bytes in a line for each byte of a path: `\\xNN`.
+const ESCAPED_BYTES_MAX: usize = 5;
 
-/// About how many bytes a path takes in a line.
-fn encoded_bytes(path: &[u8]) -> usize {
-    let escapes = 5 * path.iter().filter(|byte| byte.is_ascii_control()).count();
-    let hex = if str::from_utf8(path).is_ok() { 0 } else { 2 * path.len() };
-    path.len() + escapes + hex
+/// Does the path take too many bytes in a line?
+fn is_long(path: &[u8]) -> bool {
+    let encoded = || path_text(path).bytes().map(|byte| if byte == b'\\' { 2 } else { 1 }).sum::<usize>();
+    path.len() > PATH_BYTES_MAX
+        || (path.len() > PATH_BYTES_MAX / ESCAPED_BYTES_MAX && encoded() > PATH_BYTES_MAX)
 }
 
 /// A round keeps only the last event of each of these.
@@ -52,11 +53,12 @@ impl Round {
 
     /// An event loses a path that is too long. A gap at the start of that path follows it.
     pub(super) fn add(&mut self, mut event: Event) {
-        let is_long = |path: &Vec<u8>| encoded_bytes(path) > PATH_BYTES_MAX;
-        if !event.path.iter().chain(&event.from).any(is_long) {
+        if !event.path.iter().chain(&event.from).any(|path| is_long(path)) {
             return self.push(event);
         }
-        let paths = Vec::from_iter(event.path.take().into_iter().chain(event.from.take()));
+        let paths = Vec::from_iter(event.path.iter().chain(&event.from).cloned());
+        event.path.take_if(|path| is_long(path));
+        event.from.take_if(|path| is_long(path));
         let detail = Some("a path is too long".to_owned());
         let gap = Event { detail: detail.clone(), ..Event::new(event.id.clone(), event.time, EventOp::Gap) };
         let is_in_feed = event.op.is_in_feed();
@@ -128,6 +130,13 @@ mod tests {
             |name: &[u8]| Event { op: EventOp::Remove, path: Some(name.repeat(1_000)), ..Event::default() };
         assert_eq!(lines([remove(b"/abc")]).len(), 1);
         assert_eq!(lines([remove(b"/\xff\x01\x01")]).len(), 2);
+    }
+
+    #[test]
+    fn a_rename_keeps_its_short_path() {
+        let (path, from) = (Some(b"/abcd".repeat(PATH_BYTES_MAX)), Some(b"/plan".to_vec()));
+        let found = lines([Event { op: EventOp::Rename, path, from: from.clone(), ..Event::default() }]);
+        assert_eq!((&found[0].path, &found[0].from), (&None, &from));
     }
 
     #[test]
