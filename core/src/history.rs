@@ -4,6 +4,7 @@ use crate::calendar::{parse_utc, utc};
 use crate::id::InodeId;
 use crate::namespace::Name;
 use crate::time::WallTime;
+use std::borrow::Cow;
 use std::ops::Range;
 
 /// The unlisted name in each directory that leads to its views.
@@ -73,14 +74,19 @@ pub struct Snapshot {
 
 const TIME_SUFFIX_BYTES: usize = "@2026-01-31T23:59:59.123Z".len();
 
-/// As much of a name as fits before `@TIME`.
-pub fn name_stem(name: &[u8]) -> &[u8] {
-    &name[..name.len().min(crate::namespace::NAME_BYTES_MAX - TIME_SUFFIX_BYTES)]
+/// A name that fits before `@TIME`. A longer one loses its end, and gets a hash of the whole instead.
+pub fn name_stem(name: &[u8]) -> Cow<'_, [u8]> {
+    const STEM_BYTES_MAX: usize = crate::namespace::NAME_BYTES_MAX - TIME_SUFFIX_BYTES;
+    if name.len() <= STEM_BYTES_MAX {
+        return name.into();
+    }
+    let end = format!("~{:.16}", blake3::hash(name).to_hex().as_str());
+    [&name[..STEM_BYTES_MAX - end.len()], end.as_bytes()].concat().into()
 }
 
-/// `NAME@TIME`: how the trash shows a file if it has a newer one of that name.
+/// `NAME@TIME`: how the trash shows a file if it has a newer one of that name, or if its own name has this form.
 pub fn name_at(name: &[u8], removed: WallTime) -> Vec<u8> {
-    [name_stem(name), utc(removed).as_bytes()].join(&b'@')
+    [&name_stem(name), utc(removed).as_bytes()].join(&b'@')
 }
 
 /// The stem and the time of a name that has the form of [`name_at`].
@@ -91,6 +97,10 @@ pub fn older_name(name: &[u8]) -> Option<(&[u8], WallTime)> {
 
 /// An unlisted attribute of each trash, whose value is its [`TrashGaps`].
 pub const TRASH_GAPS_XATTR: &str = "security.mooseng.trash-gaps";
+
+/// Followed by a [`name_stem`], an unlisted attribute of each trash: when that name was last removed. A file's ctime may
+/// be later, because of its other names.
+pub const REMOVED_XATTR_PREFIX: &str = "security.mooseng.removed.";
 
 /// Why a user's view of one trash may lack files.
 #[derive(Clone, PartialEq, Eq, Debug)]

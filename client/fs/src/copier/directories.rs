@@ -2,7 +2,7 @@
 
 use super::plan::Folder;
 use super::temporary::{self, UNFINISHED_MODE};
-use super::{Attribute, Copier, Entry, Files, Found, NewInode, Task, locked, unless};
+use super::{Attribute, Copier, Entry, Files, Found, NewInode, Task, unless};
 use crate::mount::FsError;
 use mooseng_core::namespace::{InodeFlags, Name, Refusal};
 use std::sync::atomic::Ordering::Relaxed;
@@ -238,7 +238,6 @@ impl<F: Files> Copier<'_, F> {
                 break;
             }
             let Some(entry) = entries.pop() else {
-                locked(&self.removed_directories).insert(directory.status.inode);
                 drop(directory);
                 let above = open.last().map_or(parent, |(_, _, above)| above);
                 self.files.remove(&above.node, &name, true).await?;

@@ -26,7 +26,6 @@ use mooseng_core::namespace::{Name, Refusal};
 use mooseng_core::time::WallTime;
 use place::Place;
 use plan::{Folder, Offer, Origin, SourceFile};
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -45,7 +44,7 @@ pub struct Report {
     pub is_purge_unknown: bool,
     /// The directories whose trash has names that only other users see.
     pub partly_hidden: Vec<Vec<Name>>,
-    /// The directories that a rollback has removed in another place, and copied.
+    /// The trees that a rollback has made anew. They lack what only an operator sets on a directory.
     pub replaced: Vec<Vec<Name>>,
     /// The unfinished trees that stay, because an early purge may have taken their sources meanwhile.
     pub kept: Vec<Vec<Name>>,
@@ -106,7 +105,6 @@ pub struct Copier<'a, F: Files> {
     restored: Option<Arc<Place<F::Node>>>,
     /// The last early purge before a restore began to copy.
     known_purge: Option<WallTime>,
-    removed_directories: Mutex<BTreeSet<u64>>,
     report: Mutex<Report>,
 }
 
@@ -121,7 +119,6 @@ impl<'a, F: Files> Copier<'a, F> {
             purge_times: Mutex::default(),
             restored: None,
             known_purge: None,
-            removed_directories: Mutex::default(),
             report: Mutex::default(),
         }
     }
@@ -198,7 +195,6 @@ impl<'a, F: Files> Copier<'a, F> {
         self.prepare_directories(&plan).await;
         self.copy_leaves(&plan).await;
         self.finish_directories(&plan).await;
-        let removed = std::mem::take(&mut *locked(&self.removed_directories));
         for folder in &plan {
             for reminder in &folder.work.reminders {
                 if !self.has_stopped() {
@@ -206,7 +202,7 @@ impl<'a, F: Files> Copier<'a, F> {
                     self.report().copied += 1;
                 }
             }
-            if folder.origin.model().is_some_and(|model| removed.contains(&model.status.inode)) {
+            if self.task == Task::Rollback && folder.is_new && !plan[folder.parent].is_new {
                 self.report().replaced.push(folder.path.clone());
             }
         }

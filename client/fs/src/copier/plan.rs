@@ -4,11 +4,13 @@ use super::flags::Reminder;
 use super::moves::Move;
 use super::place::Place;
 use super::temporary::{self, UNFINISHED_MODE, is_temporary};
-use super::{Copier, Entry, Files, Found, Task, locked};
+use super::{Copier, Entry, Files, Found, Task, locked, unless};
 use crate::mount::FsError;
-use mooseng_core::history::{TRASH_GAPS_XATTR, TrashGaps, View, name_stem, older_name};
+use mooseng_core::codec::Field;
+use mooseng_core::history::{REMOVED_XATTR_PREFIX, TRASH_GAPS_XATTR, TrashGaps, View, name_stem, older_name};
 use mooseng_core::namespace::{Name, Refusal, XattrName};
 use mooseng_core::probe;
+use mooseng_core::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
@@ -130,16 +132,20 @@ fn mark_changes<N>(plan: &mut [Folder<N>], task: Task, way: usize) {
     }
 }
 
-/// Drops the older files of each name from the listing of a trash.
+/// Leaves the newest file of each name in the listing of a trash.
 fn newest(entries: Vec<Entry>) -> Vec<Entry> {
-    let names = BTreeSet::from_iter(
-        entries
-            .iter()
-            .filter(|entry| older_name(entry.name.as_bytes()).is_none())
-            .map(|entry| name_stem(entry.name.as_bytes()).to_vec()),
-    );
-    let is_older = |name: &Name| older_name(name.as_bytes()).is_some_and(|(plain, _)| names.contains(plain));
-    entries.into_iter().filter(|entry| !is_older(&entry.name)).collect()
+    let plain = entries.iter().filter(|entry| older_name(entry.name.as_bytes()).is_none());
+    let mut names = BTreeSet::from_iter(plain.map(|entry| name_stem(entry.name.as_bytes()).to_vec()));
+    let keep = |entry: Entry| match older_name(entry.name.as_bytes()) {
+        Some((stem, _)) if names.contains(stem) => None,
+        // Such a name is listed only with a second time, but a lookup finds it. The newest comes first.
+        Some((stem, _)) if older_name(stem).is_some() => {
+            names.insert(stem.to_vec());
+            Some(Entry { name: Name::new(stem.to_vec()).ok()?, ..entry })
+        }
+        _ => Some(entry),
+    };
+    entries.into_iter().filter_map(keep).collect()
 }
 
 impl<F: Files> Copier<'_, F> {
@@ -277,24 +283,24 @@ impl<F: Files> Copier<'_, F> {
             if is_taken || is_temporary(&name) && self.task != Task::Rollback || self.has_stopped() {
                 continue;
             }
-            if is_directory || since.is_some() {
+            if since.is_some()
+                && self.check(path, Some(&name), self.removed_at(&directory, &name).await) < since
+            {
+                continue;
+            }
+            if is_directory {
                 let found = match self.files.find(&directory, &name).await {
                     // A rollback would remove the name that has no offer.
                     Err(error) if self.task == Task::Rollback => return Err(error),
                     found => found,
                 };
                 let Some(found) = self.check(path, Some(&name), found) else { continue };
-                if Some(found.status.ctime) < since {
-                    continue;
+                let origin = &mut offers.entry(name.clone()).or_insert_with(Offer::new).origin;
+                match self.check_merge(&found, origin).await {
+                    Ok(()) => origin.sources.push(self.place(source, Some(&name), found)),
+                    Err(error) => self.fail(path, Some(&name), false, error),
                 }
-                if is_directory {
-                    let origin = &mut offers.entry(name.clone()).or_insert_with(Offer::new).origin;
-                    match self.check_merge(&found, origin).await {
-                        Ok(()) => origin.sources.push(self.place(source, Some(&name), found)),
-                        Err(error) => self.fail(path, Some(&name), false, error),
-                    }
-                    continue;
-                }
+                continue;
             }
             let file = SourceFile { place: source.clone(), name: Some(name.clone()), number };
             offers.insert(name, Offer { file: Some(file), ..Offer::new() });
@@ -311,6 +317,13 @@ impl<F: Files> Copier<'_, F> {
             }
         }
         Ok(())
+    }
+
+    async fn removed_at(&self, trash: &Found<F::Node>, name: &Name) -> Result<WallTime, FsError> {
+        let asked = XattrName::new([REMOVED_XATTR_PREFIX.as_bytes(), &name_stem(name.as_bytes())].concat())?;
+        let value = unless(Refusal::NoAttribute, self.files.xattr(&trash.node, &asked).await)?;
+        let time = value.and_then(|value| WallTime::from_bytes(&value).ok());
+        Ok(time.or(older_name(name.as_bytes()).map(|(_, time)| time)).ok_or(Refusal::NotFound)?)
     }
 
     /// Fails if the files of a removed directory may not enter the newer one of its name.

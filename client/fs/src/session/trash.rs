@@ -3,7 +3,7 @@
 use crate::Session;
 use crate::error::ClientError;
 use futures::stream::{self, StreamExt, TryStreamExt};
-use mooseng_core::history::older_name;
+use mooseng_core::history::{name_stem, older_name};
 use mooseng_core::id::{InodeId, Slot};
 use mooseng_core::namespace::{Answer, DirEntry, FileKind, Name, Op, Outcome, Query, Refusal};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +28,8 @@ impl PurgeStep {
 }
 
 fn has_name(entry: &DirEntry, name: &Name) -> bool {
-    entry.name == *name || older_name(entry.name.as_bytes()).is_some_and(|(stem, _)| stem == name.as_bytes())
+    entry.name == *name
+        || older_name(entry.name.as_bytes()).is_some_and(|(stem, _)| stem == &*name_stem(name.as_bytes()))
 }
 
 impl Session {
@@ -43,14 +44,40 @@ impl Session {
         directory: InodeId,
         name: &Name,
     ) -> Result<Result<u64, Refusal>, ClientError> {
-        let mut total = 0;
-        // An older file of a very long name shows that name only once it is the newest.
-        loop {
-            match self.purge_below(directory, Some(name)).await? {
-                Ok(count @ 1..) => total += count,
-                last => return Ok(last.map(|_| total)),
+        self.purge_below(directory, Some(name)).await
+    }
+
+    /// The directories that a path leads to, now or through any removed directories of its names.
+    pub async fn directories_at(
+        &self,
+        top: InodeId,
+        path: &[Name],
+    ) -> Result<BTreeSet<InodeId>, ClientError> {
+        let mut directories = BTreeSet::from([top]);
+        for name in path {
+            for parent in std::mem::take(&mut directories) {
+                if let Ok(Answer::Attr(live)) =
+                    self.query(&Query::Lookup { parent, name: name.clone() }).await?.outcome
+                {
+                    directories.extend((live.kind == FileKind::Directory).then_some(live.inode));
+                }
+                let mut next = Some(0);
+                while let Some(cookie) = next {
+                    let query = Query::ReadDir { directory: parent, cookie, limit: PAGE_ENTRIES };
+                    let Ok(Answer::Entries { entries, end }) =
+                        self.unfiltered_trash_page(&query).await?.outcome
+                    else {
+                        break;
+                    };
+                    next = entries.last().filter(|_| !end).map(|last| last.cookie);
+                    let removed = entries
+                        .iter()
+                        .filter(|entry| entry.kind == FileKind::Directory && has_name(entry, name));
+                    directories.extend(removed.map(|entry| entry.inode));
+                }
             }
         }
+        Ok(directories)
     }
 
     async fn purge_below(

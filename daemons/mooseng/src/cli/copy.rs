@@ -56,7 +56,7 @@ fn judge(base: &Path, report: Report) -> Result<Report, CliError> {
     let line = |failure: &Failure| failed(&below(base, &failure.path), &failure.error);
     if let Some(paths) = first_of(base, &report.replaced) {
         stderr::log(format_args!(
-            "warning: {paths}: had moved to another directory, and is now a copy; set its quota, retention, schedule and exports again"
+            "warning: {paths}: was gone, and is now a copy; if it or a directory in it had a quota, retention, schedule or export, set that again"
         ));
     }
     if let Some(paths) = first_of(base, &report.kept) {

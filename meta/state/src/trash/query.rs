@@ -3,8 +3,10 @@
 use super::RemovedName;
 use super::records::bucket;
 use crate::query::{ENTRIES_MAX, query_tables};
-use crate::{EntryKey, State};
-use mooseng_core::history::{TRASH_GAPS_XATTR, TrashGaps, name_at, name_stem, older_name};
+use crate::{EntryKey, Field, State};
+use mooseng_core::history::{
+    REMOVED_XATTR_PREFIX, TRASH_GAPS_XATTR, TrashGaps, name_at, name_stem, older_name,
+};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Access, Answer, Caller, DirEntry, FileKind, Name, Outcome, Query, Refusal};
 use mooseng_core::time::WallTime;
@@ -46,6 +48,14 @@ pub fn query_since(state: &State, caller: &Caller, query: &Query, since: WallTim
             let purge_times = purge_times(state, *inode).ok_or(Refusal::NoAttribute)?;
             Ok(Answer::Value(TrashGaps { purge_times, hidden_at: listing.hidden_at() }.encode().into()))
         }
+        Query::GetXattr { name, .. }
+            if let Some(stem) = name.as_bytes().strip_prefix(REMOVED_XATTR_PREFIX.as_bytes()) =>
+        {
+            listing.require(Access::READ)?;
+            let newest =
+                listing.newest_of(stem, |name| name_stem(name) == stem).ok_or(Refusal::NoAttribute)?;
+            Ok(Answer::Value(newest.time.to_bytes()))
+        }
         Query::GetLock { .. } | Query::Usage { .. } | Query::Space { .. } => Err(Refusal::Unsupported),
         _ => query_inode(state, caller, query),
     }
@@ -70,7 +80,7 @@ fn query_inode(state: &State, caller: &Caller, query: &Query) -> Outcome {
     let Some(removed) = trashed.and_then(|(_, trashed)| trashed.directory.as_ref()) else {
         return query_tables(state, caller, query);
     };
-    let mut tables = State::empty(state.config, state.scalars);
+    let mut tables = State::empty(state.config, state.scalars.clone());
     tables.inodes.insert_keyed(&removed.inode);
     removed.acls.iter().for_each(|acl| tables.acls.insert_keyed(acl));
     removed.xattrs.iter().for_each(|xattr| tables.xattrs.insert_keyed(xattr));
@@ -114,10 +124,14 @@ impl Listing<'_> {
     }
 
     fn newest(&self, name: &[u8]) -> Option<&RemovedName> {
+        self.newest_of(name, |found| found == name)
+    }
+
+    fn newest_of(&self, name: &[u8], is_meant: impl Fn(&[u8]) -> bool) -> Option<&RemovedName> {
         let records = self.state.removed_in(self.directory, bucket(name)).take(NEWER_MAX);
         records
             .map(|(_, removed)| removed)
-            .find(|removed| removed.entry.name() == name && self.shows(removed))
+            .find(|removed| is_meant(removed.entry.name()) && self.shows(removed))
     }
 
     fn find(&self, name: &[u8]) -> Option<&RemovedName> {
@@ -168,7 +182,9 @@ impl Listing<'_> {
     fn entry(&self, cookie: u64, removed: &RemovedName) -> Result<DirEntry, Refusal> {
         let RemovedName { entry, time, .. } = removed;
         let is_newest = self.newest(entry.name()).is_some_and(|newest| newest.time == *time);
-        let name = if is_newest { entry.name().to_vec() } else { name_at(entry.name(), *time) };
+        // Otherwise it would look like an older file of another name.
+        let is_plain = is_newest && older_name(entry.name()).is_none();
+        let name = if is_plain { entry.name().to_vec() } else { name_at(entry.name(), *time) };
         Ok(DirEntry { cookie, name: Name::new(name)?, inode: entry.inode(), kind: entry.kind() })
     }
 }

@@ -90,7 +90,7 @@ fn older_directory(path: &LocalPath, since: Option<WallTime>) -> Option<PathBuf>
     let trash = SystemFiles::run(files.trash(&parent.open().ok()?)).ok()?;
     SystemFiles::run(files.find(&trash, &name)).ok().filter(|newest| newest.status.is_directory())?;
     let is_meant =
-        |(stem, time): (&[u8], WallTime)| stem == name_stem(name.as_bytes()) && Some(time) >= since;
+        |(stem, time): (&[u8], WallTime)| stem == &*name_stem(name.as_bytes()) && Some(time) >= since;
     let mut entries = SystemFiles::run(files.list(&trash.node)).ok()?.into_iter();
     let older = entries
         .find(|entry| entry.is_directory && older_name(entry.name.as_bytes()).is_some_and(is_meant))?;

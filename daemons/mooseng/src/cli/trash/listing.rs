@@ -43,7 +43,7 @@ impl TrashListing {
 }
 
 /// Follows the path through the live tree as far as it exists, and then through the trash.
-pub(super) async fn find(namespace: &Namespace, path: &NsPath) -> Result<InodeId, CliError> {
+async fn find(namespace: &Namespace, path: &NsPath) -> Result<InodeId, CliError> {
     let mut parent = namespace.find(&NsPath::default()).await?.inode;
     for name in namespace.below_export(path)? {
         let lookup = Query::Lookup { parent, name: name.clone() };

@@ -110,34 +110,39 @@ impl TrashPurge {
     pub(super) fn run(self, matches: &ArgMatches) -> Result<(), CliError> {
         let Self { path, consent } = self;
         with_namespace(ClientSettings::read(matches)?, async |namespace| {
-            let names = match namespace.find_directory(&path).await {
-                Ok(directory) => {
-                    let effect =
-                        format!("This deletes the trash of all users in {path} and below it, for good.");
-                    consent.ask_on_terminal(&effect).await?;
-                    walk(namespace, &path, directory, TrashTask::Purge).await?
-                }
-                Err(CliError::Refused { refusal: Refusal::NotFound | Refusal::NotDirectory, .. }) => {
-                    let effect = format!(
-                        "This deletes all removed files and trees that were called {path}, for good."
-                    );
-                    consent.ask_on_terminal(&effect).await?;
-                    purge_name(namespace, &path).await?
-                }
+            let live = match namespace.find_directory(&path).await {
+                Ok(directory) => Some(directory),
+                Err(CliError::Refused { refusal: Refusal::NotFound | Refusal::NotDirectory, .. }) => None,
                 Err(other) => return Err(other),
             };
+            let below = if live.is_some() { ", and the trash of all users in it and below it" } else { "" };
+            let effect =
+                format!("This deletes all removed files and trees that were called {path}{below}, for good.");
+            consent.ask_on_terminal(&effect).await?;
+            let mut names = purge_name(namespace, &path).await?;
+            match (live, path.split_last()) {
+                (Some(directory), _) => names += walk(namespace, &path, directory, TrashTask::Purge).await?,
+                (None, Some((parent, _))) if names == 0 => {
+                    return Err(CliError::Other(format!(
+                        "{path}: not in the trash; see `mooseng trash ls {parent}`"
+                    )));
+                }
+                (None, _) => {}
+            }
             print_line(format_args!("purged {}", count(names, "name")))
         })
     }
 }
 
 async fn purge_name(namespace: &Namespace, path: &NsPath) -> Result<u64, CliError> {
-    let (parent, name) = path.split_last().ok_or_else(|| refused(path, Refusal::NotFound))?;
-    let directory = super::listing::find(namespace, &parent).await?;
-    match namespace.session.purge_name(directory, &name).await?.map_err(|refusal| refused(path, refusal))? {
-        0 => Err(CliError::Other(format!("{path}: not in the trash; see `mooseng trash ls {parent}`"))),
-        names => Ok(names),
+    let Some((name, above)) = namespace.below_export(path)?.split_last() else { return Ok(0) };
+    let top = namespace.find(&NsPath::default()).await?.inode;
+    let mut names = 0;
+    for directory in namespace.session.directories_at(top, above).await? {
+        names +=
+            namespace.session.purge_name(directory, name).await?.map_err(|refusal| refused(path, refusal))?;
     }
+    Ok(names)
 }
 
 /// Returns the number of purged names. Only a refusal of the top directory ends it early.
