@@ -21,7 +21,7 @@ pub use lock::{
     FILE_LOCKS_MAX, FileLock, HeldRange, LockKind, LockOwner, LockRange, SESSION_LOCKS_MAX, held_in,
     set_range,
 };
-pub use name::{NAME_BYTES_MAX, Name, TARGET_BYTES_MAX, Target};
+pub use name::{NAME_BYTES_MAX, Name, TARGET_BYTES_MAX, Target, parse_path_text, path_text};
 pub use permission::{InodeFlags, Permissions};
 pub use quota::{Limit, LimitUse, Quota, QuotaLimits, Totals};
 pub use shape::{ContentChange, Shape, Subject};

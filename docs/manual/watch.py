@@ -38,5 +38,5 @@ def events(address, credential, path, cursor="now"):
 
 if __name__ == "__main__":
     for event in events(*sys.argv[1:]):
-        name = bytes.fromhex(event["path_hex"]) if "path_hex" in event else event["path"].encode()
+        name = event["path"].encode().decode("unicode_escape").encode("latin-1")
         print(event["cursor"], event["op"], name, flush=True)

@@ -9,6 +9,36 @@ pub const NAME_BYTES_MAX: usize = 255;
 /// Max length of a symlink target: Linux's PATH_MAX minus the NUL.
 pub const TARGET_BYTES_MAX: usize = 4095;
 
+/// A name or a path for people and for JSON. A backslash, and each byte that is not printable UTF-8, becomes `\xNN`.
+pub fn path_text(bytes: &[u8]) -> String {
+    let escape = |bytes: &[u8]| String::from_iter(bytes.iter().map(|byte| format!("\\x{byte:02x}")));
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        for letter in chunk.valid().chars() {
+            let moves_text = matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+            if letter.is_control() || letter == '\\' || moves_text {
+                text += &escape(letter.to_string().as_bytes());
+            } else {
+                text.push(letter);
+            }
+        }
+        text += &escape(chunk.invalid());
+    }
+    text
+}
+
+/// The inverse of [`path_text`].
+pub fn parse_path_text(text: &str) -> Option<Vec<u8>> {
+    let mut pieces = text.split('\\');
+    let mut bytes = pieces.next()?.as_bytes().to_vec();
+    for piece in pieces {
+        let (digits, rest) = piece.strip_prefix('x')?.split_at_checked(2)?;
+        bytes.push(u8::from_str_radix(digits, 16).ok().filter(|_| !digits.starts_with('+'))?);
+        bytes.extend(rest.bytes());
+    }
+    Some(bytes)
+}
+
 /// The name of a directory entry: 1 to 255 bytes, neither `.` nor `..`, no `/`, no NUL.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name(Bytes);

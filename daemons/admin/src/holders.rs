@@ -3,6 +3,7 @@
 use crate::paths::{Links, Paths, paths_of};
 use crate::words::{or_dash, silent_groups, table};
 use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::namespace::path_text;
 use mooseng_net::hosts::{LeaderError, LeaderRoute};
 pub use mooseng_net::proto::admin::list_holdings_request::Subject;
 use mooseng_net::proto::admin::{AdminClient, Holding, HoldingKind, ListHoldingsReply, ListHoldingsRequest};
@@ -62,7 +63,7 @@ impl Holders {
     pub fn lines(&self, none: &str) -> Vec<String> {
         let rows = self.holdings.iter().map(|holding| {
             let file = match self.path(holding) {
-                Some(path) => String::from_utf8_lossy(path).into_owned(),
+                Some(path) => path_text(path),
                 None if self.is_removed(holding) => format!("inode {} (removed)", holding.inode),
                 None => format!("inode {}", holding.inode),
             };
@@ -76,7 +77,7 @@ impl Holders {
         lines
     }
 
-    pub fn to_json(&self, path_text: fn(&[u8]) -> String) -> Value {
+    pub fn to_json(&self) -> Value {
         let holdings = self.holdings.iter().map(|holding| {
             let lock = holding.lock.as_ref().map(|lock| {
                 json!({

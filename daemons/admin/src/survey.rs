@@ -289,7 +289,7 @@ impl Survey {
             && let Ok(reply) = admin.find_files(&request, deadline).await
         {
             if let Some(path) = reply.paths.first() {
-                return Some(IncompleteFile::Path(String::from_utf8_lossy(path).into_owned()));
+                return Some(IncompleteFile::Path(mooseng_core::namespace::path_text(path)));
             }
             request.from = reply.next;
             if request.from.is_none() {

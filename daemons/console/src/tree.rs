@@ -8,42 +8,16 @@ use mooseng_client::{Session, SessionConfig};
 use mooseng_core::env::Address;
 use mooseng_core::history::Retention;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Answer, Attr, DirEntry, Name, Op, Query, Quota, Totals};
+pub(crate) use mooseng_core::namespace::path_text;
+use mooseng_core::namespace::{Answer, Attr, DirEntry, Name, Op, Query, Quota, Totals, parse_path_text};
 use mooseng_machine::RealEnv;
-use mooseng_net::hosts::from_hex;
 use mooseng_net::proto::metadata::ClientInfo;
 use std::time::Duration;
 
 pub(crate) const PAGE_ENTRIES: u32 = 500;
 
-pub(crate) fn path_text(bytes: &[u8]) -> String {
-    let escape = |bytes: &[u8]| String::from_iter(bytes.iter().map(|byte| format!("\\x{byte:02x}")));
-    let mut text = String::new();
-    for chunk in bytes.utf8_chunks() {
-        for letter in chunk.valid().chars() {
-            let changes_direction = matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-            if letter.is_control() || letter == '\\' || changes_direction {
-                text += &escape(letter.to_string().as_bytes());
-            } else {
-                text.push(letter);
-            }
-        }
-        text += &escape(chunk.invalid());
-    }
-    text
-}
-
 pub(crate) fn path_bytes(text: &str) -> Result<Vec<u8>> {
-    let parse = || {
-        let mut pieces = text.split('\\');
-        let mut bytes = pieces.next().filter(|first| first.starts_with('/'))?.as_bytes().to_vec();
-        for piece in pieces {
-            let (digits, rest) = piece.strip_prefix('x')?.split_at_checked(2)?;
-            bytes.extend(from_hex::<1>(digits)?.into_iter().chain(rest.bytes()));
-        }
-        Some(bytes)
-    };
-    parse().ok_or_else(|| {
+    parse_path_text(text).filter(|_| text.starts_with('/')).ok_or_else(|| {
         ConsoleError::Invalid("path: begin it with `/`, and write a backslash as \\x5c".to_owned())
     })
 }

@@ -22,7 +22,7 @@ mount, log = sys.argv[1:]
 if random.random() < 0.1:
     sys.exit(1) if random.random() < 0.7 else time.sleep(600)
 for event in map(json.loads, sys.stdin.buffer):
-    name = bytes.fromhex(event["path_hex"]) if "path_hex" in event else event["path"].encode()
+    name = event["path"].encode().decode("unicode_escape").encode("latin-1")
     if event["op"] != "gap" and os.path.isfile(path := mount.encode() + name):
         with open(log, "a") as file:
             print(name.hex(), hashlib.sha256(open(path, "rb").read()).hexdigest(), file=file)
@@ -66,7 +66,7 @@ def start(cluster, *options):
 
 
 def path_of(event):
-    return bytes.fromhex(event["path_hex"]) if "path_hex" in event else event["path"].encode()
+    return event["path"].encode().decode("unicode_escape").encode("latin-1")
 
 
 def a_hook_sums_each_upload(cluster):

@@ -8,7 +8,6 @@ use axum::Json;
 use axum::extract::Query;
 use mooseng_admin::metaloggers::{self, current};
 use mooseng_core::env::Address;
-use mooseng_net::hosts::from_hex;
 use mooseng_net::proto::audit::{AuditClient, SearchAuditRequest};
 use mooseng_net::rpc::{CallError, Channel, ChannelConfig, Code};
 use serde::{Deserialize, Serialize};
@@ -143,21 +142,12 @@ async fn search(
 fn shown(text: &str) -> Line {
     let damaged = |_| Line::from_iter([("op".into(), "damaged".into()), ("detail".into(), text.into())]);
     let mut line: Line = serde_json::from_str(text).unwrap_or_else(damaged);
-    for value in line.values_mut() {
-        if let Value::String(text) = value {
+    for (field, value) in &mut line {
+        if let (Value::String(text), false) = (value, field == "path" || field == "from") {
             *text = path_text(text.as_bytes());
         }
     }
-    for field in ["path", "from"] {
-        if let Some(bytes) = line.remove(&format!("{field}_hex")).and_then(|hex| hex_bytes(hex.as_str()?)) {
-            line.insert(field.to_owned(), path_text(&bytes).into());
-        }
-    }
     line
-}
-
-fn hex_bytes(hex: &str) -> Option<Vec<u8>> {
-    (0..hex.len()).step_by(2).map(|at| Some(from_hex::<1>(hex.get(at..at + 2)?)?[0])).collect()
 }
 
 #[cfg(test)]
@@ -167,8 +157,8 @@ mod tests {
 
     #[test]
     fn names_are_spelled_as_on_the_other_pages() {
-        let line = json!({ "path": "/\u{fffd}", "path_hex": "2fff", "from": "/a\n\\xff\u{202e}", "uid": 7 });
-        let expected = json!({ "path": r"/\xff", "from": r"/a\x0a\x5cxff\xe2\x80\xae", "uid": 7 });
+        let line = json!({ "path": r"/\xff", "detail": "/a\n\\xff\u{202e}", "uid": 7 });
+        let expected = json!({ "path": r"/\xff", "detail": r"/a\x0a\x5cxff\xe2\x80\xae", "uid": 7 });
         assert_eq!(json!(shown(&line.to_string())), expected);
         assert_eq!(json!(shown("[\n")), json!({ "op": "damaged", "detail": r"[\x0a" }));
     }

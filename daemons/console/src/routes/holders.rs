@@ -3,7 +3,7 @@
 use super::Routes;
 use crate::error::Result;
 use crate::sign_in::User;
-use crate::tree::{path_bytes, path_text};
+use crate::tree::path_bytes;
 use axum::Json;
 use axum::extract::{Path, Query};
 use mooseng_admin::holders::{Holders, Subject};
@@ -24,7 +24,7 @@ struct HeldFile {
 }
 
 async fn list(user: User, subject: Subject) -> Result<Json<Value>> {
-    Ok(Json(Holders::fetch(&mut user.leader(), subject).await?.to_json(path_text)))
+    Ok(Json(Holders::fetch(&mut user.leader(), subject).await?.to_json()))
 }
 
 /// Who has a file open, locked or delegated, and who waits: the output of `mooseng file holders --json`.

@@ -9,7 +9,7 @@ use crate::xattrs::xattr_name;
 use bytes::Bytes;
 use fuser::{AccessFlags, INodeNo, ReplyAttr, ReplyData, ReplyEmpty, ReplyIoctl, ReplyXattr, Request};
 use mooseng_client::mount::FsError;
-use mooseng_core::history::{TRASH_GAPS_XATTR, View};
+use mooseng_core::history::{REMOVED_XATTR_PREFIX, TRASH_GAPS_XATTR, View};
 use mooseng_core::namespace::{Access, AclSummary, Answer, Attr, Caller, Query, Refusal};
 use std::ffi::OsStr;
 
@@ -116,7 +116,10 @@ impl Adapter {
                     let view = if let Role::Inode(view) = known.node.role { view } else { View::Trash };
                     return Ok(details::encode(view, &attr, mount.group_of(attr.inode)));
                 };
-                let may_exist = attr.may_have_xattrs || name.as_bytes() == TRASH_GAPS_XATTR.as_bytes();
+                let may_exist = attr.may_have_xattrs
+                    || [TRASH_GAPS_XATTR, REMOVED_XATTR_PREFIX]
+                        .iter()
+                        .any(|own| name.as_bytes().starts_with(own.as_bytes()));
                 if !name.acl_kind().map_or(may_exist, |kind| attr.acls.has(kind)) {
                     return Err(Refusal::NoAttribute.into());
                 }

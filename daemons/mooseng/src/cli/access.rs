@@ -5,7 +5,7 @@ use super::consent::Consent;
 use super::failure::CliError;
 use super::leader::Leader;
 use super::ns::path::NsPath;
-use super::output::{print_line, table};
+use super::output::{path_text, print_line, table};
 use bytes::Bytes;
 use clap::{ArgMatches, Command, Subcommand};
 use mooseng_client::ClientError;
@@ -273,11 +273,7 @@ async fn revoke(leader: &mut Leader, name: &str, consent: Consent) -> Result<(),
 
 fn lines(exports: &[(Export, ExportStatus)]) -> Vec<String> {
     let rows = exports.iter().map(|(export, status)| {
-        let path = format!(
-            "{}{}",
-            String::from_utf8_lossy(&export.path),
-            if status.removed { " (removed)" } else { "" }
-        );
+        let path = format!("{}{}", path_text(&export.path), if status.removed { " (removed)" } else { "" });
         [export.name().to_owned(), export.options(), status.sessions.to_string(), path]
     });
     table(["NAME", "OPTIONS", "SESSIONS", "PATH"], rows)
@@ -287,7 +283,7 @@ fn export_json((export, status): &(Export, ExportStatus)) -> Value {
     json!({
         "name": export.name(),
         "principal": export.principal.to_string(),
-        "path": String::from_utf8_lossy(&export.path),
+        "path": path_text(&export.path),
         "removed": status.removed,
         "writable": export.rule.writable,
         "history": export.rule.history,

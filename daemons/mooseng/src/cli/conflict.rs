@@ -58,7 +58,7 @@ async fn list(own: &RegionSession<'_>, volume: Option<PathOr<u16>>) -> Result<Pr
     for (volume, entry) in volumes {
         for listed in conflicts::list(&own.namespace.session, volume, usize::MAX).await? {
             let [path, other] = [&listed.path, &listed.wanted_path]
-                .map(|below| String::from_utf8_lossy(&full_path(&entry.path, below)).into_owned());
+                .map(|below| mooseng_core::namespace::path_text(&full_path(&entry.path, below)));
             let kind = kind_name(listed.conflict.kind);
             let time = utc(WallTime(listed.conflict.stamp.millis().cast_signed().saturating_mul(1_000_000)));
             let inode = listed.conflict.inode.raw().to_string();

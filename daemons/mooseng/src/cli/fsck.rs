@@ -3,7 +3,7 @@
 use super::backup::leader_client;
 use super::client::{self, ClientSettings, run_client};
 use super::failure::CliError;
-use super::output::{count, escaped, print_line};
+use super::output::{count, escaped, path_text, print_line};
 use clap::{Arg, ArgAction, ArgMatches, Command};
 use mooseng_core::time::WallTime;
 use mooseng_machine::calendar::utc;
@@ -65,7 +65,7 @@ fn lines(report: &FsckReport) -> Vec<String> {
 
 fn describe(Finding { inode, path, text, .. }: &Finding) -> String {
     match (path, inode) {
-        (Some(path), _) => format!("{}: {text}", String::from_utf8_lossy(path)),
+        (Some(path), _) => format!("{}: {text}", path_text(path)),
         (None, Some(inode)) => format!("inode {} without a path: {text}", inode.raw()),
         (None, None) => text.clone(),
     }
@@ -76,7 +76,7 @@ fn to_json(report: &FsckReport) -> Value {
         json!({
             "level": if finding.kind.is_error() { "ERROR" } else { "WARNING" },
             "kind": finding.kind.name(),
-            "path": finding.path.as_deref().map(String::from_utf8_lossy),
+            "path": finding.path.as_deref().map(path_text),
             "inode": finding.inode.map(|inode| inode.raw()),
             "text": finding.text,
             "remedy": finding.kind.remedy(),

@@ -2,6 +2,7 @@
 //! exits silently.
 
 pub(super) use mooseng_admin::words::*;
+pub(super) use mooseng_core::namespace::path_text;
 
 use super::failure::CliError;
 use std::fmt::Display;
@@ -14,11 +15,6 @@ pub(super) fn print_line(line: impl Display) -> Result<(), CliError> {
 pub(super) fn print_bytes(bytes: &[u8]) -> Result<(), CliError> {
     let mut stdout = io::stdout().lock();
     stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(write_error)
-}
-
-/// A path for JSON, which cannot carry other bytes than UTF-8.
-pub(super) fn path_text(path: &[u8]) -> String {
-    String::from_utf8_lossy(path).into_owned()
 }
 
 fn write_error(error: io::Error) -> CliError {

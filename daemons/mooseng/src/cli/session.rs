@@ -4,7 +4,7 @@ use super::client::{parse_subcommand, run_client, with_subcommands};
 use super::consent::Consent;
 use super::failure::CliError;
 use super::leader::Leader;
-use super::output::{human_duration, or_dash, path_text, print_line, silent_groups, table};
+use super::output::{human_duration, or_dash, print_line, silent_groups, table};
 use clap::{ArgMatches, Command, Subcommand, value_parser};
 use mooseng_admin::holders::{Holders, Subject};
 use mooseng_net::proto::admin::{EvictSessionRequest, ListSessionsRequest, SessionStatus};
@@ -94,7 +94,7 @@ async fn show(leader: &mut Leader, session: u64, json: bool) -> Result<(), CliEr
     listed.retain(|status| status.session == session);
     let holders = Holders::fetch(leader.route(), Subject::Session(session)).await?;
     if json {
-        let mut object = holders.to_json(path_text);
+        let mut object = holders.to_json();
         object["session"] = listed.first().map(session_json).into();
         return print_line(format_args!("{object:#}"));
     }

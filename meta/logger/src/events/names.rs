@@ -3,7 +3,7 @@
 use super::cursor::Cursor;
 use super::reading::Next;
 use super::store::EventStore;
-use crate::archive::remove_if_exists;
+use crate::clock::replace_file;
 use mooseng_core::calendar::parse_utc;
 use mooseng_core::env::{DiskError, Env, OpenMode};
 use mooseng_core::time::WallTime;
@@ -13,7 +13,6 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 
 const PATH: &str = "cursors";
-const NEW_PATH: &str = "cursors.new";
 const NAMES_MAX: usize = 256;
 const NAME_BYTES_MAX: usize = 64;
 const FILE_BYTES_MAX: usize = NAMES_MAX * 128;
@@ -51,10 +50,7 @@ impl Names {
     async fn save(&self, env: &Env) -> Result<(), DiskError> {
         let lines = self.0.iter().map(|(name, (cursor, time))| format!("{name} {cursor} {}\n", time.0));
         let text: String = lines.collect();
-        remove_if_exists(env, NEW_PATH).await?;
-        env.disk().open(NEW_PATH, OpenMode::New).await?.write_durably(0, text.into()).await?;
-        env.disk().rename(NEW_PATH, PATH).await?;
-        env.disk().sync_dir("").await
+        replace_file(env, PATH, text.into()).await
     }
 }
 

@@ -1,13 +1,12 @@
 //! One line of the change feed or of the audit log, and its form as JSON.
 //!
-//! Each line is valid UTF-8 and has no line break of any kind. If a path is not UTF-8, `path` shows it with U+FFFD,
-//! and `path_hex` has its bytes. IDs are strings, because many readers round numbers above 2^53.
+//! Each line is valid UTF-8 and has no line break of any kind. Paths have the form of [`path_text`].
+//! IDs are strings, because many readers round numbers above 2^53.
 
 use mooseng_core::calendar::{parse_utc, utc};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::FileKind;
+use mooseng_core::namespace::{FileKind, parse_path_text, path_text};
 use mooseng_core::time::WallTime;
-use mooseng_net::hosts::to_hex;
 use serde::{Deserialize, Serialize};
 
 /// What a line reports.
@@ -169,11 +168,7 @@ struct Line {
     #[serde(skip_serializing_if = "Option::is_none")]
     path: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    path_hex: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     from: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    from_hex: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     exchange: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -204,18 +199,14 @@ struct Line {
 
 impl Line {
     fn of(event: &Event) -> Self {
-        let text = |path: &Vec<u8>| String::from_utf8_lossy(path).into_owned();
-        let hex = |path: &Vec<u8>| str::from_utf8(path).is_err().then(|| to_hex(path));
         Self {
             cursor: event.cursor.clone(),
             id: event.id.clone(),
             time: utc(event.time),
             since: event.since.map(utc),
             op: event.op,
-            path: event.path.as_ref().map(text),
-            path_hex: event.path.as_ref().and_then(hex),
-            from: event.from.as_ref().map(text),
-            from_hex: event.from.as_ref().and_then(hex),
+            path: event.path.as_deref().map(path_text),
+            from: event.from.as_deref().map(path_text),
             exchange: event.is_exchange.then_some(true),
             inode: event.inode.map(|inode| inode.raw().to_string()),
             kind: KINDS.iter().find(|(kind, _)| Some(*kind) == event.kind).map(|(_, name)| (*name).into()),
@@ -233,18 +224,15 @@ impl Line {
     }
 
     fn into_event(self) -> Option<Event> {
-        let bytes = |text: Option<String>, hex: Option<String>| match hex {
-            Some(hex) => parse_hex(&hex).map(Some),
-            None => Some(text.map(String::into_bytes)),
-        };
+        let bytes = |text: Option<String>| text.map_or(Some(None), |text| parse_path_text(&text).map(Some));
         Some(Event {
             cursor: self.cursor,
             id: self.id,
             time: parse_utc(&self.time)?,
             since: self.since.as_deref().and_then(parse_utc),
             op: self.op,
-            path: bytes(self.path, self.path_hex)?,
-            from: bytes(self.from, self.from_hex)?,
+            path: bytes(self.path)?,
+            from: bytes(self.from)?,
             is_exchange: self.exchange == Some(true),
             inode: self.inode.and_then(|raw| InodeId::from_raw(raw.parse().ok()?)),
             kind: KINDS.iter().find(|(_, name)| Some(*name) == self.kind.as_deref()).map(|(kind, _)| *kind),
@@ -260,10 +248,6 @@ impl Line {
             count: self.count,
         })
     }
-}
-
-fn parse_hex(text: &str) -> Option<Vec<u8>> {
-    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok()).collect()
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
 use crate::cli::ns::mounted;
 use crate::cli::ns::path::NsPath;
-use crate::cli::output::{path_text, print_line};
+use crate::cli::output::print_line;
 use clap::Args;
 use mooseng_admin::holders::{Holders, Subject, find_inode};
 
@@ -25,7 +25,7 @@ pub(super) fn run(settings: ClientSettings, options: &HoldersOptions) -> Result<
             .await?;
         let holders = Holders::fetch(leader.route(), Subject::Path(options.path.to_bytes().into())).await?;
         if options.json {
-            return print_line(format_args!("{:#}", holders.to_json(path_text)));
+            return print_line(format_args!("{:#}", holders.to_json()));
         }
         holders.lines("no client has it open, locked or cached").iter().try_for_each(print_line)
     })

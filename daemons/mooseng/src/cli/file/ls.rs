@@ -3,7 +3,7 @@
 use crate::cli::client::{ClientSettings, run_client};
 use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
-use crate::cli::output::{escaped, print_bytes, print_line};
+use crate::cli::output::{path_text, print_bytes, print_line};
 use clap::{ArgGroup, Args};
 use mooseng_net::proto::admin::{FileFilter, FindFilesRequest};
 
@@ -41,7 +41,7 @@ pub(super) fn run(settings: ClientSettings, options: &LsOptions) -> Result<(), C
             for path in reply.paths {
                 match options.null {
                     true => print_bytes(&[&path[..], b"\0"].concat())?,
-                    false => print_line(escaped(&String::from_utf8_lossy(&path)))?,
+                    false => print_line(path_text(&path))?,
                 }
             }
             (skipped, request.from) = (skipped.saturating_add(reply.skipped), reply.next);

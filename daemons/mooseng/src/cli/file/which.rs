@@ -114,7 +114,7 @@ pub(super) fn run(settings: ClientSettings, options: &WhichOptions) -> Result<()
             lines.extend(paths.iter().map(|path| escaped(path)));
             if paths.is_empty() {
                 let holders = Holders::fetch(leader.route(), Subject::Inode(inode)).await?;
-                object["holders"] = holders.to_json(path_text);
+                object["holders"] = holders.to_json();
                 lines.push(without_path(inode));
                 lines.extend(holders.lines("no client of this region has it open"));
             }

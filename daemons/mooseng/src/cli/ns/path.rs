@@ -142,7 +142,7 @@ impl fmt::Display for NsPath {
             return f.write_str("/");
         }
         for name in &self.names {
-            write!(f, "/{}", String::from_utf8_lossy(name.as_bytes()))?;
+            write!(f, "/{}", mooseng_core::namespace::path_text(name.as_bytes()))?;
         }
         Ok(())
     }

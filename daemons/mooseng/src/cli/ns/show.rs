@@ -82,7 +82,7 @@ pub(super) fn attr_json(attr: &Attr, class: &str) -> Value {
 
 /// One line of a listing: the name, with attributes if given. In JSON, one object.
 pub(super) fn entry(entry: &DirEntry, attr: Option<&Attr>, classes: &Classes, json: bool) -> String {
-    let name = String::from_utf8_lossy(entry.name.as_bytes());
+    let name = mooseng_core::namespace::path_text(entry.name.as_bytes());
     match attr {
         Some(attr) if json => {
             json!({ "name": name, "attr": attr_json(attr, &classes.name_of(attr.class)) }).to_string()
@@ -91,7 +91,7 @@ pub(super) fn entry(entry: &DirEntry, attr: Option<&Attr>, classes: &Classes, js
             let letters = mode_letters(*kind, *mode);
             format!("{letters} {links:>3} {uid:>6} {gid:>6} {size:>12} {} {name}", utc(*mtime))
         }
-        None => name.into_owned(),
+        None => name,
     }
 }
 

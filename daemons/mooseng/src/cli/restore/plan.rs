@@ -2,7 +2,7 @@
 
 use crate::cli::backup;
 use crate::cli::failure::CliError;
-use crate::cli::output::{count, escaped, human_size, print_line, table};
+use crate::cli::output::{count, escaped, human_size, path_text, print_line, table};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use futures::future::join_all;
 use mooseng_core::identity::Principal;
@@ -141,7 +141,7 @@ fn exports(plan: &Regrouped) -> BTreeMap<String, String> {
     let valid = plan.states[0].exports.iter().filter(|(_, record)| record.revoked.is_none());
     valid
         .map(|(_, record)| &record.export)
-        .map(|export| (export.name().to_owned(), String::from_utf8_lossy(&export.path).into_owned()))
+        .map(|export| (export.name().to_owned(), path_text(&export.path)))
         .collect()
 }
 
@@ -154,7 +154,7 @@ fn keyless_slices(plan: &Regrouped) -> u64 {
 
 /// The path and the name of each.
 fn dropped_snapshots(plan: &Regrouped) -> impl Iterator<Item = [String; 2]> {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let text = path_text;
     let requests = plan.dropped_snapshots.iter().map(|record| &record.request);
     requests.map(move |request| [text(&request.path), text(request.name.as_bytes())])
 }

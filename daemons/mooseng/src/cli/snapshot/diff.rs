@@ -4,7 +4,7 @@ use super::{name_parser, root_at, with_client};
 use crate::cli::failure::CliError;
 use crate::cli::ns::path::NsPath;
 use crate::cli::ns::show::kind_name;
-use crate::cli::output::{escaped, path_text, print_bytes};
+use crate::cli::output::{path_text, print_bytes};
 use clap::{ArgMatches, Args};
 use mooseng_core::namespace::Name;
 use mooseng_net::history::Difference;
@@ -61,7 +61,7 @@ impl DiffOptions {
             return [format!("{sign} ").as_bytes(), &path, b"\0"].concat();
         }
         if !self.json {
-            return format!("{sign} {}\n", escaped(&path_text(&path))).into_bytes();
+            return format!("{sign} {}\n", path_text(&path)).into_bytes();
         }
         let ranges = difference.ranges.iter();
         let ranges = ranges
