@@ -61,7 +61,8 @@ impl BusyState {
     fn apply(&mut self, kind: CommandKind) -> Reply {
         let index = self.state.applied() + 1;
         let (time, stamp) = (WallTime(index as i64), Stamp(index));
-        let command = Command { time, stamp, region: 0, deleted_max: u32::MAX, kind };
+        let command =
+            Command { time, elapsed: Default::default(), stamp, region: 0, deleted_max: u32::MAX, kind };
         apply(&mut self.state, index, &command).reply
     }
 

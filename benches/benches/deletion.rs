@@ -30,7 +30,14 @@ impl TimedState {
     fn apply(&mut self, kind: CommandKind) -> Reply {
         let index = self.state.applied() + 1;
         let time = WallTime(index as i64);
-        let command = Command { time, stamp: Stamp(index), region: 0, deleted_max: DELETED_MAX, kind };
+        let command = Command {
+            time,
+            elapsed: Default::default(),
+            stamp: Stamp(index),
+            region: 0,
+            deleted_max: DELETED_MAX,
+            kind,
+        };
         let start = Instant::now();
         let applied = apply(&mut self.state, index, &command);
         self.longest = self.longest.max(start.elapsed());

@@ -4,6 +4,7 @@
 //! This crate does no I/O and reads no clock. The simulator and the daemons implement [`env::Env`], and the
 //! same logic runs on both.
 
+pub mod age;
 pub mod blocks;
 pub mod calendar;
 pub mod capability;

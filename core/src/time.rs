@@ -57,8 +57,8 @@ impl fmt::Display for Instant {
     }
 }
 
-/// Wall time: nanoseconds since 1970. It may step back, freeze or be wrong; only file times and
-/// [`HybridClock`] use it, never a lease, a deadline or an election.
+/// Wall time: nanoseconds since 1970. It may step back, freeze or be wrong. No lease, deadline or election uses it, and
+/// no deletion without [`crate::age`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct WallTime(pub i64);
 

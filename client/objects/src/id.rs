@@ -5,7 +5,6 @@ use crate::location::HIDDEN_PREFIX;
 use mooseng_core::namespace::Name;
 use mooseng_core::time::WallTime;
 use std::fmt;
-use std::time::Duration;
 
 /// 32 hexadecimal digits. It begins with its time, so IDs sort by age, and a name alone shows whether it has expired.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -39,8 +38,4 @@ impl fmt::Display for UniqueId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}{:016x}", self.time.0, self.random)
     }
-}
-
-pub(crate) fn has_expired(time: WallTime, lifetime: Duration, now: WallTime) -> bool {
-    u64::try_from(now.0.saturating_sub(time.0)).is_ok_and(|age| Duration::from_nanos(age) > lifetime)
 }

@@ -2,7 +2,6 @@
 //!
 //! The names may be as old as the listing's first page. Sizes and ETags are read for each page.
 
-use crate::id::has_expired;
 use crate::location::{DIRECTORY_OBJECT, KEY_BYTES_MAX, bucket_name, component, directories_of, fixed_name};
 use crate::names::{NameSorter, Names};
 use crate::request::{CALLER, CALLS_MAX, Request, outcome};
@@ -156,17 +155,17 @@ impl Request {
 
     /// Removes the temporary files of servers that have died.
     async fn remove_leftovers(&self, bucket: &str, level: &mut Level) -> Result<(), Error> {
-        let now = self.shared.env.clock().wall();
+        let clock = self.shared.clock();
         let age = self.shared.config.leftover_age;
         let directory = level.cursor.directory;
         let mut old = std::mem::take(&mut level.cursor.temporary);
-        old.retain(|id| has_expired(id.time, age, now));
+        old.retain(|id| clock.has_lasted(id.time, age));
         if old.is_empty() || self.mount().export().is_some_and(|export| !export.rule.writable) {
             return Ok(());
         }
         for id in old {
             let name = id.temporary_name();
-            if self.find(directory, &name).await?.is_some_and(|file| has_expired(file.ctime, age, now)) {
+            if self.find(directory, &name).await?.is_some_and(|file| clock.has_lasted(file.ctime, age)) {
                 self.remove_file(directory, name).await?;
             }
         }

@@ -13,6 +13,7 @@ use futures::future::BoxFuture;
 use mooseng_client::ClientError;
 use mooseng_client::mount::Mount;
 use mooseng_client::write_behind::WriteBehind;
+use mooseng_core::age::{ClockHistory, OwnClock};
 use mooseng_core::env::Env;
 use mooseng_core::random::Rng;
 use rand_chacha::ChaCha8Rng;
@@ -64,6 +65,7 @@ pub(crate) struct Shared {
     pub(crate) next_pages: NextPages,
     names: Mutex<NameCache>,
     rng: Mutex<ChaCha8Rng>,
+    clock: Mutex<OwnClock>,
     /// Each belongs to a file that was opened, so the mount's limit on handles bounds the queue.
     cleanups: UnboundedSender<BoxFuture<'static, ()>>,
 }
@@ -73,9 +75,15 @@ impl Shared {
         self.names.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(crate) fn clock(&self) -> ClockHistory {
+        let mut clock = self.clock.lock().unwrap_or_else(PoisonError::into_inner);
+        clock.read(&self.env);
+        clock.history.clone()
+    }
+
     pub(crate) fn new_id(&self) -> UniqueId {
         let random = self.rng.lock().unwrap_or_else(PoisonError::into_inner).word();
-        UniqueId { time: self.env.clock().wall(), random }
+        UniqueId { time: self.clock().time(), random }
     }
 
     /// For destructors, which must do no I/O. If the node has stopped, the work is dropped.
@@ -109,6 +117,7 @@ impl Objects {
             large_read: futures::lock::Mutex::new(()),
             next_pages: NextPages::default(),
             names: Mutex::new(NameCache::new(config.names_bytes_max)),
+            clock: Mutex::default(),
             rng: Mutex::new(env.rng("objects", env.clock().now().as_nanos())),
             config,
             cleanups,

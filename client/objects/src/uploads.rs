@@ -2,7 +2,6 @@
 //!
 //! An upload exists while its directory has a record. So one change begins it, and one ends it.
 
-use crate::id::has_expired;
 use crate::listing::Cursor;
 use crate::location::{UPLOADS, bucket_name, fixed_name};
 use crate::record::RECORD_XATTR;
@@ -279,7 +278,7 @@ impl Request {
     }
 
     fn has_upload_expired(&self, id: UniqueId) -> bool {
-        has_expired(id.time, self.shared.config.upload_age, self.shared.env.clock().wall())
+        self.shared.clock().has_lasted(id.time, self.shared.config.upload_age)
     }
 
     async fn expire_some(&self, parent: InodeId) -> Result<(), Error> {

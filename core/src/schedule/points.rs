@@ -7,6 +7,7 @@
 //! ```
 
 use super::{Schedule, UNITS, parse_counts};
+use crate::age::ClockHistory;
 use crate::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -82,12 +83,13 @@ impl PointSchedule {
     }
 
     /// The points that the last one makes needless. An idle cluster fills no periods, so old points also go by age.
-    pub fn surplus(&self, points: &[(u64, WallTime)]) -> BTreeSet<u64> {
-        let Some((newest, now)) = points.last() else { return BTreeSet::new() };
+    pub fn surplus(&self, points: &[(u64, WallTime)], clock: &ClockHistory) -> BTreeSet<u64> {
+        let Some((newest, _)) = points.last() else { return BTreeSet::new() };
         let age_max = self.0.periods().map(|(period, count)| 2 * period * count).fold(AGE_MIN, Duration::max);
-        let is_old = |time: &WallTime| Duration::from_nanos(now.0.abs_diff(time.0)) > age_max;
         let mut surplus = self.0.surplus_of(points);
-        surplus.extend(points.iter().filter(|(_, time)| is_old(time)).map(|(number, _)| *number));
+        surplus.extend(
+            points.iter().filter(|(_, time)| clock.has_lasted(*time, age_max)).map(|(number, _)| *number),
+        );
         surplus.remove(newest);
         surplus
     }
@@ -127,7 +129,9 @@ mod tests {
     fn the_newest_point_stays_and_very_old_ones_go() {
         let surplus = |minutes: &[u64]| {
             let points = minutes.iter().map(|minute| (*minute, WallTime(*minute as i64 * 60_000_000_000)));
-            Vec::from_iter(PointSchedule::default().surplus(&Vec::from_iter(points)))
+            let (points, mut clock) = (Vec::from_iter(points), ClockHistory::default());
+            clock.observe(points[points.len() - 1].1, Duration::ZERO);
+            Vec::from_iter(PointSchedule::default().surplus(&points, &clock))
         };
         assert_eq!(surplus(&[0, 10, 20, 30, 40, 50, 60, 70]), [10]);
         assert_eq!(surplus(&[0, 1, 2]), [1]);

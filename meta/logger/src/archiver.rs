@@ -1,6 +1,7 @@
 //! The driver of the archive: fetches from every metadata server, takes the backups, and removes old files.
 
 use crate::archive::{ArchiveError, Backup, FreeSpace, Gap, Record, TakeError, Writer, prune, take_backup};
+use crate::clock::SavedClock;
 use crate::events::EventStore;
 use crate::fetch::{BackupPlan, Fetch, Origin};
 use crate::{Context, StartError};
@@ -9,7 +10,7 @@ use mooseng_core::env::{Address, DiskError, sleep, timeout_at};
 use mooseng_core::event::Event;
 use mooseng_core::id::ClusterId;
 use mooseng_core::probe;
-use mooseng_core::time::Instant;
+use mooseng_core::time::{Instant, WallTime};
 use mooseng_meta_server::backup::BackupError;
 use mooseng_net::proto::metalogger::{
     MetaloggerProblemKind, MetaloggersClient, ReadLogReply, ReadLogRequest,
@@ -27,6 +28,7 @@ pub(crate) struct Archiver {
     shared: std::sync::Mutex<Shared>,
     /// When the first periodic backup is due.
     backup_due: Instant,
+    clock: SavedClock,
 }
 
 struct Shared {
@@ -64,6 +66,7 @@ impl Archiver {
             writer: Mutex::new(writer),
             shared: Shared { fetch, heard: now, failure: String::new(), refusal: None }.into(),
             backup_due: now + config.backup_interval.saturating_sub(age),
+            clock: SavedClock::open(env, "archive.clock").await,
         }))
     }
 
@@ -227,6 +230,7 @@ impl Archiver {
             Err(error) => Err(error.into()),
         };
         if let Ok(backup) = &taken {
+            self.clock.read(Some(WallTime(backup.info.time))).await;
             env.note(Event::Info(format!("took backup {} of the archive", backup.number)));
             if let Some(reason) = reason {
                 self.record_gap(&plan, backup, reason).await;
@@ -268,7 +272,7 @@ impl Archiver {
                 events.expire().await?;
             }
             let backups = prune::backups(env).await?;
-            let first = prune::first_to_keep(&backups, env.clock().wall(), config.archive_keep);
+            let first = prune::first_to_keep(&backups, &self.clock.read(None).await, config.archive_keep);
             if let Some(first) = first {
                 prune::remove_before(env, first).await?;
             }

@@ -4,6 +4,7 @@ mod announce;
 pub mod archive;
 mod archiver;
 pub mod audit;
+mod clock;
 mod config;
 mod context;
 pub mod events;

@@ -168,7 +168,11 @@ impl FileStateMachine {
         let time = self.group.env.clock().wall();
         let stamp = self.clock.tick(time);
         let FileServiceConfig { region, deleted_max, .. } = self.config;
-        Command { time, stamp, region, deleted_max, kind }.encode()
+        let micros = self.group.now().as_nanos() / 1_000;
+        let elapsed = Duration::from_micros(
+            micros.saturating_sub(self.stamped_micros.replace(micros).unwrap_or(micros)),
+        );
+        Command { time, elapsed, stamp, region, deleted_max, kind }.encode()
     }
 
     /// Advances the clock past the timestamps of earlier leaders, once per term. This cannot wait for
@@ -178,6 +182,7 @@ impl FileStateMachine {
         if std::mem::replace(&mut self.clock_term, replica.term()) == replica.term() {
             return;
         }
+        self.stamped_micros = None;
         self.clock.witness(self.group.state.stamp());
         let last = replica.last_command().filter(|_| plant!("unapplied-timestamps-ignored", true, false));
         // If the entry cannot be decoded, applying it halts this server.

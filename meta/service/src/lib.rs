@@ -77,6 +77,8 @@ pub struct FileStateMachine {
     clock: HybridClock,
     /// The term in which `clock` was last set from the log.
     clock_term: u64,
+    /// The monotonic time of the last command of that term.
+    stamped_micros: Option<u64>,
     reads: PendingReads,
     contacts: Contacts,
     clients: ClientRecords,
@@ -123,6 +125,7 @@ impl FileStateMachine {
             held_back: Vec::new(),
             clock: HybridClock::default(),
             clock_term: 0,
+            stamped_micros: None,
             reads: PendingReads::default(),
             contacts: Contacts::new(config.session_lifetime, drift_ppm),
             clients: ClientRecords::new(),

@@ -50,7 +50,9 @@ use crate::{
     SlotSet, StateConfig, StateRecord, StateTable, SymlinkTarget, Table, TableVisitor, Usage, Xattr,
     XattrKey,
 };
+use mooseng_core::age::ClockHistory;
 use mooseng_core::class::ClassDefinition;
+use mooseng_core::codec::Field;
 use mooseng_core::delegation::Budget;
 use mooseng_core::id::{GroupId, IdKind, InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot, VolumeId};
 use mooseng_core::key::WrappedKey;
@@ -253,12 +255,13 @@ tables::state! {
 }
 
 /// The values of a state that are in no table.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Scalars {
     /// The index of the last command applied.
     pub applied: u64,
     /// The greatest stamp of a command.
     pub(crate) stamp: Stamp,
+    pub(crate) clock: ClockHistory,
     pub(crate) next_session: u64,
     pub(crate) next_replica: u64,
 }
@@ -275,6 +278,7 @@ impl State {
         let scalars = Scalars {
             applied: 0,
             stamp: Stamp::default(),
+            clock: ClockHistory::default(),
             next_session: 1,
             next_replica: config.first_replica,
         };
@@ -302,6 +306,11 @@ impl State {
     /// The greatest stamp of the applied commands. A new leader's clock must observe it.
     pub fn stamp(&self) -> Stamp {
         self.scalars.stamp
+    }
+
+    /// What the clocks of the group's leaders have said.
+    pub fn clock(&self) -> &ClockHistory {
+        &self.scalars.clock
     }
 
     /// The time of the last command, by its leader's clock.
@@ -536,6 +545,7 @@ impl Scalars {
     pub(crate) fn put<S: Sink>(&self, sink: &mut S) {
         sink.u64(self.applied);
         sink.u64(self.stamp.0);
+        self.clock.write(sink);
         sink.u64(self.next_session);
         sink.u64(self.next_replica);
     }
@@ -544,6 +554,7 @@ impl Scalars {
         Ok(Self {
             applied: reader.count("applied index")?,
             stamp: Stamp(reader.u64("stamp")?),
+            clock: Field::read(reader)?,
             next_session: reader.count("next session")?,
             next_replica: reader.count("next replica")?,
         })

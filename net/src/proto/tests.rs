@@ -120,6 +120,7 @@ fn log_record_encoding_is_stable() {
         range: 0,
     };
     let record = log::CommandRecord {
+        elapsed_micros: 0,
         format: 1,
         time: 1_700_000_000_000_000_000,
         stamp: 0x018b_cfe5_6800_0000,

@@ -50,7 +50,12 @@ impl RealShard {
         self.index += 1;
         let (time, stamp) = (WallTime(self.index as i64 % 7), Stamp(self.index));
         let deleted_max = self.deleted_max;
-        apply(&mut self.state, self.index, &Command { time, stamp, region: 0, deleted_max, kind }).reply
+        apply(
+            &mut self.state,
+            self.index,
+            &Command { time, elapsed: Default::default(), stamp, region: 0, deleted_max, kind },
+        )
+        .reply
     }
 
     pub(crate) fn change(&mut self, caller: &Caller, op: &Op) -> Outcome {

@@ -179,7 +179,8 @@ pub fn apply(
     inodes: &[Attr],
 ) -> Result<(), Violation> {
     let time = WallTime(script.now.as_nanos().cast_signed());
-    let command = Command { time, stamp: Stamp(0), region: 0, deleted_max: 1, kind };
+    let command =
+        Command { time, elapsed: Default::default(), stamp: Stamp(0), region: 0, deleted_max: 1, kind };
     let effects = match (&command.kind, &reply) {
         (_, Reply::Session { session }) => vec![Effect::SessionOpened(*session)],
         (CommandKind::ExpireSessions { sessions }, _) => {

@@ -2,6 +2,7 @@
 
 use super::reader::LogFile;
 use super::{ArchiveError, Backup, DIRECTORY, FileKind, Listing, remove_if_exists};
+use mooseng_core::age::ClockHistory;
 use mooseng_core::env::{Env, OpenMode};
 use mooseng_core::time::WallTime;
 use std::time::Duration;
@@ -22,8 +23,12 @@ fn candidates(backups: &[Backup]) -> &[Backup] {
 }
 
 /// The newest backup that reaches back for `keep`.
-pub(crate) fn first_to_keep(backups: &[Backup], now: WallTime, keep: Duration) -> Option<&Backup> {
-    candidates(backups).iter().take_while(|backup| age(backup, now) >= keep).last()
+pub(crate) fn first_to_keep<'a>(
+    backups: &'a [Backup],
+    clock: &ClockHistory,
+    keep: Duration,
+) -> Option<&'a Backup> {
+    candidates(backups).iter().take_while(|backup| clock.has_lasted(WallTime(backup.info.time), keep)).last()
 }
 
 /// The backup that becomes the oldest if the disk is full.

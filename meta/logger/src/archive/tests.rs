@@ -182,7 +182,9 @@ fn pruning_keeps_a_backup_from_before_the_period_and_from_before_an_unconfirmed_
     };
     let backups = [10, 20, 30].map(of_second);
     let first = |now: i64| {
-        let first = prune::first_to_keep(&backups, WallTime(now * 1_000_000_000), Duration::from_secs(15));
+        let mut clock = mooseng_core::age::ClockHistory::default();
+        clock.observe(WallTime(now * 1_000_000_000), Duration::ZERO);
+        let first = prune::first_to_keep(&backups, &clock, Duration::from_secs(15));
         first.map(|backup| backup.number)
     };
     assert_eq!([24, 34, 35, 99].map(first), [None, Some(10), Some(20), Some(20)]);

@@ -5,9 +5,11 @@ use super::files::{DIRECTORY, EventFile, HOUR_NANOS, LineReader, list_files};
 use super::names::Names;
 use super::round::{Chain, Head, Round};
 use crate::archive::remove_if_exists;
+use crate::clock::SavedClock;
 use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::lock::Mutex as TaskMutex;
+use mooseng_core::age::ClockHistory;
 use mooseng_core::env::{DiskError, Env, File, OpenMode};
 use mooseng_core::random::Rng;
 use mooseng_core::time::WallTime;
@@ -33,11 +35,10 @@ impl Default for EventsConfig {
 }
 
 impl EventsConfig {
-    fn is_oldest_expired(&self, files: &VecDeque<EventFile>, now: WallTime) -> bool {
+    fn is_oldest_expired(&self, files: &VecDeque<EventFile>, clock: &ClockHistory) -> bool {
         let (Some(oldest), Some(newest)) = (files.front(), files.back()) else { return false };
-        let age_nanos = now.0.saturating_sub(oldest.hour.0).saturating_sub(HOUR_NANOS);
-        newest.end() - oldest.start > self.bytes_max
-            || Duration::from_nanos(age_nanos.max(0) as u64) > self.keep
+        let last = WallTime(oldest.hour.0.saturating_add(HOUR_NANOS));
+        newest.end() - oldest.start > self.bytes_max || clock.has_lasted(last, self.keep)
     }
 }
 
@@ -46,6 +47,7 @@ impl EventsConfig {
 pub struct EventStore {
     pub(super) env: Env,
     config: EventsConfig,
+    clock: Arc<SavedClock>,
     synced: Arc<Mutex<Synced>>,
     /// The file that gets the next round. Its lock also orders removals.
     writer: Arc<TaskMutex<Option<Appending>>>,
@@ -92,6 +94,7 @@ impl EventStore {
         let store = Self {
             env: env.clone(),
             config,
+            clock: Arc::new(SavedClock::open(env, "events.clock").await),
             synced: Arc::new(Mutex::new(Synced { files, head, positions, waiters: Vec::new() })),
             writer: Arc::new(TaskMutex::new(writer)),
             names: Arc::new(TaskMutex::new(names)),
@@ -138,9 +141,10 @@ impl EventStore {
     /// Appends and syncs a round. Each line is a JSON object without a cursor. After an error, repeat the call.
     pub async fn append(&self, lines: &[String], positions: &Value) -> Result<(), DiskError> {
         let mut writer = self.writer.lock().await;
-        self.remove_expired().await?;
+        let clock = self.clock.read(None).await;
+        self.remove_expired(&clock).await?;
         let before = self.head();
-        let (bytes, head) = before.next_round(lines, positions, self.env.clock().wall());
+        let (bytes, head) = before.next_round(lines, positions, clock.time());
         let next = EventFile::new(before.cursor.offset, head.time);
         let file = loop {
             match self.write(&mut writer, &next, &bytes).await {
@@ -207,7 +211,7 @@ impl EventStore {
     /// Removes the files that are too old, or beyond the size.
     pub async fn expire(&self) -> Result<(), DiskError> {
         let _writer = self.writer.lock().await;
-        self.remove_expired().await
+        self.remove_expired(&self.clock.read(None).await).await
     }
 
     /// Removes the oldest file, because the disk is full. Returns false if only the newest is left.
@@ -216,8 +220,8 @@ impl EventStore {
         self.remove_oldest().await
     }
 
-    async fn remove_expired(&self) -> Result<(), DiskError> {
-        let is_expired = || self.config.is_oldest_expired(&self.synced().files, self.env.clock().wall());
+    async fn remove_expired(&self, clock: &ClockHistory) -> Result<(), DiskError> {
+        let is_expired = || self.config.is_oldest_expired(&self.synced().files, clock);
         while is_expired() && self.remove_oldest().await? {}
         Ok(())
     }

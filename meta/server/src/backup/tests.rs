@@ -24,6 +24,7 @@ use std::time::Duration;
 fn step(state: &mut State, step: BackupCommand) -> bool {
     let command = Command {
         time: WallTime(1),
+        elapsed: Default::default(),
         stamp: Stamp(1),
         region: 0,
         deleted_max: 1,

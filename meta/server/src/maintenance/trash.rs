@@ -20,6 +20,8 @@ use std::time::Duration;
 const ITEM_BYTES_MAX: usize = 64;
 /// A purge, the deletion of its parts and the reports of both take this many rounds, besides the grace period.
 pub(super) const DELAY_ROUNDS: u32 = 10;
+/// A change of leader delays the expiry of an idle group's trash by up to this time.
+const IDLE_MAX: Duration = Duration::from_secs(600);
 /// A group's reports reach a new leader within this time.
 const FIRST_REPORTS_WITHIN: Duration = Duration::from_secs(2);
 
@@ -69,7 +71,12 @@ impl MaintenanceRound<'_> {
     async fn purge(&self, view: &GroupView) -> bool {
         let entry_bytes_max = self.server.config.driver.group.entry_bytes_max();
         let items_max = (entry_bytes_max / ITEM_BYTES_MAX).clamp(1, limit!(PURGE_ITEMS_MAX, 4));
-        let expired = self.expired(view, items_max).await;
+        let expired = Vec::from_iter(self.state.expired_trash(self.state.clock()).take(items_max));
+        if expired.is_empty() {
+            self.log_time().await;
+        } else {
+            probe!("trash expires");
+        }
         let has_more = expired.len() == items_max;
         if self.propose_purge(expired, PurgeReason::Expiry).await && has_more {
             return true;
@@ -122,16 +129,14 @@ impl MaintenanceRound<'_> {
         !items.is_empty() && self.handle.propose(CommandKind::PurgeTrash { items, reason }).await.is_ok()
     }
 
-    /// What has expired by this server's clock, and by that of another voter.
-    async fn expired(&self, view: &GroupView, items_max: usize) -> Vec<TrashItem> {
-        let own = self.server.env.clock().wall();
-        if self.state.expired_trash(own).next().is_none() {
-            return Vec::new();
+    /// Only a command advances the group's age, so an idle group needs an empty one before its trash can expire.
+    async fn log_time(&self) {
+        let (now, mut clock) = (self.server.env.clock().wall(), self.state.clock().clone());
+        let idle = Duration::from_nanos(now.0.abs_diff(clock.time().0));
+        clock.observe(now, if now > clock.time() { idle } else { Duration::ZERO });
+        if idle >= IDLE_MAX || self.state.expired_trash(&clock).next().is_some() {
+            let _ = self.handle.propose(CommandKind::Noop).await;
         }
-        let confirmed = self.server.confirmed_time(view, own).await;
-        let Some(now) = plant!("trash-expires-by-one-clock", confirmed, Some(own)) else { return Vec::new() };
-        probe!("trash expires");
-        self.state.expired_trash(now).take(items_max).collect()
     }
 
     fn lacks_memory(&self, view: &GroupView) -> bool {

@@ -62,6 +62,7 @@ pub fn apply_in_term(state: &mut State, (index, term): (u64, u64), command: &Com
     assert!(index > state.scalars.applied, "index {index} after {}", state.scalars.applied);
     state.scalars.applied = index;
     state.scalars.stamp = state.scalars.stamp.max(command.stamp);
+    state.scalars.clock.observe(command.time, command.elapsed);
     state.deletable = command.deleted_max;
     state.command_time = command.time;
     state.last_changes = None;

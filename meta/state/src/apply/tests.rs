@@ -104,6 +104,7 @@ impl Shard {
 fn command(time: i64, kind: CommandKind) -> Command {
     Command {
         time: WallTime(time),
+        elapsed: Default::default(),
         stamp: Stamp(time.unsigned_abs()),
         region: 0,
         deleted_max: u32::MAX,

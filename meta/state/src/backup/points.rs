@@ -125,7 +125,7 @@ impl State {
                 if running == Some(number) && point.marks.contains_key(&GroupId::ROOT) =>
             {
                 self.points.insert(number, point.clone());
-                for number in self.point_schedule().surplus(&self.point_times()) {
+                for number in self.point_schedule().surplus(&self.point_times(), self.clock()) {
                     probe!("a restore point releases an older one");
                     self.points.remove(&number);
                 }

@@ -175,7 +175,10 @@ fn empty_groups(copies: &[GroupCopy], groups: u16) -> Vec<State> {
     root.become_root_group(groups);
     for GroupCopy { state, .. } in copies {
         root.config.level = root.level().max(state.level());
+        let mut clock = root.clock().clone();
+        clock.adopt(state.clock());
         root.scalars = Scalars {
+            clock,
             applied: root.applied().max(state.applied()),
             stamp: root.stamp().max(state.stamp()),
             next_session: root.next_session().max(state.next_session()),
@@ -191,7 +194,7 @@ fn empty_groups(copies: &[GroupCopy], groups: u16) -> Vec<State> {
     let mut states = vec![root.clone()];
     for group in (2..=groups.into()).map(GroupId) {
         let mut state = State::of_group(root.config, group, groups);
-        state.scalars = root.scalars;
+        state.scalars = root.scalars.clone();
         state.chunk_servers = root.chunk_servers.clone();
         state.server_modes = root.server_modes.clone();
         state.access_keys = root.access_keys.clone();

@@ -10,7 +10,7 @@ use crate::{Inode, State, StateRecord, StateTable};
 /// The states must be simultaneous: each has applied every entry that any replica of its group has applied.
 pub fn union(states: &[&State]) -> Result<State, String> {
     let first = states.first().ok_or("there is no group")?;
-    let mut union = State::empty(first.config, first.scalars);
+    let mut union = State::empty(first.config, first.scalars.clone());
     for state in states {
         let mut state = State::clone(state);
         for (intent, commit) in states.iter().flat_map(|coordinator| coordinator.commit_records()) {

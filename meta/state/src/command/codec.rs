@@ -16,6 +16,7 @@ use mooseng_net::convert::{
 };
 use mooseng_net::proto::log as proto;
 use prost::Message;
+use std::time::Duration;
 
 /// Each level has one format. The numbers up to this one belong to development builds, and are refused.
 const FORMAT_OFFSET: u32 = 15;
@@ -43,6 +44,7 @@ impl Command {
         let record = proto::CommandRecord {
             format: self.format(),
             time: self.time.0,
+            elapsed_micros: u64::try_from(self.elapsed.as_micros()).unwrap_or(u64::MAX),
             stamp: self.stamp.0,
             region: u32::from(self.region),
             deleted_max: self.deleted_max,
@@ -90,7 +92,8 @@ impl Command {
             return Err(DecodeError::Newer("unknown operation".into()));
         }
         let (time, stamp) = (WallTime(record.time), Stamp(record.stamp));
-        Ok(Self { time, stamp, region, deleted_max: record.deleted_max, kind: decode_kind(kind)? })
+        let elapsed = Duration::from_micros(record.elapsed_micros);
+        Ok(Self { time, elapsed, stamp, region, deleted_max: record.deleted_max, kind: decode_kind(kind)? })
     }
 }
 

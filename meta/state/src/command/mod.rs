@@ -31,12 +31,15 @@ use mooseng_core::slot_table::Ownership;
 use mooseng_core::time::{Stamp, WallTime};
 use mooseng_volume::{FederationCommand, VolumeError};
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 /// One log entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Command {
     /// The leader's wall time, used for file timestamps.
     pub time: WallTime,
+    /// The time since this leader's last command, by its monotonic clock, in whole microseconds. 0 for its first.
+    pub elapsed: Duration,
     pub stamp: Stamp,
     /// The originating region, below 64. It becomes part of new inode ids.
     pub region: u8,

@@ -65,7 +65,14 @@ fn a_batch_takes_effect_once_also_after_a_restart() {
     let made = spare(&mut state, HOLDER).directory;
     changes.push(local(mkdir(directory, "sub"), Some(made)));
     let kind = request(&state, HOLDER, Op::Batch(Box::new(batch(&state, HOLDER, changes))));
-    let command = Command { time: WallTime(1), stamp: Stamp(1), region: 0, deleted_max: 1, kind };
+    let command = Command {
+        time: WallTime(1),
+        elapsed: Default::default(),
+        stamp: Stamp(1),
+        region: 0,
+        deleted_max: 1,
+        kind,
+    };
     assert_eq!(Command::decode(command.encode()).as_ref(), Ok(&command));
 
     let first = apply_next(&mut state, command.kind.clone());

@@ -19,7 +19,8 @@ impl Cluster {
     /// Applies a command as decoded from the log, and continues from an image.
     fn apply(&mut self, command: HostCommand) -> Result<u64, HostRefusal> {
         let (time, kind) = (WallTime(0), CommandKind::Hosts(command.clone()));
-        let logged = Command { time, stamp: Stamp(0), region: 0, deleted_max: 1, kind };
+        let logged =
+            Command { time, elapsed: Default::default(), stamp: Stamp(0), region: 0, deleted_max: 1, kind };
         assert_eq!(Command::decode(logged.encode()), Ok(logged));
         let before = self.state.hash();
         let result = execute(&mut self.state, time, &command);

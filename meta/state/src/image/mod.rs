@@ -34,7 +34,7 @@ use std::collections::VecDeque;
 /// The newest image format this build supports.
 pub const FORMAT: u8 = format_of(Level::NEWEST);
 /// Each level has one format. The numbers up to this one belong to development builds, and are refused.
-const FORMAT_OFFSET: u8 = 13;
+const FORMAT_OFFSET: u8 = 14;
 /// Length of the image prefix that identifies the format.
 pub const PREFIX_BYTES: usize = 8;
 

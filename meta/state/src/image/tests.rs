@@ -60,8 +60,14 @@ fn populated(files: u64) -> State {
         });
     }
     for (index, kind) in (1..).zip(kinds) {
-        let command =
-            Command { time: WallTime(-5), stamp: Stamp(index * 3), region: 2, deleted_max: u32::MAX, kind };
+        let command = Command {
+            time: WallTime(-5),
+            elapsed: Default::default(),
+            stamp: Stamp(index * 3),
+            region: 2,
+            deleted_max: u32::MAX,
+            kind,
+        };
         apply(&mut state, index, &command);
     }
     assert_eq!(check(&state), Ok(()));
@@ -181,7 +187,14 @@ fn a_restored_state_applies_commands_like_the_original() {
             caller: Caller::ROOT,
             plan: None,
         };
-        let command = Command { time: WallTime(1), stamp: Stamp(1), region: 0, deleted_max: u32::MAX, kind };
+        let command = Command {
+            time: WallTime(1),
+            elapsed: Default::default(),
+            stamp: Stamp(1),
+            region: 0,
+            deleted_max: u32::MAX,
+            kind,
+        };
         let index = original.applied() + 1;
         // The first few retry requests from before the image was taken.
         assert_eq!(apply(&mut original, index, &command), apply(&mut restored, index, &command));
@@ -212,7 +225,14 @@ fn an_image_excludes_later_changes() {
         apply(
             &mut state,
             index,
-            &Command { time: WallTime(0), stamp: Stamp(0), region: 0, deleted_max: u32::MAX, kind },
+            &Command {
+                time: WallTime(0),
+                elapsed: Default::default(),
+                stamp: Stamp(0),
+                region: 0,
+                deleted_max: u32::MAX,
+                kind,
+            },
         );
         taken.extend(chunks.next());
     }
@@ -350,7 +370,14 @@ fn the_bytes_of_a_small_image_are_pinned() {
     kinds.extend(written_twice());
     kinds.push(open(5, true));
     for (index, kind) in (1..).zip(kinds) {
-        let command = Command { time: WallTime(7), stamp: Stamp(9), region: 1, deleted_max: u32::MAX, kind };
+        let command = Command {
+            time: WallTime(7),
+            elapsed: Default::default(),
+            stamp: Stamp(9),
+            region: 1,
+            deleted_max: u32::MAX,
+            kind,
+        };
         apply(&mut state, index, &command);
     }
     let chunks: Vec<Bytes> = image(&state).collect();

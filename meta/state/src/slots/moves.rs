@@ -6,6 +6,7 @@ use mooseng_core::level::Level;
 use crate::undo::Numbers;
 use crate::{SlotSet, State, fields};
 use bytes::Bytes;
+use mooseng_core::age::ClockHistory;
 use mooseng_core::id::{GroupId, SessionId, Slot};
 use mooseng_core::slot_table::Ownership;
 use std::collections::BTreeMap;
@@ -32,6 +33,8 @@ pub struct Departure {
     pub quota_version: u64,
     /// The source's at the release. The target raises its own to these.
     pub snapshot_numbers: Numbers,
+    /// The source's at the release. The trash of the slots has its timestamps.
+    pub clock: ClockHistory,
     pub outcome: MoveOutcome,
 }
 
@@ -65,7 +68,7 @@ pub(crate) struct Arrival {
 pub(crate) struct Balancing(pub(crate) bool);
 
 fields!(struct MoveId { source, index });
-fields!(struct Departure { id, target, epochs, level, is_frozen, quota_version, snapshot_numbers, outcome });
+fields!(struct Departure { id, target, epochs, level, is_frozen, quota_version, snapshot_numbers, clock, outcome });
 fields!(enum MoveOutcome {
     1 => Pending,
     2 => Aborted,

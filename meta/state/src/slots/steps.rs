@@ -58,6 +58,7 @@ fn begin(state: &mut State, target: GroupId, slots: &[Slot]) -> Result<(), Refus
         is_frozen: false,
         quota_version: state.quota_version(),
         snapshot_numbers: state.snapshot_numbers(None),
+        clock: Default::default(),
         outcome: MoveOutcome::Pending,
     };
     state.departure.insert(id.source, departure);
@@ -133,6 +134,7 @@ fn release(
     departure.lines().for_each(|(slot, line)| state.set_owner(slot, line));
     departure.outcome = MoveOutcome::Released { hash, sessions };
     departure.snapshot_numbers = state.snapshot_numbers(None);
+    departure.clock = state.clock().clone();
     state.departure.insert(id.source, departure.clone());
     Ok(Reply::SlotsMoved(Box::new(departure)))
 }
@@ -164,6 +166,7 @@ fn finish(state: &mut State, departure: &Departure) -> Result<Reply, Refusal> {
     if acquires {
         state.before_border_change();
         departure.lines().for_each(|(slot, line)| state.set_owner(slot, line));
+        state.scalars.clock.adopt(&departure.clock);
         state.learn_quota_version(departure.quota_version);
         state.put_slots(&departure.slots(), &mut staged);
         plant!(

@@ -168,6 +168,9 @@ impl State {
             }
             Edit::GrantLoans { item, serial } => self.grant_loans(&item, serial),
             Edit::Trash { inode, directory, expiry } => {
+                if !self.owns(directory) {
+                    self.scalars.clock.witness(ctime(WallTime(0)));
+                }
                 self.trash_inode(inode, directory, expiry, ctime(WallTime(0)));
             }
             Edit::CountOrphan { inode, directory } => {

@@ -6,6 +6,7 @@ use super::{RemovedName, TrashedInode};
 use crate::store::by_slot::Summand;
 use crate::store::tree::Tree;
 use crate::{EntryKey, State, fields};
+use mooseng_core::age::ClockHistory;
 use mooseng_core::id::{IdKind, InodeId, Slot};
 use mooseng_core::time::WallTime;
 use std::cmp::Reverse;
@@ -173,12 +174,33 @@ impl State {
         u32::try_from(bytes + bytes / 4).unwrap_or(u32::MAX)
     }
 
-    pub fn expired_trash(&self, now: WallTime) -> impl Iterator<Item = TrashItem> {
+    /// The items whose retention has provably ended.
+    pub fn expired_trash(&self, clock: &ClockHistory) -> impl Iterator<Item = TrashItem> {
+        self.trash_until(clock.time(), |item| {
+            self.removed_at(*item).is_some_and(|time| clock.has_reached(time, item.expiry))
+        })
+    }
+
+    fn removed_at(&self, item: TrashItem) -> Option<WallTime> {
+        match item.record {
+            TrashKey::Name { directory, cookie } => {
+                Some(self.removed_names.get(&EntryKey { directory, cookie })?.time)
+            }
+            TrashKey::Inode { inode, directory } => self.removal_time(inode, directory),
+        }
+    }
+
+    /// The items that expire by `now`. Each queue ends before its first item that is not due.
+    pub fn trash_until(
+        &self,
+        now: WallTime,
+        is_due: impl Fn(&TrashItem) -> bool + Copy,
+    ) -> impl Iterator<Item = TrashItem> {
         self.trash_heads.partitions().flat_map(move |(slot, heads)| {
             let due = heads.iter().map_while(move |((expiry, queue), ())| (*expiry <= now).then_some(*queue));
             let queues =
                 due.filter_map(move |queue| Some(items_of(self.trash_queues.partition(slot)?, queue)));
-            queues.flat_map(move |items| items.take_while(move |item| item.expiry <= now))
+            queues.flat_map(move |items| items.take_while(move |item| item.expiry <= now && is_due(item)))
         })
     }
 

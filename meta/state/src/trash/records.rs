@@ -64,7 +64,7 @@ keyed_records! { 214 => TrashedInode: (InodeId, InodeId), }
 
 /// The cookies that a removed name may have.
 pub(super) fn bucket(name: &[u8]) -> RangeInclusive<u64> {
-    entry::bucket(name_stem(name), HASH_BITS)
+    entry::bucket(&name_stem(name), HASH_BITS)
 }
 
 impl StateRecord for RemovedName {

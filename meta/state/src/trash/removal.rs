@@ -66,7 +66,9 @@ impl State {
         }
         if record.age_seconds(time) >= self.config.trash_age_min || self.is_last_save(removed) {
             let Retention(seconds) = self.retention(directory)?;
-            expiry = expiry.max(WallTime(time.0.saturating_add(i64::from(seconds) * SECOND)));
+            // A queued change has the time of its mount, whose clock may be behind.
+            let start = if seconds > 0 { time.max(self.clock().time()) } else { time };
+            expiry = expiry.max(WallTime(start.0.saturating_add(i64::from(seconds) * SECOND)));
         }
         let is_needed = expiry > time || may_have_trash;
         (is_needed && !volumes::is_root(inode) && !self.is_in_cache(inode)).then_some(expiry)

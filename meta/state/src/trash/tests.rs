@@ -5,7 +5,7 @@ use crate::apply::apply;
 use crate::command::{Command, CommandKind, Reply};
 use crate::fixtures::{create, name, overwrite, with_file};
 use crate::{State, check};
-use mooseng_core::history::{Retention, TRASH_GAPS_XATTR, TrashGaps};
+use mooseng_core::history::{REMOVED_XATTR_PREFIX, Retention, TRASH_GAPS_XATTR, TrashGaps, name_stem};
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{
     Answer, Caller, Op, Outcome, Query, Refusal, RenameMode, XattrMode, XattrName,
@@ -46,7 +46,14 @@ impl Group {
     fn apply(&mut self, kind: CommandKind) -> Reply {
         let index = self.state.applied() + 1;
         let time = WallTime(self.second * SECOND);
-        let command = Command { time, stamp: Stamp(index), region: 1, deleted_max: u32::MAX, kind };
+        let command = Command {
+            time,
+            elapsed: Default::default(),
+            stamp: Stamp(index),
+            region: 1,
+            deleted_max: u32::MAX,
+            kind,
+        };
         let reply = apply(&mut self.state, index, &Command::decode(command.encode()).unwrap()).reply;
         assert_eq!(check(&self.state), Ok(()));
         reply
@@ -82,7 +89,7 @@ impl Group {
 
     fn expire_at(&mut self, second: i64) -> Vec<TrashItem> {
         self.second = second;
-        let items = Vec::from_iter(self.state.expired_trash(WallTime(second * SECOND)));
+        let items = Vec::from_iter(self.state.trash_until(WallTime(second * SECOND), |_| true));
         self.apply(CommandKind::PurgeTrash { items: items.clone(), reason: PurgeReason::Expiry });
         items
     }
@@ -148,6 +155,25 @@ fn a_trash_reports_why_it_may_lack_files() {
         assert_eq!(TrashGaps::decode(&value), Some(TrashGaps { purge_times, hidden_at }));
     }
     assert_eq!(ask(0, untouched), Err(Refusal::NoAttribute));
+}
+
+#[test]
+fn each_removed_name_shows_apart_and_has_its_own_time() {
+    let (mut group, inode) = Group::new();
+    let mut names = Vec::from_iter((0..100).map(|number| format!("{}{number}", "q".repeat(240))));
+    names.push("file@1970-01-01T00:00:01.000Z".to_owned());
+    for text in &names {
+        group.run(Op::Link { inode, parent: ROOT, name: name(text) });
+        group.second += 1;
+        group.run(unlink(ROOT, text));
+    }
+    let listed = group.list(0, ROOT);
+    assert!(names[..100].iter().all(|text| listed.contains(text)));
+    assert!(listed.contains(&format!("{}@1970-01-01T00:01:51.000Z", names[100])), "{listed:?}");
+    let asked = [REMOVED_XATTR_PREFIX.as_bytes(), &name_stem(names[0].as_bytes())].concat();
+    let removed =
+        query(&group.state, &user(0), &Query::GetXattr { inode: ROOT, name: XattrName::new(asked).unwrap() });
+    assert_eq!(removed, Ok(Answer::Value(crate::Field::to_bytes(&WallTime(11 * SECOND)))));
 }
 
 #[test]

@@ -142,7 +142,7 @@ impl<'a> Past<'a> {
     }
 
     fn alone(&self) -> State {
-        let mut alone = State::empty(self.state.config, self.state.scalars);
+        let mut alone = State::empty(self.state.config, self.state.scalars.clone());
         alone.inodes.insert(self.id, self.inode.clone());
         for kind in self.inode.acls.kinds() {
             if let Some(acl) = self.state.value_in::<Acl>(&self.layers, &(self.id, kind)) {

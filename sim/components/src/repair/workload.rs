@@ -27,8 +27,14 @@ impl Log for State {
 
     fn commit(&mut self, kind: CommandKind) -> Reply {
         let index = self.applied() + 1;
-        let command =
-            Command { time: WallTime(1), stamp: Stamp(index), region: 0, deleted_max: u32::MAX, kind };
+        let command = Command {
+            time: WallTime(1),
+            elapsed: Default::default(),
+            stamp: Stamp(index),
+            region: 0,
+            deleted_max: u32::MAX,
+            kind,
+        };
         apply(self, index, &command).reply
     }
 }
@@ -195,6 +201,7 @@ pub(super) fn gain_slots(state: &mut State, slots: &SlotSet, edits: Vec<u8>) {
             is_frozen: false,
             quota_version: 0,
             snapshot_numbers: Default::default(),
+            clock: Default::default(),
             outcome,
         })
         .into(),

@@ -126,7 +126,18 @@ pub(super) fn state_with_sessions() -> State {
 pub(super) fn apply_next(state: &mut State, kind: CommandKind) -> Applied {
     let index = state.applied() + 1;
     let time = WallTime(index as i64);
-    apply(state, index, &Command { time, stamp: Stamp(index), region: 0, deleted_max: u32::MAX, kind })
+    apply(
+        state,
+        index,
+        &Command {
+            time,
+            elapsed: Default::default(),
+            stamp: Stamp(index),
+            region: 0,
+            deleted_max: u32::MAX,
+            kind,
+        },
+    )
 }
 
 pub(super) fn request(session: SessionId, sequence: u64, low_water: u64, op: Op) -> CommandKind {

@@ -63,6 +63,7 @@ impl Past {
         let Self { states, origins, snapshots, removals } = self;
         snapshots.on_command(at, &command.kind, state, states, origins).map_err(|what| (INSTANT, what))?;
         let Some(before) = before else { return Ok(()) };
+        removals.now = at;
         let may_lose = removals.on_command(command, reply, &before, state).map_err(|what| (TRASH, what))?;
         if may_lose {
             removals.check_present(states).map_err(|what| (TRASH, what))?;

@@ -7,14 +7,17 @@ use mooseng_core::delegation::LocalAction;
 use mooseng_core::history::{View, name_stem, older_name};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Answer, Caller, Name, Op, Query, RenameMode};
-use mooseng_core::time::WallTime;
+use mooseng_core::time::{Instant, WallTime};
 use mooseng_meta_state::State;
 use mooseng_meta_state::command::{Command, CommandKind, Reply};
 use mooseng_meta_state::query::query;
 use mooseng_meta_state::trash::{PurgeReason, TrashKey};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 const SECOND: i64 = 1_000_000_000;
+/// A retention begins when the leader stamps the removal. Under faults, it is applied up to this much later.
+const COMMIT_MAX: Duration = Duration::from_secs(30);
 /// No workload has this user.
 const STRANGER: Caller = Caller { uid: 54_321, gid: 54_321, groups: Vec::new() };
 
@@ -24,6 +27,8 @@ pub struct Removal {
     pub name: Name,
     pub inode: InodeId,
     expiry: WallTime,
+    /// It must stay until then in true time, whatever the clocks say.
+    kept_until: Instant,
 }
 
 #[derive(Default)]
@@ -31,6 +36,8 @@ pub struct Removals {
     /// Memory or a disk may be short.
     pub may_purge_early: bool,
     pub clocks_step: bool,
+    /// The true time of the last command.
+    pub(super) now: Instant,
     pub kept: Vec<Removal>,
     /// Each of those files as it was when it left the live tree.
     pub files: BTreeMap<InodeId, Node>,
@@ -40,7 +47,7 @@ pub struct Removals {
 impl Removal {
     pub fn check_listed(&self, entries: &[(Name, InodeId)]) -> Result<(), String> {
         let stem = name_stem(self.name.as_bytes());
-        let is_older = |name: &Name| older_name(name.as_bytes()).is_some_and(|(found, _)| found == stem);
+        let is_older = |name: &Name| older_name(name.as_bytes()).is_some_and(|(found, _)| found == &*stem);
         if entries.iter().any(|(name, inode)| *inode == self.inode && (*name == self.name || is_older(name)))
         {
             return Ok(());
@@ -101,7 +108,7 @@ impl Removals {
                 // The leader's clock may have stepped back since it chose them.
                 let chosen = items.iter().map(|item| item.expiry).fold(command.time, WallTime::max);
                 let now = if self.clocks_step { chosen } else { command.time };
-                self.kept.retain(|one| one.expiry > now);
+                self.kept.retain(|one| one.expiry > now || one.kept_until > self.now);
             }
             (CommandKind::PurgeTrash { items, .. }, _) if self.may_purge_early => {
                 items.iter().for_each(|item| self.on_early_purge(item.record));
@@ -158,6 +165,7 @@ impl Removals {
                 name: name.clone(),
                 inode,
                 expiry: WallTime(time.0 + retention),
+                kept_until: self.now + Duration::from_nanos(retention.unsigned_abs()) - COMMIT_MAX,
             });
         }
     }
@@ -194,9 +202,19 @@ impl Removals {
 
     /// Passes once the trash that had expired by `time` is gone, and with it all purged files.
     pub fn check_gone(state: &State, time: Option<WallTime>) -> Result<(), String> {
-        let names =
-            state.removed_names().map(|(directory, name)| (name.entry.inode(), directory, name.expiry));
-        if let Some(record) = names.chain(state.trashed_inodes()).find(|(.., expiry)| Some(*expiry) < time) {
+        let names = state
+            .removed_names()
+            .map(|(directory, name)| (name.entry.inode(), directory, name.time, name.expiry));
+        let inodes = state.trashed_inodes().filter_map(|(inode, directory, expiry)| {
+            Some((inode, directory, state.removal_time(inode, directory)?, expiry))
+        });
+        // After a step of the clocks, a record may stay for its whole retention.
+        let is_short =
+            |removed: WallTime, expiry: WallTime| expiry.0 - removed.0 <= COMMIT_MAX.as_nanos() as i64;
+        let mut records = names.chain(inodes);
+        if let Some(record) =
+            records.find(|(.., removed, expiry)| Some(*expiry) < time && is_short(*removed, *expiry))
+        {
             return Err(format!("the trash keeps {record:?} beyond its expiry"));
         }
         let mut unnamed = state.inodes.iter().map(|(inode, _)| *inode).filter(|inode| {

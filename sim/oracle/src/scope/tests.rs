@@ -111,7 +111,14 @@ impl Run {
     /// Reports a command of `group` at `time` that leaves these inodes.
     fn command(&mut self, group: GroupId, change: (u64, Op, Outcome), time: i64, inodes: &[Attr]) {
         let (kind, reply): (_, Reply) = request(change.0, change.1, change.2);
-        let command = Command { time: WallTime(time), stamp: Stamp(0), region: 0, deleted_max: 1, kind };
+        let command = Command {
+            time: WallTime(time),
+            elapsed: Default::default(),
+            stamp: Stamp(0),
+            region: 0,
+            deleted_max: 1,
+            kind,
+        };
         let fact = Fact::Command {
             index: 0,
             command: &command,

@@ -337,8 +337,10 @@ impl World {
         let Some((term, kind)) = self.group(id).log.pop_front() else { return Ok(()) };
         self.ticks += 1;
         let (time, stamp) = (WallTime(self.ticks as i64), Stamp(self.ticks));
-        let command =
-            Command::decode(Command { time, stamp, region: 0, deleted_max: 9, kind }.encode()).unwrap();
+        let command = Command::decode(
+            Command { time, elapsed: Default::default(), stamp, region: 0, deleted_max: 9, kind }.encode(),
+        )
+        .unwrap();
         let state = &mut self.groups[id.0 as usize - 1].state;
         let (index, records) = (state.applied() + 1, state.commit_records.len());
         let reply = apply_in_term(state, (index, term), &command).reply;

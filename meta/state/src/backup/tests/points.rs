@@ -20,7 +20,14 @@ fn at(minute: i64) -> WallTime {
 fn step(state: &mut State, minute: i64, step: PointCommand) -> Option<u64> {
     let index = state.applied() + 1;
     let kind = CommandKind::Backup(BackupCommand::Point(step));
-    let command = Command { time: at(minute), stamp: Stamp(index), region: 1, deleted_max: u32::MAX, kind };
+    let command = Command {
+        time: at(minute),
+        elapsed: Default::default(),
+        stamp: Stamp(index),
+        region: 1,
+        deleted_max: u32::MAX,
+        kind,
+    };
     (apply(state, index, &command).reply == Reply::Done).then_some(index)
 }
 

@@ -118,8 +118,14 @@ pub(crate) fn compare(state: &mut State, session: SessionId, top: InodeId, seed:
         let prediction = predict(&*state, state.session_rule(session).as_ref(), &limits, &change);
         let kind = request(state, session, Op::Batch(Box::new(batch(state, session, vec![change.clone()]))));
         let index = state.applied() + 1;
-        let command =
-            Command { time: WallTime(step + 1), stamp: Stamp(index), region: 1, deleted_max: 1, kind };
+        let command = Command {
+            time: WallTime(step + 1),
+            elapsed: Default::default(),
+            stamp: Stamp(index),
+            region: 1,
+            deleted_max: 1,
+            kind,
+        };
         let reply = apply(state, index, &command).reply;
         let answer = state.last_batch().first().map(|applied| &applied.answer);
         assert_eq!(answer, prediction.as_ref().map(|prediction| &prediction.answer), "{change:?}: {reply:?}");

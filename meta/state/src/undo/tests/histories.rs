@@ -81,7 +81,14 @@ impl World {
     fn log(&mut self, kind: CommandKind) -> Reply {
         let index = self.state.applied() + 1;
         let time = WallTime(index as i64);
-        let command = Command { time, stamp: Stamp(index), region: 1, deleted_max: self.deleted_max, kind };
+        let command = Command {
+            time,
+            elapsed: Default::default(),
+            stamp: Stamp(index),
+            region: 1,
+            deleted_max: self.deleted_max,
+            kind,
+        };
         apply(&mut self.state, index, &command).reply
     }
 

@@ -124,7 +124,14 @@ fn a_home_keeps_a_large_removal_for_a_minute() {
     crate::apply::apply(
         &mut home.state,
         index,
-        &Command { time, stamp: Stamp::new(61_000, 0), region: 0, deleted_max: 1, kind },
+        &Command {
+            time,
+            elapsed: Default::default(),
+            stamp: Stamp::new(61_000, 0),
+            region: 0,
+            deleted_max: 1,
+            kind,
+        },
     );
     assert!(!home.state.is_pinned(file));
 }

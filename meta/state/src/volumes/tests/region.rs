@@ -90,7 +90,14 @@ impl Region {
 
     /// Each entry must leave a consistent state, which continues from its image.
     pub(super) fn apply(&mut self, kind: CommandKind) -> Reply {
-        let command = Command { time: WallTime(1), stamp: Stamp(1), region: 0, deleted_max: 1, kind };
+        let command = Command {
+            time: WallTime(1),
+            elapsed: Default::default(),
+            stamp: Stamp(1),
+            region: 0,
+            deleted_max: 1,
+            kind,
+        };
         let reply = apply_next(&mut self.state, Command::decode(command.encode()).unwrap().kind);
         assert_eq!(check(&self.state), Ok(()));
         self.state = restore(image(&self.state)).unwrap();

@@ -68,7 +68,7 @@ impl History {
         self.attempt(run, write_again)
     }
 
-    /// The leader's clock jumps beyond the retention of the copies.
+    /// The clocks of all metadata servers jump beyond the retention of the copies.
     fn step_clock(&self, run: &mut ClusterRun<'_>) {
         let lasting = || {
             let past = lock(&self.scene.past);
@@ -78,14 +78,17 @@ impl History {
                 .count()
         };
         let before = lasting();
-        let node = NodeName::Server(run.monitor.leader().unwrap_or(1)).to_string();
-        let by_ms = 2_000 * i64::from(LONG.0);
-        run.inject(&Fault::WallStep { node: node.clone(), by_ms });
+        let step = |run: &mut ClusterRun<'_>, by_ms| {
+            for number in 1..=run.plan.topology.servers {
+                run.inject(&Fault::WallStep { node: NodeName::Server(number).to_string(), by_ms });
+            }
+        };
+        step(run, 2_000 * i64::from(LONG.0));
         run.run_for(Duration::from_secs(2));
         if lasting() < before {
-            self.scene.fail(TRASH, "trash expires by a clock that no other voter confirms".to_owned());
+            self.scene.fail(TRASH, "trash expires by a step of the clocks".to_owned());
         }
-        run.inject(&Fault::WallStep { node, by_ms: -by_ms });
+        step(run, -2_000 * i64::from(LONG.0));
     }
 }
 
