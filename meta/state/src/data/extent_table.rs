@@ -35,7 +35,11 @@ impl ExtentTable {
     }
 
     pub(crate) fn length_between(&self, inode: InodeId, first: u64, last: u64) -> u64 {
-        self.partition(inode.slot()).map_or(0, |extents| extents.length_between(inode, first, last))
+        self.partition(inode.slot()).map_or(0, |extents| extents.sums_between(inode, first, last).1)
+    }
+
+    pub(crate) fn count_of(&self, inode: InodeId) -> u64 {
+        self.partition(inode.slot()).map_or(0, |extents| extents.sums_between(inode, 0, u64::MAX).0)
     }
 
     pub(crate) fn insert(&mut self, key: ExtentKey, extent: ExtentRecord) -> Option<ExtentRecord> {
@@ -74,22 +78,23 @@ impl SlotExtents {
         PackWalk { index: pack.map_or(0, |pack| pack.position(key)), pack, packs }
     }
 
-    /// The total length of a file's extents that end in `first..=last`. Decodes two packs at most.
-    fn length_between(&self, inode: InodeId, first: u64, last: u64) -> u64 {
+    /// The number and the total length of a file's extents that end in `first..=last`. Decodes two packs at most.
+    fn sums_between(&self, inode: InodeId, first: u64, last: u64) -> (u64, u64) {
         let keys = join(inode.raw(), first)..=join(inode.raw(), last);
-        let mut length = 0;
+        let (mut count, mut total) = (0, 0);
         for (bound, pack) in self.packs.iter_from(keys.start()) {
             if keys.contains(&pack.key(0)) && keys.contains(bound) {
-                length += pack.total();
+                (count, total) = (count + pack.len() as u64, total + pack.total());
             } else {
-                let inside = pack.rows().into_iter().filter(|row| keys.contains(&key_of(row)));
-                length += inside.map(|[.., length]| length).sum::<u64>();
+                for [.., length] in pack.rows().into_iter().filter(|row| keys.contains(&key_of(row))) {
+                    (count, total) = (count + 1, total + length);
+                }
             }
             if bound >= keys.end() {
                 break;
             }
         }
-        length
+        (count, total)
     }
 
     /// Inserts an extent. Returns the extent that had its key before.

@@ -20,6 +20,8 @@ const SLICE_MEMORY: u64 = 136;
 const TRASHED_MEMORY: u64 = 80;
 const XATTR_MEMORY: usize = 40;
 const ACL_MEMORY: usize = 80;
+/// The same for each further extent of a slice.
+const EXTENT_MEMORY: u64 = 8;
 const SLICE_BYTES: u64 = 4 << 20;
 
 /// Each owner has two queues, so a purge for disk space leaves names and directories alone.
@@ -48,7 +50,7 @@ pub struct TrashTotal {
     /// The hidden files, and their data without holes and redundancy.
     pub files: u64,
     pub bytes: u64,
-    /// The memory of removed directories, extended attributes, ACLs and the targets of symlinks.
+    /// The memory of removed directories, extended attributes, ACLs, fragments and the targets of symlinks.
     pub extra_memory: u64,
 }
 
@@ -170,7 +172,14 @@ impl State {
             self.xattrs_of(inode).map(|(key, xattr)| key.name().len() + xattr.0.len() + XATTR_MEMORY);
         let attributes = xattrs.sum::<usize>() + record.acls.kinds().count() * ACL_MEMORY;
         let target = self.targets.get(&inode).map_or(0, |target| target.len());
-        let bytes = attributes as u64 + if record.is_directory() { INODE_MEMORY } else { target };
+        // The bytes stand for one extent in each slice.
+        let fragments = match record.covered() {
+            0 => 0,
+            covered => self.extents.count_of(inode).saturating_sub(1 + covered / SLICE_BYTES),
+        };
+        let bytes = attributes as u64
+            + fragments * EXTENT_MEMORY
+            + if record.is_directory() { INODE_MEMORY } else { target };
         u32::try_from(bytes + bytes / 4).unwrap_or(u32::MAX)
     }
 
