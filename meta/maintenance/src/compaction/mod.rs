@@ -470,12 +470,7 @@ impl Planner {
         if !enough {
             self.servers_needed = Some(self.servers_needed.unwrap_or(u8::MAX).min(parts));
         }
-        // An undo file knows only an old class of a deleted file.
-        let converts = enough && state.inodes.contains(&state.original_of(attr.inode));
-        FilePolicy {
-            class: converts.then_some(attr.class),
-            may_defragment: is_quiet || self.is_urgent(state),
-        }
+        FilePolicy { class: enough.then_some(attr.class), may_defragment: is_quiet || self.is_urgent(state) }
     }
 
     fn end_region(&mut self, state: &State) {

@@ -78,6 +78,7 @@ pub(crate) fn compact(
     slices.iter().for_each(|info| state.make_live_since(info, newest));
     let mut new = extents.iter().peekable();
     for (from, to) in ranges(&unchanged).unwrap_or_default() {
+        state.keep_past_classes(inode, from..to, slices);
         clear_unsaved(state, inode, from, to);
         while new.next_if(|extent| extent.end() <= from).is_some() {}
         for extent in new.clone().take_while(|extent| extent.offset < to) {

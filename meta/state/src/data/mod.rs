@@ -154,7 +154,6 @@ pub(super) fn set_class(
     }
     permission::must_own(ctx.caller, record)?;
     state.recent_files.push(recent::FileChange::Written(inode));
-    state.note_undo_files(inode);
     update(state, inode, |record| {
         record.set_class(class);
         record.changed(ctx.time);

@@ -2,12 +2,11 @@
 //!
 //! An undo file has no inode, so no client can name it. Only workers reach it, with grants and compactions.
 
-use super::UndoKey;
-use crate::data::recent::FileChange;
+use super::{UndoKey, UndoRecord, Verdict};
 use crate::store::field::keyed_records;
 use crate::{COUNTER_MAX, State, fields};
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::namespace::{Attr, FileExtent};
+use mooseng_core::namespace::{Attr, FileExtent, NewSlice};
 use mooseng_core::random::mix;
 use mooseng_core::{plant, probe};
 use std::ops::Range;
@@ -48,19 +47,32 @@ impl State {
         self.undo_files.get(&file).map_or(file, |owner| owner.0.inode)
     }
 
-    /// The attributes by which workers store a file's extents. An undo file follows the class of its original.
+    /// The attributes by which workers store a file's extents. An undo file keeps the class of its time.
     pub fn storage_attr(&self, file: InodeId) -> Option<Attr> {
         let Some(UndoFile(key)) = self.undo_files.get(&file) else { return self.attr(file) };
-        let old = &self.undo_records.get(key)?.inode.record;
-        let class = self.inodes.get(&key.inode).unwrap_or(old).class();
-        Some(Attr { class, links: 0, ..old.attr(file) })
+        Some(Attr { links: 0, ..self.undo_records.get(key)?.inode.record.attr(file) })
     }
 
-    /// Lets compaction visit the undo files of a file.
-    pub(crate) fn note_undo_files(&mut self, inode: InodeId) {
-        let files = self.chain_from(UndoKey::first_of(inode)).filter_map(|(_, record)| record.file);
-        for file in Vec::from_iter(files) {
-            self.recent_files.push(FileChange::Written(file));
+    /// Prepares for a worker that stores a range of a file or an undo file anew. Older records read that range, too.
+    /// The newest one whose class forbids the new slices gets the old ones.
+    pub(crate) fn keep_past_classes(&mut self, file: InodeId, range: Range<u64>, slices: &[NewSlice]) {
+        let own = self.undo_files.get(&file).map(|owner| owner.0);
+        let inode = self.original_of(file);
+        let forbids = |record: &UndoRecord| {
+            let class = record.inode.record.class();
+            slices.iter().any(|new| !class.may_share(new.format.class, new.plain_length))
+        };
+
+        let keeper = self
+            .chain_from(own.unwrap_or(UndoKey::first_of(inode)))
+            .find(|(key, record)| Some(*key) != own && record.verdict != Verdict::Dropped && forbids(record));
+        let keeper = keeper.and_then(|(key, _)| self.kept_record(key)).map(|(key, _)| key);
+        let Some(keeper) = plant!("snapshot-follows-live-class", keeper, None) else { return };
+        probe!("a snapshot keeps data in their old class");
+        let layers = self.layers(inode, keeper.until);
+        let read = self.pieces(inode, &layers, range).filter(|piece| piece.file == Some(file));
+        for piece in Vec::from_iter(read) {
+            self.fill_record(keeper, piece.range, &mut { usize::MAX });
         }
     }
 

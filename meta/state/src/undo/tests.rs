@@ -88,7 +88,7 @@ fn an_undo_file_counts_as_its_original_and_no_client_reaches_it() {
     assert_eq!(crate::query::query(&state, &Caller::ROOT, &map), Err(Refusal::Stale));
     let class = "copies=5".parse().unwrap();
     mutate(&mut state, SESSION, Op::SetClass { inode: file, class }).unwrap();
-    assert_eq!(state.storage_attr(inode).unwrap().class, class);
+    assert_ne!(state.storage_attr(inode).unwrap().class, class);
 }
 
 #[test]
