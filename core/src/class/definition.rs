@@ -119,6 +119,18 @@ impl Classes {
         })
     }
 
+    /// Refuses a change of class that would take data out of the reach of their own key.
+    pub fn check_keeps_key(&self, old: FileClass, new: FileClass) -> Result<(), String> {
+        let key_of = |class| self.definition(class).and_then(|definition| definition.key.as_ref());
+        match key_of(old) {
+            Some(key) if Some(key) != key_of(new) => Err(format!(
+                "has the key `{key}`, which the class {} lacks; name a class with that key, or add --change-key",
+                self.name_of(new)
+            )),
+            _ => Ok(()),
+        }
+    }
+
     pub fn name_of(&self, class: FileClass) -> String {
         self.definition(class).map_or_else(|| class.to_string(), |definition| definition.name.clone())
     }

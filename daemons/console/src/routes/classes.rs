@@ -64,7 +64,12 @@ async fn set_class(user: User, Json(new): Json<NewClass>) -> Result<Json<Done>> 
     let disks = call!(user.leader(), ClusterClient::chunk_servers, ChunkServersRequest::default())?;
     check_file_class(class, &classes, &disks.servers, new.force).map_err(ConsoleError::Invalid)?;
     let tree = open(&user).await?;
-    let changed = tree.change(&new.path, |inode| Op::SetClass { inode, class }).await;
+    let changed = async {
+        let kept = classes.check_keeps_key(tree.find(&new.path).await?.class, class);
+        kept.map_err(|why| ConsoleError::Invalid(format!("class: the path {why} to `mooseng class set`")))?;
+        tree.change(&new.path, |inode| Op::SetClass { inode, class }).await
+    };
+    let changed = changed.await;
     tree.close().await;
     Ok(done(&user, format!("set the class of inode {} to {}", changed?.raw(), classes.name_of(class))))
 }

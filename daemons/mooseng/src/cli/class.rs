@@ -10,8 +10,8 @@ use super::ns::path::NsPath;
 use super::ns::{Namespace, with_namespace};
 use super::output::print_line;
 use clap::{ArgMatches, Command, Subcommand};
-use mooseng_core::class::{ParseClassError, StorageClass};
-use mooseng_core::namespace::Op;
+use mooseng_core::class::{Classes, ParseClassError, StorageClass};
+use mooseng_core::namespace::{Attr, Op};
 use mooseng_meta_state::check_file_class;
 use serde_json::json;
 
@@ -54,6 +54,9 @@ enum PathCommand {
         /// Accept a class that the loss of one host or rack makes unreadable
         #[arg(long)]
         force: bool,
+        /// Also change files whose class has a key of its own that the new class lacks
+        #[arg(long)]
+        change_key: bool,
         #[arg(long)]
         json: bool,
     },
@@ -90,15 +93,19 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
 async fn execute(namespace: &Namespace, subcommand: PathCommand) -> Result<(), CliError> {
     let (path, json) = match subcommand {
         PathCommand::Get { path, json } => (path, json),
-        PathCommand::Set { path, class, recursive, no_wait, force, json } => {
-            let inode = namespace.find(&path).await?.inode;
+        PathCommand::Set { path, class, recursive, no_wait, force, change_key, json } => {
+            let Attr { inode, class: old, .. } = namespace.find(&path).await?;
             let classes = namespace.classes().await?;
             let class = classes.parse(&class).map_err(|why| CliError::Other(format!("class: {why}")))?;
             let disks = namespace.session.chunk_servers().await?;
             check_file_class(class, &classes, &disks.servers, force).map_err(CliError::Other)?;
+            let guarded = if change_key { Classes::default() } else { classes };
             if recursive {
-                tree::convert(namespace, &path, class, !no_wait).await?;
+                tree::convert(namespace, &path, (class, guarded), !no_wait).await?;
             } else {
+                guarded
+                    .check_keeps_key(old, class)
+                    .map_err(|why| CliError::Other(format!("class: {path} {why}")))?;
                 namespace.change(&path, Op::SetClass { inode, class }).await?;
             }
             (path, json)

@@ -9,7 +9,7 @@ use crate::cli::ns::{Namespace, attr_of, unexpected_reply};
 use crate::cli::output::{count, escaped, human_size};
 use futures::future::join_all;
 use mooseng_admin::keys::is_erased;
-use mooseng_core::class::FileClass;
+use mooseng_core::class::{Classes, FileClass};
 use mooseng_core::env::sleep;
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::{Answer, Attr, FileKind, Op, Query, Refusal, SliceInfo};
@@ -41,23 +41,29 @@ struct Counts {
     bytes: u64,
     /// Those of `bytes` that are stored in another class.
     bytes_left: u64,
+    /// The class that an inode keeps for its key, and the line that says so.
+    kept_key: Option<(FileClass, String)>,
 }
 
 struct Conversion<'a> {
     namespace: &'a Namespace,
     top: &'a NsPath,
     class: FileClass,
+    /// Files of these classes keep their key.
+    guarded: Classes,
     /// The lines that were printed about refusals.
     refusals: BTreeSet<String>,
+    kept_classes: Vec<FileClass>,
 }
 
 pub(super) async fn convert(
     namespace: &Namespace,
     top: &NsPath,
-    class: FileClass,
+    (class, guarded): (FileClass, Classes),
     waits: bool,
 ) -> Result<(), CliError> {
-    let mut conversion = Conversion { namespace, top, class, refusals: BTreeSet::new() };
+    let mut conversion =
+        Conversion { namespace, top, class, guarded, refusals: BTreeSet::new(), kept_classes: Vec::new() };
     let mut changed = 0;
     for number in 1..=SETTING_WALKS_MAX {
         match conversion.walk(Task::Set).await?.changed {
@@ -73,7 +79,8 @@ pub(super) async fn convert(
         conversion.follow().await?;
     }
     match conversion.refusals.len() {
-        0 => Ok(()),
+        0 if conversion.kept_classes.is_empty() => Ok(()),
+        0 => Err(CliError::Other("class: skipped the files that would lose their key; give them a class with that key, or add --change-key".into())),
         skipped => Err(CliError::Other(format!(
             "class: skipped {}; check the owners and `lsattr`, and repeat the command",
             count(skipped as u64, "path")
@@ -157,6 +164,12 @@ impl Conversion<'_> {
         for batch in inodes.chunks(FILES_MAX) {
             for result in join_all(batch.iter().map(|(path, inode)| self.visit(task, path, *inode))).await {
                 let counts = self.skip_if_refused(result)?;
+                if let Some((class, line)) = counts.kept_key
+                    && !self.kept_classes.contains(&class)
+                {
+                    self.kept_classes.push(class);
+                    stderr::log(format_args!("skipping all of this class: {}", escaped(&line)));
+                }
                 total.inodes += 1;
                 total.changed += counts.changed;
                 total.bytes += counts.bytes;
@@ -185,6 +198,12 @@ impl Conversion<'_> {
         let attr = attr_of(self.namespace.query(path, Query::GetAttr { inode }).await?)?;
         match task {
             Task::Set if attr.class != self.class => {
+                if let Err(why) = self.guarded.check_keeps_key(attr.class, self.class) {
+                    return Ok(Counts {
+                        kept_key: Some((attr.class, format!("{path} {why}"))),
+                        ..Counts::default()
+                    });
+                }
                 self.namespace.change(path, Op::SetClass { inode, class: self.class }).await?;
                 Ok(Counts { changed: 1, ..Counts::default() })
             }
