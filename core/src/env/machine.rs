@@ -25,6 +25,11 @@ pub trait Machine: Any + Send + Sync {
     /// seeded from system entropy in production.
     fn rng(&self, purpose: &'static str, key: u64) -> ChaCha8Rng;
 
+    /// A random word straight from the operating system. A simulated machine has none.
+    fn entropy(&self) -> Option<u64> {
+        None
+    }
+
     /// Spawns a task that is dropped when its node stops. Its destructors must not do I/O.
     fn spawn(&self, name: &'static str, task: BoxFuture<'static, ()>);
 

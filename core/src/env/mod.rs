@@ -35,9 +35,26 @@ pub struct Env {
     recorder: Option<Arc<Recorder>>,
 }
 
+/// Draws each word from the operating system, so that no generator's state can give away earlier or later secrets.
+pub struct Secrets {
+    machine: Arc<dyn Machine>,
+    simulated: rand_chacha::ChaCha8Rng,
+}
+
+impl crate::random::Rng for Secrets {
+    fn word(&mut self) -> u64 {
+        self.machine.entropy().unwrap_or_else(|| self.simulated.word())
+    }
+}
+
 impl Env {
     pub fn new(machine: Arc<dyn Machine>) -> Self {
         Self { machine, recorder: None }
+    }
+
+    /// The source of keys and tokens.
+    pub fn secrets(&self, purpose: &'static str) -> Secrets {
+        Secrets { machine: self.machine.clone(), simulated: self.machine.rng(purpose, 0) }
     }
 
     /// A handle whose operations and calls are measured.

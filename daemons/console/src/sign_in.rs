@@ -75,7 +75,7 @@ pub(crate) async fn redeem(console: &Console, token: &str) -> Result<String> {
         return Err(ConsoleError::SignedOut("the leader sent no certificate"));
     };
     console.note(&claims.principal.to_string(), "info", ACTION, "signed in");
-    let bearer = TokenSecret(random_bytes(&mut console.env.rng("bearer token", 0)));
+    let bearer = TokenSecret(random_bytes(&mut console.env.secrets("bearer token")));
     let viewers = Arc::new(Semaphore::new(VIEWERS_PER_SIGN_IN_MAX));
     lock(&console.sign_ins).insert(bearer.hash(), SignIn { env, claims, viewers, issuer });
     Ok(to_hex(&bearer.0))

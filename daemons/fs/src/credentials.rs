@@ -153,8 +153,19 @@ pub fn decode_servers(text: &[u8]) -> Vec<Address> {
 }
 
 /// Replaces a file atomically and durably. Only its owner can read it, and the directories that this creates.
+///
+/// Then it overwrites the old contents, because a rename leaves them on the disk.
 pub fn write_secret(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    replace_file(path, bytes, None)
+    let old = File::options().write(true).open(path);
+    replace_file(path, bytes, None)?;
+    let Ok(mut old) = old else { return Ok(()) };
+    // With another link, or behind a symlink, it is still somebody's file.
+    let metadata = old.metadata()?;
+    if metadata.nlink() == 0 {
+        io::copy(&mut io::Read::take(io::repeat(0), metadata.len()), &mut old)?;
+        old.sync_data()?;
+    }
+    Ok(())
 }
 
 /// Leaves a file or directory to its owner if it is open to everybody, as after a careless copy.

@@ -279,6 +279,11 @@ impl Machine for RealMachine {
         ChaCha8Rng::from_seed(draw_seed().expect("getrandom succeeded at startup"))
     }
 
+    fn entropy(&self) -> Option<u64> {
+        let seed = draw_seed().expect("getrandom succeeded at startup");
+        Some(u64::from_le_bytes(std::array::from_fn(|at| seed[at])))
+    }
+
     fn spawn(&self, name: &'static str, task: BoxFuture<'static, ()>) {
         let guard = PanicGuard { halt: self.halt.clone(), name };
         self.runtime.spawn(async move {

@@ -54,7 +54,7 @@ use replicas::{raft, rejoin, supervisor};
 
 use futures::future::BoxFuture;
 use maintenance::MaintenanceProgress;
-use mooseng_core::env::{Address, DiskError, Env};
+use mooseng_core::env::{Address, DiskError, Env, Secrets};
 use mooseng_core::id::{GroupId, SLOTS, ServerId, SessionId};
 use mooseng_meta_maintenance::group_balance::SlotLoads;
 use mooseng_meta_maintenance::registry::Registry;
@@ -86,7 +86,6 @@ use mooseng_net::proto::upgrade::{ProcessHandler, UpgradeHandler};
 use mooseng_net::proto::views::ViewsHandler;
 use mooseng_net::rpc::{self, Channels};
 use mooseng_storage::{Identity, Role, StorageError};
-use rand_chacha::ChaCha8Rng;
 use replicas::ReplicaTable;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -140,7 +139,7 @@ struct MetaServer {
     reach_cache: Mutex<mooseng_meta_state::exports::reach::ReachCache>,
     disk: Arc<DiskUsage>,
     /// Draws secrets and serial numbers.
-    rng: Mutex<ChaCha8Rng>,
+    rng: Mutex<Secrets>,
     rotation: Mutex<exports::Rotation>,
     revoked_exports: backup::revocations::TaggedExports,
     upgrade: upgrade::UpgradeState,
@@ -165,7 +164,7 @@ impl MetaServer {
         self.tables(GroupId::ROOT).with_progress(access)
     }
 
-    fn with_rng<T>(&self, access: impl FnOnce(&mut ChaCha8Rng) -> T) -> T {
+    fn with_rng<T>(&self, access: impl FnOnce(&mut Secrets) -> T) -> T {
         access(&mut self.rng.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
@@ -215,7 +214,7 @@ async fn start_and_serve(env: Env, config: MetaServerConfig) -> Result<(), MetaS
         tables: (0..=SLOTS).map(|_| OnceLock::new()).collect(),
         reach_cache: Mutex::default(),
         disk: Arc::default(),
-        rng: Mutex::new(env.rng("secrets", 0)),
+        rng: Mutex::new(env.secrets("secrets")),
         rotation: Mutex::default(),
         revoked_exports: Default::default(),
         upgrade: upgrade::UpgradeState::new(&env),

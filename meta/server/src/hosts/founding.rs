@@ -2,7 +2,7 @@
 
 use super::CertificateConfig;
 use crate::{FormatConfig, MetaServerError, format};
-use mooseng_core::env::{Address, Env};
+use mooseng_core::env::{Address, Env, Secrets};
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::{
     CertificateAuthority, Credential, IdentityError, MasterKey, Principal, Validity,
@@ -14,7 +14,6 @@ use mooseng_meta_state::keys::KeyCommand;
 use mooseng_meta_state::{State, StateConfig};
 use mooseng_net::hosts::{Token, TokenSecret, random_bytes};
 use mooseng_storage::JournalConfig;
-use rand_chacha::ChaCha8Rng;
 use std::time::Duration;
 
 pub(super) const AUTHORITY_LIFETIME: Duration = Duration::from_secs(100 * 365 * 86_400);
@@ -26,7 +25,7 @@ pub struct Founding {
     pub master_key: MasterKey,
     pub authority: CertificateAuthority,
     env: Env,
-    rng: ChaCha8Rng,
+    rng: Secrets,
     certificates: CertificateConfig,
     /// The state of the root group.
     state: State,
@@ -63,7 +62,7 @@ impl Founding {
         certificates: CertificateConfig,
         groups: u16,
     ) -> Result<Self, MetaServerError> {
-        let mut rng = env.rng("founding", 0);
+        let mut rng = env.secrets("founding");
         let (cluster, master_key) = (ClusterId(rng.between(1, u64::MAX)), MasterKey(random_bytes(&mut rng)));
         let start = certificates
             .claims(Principal::meta(ServerId(1)), env.clock().wall(), &mut rng)
