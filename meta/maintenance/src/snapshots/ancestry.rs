@@ -71,6 +71,15 @@ impl Ancestry {
         Some(roots.filter_map(|root| self.newest_of_root(root)).max())
     }
 
+    /// The snapshots that contain the directory, and all undecided ones. `None` if an answer is missing.
+    pub fn snapshots_above(&self, directory: InodeId) -> Option<BTreeSet<SnapshotNumber>> {
+        let of_root = |root: Span| {
+            self.catalog.numbers_of(root.directory, root.until).take_while(move |number| *number > root.after)
+        };
+        let undecided = self.catalog.after(self.catalog.decided()).map(|(number, _)| number);
+        Some(self.climb(directory)?.into_iter().flat_map(of_root).chain(undecided).collect())
+    }
+
     fn newest_of_root(&self, root: Span) -> Option<SnapshotNumber> {
         self.catalog.numbers_of(root.directory, root.until).next().filter(|number| *number > root.after)
     }

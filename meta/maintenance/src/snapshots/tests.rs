@@ -27,7 +27,10 @@ fn take(state: &mut State, root: InodeId) -> SnapshotNumber {
     for command in [
         SnapshotCommand::Begin { after, last: number },
         SnapshotCommand::Barrier(number),
-        SnapshotCommand::Commit { number, record: Box::new(SnapshotRecord { request, time: WallTime(1) }) },
+        SnapshotCommand::Commit {
+            number,
+            record: Box::new(SnapshotRecord { request, time: WallTime(1), ancestors: Default::default() }),
+        },
         SnapshotCommand::Decide(number),
     ] {
         assert_eq!(apply_next(state, command.into()), Reply::Done);

@@ -233,16 +233,21 @@ impl<'a> Attempt<'a> {
         }
         self.log(SnapshotCommand::Begin { after, last }).await?;
         let time = self.server.env.clock().wall();
-        let roots = BTreeSet::from_iter(batch.iter().map(|waiter| waiter.request.root));
-        let failures = self.raise_numbers(roots, last).await;
+        let mut roots = BTreeSet::from_iter(batch.iter().map(|waiter| waiter.request.root));
+        let failures = self.raise_numbers(roots.clone(), last).await;
+        roots.retain(|root| !failures.contains_key(root));
+        let mut results = self.server.ancestors_of(&roots, last).await;
+        results.extend(failures.into_iter().map(|(root, failure)| (root, Err(failure))));
         let mut number = after;
         for waiters in batch.chunks_mut(COMMITS_MAX) {
             let mut commits = Vec::new();
             for waiter in waiters {
                 number.0 += 1;
-                waiter.failure = failures.get(&waiter.request.root).cloned();
-                if waiter.failure.is_none() {
-                    let record = Box::new(SnapshotRecord { request: waiter.request.clone(), time });
+                let result = &results[&waiter.request.root];
+                waiter.failure = result.as_ref().err().cloned();
+                if let Ok(ancestors) = result.clone() {
+                    let record =
+                        Box::new(SnapshotRecord { request: waiter.request.clone(), time, ancestors });
                     let commit = SnapshotCommand::Commit { number, record };
                     commits.push(async move { waiter.failure = self.log(commit).await.err() });
                 }

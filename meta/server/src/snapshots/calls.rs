@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use mooseng_core::env::{sleep, timeout};
 use mooseng_core::fields;
-use mooseng_core::history::SnapshotNumber;
+use mooseng_core::history::{SnapshotNumber, View};
 use mooseng_core::id::{GroupId, InodeId, VolumeId};
 use mooseng_meta_maintenance::snapshots::{ANSWER_BYTES_MAX, answer_all};
 use mooseng_meta_raft::handle::Denied;
@@ -53,6 +53,8 @@ pub(super) enum GroupCall {
     },
     /// Returns whether the catalog has a snapshot or a schedule in the volume.
     HasRootIn(VolumeId),
+    /// Returns an optional `Level` for each directory.
+    Levels(Vec<(View, InodeId)>),
 }
 
 /// What a group had at a barrier.
@@ -77,6 +79,7 @@ fields!(enum GroupCall {
     7 => CountBytes(numbers),
     8 => ReadPast { questions, bytes_max },
     9 => HasRootIn(volume),
+    10 => Levels(directories),
 });
 fields!(struct Share { slots, roots });
 fields!(enum GroupReply {
@@ -170,6 +173,11 @@ impl MetaServer {
             }
             GroupCall::HasRootIn(volume) => {
                 return Ok(self.confirmed(group).await?.2.catalog().has_root_in(volume).to_bytes());
+            }
+            GroupCall::Levels(directories) => {
+                let (_, _, state) = self.confirmed(group).await?;
+                let levels = directories.into_iter().map(|(view, directory)| state.level_of(view, directory));
+                return Ok(Vec::from_iter(levels).to_bytes());
             }
             GroupCall::CountBytes(numbers) => {
                 let (_, state) = handle.copy().await?;

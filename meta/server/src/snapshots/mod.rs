@@ -1,5 +1,6 @@
 //! Snapshots: the root group's leader takes, lists and removes them, and each group's leader sweeps its undo records.
 
+mod ancestors;
 mod attempts;
 mod barrier;
 mod calls;

@@ -111,7 +111,8 @@ impl Pass {
             (cases, plan) =
                 self.compute(move |state, catalog| (plan.next_cases(state, catalog, count), plan)).await;
             let expected = cases.len();
-            self.fetch_parents(&cases, &mut ancestry, &mut failed).await;
+            cases.iter().flat_map(|case| &case.directories).for_each(|directory| ancestry.want(*directory));
+            self.server.learn_parents(&mut ancestry, &mut failed).await;
             let verdicts;
             (verdicts, ancestry) = self.compute(move |_, _| (judge(&cases, &mut ancestry), ancestry)).await;
             plan.is_behind |= verdicts.len() < expected;
@@ -121,31 +122,6 @@ impl Pass {
             }
         }
         Ok(!plan.is_behind)
-    }
-
-    /// Takes one round of calls for each level of directories that the cache lacks.
-    async fn fetch_parents(
-        &self,
-        cases: &[Case],
-        ancestry: &mut Ancestry,
-        failed: &mut BTreeMap<GroupId, Failure>,
-    ) {
-        cases.iter().flat_map(|case| &case.directories).for_each(|directory| ancestry.want(*directory));
-        loop {
-            let questions = ancestry.take_questions();
-            if questions.is_empty() {
-                return;
-            }
-            let answers = self.server.ask_about_past(&questions, failed).await;
-            if answers.iter().any(Option::is_some) {
-                questions
-                    .into_iter()
-                    .zip(answers)
-                    .for_each(|(question, answer)| ancestry.learn(question, answer));
-            } else {
-                probe!("the sweep waits for another group");
-            }
-        }
     }
 
     async fn compute<T: Send + 'static>(

@@ -1,5 +1,5 @@
 //! Decides in which snapshots a user reaches a directory. The ascents follow a snapshot's parents up to its root, and
-//! the live ones from there. A root below an export must have been there since the snapshot.
+//! the live ones from there. The ancestors of that time count, too. A root below an export must have been there since the snapshot.
 
 use super::{PAUSE, PAUSES_MAX};
 use crate::MetaServer;
@@ -81,9 +81,14 @@ impl MetaServer {
         }
         self.finish_ascents(state, user, &mut past).await?;
         let mut roots = BTreeMap::new();
+        let mut barriers = BTreeMap::new();
         let mut entered = Vec::new();
         for (mut snapshot, ascent) in snapshots.into_iter().zip(past) {
             if !ascent.has_arrived() {
+                continue;
+            }
+            if !ascent.has_met_export && !self.could_reach(state, user, &snapshot, &mut barriers).await? {
+                probe!("a snapshot's root was below a closed directory");
                 continue;
             }
             let since = match roots.entry(snapshot.root) {
@@ -105,6 +110,32 @@ impl MetaServer {
             }
         }
         Ok(entered)
+    }
+
+    /// Could the user reach the snapshot's root when it was taken? `barriers` caches where each root's live ascent ends.
+    async fn could_reach(
+        &self,
+        state: &State,
+        user: &User,
+        snapshot: &Snapshot,
+        barriers: &mut BTreeMap<InodeId, Ascent>,
+    ) -> Result<bool, Status> {
+        // The state of another group than the root group has no catalog.
+        let catalogs = [state.catalog(), self.known_groups.catalog()];
+        let Some(record) = catalogs.iter().find_map(|catalog| catalog.record(snapshot.number)) else {
+            return Ok(false);
+        };
+        let Some(closed) = record.ancestors.closed_to(&user.caller, user.export_root()) else {
+            return Ok(true);
+        };
+        if user.export.is_some() {
+            return Ok(false);
+        }
+        // If that directory still bars the way, the user has come through a mount that begins below it.
+        let ascent =
+            barriers.entry(snapshot.root).or_insert(Ascent::new(View::Live, snapshot.root, InodeId::ROOT));
+        self.finish_ascents(state, user, std::slice::from_mut(ascent)).await?;
+        Ok(!ascent.has_arrived() && ascent.at == closed)
     }
 
     /// From when on the user sees a root's snapshots, if at all.

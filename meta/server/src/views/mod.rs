@@ -14,6 +14,7 @@ use mooseng_core::{limit, probe};
 use mooseng_meta_service::exports::{Gate, Requester, Separation, ViewAnswer, ViewQuery};
 use mooseng_meta_state::State;
 use mooseng_meta_state::query::{ENTRIES_MAX, intents_met};
+use mooseng_meta_state::snapshots::Catalog;
 use mooseng_net::convert;
 use mooseng_net::proto::views::{
     LastEarlyPurgeReply, LastEarlyPurgeRequest, QueryViewReply, QueryViewRequest, ReachedSnapshot,
@@ -21,6 +22,7 @@ use mooseng_net::proto::views::{
 };
 use mooseng_net::rpc::{Call, Code, Status};
 use mooseng_net::slot_map::wrong_group;
+use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -29,6 +31,8 @@ const PAUSE: Duration = Duration::from_millis(2);
 const PAUSES_MAX: usize = 32;
 /// Max snapshots that one call examines.
 const PAGE_SNAPSHOTS: usize = 512;
+/// To try this many snapshots costs less than to ask which roots a directory has had.
+const FEW_SNAPSHOTS: usize = 128;
 
 #[derive(Clone)]
 pub(super) struct ViewsService {
@@ -146,14 +150,21 @@ impl MetaServer {
 }
 
 /// The snapshots of the next page that could have the directory, and the number after which the next one begins.
-fn candidates(state: &State, directory: InodeId, after: u32, name: &[u8]) -> (Vec<Snapshot>, u32) {
+fn candidates(
+    catalog: &Catalog,
+    numbers: BTreeSet<SnapshotNumber>,
+    directory: InodeId,
+    after: u32,
+    name: &[u8],
+) -> (Vec<Snapshot>, u32) {
     // Whether a snapshot has a numbered name depends on the others that have its own.
     let stem = name.iter().rposition(|byte| *byte == b'@').map(|at| &name[..at]);
     let fits = |own: &[u8]| name.is_empty() || own == name || stem.is_some_and(|stem| own.starts_with(stem));
-    let catalog = state.catalog();
-    let mut records = catalog.after(SnapshotNumber(after)).filter(|(_, record)| {
-        record.request.root.volume() == directory.volume() && fits(record.request.name.as_bytes())
-    });
+    let numbers = numbers.into_iter().filter(|number| number.0 > after);
+    let mut records =
+        numbers.filter_map(|number| Some((number, catalog.record(number)?))).filter(|(_, record)| {
+            record.request.root.volume() == directory.volume() && fits(record.request.name.as_bytes())
+        });
     let page = records.by_ref().take(limit!(PAGE_SNAPSHOTS, 2));
     let page = Vec::from_iter(page.map(|(number, record)| record.snapshot(number)));
     let next = records.next().and(page.last()).map_or(0, |last| last.number.0);
@@ -241,7 +252,14 @@ impl Views for ViewsService {
         {
             return Ok(SnapshotsOfReply { not_permitted: true, ..SnapshotsOfReply::default() });
         }
-        let (page, next) = candidates(&state, directory, request.after, &request.name);
+        let catalog = state.catalog();
+        let above = match catalog.count() > limit!(FEW_SNAPSHOTS, 3) {
+            true => Box::pin(self.server.snapshots_above(catalog.clone(), directory)).await,
+            false => None,
+        };
+        let all = || catalog.after(SnapshotNumber(0)).map(|(number, _)| number).collect();
+        let (page, next) =
+            candidates(&catalog, above.unwrap_or_else(all), directory, request.after, &request.name);
         let user = User::new(&caller, export);
         let entered = Box::pin(self.server.enter(&state, &user, directory, page)).await?;
         let shown = entered.iter().map(|(snapshot, _)| (View::Snapshot(snapshot.number), directory));

@@ -32,6 +32,7 @@ pub struct SnapshotRequest {
 pub struct SnapshotRecord {
     pub request: SnapshotRequest,
     pub time: WallTime,
+    pub ancestors: super::Ancestors,
 }
 
 /// A request whose snapshot an operator has removed. A late copy of it must not take another. The keys count up.
@@ -49,7 +50,7 @@ pub(crate) struct SnapshotNumbers {
 }
 
 fields!(struct SnapshotRequest { root, name, path, is_scheduled, nonce });
-fields!(struct SnapshotRecord { request, time });
+fields!(struct SnapshotRecord { request, time, ancestors });
 fields!(struct EndedRequest { name, nonce });
 fields!(struct SnapshotNumbers { decided, last });
 

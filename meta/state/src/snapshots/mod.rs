@@ -1,5 +1,6 @@
 //! The list of snapshots, and the commands that change it. [`crate::undo`] keeps their contents.
 
+mod ancestors;
 pub(crate) mod catalog;
 mod command;
 mod schedules;
@@ -7,6 +8,7 @@ mod schedules;
 #[cfg(test)]
 mod tests;
 
+pub use ancestors::{Ancestors, Level};
 pub use catalog::{
     Catalog, Obstacle, ROOT_SNAPSHOTS_MAX, SNAPSHOTS_MAX, SnapshotRecord, SnapshotRequest, SnapshotStatus,
 };

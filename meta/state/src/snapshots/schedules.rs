@@ -61,7 +61,8 @@ impl Catalog {
     /// Will its schedule remove an older snapshot for this one? Then no limit stops it.
     pub(super) fn replaces_another(&self, request: &SnapshotRequest) -> bool {
         let Some(record) = self.schedules.get(&request.root) else { return false };
-        let next = SnapshotRecord { request: request.clone(), time: record.due };
+        let next =
+            SnapshotRecord { request: request.clone(), time: record.due, ancestors: Default::default() };
         let snapshots = self.of_root(request.root).chain([next.snapshot(SnapshotNumber(u32::MAX))]);
         request.is_scheduled && !record.schedule.surplus(&Vec::from_iter(snapshots)).is_empty()
     }
@@ -136,7 +137,11 @@ mod tests {
     }
 
     fn due(state: &State, time: WallTime) -> Box<SnapshotRecord> {
-        Box::new(SnapshotRecord { request: state.catalog().due_requests(time).next().unwrap(), time })
+        Box::new(SnapshotRecord {
+            request: state.catalog().due_requests(time).next().unwrap(),
+            time,
+            ancestors: Default::default(),
+        })
     }
 
     fn commit(state: &mut State, record: Box<SnapshotRecord>) -> Result<(), Refusal> {

@@ -22,7 +22,7 @@ fn begin(state: &mut State, after: u32, last: u32) -> Reply {
 fn record(root: u64, text: &str) -> SnapshotRecord {
     let root = InodeId::new(0, IdKind::Directory, Slot::default(), root).unwrap();
     let request = SnapshotRequest { root, name: name(text), path: "/".into(), is_scheduled: false, nonce: 1 };
-    SnapshotRecord { request, time: WallTime(1) }
+    SnapshotRecord { request, time: WallTime(1), ancestors: Default::default() }
 }
 
 fn commit(state: &mut State, number: u32, record: SnapshotRecord) -> Reply {
