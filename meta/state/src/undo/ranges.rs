@@ -58,11 +58,12 @@ impl State {
     pub(crate) fn keep_past_classes(&mut self, file: InodeId, range: Range<u64>, slices: &[NewSlice]) {
         let own = self.undo_files.get(&file).map(|owner| owner.0);
         let inode = self.original_of(file);
+        let present = self.storage_attr(file).map(|attr| attr.class);
         let forbids = |record: &UndoRecord| {
             let class = record.inode.record.class();
-            slices.iter().any(|new| !class.may_share(new.format.class, new.plain_length))
+            Some(class) != present
+                && slices.iter().any(|new| !class.may_share(new.format.class, new.plain_length))
         };
-
         let keeper = self
             .chain_from(own.unwrap_or(UndoKey::first_of(inode)))
             .find(|(key, record)| Some(*key) != own && record.verdict != Verdict::Dropped && forbids(record));

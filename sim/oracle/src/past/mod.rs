@@ -3,6 +3,7 @@
 //! Their model is the live tree at an earlier time, which other oracles compare with the clients' calls. So they know no
 //! operation, and hold beside any workload.
 
+mod classes;
 pub mod copy;
 pub mod diff;
 pub mod image;
@@ -62,6 +63,7 @@ impl Past {
         self.states.update(state, reply);
         let Self { states, origins, snapshots, removals } = self;
         snapshots.on_command(at, &command.kind, state, states, origins).map_err(|what| (INSTANT, what))?;
+        classes::check(&command.kind, reply, state).map_err(|what| (INSTANT, what))?;
         let Some(before) = before else { return Ok(()) };
         removals.now = at;
         let may_lose = removals.on_command(command, reply, &before, state).map_err(|what| (TRASH, what))?;
