@@ -196,6 +196,15 @@ impl Kernel {
         }
     }
 
+    /// The call that waits may hold the lock of the parent. The name then goes as soon as that call ends.
+    pub(super) async fn drop_name(&self, (parent, name): super::inodes::Entry) {
+        if let Some(notifier) = self.notifier.get().cloned() {
+            let parent = self.numbers.number(parent);
+            let dropped = self.runtime.spawn_blocking(move || notifier.drop_name(parent, name.as_bytes()));
+            let _ = timeout(Duration::from_millis(100), dropped).await;
+        }
+    }
+
     /// Ends a cached write with `reply`. First drops its pages if a read may have loaded their old bytes.
     pub(super) fn end_write(
         &self,

@@ -72,6 +72,14 @@ pub(super) async fn follow(
     Ok(())
 }
 
+/// Moves a directory that is in use, after a rename has failed to. So the program's next attempt succeeds.
+pub(super) async fn follow_after_rename(mount: &Subtree, point: &Path, caller: &Caller, directory: InodeId) {
+    if let Ok(Some(path)) = find_path(mount, caller, directory).await {
+        sleep(LOOKUP_PAUSE).await;
+        look_up(&point.join(path), caller).await;
+    }
+}
+
 async fn is_named(mount: &Subtree, caller: &Caller, entry: Option<&Entry>, directory: InodeId) -> bool {
     let Some((parent, name)) = entry else { return false };
     !mount.entry_ttl(*parent, name, Some(directory)).is_zero()

@@ -50,9 +50,9 @@ fn contents(inode: INodeNo, offset: u64, length: u64) -> Vec<u8> {
     notification(INVAL_INODE, &body.concat())
 }
 
-fn name(parent: INodeNo, name: &[u8]) -> Vec<u8> {
+fn name(parent: INodeNo, name: &[u8], flags: u32) -> Vec<u8> {
     let length = name.len() as u32;
-    let header = [&parent.0.to_ne_bytes()[..], &length.to_ne_bytes(), &EXPIRE_ONLY.to_ne_bytes()];
+    let header = [&parent.0.to_ne_bytes()[..], &length.to_ne_bytes(), &flags.to_ne_bytes()];
     notification(INVAL_ENTRY, &[&header.concat()[..], name, b"\0"].concat())
 }
 
@@ -95,6 +95,11 @@ impl Notifier {
         self.reserve().send(vec![notification(STORE, &body.concat())]);
     }
 
+    /// Removes a name from the kernel's tree. Blocks while an operation holds the lock of the parent.
+    pub(super) fn drop_name(&self, parent: INodeNo, entry: &[u8]) {
+        self.reserve().send(vec![name(parent, entry, 0)]);
+    }
+
     /// Takes an idle writer or starts one, so that no notification waits behind another.
     pub(super) fn reserve(&self) -> ReservedWriter<'_> {
         let idle = self.idle_writers.lock().unwrap_or_else(PoisonError::into_inner).pop();
@@ -134,7 +139,7 @@ impl ReservedWriter<'_> {
 
     /// Blocks while an operation holds the lock of the parent.
     pub(super) fn names(&self, parent: INodeNo, names: &[Bytes]) {
-        self.send(names.iter().map(|entry| name(parent, entry)).collect());
+        self.send(names.iter().map(|entry| name(parent, entry, EXPIRE_ONLY)).collect());
     }
 
     fn send(&self, notifications: Vec<Vec<u8>>) {
@@ -187,7 +192,7 @@ mod tests {
         assert_eq!((&bytes[4..8], &bytes[16..24]), (&2_i32.to_ne_bytes()[..], &5_u64.to_ne_bytes()[..]));
         assert_eq!(&bytes[24..], [&[255; 8][..], &[0; 8]].concat());
         assert_eq!(&contents(INodeNo(5), 0, 0)[24..], [0; 16]);
-        let bytes = name(INodeNo(1), b"ab");
+        let bytes = name(INodeNo(1), b"ab", EXPIRE_ONLY);
         assert_eq!((bytes.len(), &bytes[4..8]), (35, &3_i32.to_ne_bytes()[..]));
         assert_eq!(&bytes[24..32], [2_u32.to_ne_bytes(), 1_u32.to_ne_bytes()].concat());
         assert_eq!(&bytes[32..], b"ab\0");

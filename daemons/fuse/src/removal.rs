@@ -10,12 +10,12 @@ use super::page_drops::PendingDrop;
 use super::privilege::Checked;
 use super::process::Process;
 use fuser::{Errno, INodeNo, ReplyEmpty, ReplyEntry, Request};
-use futures::future::join;
+use futures::future::{join, join_all};
 use mooseng_client::Hold;
 use mooseng_client::mount::FsError;
 use mooseng_core::history::VIEWS_NAME;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Attr, Op, Refusal, RenameMode};
+use mooseng_core::namespace::{Attr, FileKind, Op, Refusal, RenameMode};
 use std::ffi::OsStr;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
@@ -46,12 +46,12 @@ impl Adapter {
             return self.look_up_views(request, parent, reply);
         }
         let kernel = self.kernel.clone();
-        let thread = Process::of(request);
+        let (thread, paths) = (Process::of(request), self.paths.clone());
         let work = move |mount: MountRef, caller, entry: Entry| {
-            let kernel = kernel.clone();
+            let (kernel, paths) = (kernel.clone(), paths.clone());
             async move {
                 let found = mount.lookup(&caller, entry.0, entry.1.clone()).await;
-                let Ok(Attr { inode, .. }) = found else {
+                let Ok(Attr { inode, kind, .. }) = found else {
                     kernel.renames.end(thread);
                     return found;
                 };
@@ -64,8 +64,18 @@ impl Adapter {
                 if !others.iter().any(may_be_gone) || !thread.calls_rename().await {
                     return found;
                 }
+                // During a rename, the kernel cannot move a directory from its old name, and fails the lookup.
+                if kind == FileKind::Directory {
+                    join_all(others.into_iter().map(|other| kernel.drop_name(other))).await;
+                }
                 let revalidated = mount.known().resolve(&entry).map(|_| entry.clone());
                 if !kernel.renames.refuse(thread, revalidated, Instant::now()) {
+                    if kind == FileKind::Directory {
+                        tokio::spawn(async move {
+                            super::moves::follow_after_rename(&mount, paths.mount_point(), &caller, inode)
+                                .await;
+                        });
+                    }
                     return found;
                 }
                 mount.known().unbind(&entry);
