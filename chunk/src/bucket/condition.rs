@@ -42,6 +42,8 @@ pub(super) struct Condition {
     damaged: BTreeMap<SliceId, Instant>,
     requests: u64,
     errors: u64,
+    /// A lifecycle rule deletes or archives the objects.
+    pub(super) expires: bool,
 }
 
 impl Condition {
@@ -88,7 +90,13 @@ impl Condition {
         };
         error.retain(|character| !character.is_control());
         error.truncate(error.floor_char_boundary(TEXT_BYTES_MAX));
-        BucketAccess { state: state.into(), error, requests: self.requests, errors: self.errors }
+        BucketAccess {
+            state: state.into(),
+            error,
+            requests: self.requests,
+            errors: self.errors,
+            expires: self.expires,
+        }
     }
 
     pub(super) fn on_verified(&mut self, slice: SliceId, is_intact: bool, now: Instant) {

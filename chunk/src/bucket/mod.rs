@@ -26,6 +26,9 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 const WATCH_PAUSE: Duration = Duration::from_secs(1);
+/// Between two reads of the lifecycle rules, and the time for one.
+const RULES_PAUSE: Duration = Duration::from_secs(3_600);
+const RULES_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug)]
 pub struct BucketConfig {
@@ -114,6 +117,7 @@ impl Buckets {
 async fn watch(env: Env, service: Weak<BucketService>) {
     let mut logged = BucketState::Unspecified;
     let mut recorded = 0;
+    let mut rules_due = env.clock().now();
     while let Some(service) = service.upgrade() {
         let store = &service.store;
         lock(&service.pieces).expire(env.clock().now());
@@ -124,6 +128,14 @@ async fn watch(env: Env, service: Weak<BucketService>) {
         let access = store.condition().access(env.clock().now());
         if std::mem::replace(&mut logged, access.state()) != logged {
             env.note(Event::Note(format!("bucket {}: {}", store.config.identity.label, access.describe())));
+        }
+        if logged.is_usable() && env.clock().now() >= rules_due {
+            let read =
+                mooseng_core::env::timeout(&env, RULES_TIMEOUT, store.config.bucket.expires_objects()).await;
+            if let Ok(Ok(expires)) = read {
+                store.condition().expires = expires;
+            }
+            rules_due = env.clock().now() + RULES_PAUSE;
         }
         let generation = service.generation.load(Ordering::Relaxed);
         if recorded < generation && logged.is_usable() && store.record_generation(generation).await.is_ok() {

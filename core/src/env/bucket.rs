@@ -34,6 +34,11 @@ pub trait Bucket: Debug + Send + Sync + 'static {
 
     /// Lists up to `limit` names that begin with `prefix` and follow `after`, in order.
     async fn list(&self, prefix: &str, after: &str, limit: usize) -> Result<ObjectPage, BucketError>;
+
+    /// Has the store a rule by which it deletes or archives these objects on its own?
+    async fn expires_objects(&self) -> Result<bool, BucketError> {
+        Ok(false)
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -85,6 +85,12 @@ fn judge_bucket(topic: &mut Topic, bucket: &BucketHealth) {
         );
         topic.reasons.push((Level::Error, text));
     }
+    if bucket.servers.iter().filter_map(|server| server.access.as_ref()).any(|access| access.expires) {
+        let text = format!(
+            "a lifecycle rule deletes or archives the objects of the bucket {name}; remove that rule"
+        );
+        topic.reasons.push((Level::Warning, text));
+    }
     let mut servers = Vec::from_iter(&bucket.servers);
     servers.sort_by_key(|server| server.state());
     for alike in servers.chunk_by(|one, other| one.state() == other.state()) {

@@ -1,12 +1,14 @@
 //! A [`Bucket`] in an object store that speaks the S3 protocol. It knows nothing about parts.
 
 mod access;
+mod lifecycle;
 mod transport;
 
 pub(crate) use access::{S3Access, S3Secret};
 
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
+use lifecycle::Lifecycle;
 use mooseng_core::env::{Bucket, BucketError, ObjectPage, ObjectRange, Progress, async_trait};
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
@@ -24,6 +26,7 @@ const DELETIONS_MAX: usize = 8;
 
 pub(crate) struct S3Bucket {
     store: AmazonS3,
+    lifecycle: Lifecycle,
     /// Empty, or ends with a slash.
     prefix: String,
 }
@@ -33,6 +36,8 @@ impl S3Bucket {
     pub(crate) fn new(access: &S3Access) -> Result<Self, String> {
         access.check()?;
         let (bucket, prefix) = access.bucket_and_prefix()?;
+        let transport = Transport::new(access.uses_tls())?;
+        let lifecycle = Lifecycle::new(access, bucket, transport.clone());
         let mut builder = AmazonS3Builder::new()
             .with_bucket_name(bucket)
             .with_region(&access.region)
@@ -42,11 +47,11 @@ impl S3Bucket {
             // A pooled connection may have been closed, as MinIO does after a refused put. After any longer failure,
             // callers retry through another chunk server.
             .with_retry(RetryConfig { max_retries: 2, ..RetryConfig::default() })
-            .with_http_connector(Transport::new(access.uses_tls())?);
+            .with_http_connector(transport);
         if let Some(endpoint) = &access.endpoint {
             builder = builder.with_endpoint(endpoint);
         }
-        Ok(Self { store: builder.build().map_err(|error| error.to_string())?, prefix })
+        Ok(Self { store: builder.build().map_err(|error| error.to_string())?, lifecycle, prefix })
     }
 
     fn key(&self, name: &str) -> String {
@@ -116,6 +121,10 @@ impl Bucket for S3Bucket {
     async fn delete(&self, names: &[String]) -> Result<(), BucketError> {
         let batches = Vec::from_iter(names.chunks(DELETED_NAMES_MAX).map(|batch| self.delete_batch(batch)));
         stream::iter(batches).buffer_unordered(DELETIONS_MAX).try_collect().await
+    }
+
+    async fn expires_objects(&self) -> Result<bool, BucketError> {
+        self.lifecycle.expires(&self.prefix).await
     }
 
     async fn list(&self, prefix: &str, after: &str, limit: usize) -> Result<ObjectPage, BucketError> {

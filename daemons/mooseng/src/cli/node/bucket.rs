@@ -14,7 +14,7 @@ use clap::{Args, ValueHint};
 use mooseng_admin::disks::label_names;
 use mooseng_admin::words::human_size;
 use mooseng_chunk::BucketIdentity;
-use mooseng_core::env::BucketError;
+use mooseng_core::env::{Bucket, BucketError};
 use mooseng_core::id::ClusterId;
 use mooseng_core::label::Label;
 use mooseng_machine::RealEnv;
@@ -207,6 +207,18 @@ async fn claim(
         Err(BucketError::Absent) => None,
         Err(error) => return Err(failure(BucketIdentity::failure("read", &error))),
     };
+    match tokio::time::timeout(WAIT_MAX, bucket.expires_objects()).await.map_err(late)? {
+        Ok(false) => {}
+        Ok(true) => {
+            return Err(failure(
+                "a lifecycle rule deletes or archives its objects; remove that rule".to_owned(),
+            ));
+        }
+        Err(error) => mooseng_machine::stderr::log(format_args!(
+            "warning: cannot read the bucket's lifecycle rules ({}); check that none deletes or archives objects",
+            escaped(&error.to_string())
+        )),
+    }
     let own = fs::read_to_string(target.file(label)).ok().and_then(|text| BucketFile::open(&text).ok());
     let used = report.buckets.iter().filter(|one| one.label == label.as_str() && !one.servers.is_empty());
     let mut known = Vec::from_iter(used.map(|one| (one.bucket, one.url.clone())));
