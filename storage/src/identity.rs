@@ -30,7 +30,7 @@ use bytes::Bytes;
 use mooseng_core::env::{DiskError, Env, OpenMode};
 use mooseng_core::id::{ClusterId, ServerId};
 
-const IDENTITY: Envelope = Envelope { magic: b"MOOSEIDN", version: 7, name: "identity file", bytes_max: 512 };
+const IDENTITY: Envelope = Envelope { magic: b"MOOSEIDN", version: 8, name: "identity file", bytes_max: 512 };
 const ROLE: Envelope = Envelope { magic: b"MOOSEROL", version: 1, name: "server role", bytes_max: 512 };
 /// Offset of the role within each copy.
 const ROLE_AT: usize = IDENTITY.bytes_max;
@@ -282,7 +282,7 @@ mod tests {
              and let the server join again as a new one"
         );
         let newer = Envelope { version: 9, ..IDENTITY }.seal(b"something else");
-        assert!(line(&newer).contains("has format version 9, and this program knows 7"));
+        assert!(line(&newer).contains("has format version 9, and this program knows 8"));
         let mut rotten = IDENTITY_ONE.image(Role::Metadata);
         rotten[2] ^= 3;
         rotten[COPY_AT + 2] ^= 3;
