@@ -15,6 +15,7 @@ mod layout;
 mod opening;
 mod pins;
 mod recovery;
+mod scrub;
 mod shared;
 mod stamp;
 mod writer;
@@ -213,6 +214,21 @@ impl Journal {
     /// A lower bound on the journal bytes retained because `stream` has not released its records.
     pub fn pinned_bytes(&self, stream: StreamId) -> u64 {
         self.shared.pinned_bytes(stream)
+    }
+
+    /// Reads the journal from the disk, and returns whether it is intact. If not, it goes on in a new segment.
+    pub async fn verify(&self, env: &Env) -> bool {
+        scrub::verify(env, &self.shared).await
+    }
+
+    /// Is a segment still needed that [`Self::verify`] has given up?
+    pub fn has_damage(&self) -> bool {
+        self.shared.has_damage()
+    }
+
+    /// Must the stream release records before the damage can go?
+    pub fn pins_damage(&self, stream: StreamId) -> bool {
+        self.shared.pins_damage(stream)
     }
 
     /// How often the disk had no space for a segment that the writer was waiting for.

@@ -264,7 +264,7 @@ impl<'a> JournalOpening<'a> {
             next_base: self.next_base,
             retire,
         };
-        let shared = Arc::new(JournalShared::new(&self.config, log));
+        let shared = Arc::new(JournalShared::new(self.directory, &self.config, log));
         self.start(&shared, segment, end, analysis.proven, issue);
         let guard = Arc::new(CloseGuard(shared.clone()));
         Ok(Journal { shared, _handles: guard, hook: None })

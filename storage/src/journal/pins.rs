@@ -51,6 +51,15 @@ impl Pins {
         active
     }
 
+    /// Has `stream` an unreleased record in this segment or in an earlier one?
+    pub(super) fn is_pinned_up_to(&self, stream: StreamId, sequence: u64) -> bool {
+        let released = self.released.get(&stream).copied().unwrap_or_default();
+        self.segments
+            .range(..=sequence)
+            .filter_map(|(_, spans)| spans.get(&stream))
+            .any(|span| span.last >= released)
+    }
+
     /// Bytes from the oldest unreleased record of `stream` to `end`, the end of the log.
     pub(super) fn pinned_bytes(&self, stream: StreamId, end: Position) -> u64 {
         let released = self.released.get(&stream).copied().unwrap_or_default();

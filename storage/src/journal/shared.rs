@@ -12,6 +12,7 @@ use mooseng_core::env::File;
 use mooseng_core::plant;
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
+use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
@@ -61,6 +62,7 @@ pub(super) enum AllocatorJob {
 }
 
 pub(super) struct JournalShared {
+    pub(super) directory: String,
     pub(super) append_bytes_max: usize,
     batch_bytes_max: usize,
     queue_bytes_max: usize,
@@ -76,6 +78,8 @@ struct SharedJournalState {
     /// The writer has no I/O in flight, and waits for the allocator.
     awaits_segment: bool,
     space_refusals: u64,
+    /// The segments up to this one must go, because one of them is damaged. 0 if none is.
+    damaged: u64,
     log: LogState,
     writer: Option<Waker>,
     allocator: Option<Waker>,
@@ -125,7 +129,7 @@ fn park<T>(waker: &mut Option<Waker>, context: &Context<'_>) -> Poll<T> {
 }
 
 impl JournalShared {
-    pub(super) fn new(config: &JournalConfig, log: LogState) -> Self {
+    pub(super) fn new(directory: &str, config: &JournalConfig, log: LogState) -> Self {
         let inner = SharedJournalState {
             queue: VecDeque::new(),
             queue_bytes: 0,
@@ -133,12 +137,14 @@ impl JournalShared {
             closed: false,
             awaits_segment: false,
             space_refusals: 0,
+            damaged: 0,
             log,
             writer: None,
             allocator: None,
             capacity_waiters: Vec::new(),
         };
         Self {
+            directory: directory.to_owned(),
             append_bytes_max: batcher::append_bytes_max(config.segment_bytes, config.sector_bytes),
             batch_bytes_max: config.batch_bytes_max,
             queue_bytes_max: config.queue_bytes_max,
@@ -203,6 +209,35 @@ impl JournalShared {
     pub(super) fn pinned_bytes(&self, stream: StreamId) -> u64 {
         let inner = self.lock();
         inner.log.pins.pinned_bytes(stream, inner.log.end)
+    }
+
+    /// The segments that recovery needs, and the end of the synced batches.
+    pub(super) fn written(&self) -> (RangeInclusive<u64>, Position) {
+        let log = &self.lock().log;
+        (log.first_written..=log.active, log.end)
+    }
+
+    pub(super) fn mark_damaged(&self, sequence: u64) {
+        let mut inner = self.lock();
+        inner.damaged = inner.damaged.max(sequence);
+    }
+
+    pub(super) fn has_damage(&self) -> bool {
+        let inner = self.lock();
+        inner.damaged >= inner.log.first_written
+    }
+
+    /// On a full disk, the writer stays in a damaged segment.
+    pub(super) fn must_rotate(&self) -> bool {
+        let inner = self.lock();
+        inner.damaged >= inner.log.active && !inner.log.prepared.is_empty()
+    }
+
+    /// Not while new records would go to the damaged segment, too.
+    pub(super) fn pins_damage(&self, stream: StreamId) -> bool {
+        let inner = self.lock();
+        let can_leave = inner.damaged < inner.log.active || !inner.log.prepared.is_empty();
+        can_leave && inner.log.pins.is_pinned_up_to(stream, inner.damaged)
     }
 
     /// Resolves when there is something to write, or the journal is closed.

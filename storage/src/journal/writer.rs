@@ -100,7 +100,7 @@ impl Writer {
     /// Writes and syncs the next batch. Returns false if the journal shuts down while waiting for a segment.
     async fn commit(&mut self) -> Result<bool, DiskError> {
         if self.end > self.segment.header.data_start()
-            && self.env.buggify("journal rotates early")
+            && (self.shared.must_rotate() || self.env.buggify("journal rotates early"))
             && !self.rotate().await?
         {
             return Ok(false);

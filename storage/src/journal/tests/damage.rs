@@ -257,3 +257,24 @@ fn new_damage_is_not_reported_as_resolved_damage() {
     let tail = reopen(&machine, &config).tail;
     assert!(matches!(tail, Tail::Damaged { at, .. } if at.0 > config.segment_bytes), "{tail:?}");
 }
+
+#[test]
+fn a_running_journal_finds_damage_and_leaves_it_behind() {
+    let config = config();
+    let machine = formatted(3, &config);
+    let (env, stream) = (machine.env(), StreamId(1));
+    let record = |text| vec![Bytes::from_static(text)];
+    machine.finish(async {
+        let (journal, _) = Journal::open(&env, DIRECTORY, config.clone()).await.unwrap();
+        let first = journal.append(stream, record(b"first")).await.unwrap();
+        journal.append(stream, record(b"later")).await.unwrap();
+        assert!(journal.verify(&env).await && !journal.has_damage());
+        machine.alter(&path(1), |bytes| bytes[first.0 as usize + 1] ^= 1);
+        assert!(!journal.verify(&env).await && journal.has_damage());
+        while journal.has_damage() {
+            journal.release(stream, journal.append(stream, record(b"check")).await.unwrap());
+        }
+        assert!(journal.verify(&env).await && !journal.pins_damage(stream));
+    });
+    assert_eq!(reopen(&machine, &config).tail, Tail::Clean);
+}
