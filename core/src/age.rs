@@ -44,6 +44,10 @@ impl ClockHistory {
     }
 
     /// The last reading of the wall clock.
+    pub fn age(&self) -> Duration {
+        Duration::from_nanos(self.age.max(0).cast_unsigned())
+    }
+
     pub fn time(&self) -> WallTime {
         self.time
     }

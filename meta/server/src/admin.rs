@@ -19,8 +19,9 @@ use mooseng_net::proto::admin::{
     FindFilesReply, FindFilesRequest, FindReferencesReply, FindReferencesRequest, HealthReply, HealthRequest,
     ListClassesReply, ListClassesRequest, ListHoldingsReply, ListHoldingsRequest, ListOwnersReply,
     ListOwnersRequest, ListQuotasReply, ListQuotasRequest, ListSessionsReply, ListSessionsRequest,
-    ListSettingsReply, ListSettingsRequest, SetBucketReply, SetBucketRequest, SetOwnerQuotaReply,
-    SetOwnerQuotaRequest, SetRebalanceReply, SetRebalanceRequest, SetSettingReply, SetSettingRequest,
+    ListSettingsReply, ListSettingsRequest, ScrubReply, ScrubRequest, SetBucketReply, SetBucketRequest,
+    SetOwnerQuotaReply, SetOwnerQuotaRequest, SetRebalanceReply, SetRebalanceRequest, SetSettingReply,
+    SetSettingRequest,
 };
 use mooseng_net::proto::groups::ask_leader_request::Question;
 use mooseng_net::rpc::{Call, Code, Status};
@@ -56,8 +57,11 @@ impl Admin for AdminService {
                 result => return result,
             }
         }
-        let locked_keys = self.server.keyring().locked() as u32;
-        Ok(HealthReply { members: members(&group, None), locked_keys, report: None })
+        Ok(self.server.own_health(members(&group, None)))
+    }
+
+    async fn scrub(&self, _: Call, _: ScrubRequest) -> Result<ScrubReply, Status> {
+        Ok(self.server.scrub().await)
     }
 
     async fn find_files(&self, _: Call, request: FindFilesRequest) -> Result<FindFilesReply, Status> {

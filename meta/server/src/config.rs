@@ -54,6 +54,7 @@ pub struct MetaServerConfig {
     pub master_keys: Vec<MasterKey>,
     /// Without it, this server cannot take part in a rotation of the CA.
     pub master_key_store: Option<MasterKeyStore>,
+    pub master_key_check: Option<crate::MasterKeyCheck>,
     pub certificates: CertificateConfig,
     pub driver: DriverConfig,
     pub retention: RetentionConfig,
@@ -119,6 +120,7 @@ impl MetaServerConfig {
             memory_budget: None,
             master_keys: Vec::new(),
             master_key_store: None,
+            master_key_check: None,
             certificates: CertificateConfig::default(),
             driver: DriverConfig::default(),
             retention: RetentionConfig::default(),

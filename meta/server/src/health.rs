@@ -66,8 +66,12 @@ impl MetaServer {
         let has_all_slots = cover_all_slots(&state, replies.iter().flat_map(|(_, reply)| reply));
         let others =
             replies.into_iter().map(|(group, reply)| (group, reply.ok().and_then(|reply| reply.health)));
-        let locked_keys = self.keyring().locked() as u32;
-        Ok(HealthReply { members, locked_keys, report: Some(health::sum(own, others, has_all_slots)) })
+        Ok(HealthReply { report: Some(health::sum(own, others, has_all_slots)), ..self.own_health(members) })
+    }
+
+    pub(super) fn own_health(&self, members: Vec<MemberHealth>) -> HealthReply {
+        let (locked_keys, faults) = (self.keyring().locked() as u32, self.scrubber.warnings());
+        HealthReply { members, locked_keys, faults, time: self.env.clock().wall().0, report: None }
     }
 
     /// Reports the chunk servers and the data of one group, and counts one batch of its slices.
@@ -87,6 +91,7 @@ impl MetaServer {
             misplaced: tables.misplaced().clone(),
             bytes: state.usage().stored,
             bytes_dead: state.usage().dead,
+            remote_slices: state.remote_slices_count() as u64,
             backup: Some(crate::backup::service::report(&state, &registry.trash, self.env.clock().wall())),
             points: state.points().map(|(index, point)| HeldBackup { index, time: point.time.0 }).collect(),
             held_backups: state

@@ -27,6 +27,7 @@ mod metaloggers;
 mod namespace;
 mod quota;
 mod replicas;
+mod scrub;
 mod sessions;
 mod slots;
 mod snapshots;
@@ -51,6 +52,7 @@ pub use hosts::{CertificateConfig, MasterKeyStore};
 pub use maintenance::MaintenanceConfig;
 pub use mooseng_meta_service::leases::LEASE_BYTES;
 use replicas::{raft, rejoin, supervisor};
+pub use scrub::MasterKeyCheck;
 
 use futures::future::BoxFuture;
 use maintenance::MaintenanceProgress;
@@ -147,6 +149,7 @@ struct MetaServer {
     gateway_reports: volumes::GatewayReports,
     scheduled_attempts: Mutex<snapshots::ScheduledAttempts>,
     notes: audit::Notes,
+    scrubber: scrub::Scrubber,
 }
 
 impl MetaServer {
@@ -220,6 +223,7 @@ async fn start_and_serve(env: Env, config: MetaServerConfig) -> Result<(), MetaS
         upgrade: upgrade::UpgradeState::new(&env),
         gateway_reports: volumes::GatewayReports::default(),
         scheduled_attempts: Mutex::default(),
+        scrubber: scrub::Scrubber::default(),
         notes: audit::Notes::start(&env, config.server).await,
         authority: hosts::AuthorityState::new(config.certificates.report_window),
         config,
@@ -241,6 +245,7 @@ async fn start_and_serve(env: Env, config: MetaServerConfig) -> Result<(), MetaS
         env.spawn("replaced check", replaced::watch(server.clone(), pause));
     }
     let journal = supervisor::groups(server.clone()).await?;
+    env.spawn("scrub", scrub::run(server.clone(), journal.clone()));
     futures::future::join(server.ask_for_restart(), layout::host_all(&server, journal)).await;
     Ok(())
 }

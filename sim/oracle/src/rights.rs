@@ -82,7 +82,7 @@ fn may_call(role: Role, method: &str) -> Option<bool> {
         ("Layout" | "SlotMoves", _) => &[Operator],
         ("Admin", "SetOwnerQuota" | "ListOwners" | "SetBucket") => &[Operator],
         ("Admin", "SetSetting" | "DefineClass" | "SetRebalance" | "ListQuotas") => &[Operator],
-        ("Admin", "ListHoldings" | "FindReferences") | ("Support", _) => &[Operator],
+        ("Admin", "ListHoldings" | "FindReferences" | "Scrub") | ("Support", _) => &[Operator],
         ("Metadata", "Recalls" | "WaitForLock") => &[Mount, Operator],
         ("Metadata", _) => &[Chunk, Mount, Operator, Gateway],
         ("Chunk", "Put" | "Read" | "ReadMany" | "ReportBad") => &[Meta, Chunk, Mount, Operator, Gateway],

@@ -17,7 +17,7 @@ pub(super) fn command() -> Command {
     let command = Command::new(NAME)
         .about("Check the tree, the link counts and the data of a running cluster")
         .after_help("Exit codes: 0 CLEAN, 1 WARNING, 2 ERROR, 3 the check itself failed")
-        .arg(flag("verify", "Also have the chunk servers read all data and compare their checksums"))
+        .arg(flag("verify", "Also have all servers read all data and metadata, and compare their checksums"))
         .arg(flag("json", "Print JSON"));
     client::SECTION.flags(command)
 }
@@ -25,7 +25,11 @@ pub(super) fn command() -> Command {
 pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     let settings = ClientSettings::read(matches)?;
     run_client(settings, async |env, settings| {
-        let report = fsck::run(&mut leader_client(&env, settings), matches.get_flag("verify")).await?;
+        let (mut leader, verify) = (leader_client(&env, settings), matches.get_flag("verify"));
+        let mut report = fsck::run(&mut leader, verify).await?;
+        if verify {
+            fsck::scrub_metadata(&mut leader, &mut report.findings).await?;
+        }
         match matches.get_flag("json") {
             true => print_line(format_args!("{:#}", to_json(&report)))?,
             false => lines(&report).iter().try_for_each(print_line)?,

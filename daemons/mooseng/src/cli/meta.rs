@@ -31,7 +31,7 @@ use mooseng_core::random::Rng;
 use mooseng_machine::{RealEnv, stderr};
 use mooseng_meta_maintenance::registry::RegistryConfig;
 use mooseng_meta_server::{
-    self as server, MasterKeyStore, MetaServerConfig, Reachability, is_wildcard, reachability,
+    self as server, MasterKeyCheck, MasterKeyStore, MetaServerConfig, Reachability, is_wildcard, reachability,
 };
 use mooseng_storage::JournalConfig;
 use rustix::process::Signal;
@@ -138,6 +138,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     if let Some(path) = settings.find::<String>("master-key")?.map(PathBuf::from) {
         config.master_keys = master_keys::load(&path)?;
         crate::credentials::protect(&path);
+        config.master_key_check = Some(master_key_check(path.clone()));
         // `mooseng up` has no host credentials. It issues its own, from a copy of the CA that no rotation reaches.
         config.master_key_store =
             settings.find::<String>(HOST_CREDENTIAL.name)?.map(|_| master_key_store(path));
@@ -193,6 +194,14 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             data.display()
         ));
         data_directory::serve(&env, &data, server::run(env.handle(), config)).await
+    })
+}
+
+fn master_key_check(path: PathBuf) -> MasterKeyCheck {
+    MasterKeyCheck::new(move |key| {
+        let path = path.clone();
+        let check = move || master_keys::load(&path).is_ok_and(|keys| keys.contains(&key));
+        async move { tokio::task::spawn_blocking(check).await.unwrap_or(false) }
     })
 }
 

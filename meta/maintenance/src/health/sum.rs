@@ -64,7 +64,7 @@ pub fn sum(
 }
 
 fn add_report(total: &mut LeaderReport, share: &LeaderReport) {
-    add!(total, share: garbage, repaired, bytes, bytes_dead);
+    add!(total, share: garbage, repaired, bytes, bytes_dead, remote_slices);
     total.counting |= share.counting;
     total.rewrites_stalled_ms = total.rewrites_stalled_ms.max(share.rewrites_stalled_ms);
     share.formats.iter().for_each(|share| add_format(&mut total.formats, *share));

@@ -175,6 +175,7 @@ impl<M: StateMachine> RaftGroup<M> {
             return self.unpin_journal();
         }
         let due = self.replica.snapshot_wanted()
+            || self.journal.pins_damage(self.stream())
             || self
                 .log_growth(behind)
                 .iter()
@@ -220,7 +221,10 @@ impl<M: StateMachine> RaftGroup<M> {
     fn unpin_journal(&mut self) {
         let space_limit = self.space.idle_pinned_bytes_max();
         let bytes_max = self.config.journal_pinned_bytes_max.min(space_limit);
-        let pins_too_much = |group: &Self| group.journal.pinned_bytes(group.stream()) > bytes_max;
+        let pins_too_much = |group: &Self| {
+            group.journal.pinned_bytes(group.stream()) > bytes_max
+                || group.journal.pins_damage(group.stream())
+        };
         if !pins_too_much(self) {
             return;
         }

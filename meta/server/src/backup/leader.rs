@@ -9,7 +9,7 @@ use mooseng_meta_state::image::Restorer;
 use mooseng_meta_state::{CommitRecord, Field, IntentId, State};
 use mooseng_net::convert::put_group;
 use mooseng_net::proto::admin::list_holdings_request::Subject;
-use mooseng_net::proto::admin::{AdminClient, Holding, ListHoldingsRequest};
+use mooseng_net::proto::admin::{AdminClient, HealthRequest, Holding, ListHoldingsRequest, MemberHealth};
 use mooseng_net::proto::backup::{
     BackupClient, BackupStep, BarrierRequest, ChangeBackupRequest, GroupShare, ImageInfo, LocateSlicesReply,
     LocateSlicesRequest, OpenImageReply, OpenImageRequest, PausedGroup, ReadImageRequest,
@@ -225,6 +225,13 @@ impl LeaderClient {
             AdminClient::new(client.channel().clone()).list_holdings(request, deadline).await
         });
         Ok(reply.await?.holdings)
+    }
+
+    pub(crate) async fn members(&mut self) -> Result<Vec<MemberHealth>, BackupError> {
+        let reply = self.call(|client, deadline| async move {
+            AdminClient::new(client.channel().clone()).health(&HealthRequest { brief: true }, deadline).await
+        });
+        Ok(reply.await?.members)
     }
 
     /// Repeats a call to one server until the timeout.

@@ -62,6 +62,7 @@ pub(crate) fn report(state: &State, disks: &DiskPressure, now: WallTime) -> Back
         held_unreadable: 0,
         unfinished: state.has_unfinished_backup(),
         points: points.len() as u32,
+        files_age_ms: state.files_age(now).as_millis() as u64,
         point_age_ms: points.last().map_or(0, age_ms),
         oldest_point_age_ms: points.first().map_or(0, age_ms),
         point_period_ms: point_calls::period_ms(state),

@@ -16,13 +16,15 @@ pub enum FindingKind {
     /// The metadata contradict themselves.
     Metadata,
     Unreadable,
+    /// A metadata server could not start again.
+    Restart,
     /// A file is readable, but parts are missing or damaged.
     Degraded,
     /// Data that only a backup refers to have faults.
     Backup,
     /// A part was damaged, and was replaced or deleted during the check.
     Repaired,
-    /// A chunk server did not answer.
+    /// A server did not answer.
     Server,
 }
 
@@ -31,6 +33,7 @@ impl FindingKind {
         match self {
             Self::Metadata => "metadata",
             Self::Unreadable => "unreadable",
+            Self::Restart => "restart",
             Self::Degraded => "degraded",
             Self::Backup => "backup",
             Self::Repaired => "repaired",
@@ -49,11 +52,12 @@ impl FindingKind {
                 "copy the affected files elsewhere, and report this bug; keep your older backups"
             }
             Self::Unreadable => "bring the disks or the bucket back, or replace the files from a copy",
+            Self::Restart => "do not restart these servers until `mooseng status` no longer warns of them",
             Self::Degraded => {
                 "the cluster rebuilds the parts; if this stays, check the disks and `mooseng status`"
             }
             Self::Backup => "take a new backup with `mooseng backup FILE`, and release the older ones",
-            Self::Repaired => "the damaged parts are no longer in use; check the disks of those servers",
+            Self::Repaired => "the damaged data are no longer in use; check the disks of those servers",
             Self::Server => {
                 "`mooseng status` says how to bring it back; the parts of a lost disk are rebuilt elsewhere"
             }
@@ -96,7 +100,7 @@ impl Findings {
         defects.into_iter().for_each(|defect| self.add(FindingKind::Metadata, defect.inode, defect.text));
     }
 
-    fn add(&mut self, kind: FindingKind, inode: Option<InodeId>, text: String) {
+    pub(super) fn add(&mut self, kind: FindingKind, inode: Option<InodeId>, text: String) {
         let count = self.counts.entry(kind).or_default();
         *count += 1;
         if *count <= LISTED_MAX {

@@ -1,4 +1,4 @@
-//! `fsck`: checks a running cluster without changing it. It runs in the operator's program, on the image of one group
+//! `fsck`: checks a running cluster without changing its files. It runs in the operator's program, on the image of one group
 //! at a time. The servers only send chunks of images and pages of inventories.
 //!
 //! 1. It checks the metadata on images of one instant, as for a backup.
@@ -26,6 +26,7 @@ use mooseng_core::namespace::SliceInfo;
 use mooseng_core::{plant, probe};
 use mooseng_meta_state::{CrossCheck, SlotSet, State, defects};
 use mooseng_net::convert;
+use mooseng_net::proto::admin::{AdminClient, ScrubReply, ScrubRequest};
 use mooseng_net::proto::backup::ImageInfo;
 use mooseng_net::proto::chunk::{ChunkClient, InventoryRequest, PartName, ReportBadRequest};
 use parts::PartTable;
@@ -41,6 +42,8 @@ const VERIFYING_MAX: usize = 4;
 const ROUNDS_MAX: usize = 4;
 /// Max visits to each group, in search of slots that move during the check.
 const VISITS_MAX: usize = 8;
+/// The call to a server that is down or hangs fails much sooner.
+const SCRUB_MAX: std::time::Duration = std::time::Duration::from_secs(3_600);
 
 pub struct FsckReport {
     /// That of the root group, with the inodes and bytes of all groups.
@@ -69,6 +72,24 @@ pub async fn run(leader: &mut LeaderClient, verify: bool) -> Result<FsckReport, 
     report.findings = search.finish();
     name_holders(leader, &mut report.findings).await;
     Ok(report)
+}
+
+/// Has each metadata server read its journal, its snapshots and its master key, and heal them.
+pub async fn scrub_metadata(leader: &mut LeaderClient, findings: &mut Findings) -> Result<(), BackupError> {
+    // One at a time, because each reads its whole state.
+    for member in leader.members().await? {
+        let client = AdminClient::new(leader.channels.to(&Address::new(member.address)));
+        let mut add =
+            |kind, text| findings.add(kind, None, format!("metadata server {}: {text}", member.server));
+        match client.scrub(&ScrubRequest {}, leader.env.clock().now() + SCRUB_MAX).await {
+            Ok(ScrubReply { healed, faults }) => {
+                healed.into_iter().for_each(|text| add(FindingKind::Repaired, format!("healed: {text}")));
+                faults.into_iter().for_each(|text| add(FindingKind::Restart, text));
+            }
+            Err(error) => add(FindingKind::Server, format!("does not answer ({error})")),
+        }
+    }
+    Ok(())
 }
 
 /// Adds who keeps each removed, unreadable file alive. The findings stand without that.

@@ -51,7 +51,7 @@ impl fmt::Debug for MasterKeyStore {
 /// What a server keeps in memory about the CA.
 pub(crate) struct AuthorityState {
     /// Held while the master key is written.
-    saving: Arc<futures::lock::Mutex<()>>,
+    pub(crate) saving: Arc<futures::lock::Mutex<()>>,
     progress: Mutex<RotationProgress>,
 }
 
@@ -198,6 +198,15 @@ impl MetaServer {
             drop((sender.send(result), saving));
         });
         saved.await.map_err(|_| unavailable("it is stopping"))?.map_err(|why| unavailable(&why))
+    }
+
+    /// Writes the keys in memory to a store that has lost them. The next check shows whether that has worked.
+    pub(crate) async fn save_master_keys_again(&self) {
+        let Some(store) = &self.config.master_key_store else { return };
+        let _saving = self.authority.saving.lock().await;
+        for key in self.master_keys().into_iter().rev() {
+            let _ = (store.0)(key, false).await;
+        }
     }
 
     pub(super) async fn check_authorities(

@@ -1,13 +1,12 @@
 //! Runs the [sweep](mooseng_meta_maintenance::snapshots) at a group's leader. Each pass judges the records of one copy
 //! of the state. A group that does not answer delays only the records below its directories.
 
-use super::failure::Failure;
 use crate::MetaServer;
 use crate::backup::STATE_COST_BYTES;
 use mooseng_core::history::SnapshotNumber;
 use mooseng_core::id::GroupId;
+use mooseng_core::limit;
 use mooseng_core::time::Instant;
-use mooseng_core::{limit, probe};
 use mooseng_meta_maintenance::snapshots::{Ancestry, Case, SweepPlan};
 use mooseng_meta_raft::handle::Denied;
 use mooseng_meta_service::FileServiceHandle;

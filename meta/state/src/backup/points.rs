@@ -62,6 +62,14 @@ fields!(enum PointCommand {
 keyed_records! { 93 => Point: u64, }
 
 impl State {
+    /// For how long the root directory has had entries, as far as the state shows. The age of an idle group stands still.
+    pub fn files_age(&self, now: WallTime) -> std::time::Duration {
+        let root = mooseng_core::id::InodeId::ROOT;
+        let Some(attr) = self.attr(root).filter(|_| !self.is_empty(root)) else { return Default::default() };
+        let unchanged = now.0.saturating_sub(attr.ctime.0).max(0).cast_unsigned();
+        self.clock().age().max(std::time::Duration::from_nanos(unchanged))
+    }
+
     /// The complete points with their numbers, oldest first.
     pub fn points(&self) -> impl Iterator<Item = (u64, &Point)> {
         let complete = self.points.iter().filter(|(_, point)| !point.marks.is_empty());

@@ -317,7 +317,7 @@ impl State {
         self.view(volume).has(Table::Unfilled, &[])
     }
 
-    pub(crate) fn remote_slices_count(&self) -> usize {
+    pub fn remote_slices_count(&self) -> usize {
         self.volumes().into_iter().filter(|volume| self.view(*volume).remote_slice().is_some()).count()
     }
 

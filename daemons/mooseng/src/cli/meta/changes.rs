@@ -216,6 +216,8 @@ mod tests {
         let mut observe = |leader, members: &[MemberHealth], report: &LeaderReport| {
             let group = GroupStatus { leader, term: 4, ..Default::default() };
             let health = HealthReply {
+                faults: Vec::new(),
+                time: 0,
                 locked_keys: 0,
                 members: members.to_vec(),
                 report: (leader == 1).then(|| report.clone()),

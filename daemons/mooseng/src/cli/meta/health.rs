@@ -353,7 +353,7 @@ mod tests {
         assert_eq!(cluster_metrics(&HealthReply::default()).into_text(), "");
         let text = |slices| {
             let report = Some(LeaderReport { slices, ..LeaderReport::default() });
-            cluster_metrics(&HealthReply { locked_keys: 0, members: Vec::new(), report }).into_text()
+            cluster_metrics(&HealthReply { report, ..Default::default() }).into_text()
         };
         assert!(text(None).contains("\nmooseng_cluster_slices_counted 0\n"));
         assert!(!text(None).contains("\nmooseng_cluster_slices_lost "));

@@ -43,7 +43,7 @@ fn meta_server(server: u64) -> MetaReplies {
         StatusReply { cluster: 7, server, build: "0.1.0".into(), groups: vec![group], ..Default::default() };
     let member =
         |id| MemberHealth { replica: id, server: id, address: address(id), votes: true, silent_ms: 0 };
-    let health = HealthReply { locked_keys: 0, members: (1..=3).map(member).collect(), report: None };
+    let health = HealthReply { members: (1..=3).map(member).collect(), ..Default::default() };
     MetaReplies { address: Address::new(address(server)), status: Ok(status), health: Ok(health) }
 }
 

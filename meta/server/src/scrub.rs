@@ -1,0 +1,201 @@
+//! Checks what a restart would need: the journal, the snapshots and the file with the master key. The state in memory is
+//! intact, so a new snapshot heals damage, and frees the old segments of the journal.
+
+use crate::{MetaServer, disk};
+use futures::channel::oneshot;
+use futures::future::BoxFuture;
+use mooseng_core::env::{sleep, timeout};
+use mooseng_core::event::Event;
+use mooseng_core::id::GroupId;
+use mooseng_core::identity::MasterKey;
+use mooseng_core::{limit, probe};
+use mooseng_meta_raft::handle::Input;
+use mooseng_net::proto::admin::ScrubReply;
+use mooseng_storage::{Journal, SnapshotReader, StorageError};
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
+
+const SCRUB_PAUSE: Duration = Duration::from_secs(6 * 3_600);
+/// Between checks of the master key, and of damage that is not healed yet.
+const CHECK_PAUSE: Duration = Duration::from_secs(10);
+/// How long a scrub waits for the healing, and how often it looks.
+const HEALING_MAX: Duration = Duration::from_secs(30);
+const HEALING_PAUSE: Duration = Duration::from_millis(500);
+
+type CheckFn = dyn Fn(MasterKey) -> BoxFuture<'static, bool> + Send + Sync;
+
+/// Says whether the next start would find this master key.
+#[derive(Clone)]
+pub struct MasterKeyCheck(Arc<CheckFn>);
+
+impl MasterKeyCheck {
+    pub fn new<F: Future<Output = bool> + Send + 'static>(
+        check: impl Fn(MasterKey) -> F + Send + Sync + 'static,
+    ) -> Self {
+        Self(Arc::new(move |key| Box::pin(check(key))))
+    }
+}
+
+impl fmt::Debug for MasterKeyCheck {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("MasterKeyCheck")
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Fault {
+    Journal,
+    Snapshot(GroupId),
+    MasterKey,
+}
+
+impl Fault {
+    fn name(self) -> String {
+        match self {
+            Self::Journal => "the journal is damaged".to_owned(),
+            Self::Snapshot(group) => format!("the snapshot of group {} is damaged", group.0),
+            Self::MasterKey => "master.key is missing or lacks the key in use".to_owned(),
+        }
+    }
+
+    fn warning(self) -> String {
+        let remedy = match self {
+            Self::MasterKey => {
+                "write it again with `mooseng fsck --verify`, or copy it from another metadata host"
+            }
+            _ => "the server tries to write it again; check its disk and its free space",
+        };
+        format!("{}, so a restart would fail; {remedy}", self.name())
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Scrubber {
+    journal: OnceLock<Journal>,
+    /// Found, and not healed yet.
+    faults: Mutex<BTreeSet<Fault>>,
+    turn: futures::lock::Mutex<()>,
+}
+
+impl Scrubber {
+    fn faults(&self) -> MutexGuard<'_, BTreeSet<Fault>> {
+        self.faults.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        self.faults().iter().map(|fault| fault.warning()).collect()
+    }
+}
+
+pub(crate) async fn run(server: Arc<MetaServer>, journal: Journal) {
+    let _ = server.scrubber.journal.set(journal);
+    // The start has just read everything.
+    let mut due = server.env.clock().now() + limit!(SCRUB_PAUSE, CHECK_PAUSE);
+    loop {
+        sleep(&server.env, CHECK_PAUSE).await;
+        let _turn = server.scrubber.turn.lock().await;
+        if server.env.clock().now() >= due {
+            server.check_all().await;
+            due = server.env.clock().now() + limit!(SCRUB_PAUSE, CHECK_PAUSE);
+        } else {
+            server.check_again().await;
+            server.check(Fault::MasterKey).await;
+        }
+    }
+}
+
+impl MetaServer {
+    /// Checks everything now, and waits for the healing. Only this writes the master key again.
+    pub(crate) async fn scrub(self: &Arc<Self>) -> ScrubReply {
+        let (server, (sender, reply)) = (self.clone(), oneshot::channel());
+        self.env.spawn("scrub", async move {
+            let _turn = server.scrubber.turn.lock().await;
+            server.check_all().await;
+            let found = server.scrubber.faults().clone();
+            if found.contains(&Fault::MasterKey) {
+                server.save_master_keys_again().await;
+                server.check(Fault::MasterKey).await;
+            }
+            let healing = async {
+                while server.scrubber.faults().iter().any(|fault| *fault != Fault::MasterKey) {
+                    sleep(&server.env, HEALING_PAUSE).await;
+                    server.check_again().await;
+                }
+            };
+            let _ = timeout(&server.env, HEALING_MAX, healing).await;
+            let healed = found.difference(&server.scrubber.faults()).map(|fault| fault.name()).collect();
+            let _ = sender.send(ScrubReply { healed, faults: server.scrubber.warnings() });
+        });
+        reply.await.unwrap_or_default()
+    }
+
+    async fn check_all(&self) {
+        let snapshots = self.replicas.groups().into_iter().map(Fault::Snapshot);
+        for fault in Vec::from_iter([Fault::Journal, Fault::MasterKey].into_iter().chain(snapshots)) {
+            self.check(fault).await;
+        }
+    }
+
+    async fn check_again(&self) {
+        let faults = self.scrubber.faults().clone();
+        for fault in faults {
+            self.check(fault).await;
+        }
+    }
+
+    async fn check(&self, fault: Fault) {
+        let is_present = match fault {
+            Fault::Journal => self.is_journal_damaged().await,
+            Fault::Snapshot(group) => self.is_snapshot_damaged(group).await,
+            Fault::MasterKey => self.is_master_key_missing().await,
+        };
+        if is_present && self.scrubber.faults().insert(fault) {
+            self.env.note(Event::Note(fault.warning()));
+        } else if !is_present && self.scrubber.faults().remove(&fault) {
+            probe!("damage to the metadata on disk is healed");
+            self.env.note(Event::Note(format!("healed: {}", fault.name())));
+        }
+    }
+
+    async fn is_journal_damaged(&self) -> bool {
+        let Some(journal) = self.scrubber.journal.get() else { return false };
+        if !journal.has_damage() && journal.verify(&self.env).await {
+            return false;
+        }
+        // Any request makes an idle group look at what it pins.
+        for handle in self.replicas.groups().into_iter().filter_map(|group| self.replicas.serving(group).ok())
+        {
+            let _ = handle.view_despite_load().await;
+        }
+        true
+    }
+
+    async fn is_snapshot_damaged(&self, group: GroupId) -> bool {
+        let Ok(handle) = self.replicas.serving(group) else { return false };
+        let newest = || async { handle.view_despite_load().await.map_or(0, |view| view.snapshot) };
+        let index = newest().await;
+        let read = async {
+            let (mut reader, _) =
+                SnapshotReader::open(&self.env, &disk::group_directory(group), index).await?;
+            while reader.next().await?.is_some() {}
+            Ok::<(), StorageError>(())
+        };
+        // A newer one may have replaced it meanwhile.
+        if index == 0 || read.await.is_ok() || newest().await != index {
+            return false;
+        }
+        probe!("a scrub finds a damaged snapshot");
+        self.replicas.drop_snapshot(group, index);
+        handle.notify(Input::SnapshotDamaged { index });
+        true
+    }
+
+    async fn is_master_key_missing(&self) -> bool {
+        let Some(check) = &self.config.master_key_check else { return false };
+        let _saving = self.authority.saving.lock().await;
+        let Some(key) = self.master_keys().into_iter().next() else { return false };
+        !(check.0)(key).await
+    }
+}
