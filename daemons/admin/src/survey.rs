@@ -350,6 +350,24 @@ impl Survey {
             .find(|host| host.number == server || host.disks.iter().any(|disk| disk.server == server))
     }
 
+    /// Whether the host has servers, and neither the leader nor this survey hears any of them.
+    pub(crate) fn is_silent(&self, host: &HostStatus) -> bool {
+        let members = self.members().iter().filter(|member| member.server == host.number);
+        let of_members = members.map(|member| {
+            member.silent_ms > 0 && self.replies_of(member).is_some_and(|replies| replies.status.is_err())
+        });
+        let chunks = self.report().into_iter().flat_map(|report| &report.chunk_servers);
+        let chunks = chunks.filter(|chunk| host.disks.iter().any(|disk| disk.server == chunk.server));
+        let of_chunks = chunks.map(|chunk| {
+            chunk.silent_ms > 0
+                && chunk.liveness() != ChunkServerLiveness::Alive
+                && chunk.condition.is_none()
+                && !self.chunks.contains_key(&chunk.server)
+        });
+        let mut silences = of_members.chain(of_chunks).peekable();
+        silences.peek().is_some() && silences.all(|is_silent| is_silent) && !host.disks.is_empty()
+    }
+
     /// The addresses of members that have neither replied nor been asked.
     fn unasked(&self) -> Vec<Address> {
         let members = self.members().iter().filter(|member| self.replies_of(member).is_none());

@@ -60,6 +60,15 @@ impl Topic {
         self.reasons.push((Level::Warning, reason.into()));
     }
 
+    /// What a silent host explains is only a fact, because that host has its own warning.
+    fn warn_of_effect(&mut self, survey: &Survey, reason: String) {
+        if survey.hosts.iter().any(|host| survey.is_silent(host)) {
+            self.facts.push(reason)
+        } else {
+            self.warn(reason)
+        }
+    }
+
     fn error(&mut self, reason: impl Into<String>) {
         self.reasons.push((Level::Error, reason.into()));
     }
@@ -99,13 +108,15 @@ impl Verdict {
             of_data.facts.extend(report.keys.iter().flat_map(keys::facts));
             history::warnings(report).into_iter().for_each(|warning| of_data.warn(warning.text));
             report.backup.iter().for_each(|backup| storage::judge_backup(of_data, backup));
+            storage::judge_protection(of_data, survey, report);
+            storage::judge_remote(of_data, survey, report);
         } else {
             of_chunk_servers.facts.push("unknown without a leader".to_owned());
             of_data.facts.push("unknown without a leader".to_owned());
         }
         let (mut topics, groups) = (Vec::from(topics), summaries(survey));
         if groups.len() > 1 && !impairment::is_view_partial(survey) {
-            topics.insert(1, groups::judge(&groups));
+            topics.insert(1, groups::judge(survey, &groups));
         }
         topics.extend(survey.report().and_then(crate::buckets::judge));
         topics.extend(survey.report().and_then(metaloggers::judge));

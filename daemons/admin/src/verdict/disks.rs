@@ -23,7 +23,7 @@ pub(super) fn judge_processes(topic: &mut Topic, survey: &Survey, report: &Leade
         processes.entry((disk.process, &disk.address)).or_default().push(disk);
     }
     let mut covered = BTreeSet::new();
-    for disks in processes.values().filter(|disks| disks.len() > 1) {
+    for disks in processes.values().filter(|disks| disks.len() > 1 && !is_on_silent_voter(survey, disks[0])) {
         if let Some(problem) = shared_problem(survey, disks) {
             let place = place(survey, disks[0]);
             topic.warn(format!("the chunk server {place} with {} disks {problem}", disks.len()));
@@ -31,6 +31,13 @@ pub(super) fn judge_processes(topic: &mut Topic, survey: &Survey, report: &Leade
         }
     }
     covered
+}
+
+/// Then the metadata have the warning and the remedy for its host.
+pub(super) fn is_on_silent_voter(survey: &Survey, disk: &ChunkServerHealth) -> bool {
+    survey.host_of(disk.server).is_some_and(|host| {
+        survey.is_silent(host) && survey.members().iter().any(|member| member.server == host.number)
+    })
 }
 
 fn shared_problem(survey: &Survey, disks: &[&ChunkServerHealth]) -> Option<String> {

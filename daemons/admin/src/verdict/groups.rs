@@ -2,8 +2,9 @@
 
 use super::Topic;
 use crate::groups::{GroupState, GroupSummary};
+use crate::survey::Survey;
 
-pub(super) fn judge(groups: &[GroupSummary]) -> Topic {
+pub(super) fn judge(survey: &Survey, groups: &[GroupSummary]) -> Topic {
     let mut topic = Topic::new("groups");
     let leading = groups.iter().filter(|group| group.leader.is_some()).count();
     topic.facts.push(format!("{leading} of {} have a leader", groups.len()));
@@ -29,8 +30,10 @@ pub(super) fn judge(groups: &[GroupSummary]) -> Topic {
         ));
     }
     if let Some(groups) = named(GroupState::Degraded) {
-        topic
-            .warn(format!("a voter is missing in {groups}; check the servers that `mooseng group ls` lists"));
+        topic.warn_of_effect(
+            survey,
+            format!("a voter is missing in {groups}; check the servers that `mooseng group ls` lists"),
+        );
     }
     topic
 }

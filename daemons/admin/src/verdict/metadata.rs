@@ -13,10 +13,13 @@ use mooseng_net::proto::admin::MemberHealth;
 use mooseng_net::proto::cluster::{DiskSpaceLevel, GroupStatus, StatusReply};
 use mooseng_net::proto::hosts::{HostStage, HostStatus, RotationStatusReply};
 use mooseng_net::proto::raft::ReplicaState;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A host that has been silent for less may only be restarting.
 const RESTART_MS_MAX: u64 = 600_000;
+
+/// A survey takes some seconds itself.
+const CLOCK_ERROR_SECONDS_MAX: u64 = 60;
 
 const REFUSED: &str = "servers run, but do not accept this credential. Check the addresses, or get a new one on a \
     working host: `mooseng node token --for NODE` for a host, `mooseng credential token operator/NAME` for a person";
@@ -80,6 +83,7 @@ pub(super) fn judge(topic: &mut Topic, survey: &Survey) {
         }
     }
     survey.servers.iter().for_each(|server| judge_address(topic, survey, server));
+    judge_clocks(topic, survey);
     survey.hosts.iter().for_each(|host| judge_host(topic, survey, host));
 }
 
@@ -329,12 +333,45 @@ fn judge_address(topic: &mut Topic, survey: &Survey, server: &MetaReplies) {
         _ if is_member || status.replaced => {}
         _ => topic.warn(format!("{name} has not joined yet, or was removed; read its log")),
     }
+    for fault in server.health.iter().flat_map(|health| &health.faults) {
+        topic.warn(format!("{name}: {fault}"));
+    }
     if let Some(warning) = space_warning(status) {
         let (free, total) = (human_size(status.disk_bytes_free), human_size(status.disk_bytes));
         // A removal needs the journal, too.
         let remedy = if is_journal_full(status) { "add space" } else { "add space, or remove files" };
         topic.warn(format!("{name}: {warning}: {free} of {total} free; {remedy}"));
     }
+}
+
+/// Compares each server's clock with the median of all, this computer's included.
+fn judge_clocks(topic: &mut Topic, survey: &Survey) {
+    let clocks = survey.servers.iter().filter_map(|server| {
+        let time = server.health.as_ref().ok().map(|health| health.time).filter(|time| *time != 0)?;
+        Some((server.server()?, (time / 1_000_000_000, &server.address)))
+    });
+    let clocks = BTreeMap::from_iter(clocks);
+    let own = survey.time_seconds.cast_signed();
+    let mut all = Vec::from_iter(clocks.values().map(|(seconds, _)| *seconds).chain([own]));
+    all.sort_unstable();
+    let middles = [all[(all.len() - 1) / 2], all[all.len() / 2]];
+    let median = middles.into_iter().min_by_key(|seconds| seconds.abs_diff(own)).unwrap_or(own);
+    let error = |seconds: i64| {
+        let (difference, side) =
+            (seconds.abs_diff(median), if seconds > median { "ahead of" } else { "behind" });
+        (difference > CLOCK_ERROR_SECONDS_MAX)
+            .then(|| format!("{} {side}", long_duration(difference.saturating_mul(1_000))))
+    };
+    for (server, (seconds, address)) in clocks {
+        if let Some(error) = error(seconds) {
+            topic.warn(format!(
+                "the clock of server {server} at {address} is {error} the others; correct its time service"
+            ));
+        }
+    }
+    topic
+        .facts
+        .extend(error(own).map(|error| format!("this computer's clock is {error} those of the servers")));
 }
 
 /// A warning if the disk is too full for the metadata to grow.

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 const FREE_BYTES_MIN: u64 = 128 << 20;
 /// The age of older counts is shown. Parts in a newer count still exist, because deletion waits twice as long.
 const FRESH_MS_MAX: u64 = 5_000;
+const UNPROTECTED_MS_MAX: u64 = 86_400_000;
 
 pub(super) fn judge_servers(topic: &mut Topic, survey: &Survey, report: &LeaderReport) {
     let all = &report.chunk_servers;
@@ -52,6 +53,12 @@ pub(super) fn judge_servers(topic: &mut Topic, survey: &Survey, report: &LeaderR
                 "server {} follows a restored or recovered cluster, so these metadata servers are outdated, and all \
                  that they accept will be LOST; stop writing, copy new files elsewhere, and start the restored server",
                 chunk.server
+            ));
+        } else if disks::is_on_silent_voter(survey, chunk) {
+            topic.facts.push(format!(
+                "server {} {} is silent with its host",
+                chunk.server,
+                disks::place(survey, chunk)
             ));
         } else if !covered.contains(&chunk.server)
             && let Some(problem) = disks::reported_problem(chunk).or_else(|| problem(survey, report, chunk))
@@ -225,19 +232,31 @@ pub(super) fn judge_data(topic: &mut Topic, survey: &Survey, report: &LeaderRepo
     }
     if at_risk > 0 {
         let list = "`mooseng file ls --at-risk` lists the files";
-        topic.warn(format!("one more failure can make {} unreadable; {list}", slices(at_risk)));
+        topic.warn_of_effect(
+            survey,
+            format!("one more failure can make {} unreadable; {list}", slices(at_risk)),
+        );
     }
     if short_of_servers > 0 {
         let (slices, add) = (slices(short_of_servers), add_command(survey));
-        topic.warn(format!("too few servers are alive to complete {slices}; add one with {add}"));
+        topic.warn_of_effect(
+            survey,
+            format!("too few servers are alive to complete {slices}; add one with {add}"),
+        );
     }
     if repairing > short_of_servers {
         let (slices, parts) = (slices(repairing - short_of_servers), count(report.repaired, "part"));
-        topic.warn(format!("repair is pending for {slices}; this leader has rebuilt {parts}"));
+        topic.warn_of_effect(
+            survey,
+            format!("repair is pending for {slices}; this leader has rebuilt {parts}"),
+        );
     }
     if under_replicated > repairing {
         let slices = slices(under_replicated - repairing);
-        topic.warn(format!("silent servers hold parts of {slices}; repair begins when they count as lost"));
+        topic.warn_of_effect(
+            survey,
+            format!("silent servers hold parts of {slices}; repair begins when they count as lost"),
+        );
     }
 }
 
@@ -283,6 +302,27 @@ pub(super) fn judge_stalls(topic: &mut Topic, report: &LeaderReport) {
     }
     let sessions = report.stalled_export_sessions.iter();
     topic.facts.extend(sessions.map(|session| format!("session {session} reports a stalled write-back")));
+}
+
+/// Copies do not help against a mistake, or the loss of the metadata. `mooseng up` is only for trials.
+pub(super) fn judge_protection(topic: &mut Topic, survey: &Survey, report: &LeaderReport) {
+    let backup = report.backup.unwrap_or_default();
+    let is_protected = backup.index != 0 || !report.metaloggers.is_empty();
+    if !survey.hosts.is_empty() && !is_protected && backup.files_age_ms >= UNPROTECTED_MS_MAX {
+        topic.warn("the files have neither a backup nor a metalogger; take one with `mooseng backup FILE`");
+    }
+}
+
+pub(super) fn judge_remote(topic: &mut Topic, survey: &Survey, report: &LeaderReport) {
+    if report.remote_slices > 0 {
+        let is_cut_off =
+            survey.regions.gateways.is_empty() || survey.regions.links.iter().any(|link| !link.is_up());
+        let effect = if is_cut_off { ", and reads of those in a silent region fail" } else { "" };
+        topic.facts.push(format!(
+            "only other regions have the data of {}{effect}",
+            count(report.remote_slices, "slice")
+        ));
+    }
 }
 
 pub(super) fn judge_backup(topic: &mut Topic, backup: &BackupReport) {
