@@ -164,7 +164,7 @@ fn status_follows_failures_without_waiting_for_servers_to_be_lost() {
             "1 slice under-replicated, 1 at risk, 0 unreadable",
         ],
     );
-    cluster.expect_files("--at-risk", &["/a/b/two\\ncopies"]);
+    cluster.expect_files("--at-risk", &["/a/b/two\\x0acopies"]);
     cluster.expect_files("--unreadable", &[]);
     cluster.expect_log(&format!("chunk {name} is silent"));
     wait_for(

@@ -180,7 +180,7 @@ def rollback():
     shell("""cd home; cp -p edited time; echo new >edited; touch -r time edited; chattr +i time; cd tree
              rm -r a sparse; ln -s ../../shared a; mkdir -p sparse/d; setfacl -b many; chown 0 many""")
     operate("snapshot rollback --yes home two", refusal="no snapshot")
-    saved = operate("snapshot rollback --yes home one", warning="home/moved: had moved").split()[2]
+    saved = operate("snapshot rollback --yes home one", warning="home/moved (and 1 more): was gone").split()[2]
     check_equal("home", image(SNAPSHOT))
     assert shell(inodes) == kept and os.path.exists("shared/found")
     assert (SNAPSHOT.with_name(saved) / "edited").read_text() == "new\n"

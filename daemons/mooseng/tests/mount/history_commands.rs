@@ -101,7 +101,7 @@ fn snapshots_are_compared_and_outlive_their_directory(mounted: &Mounted) {
         "dd if=/dev/urandom of=db/table bs=4096 seek=1 count=1 conv=notrunc; mv db/old 'db/n\nw'; sync .",
     );
     assert_eq!(ok(mounted, "snapshot create /db tuesday"), "created /db/.mooseng/snapshots/tuesday\n");
-    assert_eq!(ok(mounted, "snapshot diff /db monday tuesday"), "M .\n+ n\\nw\n- old\nM table\n");
+    assert_eq!(ok(mounted, "snapshot diff /db monday tuesday"), "M .\n+ n\\x0aw\n- old\nM table\n");
     assert_eq!(ok(mounted, "snapshot diff /db tuesday monday -0"), "M .\0- n\nw\0+ old\0M table\0");
     let objects = ok(mounted, "snapshot diff /db monday tuesday --json");
     let table: Value = serde_json::from_str(objects.lines().last().expect("a line")).expect("JSON");
