@@ -54,7 +54,9 @@ impl Store {
             return Ok(Compacted::default());
         }
         let space = self.space().await?;
-        let is_nearly_full = space.free.saturating_sub(config.withheld_bytes()) < space.total / 10;
+        // A small disk is full for its writers long before the last tenth.
+        let free_min = (space.total / 10).max(4 * config.segment_bytes);
+        let is_nearly_full = space.free.saturating_sub(config.withheld_bytes()) < free_min;
         let sequence = {
             let mut state = self.shared.lock();
             let Some(sequence) = candidate(&mut state, is_nearly_full) else {
