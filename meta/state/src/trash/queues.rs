@@ -13,7 +13,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
 /// Estimates of memory: a record with its index, a hidden file's inode, and a slice with its extent.
-const RECORD_MEMORY: u64 = 140;
+const RECORD_MEMORY: u64 = 148;
 const INODE_MEMORY: u64 = 110;
 const SLICE_MEMORY: u64 = 136;
 /// The same for a trashed inode alone, an extended attribute without its bytes, and an ACL.
@@ -193,7 +193,7 @@ impl State {
     fn removed_at(&self, item: TrashItem) -> Option<WallTime> {
         match item.record {
             TrashKey::Name { directory, cookie } => {
-                Some(self.removed_names.get(&EntryKey { directory, cookie })?.time)
+                Some(self.removed_names.get(&EntryKey { directory, cookie })?.removed)
             }
             TrashKey::Inode { inode, directory } => self.removal_time(inode, directory),
         }

@@ -27,6 +27,8 @@ pub struct RemovedName {
     pub user: u32,
     /// The millisecond of the removal, or a later one: no two names with the same hash share it.
     pub time: WallTime,
+    /// The time of the removal itself, from which the retention counts.
+    pub removed: WallTime,
     pub expiry: WallTime,
     /// A rename in this region has given the name to another file.
     pub is_replaced: bool,
@@ -75,6 +77,7 @@ impl StateRecord for RemovedName {
         self.entry.put(key, sink);
         (self.owner, self.user).write(sink);
         (self.time, self.expiry).write(sink);
+        self.removed.write(sink);
         self.is_replaced.write(sink);
     }
 
@@ -82,6 +85,7 @@ impl StateRecord for RemovedName {
         let (key, entry) = EntryRecord::take(reader)?;
         let (owner, user) = Field::read(reader)?;
         let (time, expiry) = Field::read(reader)?;
-        Ok((key, Self { entry, owner, user, time, expiry, is_replaced: Field::read(reader)? }))
+        let (removed, is_replaced) = Field::read(reader)?;
+        Ok((key, Self { entry, owner, user, time, removed, expiry, is_replaced }))
     }
 }

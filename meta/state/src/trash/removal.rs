@@ -30,7 +30,7 @@ impl State {
         let expiry = self.expiry_of(removed)?;
         let entry = EntryRecord::new(name, inode, record.kind);
         let time = WallTime(time.0 - time.0 % MILLISECOND);
-        Some(RemovedName { entry, owner: record.uid, user, time, expiry, is_replaced })
+        Some(RemovedName { entry, owner: record.uid, user, time, removed: time, expiry, is_replaced })
     }
 
     /// Adds it as the newest of its name, if a cookie is left. Returns the expiry for [`Self::trash_inode`].
