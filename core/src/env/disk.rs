@@ -116,6 +116,9 @@ pub trait File: Send + Sync + 'static {
 
     async fn length(&self) -> Result<u64, DiskError>;
 
+    /// Drops the clean cached pages of a range, so that a scrub reads the disk. A `len` of 0 means up to the end.
+    async fn uncache(&self, _offset: u64, _len: u64) {}
+
     /// Truncates the file or extends it with zeros.
     async fn set_len(&self, len: u64) -> Result<(), DiskError>;
 

@@ -11,7 +11,7 @@ use mooseng_core::identity::MasterKey;
 use mooseng_core::{limit, probe};
 use mooseng_meta_raft::handle::Input;
 use mooseng_net::proto::admin::ScrubReply;
-use mooseng_storage::{Journal, SnapshotReader, StorageError};
+use mooseng_storage::{Journal, SnapshotReader};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -176,12 +176,8 @@ impl MetaServer {
         let Ok(handle) = self.replicas.serving(group) else { return false };
         let newest = || async { handle.view_despite_load().await.map_or(0, |view| view.snapshot) };
         let index = newest().await;
-        let read = async {
-            let (mut reader, _) =
-                SnapshotReader::open(&self.env, &disk::group_directory(group), index).await?;
-            while reader.next().await?.is_some() {}
-            Ok::<(), StorageError>(())
-        };
+        let directory = disk::group_directory(group);
+        let read = SnapshotReader::verify(&self.env, &directory, index);
         // A newer one may have replaced it meanwhile.
         if index == 0 || read.await.is_ok() || newest().await != index {
             return false;

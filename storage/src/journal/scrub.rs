@@ -34,6 +34,7 @@ pub(super) async fn verify(env: &Env, shared: &JournalShared) -> bool {
 /// The batches of a segment without their records. `None` if it is unreadable.
 async fn scan(env: &Env, path: &str) -> Option<Scan> {
     let file = env.disk().open(path, OpenMode::Existing).await.ok()?;
+    file.uncache(0, 0).await;
     let header = SegmentHeader::decode(&read(&file, 0, SECTOR_BYTES_MIN.into()).await.ok()?).ok()?;
     let image = read_used(&file, header.segment_bytes).await.ok()?;
     let bytes = image.len();

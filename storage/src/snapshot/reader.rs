@@ -26,6 +26,16 @@ pub struct SnapshotReader {
 }
 
 impl SnapshotReader {
+    /// Reads the whole snapshot from the disk itself.
+    pub async fn verify(env: &Env, directory: &str, index: u64) -> Result<(), StorageError> {
+        if let Some(file) = open_if_exists(env, &path(directory, index)).await? {
+            file.uncache(0, 0).await;
+        }
+        let (mut reader, _) = Self::open(env, directory, index).await?;
+        while reader.next().await?.is_some() {}
+        Ok(())
+    }
+
     /// Opens the snapshot at `index` and returns its manifest. Blocks are verified as they are read.
     pub async fn open(env: &Env, directory: &str, index: u64) -> Result<(Self, Manifest), StorageError> {
         let path = path(directory, index);

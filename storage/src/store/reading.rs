@@ -193,6 +193,14 @@ impl Store {
 impl OpenPart<'_> {
     async fn verify(&self) -> Result<(), StoreError> {
         let (part, entry, shared) = (self.part, &self.entry, &self.store.shared);
+        match entry.location() {
+            Location::Large => self.file.uncache(0, 0).await,
+            Location::Segment { .. } => {
+                self.file
+                    .uncache(self.sums_at, self.data_at - self.sums_at + u64::from(entry.length) + 1)
+                    .await
+            }
+        }
         let sums = self.sums().await?;
         if entry.location() == Location::Large {
             let (large, sums_bytes) = (large_file(part, entry), sums.len() * 4);

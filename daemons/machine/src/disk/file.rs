@@ -24,6 +24,8 @@ pub(crate) const CACHED_READ_BYTES_MAX: usize = 64 << 10;
 const UNCHECKED_READ_BYTES_MAX: usize = 2 << 20;
 /// Linux caches a large write in one large folio. Each later write or sync of a block then visits all blocks of it.
 const FILLER_BYTES_MAX: usize = 32 << 10;
+/// The largest common size of a page.
+const UNCACHED_BYTES_MIN: u64 = 64 << 10;
 
 /// State shared by all handles and extents of an open file. Dropping the last one closes the file.
 pub(super) struct FileInner {
@@ -207,6 +209,14 @@ impl File for RealFile {
 
     async fn sync(&self) -> Result<(), DiskError> {
         self.run(FileInner::sync).await
+    }
+
+    async fn uncache(&self, offset: u64, len: u64) {
+        // The kernel keeps a page that the range covers only in part.
+        let start = offset - offset % UNCACHED_BYTES_MIN;
+        let len = NonZero::new(len)
+            .and_then(|_| NonZero::new((offset + len).next_multiple_of(UNCACHED_BYTES_MIN) - start));
+        let _ = self.run(move |handle| Ok(fadvise(&*handle.file, start, len, Advice::DontNeed))).await;
     }
 
     /// Does not block: an open file's length is in memory.
