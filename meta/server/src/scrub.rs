@@ -1,4 +1,4 @@
-//! Checks what a restart would need: the journal, the snapshots and the file with the master key. The state in memory is
+//! Checks what a restart would need: the identity, the journal, the snapshots and the file with the master key. The state in memory is
 //! intact, so a new snapshot heals damage, and frees the old segments of the journal.
 
 use crate::{MetaServer, disk};
@@ -11,7 +11,7 @@ use mooseng_core::identity::MasterKey;
 use mooseng_core::{limit, probe};
 use mooseng_meta_raft::handle::Input;
 use mooseng_net::proto::admin::ScrubReply;
-use mooseng_storage::{Journal, SnapshotReader};
+use mooseng_storage::{Identity, Journal, Role, SnapshotReader};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -46,6 +46,7 @@ impl fmt::Debug for MasterKeyCheck {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Fault {
+    Identity,
     Journal,
     Snapshot(GroupId),
     MasterKey,
@@ -54,6 +55,7 @@ enum Fault {
 impl Fault {
     fn name(self) -> String {
         match self {
+            Self::Identity => "the file `identity` is missing or damaged".to_owned(),
             Self::Journal => "the journal is damaged".to_owned(),
             Self::Snapshot(group) => format!("the snapshot of group {} is damaged", group.0),
             Self::MasterKey => "master.key is missing or lacks the key in use".to_owned(),
@@ -65,6 +67,7 @@ impl Fault {
             Self::MasterKey => {
                 "write it again with `mooseng fsck --verify`, or copy it from another metadata host"
             }
+            Self::Identity => "remove what is left of it, and write it again with `mooseng fsck --verify`",
             _ => "the server tries to write it again; check its disk and its free space",
         };
         format!("{}, so a restart would fail; {remedy}", self.name())
@@ -107,13 +110,16 @@ pub(crate) async fn run(server: Arc<MetaServer>, journal: Journal) {
 }
 
 impl MetaServer {
-    /// Checks everything now, and waits for the healing. Only this writes the master key again.
+    /// Checks everything now, and waits for the healing. Only this writes the identity and the master key again.
     pub(crate) async fn scrub(self: &Arc<Self>) -> ScrubReply {
         let (server, (sender, reply)) = (self.clone(), oneshot::channel());
         self.env.spawn("scrub", async move {
             let _turn = server.scrubber.turn.lock().await;
             server.check_all().await;
             let found = server.scrubber.faults().clone();
+            if found.contains(&Fault::Identity) {
+                let _ = server.identity.format(&server.env, "", Role::Metadata).await;
+            }
             if found.contains(&Fault::MasterKey) {
                 server.save_master_keys_again().await;
                 server.check(Fault::MasterKey).await;
@@ -133,7 +139,9 @@ impl MetaServer {
 
     async fn check_all(&self) {
         let snapshots = self.replicas.groups().into_iter().map(Fault::Snapshot);
-        for fault in Vec::from_iter([Fault::Journal, Fault::MasterKey].into_iter().chain(snapshots)) {
+        for fault in
+            Vec::from_iter([Fault::Identity, Fault::Journal, Fault::MasterKey].into_iter().chain(snapshots))
+        {
             self.check(fault).await;
         }
     }
@@ -147,6 +155,7 @@ impl MetaServer {
 
     async fn check(&self, fault: Fault) {
         let is_present = match fault {
+            Fault::Identity => Identity::read(&self.env, "", Role::Metadata).await.is_err(),
             Fault::Journal => self.is_journal_damaged().await,
             Fault::Snapshot(group) => self.is_snapshot_damaged(group).await,
             Fault::MasterKey => self.is_master_key_missing().await,
