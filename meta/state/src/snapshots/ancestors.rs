@@ -12,7 +12,7 @@ use mooseng_core::namespace::{Access, Acl, AclKind, AclSummary, Caller, FileKind
 /// Max levels and bytes in a record. Only root passes what is above them.
 const LEVELS_MAX: usize = 256;
 const BYTES_MAX: usize = 8 << 10;
-/// A larger ACL lets only the owner pass.
+/// A larger ACL that bars anybody lets only the owner pass.
 const ACL_BYTES_MAX: usize = 1 << 10;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -103,11 +103,13 @@ impl State {
         let restriction = state.inodes.get(&directory).and_then(|record| {
             let acl =
                 state.acl(directory, record, AclKind::Access).map(|acl| acl.encode()).unwrap_or_default();
+            // After its header, each entry has a tag, the permissions and an ID.
+            let is_open =
+                record.mode & 0o111 == 0o111 && acl.iter().skip(4 + 2).step_by(8).all(|bits| bits & 1 == 1);
             let (mode, acl) = match acl.len() {
                 0..=ACL_BYTES_MAX => (record.mode, acl),
                 _ => (record.mode & 0o700, Bytes::new()),
             };
-            let is_open = mode & 0o111 == 0o111 && acl.is_empty();
             (!is_open).then(|| Box::new(Restriction { mode, uid: record.uid, gid: record.gid, acl }))
         });
         let parent = state.recorded_parent(directory).filter(|parent| *parent != directory);
