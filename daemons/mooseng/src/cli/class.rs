@@ -12,6 +12,7 @@ use super::output::print_line;
 use clap::{ArgMatches, Command, Subcommand};
 use mooseng_core::class::{Classes, ParseClassError, StorageClass};
 use mooseng_core::namespace::{Attr, Op};
+use mooseng_machine::stderr;
 use mooseng_meta_state::check_file_class;
 use serde_json::json;
 
@@ -54,7 +55,7 @@ enum PathCommand {
         /// Accept a class that the loss of one host or rack makes unreadable
         #[arg(long)]
         force: bool,
-        /// Also change files whose class has a key of its own that the new class lacks
+        /// Also change files below the path whose class has a key of its own that the new class lacks
         #[arg(long)]
         change_key: bool,
         #[arg(long)]
@@ -99,13 +100,19 @@ async fn execute(namespace: &Namespace, subcommand: PathCommand) -> Result<(), C
             let class = classes.parse(&class).map_err(|why| CliError::Other(format!("class: {why}")))?;
             let disks = namespace.session.chunk_servers().await?;
             check_file_class(class, &classes, &disks.servers, force).map_err(CliError::Other)?;
-            let guarded = if change_key { Classes::default() } else { classes };
+            // The operator has named this path, but may not know what is below it.
+            let mut guarded = if change_key { Classes::default() } else { classes };
+            if guarded.check_keeps_key(old, class).is_err()
+                && let Some(key) = guarded.definition(old).and_then(|definition| definition.key.clone())
+            {
+                stderr::log(format_args!(
+                    "warning: {path} leaves the key `{key}`, so its erasure will not reach these data"
+                ));
+                guarded.0.retain(|_, definition| definition.key.as_ref() != Some(&key));
+            }
             if recursive {
                 tree::convert(namespace, &path, (class, guarded), !no_wait).await?;
             } else {
-                guarded
-                    .check_keeps_key(old, class)
-                    .map_err(|why| CliError::Other(format!("class: {path} {why}")))?;
                 namespace.change(&path, Op::SetClass { inode, class }).await?;
             }
             (path, json)

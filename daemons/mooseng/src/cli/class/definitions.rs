@@ -40,6 +40,10 @@ pub(super) fn define(settings: ClientSettings, options: &DefineOptions) -> Resul
         print_line(match classes.0.values().find(|old| old.name == *name) {
             None => format!("defined {name}; use it with `mooseng class set -r PATH {name}`"),
             Some(old) if *old == new => format!("{name} has this definition already"),
+            Some(old) if old.key != new.key => format!(
+                "redefined {name}; its data will get the new key, also in snapshots and the trash; it was {}",
+                arguments(old)
+            ),
             Some(old) => format!("redefined {name}, and its data will follow; it was {}", arguments(old)),
         })
     })
