@@ -43,11 +43,12 @@ impl ClockHistory {
         Self { lows: vec![(0, i64::MIN)], ..Self::default() }
     }
 
-    /// The last reading of the wall clock.
+    /// The true time that the readings cover.
     pub fn age(&self) -> Duration {
         Duration::from_nanos(self.age.max(0).cast_unsigned())
     }
 
+    /// The last reading of the wall clock.
     pub fn time(&self) -> WallTime {
         self.time
     }
@@ -145,9 +146,9 @@ mod tests {
     fn nothing_expires_early() {
         for seed in 0..300 {
             let rng = &mut random::stream(seed, "ages", 0, 0);
-            let mut keepers = [(); 2].map(|()| (ClockHistory::default(), 0, Vec::new()));
+            let mut groups = [(); 2].map(|()| (ClockHistory::default(), 0, Vec::new()));
             for now in 0..200 {
-                for (history, error, records) in &mut keepers {
+                for (history, error, records) in &mut groups {
                     *error = *rng.pick(&[*error, *error, *error + 3, *error - 7, 0, 1 << 25, -(1 << 25)]);
                     history.observe(WallTime((now + *error) * SECOND), seconds(rng.below(8).min(1) as i64));
                     records.push((now, history.time(), rng.between(1, 60) as i64));
@@ -159,7 +160,7 @@ mod tests {
                     }
                 }
                 if rng.below(20) == 0 {
-                    let [source, target] = &mut keepers;
+                    let [source, target] = &mut groups;
                     target.0.adopt(&source.0);
                     target.2.append(&mut source.2);
                 }

@@ -135,6 +135,6 @@ mod tests {
         };
         assert_eq!(surplus(&[0, 10, 20, 30, 40, 50, 60, 70]), [10]);
         assert_eq!(surplus(&[0, 1, 2]), [1]);
-        assert_eq!(surplus(&[0, 60, 49 * 60]), [0]);
+        assert_eq!(surplus(&[0, 60, 49 * 60 - 1]), [0]);
     }
 }

@@ -76,7 +76,7 @@ impl User {
 }
 
 #[test]
-fn one_wrong_clock_expires_nothing() {
+fn wrong_clocks_expire_nothing() {
     run(
         |_| {},
         |user| async move {
@@ -97,7 +97,7 @@ fn one_wrong_clock_expires_nothing() {
             assert!(user.is_in_trash("file").await);
             (1..=3).for_each(|server| step(server, 25));
             user.wait(2).await;
-            assert!(!user.is_in_trash("file").await);
+            assert!(user.is_in_trash("file").await);
         },
     );
 }

@@ -129,7 +129,16 @@ fn an_expired_or_foreign_cursor_yields_a_gap() {
     assert_eq!(host.read(Some(last)), []);
 
     host.sim.apply(&Fault::WallStep { node: "a".into(), by_ms: 26 * 3_600_000 }).unwrap();
+    let (paths, env) = (host.paths(), host.sim.env(host.node));
     host.with_store(|store| async move { store.expire().await.unwrap() }).unwrap();
+    assert_eq!(host.paths(), paths);
+    let wait = async move {
+        let store = EventStore::open(&env, SMALL).await.unwrap();
+        store.expire().await.unwrap();
+        mooseng_core::env::sleep(&env, Duration::from_secs(26 * 3_600)).await;
+        store.expire().await.unwrap();
+    };
+    host.sim.run(host.node, Duration::from_secs(27 * 3_600), wait).unwrap();
     assert_eq!(host.paths().len(), 1);
 }
 

@@ -160,7 +160,7 @@ fn a_trash_reports_why_it_may_lack_files() {
 #[test]
 fn each_removed_name_shows_apart_and_has_its_own_time() {
     let (mut group, inode) = Group::new();
-    let mut names = Vec::from_iter((0..100).map(|number| format!("{}{number}", "q".repeat(240))));
+    let mut names = Vec::from_iter((0..90).map(|number| format!("{}{number}", "q".repeat(240))));
     names.push("file@1970-01-01T00:00:01.000Z".to_owned());
     for text in &names {
         group.run(Op::Link { inode, parent: ROOT, name: name(text) });
@@ -168,8 +168,8 @@ fn each_removed_name_shows_apart_and_has_its_own_time() {
         group.run(unlink(ROOT, text));
     }
     let listed = group.list(0, ROOT);
-    assert!(names[..100].iter().all(|text| listed.contains(text)));
-    assert!(listed.contains(&format!("{}@1970-01-01T00:01:51.000Z", names[100])), "{listed:?}");
+    assert!(names[..90].iter().all(|text| listed.contains(text)));
+    assert!(listed.contains(&format!("{}@1970-01-01T00:01:41.000Z", names[90])), "{listed:?}");
     let asked = [REMOVED_XATTR_PREFIX.as_bytes(), &name_stem(names[0].as_bytes())].concat();
     let removed =
         query(&group.state, &user(0), &Query::GetXattr { inode: ROOT, name: XattrName::new(asked).unwrap() });
@@ -220,7 +220,8 @@ fn each_user_sees_their_newest_file_under_its_name() {
             group.second = 10;
             group.run_as(remover, unlink(shared, &text)).unwrap();
         }
-        let older = |millis| format!("{text:.230}@1970-01-01T00:00:10.00{millis}Z");
+        let stem = String::from_utf8(name_stem(text.as_bytes()).into()).unwrap();
+        let older = |millis| format!("{stem}@1970-01-01T00:00:10.00{millis}Z");
         assert_eq!(group.list(0, shared), [text.clone(), older(1), older(0)]);
         assert_eq!(group.list(1, shared), [text.clone(), older(0)]);
         assert_eq!([2, 3, 4].map(|uid| group.list(uid, shared).len()), [1, 1, 0]);

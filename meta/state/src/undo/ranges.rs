@@ -64,16 +64,16 @@ impl State {
             Some(class) != present
                 && slices.iter().any(|new| !class.may_share(new.format.class, new.plain_length))
         };
-        let keeper = self
+        let older = self
             .chain_from(own.unwrap_or(UndoKey::first_of(inode)))
             .find(|(key, record)| Some(*key) != own && record.verdict != Verdict::Dropped && forbids(record));
-        let keeper = keeper.and_then(|(key, _)| self.kept_record(key)).map(|(key, _)| key);
-        let Some(keeper) = plant!("snapshot-follows-live-class", keeper, None) else { return };
+        let older = older.and_then(|(key, _)| self.kept_record(key)).map(|(key, _)| key);
+        let Some(older) = plant!("snapshot-follows-live-class", older, None) else { return };
         probe!("a snapshot keeps data in their old class");
-        let layers = self.layers(inode, keeper.until);
+        let layers = self.layers(inode, older.until);
         let read = self.pieces(inode, &layers, range).filter(|piece| piece.file == Some(file));
         for piece in Vec::from_iter(read) {
-            self.fill_record(keeper, piece.range, &mut { usize::MAX });
+            self.fill_record(older, piece.range, &mut { usize::MAX });
         }
     }
 

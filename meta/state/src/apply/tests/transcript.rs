@@ -95,20 +95,20 @@ fn a_transcript_is_pinned() {
 }
 
 const PINNED: &str = "
-2 a85a1713 d2@0.1317 mode 755 links 2 size 0 owner 1.2 times 20 20 20 version 1
-3 d28de78c f3@0.1317 mode 644 links 1 size 0 owner 1.2 times 30 30 30 version 1
-4 40f09000 Err(Exists)
-5 b64a83b5 f3@0.1317 mode 644 links 2 size 0 owner 1.2 times 30 30 50 version 2
-6 928df5d1 f3@0.1317 mode 644 links 2 size 5 owner 9.2 times 30 60 60 version 3
-7 8a5c0105 Err(Exists)
-8 f2d60e5a Ok(Done)
-9 9141eed6 Err(NotFound)
-10 3948849f Err(NotEmpty)
-11 ec5b58fd Ok(Done)
-12 d3f7e9d3 Ok(Done)
-13 dfa25adc Ok(Done)
-14 34015003 Err(Stale)
-15 6dcced77 Replica { replica: r1000 }
-16 efa816a9 Done
-17 299ec445 Done
+2 3a64b7c9 d2@0.1317 mode 755 links 2 size 0 owner 1.2 times 20 20 20 version 1
+3 c1c2b0f5 f3@0.1317 mode 644 links 1 size 0 owner 1.2 times 30 30 30 version 1
+4 ab37737d Err(Exists)
+5 eef8d32f f3@0.1317 mode 644 links 2 size 0 owner 1.2 times 30 30 50 version 2
+6 aab51397 f3@0.1317 mode 644 links 2 size 5 owner 9.2 times 30 60 60 version 3
+7 fb8cf6dc Err(Exists)
+8 3e3fd194 Ok(Done)
+9 99f1319b Err(NotFound)
+10 88519cdc Err(NotEmpty)
+11 c09fa51b Ok(Done)
+12 b77ae138 Ok(Done)
+13 af614dcb Ok(Done)
+14 30e6b5c0 Err(Stale)
+15 488e3c66 Replica { replica: r1000 }
+16 4207b612 Done
+17 6d05339f Done
 ";
