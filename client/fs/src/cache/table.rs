@@ -9,6 +9,7 @@
 
 mod eviction;
 mod local;
+mod poll;
 mod renames;
 mod walks;
 
@@ -22,7 +23,7 @@ use super::{CacheConfig, Invalidation};
 use crate::Answered;
 use crate::write_behind::Queue;
 use mooseng_core::id::{GroupId, IdKind, InodeId};
-use mooseng_core::lease::{CLAIMS_MAX, Poll, STORING_MAX};
+use mooseng_core::lease::CLAIMS_MAX;
 use mooseng_core::namespace::{
     Access, AccessTime, Answer, Attr, Caller, DirEntry, Name, Op, Outcome, Query, Refusal,
 };
@@ -34,8 +35,6 @@ use std::time::Duration;
 /// Max time other clients wait for a write-back that does not move. After that this client returns the lease, and its
 /// data are committed only if the file has not changed since.
 pub const RETURN_MAX: Duration = Duration::from_secs(10);
-/// A write-back counts as moving for this long. It outlasts the pause between two polls.
-const STORING_FOR: Duration = Duration::from_secs(3);
 /// Deferred closes end once none has been added for this long. If the mount died, they would keep removed files, which
 /// count for quotas, until its session ends.
 const DEFERRED_IDLE_MAX: Duration = Duration::from_secs(5);
@@ -574,29 +573,6 @@ impl CacheTable {
 
     // Leases.
 
-    fn return_at(&self, recall: &Recall) -> Instant {
-        self.stored_at.unwrap_or_default().clamp(recall.at, recall.at + STORING_MAX) + RETURN_MAX
-    }
-
-    /// Builds the next poll request, without [`Self::offer_unused`].
-    pub fn poll(&self, now: Instant) -> Poll {
-        let claims = self.claims.as_ref().filter(|claims| now < claims.until);
-        let overdue = self.recalled.iter().filter(|(_, recall)| now >= self.return_at(recall));
-        let overdue = overdue.map(|(inode, _)| inode);
-        Poll {
-            epoch: self.leases.epoch(),
-            acknowledged: self.leases.acknowledged(),
-            given_up: self.given_up,
-            received: self.received,
-            returned: self.returned.iter().chain(overdue).copied().collect(),
-            flushing: self.flushing.difference(&self.returned).copied().collect(),
-            flushed: self.queue.flushed_for_readers(),
-            is_storing: self.stored_at.is_some_and(|at| now < at + STORING_FOR),
-            unused: Vec::new(),
-            claims: claims.map(|claims| claims.inodes.clone()),
-        }
-    }
-
     /// Handles the reply to a poll that was sent at `sent_at` under `epoch`. The caller must pass the result
     /// to the listeners before it calls [`Self::acknowledge`].
     pub fn on_poll(&mut self, sent_at: Instant, now: Instant, epoch: u64, reply: &PollReply) -> Invalidation {
@@ -687,7 +663,7 @@ impl CacheTable {
         self.leases.acknowledge(epoch, number);
     }
 
-    /// See [`Poll::flushing`].
+    /// See [`mooseng_core::lease::Poll::flushing`].
     pub fn on_pages_dropped(&mut self, epoch: u64, inode: InodeId) {
         if epoch == self.leases.epoch() && inode.volume().is_some() {
             self.flushing.insert(inode);
