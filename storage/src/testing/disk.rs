@@ -264,8 +264,14 @@ impl Disk for TestMachine {
         if !path.is_empty() && !images.directories.contains(path) {
             return Err(DiskError::NotFound { path: path.to_owned() });
         }
-        let names = images.live.0.keys().filter(|name| parent(name) == path);
-        Ok(names.map(|name| name.rsplit('/').next().unwrap().to_owned()).collect())
+        let names = images
+            .live
+            .0
+            .keys()
+            .chain(&images.directories)
+            .filter(|name| !name.is_empty() && parent(name) == path);
+        let names = BTreeSet::from_iter(names.map(|name| name.rsplit('/').next().unwrap().to_owned()));
+        Ok(names.into_iter().collect())
     }
 
     async fn sync_dir(&self, path: &str) -> Result<(), DiskError> {

@@ -299,7 +299,8 @@ impl StoreDriver<'_, '_> {
         let small = u64::from(config.small_bytes_max);
         let unusable =
             2 * u64::from(config.sector_bytes) + 144 + small + small.div_ceil(LEAF_BYTES as u64) * 4;
-        let share = config.segment_bytes / 100 * u64::from(config.needed_percent_max);
+        let percent = if self.host.is_full { 90 } else { config.needed_percent_max };
+        let share = config.segment_bytes / 100 * u64::from(percent);
         let due = needed
             .values()
             .min()

@@ -107,10 +107,20 @@ pub(super) struct StoreRecovery {
     pub(super) is_readable: bool,
 }
 
+/// No run empties more directories of large parts in a row.
+const EMPTY_DIRECTORIES_MAX: u32 = 100;
+
 impl StoreImage {
     pub(super) fn read(host: &Host<'_>) -> Self {
         let mut files = host.files();
         files.append(&mut host.sim.files(host.node, &format!("{DIRECTORY}/parts")));
+        let (mut next, mut last_used) = (0, 0);
+        while next < last_used + EMPTY_DIRECTORIES_MAX {
+            next += 1;
+            let mut further = host.sim.files(host.node, &format!("{DIRECTORY}/parts/{next}"));
+            last_used = if further.is_empty() { last_used } else { next };
+            files.append(&mut further);
+        }
         let segment = |(path, file): (&String, &FileView)| {
             let sequence = number(path, ".segment")?;
             let table = files.get(&path.replace(".segment", ".table")).and_then(|file| {
