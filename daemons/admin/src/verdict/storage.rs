@@ -193,16 +193,7 @@ pub(super) fn judge_data(topic: &mut Topic, survey: &Survey, report: &LeaderRepo
         let why = if report.counting { "is still counting" } else { "waits for heartbeats before it counts" };
         return topic.warn(format!("the leader {why}; follow it with `mooseng status --watch`"));
     };
-    let SliceHealthCounts {
-        live,
-        under_replicated,
-        at_risk,
-        repairing,
-        short_of_servers,
-        unavailable,
-        lost,
-        age_ms,
-    } = *counts;
+    let SliceHealthCounts { live, under_replicated, at_risk, unavailable, lost, age_ms, .. } = *counts;
     let (slices, unreadable) = (|number| count(number, "slice"), unavailable.saturating_add(lost));
     let end =
         report.repair_ms_left.map_or(String::new(), |ms| format!("; repair ends in {}", human_estimate(ms)));
@@ -230,6 +221,12 @@ pub(super) fn judge_data(topic: &mut Topic, survey: &Survey, report: &LeaderRepo
     if unavailable > 0 {
         topic.error(format!("{} cannot be read until silent servers return; {list}", slices(unavailable)));
     }
+    judge_redundancy(topic, survey, report, counts);
+}
+
+fn judge_redundancy(topic: &mut Topic, survey: &Survey, report: &LeaderReport, counts: &SliceHealthCounts) {
+    let SliceHealthCounts { under_replicated, at_risk, repairing, short_of_servers, .. } = *counts;
+    let slices = |number| count(number, "slice");
     if at_risk > 0 {
         let list = "`mooseng file ls --at-risk` lists the files";
         topic.warn_of_effect(
