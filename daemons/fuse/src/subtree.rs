@@ -52,7 +52,7 @@ impl Subtree {
         for depth in (0..=path.len()).rev() {
             let found = async {
                 let live = Self::find(mount.clone(), &path[..depth]).await?.directory();
-                let number = mount.find_snapshot(&caller, live, name).await?.number;
+                let number = mount.find_snapshot(&caller, live, live, name).await?.number;
                 let mut root = live;
                 for name in &path[depth..] {
                     let query = Query::Lookup { parent: root, name: name.clone() };

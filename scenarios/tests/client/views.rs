@@ -86,7 +86,13 @@ async fn slices(mount: &Mount, view: View, inode: InodeId) -> Vec<SliceInfo> {
 }
 
 async fn snapshot_names(mount: &Mount, caller: &Caller, directory: InodeId) -> Vec<Name> {
-    mount.snapshots_of(caller, directory).await.unwrap().into_iter().map(|snapshot| snapshot.name).collect()
+    mount
+        .snapshots_of(caller, InodeId::ROOT, directory)
+        .await
+        .unwrap()
+        .into_iter()
+        .map(|snapshot| snapshot.name)
+        .collect()
 }
 
 impl Cluster {
@@ -173,9 +179,15 @@ fn a_directory_lists_the_snapshots_in_which_the_user_could_reach_it() {
         let all = [name("closed"), outer.numbered_name(), name("same")];
         assert_eq!(snapshot_names(mount, ROOT, work).await, all);
         assert_eq!(snapshot_names(mount, USER, work).await, all[1..]);
-        assert_eq!(mount.find_snapshot(USER, work, &all[0]).await, Err(Refusal::NotFound.into()));
-        assert_eq!(mount.find_snapshot(USER, work, &all[1]).await.unwrap().number, outer.number);
-        assert_eq!(mount.find_snapshot(USER, work, &all[2]).await, Ok(inner));
+        assert_eq!(
+            mount.find_snapshot(USER, InodeId::ROOT, work, &all[0]).await,
+            Err(Refusal::NotFound.into())
+        );
+        assert_eq!(
+            mount.find_snapshot(USER, InodeId::ROOT, work, &all[1]).await.unwrap().number,
+            outer.number
+        );
+        assert_eq!(mount.find_snapshot(USER, InodeId::ROOT, work, &all[2]).await, Ok(inner));
         cluster.chmod(home, 0o700).await;
         assert_eq!(snapshot_names(mount, USER, work).await, all[2..], "the inner root is closed now");
         let never = View::Snapshot(SnapshotNumber(u32::MAX));
@@ -401,7 +413,7 @@ fn an_export_reads_a_file_that_has_left_without_its_later_bytes() {
         assert_eq!(with.getattr(USER, inode).await, Err(STALE));
         assert_eq!(read(&with, USER, view, InodeId::ROOT, "home").await, Err(STALE));
         assert_eq!(read(&without, USER, view, home, "file").await, Err(Refusal::NotPermitted.into()));
-        assert_eq!(without.snapshots_of(USER, home).await, Err(Refusal::NotPermitted.into()));
+        assert_eq!(without.snapshots_of(USER, InodeId::ROOT, home).await, Err(Refusal::NotPermitted.into()));
     });
 }
 

@@ -123,11 +123,16 @@ impl Mount {
     }
 
     /// See [`crate::Session::snapshots_of`].
-    pub async fn snapshots_of(&self, caller: &Caller, directory: InodeId) -> Result<Vec<Snapshot>, FsError> {
+    pub async fn snapshots_of(
+        &self,
+        caller: &Caller,
+        top: InodeId,
+        directory: InodeId,
+    ) -> Result<Vec<Snapshot>, FsError> {
         self.sessions.flush_if_dirty(directory).await?;
         Ok(self
             .sessions
-            .retry(|session| async move { session.snapshots_of(caller, directory).await })
+            .retry(|session| async move { session.snapshots_of(caller, top, directory).await })
             .await??)
     }
 
@@ -135,13 +140,14 @@ impl Mount {
     pub async fn find_snapshot(
         &self,
         caller: &Caller,
+        top: InodeId,
         directory: InodeId,
         name: &Name,
     ) -> Result<Snapshot, FsError> {
         self.sessions.flush_if_dirty(directory).await?;
         Ok(self
             .sessions
-            .retry(|session| async move { session.find_snapshot(caller, directory, name).await })
+            .retry(|session| async move { session.find_snapshot(caller, top, directory, name).await })
             .await??)
     }
 

@@ -138,23 +138,25 @@ impl Session {
         Ok(try_join_all(calls).await?.into_iter().filter_map(|timed| timed.reply.time).max().map(WallTime))
     }
 
-    /// The snapshots in which the caller could reach the directory, oldest first, under distinct names.
+    /// The snapshots in which the caller could reach the directory from `top`, oldest first, under distinct names.
     pub async fn snapshots_of(
         &self,
         caller: &Caller,
+        top: InodeId,
         directory: InodeId,
     ) -> Result<Result<Vec<Snapshot>, Refusal>, ClientError> {
-        self.fetch_snapshots(caller, directory, None).await
+        self.fetch_snapshots(caller, top, directory, None).await
     }
 
     /// The one of [`Self::snapshots_of`] that has this name.
     pub async fn find_snapshot(
         &self,
         caller: &Caller,
+        top: InodeId,
         directory: InodeId,
         name: &Name,
     ) -> Result<Result<Snapshot, Refusal>, ClientError> {
-        let similar = self.fetch_snapshots(caller, directory, Some(name)).await?;
+        let similar = self.fetch_snapshots(caller, top, directory, Some(name)).await?;
         Ok(similar.and_then(|similar| {
             similar.into_iter().find(|found| found.name == *name).ok_or(Refusal::NotFound)
         }))
@@ -163,6 +165,7 @@ impl Session {
     async fn fetch_snapshots(
         &self,
         caller: &Caller,
+        top: InodeId,
         directory: InodeId,
         name: Option<&Name>,
     ) -> Result<Result<Vec<Snapshot>, Refusal>, ClientError> {
@@ -172,6 +175,7 @@ impl Session {
             caller: write_caller(caller),
             name: name.cloned().map(Name::into_bytes).unwrap_or_default(),
             after: 0,
+            top: top.raw(),
         };
         let mut found = Vec::new();
         loop {

@@ -213,9 +213,9 @@ async fn look_up(
             return Ok((Node { role: Role::Snapshots, ..node }, known.attr.ok_or(Refusal::Stale)?));
         }
         Role::Views => return Err(Refusal::NotFound.into()),
-        Role::Snapshots => {
-            View::Snapshot(mount.find_snapshot(&caller, inode, &Name::new(name)?).await?.number)
-        }
+        Role::Snapshots => View::Snapshot(
+            mount.find_snapshot(&caller, mount.directory(), inode, &Name::new(name)?).await?.number,
+        ),
         Role::Inode(view) => {
             let query = Query::Lookup { parent: inode, name: Name::new(name.clone())? };
             return match mount.view_attr(&caller, view, &query).await {
@@ -251,7 +251,7 @@ async fn list(
             listed.push(top(2, Bytes::from(TRASH), Role::Inode(View::Trash)));
         }
         Role::Snapshots => {
-            for snapshot in mount.snapshots_of(&caller, node.inode).await? {
+            for snapshot in mount.snapshots_of(&caller, mount.directory(), node.inode).await? {
                 let role = Role::Inode(View::Snapshot(snapshot.number));
                 listed.push(top(snapshot.number.0.into(), snapshot.name.into_bytes(), role));
             }

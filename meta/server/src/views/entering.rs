@@ -25,13 +25,15 @@ pub(super) struct User {
     caller: Caller,
     /// `None` if the mount may read everything.
     export: Option<Export>,
+    /// Where its mount begins, if it has no export.
+    top: InodeId,
 }
 
 impl User {
-    pub(super) fn new(caller: &Caller, export: Option<Export>) -> Self {
+    pub(super) fn new(caller: &Caller, export: Option<Export>, top: InodeId) -> Self {
         match export.filter(|export| !export.shows_everything()) {
-            Some(export) => Self { caller: export.rule.squash_caller(caller), export: Some(export) },
-            None => Self { caller: caller.clone(), export: None },
+            Some(export) => Self { caller: export.rule.squash_caller(caller), export: Some(export), top },
+            None => Self { caller: caller.clone(), export: None, top },
         }
     }
 
@@ -81,13 +83,12 @@ impl MetaServer {
         }
         self.finish_ascents(state, user, &mut past).await?;
         let mut roots = BTreeMap::new();
-        let mut barriers = BTreeMap::new();
         let mut entered = Vec::new();
         for (mut snapshot, ascent) in snapshots.into_iter().zip(past) {
             if !ascent.has_arrived() {
                 continue;
             }
-            if !ascent.has_met_export && !self.could_reach(state, user, &snapshot, &mut barriers).await? {
+            if !ascent.has_met_export && !self.could_reach(state, user, &snapshot).await? {
                 probe!("a snapshot's root was below a closed directory");
                 continue;
             }
@@ -112,30 +113,22 @@ impl MetaServer {
         Ok(entered)
     }
 
-    /// Could the user reach the snapshot's root when it was taken? `barriers` caches where each root's live ascent ends.
-    async fn could_reach(
-        &self,
-        state: &State,
-        user: &User,
-        snapshot: &Snapshot,
-        barriers: &mut BTreeMap<InodeId, Ascent>,
-    ) -> Result<bool, Status> {
+    /// Could the user reach the snapshot's root when it was taken?
+    async fn could_reach(&self, state: &State, user: &User, snapshot: &Snapshot) -> Result<bool, Status> {
         // The state of another group than the root group has no catalog.
         let catalogs = [state.catalog(), self.known_groups.catalog()];
         let Some(record) = catalogs.iter().find_map(|catalog| catalog.record(snapshot.number)) else {
             return Ok(false);
         };
-        let Some(closed) = record.ancestors.closed_to(&user.caller, user.export_root()) else {
-            return Ok(true);
-        };
-        if user.export.is_some() {
+        let top = user.export_root().unwrap_or(user.top);
+        let Some(closed) = record.ancestors.closed_to(&user.caller, Some(top)) else { return Ok(true) };
+        if user.export.is_some() || top == InodeId::ROOT || top == closed {
             return Ok(false);
         }
-        // If that directory still bars the way, the user has come through a mount that begins below it.
-        let ascent =
-            barriers.entry(snapshot.root).or_insert(Ascent::new(View::Live, snapshot.root, InodeId::ROOT));
-        self.finish_ascents(state, user, std::slice::from_mut(ascent)).await?;
-        Ok(!ascent.has_arrived() && ascent.at == closed)
+        // The mount may begin at the snapshot's root, or below it.
+        let mut above = [Ascent::new(View::Live, top, closed)];
+        self.finish_ascents(state, &User::new(&Caller::ROOT, None, top), &mut above).await?;
+        Ok(above[0].has_arrived() || top == snapshot.root)
     }
 
     /// From when on the user sees a root's snapshots, if at all.

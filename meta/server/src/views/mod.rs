@@ -130,7 +130,7 @@ impl MetaServer {
         }
         let needs_ascent = source.gate(&state).is_some_and(|gate| gate.needs_ascent(&asked));
         if needs_ascent {
-            let user = User::new(&asked.caller, source.export());
+            let user = User::new(&asked.caller, source.export(), InodeId::ROOT);
             let entered = self.enter(&state, &user, inode, Vec::from_iter(asked.snapshot.clone()));
             asked.is_entered = !Box::pin(entered).await?.is_empty();
         }
@@ -260,7 +260,7 @@ impl Views for ViewsService {
         let all = || catalog.after(SnapshotNumber(0)).map(|(number, _)| number).collect();
         let (page, next) =
             candidates(&catalog, above.unwrap_or_else(all), directory, request.after, &request.name);
-        let user = User::new(&caller, export);
+        let user = User::new(&caller, export, convert::inode("top", request.top)?);
         let entered = Box::pin(self.server.enter(&state, &user, directory, page)).await?;
         let shown = entered.iter().map(|(snapshot, _)| (View::Snapshot(snapshot.number), directory));
         let proofs = source.requester.and_then(|requester| requester.prove_past(shown, &[]));

@@ -138,7 +138,9 @@ async fn read_past(mount: &Mount, text: &str, contents: &[u8]) -> Result<(), FsE
     if !mount.has_views() {
         return Ok(());
     }
-    let view = View::Snapshot(mount.find_snapshot(&USER, mount.root(), &name("exported")).await?.number);
+    let view = View::Snapshot(
+        mount.find_snapshot(&USER, mount.root(), mount.root(), &name("exported")).await?.number,
+    );
     let attr =
         mount.view_attr(&USER, view, &Query::Lookup { parent: mount.root(), name: name(text) }).await?;
     let file = mount.open_view(&USER, view, attr.inode, Access::READ).await?;

@@ -132,6 +132,7 @@ impl Liar {
 
     async fn snapshots_of(&mut self, sent: Sent, directory: InodeId) -> Result<(), CallError> {
         let request = SnapshotsOfRequest {
+            top: directory.raw(),
             session: sent.session.0,
             directory: directory.raw(),
             name: "exported".into(),
