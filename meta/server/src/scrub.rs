@@ -55,7 +55,7 @@ enum Fault {
 impl Fault {
     fn name(self) -> String {
         match self {
-            Self::Identity => "the file `identity` is missing or damaged".to_owned(),
+            Self::Identity => "the file `identity` is damaged".to_owned(),
             Self::Journal => "the journal is damaged".to_owned(),
             Self::Snapshot(group) => format!("the snapshot of group {} is damaged", group.0),
             Self::MasterKey => "master.key is missing or lacks the key in use".to_owned(),
@@ -67,7 +67,7 @@ impl Fault {
             Self::MasterKey => {
                 "write it again with `mooseng fsck --verify`, or copy it from another metadata host"
             }
-            Self::Identity => "remove what is left of it, and write it again with `mooseng fsck --verify`",
+            Self::Identity => "check its disk, and replace the host with `mooseng node replace`",
             _ => "the server tries to write it again; check its disk and its free space",
         };
         format!("{}, so a restart would fail; {remedy}", self.name())
@@ -110,16 +110,13 @@ pub(crate) async fn run(server: Arc<MetaServer>, journal: Journal) {
 }
 
 impl MetaServer {
-    /// Checks everything now, and waits for the healing. Only this writes the identity and the master key again.
+    /// Checks everything now, and waits for the healing. Only this writes the master key again.
     pub(crate) async fn scrub(self: &Arc<Self>) -> ScrubReply {
         let (server, (sender, reply)) = (self.clone(), oneshot::channel());
         self.env.spawn("scrub", async move {
             let _turn = server.scrubber.turn.lock().await;
             server.check_all().await;
             let found = server.scrubber.faults().clone();
-            if found.contains(&Fault::Identity) {
-                let _ = server.identity.format(&server.env, "", Role::Metadata).await;
-            }
             if found.contains(&Fault::MasterKey) {
                 server.save_master_keys_again().await;
                 server.check(Fault::MasterKey).await;
