@@ -141,7 +141,7 @@ mod tests {
         Duration::from_secs(count.unsigned_abs())
     }
 
-    /// Clocks step, processes restart, and records change their keeper.
+    /// Clocks step, processes restart, and records move to another group.
     #[test]
     fn nothing_expires_early() {
         for seed in 0..300 {

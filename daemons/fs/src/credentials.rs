@@ -159,7 +159,7 @@ pub fn write_secret(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let old = File::options().write(true).open(path);
     replace_file(path, bytes, None)?;
     let Ok(mut old) = old else { return Ok(()) };
-    // With another link, or behind a symlink, it is still somebody's file.
+    // A hard link or a symlink's target keeps the old file in use, so its contents must stay.
     let metadata = old.metadata()?;
     if metadata.nlink() == 0 {
         io::copy(&mut io::Read::take(io::repeat(0), metadata.len()), &mut old)?;

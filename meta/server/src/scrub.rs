@@ -1,5 +1,5 @@
-//! Checks what a restart would need: the identity, the journal, the snapshots and the file with the master key. The state in memory is
-//! intact, so a new snapshot heals damage, and frees the old segments of the journal.
+//! Checks what a restart needs: the identity, the journal, the snapshots and `master.key`. The server heals a damaged
+//! journal or snapshot by writing a new snapshot from memory, which also frees the journal's old segments.
 
 use crate::{MetaServer, disk};
 use futures::channel::oneshot;

@@ -51,8 +51,8 @@ pub struct RestartPlanner {
     steady: Option<Steady>,
     /// The server that got the latest permit, and when.
     restarting: Option<(SurveyedServer, Instant)>,
-    /// The chunk servers that were lost before the first restart. Any other may have failed on the new build, also under
-    /// an earlier leader.
+    /// The chunk servers that were lost before this leader permitted its first restart. One that is lost later may have
+    /// failed on the new build.
     lost_before: Option<BTreeSet<u64>>,
 }
 

@@ -42,7 +42,7 @@ const VERIFYING_MAX: usize = 4;
 const ROUNDS_MAX: usize = 4;
 /// Max visits to each group, in search of slots that move during the check.
 const VISITS_MAX: usize = 8;
-/// The call to a server that is down or hangs fails much sooner.
+/// Max time for one server's scrub. The call to a dead server fails much sooner.
 const SCRUB_MAX: std::time::Duration = std::time::Duration::from_secs(3_600);
 
 pub struct FsckReport {
