@@ -139,11 +139,11 @@ impl<M> Flow<M> {
             probe!("rpc body sent in pieces");
             first.is_announced = true;
             let body = first.body.split_to(self.window.piece_bytes());
-            self.window.on_send(body.len());
+            self.window.on_send(body.len(), now);
             return Some(Step::Piece(Frame { body, ..signal(Kind::Piece, first.number) }));
         }
         let Queued { number, message, body, .. } = self.lanes[lane].pop_front()?;
-        self.window.on_send(body.len());
+        self.window.on_send(body.len(), now);
         Some(Step::Last { number, message, body })
     }
 

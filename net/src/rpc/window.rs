@@ -41,6 +41,7 @@ pub(super) struct Window {
     sizes: [u64; 3],
     /// Body bytes so far.
     sent: u64,
+    sent_at: Instant,
     marked: u64,
     acknowledged: u64,
     marks: VecDeque<Mark>,
@@ -130,13 +131,14 @@ impl Window {
         self.gap_until.take_if(|until| now >= *until).is_some()
     }
 
-    pub(super) fn on_send(&mut self, bytes: u64) {
+    pub(super) fn on_send(&mut self, bytes: u64, now: Instant) {
         self.sent += bytes;
+        self.sent_at = now;
     }
 
     /// The number of the mark to send now, if one is due. A closed window always has a mark under way, or a timer.
     pub(super) fn next_mark(&mut self, now: Instant, has_backlog: bool) -> Option<u64> {
-        if has_backlog && self.marks.is_empty() && now >= self.marked_at + IDLE_MAX {
+        if has_backlog && self.marks.is_empty() && now >= self.sent_at + IDLE_MAX {
             self.sizes = [self.bytes().min(WINDOW_BYTES_AFTER_IDLE); 3];
             self.has_met_queue = false;
         }
