@@ -79,6 +79,8 @@ struct Stream {
     blocks: VecDeque<Block>,
     /// When the handle was read last.
     read_at: Instant,
+    /// Each read in progress holds a clone.
+    readers: Arc<()>,
     /// A task drops the blocks when the handle is idle.
     has_expiry_task: bool,
 }
@@ -132,10 +134,12 @@ impl Stream {
         Some(block.clone())
     }
 
-    /// Has a block been on its way for a second? That second then ages no block, because the reader could not go on.
+    /// Has a block or a read been on its way for a second? That second then ages no block, because the reader could
+    /// not go on.
     fn waits_for_link(&mut self, now: Instant) -> bool {
-        let waits =
-            self.blocks.iter().any(|block| block.bytes.peek().is_none() && block.requested + IDLE <= now);
+        let is_late = |block: &Block| block.bytes.peek().is_none() && block.requested + IDLE <= now;
+        let has_late_read = Arc::strong_count(&self.readers) > 1 && self.read_at + IDLE <= now;
+        let waits = has_late_read || self.blocks.iter().any(is_late);
         if waits {
             self.read_at = now;
             self.blocks.iter_mut().for_each(|block| block.requested = now.min(block.requested + IDLE));
@@ -248,6 +252,7 @@ impl OpenFile {
             self.file.prefetch_next_files();
         }
         self.read_ahead(offset, end - offset, size, generation);
+        let _reader = self.stream().readers.clone();
         let mut committed = Vec::new();
         for (mut at, to) in gaps(offset, end, &runs) {
             while at < to {
