@@ -14,6 +14,8 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 const STEP: Duration = Duration::from_millis(100);
+const SLICE_BYTES: u64 = 4 << 20;
+const SHORT_SLICE_BYTES: u64 = 256 << 10;
 
 pub(super) struct Meter<'a> {
     scene: &'a Scene,
@@ -90,12 +92,16 @@ impl<'a> Meter<'a> {
         mounts.chain([self.chunk_servers.iter().map(|server| sent_from(*server)).sum()]).collect()
     }
 
-    /// The bytes that a mount must receive, and those that it must send. Chunk servers pass on the copies.
+    /// The bytes that a mount must receive, and those that it must send. Chunk servers pass on the copies, but not
+    /// those of a file's short last slice.
     fn mount_bytes(&self) -> [u64; 2] {
         let Streams { readers, writers, file_kib, data_parts, parity_parts, .. } = self.scene.streams;
         let [read, written] = [readers, writers].map(|count| u64::from(count) * (u64::from(file_kib) << 10));
         let parts = if data_parts == 1 { 1 } else { data_parts + parity_parts };
-        [read, written * u64::from(parts) / u64::from(data_parts)]
+        let last = (u64::from(file_kib) << 10) % SLICE_BYTES;
+        let is_direct = data_parts == 1 && last < SHORT_SLICE_BYTES;
+        let direct = if is_direct { last * u64::from(writers) * u64::from(parity_parts) } else { 0 };
+        [read, written * u64::from(parts) / u64::from(data_parts) + direct]
     }
 
     fn check_harm(&self, run: &ClusterRun<'_>) -> Judged {
