@@ -165,10 +165,6 @@ impl RunRecord {
         self.report(Fact::Operator(fact));
     }
 
-    pub(super) fn has_several_groups(&self) -> bool {
-        !self.judge(|judge| judge.history().owners().is_single())
-    }
-
     pub(super) fn call(&self, client: usize, caller: &Caller, input: CallInput) -> usize {
         let now = self.now();
         let number = self.judge(|judge| judge.call(now, client, caller.clone(), input));

@@ -15,7 +15,7 @@ use mooseng_core::history::Retention;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::level::Level;
-use mooseng_core::namespace::{Attr, Name, Refusal};
+use mooseng_core::namespace::{Attr, Name};
 use mooseng_core::visits;
 use mooseng_meta_maintenance::group_balance::BalanceConfig;
 use mooseng_meta_maintenance::repair::RepairHook;
@@ -383,7 +383,6 @@ fn final_replica((number, group): (u32, GroupId), view: &GroupView, state: &Stat
 fn on_apply(control: Control, record: Arc<RunRecord>, upgrades: Option<Arc<Upgrades>>) -> ApplyHook {
     let reported = Mutex::new(BTreeMap::<GroupId, u64>::new());
 
-    let is_single = !record.has_several_groups();
     Arc::new(move |index, command, applied, state, extents_before| {
         control.charge(1 + state.extents_count().abs_diff(extents_before) as u64);
         let group = state.group();
@@ -426,10 +425,8 @@ fn on_apply(control: Control, record: Arc<RunRecord>, upgrades: Option<Arc<Upgra
             if super::compactors::is_denial(state, &command.kind) {
                 record.judge(|judge| judge.report_denial(group, index));
             }
-            // The model cannot predict a retirement, the end of a grace period, or a participant's refusal.
-            if let Reply::Outcome { outcome: outcome @ Err(reason), index } = &applied.reply
-                && (matches!(reason, Refusal::ServerRetired | Refusal::QuotaExceeded) || !is_single)
-            {
+            // The model cannot predict every refusal: an orphan's deletion or the end of a grace period may cause one.
+            if let Reply::Outcome { outcome: outcome @ Err(_), index } = &applied.reply {
                 record.judge(|judge| judge.report_outcome(group, *index, outcome));
             }
         }
