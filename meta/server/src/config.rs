@@ -1,6 +1,6 @@
 //! Configuration of a metadata server. Daemons and simulator share the defaults.
 
-use super::hosts::{CertificateConfig, MasterKeyStore};
+use super::hosts::{CertificateConfig, MasterKeyFile};
 use super::maintenance::MaintenanceConfig;
 use mooseng_core::env::Address;
 use mooseng_core::id::{ClusterId, GroupId, ReplicaId, SLOTS, ServerId};
@@ -53,8 +53,7 @@ pub struct MetaServerConfig {
     /// Those before a rotation are included, because a restored state may need one.
     pub master_keys: Vec<MasterKey>,
     /// Without it, this server cannot take part in a rotation of the CA.
-    pub master_key_store: Option<MasterKeyStore>,
-    pub master_key_check: Option<crate::MasterKeyCheck>,
+    pub master_key_file: Option<Arc<dyn MasterKeyFile>>,
     pub certificates: CertificateConfig,
     pub driver: DriverConfig,
     pub retention: RetentionConfig,
@@ -119,8 +118,7 @@ impl MetaServerConfig {
             balance: BalanceConfig::default(),
             memory_budget: None,
             master_keys: Vec::new(),
-            master_key_store: None,
-            master_key_check: None,
+            master_key_file: None,
             certificates: CertificateConfig::default(),
             driver: DriverConfig::default(),
             retention: RetentionConfig::default(),

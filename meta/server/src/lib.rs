@@ -48,11 +48,10 @@ pub use format::{format, format_groups};
 use groups::layout;
 pub use hosts::founding::Founding;
 pub use hosts::reachability::{Reachability, is_wildcard, reachability};
-pub use hosts::{CertificateConfig, MasterKeyStore};
+pub use hosts::{CertificateConfig, MasterKeyFile};
 pub use maintenance::MaintenanceConfig;
 pub use mooseng_meta_service::leases::LEASE_BYTES;
 use replicas::{raft, rejoin, supervisor};
-pub use scrub::MasterKeyCheck;
 
 use futures::future::BoxFuture;
 use maintenance::MaintenanceProgress;

@@ -3,17 +3,14 @@
 
 use crate::{MetaServer, disk};
 use futures::channel::oneshot;
-use futures::future::BoxFuture;
 use mooseng_core::env::{sleep, timeout};
 use mooseng_core::event::Event;
 use mooseng_core::id::GroupId;
-use mooseng_core::identity::MasterKey;
-use mooseng_core::{limit, probe};
+use mooseng_core::{limit, plant, probe};
 use mooseng_meta_raft::handle::Input;
 use mooseng_net::proto::admin::ScrubReply;
 use mooseng_storage::{Identity, Journal, Role, SnapshotReader};
 use std::collections::BTreeSet;
-use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -23,26 +20,6 @@ const CHECK_PAUSE: Duration = Duration::from_secs(10);
 /// How long a scrub waits for the healing, and how often it looks.
 const HEALING_MAX: Duration = Duration::from_secs(30);
 const HEALING_PAUSE: Duration = Duration::from_millis(500);
-
-type CheckFn = dyn Fn(MasterKey) -> BoxFuture<'static, bool> + Send + Sync;
-
-/// Says whether the next start would find this master key.
-#[derive(Clone)]
-pub struct MasterKeyCheck(Arc<CheckFn>);
-
-impl MasterKeyCheck {
-    pub fn new<F: Future<Output = bool> + Send + 'static>(
-        check: impl Fn(MasterKey) -> F + Send + Sync + 'static,
-    ) -> Self {
-        Self(Arc::new(move |key| Box::pin(check(key))))
-    }
-}
-
-impl fmt::Debug for MasterKeyCheck {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("MasterKeyCheck")
-    }
-}
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Fault {
@@ -60,6 +37,10 @@ impl Fault {
             Self::Snapshot(group) => format!("the snapshot of group {} is damaged", group.0),
             Self::MasterKey => "master.key is missing or lacks the key in use".to_owned(),
         }
+    }
+
+    fn heals_by_itself(self) -> bool {
+        matches!(self, Self::Journal | Self::Snapshot(_))
     }
 
     fn warning(self) -> String {
@@ -122,7 +103,7 @@ impl MetaServer {
                 server.check(Fault::MasterKey).await;
             }
             let healing = async {
-                while server.scrubber.faults().iter().any(|fault| *fault != Fault::MasterKey) {
+                while server.scrubber.faults().iter().any(|fault| fault.heals_by_itself()) {
                     sleep(&server.env, HEALING_PAUSE).await;
                     server.check_again().await;
                 }
@@ -153,6 +134,7 @@ impl MetaServer {
     async fn check(&self, fault: Fault) {
         let is_present = match fault {
             Fault::Identity => Identity::read(&self.env, "", Role::Metadata).await.is_err(),
+            Fault::Journal | Fault::Snapshot(_) if plant!("scrub-trusts-the-metadata", false, true) => false,
             Fault::Journal => self.is_journal_damaged().await,
             Fault::Snapshot(group) => self.is_snapshot_damaged(group).await,
             Fault::MasterKey => self.is_master_key_missing().await,
@@ -195,9 +177,9 @@ impl MetaServer {
     }
 
     async fn is_master_key_missing(&self) -> bool {
-        let Some(check) = &self.config.master_key_check else { return false };
+        let Some(file) = &self.config.master_key_file else { return false };
         let _saving = self.authority.saving.lock().await;
         let Some(key) = self.master_keys().into_iter().next() else { return false };
-        !(check.0)(key).await
+        !file.contains(key).await
     }
 }

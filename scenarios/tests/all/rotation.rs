@@ -1,10 +1,10 @@
 //! A rotation of the CA in a state that a restore can leave, and servers with a wrong master key.
 
 use crate::testbed::{Testbed, name, node};
-use mooseng_core::env::Address;
+use mooseng_core::env::{Address, async_trait};
 use mooseng_core::identity::{MasterKey, Principal};
 use mooseng_core::key::KeyName;
-use mooseng_meta_server::{CertificateConfig, Founding, MasterKeyStore};
+use mooseng_meta_server::{CertificateConfig, Founding, MasterKeyFile};
 use mooseng_meta_state::StateConfig;
 use mooseng_meta_state::command::CommandKind;
 use mooseng_meta_state::hosts::{AuthorityRecord, HostCommand, NewHost, RotationStage};
@@ -14,6 +14,21 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 const NEW_KEY: [u8; 32] = [7; 32];
+
+#[derive(Debug)]
+struct KeyFile(Mutex<[u8; 32]>);
+
+#[async_trait]
+impl MasterKeyFile for KeyFile {
+    async fn contains(&self, key: MasterKey) -> bool {
+        *self.0.lock().expect("no panic") == key.0
+    }
+
+    async fn save(&self, key: MasterKey, _forget: bool) -> Result<(), String> {
+        *self.0.lock().expect("no panic") = key.0;
+        Ok(())
+    }
+}
 
 /// Makes server 1 the only voter of a cluster with a CA. Returns the master key, and a command that replaces it.
 fn found(testbed: &mut Testbed) -> (MasterKey, HostCommand) {
@@ -53,18 +68,14 @@ fn a_leader_with_the_old_master_key_stores_the_new_one_before_the_last_step() {
     assert_eq!(copy.map(|(_, state)| state.rotation_stage()), Some(RotationStage::Dropping));
     testbed.crash(1);
 
-    let stored = Arc::new(Mutex::new(old.0));
-    let file = stored.clone();
-    let store = MasterKeyStore::new(move |key, _| {
-        *file.lock().expect("no panic") = key.0;
-        std::future::ready(Ok(()))
-    });
+    let file = Arc::new(KeyFile(Mutex::new(old.0)));
+    let stored = file.clone();
     testbed.start_with(1, |config| {
         config.master_keys = vec![old];
-        config.master_key_store = Some(store);
+        config.master_key_file = Some(file);
     });
     testbed.wait(10);
-    assert_eq!(*stored.lock().expect("no panic"), NEW_KEY);
+    assert_eq!(*stored.0.lock().expect("no panic"), NEW_KEY);
 }
 
 #[test]

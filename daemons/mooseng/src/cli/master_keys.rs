@@ -5,15 +5,51 @@ use super::credential;
 use super::failure::CliError;
 use super::host::failure_at;
 use crate::credentials::write_secret;
+use mooseng_core::env::async_trait;
 use mooseng_core::identity::{CertificateAuthority, MasterKey};
 use mooseng_machine::X509;
+use mooseng_machine::stderr;
+use mooseng_meta_server::MasterKeyFile;
 use mooseng_meta_state::State;
 use mooseng_net::hosts::{from_hex, to_hex};
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use tokio::task::spawn_blocking;
 
 pub(super) const FILE: &str = "master.key";
+
+/// The file of a running metadata server.
+#[derive(Debug)]
+pub(super) struct KeyFile {
+    pub(super) path: PathBuf,
+    pub(super) allows_rotation: bool,
+}
+
+#[async_trait]
+impl MasterKeyFile for KeyFile {
+    async fn contains(&self, key: MasterKey) -> bool {
+        let path = self.path.clone();
+        spawn_blocking(move || load(&path).is_ok_and(|keys| keys.contains(&key))).await.unwrap_or(false)
+    }
+
+    async fn save(&self, key: MasterKey, forget: bool) -> Result<(), String> {
+        let path = self.path.clone();
+        let save = move || {
+            if forget {
+                return keep_only(&path, &key).map_err(|error| error.to_string());
+            }
+            add(&path, [&key]).map_err(|error| error.to_string())?;
+            stderr::log(format_args!("{}: has a new master key; back it up", path.display()));
+            Ok(())
+        };
+        spawn_blocking(save).await.map_err(|error| error.to_string())?
+    }
+
+    fn allows_rotation(&self) -> bool {
+        self.allows_rotation
+    }
+}
 
 pub(super) fn default_path() -> PathBuf {
     credential::directory().join(FILE)

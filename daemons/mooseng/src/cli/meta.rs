@@ -30,9 +30,7 @@ use mooseng_core::identity::Principal;
 use mooseng_core::random::Rng;
 use mooseng_machine::{RealEnv, stderr};
 use mooseng_meta_maintenance::registry::RegistryConfig;
-use mooseng_meta_server::{
-    self as server, MasterKeyCheck, MasterKeyStore, MetaServerConfig, Reachability, is_wildcard, reachability,
-};
+use mooseng_meta_server::{self as server, MetaServerConfig, Reachability, is_wildcard, reachability};
 use mooseng_storage::JournalConfig;
 use rustix::process::Signal;
 use std::path::PathBuf;
@@ -138,10 +136,8 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     if let Some(path) = settings.find::<String>("master-key")?.map(PathBuf::from) {
         config.master_keys = master_keys::load(&path)?;
         crate::credentials::protect(&path);
-        config.master_key_check = Some(master_key_check(path.clone()));
-        // `mooseng up` has no host credentials. It issues its own, from a copy of the CA that no rotation reaches.
-        config.master_key_store =
-            settings.find::<String>(HOST_CREDENTIAL.name)?.map(|_| master_key_store(path));
+        let allows_rotation = settings.find::<String>(HOST_CREDENTIAL.name)?.is_some();
+        config.master_key_file = Some(Arc::new(master_keys::KeyFile { path, allows_rotation }));
     }
     let (saved, configured) = (members_file::configured(&settings)?, config.join.clone().unwrap_or_default());
     if let Some((_, members)) = saved.as_deref().and_then(members_file::load) {
@@ -194,29 +190,6 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             data.display()
         ));
         data_directory::serve(&env, &data, server::run(env.handle(), config)).await
-    })
-}
-
-fn master_key_check(path: PathBuf) -> MasterKeyCheck {
-    MasterKeyCheck::new(move |key| {
-        let path = path.clone();
-        let check = move || master_keys::load(&path).is_ok_and(|keys| keys.contains(&key));
-        async move { tokio::task::spawn_blocking(check).await.unwrap_or(false) }
-    })
-}
-
-fn master_key_store(path: PathBuf) -> MasterKeyStore {
-    MasterKeyStore::new(move |key, forget| {
-        let path = path.clone();
-        let save = move || {
-            if forget {
-                return master_keys::keep_only(&path, &key).map_err(|error| error.to_string());
-            }
-            master_keys::add(&path, [&key]).map_err(|error| error.to_string())?;
-            stderr::log(format_args!("{}: has a new master key; back it up", path.display()));
-            Ok(())
-        };
-        async move { tokio::task::spawn_blocking(save).await.map_err(|error| error.to_string())? }
     })
 }
 

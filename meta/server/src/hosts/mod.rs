@@ -11,7 +11,7 @@ mod tokens;
 
 pub(super) use addresses::announce;
 pub(super) use departures::finish_departures;
-pub use rotation::MasterKeyStore;
+pub use rotation::MasterKeyFile;
 pub(super) use rotation::{AuthorityState, finish_rotations};
 pub use signer::CertificateConfig;
 

@@ -4,8 +4,8 @@
 use super::may_renew;
 use crate::MetaServer;
 use bytes::Bytes;
-use futures::future::{BoxFuture, join_all};
-use mooseng_core::env::sleep;
+use futures::future::join_all;
+use mooseng_core::env::{async_trait, sleep};
 use mooseng_core::event::Event;
 use mooseng_core::identity::{MasterKey, Principal};
 use mooseng_core::probe;
@@ -28,23 +28,17 @@ const AWAITED_MAX: usize = 64;
 const NO_STORE: &str = "a metadata server lacks the setting master-key or host-credential; to replace the CA of \
                         `mooseng up`, stop it and move its directory credentials away";
 
-type SaveFn = dyn Fn(MasterKey, bool) -> BoxFuture<'static, Result<(), String>> + Send + Sync;
+/// Where the next start finds the master keys.
+#[async_trait]
+pub trait MasterKeyFile: fmt::Debug + Send + Sync {
+    async fn contains(&self, key: MasterKey) -> bool;
 
-/// Adds a master key to the stored ones, atomically and durably. With `true`, it replaces them.
-#[derive(Clone)]
-pub struct MasterKeyStore(Arc<SaveFn>);
+    /// Adds a key to the stored ones, atomically and durably. With `forget`, it replaces them.
+    async fn save(&self, key: MasterKey, forget: bool) -> Result<(), String>;
 
-impl MasterKeyStore {
-    pub fn new<F: Future<Output = Result<(), String>> + Send + 'static>(
-        save: impl Fn(MasterKey, bool) -> F + Send + Sync + 'static,
-    ) -> Self {
-        Self(Arc::new(move |key, forget| Box::pin(save(key, forget))))
-    }
-}
-
-impl fmt::Debug for MasterKeyStore {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("MasterKeyStore")
+    /// `mooseng up` issues its credentials from a copy of the CA that no rotation reaches.
+    fn allows_rotation(&self) -> bool {
+        true
     }
 }
 
@@ -78,7 +72,7 @@ impl MetaServer {
     pub(super) async fn begin_rotation(&self, request: RotateAuthorityRequest) -> Result<(), Status> {
         let (RotateAuthorityRequest { steps, force }, (view, state)) =
             (request, self.confirmed_state().await?);
-        if self.config.master_key_store.is_none() {
+        if self.file_for_rotation().is_none() {
             return Err(Status::new(Code::Unimplemented, NO_STORE));
         }
         if state.rotation_stage() == RotationStage::Idle {
@@ -178,7 +172,7 @@ impl MetaServer {
             return Err(unavailable("another rotation has begun"));
         }
         let stored = self.master_keys();
-        let Some(store) = self.config.master_key_store.clone() else {
+        let Some(file) = self.file_for_rotation() else {
             return Err(unavailable(NO_STORE));
         };
         let opened = state.open_authority(self.env.authority(), &stored);
@@ -191,7 +185,7 @@ impl MetaServer {
         kept.insert(0, new.clone());
         let (server, (sender, saved)) = (self.clone(), futures::channel::oneshot::channel());
         self.env.spawn("save master key", async move {
-            let result = (store.0)(new, forget).await;
+            let result = file.save(new, forget).await;
             if result.is_ok() {
                 server.known_groups.keys().set_master_keys(kept);
             }
@@ -200,12 +194,16 @@ impl MetaServer {
         saved.await.map_err(|_| unavailable("it is stopping"))?.map_err(|why| unavailable(&why))
     }
 
-    /// Writes the keys in memory to a store that has lost them. The next check shows whether that has worked.
+    fn file_for_rotation(&self) -> Option<Arc<dyn MasterKeyFile>> {
+        self.config.master_key_file.clone().filter(|file| file.allows_rotation())
+    }
+
+    /// Writes the keys in memory to a file that has lost them. The next check shows whether that has worked.
     pub(crate) async fn save_master_keys_again(&self) {
-        let Some(store) = &self.config.master_key_store else { return };
+        let Some(file) = &self.config.master_key_file else { return };
         let _saving = self.authority.saving.lock().await;
         for key in self.master_keys().into_iter().rev() {
-            let _ = (store.0)(key, false).await;
+            let _ = file.save(key, false).await;
         }
     }
 

@@ -6,11 +6,11 @@ use crate::ClusterRun;
 use crate::chunks::{self, ChunkProcess};
 use crate::roster::Roster;
 use crate::servers::MetaProcess;
-use mooseng_core::env::{Address, Env, sleep};
+use mooseng_core::env::{Address, Env, async_trait, sleep};
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::{Credential, MasterKey};
 use mooseng_core::random::Rng;
-use mooseng_meta_server::{CertificateConfig, MasterKeyStore, MetaServerConfig};
+use mooseng_meta_server::{CertificateConfig, MasterKeyFile, MetaServerConfig};
 use mooseng_net::hosts::{self, CredentialStore, Enrolment, LeaderError, LeaderRoute, Token, random_bytes};
 use mooseng_net::proto::hosts::JoiningHost;
 use mooseng_net::rpc::ChannelConfig;
@@ -46,6 +46,33 @@ pub(super) struct HostFiles {
     pub(super) members: MemberList,
     /// The operator has begun to remove it.
     pub(super) is_gone: bool,
+}
+
+/// It keeps only the newest master key.
+struct KeyFile(Arc<Mutex<HostFiles>>);
+
+impl KeyFile {
+    fn with_key<T>(&self, f: impl FnOnce(&mut MasterKey) -> T) -> Option<T> {
+        Some(f(&mut lock(&self.0).enrolment.as_mut()?.metadata.as_mut()?.1))
+    }
+}
+
+impl std::fmt::Debug for KeyFile {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("master.key")
+    }
+}
+
+#[async_trait]
+impl MasterKeyFile for KeyFile {
+    async fn contains(&self, key: MasterKey) -> bool {
+        self.with_key(|stored| *stored == key) == Some(true)
+    }
+
+    async fn save(&self, key: MasterKey, _forget: bool) -> Result<(), String> {
+        self.with_key(|stored| *stored = key).expect("the host has a metadata server");
+        Ok(())
+    }
 }
 
 #[derive(Clone)]
@@ -190,16 +217,6 @@ impl Host {
         Some(self.files().enrolment.as_ref()?.metadata.as_ref()?.1.clone())
     }
 
-    fn master_key_store(&self) -> MasterKeyStore {
-        let files = self.files.clone();
-        MasterKeyStore::new(move |key, _| {
-            let mut files = lock(&files);
-            let metadata = files.enrolment.as_mut().and_then(|enrolment| enrolment.metadata.as_mut());
-            metadata.expect("the host has a metadata server").1 = key;
-            std::future::ready(Ok(()))
-        })
-    }
-
     async fn run_meta(self, env: Env, mut process: MetaProcess) {
         loop {
             let Some(token) = self.files().token.clone() else { break };
@@ -221,7 +238,7 @@ impl Host {
             join: Some(members.get()),
             members,
             master_keys: vec![master_key],
-            master_key_store: Some(self.master_key_store()),
+            master_key_file: Some(Arc::new(KeyFile(self.files.clone()))),
             certificates,
             server: enrolment.host,
             address: address.clone(),
