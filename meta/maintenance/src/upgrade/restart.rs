@@ -10,7 +10,7 @@ use mooseng_core::time::Instant;
 use mooseng_net::proto::cluster::DiskState;
 use mooseng_net::proto::level::Levels;
 use mooseng_net::proto::upgrade::{GroupSurvey, ProcessReport, ServerKind, SurveyedServer};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long all servers must have run unchanged. By then a restarted voter votes again, and clients have reconnected.
@@ -51,9 +51,6 @@ pub struct RestartPlanner {
     steady: Option<Steady>,
     /// The server that got the latest permit, and when.
     restarting: Option<(SurveyedServer, Instant)>,
-    /// The chunk servers that were lost before this leader permitted its first restart. One that is lost later may have
-    /// failed on the new build.
-    lost_before: Option<BTreeSet<u64>>,
 }
 
 impl RestartPlanner {
@@ -84,20 +81,19 @@ impl RestartPlanner {
         self.restarting.take_if(|_| is_back);
     }
 
-    /// A server that the new build may have stopped. The next one could follow it.
+    /// A server that the new build may have stopped. The next one could follow it. No leader knows all earlier permits,
+    /// so every lost chunk server counts for the others.
     fn failed_server<'a>(
-        &mut self,
+        &self,
         survey: &'a BuildSurvey,
         next: &SurveyedServer,
     ) -> Option<&'a SurveyedServer> {
         let mut silent = survey.servers.iter().filter(|server| server.report.is_none() && !server.restarting);
-        let lost = silent.clone().filter(|server| server.lost).map(|server| server.server);
-        let lost_before = self.lost_before.get_or_insert_with(|| lost.collect());
         silent.find(|server| {
             let is_alike = [server.kind(), next.kind()] == [ServerKind::Chunk; 2];
             let has_permit =
                 self.restarting.as_ref().is_some_and(|(before, _)| before.server == server.server);
-            has_permit || (is_alike && server.lost && !lost_before.contains(&server.server))
+            plant!("upgrade-goes-on-after-a-failure", has_permit || (is_alike && server.lost), false)
         })
     }
 
@@ -111,15 +107,12 @@ impl RestartPlanner {
         let steady = self.steady.take();
         let next = match next_server(survey) {
             Ok(next) => next,
-            Err(step) => {
-                self.lost_before.take_if(|_| step == RestartStep::Idle);
-                return step;
-            }
+            Err(step) => return step,
         };
         if let Some(failed) = self.failed_server(survey, next) {
             return RestartStep::Blocked(format!(
-                "{} has stopped during the upgrade; see its log. To go back, install the previous build on all hosts and \
-                 start that server. If its host has failed, remove it",
+                "{} is down, and the new build may be the cause; see its log. To go back, install the previous build on all \
+                 hosts and start that server. If its host has failed, remove it",
                 name(failed)
             ));
         }

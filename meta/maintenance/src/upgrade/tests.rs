@@ -140,6 +140,9 @@ fn an_upgrade_stops_at_the_first_server_that_does_not_return() {
         }
         server(&mut survey, 103).report = None;
         let steps = [1, 100, 102].map(|second| {
+            if is_new_leader {
+                planner = RestartPlanner::default();
+            }
             server(&mut survey, 103).lost = second > 60;
             planner.mark_restarting(&mut survey, at_second(second));
             planner.decide(&survey, Some(Ok(())), at_second(second))

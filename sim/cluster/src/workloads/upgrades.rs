@@ -9,6 +9,7 @@ use futures::future::join_all;
 use mooseng_core::env::{Address, Env, sleep};
 use mooseng_core::id::GroupId;
 use mooseng_core::level::{Level, LevelRange};
+use mooseng_core::random;
 use mooseng_core::setting::Setting;
 use mooseng_meta_state::State;
 use mooseng_net::process::{ProcessConfig, Restart};
@@ -16,8 +17,8 @@ use mooseng_net::proto::admin::{AdminClient, ClusterSetting, SetSettingRequest};
 use mooseng_net::proto::upgrade::{FinishUpgradeRequest, UpgradeClient};
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use mooseng_sim_machine::{Control, Fault, Simulated, lock};
-use mooseng_sim_oracle::Fact;
 use mooseng_sim_oracle::upgrades::{UpgradeFact, is_level_refusal};
+use mooseng_sim_oracle::{Fact, Promise};
 use mooseng_sim_plan::{NodeName, Plan, UpgradeAction, UpgradeKnobs, WIRE_VERSION};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,6 +27,8 @@ use std::time::Duration;
 
 /// Max time from healing to the end of the upgrade: repair, and then a restart of every server.
 const CLOSING_MAX: Duration = Duration::from_secs(100);
+/// After this time, a lost server has been repaired, and lacking parts no longer hold up a restart.
+const REPAIR_MAX: Duration = Duration::from_secs(8);
 const PAUSE: Duration = Duration::from_millis(200);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -39,6 +42,10 @@ pub(crate) struct Upgrades {
     /// The state of each group after its latest command.
     states: Mutex<BTreeMap<GroupId, State>>,
     is_finished: AtomicBool,
+    /// The installed build cannot start.
+    is_broken: AtomicBool,
+    /// The servers that have tried it.
+    stopped: Mutex<Vec<NodeName>>,
 }
 
 struct Host {
@@ -76,6 +83,39 @@ impl Workload for Arc<Upgrades> {
         // A server that is no member may still be restarting.
         run.run_until(run.sim.now() + Duration::from_millis(self.knobs.downtime_ms) + PAUSE);
     }
+
+    /// Installs a build that cannot start on all chunk servers. Only one may try it, under any leader. Then it goes back.
+    fn destroy(&mut self, run: &mut ClusterRun<'_>) {
+        if !self.is_finished() || random::once(run.plan.seed, "broken build", 0, 0).is_multiple_of(2) {
+            return;
+        }
+        self.is_broken.store(true, Ordering::Relaxed);
+        for (node, host) in lock(&self.hosts).iter().filter(|(node, _)| matches!(node, NodeName::Chunk(_))) {
+            if self.is_up(*node) {
+                host.restart.request(Some(LevelRange::up_to(host.installed)));
+            }
+        }
+        run.wait_until(CALL_TIMEOUT * 2, PAUSE, |_| !lock(&self.stopped).is_empty());
+        let lost_after = Duration::from_millis(run.plan.knobs.data.lost_after_ms);
+        run.run_for(lost_after);
+        run.monitor.leader().into_iter().for_each(|leader| self.kill(NodeName::Server(leader)));
+        run.wait_until(lost_after + REPAIR_MAX, PAUSE, |_| lock(&self.stopped).len() > 1);
+        self.is_broken.store(false, Ordering::Relaxed);
+        let stopped = std::mem::take(&mut *lock(&self.stopped));
+        if stopped.len() > 1 {
+            return run.record.fail(
+                "permits",
+                Promise(15),
+                format!("a build that cannot start stops {stopped:?}"),
+            );
+        }
+        stopped.iter().for_each(|node| run.inject(&Fault::Restart { node: node.to_string() }));
+        run.wait_until(CLOSING_MAX, PAUSE, |_| self.waiting().is_empty());
+        if !self.waiting().is_empty() {
+            self.report(UpgradeFact::Unfinished { waiting: &self.waiting() });
+        }
+        run.run_for(Duration::from_millis(self.knobs.downtime_ms) + CALL_TIMEOUT);
+    }
 }
 
 impl Upgrades {
@@ -99,6 +139,8 @@ impl Upgrades {
             hosts: Mutex::new(hosts.collect()),
             states: Mutex::default(),
             is_finished: AtomicBool::new(false),
+            is_broken: AtomicBool::new(false),
+            stopped: Mutex::default(),
         }))
     }
 
@@ -134,7 +176,12 @@ impl Upgrades {
             let states = lock(&upgrades.states).clone();
             let slices: Vec<_> = states.values().flat_map(|state| state.slices_from(None)).collect();
             upgrades.report(UpgradeFact::Permitted { node, slices: &slices });
-            upgrades.kill(node);
+            if !upgrades.is_broken.load(Ordering::Relaxed) {
+                return upgrades.kill(node);
+            }
+            lock(&upgrades.stopped).push(node);
+            let kill = Fault::Kill { node: node.to_string(), restart_ms: None };
+            upgrades.control.apply(&kill).expect("the node was added");
         });
         ProcessConfig {
             host: node.to_string(),
