@@ -26,6 +26,9 @@ impl MetaServer {
         let mut levels: BTreeMap<Place, Result<Level, Failure>> = BTreeMap::new();
         let mut open = BTreeSet::from_iter(roots.iter().filter(|root| **root != InodeId::ROOT).map(start));
         for _ in 0..=Ancestors::LEVELS_MAX {
+            if open.is_empty() {
+                break;
+            }
             let found = self.fetch_levels(open).await;
             open = found.iter().filter_map(|(_, level)| level.as_ref().ok()?.parent).collect();
             levels.extend(found);
