@@ -52,24 +52,26 @@ impl Session {
         &self,
         top: InodeId,
         path: &[Name],
-    ) -> Result<BTreeSet<InodeId>, ClientError> {
+    ) -> Result<Result<BTreeSet<InodeId>, Refusal>, ClientError> {
         let mut directories = BTreeSet::from([top]);
         for name in path {
             for parent in std::mem::take(&mut directories) {
-                if let Ok(Answer::Attr(live)) =
-                    self.query(&Query::Lookup { parent, name: name.clone() }).await?.outcome
-                {
-                    directories.extend((live.kind == FileKind::Directory).then_some(live.inode));
+                match self.query(&Query::Lookup { parent, name: name.clone() }).await?.outcome {
+                    Ok(Answer::Attr(live)) if live.kind == FileKind::Directory => {
+                        directories.insert(live.inode);
+                    }
+                    Ok(_) | Err(Refusal::NotFound | Refusal::Stale) => {}
+                    Err(refusal) => return Ok(Err(refusal)),
                 }
                 let mut next = Some(0);
                 while let Some(cookie) = next {
                     let query = Query::ReadDir { directory: parent, cookie, limit: PAGE_ENTRIES };
-                    let Ok(Answer::Entries { entries, end }) =
-                        self.unfiltered_trash_page(&query).await?.outcome
-                    else {
-                        break;
+                    let (entries, end) = match self.unfiltered_trash_page(&query).await?.outcome {
+                        Ok(Answer::Entries { entries, end }) => (entries, end),
+                        Ok(_) | Err(Refusal::NotFound | Refusal::Stale) => break,
+                        Err(refusal) => return Ok(Err(refusal)),
                     };
-                    next = entries.last().filter(|_| !end).map(|last| last.cookie);
+                    next = if end { None } else { entries.last().map(|last| last.cookie) };
                     let removed = entries
                         .iter()
                         .filter(|entry| entry.kind == FileKind::Directory && has_name(entry, name));
@@ -77,7 +79,7 @@ impl Session {
                 }
             }
         }
-        Ok(directories)
+        Ok(Ok(directories))
     }
 
     async fn purge_below(

@@ -138,7 +138,8 @@ async fn purge_name(namespace: &Namespace, path: &NsPath) -> Result<u64, CliErro
     let Some((name, above)) = namespace.below_export(path)?.split_last() else { return Ok(0) };
     let top = namespace.find(&NsPath::default()).await?.inode;
     let mut names = 0;
-    for directory in namespace.session.directories_at(top, above).await? {
+    let directories = namespace.session.directories_at(top, above).await?;
+    for directory in directories.map_err(|refusal| refused(path, refusal))? {
         names +=
             namespace.session.purge_name(directory, name).await?.map_err(|refusal| refused(path, refusal))?;
     }
