@@ -27,7 +27,7 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// It is boxed, so that this crate compiles the call, and not each caller. It may be dropped at any time.
 pub type Reply<'a, T> = BoxFuture<'a, Result<T, Error>>;
 
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Config {
     /// Min size of each part but the last.
     pub part_bytes_min: u64,
@@ -38,6 +38,9 @@ pub struct Config {
     /// A listing removes a temporary file that has not changed for this long.
     pub leftover_age: Duration,
     pub upload_age: Duration,
+    /// Measures both ages. Clones of the settings share it, so it outlives an idle mount. All that is older than its
+    /// first reading counts as new.
+    pub clock: Arc<Mutex<OwnClock>>,
 }
 
 impl Default for Config {
@@ -48,6 +51,7 @@ impl Default for Config {
             read_bytes: 1 << 20,
             leftover_age: DAY,
             upload_age: 7 * DAY,
+            clock: Arc::new(Mutex::new(OwnClock::after(ClockHistory::unknown()))),
         }
     }
 }
@@ -65,7 +69,6 @@ pub(crate) struct Shared {
     pub(crate) next_pages: NextPages,
     names: Mutex<NameCache>,
     rng: Mutex<ChaCha8Rng>,
-    clock: Mutex<OwnClock>,
     /// Each belongs to a file that was opened, so the mount's limit on handles bounds the queue.
     cleanups: UnboundedSender<BoxFuture<'static, ()>>,
 }
@@ -76,7 +79,7 @@ impl Shared {
     }
 
     pub(crate) fn clock(&self) -> ClockHistory {
-        let mut clock = self.clock.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut clock = self.config.clock.lock().unwrap_or_else(PoisonError::into_inner);
         clock.read(&self.env);
         clock.history.clone()
     }
@@ -117,7 +120,6 @@ impl Objects {
             large_read: futures::lock::Mutex::new(()),
             next_pages: NextPages::default(),
             names: Mutex::new(NameCache::new(config.names_bytes_max)),
-            clock: Mutex::default(),
             rng: Mutex::new(env.rng("objects", env.clock().now().as_nanos())),
             config,
             cleanups,

@@ -30,6 +30,7 @@ const CONNECTIONS_MAX: usize = 1_024;
 pub(crate) struct Keys {
     broker: Broker,
     budget: Budget,
+    config: Config,
     list: watch::Sender<List>,
 }
 
@@ -59,7 +60,12 @@ pub(crate) struct KeyMount {
 impl Keys {
     pub(crate) async fn start(connection: Connection, memory_mib: u32) -> Result<Arc<Self>, Box<dyn Error>> {
         let list = watch::Sender::new(List { keys: BTreeMap::new(), asked: Instant::now() });
-        let keys = Arc::new(Self { broker: Broker::new(connection)?, budget: Budget::new(memory_mib), list });
+        let keys = Arc::new(Self {
+            broker: Broker::new(connection)?,
+            budget: Budget::new(memory_mib),
+            config: Config::default(),
+            list,
+        });
         keys.refresh().await?;
         tokio::spawn(keys.clone().maintain());
         Ok(keys)
@@ -100,7 +106,7 @@ impl Keys {
     async fn open(&self, export: &BrokeredExport) -> Result<Lease, StdError> {
         let connection = self.broker.connect(&export.export.principal).await?;
         let mount = Mount::open(connection.env(), connection.mount_config("mooseng-s3")).await?;
-        let objects = Objects::new(connection.env(), Arc::new(mount), Config::default());
+        let objects = Objects::new(connection.env(), Arc::new(mount), self.config.clone());
         Ok(Arc::new(KeyMount { objects, _connection: connection }))
     }
 
