@@ -125,6 +125,9 @@ impl Adapter {
                     result => result.map(drop),
                 };
             }
+            if let Op::SetClass { inode, class } = op {
+                mount.check_keeps_key(inode, class).await?;
+            }
             // As with chmod, the caller's groups decide whether an access ACL clears the set-gid bit.
             let caller =
                 if op.acl_kind() == Some(AclKind::Access) { process.add_groups(caller) } else { caller };

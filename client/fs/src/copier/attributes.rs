@@ -72,12 +72,14 @@ impl<F: Files> Copier<'_, F> {
         target: &F::Node,
         current: &Status,
     ) -> Result<(), FsError> {
-        match wanted.class.zip(current.class) {
-            Some((wanted, current)) if wanted != current => {
-                self.files.set(target, Attribute::Class(wanted)).await
-            }
-            _ => Ok(()),
+        if let Some((wanted, current)) = wanted.class.zip(current.class)
+            && wanted != current
+            && unless(Refusal::NotPermitted, self.files.set(target, Attribute::Class(wanted)).await)?
+                .is_none()
+        {
+            self.report().other_classes += 1;
         }
+        Ok(())
     }
 
     pub(super) async fn copy_flags(&self, wanted: &Status, target: &F::Node) -> Result<(), FsError> {

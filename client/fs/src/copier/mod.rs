@@ -38,13 +38,15 @@ pub struct Report {
     pub removed: u64,
     /// The copies whose owner or group this user may not set.
     pub other_owners: u64,
+    /// The copies that keep another class than their source, because this user may not change it or its key.
+    pub other_classes: u64,
     /// The last early purge that may have taken files which this restore would have copied.
     pub early_purge: Option<WallTime>,
     /// A group has not said whether it has purged early.
     pub is_purge_unknown: bool,
     /// The directories whose trash has names that only other users see.
     pub partly_hidden: Vec<Vec<Name>>,
-    /// The trees that a rollback has made anew. They lack what only an operator sets on a directory.
+    /// The trees that a rollback or a restore has made anew. They lack what only an operator sets on a directory.
     pub replaced: Vec<Vec<Name>>,
     /// The unfinished trees that stay, because an early purge may have taken their sources meanwhile.
     pub kept: Vec<Vec<Name>>,
@@ -202,7 +204,8 @@ impl<'a, F: Files> Copier<'a, F> {
                     self.report().copied += 1;
                 }
             }
-            if self.task == Task::Rollback && folder.is_new && !plan[folder.parent].is_new {
+            let is_return = !matches!(self.task, Task::Clone(_));
+            if is_return && folder.is_new && folder.changes && !plan[folder.parent].is_new {
                 self.report().replaced.push(folder.path.clone());
             }
         }

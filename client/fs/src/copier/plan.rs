@@ -8,7 +8,8 @@ use super::{Copier, Entry, Files, Found, Task, locked, unless};
 use crate::mount::FsError;
 use mooseng_core::codec::Field;
 use mooseng_core::history::{REMOVED_XATTR_PREFIX, TRASH_GAPS_XATTR, TrashGaps, View, name_stem, older_name};
-use mooseng_core::namespace::{Name, Refusal, XattrName};
+use mooseng_core::namespace::{NAME_BYTES_MAX, Name, Refusal, XattrName};
+use mooseng_core::plant;
 use mooseng_core::probe;
 use mooseng_core::time::WallTime;
 use std::collections::{BTreeMap, BTreeSet};
@@ -132,6 +133,11 @@ fn mark_changes<N>(plan: &mut [Folder<N>], task: Task, way: usize) {
     }
 }
 
+/// The trash adds a time to a name that ends in one, and may lack the space for that.
+fn is_shortened(name: &Name) -> bool {
+    name.as_bytes().len() == NAME_BYTES_MAX && older_name(name.as_bytes()).is_some()
+}
+
 /// Leaves the newest file of each name in the listing of a trash.
 fn newest(entries: Vec<Entry>) -> Vec<Entry> {
     let plain = entries.iter().filter(|entry| older_name(entry.name.as_bytes()).is_none());
@@ -139,7 +145,9 @@ fn newest(entries: Vec<Entry>) -> Vec<Entry> {
     let keep = |entry: Entry| match older_name(entry.name.as_bytes()) {
         Some((stem, _)) if names.contains(stem) => None,
         // Such a name is listed only with a second time, but a lookup finds it. The newest comes first.
-        Some((stem, _)) if older_name(stem).is_some() => {
+        Some((stem, _))
+            if older_name(stem).is_some() && plant!("restore-garbles-names-with-a-time", true, false) =>
+        {
             names.insert(stem.to_vec());
             Some(Entry { name: Name::new(stem.to_vec()).ok()?, ..entry })
         }
@@ -287,6 +295,10 @@ impl<F: Files> Copier<'_, F> {
                 && self.check(path, Some(&name), self.removed_at(&directory, &name).await) < since
             {
                 continue;
+            }
+            if directory.status.view == View::Trash && only.is_none() && is_shortened(&name) {
+                let what = "is restored under this name, because the trash has shortened its own".to_owned();
+                self.fail(path, Some(&name), false, FsError::Io { what });
             }
             if is_directory {
                 let found = match self.files.find(&directory, &name).await {

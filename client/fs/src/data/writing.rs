@@ -56,30 +56,41 @@ impl SliceStore {
         Ok(NewSlice { class: redundancy, format: SliceFormat { redundancy, ..new.format }, ..new })
     }
 
+    /// Does a file keep a key of its own through this change of class?
+    pub(crate) async fn keeps_key(&self, old: FileClass, new: FileClass) -> bool {
+        let keeps_key = |table: &ServerTable, _| table.classes().check_keeps_key(old, new).is_ok();
+        old.plain().is_some()
+            || (self.wait_for_class(old).await.is_some() && self.servers.with_table(keeps_key))
+    }
+
     /// Even a class without a definition must wait, because only the table says whether to encrypt.
-    async fn wait_for_target(&self, slice: SliceId, class: FileClass) -> Result<SliceTarget, DataError> {
+    async fn wait_for_class(&self, class: FileClass) -> Option<SliceTarget> {
         let servers = &*self.servers;
         let deadline = servers.now() + servers.config.write_max;
         let mut rounds = 0;
         loop {
-            if let Some(target) = self.current_target(class) {
-                return Ok(target);
-            }
-            if servers.now() >= deadline {
-                // Like a class with too few disks: writers get the error, and buffered data wait.
-                return Err(if servers.with_table(|table, _| table.is_loaded()) {
-                    DataError::NoSpace {
-                        slice,
-                        what: format!("{class} has no definition; see `mooseng class ls`"),
-                    }
-                } else {
-                    DataError::TimedOut { slice, what: "the table of disks has not arrived".to_owned() }
-                });
+            let target = self.current_target(class);
+            if target.is_some() || servers.now() >= deadline {
+                return target;
             }
             rounds += 1;
             servers.request_refresh();
             sleep(&servers.env, servers.backoff(rounds)).await;
         }
+    }
+
+    async fn wait_for_target(&self, slice: SliceId, class: FileClass) -> Result<SliceTarget, DataError> {
+        // Like a class with too few disks: writers get the error, and buffered data wait.
+        self.wait_for_class(class).await.ok_or_else(|| {
+            if self.servers.with_table(|table, _| table.is_loaded()) {
+                DataError::NoSpace {
+                    slice,
+                    what: format!("{class} has no definition; see `mooseng class ls`"),
+                }
+            } else {
+                DataError::TimedOut { slice, what: "the table of disks has not arrived".to_owned() }
+            }
+        })
     }
 
     /// Like [`Self::write_slice`], for the target of a job.

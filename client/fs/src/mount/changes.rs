@@ -2,15 +2,25 @@
 
 use super::{FsError, Mount, attr};
 use futures::future::join_all;
+use mooseng_core::class::FileClass;
 use mooseng_core::env::timeout;
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::namespace::{Answer, Attr, Caller, Name, Op, Query, Subject};
+use mooseng_core::namespace::{Answer, Attr, Caller, Name, Op, Query, Refusal, Subject};
 use std::time::Duration;
 
 /// Max time that a change of a directory waits for unwritten changes in other groups, which may have no quorum.
 pub(super) const OTHER_GROUPS_WAIT: Duration = Duration::from_secs(5);
 
 impl Mount {
+    /// Refuses a program's change of class that would take an inode out of the reach of its key.
+    pub async fn check_keeps_key(&self, inode: InodeId, class: FileClass) -> Result<(), FsError> {
+        let old = self.getattr(&Caller::ROOT, inode).await?.class;
+        if old == class || self.open_files.store().keeps_key(old, class).await {
+            return Ok(());
+        }
+        Err(Refusal::NotPermitted.into())
+    }
+
     /// Makes a change that needs no handle. Data and locks change through the methods that take one.
     pub async fn change(&self, caller: &Caller, op: &Op) -> Result<Answer, FsError> {
         let attr = match op {

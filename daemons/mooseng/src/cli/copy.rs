@@ -100,6 +100,12 @@ fn judge(base: &Path, report: Report) -> Result<Report, CliError> {
         let files = count(report.other_owners, "file");
         stderr::log(format_args!("this user may not set the former owner or group of {files}"));
     }
+    if report.other_classes > 0 {
+        let names = count(report.other_classes, "name");
+        stderr::log(format_args!(
+            "warning: kept today's class for {names}, because it has a key or another owner; `mooseng class set` changes it"
+        ));
+    }
     if report.failures.is_empty() {
         return Ok(report);
     }

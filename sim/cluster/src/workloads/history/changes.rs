@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 use mooseng_client::mount::{AccessMode, FsError, NewFile, Reserve, WriteMode};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{
-    Answer, AttrChange, FileKind, Name, Op, Refusal, RenameMode, Target, XattrMode, XattrName,
+    Answer, AttrChange, FileKind, NAME_BYTES_MAX, Name, Op, Refusal, RenameMode, Target, XattrMode, XattrName,
 };
 use mooseng_core::random::Rng;
 use mooseng_sim_model::contents::marked;
@@ -22,6 +22,15 @@ pub(super) const READ_AND_WRITE: AccessMode =
 
 /// A directory, a name in it, and its inode.
 type Entry = (InodeId, Name, InodeId);
+
+/// Two long names differ only at their ends. The trash shows older versions under names like the third.
+fn any_name(rng: &mut impl Rng) -> Name {
+    match rng.below(12) {
+        last @ 0..2 => name(&format!("{}{last}", "l".repeat(NAME_BYTES_MAX - 1))),
+        2 => name("a@2026-01-02T03:04:05.678Z"),
+        _ => name(rng.pick::<&str>(&NAMES)),
+    }
+}
 
 /// Draws a change of an existing entry. `parent` and `name` may be free or taken.
 fn draw(rng: &mut impl Rng, entry: Entry, parent: InodeId, name: Name) -> Op {
@@ -110,7 +119,7 @@ impl Client {
     pub(super) async fn change_below(&self, tops: &[InodeId], rng: &mut ChaCha8Rng) -> Result<(), FsError> {
         let (directories, entries) = self.survey(tops);
         let parent = if rng.chance(300_000) { tops[0] } else { *rng.pick(&directories) };
-        let name = name(rng.pick::<&str>(&NAMES));
+        let name = any_name(rng);
         let result = if entries.is_empty() || rng.chance(150_000) {
             self.write(NewFile::plain(parent, name), rng).boxed().await
         } else if rng.chance(300_000) {
