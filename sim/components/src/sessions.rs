@@ -2,6 +2,7 @@
 //!
 //! The pure tables run beside models. Sessions and mounts run against a small real cluster.
 
+mod after_errors;
 mod aged_mount;
 mod cache;
 mod cached_reads;
@@ -43,6 +44,7 @@ pub(super) const ALL: &[Component] = &[
     calm("session-calls", Promise(5), calls::play),
     calm("lock-calls", Promise(13), mount_locks::play),
     calm("lost-session", Promise(13), lost_locks::play),
+    calm("after-errors", Promise(2), after_errors::play),
     calm("file-calls", Promise(5), mount_files::play),
     calm("lazy-io", Promise(5), lazy_io::play),
     calm("aged-mount", Promise(10), aged_mount::play),

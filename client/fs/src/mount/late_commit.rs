@@ -14,6 +14,7 @@ use mooseng_core::event::Event;
 use mooseng_core::extent::FileExtent;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Answer, Attr, Caller, CommitTerms, Op, Outcome, Query, Refusal, RequestFate};
+use mooseng_core::plant;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,7 +60,7 @@ impl<'a> LateCommit<'a> {
         let Some(mut request) = self.replay.request(late) else { return Ok(()) };
         let outcome = loop {
             let outcome = self.send(&request).await?;
-            if request.has_lost_lock(&outcome) {
+            if request.has_lost_lock(&outcome) && plant!("lost-lock-file-fences-nothing", true, false) {
                 self.fence(late);
             }
             match request.next_terms(&outcome) {

@@ -3,6 +3,7 @@
 use super::{Loss, QueueObserver, WriteBehind};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Attr, Name, Op};
+use mooseng_core::plant;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// With more unreported inodes, a new loss replaces the older ones. `syncfs` still reports those.
@@ -68,7 +69,7 @@ impl MountState {
         for inode in loss.inodes.iter().chain(&loss.directories) {
             self.lost_inodes.insert(*inode, self.losses);
         }
-        self.lost_directories.extend(&loss.directories);
+        plant!("directory-hides-its-loss", self.lost_directories.extend(&loss.directories), ());
     }
 
     /// Has a loss after the first `seen` affected the inode?

@@ -72,6 +72,7 @@ const CALM_COMPONENTS: [&str; 2] = ["idle-traffic", "hedged-reads"];
 const CALM_SEEDS: u64 = 4;
 /// A seed of these takes over 50 ms, so `cargo test` runs a quarter as many.
 const SLOW_COMPONENTS: &[&str] = &[
+    "after-errors",
     "cached-reads",
     "group-outage",
     "host-disks",
