@@ -1,6 +1,8 @@
 //! Differential tests of the model against the real `apply` on long random histories. They must agree on
 //! every reply and on the final tree.
 
+mod combinations;
+
 use mooseng_core::class::StorageClass;
 use mooseng_core::history::View;
 use mooseng_core::id::{IdKind, InodeId, ServerId, SessionId, SliceId};
