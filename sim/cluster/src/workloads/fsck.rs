@@ -63,7 +63,7 @@ impl Workload for Fsck {
     }
 }
 
-fn fsck_client(run: &ClusterRun<'_>, node: NodeId) -> LeaderClient {
+pub(super) fn fsck_client(run: &ClusterRun<'_>, node: NodeId) -> LeaderClient {
     let env = run.sim.env(node).acting_as(operator());
     let config = ChannelConfig { versions: versions(WIRE_VERSION), ..ChannelConfig::default() };
     LeaderClient::new(&env, Channels::new(env.clone(), config), run.servers.addresses(), CALL_TIMEOUT)

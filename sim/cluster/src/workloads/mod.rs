@@ -18,6 +18,7 @@ mod objects;
 mod old_names;
 mod racks;
 pub(crate) mod regions;
+mod rot;
 pub(crate) mod slot_moves;
 pub(crate) mod spares;
 mod steps;
@@ -105,4 +106,5 @@ pub(super) const ALL: &[fn(&mut ClusterRun<'_>) -> Selected] = &[
     metalogger::audit::select,
     tolerance::select,
     health::select,
+    rot::select,
 ];
