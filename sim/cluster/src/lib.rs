@@ -36,9 +36,12 @@ use client::Client;
 use compactors::Compactors;
 use files::DataConfig;
 use monitor::Monitor;
+use mooseng_core::id::GroupId;
 use mooseng_core::time::Instant;
+use mooseng_meta_state::check;
 use mooseng_sim_machine::{Fault, NodeId, OperationCounts, Sim, lock, panic};
-use mooseng_sim_oracle::{Fact, Judge, RunSettings, Violation};
+use mooseng_sim_oracle::queues::Property;
+use mooseng_sim_oracle::{Fact, Judge, Promise, RunSettings, Violation};
 use mooseng_sim_plan::{FaultLevel, Milestone, NodeName, Plan};
 use mounts::SharedMounts;
 use record::RunRecord;
@@ -47,6 +50,7 @@ use run::{Reached, Report, RunOptions, RunTrace, shortened};
 use schedule::{FaultSchedule, Roles};
 use servers::MetaServers;
 use site::Site;
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use trace::TraceRecorder;
@@ -64,6 +68,7 @@ const PARTS_CONVERGE_MAX: Duration = Duration::from_secs(30);
 const PARTS_CONVERGE_STEP: Duration = Duration::from_millis(500);
 /// How often the judge receives each node's poll count.
 const POLLS_INTERVAL: Duration = Duration::from_millis(100);
+const STATE: Property = Property("state", Promise(8));
 
 /// Runs a plan under one schedule.
 pub(crate) fn run_schedule(plan: &Plan, schedule: u64, options: &RunOptions) -> Report {
@@ -102,6 +107,8 @@ struct ClusterRun<'a> {
     counts: Vec<OperationCounts>,
     /// When the judge last received the poll counts.
     polls_at: Instant,
+    /// The states that have been checked, by their log index.
+    checked: BTreeSet<(GroupId, u64)>,
 }
 
 impl<'a> ClusterRun<'a> {
@@ -173,6 +180,7 @@ impl<'a> ClusterRun<'a> {
             faults_end: Instant::ZERO + plan.faults_end,
             counts: Vec::new(),
             polls_at,
+            checked: BTreeSet::new(),
         }
     }
 
@@ -183,15 +191,34 @@ impl<'a> ClusterRun<'a> {
         self.phase(workloads, Workload::operate);
         self.run_until(self.faults_end);
         self.end_faults();
+        self.check_newest_states();
         self.phase(workloads, Workload::heal);
         self.run_until(Instant::ZERO + self.plan.end);
-        self.phase(workloads, Workload::finish);
+        for workload in workloads.iter_mut() {
+            self.check_newest_states();
+            self.phase(std::slice::from_mut(workload), Workload::finish);
+        }
+        self.check_newest_states();
         self.empty_trash();
         self.phase(workloads, Workload::check);
         self.phase(workloads, Workload::destroy);
         let is_audited = self.plan.fault_level() == FaultLevel::Tolerated && self.plan.clocks_within_bound();
         let finding = if is_audited { self.record.audits.finding() } else { None };
         self.record.violation().or(finding)
+    }
+
+    /// An operator's clean-up removes snapshots, restore points and the trash, and with them their defects. So each
+    /// state must be consistent before every step of it.
+    fn check_newest_states(&mut self) {
+        if self.plan.fault_level() != FaultLevel::Tolerated {
+            return;
+        }
+        let checked = &mut self.checked;
+        self.record.check_queues(|_, states| {
+            let mut changed =
+                states.values().filter(|state| checked.insert((state.group(), state.applied())));
+            changed.try_for_each(check).map_err(|what| (STATE, what))
+        });
     }
 
     /// Gives each workload its turn, up to the first violation.
