@@ -12,6 +12,10 @@ use mooseng_sim_plan::{NodeName, Plan};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+/// A wrong clock is beyond every retention, for a while.
+const STEP_MS: i64 = 400 * 86_400_000;
+const STEP_LASTS: Duration = Duration::from_millis(1_500);
+
 enum Onset {
     Now,
     Barrier,
@@ -58,7 +62,8 @@ fn draw(plan: &Plan, rng: &mut impl Rng) -> Drawn {
     let server = NodeName::Server(rng.between(1, plan.topology.servers.into()) as u32).to_string();
     let ms = *rng.pick(&[20, 500, 2_000, 6_000]);
     let for_ms = Some(ms);
-    let fault = match rng.below(14) {
+    let fault = match rng.below(16) {
+        14.. => Fault::WallStep { node, by_ms: *rng.pick(&[-STEP_MS, STEP_MS, STEP_MS]) },
         0..3 => Fault::Crash { node, restart_ms: for_ms },
         3..5 => Fault::Kill { node, restart_ms: for_ms },
         5..8 => Fault::Pause { node, for_ms },
@@ -73,7 +78,7 @@ fn draw(plan: &Plan, rng: &mut impl Rng) -> Drawn {
             *rng.pick(&[Write, Sync, Sync, SyncDir, Names]),
             *rng.pick(&[Timing::Before, Timing::During, Timing::After]),
         ),
-        (_, 0) => Onset::Now,
+        (Fault::WallStep { .. }, _) | (_, 0) => Onset::Now,
         _ => Onset::Barrier,
     };
     Drawn { permille: rng.below(900) as u32, onset, node: name, fault }
@@ -98,7 +103,13 @@ impl Injector {
             waited = due;
             match *onset {
                 _ if self.monitor.is_healed() => return,
-                Onset::Now => self.inject(fault),
+                Onset::Now => {
+                    self.inject(fault);
+                    if let Fault::WallStep { node, by_ms } = fault.clone() {
+                        sleep(&env, STEP_LASTS).await;
+                        self.inject(&Fault::WallStep { node, by_ms: -by_ms });
+                    }
+                }
                 Onset::Barrier => lock(&self.at_barrier).push(fault.clone()),
                 Onset::Operation(kind, timing) => {
                     let node = node.clone();

@@ -6,7 +6,7 @@ use crate::ClusterRun;
 use crate::workloads::{Selected, Workload};
 use mooseng_core::env::{Env, async_trait, sleep, timeout};
 use mooseng_core::random::{self, Rng};
-use mooseng_meta_logger::events::{Cursor, EVENTS_MAX};
+use mooseng_meta_logger::events::{Cursor, EVENTS_MAX, Filter, OLDEST};
 use mooseng_meta_logger::feed::event::{Event, EventOp};
 use mooseng_meta_logger::watch::{Outcome, Program, Source, WatchOptions, follow};
 use mooseng_sim_machine::lock;
@@ -18,17 +18,40 @@ use std::time::Duration;
 
 /// The watch is killed only this often, so that it catches up in the end.
 const KILLS: usize = 12;
+/// Directories of the other workloads.
+const PATHS: [&str; 5] = ["/a", "/b", "/a/b", "/trees/1", "/copies/in"];
+const OPERATIONS: [EventOp; 6] =
+    [EventOp::Create, EventOp::Link, EventOp::Remove, EventOp::Rename, EventOp::Write, EventOp::Attributes];
 
 struct Hooks {
     loggers: Arc<Loggers>,
     is_quiet: bool,
+    filter: Filter,
+    /// It begins at the oldest stored event, and not with a gap.
+    is_from_oldest: bool,
     /// The events of all successful runs.
     handled: Arc<Mutex<Vec<Event>>>,
 }
 
 pub(crate) fn select(run: &mut ClusterRun<'_>) -> Selected {
-    let is_quiet = random::stream(run.plan.seed, "quiet hook", 0, 0).chance(500_000);
-    Some(Box::new(Hooks { loggers: run.loggers.clone()?, is_quiet, handled: Arc::default() }))
+    let rng = &mut random::stream(run.plan.seed, "quiet hook", 0, 0);
+    let is_quiet = rng.chance(500_000);
+    let mut filter = Filter::default();
+    if rng.chance(400_000) {
+        filter.path = rng.pick::<&str>(&PATHS).as_bytes().to_vec();
+    }
+    if rng.chance(400_000) {
+        filter.operations = OPERATIONS.to_vec();
+        filter.operations.retain(|_| rng.chance(500_000));
+    }
+    let is_from_oldest = rng.chance(300_000);
+    Some(Box::new(Hooks {
+        loggers: run.loggers.clone()?,
+        is_quiet,
+        filter,
+        is_from_oldest,
+        handled: Arc::default(),
+    }))
 }
 
 struct FlakyProgram {
@@ -60,12 +83,13 @@ impl Workload for Hooks {
         let env = run.sim.env(self.loggers.watcher);
         let rng = random::stream(run.plan.seed, "hook", 0, 0);
         let mut program = FlakyProgram { env: env.clone(), rng, handled: self.handled.clone() };
-        let options = WatchOptions {
+        let mut options = WatchOptions {
+            filter: self.filter.clone(),
+            from: self.is_from_oldest.then(|| OLDEST.to_owned()),
             name: Some("hook".to_owned()),
             quiet: Duration::from_millis(if self.is_quiet { 1_500 } else { 0 }),
             timeout: Duration::from_millis(300),
             pause: Duration::from_millis(10),
-            ..WatchOptions::default()
         };
         let address = self.loggers.all[0].address.clone();
         let channel = self.loggers.channel;
@@ -75,6 +99,9 @@ impl Workload for Hooks {
                 let mut source = Source::of(&env, vec![address.clone()], channel);
                 let watch = follow(&env, &mut source, &options, &mut program);
                 let _ = timeout(&env, Duration::from_millis(life_ms), watch).await;
+                if !lock(&program.handled).is_empty() {
+                    options.from = None;
+                }
                 sleep(&env, Duration::from_millis(100)).await;
             }
         });
@@ -89,7 +116,7 @@ impl Workload for Hooks {
             let lines = files.values().flat_map(|file| file.bytes.split(|byte| *byte == b'\n'));
             let stored =
                 lines.filter_map(Event::parse).filter(|event| event.op.is_in_feed() && event.is_below(b"/"));
-            judge(stored.collect(), &lock(&self.handled), self.is_quiet)
+            self.judge(stored.collect(), &lock(&self.handled))
         });
         if let Err(what) = judged {
             run.record.fail("hooks", Promise(14), what);
@@ -101,31 +128,55 @@ fn cursor(event: &Event) -> Option<Cursor> {
     event.cursor.as_ref()?.parse().ok()
 }
 
-/// A new name begins with a gap. No later gap excuses the loss of an event that is still stored.
-fn judge(mut stored: Vec<Event>, handled: &[Event], is_quiet: bool) -> Result<(), String> {
-    let first_gaps = handled.iter().take_while(|event| event.op == EventOp::Gap && event.id.is_empty());
-    let start = first_gaps.last().and_then(cursor).ok_or("the hook has not begun with a gap")?;
-    stored.retain(|event| cursor(event) > Some(start));
-    let is_in_order = |event: &&Event| !is_quiet || event.op != EventOp::Write;
-    let mut awaited = BTreeSet::from_iter(stored.iter().map(|event| &event.id));
-    let first_times = Vec::from_iter(handled.iter().filter(|event| awaited.remove(&event.id)));
-    let mut first_times = first_times.into_iter().filter(is_in_order);
-    for event in stored.iter().filter(is_in_order) {
-        let found = first_times.next();
-        if found.map(|found| Event { cursor: event.cursor.clone(), ..found.clone() }).as_ref() != Some(event)
-        {
-            let found = found.map_or("nothing".to_owned(), Event::to_json);
-            return Err(format!("the hook got {found} instead of {}", event.to_json()));
-        }
+impl Hooks {
+    /// A gap or a rename above the path concerns all that is below it.
+    fn wants(&self, event: &Event) -> bool {
+        let Filter { path: top, operations } = &self.filter;
+        let is_within = |path: &[u8], top: &[u8]| {
+            path == top || top == b"/" || path.strip_prefix(top).is_some_and(|rest| rest.starts_with(b"/"))
+        };
+        let covers_tree = matches!(event.op, EventOp::Gap | EventOp::Rename);
+        let mut paths = event.path.iter().chain(&event.from).peekable();
+        let is_near = paths.peek().is_none()
+            || paths.any(|path| is_within(path, top) || covers_tree && is_within(top, path));
+        is_near && (event.op == EventOp::Gap || operations.is_empty() || operations.contains(&event.op))
     }
-    // `--quiet` drops a write only for a later one, or for the file's removal.
-    let mut superseded = BTreeSet::new();
-    for event in stored.iter().rev() {
-        let is_write = event.op == EventOp::Write;
-        let is_last = (is_write || event.op == EventOp::Remove) && superseded.insert(event.inode);
-        if is_last && is_write && awaited.contains(&event.id) {
-            return Err(format!("the hook never got {}", event.to_json()));
+
+    /// A new name begins with a gap. No later gap excuses the loss of an event that is still stored.
+    fn judge(&self, mut stored: Vec<Event>, handled: &[Event]) -> Result<(), String> {
+        let first_gaps = handled.iter().take_while(|event| event.op == EventOp::Gap && event.id.is_empty());
+        let start = first_gaps.last().and_then(cursor);
+        if start.is_none() && !self.is_from_oldest {
+            return Err("the hook has not begun with a gap".to_owned());
         }
+        if let Some(unwanted) = handled.iter().find(|event| !self.wants(event)) {
+            return Err(format!("the hook got {} despite {:?}", unwanted.to_json(), self.filter));
+        }
+        stored.retain(|event| cursor(event) > start);
+        let all = stored.clone();
+        stored.retain(|event| self.wants(event));
+        let is_in_order = |event: &&Event| !self.is_quiet || event.op != EventOp::Write;
+        let mut awaited = BTreeSet::from_iter(stored.iter().map(|event| &event.id));
+        let first_times = Vec::from_iter(handled.iter().filter(|event| awaited.remove(&event.id)));
+        let mut first_times = first_times.into_iter().filter(is_in_order);
+        for event in stored.iter().filter(is_in_order) {
+            let found = first_times.next();
+            if found.map(|found| Event { cursor: event.cursor.clone(), ..found.clone() }).as_ref()
+                != Some(event)
+            {
+                let found = found.map_or("nothing".to_owned(), Event::to_json);
+                return Err(format!("the hook got {found} instead of {}", event.to_json()));
+            }
+        }
+        // `--quiet` drops a write only for a later one, or for the file's removal.
+        let mut superseded = BTreeSet::new();
+        for event in all.iter().rev() {
+            let is_write = event.op == EventOp::Write;
+            let is_last = (is_write || event.op == EventOp::Remove) && superseded.insert(event.inode);
+            if is_last && is_write && awaited.contains(&event.id) {
+                return Err(format!("the hook never got {}", event.to_json()));
+            }
+        }
+        Ok(())
     }
-    Ok(())
 }
