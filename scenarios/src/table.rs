@@ -114,6 +114,21 @@ const OF_CLUSTERS: &[Scenario] = &[
 /// The scenarios that cover all kinds of clients. Some of their seeds have slow links.
 const WITH_CLIENTS: &[&str] = &["cluster", "swarm", "mounts", "races"];
 
+/// Some seeds of these have faults that coincide, or background work that lags.
+const WITH_COINCIDENCES: &[&str] = &[
+    "swarm",
+    "cluster",
+    "mounts",
+    "races",
+    "write-behind",
+    "objects",
+    "history",
+    "tiers",
+    "metalogger",
+    "groups",
+    "slots",
+];
+
 /// The scenarios that `limits` varies.
 const WITH_LIMITS: &[&str] = &["cluster", "swarm", "mounts", "races", "repairs", "drains"];
 
@@ -205,6 +220,7 @@ pub fn scenarios() -> Vec<&'static str> {
 pub fn draw(scenario: &str, seed: u64) -> Plan {
     let plan = draw_without_metaloggers(scenario, seed);
     let plan = if WITH_CLIENTS.contains(&scenario) { plan.with_some_slow_links() } else { plan };
+    let plan = if WITH_COINCIDENCES.contains(&scenario) { plan.with_some_coincidences() } else { plan };
     if WITH_METALOGGERS.contains(&scenario) { plan.with_some_metaloggers() } else { plan }
 }
 

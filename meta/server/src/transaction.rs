@@ -7,7 +7,7 @@ use crate::MetaServer;
 use futures::StreamExt;
 use futures::channel::mpsc;
 use futures::future::join_all;
-use mooseng_core::env::Address;
+use mooseng_core::env::{Address, sleep};
 use mooseng_core::id::GroupId;
 use mooseng_core::plant;
 use mooseng_meta_raft::handle::Denied;
@@ -16,12 +16,15 @@ use mooseng_meta_service::transaction::Message;
 use mooseng_net::proto::groups::{GroupMessage, GroupMessages, GroupsClient};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 /// Max messages that wait for one group.
 const QUEUED_MAX: usize = 4_096;
 /// Max messages in one call. A call also takes no further message once it has this many bytes.
 const BATCH_MAX: usize = 64;
 const BATCH_BYTES: usize = 256 << 10;
+/// The simulator holds some messages back for this long.
+const OVERTAKEN_FOR: Duration = Duration::from_millis(150);
 
 /// A message with its sender.
 type Letter = (GroupId, Message);
@@ -54,19 +57,30 @@ pub(crate) fn start_courier(server: &Arc<MetaServer>, group: GroupId) {
 async fn run(server: Arc<MetaServer>, receiver: GroupId, queue: mpsc::Receiver<Letter>) {
     let mut batches = queue.ready_chunks(BATCH_MAX);
     while let Some(letters) = batches.next().await {
-        if server.known_groups.is_removed(receiver) {
-            for (sender, message) in letters {
-                server
-                    .offer(
-                        sender,
-                        Vec::from_iter(message.reply_of_removed_group().map(|reply| (receiver, reply))),
-                    )
-                    .await;
-            }
+        if !server.env.buggify("messages of transactions are overtaken") {
+            server.pass_on(receiver, letters).await;
             continue;
         }
-        let results = server.offer(receiver, letters.clone()).await;
-        let (mut refused, mut leader) = (Vec::new(), None);
+        let late = server.clone();
+        server.env.spawn("courier", async move {
+            sleep(&late.env, OVERTAKEN_FOR).await;
+            late.pass_on(receiver, letters).await;
+        });
+    }
+}
+
+impl MetaServer {
+    async fn pass_on(&self, receiver: GroupId, letters: Vec<Letter>) {
+        if self.known_groups.is_removed(receiver) {
+            for (sender, message) in letters {
+                let reply = message.reply_of_removed_group().map(|reply| (receiver, reply));
+                self.offer(sender, Vec::from_iter(reply)).await;
+            }
+            return;
+        }
+        let results = self.offer(receiver, letters.clone()).await;
+        let mut refused = Vec::new();
+        let mut leader = None;
         for ((sender, message), result) in letters.into_iter().zip(results) {
             if let Err(Denied::NotLeader(hint)) = result {
                 refused.push(GroupMessage { sender: sender.0, payload: message.encode() });
@@ -74,12 +88,10 @@ async fn run(server: Arc<MetaServer>, receiver: GroupId, queue: mpsc::Receiver<L
             }
         }
         if plant!("messages-stay-on-their-server", !refused.is_empty(), false) {
-            server.send(receiver, refused, leader);
+            self.send(receiver, refused, leader);
         }
     }
-}
 
-impl MetaServer {
     /// Passes messages to this server's replica of a group.
     async fn offer(&self, receiver: GroupId, letters: Vec<Letter>) -> Vec<Result<(), Denied>> {
         let Ok(handle) = self.replicas.serving(receiver) else {

@@ -6,6 +6,7 @@ mod attacks;
 mod backup;
 mod churn;
 mod clocks;
+mod coincidences;
 mod copies;
 mod deadline;
 mod distance;

@@ -28,7 +28,9 @@ impl Plan {
     /// Draws each dimension by itself, and mostly small. Many short runs try more orders of events than a few long ones.
     pub fn regions(seed: u64) -> Self {
         let rng = &mut random::stream(seed, "plan: small regions", 0, 0);
-        let mut plan = Self::quiet_regions(seed, 2 + rng.weighted(&[45, 52, 2, 1]) as u32);
+        let regions = 2 + rng.weighted(&[45, 52, 2, 1]) as u32;
+        let has_lasting_cuts = seed % 20 == 13;
+        let mut plan = Self::quiet_regions(seed, if has_lasting_cuts { 5 } else { regions });
         plan.schedules = vec![rng.word()];
         plan.topology = draw_topology(rng, plan.topology);
         plan.workloads.volumes = VOLUMES[rng.weighted(&[1, 20, 12, 17])];
@@ -45,7 +47,26 @@ impl Plan {
         for _ in 0..rng.between(1, 4) {
             plan.add_regional_faults(rng, &[20, 200, 700, 2_500]);
         }
+        if has_lasting_cuts {
+            plan.add_lasting_cuts(rng);
+        }
         plan
+    }
+
+    /// Cuts about half of the links between regions until the faults end.
+    fn add_lasting_cuts(&mut self, rng: &mut impl Rng) {
+        self.faults_end = Duration::from_millis(FAULTS_END_MS);
+        self.end = self.faults_end;
+        for one in 1..=self.topology.regions {
+            for other in 1..one {
+                let [left, right] = [one, other].map(|region| self.nodes_in(region, NodeRole::Gateway));
+                let when = When::at(Duration::from_millis(rng.between(200, FAULTS_END_MS / 3)));
+                if rng.chance(500_000) {
+                    self.faults
+                        .push(PlannedFault { when, fault: Fault::Partition { left, right, for_ms: None } });
+                }
+            }
+        }
     }
 
     /// Every region has three metadata servers, four chunk servers and two gateways.

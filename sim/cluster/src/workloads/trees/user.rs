@@ -27,6 +27,7 @@ use std::time::Duration;
 const TREES: [&str; 3] = ["x", "y", "z"];
 const LINKS: &str = "links";
 const LINK_THREADS: usize = 12;
+const RACE_STEPS: usize = 3;
 /// They take much longer if the leader has to refuse some of them before their directories can return.
 const LINKS_MAX: Duration = Duration::from_secs(1);
 
@@ -40,7 +41,7 @@ pub(super) struct User {
     /// The mount's number for the oracles.
     pub(super) number: usize,
     pub(super) caller: Caller,
-    /// The files that it has created. No other user writes to them.
+    /// The files that it has created, and that no thread writes now. No other user writes to them.
     created: Mutex<BTreeSet<InodeId>>,
 }
 
@@ -268,6 +269,8 @@ impl User {
         for _ in 0..rng.between(5, 30) {
             let result = if rng.chance(150_000) {
                 self.save(directory, rng).await
+            } else if rng.chance(100_000) {
+                self.race(directory, other, rng).await
             } else {
                 self.step(directory, other, rng).await
             };
@@ -279,6 +282,19 @@ impl User {
             let target = self.ensure_directory(home, name(rng.pick::<&str>(&TREES))).await?;
             self.change(rename(upper, name("sub"), target, name("moved"))).await?;
         }
+        Ok(())
+    }
+
+    /// Three to five threads change the same few names at once.
+    async fn race(&self, directory: InodeId, other: InodeId, rng: &mut ChaCha8Rng) -> Done {
+        let thread = async |mut rng| {
+            for _ in 0..RACE_STEPS {
+                self.accept(self.step(directory, other, &mut rng).await);
+                self.pause(&mut rng, 1).await;
+            }
+        };
+        let rngs = Vec::from_iter((0..rng.between(3, 5)).map(|_| self.env.rng("race", rng.word())));
+        join_all(rngs.into_iter().map(thread)).await;
         Ok(())
     }
 
@@ -305,7 +321,11 @@ impl User {
             0 => return self.list(parent).await.map(drop),
             1 => return self.syncfs().await,
             2 => return self.sync_directory(parent).await,
-            14..18 if lock(&self.created).contains(&inode) => return self.rewrite(inode, rng).await,
+            14..18 if lock(&self.created).remove(&inode) => {
+                let rewritten = self.rewrite(inode, rng).await;
+                lock(&self.created).insert(inode);
+                return rewritten;
+            }
             3..7 if is_regular => {
                 let mode = Some(0o600 + rng.below(0o100) as u16);
                 Op::SetAttr { inode, change: AttrChange { mode, ..AttrChange::default() } }
@@ -349,7 +369,6 @@ impl User {
         let file = NewFile { exclusive: true, ..NewFile::plain(parent, name.clone()) };
         let mode = AccessMode { write: true, ..AccessMode::default() };
         let (attr, handle) = self.mount.create(&self.caller, file, mode).await?;
-        lock(&self.created).insert(attr.inode);
         if self.machine == WRITERS[1] {
             *lock(&self.scene.newest) = Some(attr.inode);
         }
@@ -357,7 +376,9 @@ impl User {
             self.accept(self.change(Op::Unlink { parent, name, expected: None }).await);
         }
         let written = self.fill(attr.inode, handle, rng).await;
-        written.and(self.mount.release(handle).await)
+        let released = self.mount.release(handle).await;
+        lock(&self.created).insert(attr.inode);
+        written.and(released)
     }
 
     /// As with `O_TRUNC`, the truncation names no handle.
