@@ -124,6 +124,10 @@ impl Workload for Hooks {
     }
 }
 
+fn is_within(path: &[u8], top: &[u8]) -> bool {
+    path == top || top == b"/" || path.strip_prefix(top).is_some_and(|rest| rest.starts_with(b"/"))
+}
+
 fn cursor(event: &Event) -> Option<Cursor> {
     event.cursor.as_ref()?.parse().ok()
 }
@@ -132,9 +136,6 @@ impl Hooks {
     /// A gap or a rename above the path concerns all that is below it.
     fn wants(&self, event: &Event) -> bool {
         let Filter { path: top, operations } = &self.filter;
-        let is_within = |path: &[u8], top: &[u8]| {
-            path == top || top == b"/" || path.strip_prefix(top).is_some_and(|rest| rest.starts_with(b"/"))
-        };
         let covers_tree = matches!(event.op, EventOp::Gap | EventOp::Rename);
         let mut paths = event.path.iter().chain(&event.from).peekable();
         let is_near = paths.peek().is_none()
@@ -168,12 +169,18 @@ impl Hooks {
                 return Err(format!("the hook got {found} instead of {}", event.to_json()));
             }
         }
-        // `--quiet` drops a write only for a later one, or for the file's removal.
+        // `--quiet` drops a write only for a later one, for the file's removal, or for a rename that
+        // may take it out of the watched path.
         let mut superseded = BTreeSet::new();
+        let mut moved = Vec::new();
         for event in all.iter().rev() {
+            if event.op == EventOp::Rename && !self.filter.path.is_empty() {
+                moved.extend(event.from.iter().chain(event.path.iter().filter(|_| event.is_exchange)));
+            }
+            let has_moved = || event.path.iter().any(|path| moved.iter().any(|top| is_within(path, top)));
             let is_write = event.op == EventOp::Write;
             let is_last = (is_write || event.op == EventOp::Remove) && superseded.insert(event.inode);
-            if is_last && is_write && awaited.contains(&event.id) {
+            if is_last && is_write && awaited.contains(&event.id) && !(self.is_quiet && has_moved()) {
                 return Err(format!("the hook never got {}", event.to_json()));
             }
         }
