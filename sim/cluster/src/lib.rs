@@ -37,6 +37,7 @@ use compactors::Compactors;
 use files::DataConfig;
 use monitor::Monitor;
 use mooseng_core::id::GroupId;
+use mooseng_core::random;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::check;
 use mooseng_sim_machine::{Fault, NodeId, OperationCounts, Sim, lock, panic};
@@ -199,12 +200,21 @@ impl<'a> ClusterRun<'a> {
             self.phase(std::slice::from_mut(workload), Workload::finish);
         }
         self.check_newest_states();
-        self.empty_trash();
+        if !self.judges_the_trash() {
+            self.empty_trash();
+        }
         self.phase(workloads, Workload::check);
         self.phase(workloads, Workload::destroy);
         let is_audited = self.plan.fault_level() == FaultLevel::Tolerated && self.plan.clocks_within_bound();
         let finding = if is_audited { self.record.audits.finding() } else { None };
         self.record.violation().or(finding)
+    }
+
+    /// In some runs, the checks at rest find the trash as the clients have left it. The model of sessions knows no trash.
+    fn judges_the_trash(&self) -> bool {
+        self.plan.topology.mounts
+            && !self.plan.workloads.is_scripted()
+            && random::once(self.plan.seed, "trash stays", 0, 0).is_multiple_of(3)
     }
 
     /// An operator's clean-up removes snapshots, restore points and the trash, and with them their defects. So each
