@@ -144,8 +144,6 @@ pub const PROBES_ELSEWHERE: &[(&str, &str)] = &[
     ("a merge fills the trash", "`regions` reaches it"),
     ("a write outside the home may be buffered", "`regions` reaches it"),
     ("a change returns before most regions have it", "`regions` reaches it"),
-    ("a small write overtakes the data of large ones", "`regions` reaches it"),
-    ("a removal waits for deferred payloads", "`regions` reaches it"),
     ("the quota of an owner refuses a change", "`write-behind` reaches it"),
     ("a page of objects is read ahead", "`objects` reaches it"),
     ("a schedule removes a snapshot", "`regions` reaches it"),

@@ -14,7 +14,6 @@ mod manager;
 mod members;
 pub mod operator;
 mod orders;
-mod overtaking;
 mod packing;
 mod rate;
 mod ring;
@@ -42,8 +41,6 @@ pub struct GatewayConfig {
     pub store: SliceStoreConfig,
     /// For addresses of other regions: the gateway dials the value instead of the key.
     pub routes: BTreeMap<Address, Address>,
-    /// In a `convergent` volume, smaller writes overtake the data of writes with this many bytes.
-    pub large_write_bytes: u64,
 }
 
 impl GatewayConfig {
@@ -55,7 +52,6 @@ impl GatewayConfig {
             session: SessionConfig::new(servers),
             store: SliceStoreConfig::default(),
             routes: BTreeMap::new(),
-            large_write_bytes: mooseng_volume::LARGE_BYTES,
         }
     }
 }

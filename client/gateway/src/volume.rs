@@ -20,7 +20,6 @@ use crate::failure::Failure;
 use crate::gateway::Gateway;
 use crate::link::Lane;
 use crate::members::{Observation, Observations, admits, may_use, takes_part};
-use crate::overtaking::Overtaking;
 use crate::setbacks::Setbacks;
 use crate::stalls::Stalls;
 use crate::supervisor::REPORT_INTERVAL;
@@ -61,7 +60,6 @@ pub(crate) struct Volume {
     state: Mutex<VolumeState>,
     /// The work or a peer's progress has changed, or a silent peer is back.
     changed: Signal,
-    overtaking: Mutex<Overtaking>,
     streams: streams::Streams,
     slices: upload::SlicePool,
 }
@@ -76,8 +74,8 @@ pub(crate) struct VolumeState {
     inline_after: Instant,
     /// With full disks, these changes are merged before their payloads.
     deferrable: Vector,
-    /// The last round of fetching missing data, if it has failed.
-    failed_fill: Option<filling::FailedRound>,
+    /// The end of the last round of fetching missing data, if it has failed.
+    failed_fill: Option<Instant>,
     pub(crate) election: Election,
     /// The operator's choice for the running resync.
     pub(crate) resync_source: Option<RegionId>,
@@ -171,7 +169,6 @@ async fn exchange(volume: &Volume) {
 impl Volume {
     pub(crate) fn new(gateway: Arc<Gateway>, key: VolumeKey) -> Self {
         Self {
-            overtaking: Mutex::new(Overtaking::new(gateway.config.large_write_bytes)),
             gateway,
             key,
             state: Mutex::default(),

@@ -110,8 +110,6 @@ impl Objects {
     /// Switches write-behind on, so that the steps of a small PUT share a batch.
     pub fn new(env: &Env, mount: Arc<Mount>, config: Config) -> Self {
         mount.set_write_behind(WriteBehind::On);
-        // No option switches write-behind off here, and an object must be whole wherever it is listed.
-        mount.forbid_lag();
         let (cleanups, queue) = mpsc::unbounded::<BoxFuture<'static, ()>>();
         env.spawn("object cleanups", queue.for_each_concurrent(CLEANUPS_MAX, std::convert::identity));
         Self(Arc::new(Shared {

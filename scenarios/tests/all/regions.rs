@@ -3,7 +3,7 @@
 use mooseng_scenarios::draw;
 use mooseng_sim_cluster::aims::Aims;
 use mooseng_sim_cluster::run::{RunOptions, run};
-use mooseng_sim_plan::{Disaster, NodeName, Plan, Volumes};
+use mooseng_sim_plan::{Disaster, NodeName, Plan};
 use std::collections::BTreeSet;
 
 #[test]
@@ -52,25 +52,6 @@ fn a_volume_survives_disasters_of_two_members() {
         });
         assert!(is_reached, "{probe}");
     }
-}
-
-/// The others go on, and have lost only that growth. Without write-behind, they show no file before its data.
-#[test]
-fn a_region_is_lost_after_small_writes_have_overtaken_its_large_ones() {
-    let loses_growth = |write_behind, count| {
-        let plans = (0..).map(|seed| draw("regions", seed)).filter(|plan| {
-            plan.workloads.disaster == Disaster::LostRegion
-                && plan.workloads.volumes == Volumes::Convergent
-                && plan.knobs.write_behind == write_behind
-        });
-        plans.take(count).any(|plan| {
-            let report = run(&plan, &RunOptions::default());
-            assert_eq!(report.failure, None, "seed {}", plan.seed);
-            report.probes.contains_key("a lost region takes along the growth of a file that others show")
-        })
-    };
-    assert!(loses_growth(true, 30));
-    assert!(!loses_growth(false, 3));
 }
 
 #[test]

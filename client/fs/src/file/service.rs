@@ -50,11 +50,6 @@ pub trait FileService: Send + Sync + 'static {
         false
     }
 
-    /// May other regions show the growth of the file before they have its data?
-    fn may_lag(&self, _inode: InodeId) -> bool {
-        false
-    }
-
     /// Is [`Self::append_locally`] worth a try?
     fn may_append_locally(&self, _inode: InodeId) -> bool {
         false

@@ -15,7 +15,7 @@ use mooseng_core::env::sleep;
 use mooseng_core::event::{Event, LossCause};
 use mooseng_core::extent::{FileExtent, NewSlice, SIZE_MAX};
 use mooseng_core::id::SliceId;
-use mooseng_core::namespace::{Caller, CommitTerms, Op, Refusal};
+use mooseng_core::namespace::{Caller, Op, Refusal};
 use mooseng_core::telemetry::{Family, Span};
 use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
@@ -221,7 +221,6 @@ impl SharedFile {
         let (terms, mtime) = self.with(|state| {
             (state.terms(service.delegation(self.inode)), state.backdated.unwrap_or(state.written))
         });
-        let terms = CommitTerms { may_lag: service.may_lag(self.inode), ..terms };
         let replacements = self.with(|state| state.replacements_of_next_change());
         let granted: Vec<SliceId> = slices.iter().map(|slice| slice.slice).collect();
         let inline = inline::runs(&slices, &extents);

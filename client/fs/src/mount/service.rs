@@ -5,7 +5,7 @@ use crate::data::{Authorizer, ServerList, ServerSource};
 use crate::error::ClientError;
 use crate::file::{Delegation, FileError, FileService, PendingAnswer, Size};
 use crate::write_behind::Queue;
-use crate::write_behind::{Exclusion, Opens, WriteBehind};
+use crate::write_behind::{Exclusion, Opens};
 use futures::future::BoxFuture;
 use mooseng_core::capability::PartAccess;
 use mooseng_core::delegation::LocalAppend;
@@ -108,15 +108,6 @@ impl FileService for MountSessions {
 
     fn is_forwarding(&self, inode: InodeId) -> bool {
         inode.volume().is_some() && self.holds().is_forwarding(inode)
-    }
-
-    fn may_lag(&self, inode: InodeId) -> bool {
-        inode.volume().is_some()
-            && self.with_state(|state| {
-                let writes_behind =
-                    plant!("data-lag-without-write-behind", state.mode != WriteBehind::Off, true);
-                writes_behind && !state.forbids_lag
-            })
     }
 
     fn group_of(&self, slot: Slot) -> GroupId {

@@ -32,11 +32,6 @@ impl Mount {
         }
     }
 
-    /// Makes other regions merge this mount's writes only with their data, as without write-behind.
-    pub fn forbid_lag(&self) {
-        self.sessions.with_state(|state| state.forbids_lag = true);
-    }
-
     pub fn write_behind(&self) -> WriteBehind {
         self.sessions.with_state(|state| state.mode)
     }

@@ -20,8 +20,6 @@ pub(crate) enum Exclusion {
 #[derive(Default)]
 pub(crate) struct MountState {
     pub(crate) mode: WriteBehind,
-    /// Other regions merge the mount's writes only with their data, also under write-behind.
-    pub(crate) forbids_lag: bool,
     /// The mount has ended its session, and must not open another one.
     pub(crate) is_closed: bool,
     pub(crate) observers: Vec<QueueObserver>,

@@ -5,12 +5,10 @@ use super::upload::Upload;
 use super::{PAUSE, Volume};
 use crate::failure::Failure;
 use crate::link::Lane;
-use crate::members::{is_cache, other_regions};
+use crate::members::is_cache;
 use crate::shortage::is_refusal_final;
 use futures::stream::{self, StreamExt};
 use mooseng_core::env::sleep;
-use mooseng_core::id::RegionId;
-use mooseng_core::time::Instant;
 use mooseng_volume::{ByteRange, MemberStatus, Missing, Phase, Source, VolumeCommand, VolumeError};
 use std::time::Duration;
 
@@ -21,11 +19,6 @@ const DEFERRED_FILLS_MAX: usize = 8;
 const GONE_ROUNDS_MAX: u32 = 20;
 /// The member counts as stuck for this long after a round that has fetched nothing.
 const STUCK_FOR: Duration = Duration::from_secs(3);
-
-/// Removals stop waiting for deferred data after refusals for this long. The fetch may need those changes first.
-const REFUSED_MAX: Duration = Duration::from_secs(5);
-/// The same for any failure. Servers that do not answer may belong to a region that is about to be lost.
-const FAILED_MAX: Duration = Duration::from_secs(600);
 
 /// Why the member fetches bytes.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -38,59 +31,16 @@ enum Need {
     Read,
 }
 
-/// A round that has fetched nothing.
-pub(super) struct FailedRound {
-    ended: Instant,
-    /// These regions were connected at its start and at its end.
-    connected: Vec<RegionId>,
-    /// The end of the first round in this series of failures.
-    failed_since: Instant,
-    /// The same for a series of refusals.
-    refused_since: Option<Instant>,
-    /// The disks have no space for the missing data.
-    is_full: bool,
-}
-
-impl FailedRound {
-    fn new(ended: Instant, connected: Vec<RegionId>, failure: &Failure, is_full: bool) -> Self {
-        let refused_since = matches!(failure, Failure::Volume(_)).then_some(ended);
-        Self { ended, connected, failed_since: ended, refused_since, is_full }
-    }
-
-    /// A series ends with a pause, and when a region comes or goes.
-    fn continue_series(&mut self, previous: &Self, began: Instant) {
-        if began < previous.ended + STUCK_FOR && previous.connected == self.connected {
-            self.failed_since = previous.failed_since;
-            self.refused_since = self.refused_since.map(|since| previous.refused_since.unwrap_or(since));
-        }
-    }
-
-    fn is_lasting(&self) -> bool {
-        self.is_full
-            || self.refused_since.is_some_and(|since| self.ended >= since + REFUSED_MAX)
-            || self.ended >= self.failed_since + FAILED_MAX
-    }
-}
-
 pub(super) async fn run(volume: &Volume) {
     let mut gone_rounds = 0;
     loop {
-        let work = volume.work_where(|work| !work.missing.is_empty()).await;
-        let began = volume.now();
-        let mut connected = other_regions(&work.status);
-        connected.retain(|region| volume.reaches_directly(*region));
+        volume.work_where(|work| !work.missing.is_empty()).await;
         let Err(failure) = round(volume, &mut gone_rounds).await else {
             volume.state().failed_fill = None;
             continue;
         };
-        connected.retain(|region| volume.reaches_directly(*region));
         let was_stuck = volume.is_fill_stuck();
-        let is_full = work.missing.iter().any(|missing| volume.gateway.store.is_full(missing.class));
-        let mut failed = FailedRound::new(volume.now(), connected, &failure, is_full);
-        if let Some(previous) = &volume.state().failed_fill {
-            failed.continue_series(previous, began);
-        }
-        volume.state().failed_fill = Some(failed);
+        volume.state().failed_fill = Some(volume.now());
         if !was_stuck {
             volume.changed.notify();
         }
@@ -101,14 +51,7 @@ pub(super) async fn run(volume: &Volume) {
 impl Volume {
     pub(super) fn is_fill_stuck(&self) -> bool {
         let now = self.now();
-        self.state().failed_fill.as_ref().is_some_and(|round| now < round.ended + STUCK_FOR)
-    }
-
-    /// Does the member keep failing to fetch its missing data although this region is connected?
-    pub(super) fn is_fill_stuck_despite(&self, region: RegionId) -> bool {
-        let counts = |round: &FailedRound| round.is_lasting() && round.connected.contains(&region);
-        let has_failed = self.state().failed_fill.as_ref().is_some_and(counts);
-        has_failed && self.is_fill_stuck()
+        self.state().failed_fill.as_ref().is_some_and(|ended| now < *ended + STUCK_FOR)
     }
 }
 
@@ -234,35 +177,4 @@ fn contains(outer: ByteRange, inner: ByteRange) -> bool {
         .offset
         .checked_sub(outer.offset)
         .is_some_and(|start| start.saturating_add(inner.length) <= outer.length)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Is the failure lasting after a round at each of these seconds?
-    fn is_lasting(failure: &Failure, seconds: impl IntoIterator<Item = u64>) -> bool {
-        let mut last: Option<FailedRound> = None;
-        for second in seconds {
-            let now = Instant::ZERO + Duration::from_secs(second);
-            let mut round = FailedRound::new(now, Vec::new(), failure, false);
-            if let Some(previous) = &last {
-                round.continue_series(previous, now);
-            }
-            last = Some(round);
-        }
-        last.is_some_and(|round| round.is_lasting())
-    }
-
-    #[test]
-    fn only_full_disks_or_a_series_of_failures_end_the_wait_of_removals() {
-        let gone = Failure::Volume(VolumeError::Gone);
-        let silent = Failure::unavailable("no answer");
-        assert!(!is_lasting(&gone, 0..5));
-        assert!(is_lasting(&gone, 0..6));
-        assert!(!is_lasting(&gone, [0, 60]));
-        assert!(!is_lasting(&silent, 0..600));
-        assert!(is_lasting(&silent, 0..601));
-        assert!(FailedRound::new(Instant::ZERO, Vec::new(), &silent, true).is_lasting());
-    }
 }

@@ -2,32 +2,27 @@
 
 use super::data::{READ_BYTES_MAX, READS_MAX, Suppliers, pieces, whole};
 use super::upload::{SLICE_BYTES, Upload};
-use super::{BusyWait, PAUSE, Volume, lane_of_payloads};
+use super::{BusyWait, Volume, lane_of_payloads};
 use crate::failure::Failure;
 use crate::tasks::lock;
 use bytes::Bytes;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use mooseng_core::class::FileClass;
 use mooseng_core::codec::Field;
-use mooseng_core::env::sleep;
 use mooseng_core::extent::COMMIT_SLICES_MAX;
 use mooseng_core::id::{InodeId, RegionId};
-use mooseng_core::{plant, probe};
+use mooseng_core::plant;
 use mooseng_volume::{
     BATCH_BYTES_MAX, BATCH_CHANGES_MAX, Batch, ByteRange, Change, ChangeId, Effect, MemberStatus, Mode,
     Payload, RequestId, Source, Stored, Vector, Version, VolumeCommand, VolumeError,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
-use std::time::Duration;
 
 /// Max payload bytes of one log entry. They are in memory at once.
 const ENTRY_PAYLOAD_BYTES_MAX: u64 = 32 << 20;
 const PAYLOADS_IN_FLIGHT_MAX: usize = 64;
-/// A change that waits for deferred payloads gives the other streams a turn after this time.
-const FILL_WAIT_MAX: Duration = Duration::from_secs(2);
 
-#[derive(Clone)]
 pub(super) struct Delivery {
     pub(super) batch: Batch,
     pub(super) payloads: BTreeMap<Version, Bytes>,
@@ -39,10 +34,6 @@ pub(super) struct Merger {
     merged: Vector,
     /// How many bytes of a payload the leader holds, until its change is merged.
     held: BTreeMap<Version, u64>,
-    /// The payloads that this delivery leaves out, so that a small write overtakes them.
-    deferred: BTreeSet<Version>,
-    /// The member may lack data, although its last watch does not show that.
-    has_deferred: bool,
 }
 
 /// A payload that the leader lacks.
@@ -66,22 +57,14 @@ struct Transfer<'a> {
     inline_bytes_max: u64,
 }
 
-/// In the other modes, a copy must stay a state that the home has had.
-pub(super) fn allows_overtaking(status: &MemberStatus) -> bool {
-    status.mode == Mode::Convergent && status.limits.cache_bytes_max.is_none()
-}
-
 impl Merger {
-    /// Returns once all changes are merged. The member fetches the `deferred` payloads later.
+    /// Returns once all changes are merged.
     pub(super) async fn merge(
         &mut self,
         volume: &Volume,
         source: RegionId,
         delivery: Delivery,
-        deferred: BTreeSet<Version>,
     ) -> Result<(), Failure> {
-        self.has_deferred |= !deferred.is_empty();
-        self.deferred = deferred;
         let work = volume.any_work().await;
         let status = &work.status;
         let mut batch = delivery.batch;
@@ -101,7 +84,7 @@ impl Merger {
             self.merged.join(&work.status.progress.vector);
             self.drop_merged(&mut batch);
             let Some(first) = batch.changes.first().map(|change| change.id) else { return Ok(()) };
-            let next = self.ready(volume, source, &work.status, admissible(&work.status, &batch)?).await?;
+            let next = admissible(&work.status, &batch)?;
             let count = self.fitting(next, transfer.changes_max, transfer.is_cache);
             let changes = batch.changes[..count].to_vec();
             match self
@@ -126,9 +109,8 @@ impl Merger {
                 {
                     transfer.changes_max = count / 2
                 }
-                Err(Failure::Volume(error)) if passes_without_payload(&batch.changes[0], &error) => {
-                    self.merge_first(volume, &batch).await?
-                }
+                // Lost bytes stop the merge, so that the older version stays. Erased ones must not stop other files.
+                Err(Failure::Volume(VolumeError::Erased(_))) => self.merge_first(volume, &batch).await?,
                 Err(failure) => {
                     note_failure(volume, first, &failure);
                     busy.after(volume.env(), failure).await?;
@@ -140,55 +122,6 @@ impl Merger {
                 }
             }
         }
-    }
-
-    /// The first changes that need no data which the member lacks. If there is none, waits for those data, unless
-    /// they cannot be fetched although the source is connected: removals must free a full disk.
-    async fn ready<'a>(
-        &mut self,
-        volume: &Volume,
-        source: RegionId,
-        status: &MemberStatus,
-        changes: &'a [Change],
-    ) -> Result<&'a [Change], Failure> {
-        let may_lack_data = self.has_deferred || status.progress.lacks_data;
-        if !allows_overtaking(status) || !may_lack_data {
-            return Ok(changes);
-        }
-        let began = volume.now();
-        loop {
-            // Changes that arrive meanwhile can show that the first one is part of an edit.
-            let count = lock(&volume.overtaking).count_harmless(changes);
-            if count > 0 {
-                return Ok(&changes[..count]);
-            }
-            if !volume.status().await?.progress.lacks_data {
-                break;
-            }
-            if volume.is_fill_stuck_despite(source) {
-                return Ok(changes);
-            }
-            if volume.now() >= began + FILL_WAIT_MAX {
-                return Err(VolumeError::Busy.into());
-            }
-            probe!("a removal waits for deferred payloads");
-            sleep(volume.env(), PAUSE).await;
-        }
-        self.has_deferred = !self.deferred.is_empty();
-        Ok(changes)
-    }
-
-    /// Stands for the payloads of these changes that the member fetches later.
-    fn deferred_payloads(&self, changes: &[Change]) -> Vec<Payload> {
-        let writes = changes.iter().flat_map(Change::writes);
-        writes
-            .filter(|write| self.deferred.contains(&write.version))
-            .map(|write| Payload {
-                version: write.version,
-                length: write.payload_bytes(),
-                stored: Stored::default(),
-            })
-            .collect()
     }
 
     fn drop_merged(&mut self, batch: &mut Batch) {
@@ -207,8 +140,7 @@ impl Merger {
             length: write.payload_bytes(),
             request,
         });
-        let missing = all.filter(|needed| self.held_bytes(needed.version) < needed.length);
-        missing.filter(|needed| !self.deferred.contains(&needed.version)).collect()
+        all.filter(|needed| self.held_bytes(needed.version) < needed.length).collect()
     }
 
     fn held_bytes(&self, version: Version) -> u64 {
@@ -250,9 +182,7 @@ impl Merger {
             inline_bytes -= if is_inline { one.length } else { 0 };
             stores.push(transfer.store(&upload, *one, class, is_inline));
         }
-        let mut payloads: Vec<Payload> =
-            stream::iter(stores).buffered(PAYLOADS_IN_FLIGHT_MAX).try_collect().await?;
-        payloads.extend(self.deferred_payloads(&batch.changes));
+        let payloads = stream::iter(stores).buffered(PAYLOADS_IN_FLIGHT_MAX).try_collect().await?;
         self.merged = upload.commit(VolumeCommand::Merge { batch, payloads }).await?.vector;
         for one in needed {
             self.held.insert(one.version, one.length);
@@ -276,7 +206,6 @@ impl Merger {
     /// Merges the first change without its payload.
     async fn merge_first(&mut self, volume: &Volume, batch: &Batch) -> Result<(), Failure> {
         let changes = batch.changes[..1].to_vec();
-        self.has_deferred = true;
         self.merge_without_payloads(volume, Batch { sender: batch.sender, epoch: batch.epoch, changes })
             .await?;
         if !self.merged.has(batch.changes[0].id) {
@@ -290,7 +219,6 @@ impl Merger {
         let needed = batch.changes.iter().flat_map(|change| self.needed(change));
         let payloads = needed
             .map(|Needed { version, length, .. }| Payload { version, length, stored: Stored::default() })
-            .chain(self.deferred_payloads(&batch.changes))
             .collect();
         self.merged = volume.command(VolumeCommand::Merge { batch, payloads }).await?.vector;
         Ok(())
@@ -315,16 +243,6 @@ impl Merger {
             self.held.insert(version, piece.offset + piece.length);
         }
         Ok(())
-    }
-}
-
-/// Lost bytes stop the merge, so that the older version stays. Erased ones must not stop other files. Nor must growth
-/// that another member has deferred: that member's own changes follow it, and its maker may never return.
-fn passes_without_payload(change: &Change, error: &VolumeError) -> bool {
-    match error {
-        VolumeError::Erased(_) => true,
-        VolumeError::Gone | VolumeError::Lost(_) => change.is_growth(),
-        _ => false,
     }
 }
 

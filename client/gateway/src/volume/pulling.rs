@@ -1,6 +1,6 @@
 //! Keeps a stream of pulls open to each source that the ring names, and merges what arrives.
 
-use super::merging::{Delivery, Merger, allows_overtaking};
+use super::merging::{Delivery, Merger};
 use super::routes::Route;
 use super::{PAUSE, TICK, Volume, lane_of_changes};
 use crate::copies::is_dispensable;
@@ -8,34 +8,23 @@ use crate::election::is_working_home;
 use crate::failure::Failure;
 use crate::link::Lane;
 use crate::members::{is_established, may_use, member_in};
-use crate::overtaking::Shortcut;
 use crate::ring::{Ring, has_known};
 use crate::tasks::{lock, race};
 use futures::channel::mpsc;
 use futures::stream::{FuturesOrdered, FuturesUnordered, Peekable};
 use futures::{FutureExt, SinkExt, StreamExt};
 use mooseng_core::env::{sleep, timeout};
-use mooseng_core::extent::SIZE_MAX;
 use mooseng_core::id::RegionId;
-use mooseng_core::{limit, probe};
-use mooseng_volume::{
-    ByteRange, Change, MemberStatus, Mode, PeerCall, PeerReply, Phase, Progress, Source, VolumeError,
-    VolumeQuery, VolumeReply,
-};
+use mooseng_volume::{MemberStatus, Mode, PeerCall, PeerReply, Phase, Progress, VolumeError};
 use std::collections::BTreeSet;
 use std::future::pending;
 use std::pin::Pin;
 use std::sync::Mutex;
-use std::time::Duration;
 
 /// Pulls in flight in one stream.
 const DEPTH: usize = 8;
 /// One refusal may be due to a pull that was delayed.
 const REFUSALS_MAX: u32 = 3;
-/// A slow merge looks this often for small writes that wait behind it.
-const LOOK_INTERVAL: Duration = Duration::from_millis(200);
-/// Max replaced files that one look measures.
-const MEASURES_MAX: usize = 64;
 /// A delivery takes no further batch once it has this many changes, or bytes of small payloads.
 const DELIVERY_CHANGES_MAX: usize = 8_192;
 const DELIVERY_BYTES_MAX: usize = 8 << 20;
@@ -235,18 +224,15 @@ async fn receive(
         let mut delivery = first;
         loop {
             if !delivery.batch.changes.is_empty() {
-                let mut merger = pulling.merger.lock().await;
-                merge_delivery(volume, &mut merger, source, &mut delivery, &mut arrived).await?;
+                pulling.merger.lock().await.merge(volume, source, delivery).await?;
             }
             volume.forget_setbacks();
             let has_shorter_route = stream.route.is_detour() && volume.reaches_directly(source);
             if !pulling.wants(source) || has_shorter_route {
                 return Ok(());
             }
-            if delivery.batch.changes.is_empty() {
-                let next = arrived.next().await.unwrap_or_else(|| Err(Failure::unexpected()));
-                delivery = next.map_err(Failure::unavailable)?;
-            }
+            let next = arrived.next().await.unwrap_or_else(|| Err(Failure::unexpected()));
+            delivery = next.map_err(Failure::unavailable)?;
             add_arrived(&mut delivery, &mut arrived);
         }
     };
@@ -267,74 +253,6 @@ fn add_arrived(delivery: &mut Delivery, arrived: &mut Arrivals) {
         bytes += next.payloads.values().map(|payload| payload.len()).sum::<usize>();
         delivery.batch.changes.extend(next.batch.changes);
         delivery.payloads.extend(next.payloads);
-    }
-}
-
-/// Merges a delivery, and leaves in it what has arrived meanwhile. If a small write waits behind large payloads, it
-/// begins again without those. Nothing interrupts that second merge, so a steady writer cannot starve the member.
-async fn merge_delivery(
-    volume: &Volume,
-    merger: &mut Merger,
-    source: RegionId,
-    delivery: &mut Delivery,
-    arrived: &mut Arrivals,
-) -> Result<(), Failure> {
-    lock(&volume.overtaking).on_arrival(&delivery.batch.changes);
-    let mut count = delivery.batch.changes.len();
-    let merge = merger.merge(volume, source, delivery.clone(), BTreeSet::new());
-    let look = find_shortcut(volume, delivery, arrived).map(|found| Ok(Some(found)));
-    if let Some(shortcut) = race(merge.map(|merged| merged.map(|()| None)), look).await? {
-        probe!("a small write overtakes the data of large ones");
-        count = shortcut.count;
-        let mut first = delivery.clone();
-        first.batch.changes.truncate(count);
-        merger.merge(volume, source, first, shortcut.deferred).await?;
-    }
-    for change in delivery.batch.changes.drain(..count) {
-        for write in change.writes() {
-            delivery.payloads.remove(&write.version);
-        }
-    }
-    Ok(())
-}
-
-/// Adds the batches that arrive, until a small write waits behind payloads that the member may defer.
-async fn find_shortcut(volume: &Volume, delivery: &mut Delivery, arrived: &mut Arrivals) -> Shortcut {
-    let interval = limit!(LOOK_INTERVAL, Duration::from_millis(5));
-    let work = volume.any_work().await;
-    if !allows_overtaking(&work.status) {
-        return pending().await;
-    }
-    // Otherwise earlier payloads fill the link, and the merge will be slow.
-    if !work.status.progress.lacks_data {
-        sleep(volume.env(), interval).await;
-    }
-    loop {
-        let work = volume.any_work().await;
-        let own = &work.status.progress;
-        let known = delivery.batch.changes.len();
-        add_arrived(delivery, arrived);
-        let changes = &delivery.batch.changes;
-        let merged = changes.iter().take_while(|change| own.vector.has(change.id)).count();
-        lock(&volume.overtaking).on_arrival(&changes[known..]);
-        measure_replaced(volume, &changes[merged..]).await;
-        let found = lock(&volume.overtaking).shortcut(volume.now(), own.lacks_data, changes, merged);
-        if let Some(shortcut) = found {
-            return shortcut;
-        }
-        sleep(volume.env(), interval).await;
-    }
-}
-
-/// Asks the leader whether the files that renames replace are small. Without an answer, a rename waits.
-async fn measure_replaced(volume: &Volume, changes: &[Change]) {
-    let offset = volume.gateway.config.large_write_bytes.saturating_sub(1);
-    let range = ByteRange { offset, length: SIZE_MAX.saturating_sub(offset) };
-    let unmeasured = lock(&volume.overtaking).unmeasured(changes, MEASURES_MAX);
-    for (file, version) in unmeasured {
-        let query = VolumeQuery::Map { source: Source::File { file, version }, range };
-        let Ok(VolumeReply::Map { stored, .. }) = volume.query(query).await else { return };
-        lock(&volume.overtaking).on_measured(version, stored.extents.is_empty());
     }
 }
 

@@ -4,7 +4,7 @@
 //! | oracle | property |
 //! |---|---|
 //! | `one-tree` | A member shows the tree and the bytes that the model computes from its changes. |
-//! | `no-lost-write` | A synced version stays until a change that knew it replaces it. Each conflict is listed. Only growth under write-behind may be shown without its data. |
+//! | `no-lost-write` | A synced version stays until a change that knew it replaces it. Each conflict is listed. |
 //! | `safe` | What a client of a `strong` volume sees, a majority has, and it stays. No request takes effect twice. With a home, a lock excludes all regions. |
 //! | `frees` | With full disks, memory or backlogs, removals succeed, the space returns, and all work resumes. |
 //! | `converges` | After healing, all members accept writes, become equal, and delete their history. |
@@ -18,7 +18,6 @@ mod bystander;
 mod detours;
 mod disaster;
 mod freeing;
-mod growth;
 mod history;
 mod intruders;
 mod member;
@@ -156,9 +155,6 @@ impl Workload for Regions {
         // The trash stays through the disaster.
         self.regions.iter().for_each(|region| region.record.empties_trash.store(false, Ordering::Relaxed));
         self.observer.report(self.check_at_rest(run).and_then(|()| self.take_snapshots(run)));
-        if !run.plan.knobs.write_behind {
-            self.observer.report(self.observer.check_no_lag());
-        }
     }
 
     fn destroy(&mut self, run: &mut ClusterRun<'_>) {

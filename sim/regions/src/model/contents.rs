@@ -2,7 +2,7 @@
 
 use super::{Turn, View, is_directory};
 use bytes::Bytes;
-use mooseng_core::id::{InodeId, RegionId};
+use mooseng_core::id::InodeId;
 use mooseng_core::namespace::XattrName;
 use mooseng_core::random::mix;
 use mooseng_volume::{Attribute, Effect, FileWrite};
@@ -71,20 +71,6 @@ impl View<'_> {
             apply_write(&mut bytes, write);
         }
         bytes
-    }
-
-    /// For each byte of a file, whether its last write was made in this region and only extended the file.
-    pub fn growth(&self, file: InodeId, region: RegionId) -> Vec<bool> {
-        let mut growth = Vec::new();
-        for write in self.writes_of(file) {
-            let is_growth = write.version.region() == region.get()
-                && write.ranges.iter().all(|range| range.offset >= growth.len() as u64);
-            growth.resize(write.size as usize, false);
-            for range in &write.ranges {
-                growth[range.offset as usize..][..range.length as usize].fill(is_growth);
-            }
-        }
-        growth
     }
 
     pub fn registers(&self, inode: InodeId) -> Registers {

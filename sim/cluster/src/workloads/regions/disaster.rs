@@ -89,6 +89,27 @@ pub(super) fn restore(run: &mut ClusterRun<'_>, region: &Region, file: BackupFil
 }
 
 impl Regions {
+    /// The region writes large and small files faster than its links carry them. Its restore ends the limit.
+    fn outrun_links(&self, run: &mut ClusterRun<'_>, region: &Arc<Region>, span: Duration) -> Judged {
+        // A large write of a user then takes about 4 s.
+        const SLOW_BYTES_PER_SECOND: u64 = 30_000;
+        // Each link lets the first payload pass at once, and a member can get that from another one.
+        const LARGE_FILES: u32 = 3;
+        let [volume @ Volume { mode: Mode::Convergent, .. }] = self.volumes[..] else { return Ok(()) };
+        if self.may_be_full(region, volume) {
+            return Ok(());
+        }
+        self.limit_rates(run, std::slice::from_ref(region), SLOW_BYTES_PER_SECOND)?;
+        for _ in 0..LARGE_FILES {
+            eventually(run, |run| {
+                let task = users::write_pair(region.clone(), run.sim.env(region.client), volume);
+                region.finish(run, CONVERGES, task)
+            })?;
+        }
+        run.run_for(span);
+        Ok(())
+    }
+
     pub(super) fn next_after(&self, region: &Region) -> &Arc<Region> {
         &self.regions[region.site.0 as usize % self.regions.len()]
     }
@@ -153,7 +174,6 @@ impl Regions {
         if rng.chance(600_000) {
             self.outrun_links(run, lost, part_of(&mut rng, Duration::from_secs(1)))?;
         }
-        let number = self.observer.status(lost.site, self.volumes[0].id)?.region;
         // The cut leaves changes that only this region has.
         let cut_ms = *rng.pick(&[1, 300, 900]);
         let left = lost.nodes(&[NodeRole::Gateway]);
@@ -172,11 +192,7 @@ impl Regions {
         for volume in self.volumes.iter().filter(|volume| !self.may_be_full(survivor, **volume)) {
             super::check_writable(run, survivor, *volume)?;
         }
-        if self.volumes[0].mode == Mode::Convergent {
-            self.restore_without_growth(run, lost, number, file)?;
-        } else {
-            restore(run, lost, file)?;
-        }
+        restore(run, lost, file)?;
         // A restored member must refuse their changes, because it has forgotten the numbers that it used.
         let end = run.sim.now() + writing(run);
         self.start_users(run, end);

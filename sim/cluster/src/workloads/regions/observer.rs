@@ -7,7 +7,7 @@ use super::{CONFINED, CONVERGES, Judged, NO_LOST_WRITE, ONE_TREE, PROMISE, SAFE,
 use crate::monitor::Monitor;
 use crate::site::Site;
 use mooseng_core::history::Snapshot;
-use mooseng_core::id::{GroupId, InodeId, RegionId, VolumeId};
+use mooseng_core::id::{GroupId, InodeId, VolumeId};
 use mooseng_core::namespace::Attr;
 use mooseng_core::visits::uncounted;
 use mooseng_meta_service::ApplyHook;
@@ -353,25 +353,6 @@ impl Observer {
         let inner = lock(&self.inner);
         let view = inner.volumes[&volume].archive.view(&progress)?;
         Ok(files.iter().map(|file| view.bytes(*file)).collect())
-    }
-
-    /// For each byte of a file, whether this region has written it by extending the file.
-    pub(super) fn growth_in(&self, state: &State, file: InodeId, region: RegionId) -> Checked<Vec<bool>> {
-        let volume = file.volume().expect("it is in a volume");
-        let progress =
-            uncounted(|| state.volume_member(volume)).expect("the state has the member").progress();
-        let inner = lock(&self.inner);
-        let view = inner.volumes[&volume].archive.view(&progress)?;
-        Ok(view.growth(file, region))
-    }
-
-    /// Without write-behind, no change may let a member show a file before its data.
-    pub(super) fn check_no_lag(&self) -> Judged {
-        let inner = lock(&self.inner);
-        if inner.volumes.values().all(|own| own.archive.find(|effect| *effect == Effect::Growth).is_empty()) {
-            return Ok(());
-        }
-        Err((NO_LOST_WRITE, "the data of a mount without write-behind may lag".to_owned()))
     }
 
     pub(super) fn check_merged(&self, volume: VolumeId) -> Judged {

@@ -25,8 +25,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const GATEWAY_PORT: u16 = 9423;
-/// Of the users' writes, the longer ones count as large.
-const LARGE_WRITE_BYTES: u64 = 100_000;
 const BARRIER_SPACING: Duration = Duration::from_millis(100);
 
 pub(super) struct Region {
@@ -98,10 +96,6 @@ impl Region {
             let mut config = GatewayConfig::new(name, region.gateway(number), region.session.servers.clone());
             config.session.channel = region.session.channel;
             config.store = region.data().store;
-            // The aims are measured without faults, and with the default.
-            if !region.plan.faults.is_empty() {
-                config.large_write_bytes = LARGE_WRITE_BYTES;
-            }
             run.sim.install(node, move |env| serve(env, config.clone()));
         }
         let roles: &[NodeRole] = if site == Site::FIRST { &[NodeRole::Gateway] } else { &NodeRole::ALL };

@@ -172,7 +172,7 @@ impl<'a> User<'a> {
         written.and(self.mount.release(handle).await)
     }
 
-    /// The second write may overtake the data of the first.
+    /// The second write waits behind the data of the first.
     async fn write_after_large_file(&mut self, place: Place) -> Result<(), FsError> {
         let large = name(&format!("large-{}", self.region.observer.next_number()));
         self.write(Place { directory: place.directory, name: large }, STRIPED_BYTES).await?;
