@@ -1,6 +1,7 @@
 //! Tests the verdict and its text on made-up replies.
 
 mod history;
+mod hosts;
 mod keys;
 mod metaloggers;
 mod regions;
