@@ -11,6 +11,7 @@ mod child;
 mod chunk;
 mod expected;
 mod full_store;
+mod many_parts;
 mod record;
 #[path = "../support/mod.rs"]
 mod support;
