@@ -15,7 +15,7 @@ const QUEUE_TIME: Duration = Duration::from_millis(15);
 /// Smaller pieces would lose a tenth to headers.
 const WINDOW_BYTES_MIN: u64 = 4 << 10;
 const WINDOW_BYTES_MAX: u64 = 256 << 20;
-/// Others may have filled the link while a connection was idle.
+/// Others may have filled the link while a connection was idle, or has waited for an acknowledgement.
 const IDLE_MAX: Duration = Duration::from_secs(1);
 const WINDOW_BYTES_AFTER_IDLE: u64 = 128 << 10;
 /// Many connections on a slow link overfill it even with the least windows. Beyond this queue, they leave gaps.
@@ -138,7 +138,7 @@ impl Window {
 
     /// The number of the mark to send now, if one is due. A closed window always has a mark under way, or a timer.
     pub(super) fn next_mark(&mut self, now: Instant, has_backlog: bool) -> Option<u64> {
-        if has_backlog && self.marks.is_empty() && now >= self.sent_at + IDLE_MAX {
+        if has_backlog && now.since(self.sent_at) >= IDLE_MAX.saturating_add(self.least.round_trip) {
             self.sizes = [self.bytes().min(WINDOW_BYTES_AFTER_IDLE); 3];
             self.has_met_queue = false;
         }
