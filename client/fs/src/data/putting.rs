@@ -51,7 +51,9 @@ impl ServerChannels {
         }
         let access = PartAccess { slice: encoded.part.slice, server, right: PartRight::Write };
         let mut put = Put { servers: self, server, encoded, source: source.as_ref(), arrived: 0.into() };
-        let (mut failures, mut resumptions) = (0, 0);
+        let mut failures = 0;
+        let mut resumptions = 0;
+        let mut is_stopped = false;
         while failures < FAILURES_MAX {
             let before = *put.arrived.get_mut();
             let reply = self.authorized(access, |capability| put.send(capability)).await?;
@@ -78,6 +80,10 @@ impl ServerChannels {
                     resumptions += 1;
                 }
                 Err(CallError::Lost(_)) => failures += 1,
+                Err(CallError::Unreachable(why)) => {
+                    is_stopped = why.to_lowercase().contains("connection refused");
+                    break;
+                }
                 Ok(_) | Err(_) => break,
             }
         }
@@ -85,6 +91,7 @@ impl ServerChannels {
         self.change_table(|table, now| {
             table.failed(server, now);
             table.was_reached(server, moved_at.unwrap_or_default());
+            table.set_stopped(server, is_stopped);
         });
         Ok(Err(PutFailure::Unavailable))
     }

@@ -121,7 +121,10 @@ const SPINNING_TIMEOUT_FACTOR: u32 = 4;
 struct Suspicion {
     failures: u32,
     since: Instant,
+    failed_at: Instant,
     until: Instant,
+    /// Its process does not run, so it is not merely slow.
+    is_stopped: bool,
 }
 
 impl Suspicion {
@@ -129,8 +132,9 @@ impl Suspicion {
         self.failures > 0 && now < self.until + SUSPECT_MAX
     }
 
+    /// Time alone proves nothing: on a slow link, the next try may come much later.
     fn is_overdue(&self, now: Instant) -> bool {
-        self.is_recent(now) && now >= self.since + SPREAD_WAIT_MAX
+        self.is_recent(now) && (self.is_stopped || self.failed_at >= self.since + SPREAD_WAIT_MAX)
     }
 }
 
@@ -147,7 +151,7 @@ pub(super) struct UploadTargets {
     pub(super) preferred: Option<Label>,
     pub(super) required: Option<Label>,
     suspects: BTreeSet<ServerId>,
-    /// They have failed for [`SPREAD_WAIT_MAX`].
+    /// They are stopped, or have failed for [`SPREAD_WAIT_MAX`].
     overdue: BTreeSet<ServerId>,
     worst: Fitness,
 }
@@ -271,6 +275,11 @@ impl ServerTable {
     /// Records that data have reached a failing disk's host. Its earlier failures then do not make it overdue.
     pub(super) fn was_reached(&mut self, server: ServerId, at: Instant) {
         self.suspicions.entry(server).and_modify(|suspicion| suspicion.since = suspicion.since.max(at));
+    }
+
+    /// Records whether a failing disk's host has refused the connection. Parts do not wait for a stopped server.
+    pub(super) fn set_stopped(&mut self, server: ServerId, is_stopped: bool) {
+        self.suspicions.entry(server).and_modify(|suspicion| suspicion.is_stopped = is_stopped);
     }
 
     /// How other chunk servers fetch a part from this disk.
@@ -415,6 +424,7 @@ impl ServerTable {
         }
         let wait = (SUSPECT_MIN * (1 << suspicion.failures.min(8))).min(SUSPECT_MAX);
         suspicion.failures = suspicion.failures.saturating_add(1);
+        suspicion.failed_at = now;
         suspicion.until = now + wait;
     }
 
