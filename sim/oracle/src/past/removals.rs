@@ -204,7 +204,7 @@ impl Removals {
     pub fn check_gone(state: &State, time: Option<WallTime>) -> Result<(), String> {
         let names = state
             .removed_names()
-            .map(|(directory, name)| (name.entry.inode(), directory, name.time, name.expiry));
+            .map(|(directory, name)| (name.entry.inode(), directory, name.removed, name.expiry));
         let inodes = state.trashed_inodes().filter_map(|(inode, directory, expiry)| {
             Some((inode, directory, state.removal_time(inode, directory)?, expiry))
         });
