@@ -15,7 +15,8 @@ use std::time::Duration;
 
 const STEP: Duration = Duration::from_millis(100);
 const SLICE_BYTES: u64 = 4 << 20;
-const SHORT_SLICE_BYTES: u64 = 256 << 10;
+/// The writer sends each copy of a shorter slice itself if its program waits for it.
+const SHORT_SLICE_BYTES: u64 = 1 << 20;
 
 pub(super) struct Meter<'a> {
     scene: &'a Scene,
