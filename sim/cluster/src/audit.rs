@@ -26,6 +26,7 @@ pub(super) struct Audit(pub(super) &'static str, pub(super) Promise);
 pub(super) const STALE_CACHE: Audit = Audit("stale-cache", Promise(5));
 pub(super) const DAMAGE_MARKS: Audit = Audit("damage-marks", Promise(9));
 pub(super) const FSCK: Audit = Audit("fsck", Promise(9));
+pub(super) const EARLY_STATE: Audit = Audit("early-state", Promise(8));
 pub(super) const MOVES_END: Audit = Audit("moves-end", Promise(9));
 pub(super) const LAYOUT: Audit = Audit("layout", Promise(9));
 pub(super) const BORDERS: Audit = Audit("borders", Promise(9));

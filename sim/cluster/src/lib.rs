@@ -30,7 +30,7 @@ mod workloads;
 
 pub use workloads::regions::aims;
 
-use audit::STALE_CACHE;
+use audit::{EARLY_STATE, STALE_CACHE};
 use chunks::ChunkServers;
 use client::Client;
 use compactors::Compactors;
@@ -39,10 +39,9 @@ use monitor::Monitor;
 use mooseng_core::id::GroupId;
 use mooseng_core::random;
 use mooseng_core::time::Instant;
-use mooseng_meta_state::check;
+use mooseng_meta_state::{State, check};
 use mooseng_sim_machine::{Fault, NodeId, OperationCounts, Sim, lock, panic};
-use mooseng_sim_oracle::queues::Property;
-use mooseng_sim_oracle::{Fact, Judge, Promise, RunSettings, Violation};
+use mooseng_sim_oracle::{Fact, Judge, RunSettings, Violation};
 use mooseng_sim_plan::{FaultLevel, Milestone, NodeName, Plan};
 use mounts::SharedMounts;
 use record::RunRecord;
@@ -69,7 +68,6 @@ const PARTS_CONVERGE_MAX: Duration = Duration::from_secs(30);
 const PARTS_CONVERGE_STEP: Duration = Duration::from_millis(500);
 /// How often the judge receives each node's poll count.
 const POLLS_INTERVAL: Duration = Duration::from_millis(100);
-const STATE: Property = Property("state", Promise(8));
 
 /// Runs a plan under one schedule.
 pub(crate) fn run_schedule(plan: &Plan, schedule: u64, options: &RunOptions) -> Report {
@@ -220,15 +218,11 @@ impl<'a> ClusterRun<'a> {
     /// An operator's clean-up removes snapshots, restore points and the trash, and with them their defects. So each
     /// state must be consistent before every step of it.
     fn check_newest_states(&mut self) {
-        if self.plan.fault_level() != FaultLevel::Tolerated {
-            return;
-        }
-        let checked = &mut self.checked;
-        self.record.check_queues(|_, states| {
-            let mut changed =
-                states.values().filter(|state| checked.insert((state.group(), state.applied())));
-            changed.try_for_each(check).map_err(|what| (STATE, what))
+        let checked = self.record.with_queues(|_, states| {
+            let is_new = |state: &&State| self.checked.insert((state.group(), state.applied()));
+            states.values().filter(is_new).try_for_each(check)
         });
+        self.record.audits.report(EARLY_STATE, self.sim.now(), checked);
     }
 
     /// Gives each workload its turn, up to the first violation.
