@@ -36,6 +36,8 @@ pub struct Removals {
     /// Memory or a disk may be short.
     pub may_purge_early: bool,
     pub clocks_step: bool,
+    /// The latest time of any command. A new leader's clock may be behind it.
+    latest: WallTime,
     /// The true time of the last command.
     pub(super) now: Instant,
     pub kept: Vec<Removal>,
@@ -80,6 +82,7 @@ impl Removals {
         before: &State,
         after: &State,
     ) -> Result<bool, String> {
+        self.latest = self.latest.max(command.time);
         match (&command.kind, reply) {
             (CommandKind::Mutate { op, .. }, Reply::Outcome { outcome: Ok(answer), index })
                 if *index == after.applied() =>
@@ -107,7 +110,7 @@ impl Removals {
             (CommandKind::PurgeTrash { reason: PurgeReason::Expiry, items }, _) => {
                 // The leader's clock may have stepped back since it chose them.
                 let chosen = items.iter().map(|item| item.expiry).fold(command.time, WallTime::max);
-                let now = if self.clocks_step { chosen } else { command.time };
+                let now = if self.clocks_step { chosen } else { chosen.min(self.latest) };
                 self.kept.retain(|one| one.expiry > now || one.kept_until > self.now);
             }
             (CommandKind::PurgeTrash { items, .. }, _) if self.may_purge_early => {
