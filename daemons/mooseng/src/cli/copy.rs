@@ -54,7 +54,9 @@ fn run_copier(base: &Path, work: impl FnOnce(Copier<'_, SystemFiles>) -> Report)
 
 fn judge(base: &Path, report: Report) -> Result<Report, CliError> {
     let line = |failure: &Failure| failed(&below(base, &failure.path), &failure.error);
-    if let Some(paths) = first_of(base, &report.replaced) {
+    if report.fatal.is_none()
+        && let Some(paths) = first_of(base, &report.replaced)
+    {
         stderr::log(format_args!(
             "warning: {paths}: was gone, and is now a copy; if it or a directory in it had a quota, retention, schedule or export, set that again"
         ));
