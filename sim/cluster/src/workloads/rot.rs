@@ -8,7 +8,7 @@ use mooseng_core::random::{self, Rng};
 use mooseng_meta_server::fsck::{self, FindingKind, Findings};
 use mooseng_sim_machine::{Fault, Spot};
 use mooseng_sim_oracle::Promise;
-use mooseng_sim_plan::FaultLevel;
+use mooseng_sim_plan::{FaultLevel, Knobs};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -19,7 +19,10 @@ struct Rot;
 pub(super) fn select(run: &mut ClusterRun<'_>) -> Selected {
     let plan = run.plan;
     let is_plain = !plan.workloads.is_scripted() && plan.fault_level() == FaultLevel::Tolerated;
-    (is_plain && random::once(plan.seed, "rot", 0, 0).is_multiple_of(6)).then(|| Box::new(Rot) as _)
+    // The operator's scrub needs a connection to each server.
+    let has_connections = plan.knobs.rpc_connections_max >= Knobs::default().rpc_connections_max;
+    (is_plain && has_connections && random::once(plan.seed, "rot", 0, 0).is_multiple_of(6))
+        .then(|| Box::new(Rot) as _)
 }
 
 impl Workload for Rot {
