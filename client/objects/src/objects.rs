@@ -38,8 +38,8 @@ pub struct Config {
     /// A listing removes a temporary file that has not changed for this long.
     pub leftover_age: Duration,
     pub upload_age: Duration,
-    /// Measures both ages. Clones of the settings share it, so it outlives an idle mount. All that is older than its
-    /// first reading counts as new.
+    /// Measures both ages. Clones of the settings share it, so it outlives an idle mount. An upload or leftover
+    /// from before the server's start ages from the first reading of this clock.
     pub clock: Arc<Mutex<OwnClock>>,
 }
 

@@ -133,7 +133,7 @@ fn mark_changes<N>(plan: &mut [Folder<N>], task: Task, way: usize) {
     }
 }
 
-/// The trash adds a time to a name that ends in one, and may lack the space for that.
+/// Whether the trash may have cut this name. It appends `@TIME` to some names, and cuts them to the max length.
 fn is_shortened(name: &Name) -> bool {
     name.as_bytes().len() == NAME_BYTES_MAX && older_name(name.as_bytes()).is_some()
 }

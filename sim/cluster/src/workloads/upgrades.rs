@@ -27,7 +27,7 @@ use std::time::Duration;
 
 /// Max time from healing to the end of the upgrade: repair, and then a restart of every server.
 const CLOSING_MAX: Duration = Duration::from_secs(100);
-/// After this time, a lost server has been repaired, and lacking parts no longer hold up a restart.
+/// Repair has replaced a lost server's parts after this time, so they no longer delay a restart.
 const REPAIR_MAX: Duration = Duration::from_secs(8);
 const PAUSE: Duration = Duration::from_millis(200);
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -84,7 +84,8 @@ impl Workload for Arc<Upgrades> {
         run.run_until(run.sim.now() + Duration::from_millis(self.knobs.downtime_ms) + PAUSE);
     }
 
-    /// Installs a build that cannot start on all chunk servers. Only one may try it, under any leader. Then it goes back.
+    /// Gives every chunk server a build that cannot start. Only one server may try it, even if the leader changes.
+    /// Then the operator installs the old build again.
     fn destroy(&mut self, run: &mut ClusterRun<'_>) {
         if !self.is_finished() || random::once(run.plan.seed, "broken build", 0, 0).is_multiple_of(2) {
             return;

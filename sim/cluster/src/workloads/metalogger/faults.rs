@@ -12,7 +12,7 @@ use mooseng_sim_plan::{NodeName, Plan};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// A wrong clock is beyond every retention, for a while.
+/// The size of a clock step. It exceeds every retention period.
 const STEP_MS: i64 = 400 * 86_400_000;
 const STEP_LASTS: Duration = Duration::from_millis(1_500);
 
