@@ -9,7 +9,7 @@ mod token;
 pub use joining::{Enrolment, add_disk, join, redeem};
 pub use leader::{LeaderError, LeaderRoute};
 pub use renewal::{CredentialStore, is_due, keep_renewed, renew};
-pub use token::{Token, TokenSecret};
+pub use token::{Token, TokenSecret, command_with_token};
 
 use mooseng_core::random::Rng;
 

@@ -41,6 +41,13 @@ impl Token {
     }
 }
 
+/// The line that passes a token of any kind to `mooseng ARGUMENTS`, in which `-` stands for it.
+///
+/// Other users can read the arguments of a process. The shell runs `echo` itself, so no process has the token there.
+pub fn command_with_token(token: impl fmt::Display, arguments: &str) -> String {
+    format!("echo {token} | mooseng {arguments}")
+}
+
 impl fmt::Display for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let servers = self.servers.iter().map(Address::as_str).collect::<Vec<_>>().join(",");

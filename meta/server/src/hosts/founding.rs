@@ -114,7 +114,7 @@ impl Founding {
         Ok(())
     }
 
-    /// Creates a token for further hosts.
+    /// Creates a token for further hosts with a metadata server.
     pub fn add_token(&mut self, uses: u32, lifetime: Duration) -> Result<Token, MetaServerError> {
         let secret = TokenSecret(random_bytes(&mut self.rng));
         let command = HostCommand::CreateToken {

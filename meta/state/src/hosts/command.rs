@@ -195,7 +195,6 @@ impl From<&Grant> for TokenGrant {
     fn from(grant: &Grant) -> Self {
         let kind = match grant {
             Grant::Hosts { metadata } => token_grant::Kind::Hosts(*metadata),
-            Grant::MetadataHosts => token_grant::Kind::MetadataHosts(token_grant::MetadataHosts {}),
             Grant::Replacement(host) => token_grant::Kind::Replacement(host.0),
             Grant::Readmission(host) => token_grant::Kind::Readmission(host.0),
             Grant::Client(principal) => token_grant::Kind::Client(principal.to_string()),
@@ -217,7 +216,6 @@ impl TryFrom<CreateTokenCommand> for HostCommand {
     ) -> Result<Self, Malformed> {
         let grant = match convert::required("grant", grant.and_then(|grant| grant.kind))? {
             token_grant::Kind::Hosts(metadata) => Grant::Hosts { metadata },
-            token_grant::Kind::MetadataHosts(_) => Grant::MetadataHosts,
             token_grant::Kind::Replacement(host) => Grant::Replacement(ServerId(host)),
             token_grant::Kind::Readmission(host) => Grant::Readmission(ServerId(host)),
             token_grant::Kind::Client(principal) => Grant::Client(principal.parse().map_err(invalid)?),

@@ -39,7 +39,7 @@ impl State {
         let admitting = self.tokens.iter().filter(|(_, token)| match &token.grant {
             Grant::Client(principal) | Grant::SignIn(principal) => self.admits(principal),
             // At the limit, it becomes usable again when a host leaves.
-            Grant::MetadataHosts => true,
+            Grant::Hosts { .. } => true,
             grant => check_grant(self, grant).is_ok(),
         });
         let listed = admitting.map(|(hash, token)| TokenStatus {

@@ -28,7 +28,7 @@ pub(crate) use records::{
 pub(crate) use rotation::RotationRecord;
 pub use rotation::RotationStage;
 pub use rules::{
-    METADATA_HOSTS_MAX, add_disk, add_host, after_new_group, automatic_metadata_hosts, chunk_process, execute,
+    METADATA_HOSTS_MAX, add_disk, add_host, after_new_group, chunk_process, execute, usual_metadata_hosts,
 };
 
 use crate::State;

@@ -22,12 +22,10 @@ pub struct AuthorityRecord {
 /// What a token admits.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Grant {
-    /// New hosts. With `metadata`, they run metadata servers as long as the cluster needs more.
+    /// New hosts. With `metadata`, each runs a metadata server and gets the master key. Without it, none does.
     Hosts {
         metadata: bool,
     },
-    /// New hosts that all run a metadata server.
-    MetadataHosts,
     /// A new host in the place and role of this one.
     Replacement(ServerId),
     /// This host again, with its numbers.
@@ -144,7 +142,6 @@ impl StateRecord for TokenRecord {
         sink.bytes(hash);
         match &self.grant {
             Grant::Hosts { metadata } => sink.u8(u8::from(*metadata)),
-            Grant::MetadataHosts => sink.u8(6),
             Grant::Replacement(host) | Grant::Readmission(host) => {
                 sink.u8(if matches!(self.grant, Grant::Replacement(_)) { 2 } else { 3 });
                 sink.u64(host.0);
@@ -173,7 +170,6 @@ impl StateRecord for TokenRecord {
             3 => Grant::Readmission(ServerId(reader.count(field)?)),
             4 => Grant::Client(principal(reader, field)?),
             5 => Grant::SignIn(principal(reader, field)?),
-            6 => Grant::MetadataHosts,
             7 => Grant::Brokered { broker: principal(reader, field)?, user: principal(reader, field)? },
             _ => return Err(field),
         };

@@ -24,11 +24,7 @@ const INVITED_MAX: usize = 4_096;
 const HOSTS_MAX: usize = 4_096;
 const DISKS_MAX: usize = 20_000;
 const REVOKED_CLIENTS_MAX: usize = 2_048;
-/// New hosts run metadata servers until there are this many: five voters and two that stand by.
-const METADATA_HOSTS: usize = 7;
-/// The first host of a rack runs one until there are this many.
-const METADATA_HOSTS_WITH_RACKS: usize = 9;
-/// [`Grant::MetadataHosts`] admits further ones until there are this many. Each has a replica of the root group.
+/// Each has a replica of the root group.
 pub const METADATA_HOSTS_MAX: usize = 32;
 const _: () = assert!(METADATA_HOSTS_MAX < MEMBERS_MAX, "a voter's successor joins before the voter leaves");
 /// A host's first disk has the host's number plus this.
@@ -120,11 +116,10 @@ fn check_client(principal: &Principal) -> Result<(), HostRefusal> {
 /// Checks that a grant can still be used.
 pub(super) fn check_grant(state: &State, grant: &Grant) -> Result<(), HostRefusal> {
     match grant {
-        Grant::Hosts { .. } => Ok(()),
-        Grant::MetadataHosts => {
-            let count = state.member_hosts().filter(|(_, host)| host.metadata).count();
-            if count < METADATA_HOSTS_MAX { Ok(()) } else { Err(HostRefusal::TooManyMetadataHosts) }
+        Grant::Hosts { metadata: true } if metadata_hosts(state) >= METADATA_HOSTS_MAX => {
+            Err(HostRefusal::TooManyMetadataHosts)
         }
+        Grant::Hosts { .. } => Ok(()),
         Grant::Replacement(host) => match state.host(*host).ok_or(HostRefusal::UnknownHost)?.successor {
             Some(successor) if member(state, successor).is_ok() => Err(HostRefusal::AlreadyReplaced),
             _ => Ok(()),
@@ -213,8 +208,14 @@ fn admit(
     (joiner, is_retry): (Joiner, bool),
     host: Option<&NewHost>,
 ) -> Result<ServerId, HostRefusal> {
-    // A nonce may have joined under several tokens. A retry must get the newest host, which its token has created.
-    let earlier = state.hosts().filter(|(_, host)| host.joiner == joiner).map(|(number, _)| number).max();
+    // A nonce may have joined under several tokens. A retry gets its newest host, and never one of another role.
+    let has_role = |host: &HostRecord| match grant {
+        Grant::Hosts { metadata } => host.metadata == *metadata,
+        Grant::Replacement(old) => state.host(*old).is_some_and(|old| old.metadata == host.metadata),
+        _ => false,
+    };
+    let earlier = state.hosts().filter(|(_, host)| host.joiner == joiner && has_role(host));
+    let earlier = earlier.map(|(number, _)| number).max();
     match (grant, host, earlier) {
         (Grant::Client(_) | Grant::SignIn(_) | Grant::Brokered { .. }, None, _) => {
             check_grant(state, grant).map(|()| ServerId(0))
@@ -230,22 +231,15 @@ fn admit(
             if is_meant { Ok(*number) } else { Err(HostRefusal::TokenForOtherHost) }
         }
         (_, Some(NewHost { number: Some(_), .. }), _) => Err(HostRefusal::TokenForOtherHost),
-        // An interrupted join may go on with a new token, unless that would give it more than the token grants.
-        (_, _, Some(number)) if is_retry || *grant == (Grant::Hosts { metadata: true }) => {
+        // An interrupted join may go on with a new token.
+        (_, _, Some(number)) if is_retry || matches!(grant, Grant::Hosts { .. }) => {
             admitted(state, number).map(|_| number)
-        }
-        (Grant::MetadataHosts, _, Some(number)) if state.host(number).is_some_and(|host| host.metadata) => {
-            admitted(state, number).map(|_| number)
-        }
-        (Grant::MetadataHosts, Some(host), _) => {
-            check_grant(state, grant)?;
-            check_unique(state, host, None)?;
-            let metadata = plant!("metadata-token-is-ordinary", true, needs_metadata(state, host));
-            add_host(state, host, metadata, joiner)
         }
         (Grant::Hosts { metadata }, Some(host), _) => {
+            check_grant(state, grant)?;
             check_unique(state, host, None)?;
-            let metadata = *metadata && needs_metadata(state, host);
+            let metadata = *metadata
+                && plant!("metadata-token-is-ordinary", true, metadata_hosts(state) < usual_metadata_hosts());
             add_host(state, host, metadata, joiner)
         }
         (Grant::Replacement(old), Some(host), _) => replace(state, *old, host, joiner),
@@ -265,15 +259,13 @@ fn check_unique(state: &State, host: &NewHost, replaced: Option<ServerId>) -> Re
     if is_taken { Err(HostRefusal::NameTaken) } else { Ok(()) }
 }
 
-fn needs_metadata(state: &State, host: &NewHost) -> bool {
-    let others = || state.member_hosts().filter(|(_, other)| other.metadata);
-    let is_new_rack = others().all(|(_, other)| other.rack != host.rack);
-    others().count() < automatic_metadata_hosts(is_new_rack)
+fn metadata_hosts(state: &State) -> usize {
+    state.member_hosts().filter(|(_, host)| host.metadata).count()
 }
 
-/// Up to how many metadata servers an ordinary token adds one.
-pub fn automatic_metadata_hosts(is_new_rack: bool) -> usize {
-    limit!(if is_new_rack { METADATA_HOSTS_WITH_RACKS } else { METADATA_HOSTS }, 3)
+/// How many hosts run a metadata server unless an operator chooses otherwise: five voters and two standbys.
+pub fn usual_metadata_hosts() -> usize {
+    limit!(7, 3)
 }
 
 fn replace(

@@ -54,7 +54,8 @@ impl Cluster {
     }
 
     fn add(&mut self, name: &str, rack: &str) -> Result<u64, HostRefusal> {
-        self.join(Grant::Hosts { metadata: true }, name, rack, None)
+        let metadata = self.state.member_hosts().filter(|(_, host)| host.metadata).count() < 7;
+        self.join(Grant::Hosts { metadata }, name, rack, None)
     }
 
     fn disk(&mut self, host: u64, name: &str) -> Result<u64, HostRefusal> {
@@ -88,13 +89,14 @@ fn a_chunk_server_serves_only_the_disks_of_its_host() {
 }
 
 #[test]
-fn seven_hosts_and_the_first_of_two_more_racks_run_metadata_servers() {
+fn only_the_token_decides_the_role_of_a_host() {
     let mut cluster = Cluster::new();
-    for (number, rack) in "aaaaaaaabbcd".chars().enumerate() {
-        cluster.add(&format!("n{number}"), &rack.to_string()).unwrap();
+    for (number, rack) in (1..).zip("aaaaaaabaaac".chars()) {
+        let grant = Grant::Hosts { metadata: ![2, 8, 12].contains(&number) };
+        cluster.join(grant, &format!("n{}", number - 1), &rack.to_string(), None).unwrap();
     }
-    let metadata = cluster.state.hosts().filter(|(_, host)| host.metadata).map(|(number, _)| number.0);
-    assert_eq!(metadata.collect::<Vec<_>>(), [1, 2, 3, 4, 5, 6, 7, 9, 11]);
+    let chunks_only = cluster.state.hosts().filter(|(_, host)| !host.metadata).map(|(number, _)| number.0);
+    assert_eq!(chunks_only.collect::<Vec<_>>(), [2, 8, 12]);
     assert_eq!(cluster.join(Grant::Replacement(ServerId(8)), "n7", "e", None), Ok(13));
     assert!(!cluster.state.host(ServerId(13)).unwrap().metadata);
 }
@@ -103,7 +105,7 @@ fn seven_hosts_and_the_first_of_two_more_racks_run_metadata_servers() {
 fn a_metadata_token_admits_up_to_32_metadata_servers() {
     let mut cluster = Cluster::new();
     for hash in [[1; 32], [2; 32]] {
-        let grant = Grant::MetadataHosts;
+        let grant = Grant::Hosts { metadata: true };
         cluster
             .apply(HostCommand::CreateToken { hash, grant, uses: 40, lifetime: Duration::from_secs(1) })
             .unwrap();
@@ -190,7 +192,16 @@ fn a_retry_gets_the_host_that_its_own_token_has_created() {
     let host = Some(NewHost { name: "two".into(), rack: "a".into(), address: "a".into(), number: None });
     let joiner = cluster.state.host(ServerId(1)).unwrap().joiner;
     let command = HostCommand::UseToken { hash, joiner, host };
-    assert_eq!([cluster.apply(command.clone()), cluster.apply(command)], [Ok(2), Ok(2)]);
+    assert_eq!([cluster.apply(command.clone()), cluster.apply(command.clone())], [Ok(2), Ok(2)]);
+
+    // The same nonce then replaces the metadata host. The token for chunks must not lead there.
+    let (hash, grant) = ([8; 32], Grant::Replacement(ServerId(1)));
+    cluster
+        .apply(HostCommand::CreateToken { hash, grant, uses: 1, lifetime: Duration::from_secs(1) })
+        .unwrap();
+    let host = Some(NewHost { name: "one".into(), rack: "a".into(), address: "a".into(), number: None });
+    assert_eq!(cluster.apply(HostCommand::UseToken { hash, joiner, host }), Ok(3));
+    assert_eq!(cluster.apply(command), Ok(2));
 }
 
 #[test]
@@ -326,9 +337,9 @@ fn a_broker_admits_only_its_own_users_and_displaces_only_its_own_tokens() {
         let command = HostCommand::CreateToken { hash, grant, uses: 1, lifetime: Duration::from_secs(60) };
         execute(&mut cluster.state, WallTime(0), &command).unwrap();
     };
-    create(0, Grant::MetadataHosts);
+    create(0, Grant::Hosts { metadata: true });
     (1..1_100).for_each(|number| create(number, brokered(&format!("reader/u{number}.sso"))));
-    create(1_100, Grant::MetadataHosts);
+    create(1_100, Grant::Hosts { metadata: true });
     assert_eq!(cluster.state.tokens.len(), 2 + 256);
     cluster.apply(HostCommand::Revoke { principal: broker.clone() }).unwrap();
     assert_eq!(cluster.state.valid_tokens(WallTime(0)).len(), 2);

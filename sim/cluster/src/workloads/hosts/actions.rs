@@ -13,7 +13,7 @@ use mooseng_core::random::Rng;
 use mooseng_core::time::Instant;
 use mooseng_meta_server::{Founding, MetaServerError};
 use mooseng_meta_state::StateConfig;
-use mooseng_meta_state::hosts::{Grant, Stage, automatic_metadata_hosts};
+use mooseng_meta_state::hosts::{Grant, Stage, usual_metadata_hosts};
 use mooseng_net::hosts::{Enrolment, LeaderError, Token};
 use mooseng_net::proto::drain::{DrainClient, DrainMode, SetDrainRequest};
 use mooseng_net::proto::hosts::{CreateTokenRequest, HostsClient, RemoveHostRequest};
@@ -32,16 +32,16 @@ impl HostsRun<'_, '_> {
         let count = self.cluster.plan.topology.servers as usize;
         // With an even count, the last host stores only chunks.
         let with_metadata = count - usize::from(count.is_multiple_of(2));
-        let automatic = with_metadata.min(automatic_metadata_hosts(false));
-        let token = self.found(automatic.max(2) as u32 - 1);
+        let usual = with_metadata.min(usual_metadata_hosts());
+        let token = self.found(usual.max(2) as u32 - 1);
         self.add_groups(self.cluster.plan.topology.groups.div_ceil(2))?;
-        for _ in 1..automatic {
+        for _ in 1..usual {
             let delay = Duration::from_millis(self.own.rng.below(400));
             self.pause(delay)?;
             self.start_next(&token);
         }
-        if automatic < with_metadata {
-            self.add_metadata_hosts(with_metadata - automatic)?;
+        if usual < with_metadata {
+            self.add_metadata_hosts(with_metadata - usual)?;
         }
         if with_metadata < count {
             let token = self.token(&Grant::Hosts { metadata: false }, HOUR)?;
@@ -53,11 +53,11 @@ impl HostsRun<'_, '_> {
         self.add_groups(self.cluster.plan.topology.groups)
     }
 
-    /// Admits hosts to which an ordinary token would give no metadata server.
+    /// Admits more hosts with a metadata server than usual.
     fn add_metadata_hosts(&mut self, count: usize) -> Checked {
         self.wait_for_joins()?;
         for _ in 0..count {
-            let token = self.token(&Grant::MetadataHosts, HOUR)?;
+            let token = self.token(&Grant::Hosts { metadata: true }, HOUR)?;
             self.start_next(&token);
         }
         self.wait_for_joins()?;
