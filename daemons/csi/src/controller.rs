@@ -1,6 +1,6 @@
 //! CSI's Controller service: creates, clones, expands and deletes claims. The export is its only state.
 //!
-//! A claim is built as `/.new-NAME/RUN`, and gets its name with its quota and its contents. So each call can be repeated.
+//! A claim is built as `/.new-NAME/RUN/NAME`, and gets its name with its quota and its contents. So each call can be repeated.
 
 use crate::busy::Busy;
 use crate::proto::validate_volume_capabilities_response::Confirmed;
@@ -8,22 +8,27 @@ use crate::proto::{
     ControllerExpandVolumeRequest, ControllerExpandVolumeResponse, CreateVolumeRequest, CreateVolumeResponse,
     Empty, ValidateVolumeCapabilitiesRequest, ValidateVolumeCapabilitiesResponse, Volume, VolumeName,
 };
-use crate::rules::{NewClaim, Sizes, check_capabilities, claim_name};
+use crate::rules::{NewClaim, Sizes, check_capabilities, claim_name, default_inodes};
 use mooseng_client::copier::{Copier, MountFiles};
 use mooseng_client::mount::FsError;
 use mooseng_core::class::FileClass;
 use mooseng_core::history::View;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Answer, Caller, Limit, Name, Op, Query, QuotaLimits, Refusal, RenameMode};
+use mooseng_core::namespace::{
+    Answer, Caller, Limit, Name, Op, Query, QuotaLimits, Refusal, RenameMode, XattrMode, XattrName,
+};
 use mooseng_core::random::Rng;
-use mooseng_fs::{ConnectError, Connection, DirEntry, FileKind, FileSystem, io_error};
+use mooseng_fs::{ConnectError, Connection, FileKind, FileSystem, io_error};
 use std::io::{self, ErrorKind};
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tonic::{Code, Status};
 
 /// A pod may run as any user, and kubelet changes no owners. The mode of the export keeps other mounts' users out.
 const MODE: u16 = 0o777;
+/// The claim that a clone was made from. A pod without privileges cannot change it.
+const SOURCE_XATTR: &str = "trusted.mooseng.source";
+const GRANT_REMEDY: &str = "repeat `mooseng access grant` with `rw squash=none quotas`, and name the class of each \
+                            StorageClass in `classes=`";
 
 pub struct Controller {
     files: FileSystem,
@@ -34,6 +39,7 @@ pub struct Controller {
 
 struct Directory {
     inode: InodeId,
+    class: FileClass,
     limits: QuotaLimits,
 }
 
@@ -52,13 +58,10 @@ impl Controller {
         let claim = NewClaim::of(&request)?;
         let name = claim.name;
         let _turn = self.busy.begin(name)?;
+        let class = self.class_of(&claim).await?;
         let bytes = match self.find(name).await? {
-            None => self.make(&claim).await?,
-            Some(found) => {
-                found.limits.bytes.hard.filter(|bytes| claim.sizes.contains(*bytes)).ok_or_else(|| {
-                    Status::already_exists(format!("{name}: exists with another size; choose another name"))
-                })?
-            }
+            None => self.make(&claim, class).await?,
+            Some(found) => self.check_same(&claim, class, &found).await?,
         };
         self.remove(&unfinished(name)).await?;
         let content_source = request.volume_content_source.clone();
@@ -74,7 +77,7 @@ impl Controller {
         Ok(Empty {})
     }
 
-    /// Never shrinks a claim, and keeps the other limits that an operator has set.
+    /// Never shrinks a claim. A default limit of inodes grows with it, and other limits stay.
     pub async fn expand(
         &self,
         request: ControllerExpandVolumeRequest,
@@ -85,12 +88,15 @@ impl Controller {
             return Err(Status::invalid_argument("capacity_range: set required_bytes"));
         }
         let _turn = self.busy.begin(name)?;
-        let Directory { inode, mut limits } = self.existing(name).await?;
+        let Directory { inode, mut limits, .. } = self.existing(name).await?;
         let bytes = limits.bytes.hard.unwrap_or(0).max(limits.bytes.soft.unwrap_or(0)).max(sizes.least);
         if !sizes.contains(bytes) {
             return Err(Status::out_of_range(format!(
                 "{name}: has {bytes} bytes already, and cannot shrink"
             )));
+        }
+        if limits.inodes.hard == limits.bytes.hard.map(default_inodes) && limits.inodes.hard.is_some() {
+            limits.inodes.hard = Some(default_inodes(bytes));
         }
         limits.bytes.hard = Some(bytes);
         self.change(Op::SetQuota { directory: inode, limits }).await.map_err(failed(name))?;
@@ -113,8 +119,46 @@ impl Controller {
         })
     }
 
+    /// Fails unless the leader answers for the export.
+    pub async fn check(&self) -> io::Result<()> {
+        self.files.mount().classes().await.map(drop).map_err(io_error)
+    }
+
+    async fn class_of(&self, claim: &NewClaim<'_>) -> Result<FileClass, Status> {
+        let Some(text) = claim.class else {
+            return Ok(self.files.metadata("/").await.map_err(failed(claim.name))?.class);
+        };
+        let classes = self.files.mount().classes().await.map_err(io_error).map_err(failed(claim.name))?;
+        classes.parse(text).map_err(|why| Status::invalid_argument(format!("parameters: class: {why}")))
+    }
+
+    /// Returns the size of an existing claim, if this request could have made it.
+    async fn check_same(
+        &self,
+        claim: &NewClaim<'_>,
+        class: FileClass,
+        found: &Directory,
+    ) -> Result<u64, Status> {
+        let read = async { self.files.mount().getxattr(&Caller::ROOT, found.inode, source_xattr()?).await };
+        let source = match read.await {
+            Err(FsError::Refused(Refusal::NoAttribute)) => None,
+            read => Some(read.map_err(io_error).map_err(failed(claim.name))?),
+        };
+        let other = match found.limits.bytes.hard.filter(|bytes| claim.sizes.contains(*bytes)) {
+            None => "size",
+            Some(bytes) if found.limits.inodes.hard != Some(claim.inodes_max(bytes)) => "limit of inodes",
+            Some(_) if found.class != class => "class",
+            Some(_) if source.as_deref() != claim.source.map(str::as_bytes) => "source",
+            Some(bytes) => return Ok(bytes),
+        };
+        Err(Status::already_exists(format!(
+            "{}: exists with another {other}; choose another name",
+            claim.name
+        )))
+    }
+
     /// Returns the size of the new claim.
-    async fn make(&self, claim: &NewClaim<'_>) -> Result<u64, Status> {
+    async fn make(&self, claim: &NewClaim<'_>, class: FileClass) -> Result<u64, Status> {
         // A deletion of the source must wait, or the clone would silently lack files.
         let _turn =
             claim.source.map(|source| self.busy.begin(&format!("{source}/{}", claim.name))).transpose()?;
@@ -124,7 +168,7 @@ impl Controller {
         };
         let bytes = claim.sizes.choose(source.as_ref().and_then(|source| source.limits.bytes.hard))?;
         let run = self.next_run.fetch_add(1, Ordering::Relaxed);
-        let built = self.build(claim, source.map(|source| source.inode), bytes, run).await;
+        let built = self.build(claim, class, source.map(|source| source.inode), bytes, run).await;
         if built.is_err() {
             // The repetition removes what this cannot.
             let _ = self.files.remove_dir_all(format!("{}/{run}", unfinished(claim.name))).await;
@@ -136,33 +180,39 @@ impl Controller {
     async fn build(
         &self,
         claim: &NewClaim<'_>,
+        class: FileClass,
         source: Option<InodeId>,
         bytes: u64,
         run: u64,
     ) -> io::Result<()> {
-        let above = unfinished(claim.name);
+        let above = format!("{}/{run}", unfinished(claim.name));
         self.files.create_dir_all(&above).await?;
-        let source_parent = self.files.symlink_metadata(&above).await?.inode;
-        let export = self.files.metadata("/").await?;
-        let source_name = Name::new(run.to_string()).map_err(io_error)?;
-        let path = format!("{above}/{run}");
+        let parent = self.files.symlink_metadata(&above).await?;
+        let source_parent = parent.inode;
+        // All data then get this class and its key when they are written, and never have those of a source.
+        if parent.class != class {
+            self.change(Op::SetClass { inode: source_parent, class }).await?;
+        }
+        let source_name = Name::new(claim.name.to_owned()).map_err(io_error)?;
+        let path = format!("{above}/{}", claim.name);
         if let Some(source) = source {
             self.copy(source, source_parent, source_name.clone(), run).await.map_err(io_error)?;
         } else {
             self.files.create_dir(&path).await?;
             self.files.set_permissions(&path, MODE).await?;
         }
-        let made = self.files.symlink_metadata(&path).await?;
-        let directory = made.inode;
-        let class = claim.class.unwrap_or(export.class);
-        if made.class != class {
-            self.set_class(path.into(), directory, class).await?;
+        let directory = self.files.symlink_metadata(&path).await?.inode;
+        if let Some(source) = claim.source {
+            let name = source_xattr().map_err(io_error)?;
+            let value = source.to_owned().into();
+            self.change(Op::SetXattr { inode: directory, name, value, mode: XattrMode::Set }).await?;
         }
-        let hard = |hard| Limit { soft: None, hard };
-        let limits = QuotaLimits { bytes: hard(Some(bytes)), inodes: hard(claim.inodes), grace_seconds: 0 };
+        let hard = |hard| Limit { soft: None, hard: Some(hard) };
+        let limits =
+            QuotaLimits { bytes: hard(bytes), inodes: hard(claim.inodes_max(bytes)), grace_seconds: 0 };
         self.change(Op::SetQuota { directory, limits }).await?;
-        let target_parent = export.inode;
-        let target_name = Name::new(claim.name.to_owned()).map_err(io_error)?;
+        let target_parent = self.files.metadata("/").await?.inode;
+        let target_name = source_name.clone();
         let mode = RenameMode::Keep;
         self.change(Op::Rename {
             source_parent,
@@ -175,26 +225,9 @@ impl Controller {
         .await
     }
 
-    /// Sets the class of a tree, because a clone begins with the classes of its source.
-    async fn set_class(&self, path: PathBuf, inode: InodeId, class: FileClass) -> io::Result<()> {
-        let mut directories = vec![(path, inode)];
-        while let Some((path, inode)) = directories.pop() {
-            self.change(Op::SetClass { inode, class }).await?;
-            let mut listing = self.files.read_dir(&path).await?;
-            while let Some(DirEntry { name, inode, kind }) = listing.next_entry().await? {
-                match kind {
-                    FileKind::Directory => directories.push((path.join(name), inode)),
-                    FileKind::Regular => self.change(Op::SetClass { inode, class }).await?,
-                    _ => {}
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// The copies share the data of their sources. A file that a pod removes meanwhile is left out.
+    /// The copies share the data of sources of the same class. A file that a pod removes meanwhile is left out.
     async fn copy(&self, source: InodeId, parent: InodeId, name: Name, run: u64) -> Result<(), FsError> {
-        let files = MountFiles::new(self.files.mount(), Caller::ROOT);
+        let files = MountFiles::new(self.files.mount(), Caller::ROOT).inheriting_classes();
         let source = files.at(View::Live, source).await?;
         let parent = files.at(View::Live, parent).await?;
         let report = Copier::new(&files, run).clone_tree(source, parent, name).await;
@@ -216,7 +249,7 @@ impl Controller {
         let Answer::Usage { quota, .. } = usage.map_err(io_error).map_err(failed(name))? else {
             return Err(Status::internal(format!("{name}: the leader's reply has no quota")));
         };
-        Ok(Some(Directory { inode: attr.inode, limits: quota.unwrap_or_default().limits }))
+        Ok(Some(Directory { inode: attr.inode, class: attr.class, limits: quota.unwrap_or_default().limits }))
     }
 
     async fn existing(&self, name: &str) -> Result<Directory, Status> {
@@ -236,6 +269,10 @@ impl Controller {
     }
 }
 
+fn source_xattr() -> Result<XattrName, Refusal> {
+    XattrName::new(SOURCE_XATTR)
+}
+
 fn unfinished(name: &str) -> String {
     format!(".new-{name}")
 }
@@ -248,7 +285,7 @@ fn failed(name: &str) -> impl FnOnce(io::Error) -> Status {
     move |error| {
         let (code, remedy) = match error.kind() {
             ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => {
-                (Code::PermissionDenied, "the export needs `rw squash=none quotas`")
+                (Code::PermissionDenied, GRANT_REMEDY)
             }
             ErrorKind::QuotaExceeded | ErrorKind::StorageFull => {
                 (Code::ResourceExhausted, "free some space, or raise the export's quota")

@@ -4,6 +4,7 @@
 
 mod busy;
 pub mod controller;
+pub mod monitor;
 pub mod node;
 pub mod provisioner;
 pub mod rules;

@@ -4,12 +4,15 @@
 
 use clap::{Parser, Subcommand};
 use futures::future::{Either, select};
+use mooseng_api::http;
+use mooseng_core::env::Address;
 use mooseng_core::identity::Role;
 use mooseng_csi::controller::Controller;
+use mooseng_csi::monitor::Monitor;
 use mooseng_csi::node::Node;
 use mooseng_csi::provisioner::{Provisioner, secret};
 use mooseng_csi::server::{Part, serve};
-use mooseng_fs::{Connection, credentials, process};
+use mooseng_fs::{Connection, credentials, process, renewal};
 use mooseng_machine::{RealEnv, stderr};
 use mooseng_net::hosts::Token;
 use std::error::Error;
@@ -30,6 +33,9 @@ struct Arguments {
     /// The name of the driver, as in a StorageClass
     #[arg(long, global = true, default_value = "mooseng")]
     name: String,
+    /// Serve /health, /ready and /metrics at this address
+    #[arg(long, global = true, value_name = "HOST:PORT")]
+    http: Option<String>,
     #[command(subcommand)]
     command: Command,
 }
@@ -65,35 +71,59 @@ enum Command {
         /// The node's name [default: that of this computer]
         #[arg(long, value_name = "NAME")]
         node_id: Option<String>,
+        /// The export's credential, with which --http serves its metrics to other hosts
+        #[arg(long, value_name = "FILE")]
+        credential: Option<PathBuf>,
     },
 }
 
 fn main() {
-    let Arguments { name, command } = Arguments::parse();
-    process::run(async |env| match command {
+    let Arguments { name, http, command } = Arguments::parse();
+    process::run(async |env| {
+        let monitor = Arc::new(Monitor::default());
+        if let Some(address) = http {
+            let listener = http::listen(&Address::new(address.as_str())).await;
+            let listener =
+                listener.map_err(|error| format!("http: {address}: {error}; choose another address"))?;
+            tokio::spawn(http::serve(listener, env.clone(), monitor.clone(), Default::default()));
+        }
+        run(&env, name, command, monitor).await
+    })
+}
+
+async fn run(
+    env: &RealEnv,
+    name: String,
+    command: Command,
+    monitor: Arc<Monitor>,
+) -> Result<(), Box<dyn Error>> {
+    match command {
         Command::Provisioner { secret, token_file } => {
-            provision(&env, name, secret, token_file.as_deref()).await
+            provision(env, name, secret, token_file.as_deref(), monitor).await
         }
         Command::Controller { socket, credential } => {
             let credential = credential.unwrap_or_else(|| credentials::default_path(Role::Mount));
-            let connection = Connection::from_file(&env, &credential, Vec::new()).await?;
-            control(&connection, async |controller| serve(&socket, name, Part::Controller(controller)).await)
-                .await
+            let connection = Connection::from_file(env, &credential, Vec::new()).await?;
+            control(&connection, async |controller| {
+                serve(&socket, name, Part::Controller(controller), monitor).await
+            })
+            .await
         }
-        Command::Node { socket, directory, node_id } => {
+        Command::Node { socket, directory, node_id, credential } => {
+            credential.map(|path| renewal::adopt_and_follow(env, &path)).transpose()?;
             let node = Node::new(node_id.unwrap_or_else(process::host_name), &directory);
             let node =
                 Arc::new(node.map_err(|error| format!("directory: {}: {error}", directory.display()))?);
             let followed = node.clone();
             std::thread::spawn(move || follow_mount(&followed));
-            let result = until_signal(serve(&socket, name, Part::Node(node))).await;
+            let result = until_signal(serve(&socket, name, Part::Node(node), monitor)).await;
             if result.is_ok() {
                 // Then kubelet waits for the next driver.
                 let _ = std::fs::remove_file(socket);
             }
             result
         }
-    })
+    }
 }
 
 async fn provision(
@@ -101,6 +131,7 @@ async fn provision(
     name: String,
     secret: String,
     token_file: Option<&Path>,
+    monitor: Arc<Monitor>,
 ) -> Result<(), Box<dyn Error>> {
     let token = token_file.map(read_token).transpose()?.flatten();
     let config =
@@ -109,7 +140,7 @@ async fn provision(
     let connection = secret::connect(env, client.clone(), secret, token).await?;
     let watch = async |controller| {
         stderr::log(format_args!("watching the claims of {name}"));
-        Provisioner::new(name, client, controller).run().await;
+        Provisioner::new(name, client, controller, monitor).run().await;
         "the watches have ended".to_owned()
     };
     control(&connection, watch).await

@@ -92,11 +92,13 @@ impl Node {
     pub fn statistics(&self, request: &PublishedVolume) -> Result<NodeGetVolumeStatsResponse, Status> {
         let path = &request.path;
         claim_path(&request.volume_id)?;
-        let target = resolve(path)?;
+        let unknown = || Status::not_found(format!("{path}: is not published"));
+        let target = resolve(path).map_err(|invalid| if path.is_empty() { invalid } else { unknown() })?;
         // It must not delay an unpublish, so it has a key of its own.
         let _turn = self.busy.begin(&format!("statistics of {path}"))?;
-        if MountTable::read().map_err(failed(path))?.served(&target).is_none() {
-            return Err(Status::not_found(format!("{path}: is not published")));
+        let is_meant = read_record(&self.record(path)).is_some_and(|own| own.volume_id == request.volume_id);
+        if !is_meant || MountTable::read().map_err(failed(path))?.served(&target).is_none() {
+            return Err(unknown());
         }
         let space = statvfs(&target).map_err(io::Error::from).map_err(failed(path))?;
         let usage = |unit: Unit, total: u64, free: u64| Usage {
@@ -111,6 +113,12 @@ impl Node {
             usage(Unit::Inodes, space.f_files, space.f_ffree),
         ];
         Ok(NodeGetVolumeStatsResponse { usage })
+    }
+
+    /// Fails unless the export is mounted. It does not wait for the cluster.
+    pub fn check(&self) -> Result<(), Status> {
+        let table = MountTable::read().map_err(failed("the mount table"))?;
+        table.served(&self.mount).map(drop).ok_or_else(|| self.not_served())
     }
 
     /// Covers each target that shows an earlier mount with the current one. Returns the first failure.

@@ -4,7 +4,9 @@ pub mod plan;
 pub mod secret;
 
 use crate::controller::Controller;
+use crate::monitor::Monitor;
 use crate::proto::{CapacityRange, ControllerExpandVolumeRequest, VolumeName};
+use crate::server::Part;
 use futures::StreamExt;
 use futures::future::{join, ready};
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim};
@@ -21,7 +23,7 @@ use serde_json::json;
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
-use tonic::Status;
+use tonic::{Code, Status};
 
 /// Max claims in progress, and max PersistentVolumes.
 const CONCURRENCY: u16 = 16;
@@ -36,12 +38,14 @@ pub struct Provisioner {
     controller: Arc<Controller>,
     volumes: Api<PersistentVolume>,
     recorder: Recorder,
+    monitor: Arc<Monitor>,
 }
 
 impl Provisioner {
-    pub fn new(name: String, client: Client, controller: Arc<Controller>) -> Self {
+    pub fn new(name: String, client: Client, controller: Arc<Controller>, monitor: Arc<Monitor>) -> Self {
+        monitor.follow(Part::Controller(controller.clone()));
         let recorder = Recorder::new(client.clone(), name.as_str().into());
-        Self { name, volumes: Api::all(client.clone()), client, controller, recorder }
+        Self { name, volumes: Api::all(client.clone()), client, controller, recorder, monitor }
     }
 
     /// Runs until the future is dropped.
@@ -59,8 +63,8 @@ impl Provisioner {
     async fn serve_claim(&self, claim: &PersistentVolumeClaim) -> Result<(), Status> {
         match plan::claim_step(claim, &self.name) {
             ClaimStep::Nothing => Ok(()),
-            ClaimStep::Provision => self.provision(claim).await,
-            ClaimStep::Expand => self.expand(claim).await,
+            ClaimStep::Provision => self.count("Provision", self.provision(claim).await),
+            ClaimStep::Expand => self.count("Expand", self.expand(claim).await),
         }
     }
 
@@ -133,8 +137,16 @@ impl Provisioner {
         if plan::volume_step(cached, &self.name) == VolumeStep::Nothing {
             return Ok(());
         }
+        self.count("Delete", self.release(cached.name_any()).await)
+    }
+
+    fn count(&self, operation: &str, result: Result<(), Status>) -> Result<(), Status> {
+        self.monitor.record(operation, result.as_ref().map_or_else(Status::code, |()| Code::Ok));
+        result
+    }
+
+    async fn release(&self, name: String) -> Result<(), Status> {
         // The watch may not yet show that an operator has chosen `Retain`.
-        let name = cached.name_any();
         let Some(volume) = self.volumes.get_opt(&name).await.map_err(api_failure)? else { return Ok(()) };
         match plan::volume_step(&volume, &self.name) {
             VolumeStep::Nothing => {}

@@ -3,7 +3,7 @@
 use crate::proto::volume_capability::AccessType;
 use crate::proto::volume_content_source::Type;
 use crate::proto::{CapacityRange, CreateVolumeRequest, NodePublishVolumeRequest, VolumeCapability};
-use mooseng_core::class::FileClass;
+use mooseng_core::class::StorageClass;
 use rustix::mount::MountFlags;
 use tonic::Status;
 
@@ -11,6 +11,9 @@ use tonic::Status;
 const NAME_BYTES_MAX: usize = 128;
 /// The size of a claim whose request names none.
 const DEFAULT_BYTES: u64 = 1 << 30;
+/// As in ext4. Each inode takes memory of the metadata servers, which all tenants share.
+const BYTES_PER_INODE: u64 = 16 << 10;
+const DEFAULT_INODES_MIN: u64 = 4_096;
 /// SINGLE_NODE_READER_ONLY and MULTI_NODE_READER_ONLY.
 const READER_MODES: [i32; 2] = [2, 3];
 const MODE_MAX: i32 = 7;
@@ -106,13 +109,19 @@ impl Sizes {
     }
 }
 
+/// The limit of inodes of a claim whose StorageClass names none.
+pub fn default_inodes(bytes: u64) -> u64 {
+    (bytes / BYTES_PER_INODE).max(DEFAULT_INODES_MIN)
+}
+
 /// A valid request for a new claim.
 #[derive(Debug)]
 pub struct NewClaim<'a> {
     pub name: &'a str,
     pub sizes: Sizes,
     pub inodes: Option<u64>,
-    pub class: Option<FileClass>,
+    /// A redundancy, or the name of a class.
+    pub class: Option<&'a str>,
     /// The claim to clone.
     pub source: Option<&'a str>,
 }
@@ -133,12 +142,19 @@ impl<'a> NewClaim<'a> {
         for (key, value) in &request.parameters {
             let refuse = |why: String| Status::invalid_argument(format!("parameters: {key}: {why}"));
             match key.as_str() {
-                "class" => claim.class = Some(value.parse().map_err(|error| refuse(format!("{error}")))?),
+                "class" => match value.parse::<StorageClass>() {
+                    Err(error) if value.contains('=') => return Err(refuse(format!("{error}"))),
+                    _ => claim.class = Some(value),
+                },
                 "inodes" => claim.inodes = Some(value.parse().map_err(|_| refuse("write a number".into()))?),
                 _ if key.starts_with("csi.storage.k8s.io/") => {}
                 _ => return Err(refuse("is unknown; use `class` or `inodes`".into())),
             }
         }
         Ok(claim)
+    }
+
+    pub fn inodes_max(&self, bytes: u64) -> u64 {
+        self.inodes.unwrap_or(default_inodes(bytes))
     }
 }

@@ -1,6 +1,7 @@
 //! Serves CSI and kubelet's plugin registration on one Unix socket.
 
 use crate::controller::Controller;
+use crate::monitor::Monitor;
 use crate::node::{Node, ignoring};
 use crate::proto::capabilities::{Capability, Kind, capability::Type};
 use crate::proto::{
@@ -20,10 +21,10 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::net::UnixListener;
 use tokio::sync::mpsc;
-use tonic::Status;
 use tonic::codegen::{BoxFuture, Service, http};
 use tonic::server::Grpc;
 use tonic::transport::Server;
+use tonic::{Code, Status};
 use tonic_prost::ProstCodec;
 
 const CALLS_MAX: u32 = 256;
@@ -53,11 +54,13 @@ pub enum Part {
 struct Router {
     name: String,
     part: Part,
+    monitor: Arc<Monitor>,
     refusals: mpsc::Sender<String>,
 }
 
 /// Serves as the driver `name`, and returns only a failure. kubelet registers the driver again for each new socket.
-pub async fn serve(socket: &Path, name: String, part: Part) -> String {
+pub async fn serve(socket: &Path, name: String, part: Part, monitor: Arc<Monitor>) -> String {
+    monitor.follow(part.clone());
     let listener = match listen(socket) {
         Ok(listener) => listener,
         Err(error) => return format!("socket: {}: {error}; choose another path", socket.display()),
@@ -71,7 +74,7 @@ pub async fn serve(socket: &Path, name: String, part: Part) -> String {
         }
     });
     let (refusals, mut refused) = mpsc::channel(1);
-    let router = Router { name, part, refusals };
+    let router = Router { name, part, monitor, refusals };
     let server = Server::builder().max_concurrent_streams(CALLS_MAX).serve_with_incoming(router, connections);
     match select(pin!(server), pin!(refused.recv())).await {
         Either::Left((ended, _)) => format!("the gRPC server has ended: {ended:?}"),
@@ -98,6 +101,20 @@ impl Service<Request> for Router {
     }
 
     fn call(&mut self, request: Request) -> Reply {
+        let method = request.uri().path().rsplit('/').next().unwrap_or_default().to_owned();
+        let monitor = self.monitor.clone();
+        let counted = self.route(request).map(move |Ok(response)| {
+            // Only a failure has its status in the headers.
+            let code = Status::from_header_map(response.headers()).map_or(Code::Ok, |status| status.code());
+            monitor.record(if code == Code::Unimplemented { "Unknown" } else { &method }, code);
+            Ok(response)
+        });
+        counted.boxed()
+    }
+}
+
+impl Router {
+    fn route(&self, request: Request) -> Reply {
         let name = self.name.clone();
         match request.uri().path() {
             "/csi.v1.Identity/GetPluginInfo" => constant(

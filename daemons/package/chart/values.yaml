@@ -3,14 +3,20 @@
 image: mooseng:0.1.0
 imagePullSecrets: []
 
-# From `mooseng access grant k8s /k8s rw squash=none quotas deny=mkdev`. The provisioner uses it once.
+# From `mooseng access grant k8s /k8s rw squash=none quotas deny=mkdev classes=…`. The provisioner uses it once.
+# Pass it with --set-file, so that no command line has it.
 token: ""
 
 storageClass:
   isDefault: false
   reclaimPolicy: Delete
-  # `class`: a storage class of MooseNG, such as copies=3. `inodes`: max files and directories in each claim.
+  # `class`: a class that the export's `classes=` names, such as copies=3 or acme.
+  # `inodes`: max files and directories in each claim; by default one for each 16 KiB.
   parameters: {}
+
+# Where the pods serve /health, /ready and /metrics. The driver and the mount use ports of their node, so a second
+# release needs other ones. Without IPv4, the address is "[::]".
+http: {address: 0.0.0.0, provisionerPort: 9441, driverPort: 9442, mountPort: 9443}
 
 provisioner:
   resources: {}
@@ -33,7 +39,7 @@ servers:
   resources: {}
   # The node that creates the cluster, while there is no token.
   first: ""
-  # From `mooseng node token`, for all other nodes.
+  # From `mooseng node token`, for all other nodes. Pass it with --set-file.
   token: ""
   # Directories of each node for file data. By default, one in /var/lib/mooseng.
   disks: []

@@ -54,8 +54,11 @@ class Compose:
     def mooseng(self, *arguments):
         return run(*self.command(*arguments))
 
+    def attempt(self, *arguments):
+        return subprocess.run(self.command(*arguments), capture_output=True, text=True).stdout
+
     def status(self):
-        return subprocess.run(self.command("status"), capture_output=True, text=True).stdout
+        return self.attempt("status")
 
     def wait_for_health(self):
         wait_until("three hosts serve", lambda: re.search("(?s)3 of 3 voters.*3 of 3 alive", self.status()))

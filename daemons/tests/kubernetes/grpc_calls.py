@@ -14,6 +14,7 @@ from kubernetes import start
 
 MIB = 1 << 20
 SHARED = {"mount": {}, "accessMode": {"mode": "MULTI_NODE_MULTI_WRITER"}}
+CLASSES = ["classes=copies=2:copies=3:acme"]
 BLOCK = {"block": {}, "accessMode": {"mode": "SINGLE_NODE_WRITER"}}
 
 
@@ -71,6 +72,8 @@ def mount_export(machine, token, point):
 
 def calls(machine):
     cluster = Compose(machine)
+    cluster.mooseng("key", "create", "acme")
+    cluster.mooseng("class", "define", "acme", "copies=2", "--key", "acme")
     home = machine.home
     imports = "".join(f'import "google/protobuf/{name}.proto";' for name in ("descriptor", "timestamp", "wrappers"))
     (home / "imports.proto").write_text(f'syntax = "proto3"; {imports} message M {{}}')
@@ -79,9 +82,9 @@ def calls(machine):
         protoset.write(as_set(published_descriptors(machine.tools / "bin/kubelet")))
 
     export = home / "node/mount"
-    credential = mount_export(machine, cluster.grant("k8s", "squash=none", "quotas"), export)
-    controller = Socket(machine, "controller", "controller", f"--credential={credential}")
-    node = Socket(machine, "node", "node", f"--directory={export.parent}", "--node-id=one")
+    credential = mount_export(machine, cluster.grant("k8s", "squash=none", "quotas", *CLASSES), export)
+    controller = Socket(machine, "controller", "controller", f"--credential={credential}", "--http=127.0.0.1:9441")
+    node = Socket(machine, "node", "node", f"--directory={export.parent}", "--node-id=one", "--http=127.0.0.1:9442")
     check_identity(controller, node)
     check_controller(cluster, controller, export)
     check_node(home, node, export)
@@ -89,12 +92,42 @@ def calls(machine):
         assert controller.call("Controller/DeleteVolume", volumeId=name) == {}
     assert os.listdir(export) == []
     check_deletion_of_source(controller, export)
+    check_keys(cluster, controller, export)
+    assert page(9441, "ready") == page(9442, "ready") == "ready\n"
+    assert 'mooseng_csi_operations_total{operation="CreateVolume",code="AlreadyExists"}' in page(9441, "metrics")
 
     # An export without `quotas` makes no claim of unlimited size.
     plain = home / "plain/mount"
     credential = mount_export(machine, cluster.grant("plain", "squash=none"), plain)
     assert Socket(machine, "plain", "controller", f"--credential={credential}").create("a", MIB) == "PermissionDenied"
     assert os.listdir(plain) == []
+
+
+def page(port, name):
+    return run("curl", "--silent", "--noproxy", "*", f"http://127.0.0.1:{port}/{name}")
+
+
+def check_keys(cluster, controller, export):
+    """A clone has only the key of its own class, as soon as it exists."""
+    data = os.urandom(MIB)
+    assert controller.create("x", MIB, parameters={"class": "unknown"}) == "InvalidArgument"
+    for source, clone, classes in ("plain", "gains", ["copies=2", "acme"]), ("keyed", "leaves", ["acme", "copies=2"]):
+        controller.create(source, 8 * MIB, parameters={"class": classes[0]})
+        (export / source / "data").write_bytes(data)
+        content = {"volume": {"volumeId": source}}
+        assert "volume" in controller.create(clone, 8 * MIB, parameters={"class": classes[1]}, volumeContentSource=content)
+        assert controller.create(clone, 8 * MIB, parameters={"class": classes[1]}) == "AlreadyExists"
+        stored = cluster.mooseng("file", "info", "-v", f"/k8s/{clone}/data")
+        assert ("acme" in stored) == (classes[1] == "acme"), stored
+    cluster.mooseng("key", "destroy", "acme", "--erase", "--yes")
+    lost = lambda: sorted(re.findall(r"/k8s/(\w+)/data", cluster.attempt("file", "ls", "--unreadable")))
+    wait_until("only the claims of that class are erased", lambda: lost() == ["gains", "keyed"])
+    assert (export / "leaves/data").read_bytes() == data
+
+    # The default limit of inodes follows the size.
+    assert os.statvfs(export / "plain").f_files == 4_096
+    controller.call("Controller/ControllerExpandVolume", volumeId="plain", capacityRange={"requiredBytes": 1024 * MIB})
+    assert os.statvfs(export / "plain").f_files == 65_536
 
 
 def check_identity(controller, node):
@@ -123,7 +156,8 @@ def check_controller(cluster, controller, export):
     assert created == {"volume": {"capacityBytes": str(8 * MIB), "volumeId": "a"}}, created
     assert os.listdir(export) == ["a"] and os.listdir(export / "a") == []
     assert "copies=3" in cluster.mooseng("class", "get", "/k8s/a")
-    assert controller.create("a", 9 * MIB) == "AlreadyExists"
+    for size, *parameters in (9, "copies=3", "50"), (8, "copies=2", "50"), (8, "copies=3", "51"):
+        assert controller.create("a", size * MIB, parameters=dict(zip(["class", "inodes"], parameters))) == "AlreadyExists"
     assert controller.create("b", MIB, BLOCK) == "InvalidArgument"
     assert controller.create("b", -1) == "InvalidArgument"
     assert controller.create("b", MIB, parameters={"x": "x" * 100_000}) == "OutOfRange"
@@ -188,6 +222,8 @@ def check_node(home, node, export):
     assert publish("a/../..") == "InvalidArgument"
     assert statistics() == "NotFound"
     assert publish("a") == {}
+    for volume, path in ("a", "some/path"), ("clone", str(target)):
+        assert node.call("Node/NodeGetVolumeStats", volumeId=volume, volumePath=path) == "NotFound"
     assert run("findmnt", "-n", "-o", "FSROOT", target) == "/a\n"
     assert publish("clone") == publish("a", readonly=True) == "AlreadyExists"
     assert [(use["unit"], int(use["total"])) for use in statistics()["usage"]] == [("BYTES", 16 * MIB), ("INODES", 50)]
@@ -200,4 +236,5 @@ def check_node(home, node, export):
     run("mount", "-t", "tmpfs", "none", export)
     (export / "a").mkdir()
     assert publish("a") == "Unavailable"
+    assert "is not mounted" in page(9442, "ready")
     run("umount", export)

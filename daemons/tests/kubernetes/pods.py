@@ -264,7 +264,7 @@ def servers(machine):
     def wait_for_health():
         wait_until("both hosts serve", lambda: "2 of 2 alive" in operator("mooseng status"))
 
-    helm(servers={"token": token("mooseng node token --uses 10")})
+    helm(servers={"token": token("mooseng node token")})
     wait_for_health()
     operator("mooseng ns mkdir --mode 700 /k8s; echo done")
     helm(token=token("mooseng access grant k8s /k8s rw squash=none quotas deny=mkdev"))

@@ -25,6 +25,7 @@ pub struct MountFiles<'a> {
     caller: Caller,
     calls: AtomicU64,
     calls_max: u64,
+    sets_classes: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -44,7 +45,12 @@ fn found(view: View, attr: &Attr) -> Found<MountNode> {
 
 impl<'a> MountFiles<'a> {
     pub fn new(mount: &'a Mount, caller: Caller) -> Self {
-        Self { mount, caller, calls: AtomicU64::new(0), calls_max: u64::MAX }
+        Self { mount, caller, calls: AtomicU64::new(0), calls_max: u64::MAX, sets_classes: true }
+    }
+
+    /// Each copy keeps the class that it inherits. The data of a source with another class are then written anew.
+    pub fn inheriting_classes(self) -> Self {
+        Self { sets_classes: false, ..self }
     }
 
     /// All further calls fail, as if the process had died.
@@ -284,6 +290,7 @@ impl Files for MountFiles<'_> {
                 let [atime, mtime] = [atime, mtime].map(|time| Some(NewTime::At(time)));
                 Op::SetAttr { inode, change: AttrChange { atime, mtime, ..none } }
             }
+            Attribute::Class(_) if !self.sets_classes => return Ok(()),
             Attribute::Class(class) => Op::SetClass { inode, class },
             Attribute::Flags(flags) => Op::SetFlags { inode, flags },
             Attribute::Xattr(name, Some(value)) => Op::SetXattr { inode, name, value, mode: XattrMode::Set },

@@ -5,7 +5,7 @@ use crate::cache::Cache;
 use crate::data::required_pool;
 use crate::disk_cache::{DiskCache, DiskCacheStats};
 use crate::write_behind::WriteBehindStats;
-use mooseng_core::class::{FileClass, StorageClass};
+use mooseng_core::class::{Classes, FileClass, StorageClass};
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::{Answer, Caller, LimitUse, Query};
 use mooseng_net::disks::{DiskLists, space_of};
@@ -51,6 +51,11 @@ pub struct MountStats {
 }
 
 impl Mount {
+    /// The named classes, as the leader has them now.
+    pub async fn classes(&self) -> Result<Classes, FsError> {
+        Ok(self.sessions.disk_lists().await?.0.table.value.classes.clone())
+    }
+
     /// Returns the capacity for the storage class of `inode`, and the inode counts. A quota above `inode` limits them.
     pub async fn space(&self, inode: InodeId) -> Result<(FsSpace, Inodes), FsError> {
         let class = self.query_attr(&Caller::ROOT, &Query::GetAttr { inode }).await?.class;

@@ -30,3 +30,14 @@ priorityClassName: {{ quote .Values.nodes.priorityClassName }}
 {{- define "mooseng.directory" -}}
 {{ .Values.nodes.kubeletDirectory }}/plugins/{{ .Release.Name }}
 {{- end }}
+
+{{/* The port of a container's /health, /ready and /metrics, and its readiness probe. Takes the port's number. */}}
+{{- define "mooseng.ready" -}}
+ports: [{name: http, containerPort: {{ int . }}}]
+readinessProbe: {httpGet: {path: /ready, port: http}, periodSeconds: 5, timeoutSeconds: 4}
+{{- end }}
+
+{{/* It passes while the cluster is down, because a restart would not help. */}}
+{{- define "mooseng.alive" -}}
+livenessProbe: {httpGet: {path: /health, port: http}, timeoutSeconds: 5, failureThreshold: 6}
+{{- end }}

@@ -19,7 +19,10 @@ kind: DaemonSet
               mkdir "$0/mount" 2>/dev/null || true
               exec mooseng mount --credential /run/mooseng/mount.pem --state "$0/state" "$@" mooseng:/ "$0/mount"
             - {{ $directory }}
+            - --http={{ .Values.http.address }}:{{ int .Values.http.mountPort }}
           args: {{ toJson .Values.nodes.mountFlags }}
+          {{- include "mooseng.ready" .Values.http.mountPort | nindent 10 }}
+          # It has no liveness probe: a restart closes the files of all pods.
           resources: {{ toJson .Values.nodes.mountResources }}
           securityContext: {privileged: true}
           volumeMounts:

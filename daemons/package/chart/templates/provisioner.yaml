@@ -12,8 +12,11 @@ kind: Deployment
             - --name={{ .Release.Name }}
             - --secret={{ .Release.Name }}-credential
             - --token-file=/tokens/export
+            - --http={{ .Values.http.address }}:{{ int .Values.http.provisionerPort }}
           # Another token restarts the pod.
           env: [{name: TOKEN_HASH, value: {{ sha256sum .Values.token | quote }}}]
+          {{- include "mooseng.ready" .Values.http.provisionerPort | nindent 10 }}
+          {{- include "mooseng.alive" . | nindent 10 }}
           resources: {{ toJson .Values.provisioner.resources }}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts: [{name: tokens, mountPath: /tokens}]
