@@ -1,13 +1,15 @@
-//! `mooseng import`: copies a tree of MooseFS, or any directory, into a mount. rsync moves the data.
+//! `mooseng import`: copies a tree of MooseFS, or any directory, into a mount.
 
+mod attributes;
 mod classes;
+mod contents;
 mod exports;
 mod moosefs;
 mod pass;
 mod plan;
 mod record;
-mod rsync;
 mod tree;
+mod verify;
 
 use super::client::{ClientSettings, parse_subcommand, with_subcommands};
 use super::failure::CliError;
@@ -62,13 +64,13 @@ struct ImportOptions {
     /// Copy nothing; compare all bytes and attributes
     #[arg(long, group = "mode")]
     verify: bool,
-    /// Accept a target with other contents, and compare all its files by checksum
+    /// Accept a target with other contents, and compare the bytes of all its files
     #[arg(long)]
     overwrite: bool,
     /// Accept that others have changed the target since the last pass, and undo that
     #[arg(long)]
     discard: bool,
-    /// The processes of rsync that copy at once
+    /// How many files to copy at once
     #[arg(long, value_name = "NUMBER", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=256))]
     jobs: u16,
     /// How far this computer's clock may differ from those of the source and the cluster
@@ -103,7 +105,7 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
     if options.plan {
         plan::print(settings, &trees, choices.as_ref(), exports.as_deref())
     } else if options.verify {
-        verify(&trees)
+        verify::run(&trees)
     } else {
         import(settings, &trees, &options, choices)
     }
@@ -168,23 +170,6 @@ fn set_quotas_and_retentions(settings: ClientSettings, trees: &Trees) -> Result<
         }
         Ok(())
     })
-}
-
-fn verify(trees: &Trees) -> Result<(), CliError> {
-    let mut differences = 0;
-    let is_complete = rsync::compare(trees, |line| {
-        differences += 1;
-        print_line(escaped(line))
-    })?;
-    if !is_complete {
-        return Err(problem(&trees.source, "rsync could not compare all files, for the reasons above"));
-    }
-    if differences > 0 {
-        let differences = count(differences, "difference");
-        let remedy = "a pass with --overwrite removes them, and with them all that users have written here";
-        return Err(problem(&trees.target, format!("{differences}; {remedy}")));
-    }
-    print_line("the target equals the source")
 }
 
 /// A line of progress with the count of a task whose size is unknown. Only a terminal shows it.

@@ -12,6 +12,7 @@ use std::process::Command;
 
 /// The master's default. The tools do not show another one.
 const GRACE_SECONDS: u32 = 7 * 86_400;
+const PATH_BYTES_MAX: usize = 4_096;
 /// The extra attributes that concern more than the caches of MooseFS, and what replaces each.
 const ATTRIBUTES: [(&str, &str); 4] = [
     ("noowner", "they get the owner that this mount shows"),
@@ -20,8 +21,11 @@ const ATTRIBUTES: [(&str, &str); 4] = [
     ("immutable", "set it with `chattr +i` after the final pass"),
 ];
 
-/// Returns the output without the leading `PATH:`, or `None` if the path is gone.
+/// Returns the output without the leading `PATH:`, or `None` if the path is gone, or too long for the tools.
 fn ask(tool: &str, flags: &str, path: &Path) -> Result<Option<String>, CliError> {
+    if path.as_os_str().len() >= PATH_BYTES_MAX {
+        return Ok(None);
+    }
     let output = Command::new(tool).arg(flags).arg(path).output();
     let output =
         output.map_err(|error| CliError::Other(format!("{tool}: {error}; install the client of MooseFS")))?;

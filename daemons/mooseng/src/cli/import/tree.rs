@@ -4,8 +4,12 @@ use super::{counter, problem};
 use crate::cli::failure::CliError;
 use crate::cli::ns::path::NsPath;
 use mooseng_core::namespace::Name;
+use rustix::fd::{AsRawFd, OwnedFd};
+use rustix::fs::{Mode, OFlags, open, openat};
+use std::ffi::OsString;
 use std::fs::{self, Metadata};
 use std::io::{self, ErrorKind};
+use std::ops::Deref;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -54,8 +58,27 @@ impl Trees {
         Ok(())
     }
 
+    /// The same relative path in the source and in the target.
+    pub(super) fn both(&self, below: &Path) -> io::Result<(ShortPath, ShortPath)> {
+        Ok((ShortPath::to(&self.source, below)?, ShortPath::to(&self.target, below)?))
+    }
+
+    /// The names in a directory of the target that the source lacks.
+    pub(super) fn surplus(&self, below: &Path) -> io::Result<Vec<OsString>> {
+        let source = ShortPath::inside(&self.source, below)?;
+        let mut names = Vec::new();
+        for entry in fs::read_dir(&*ShortPath::inside(&self.target, below)?)? {
+            let name = entry?.file_name();
+            if find(&source.join(&name))?.is_none() {
+                names.push(name);
+            }
+        }
+        Ok(names)
+    }
+
     /// Stores all that the target's mount has buffered.
     pub(super) fn sync(&self) -> Result<(), CliError> {
+        self.check_mounted()?;
         mooseng_fuse::sync_mount(&self.target_point).map_err(|error| problem(&self.target_point, error))
     }
 
@@ -65,6 +88,39 @@ impl Trees {
             let name = Name::new(name.as_bytes().to_vec()).map_err(|refusal| problem(below, refusal))?;
             Ok(path.join(name))
         })
+    }
+}
+
+/// Leads to an entry at any depth, though the kernel takes no path of over 4,095 bytes.
+///
+/// It passes through no symbolic link, because a user may replace a directory with one at any time.
+pub(super) struct ShortPath {
+    path: PathBuf,
+    _directory: OwnedFd,
+}
+
+impl ShortPath {
+    pub(super) fn to(top: &Path, below: &Path) -> io::Result<Self> {
+        let mut short = Self::inside(top, below.parent().unwrap_or(below))?;
+        short.path.push(below.file_name().unwrap_or(".".as_ref()));
+        Ok(short)
+    }
+
+    /// Opens the directory itself, to list it or to name its entries.
+    pub(super) fn inside(top: &Path, below: &Path) -> io::Result<Self> {
+        let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let top = open(top, flags, Mode::empty())?;
+        let directory =
+            below.iter().try_fold(top, |above, name| openat(above, name, flags, Mode::empty()))?;
+        Ok(Self { path: format!("/proc/self/fd/{}", directory.as_raw_fd()).into(), _directory: directory })
+    }
+}
+
+impl Deref for ShortPath {
+    type Target = Path;
+
+    fn deref(&self) -> &Path {
+        &self.path
     }
 }
 
@@ -90,9 +146,18 @@ pub(super) fn is_empty(directory: &Path) -> Result<bool, CliError> {
 pub(super) fn unless_gone<T>(path: &Path, result: io::Result<T>) -> Result<Option<T>, CliError> {
     match result {
         Ok(found) => Ok(Some(found)),
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+        Err(error) if is_gone(&error) => Ok(None),
         Err(error) => Err(problem(path, error)),
     }
+}
+
+pub(super) fn is_gone(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
+}
+
+/// `None` if the entry is gone.
+pub(super) fn find(path: &Path) -> io::Result<Option<Metadata>> {
+    fs::symlink_metadata(path).map(Some).or_else(|error| if is_gone(&error) { Ok(None) } else { Err(error) })
 }
 
 /// Visits `top` and all below it, by relative paths. Follows no symbolic link, and skips what is removed meanwhile.
@@ -109,10 +174,11 @@ pub(super) fn walk<T>(
     let mut pending = Vec::from_iter(visit(Path::new(""), &found, &above)?.map(|it| (PathBuf::new(), it)));
     while let Some((below, inherited)) = pending.pop() {
         let directory = top.join(&below);
-        for entry in unless_gone(&directory, fs::read_dir(&directory))?.into_iter().flatten() {
+        let listing = ShortPath::inside(top, &below).and_then(|inside| fs::read_dir(&*inside));
+        for entry in unless_gone(&directory, listing)?.into_iter().flatten() {
             let Some(entry) = unless_gone(&directory, entry)? else { break };
-            let Some(found) = unless_gone(&entry.path(), entry.metadata())? else { continue };
             let path = below.join(entry.file_name());
+            let Some(found) = unless_gone(&top.join(&path), entry.metadata())? else { continue };
             if let Some(value) = visit(&path, &found, &inherited)?
                 && found.is_dir()
             {
