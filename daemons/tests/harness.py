@@ -24,6 +24,11 @@ def run(*command, **options):
     return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True, **options).stdout
 
 
+def token_in(printed):
+    """The token of any kind in a printed command."""
+    return re.search(r"mooseng(-region)?1\.\S+", printed)[0]
+
+
 def make_newer_build(binary, copy):
     """Writes a copy of the binary that also supports the format level for tests: see `own_levels` in its source."""
     data, mark = binary.read_bytes(), b"mooseng test level: "

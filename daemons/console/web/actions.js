@@ -184,12 +184,11 @@ export const addHost = () =>
     title: "Add a host",
     effect: "You get a command with which one computer joins the cluster.",
     fields: menu("admits", "It runs a metadata server, and gets the master key", [
-      ["host", "If the cluster needs a voter or standby"],
-      ["with-metadata", "Yes, to add memory for metadata"],
       ["chunks-only", "No, it runs only chunk servers"],
+      ["with-metadata", "Yes, as a voter or standby, or to add memory"],
     ]),
     verb: "Create token",
-    command: ({ admits }) => `node token${admits === "host" ? "" : ` --${admits}`}`,
+    command: ({ admits }) => `node token --${admits}`,
     call: ({ admits }) => ["POST", "tokens", { admits }],
   });
 

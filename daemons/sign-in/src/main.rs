@@ -28,7 +28,7 @@ use std::path::PathBuf;
 #[command(version)]
 struct Arguments {
     /// The settings, with the providers and the rules
-    #[arg(long, value_name = "FILE", default_value = "/etc/mooseng/sign-in.toml")]
+    #[arg(long, value_name = "FILE", default_value = "/etc/mooseng/sign-in/sign-in.toml")]
     config: PathBuf,
 }
 

@@ -3,7 +3,7 @@
 use crate::offers::{Offers, TOKEN_MINUTES};
 use crate::settings::{Settings, password_fields};
 use axum::response::Html;
-use mooseng_net::hosts::to_hex;
+use mooseng_net::hosts::{command_with_token, to_hex};
 
 pub(crate) const STYLE: &str = include_str!("style.css");
 
@@ -75,11 +75,9 @@ pub(crate) fn offers(name: &str, offers: &Offers) -> Html<String> {
         let name = export.name();
         let path = escaped(&String::from_utf8_lossy(&export.path));
         let access = if export.rule.writable { "read and write" } else { "read only" };
-        let token = escaped(&token.to_string());
-        body += &format!(
-            "<h2>Mount {path} <small>{access}</small></h2>\n\
-             <pre>mooseng mount --background --credential ~/.mooseng/{name}.pem {token} ~/{name}</pre>\n"
-        );
+        let arguments = format!("mount --background --credential ~/.mooseng/{name}.pem - ~/{name}");
+        let command = escaped(&command_with_token(token, &arguments));
+        body += &format!("<h2>Mount {path} <small>{access}</small></h2>\n<pre>{command}</pre>\n");
     }
     if !offers.exports.is_empty() {
         body += "<p>If the directory is mounted already, the same command renews its access.</p>\n";

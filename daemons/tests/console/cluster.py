@@ -9,7 +9,7 @@ from pathlib import Path
 import requests
 
 sys.path.insert(0, str(Path(__file__).parent.parent))
-from harness import Writer, run, wait_until
+from harness import Writer, run, token_in, wait_until
 
 HOSTILE_NAMES = [b"<img src=x onerror=alert(1)>", b'"><script>alert(1)<', b"a'&path=#%2f`b`", b"line\nbreak\xff\\", b"w" * 255]
 # In the name of the file that the load writes to. A reader must never see it.
@@ -79,7 +79,7 @@ class Cluster:
         path = self.directory / f"{principal.replace('/', '-')}.pem"
         if not path.exists():
             command = self.api.ok("POST", "tokens", json={"admits": principal})["command"]
-            self.run(*command.split()[1:], "--out", path)
+            self.run("credential", "fetch", token_in(command), "--out", path)
         return path
 
     def link(self, principal=None, url=None):

@@ -53,7 +53,7 @@ class Viewer:
         return self.main.get_by_role("row").filter(has_text=text)
 
     def act(self, button, within=None, **fields):
-        """Confirms an action. Returns the arguments of the last command line that its dialog has shown."""
+        """Confirms an action. Returns the arguments of the last command line that its dialog has shown, with its token."""
         (within or self.main).get_by_role("button", name=button, exact=True).first.click()
         dialog = self.page.get_by_role("dialog")
         for name, value in fields.items():
@@ -66,7 +66,10 @@ class Viewer:
             command = dialog.locator("code").inner_text()
             dialog.get_by_role("button", name="Done").click()
         # Unlike bash, shlex does not know $'…'.
-        return shlex.split(command.replace(" $'", " '"))[1:]
+        words = shlex.split(command.replace(" $'", " '"))
+        if words[0] == "echo":
+            return [words[1] if word == "-" else word for word in words[4:]]
+        return words[1:]
 
     def wait_for_charts(self):
         expect(self.page.locator("[aria-busy]")).to_have_count(0)

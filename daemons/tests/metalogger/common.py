@@ -7,7 +7,7 @@ import sys
 import uuid
 
 from cluster import BINARY, Cluster
-from harness import run, wait_until
+from harness import run, token_in, wait_until
 
 FILES = int(os.environ.get("MOOSENG_FILES", 1_000))
 
@@ -65,7 +65,7 @@ class LoggedCluster(Cluster):
     def credential(self, principal):
         """Returns the file of a new credential."""
         path = self.root / f"{principal.replace('/', '-')}.pem"
-        token = self.run("credential token", principal).split()[-1]
+        token = token_in(self.run("credential token", principal))
         self.run("credential fetch", token, "--out", path)
         return path
 

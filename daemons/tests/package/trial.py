@@ -28,7 +28,7 @@ def write_file(directory, number):
 
 
 def printed_command(output):
-    return re.search(r"within 24 hours: (mooseng .*)", output)[1]
+    return re.search(r"within 24 hours: (echo .*)", output)[1]
 
 
 def wait_for_status(host, word, *texts):

@@ -11,7 +11,7 @@ from pathlib import Path
 from cluster import age
 from common import S3_BINARY, Client, is_listening
 from federation import VOLUMES, Federation
-from harness import run, wait_until
+from harness import run, token_in, wait_until
 
 MIB = 1 << 20
 
@@ -113,7 +113,7 @@ def serve_region(cluster, region, port):
     def mooseng(words):
         return run("mooseng", *words.split(), "--region", region)
 
-    run("mooseng", "credential", "fetch", mooseng("credential token broker/s3").split()[-1], "--out", region)
+    run("mooseng", "credential", "fetch", token_in(mooseng("credential token broker/s3")), "--out", region)
     mooseng("access grant all / rw squash=none --broker s3")
     cluster.launch(S3_BINARY, "--listen", f"127.0.0.1:{port}", "--credential", region)
     wait_until("the S3 server listens", lambda: is_listening(port))

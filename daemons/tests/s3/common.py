@@ -19,7 +19,7 @@ import zlib
 from pathlib import Path
 
 from cluster import BINARY, Cluster
-from harness import run, wait_until
+from harness import run, token_in, wait_until
 
 S3_BINARY = Path(BINARY).with_name("mooseng-s3")
 UNSIGNED = "UNSIGNED-PAYLOAD"
@@ -198,7 +198,7 @@ class S3Cluster(Cluster):
         """Returns the file of its credential."""
         path = self.root / "broker.pem"
         if not path.exists():
-            self.run("credential fetch", self.run("credential token broker/s3").split()[-1], "--out", path)
+            self.run("credential fetch", token_in(self.run("credential token broker/s3")), "--out", path)
         return path
 
     def grant(self, name, path, *options):

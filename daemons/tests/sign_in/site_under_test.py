@@ -12,7 +12,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
 sys.path.insert(0, str(Path(__file__).parent.parent))
-from harness import run, wait_until
+from harness import run, token_in, wait_until
 
 HERE = Path(__file__).resolve().parent
 URL = "https://192.0.2.1:9440"
@@ -105,7 +105,7 @@ class Site:
         self.slapd = self.start_slapd()
         up = self.start(binary, "up", "--data", directory / "data", "--mount", self.mount, stdout=subprocess.PIPE, text=True)
         next(line for line in up.stdout if line.startswith("console: "))
-        token = self.run("credential", "token", "broker/sso", "--may", "reader,operator").split()[-1]
+        token = token_in(self.run("credential", "token", "broker/sso", "--may", "reader,operator"))
         self.run("credential", "fetch", token, "--out", directory / "broker.pem")
         for name, options in {"anna": ["rw"], "ben": ["ro"]}.items():
             (self.mount / name).mkdir()

@@ -27,7 +27,7 @@ def failure(*command, **options):
 
 def type_command(site, command, runner=run):
     """Runs a command of the page in a shell whose home is /mnt."""
-    return runner("bash", "-c", command.replace("mooseng", str(site.binary), 1), env=os.environ | {"HOME": "/mnt"})
+    return runner("bash", "-c", command.replace("| mooseng", f"| {site.binary}"), env=os.environ | {"HOME": "/mnt"})
 
 
 def console_user(link):

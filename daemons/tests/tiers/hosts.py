@@ -10,7 +10,7 @@ import time
 from pathlib import Path
 
 from cluster import BINARY, MIB, write
-from harness import Writer, run, wait_until
+from harness import Writer, run, token_in, wait_until
 
 # A process that waits for a frozen disk cannot be killed, so the disk must thaw before any other time limit ends.
 FROZEN_SECONDS_MAX = 60
@@ -53,8 +53,8 @@ def start_hosts(cluster, count, disks):
     """Builds a cluster as the manual does, with this many disks on each host. Sets `cluster.point`."""
     cluster.root = Path(cluster.enter_context(tempfile.TemporaryDirectory(dir="/var/tmp")))
     cluster.tmpfs(cluster.root, 16_000)
-    first = Host(cluster, 1, "cluster", "init")
-    token = first.printed.split()[-1]
+    first = Host(cluster, 1, "cluster", "init", "--uses", str(count))
+    token = token_in(first.printed)
     hosts = [first, *(Host(cluster, number, "node", "join", token) for number in range(2, count + 1))]
     os.environ["MOOSENG_CREDENTIALS"] = str(first.settings)
     for host in hosts:

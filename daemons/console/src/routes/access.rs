@@ -8,12 +8,12 @@ use axum::Json;
 use axum::extract::Path;
 use mooseng_core::export::{Export, ExportRule, Squash};
 use mooseng_core::identity::{Principal, Role};
-use mooseng_net::hosts::{from_hex, to_hex};
+use mooseng_net::hosts::{command_with_token, from_hex, to_hex};
 use mooseng_net::proto::exports::{
     self as wire, ExportsClient, GrantExportRequest, ListExportsRequest, RevokeExportRequest,
 };
 use mooseng_net::proto::hosts::revoke_identity_request::Subject;
-use mooseng_net::proto::hosts::token_grant::{Kind, MetadataHosts};
+use mooseng_net::proto::hosts::token_grant::Kind;
 use mooseng_net::proto::hosts::{
     CreateTokenRequest, HostsClient, ListIdentitiesRequest, RevokeIdentityRequest, TokenGrant,
 };
@@ -107,7 +107,7 @@ async fn grant_export(user: User, Json(new): Json<NewExport>) -> Result<Json<Don
     let export = export_of(call!(user.leader(), ExportsClient::grant_export, request)?.export)?;
     let mut result = done(&user, format!("granted an export to {}", export.name()));
     let token = token_for(&user, Kind::Client(export.principal.to_string())).await?;
-    result.command = Some(format!("mooseng mount {token} /mnt"));
+    result.command = Some(command_with_token(token, "mount - /mnt"));
     Ok(result)
 }
 
@@ -132,9 +132,8 @@ struct ListedToken {
 
 fn admitted_by(kind: &Kind) -> String {
     match kind {
-        Kind::Hosts(true) => "a new host".to_owned(),
+        Kind::Hosts(true) => "a new host with metadata".to_owned(),
         Kind::Hosts(false) => "a new host without metadata".to_owned(),
-        Kind::MetadataHosts(_) => "a new host with metadata".to_owned(),
         Kind::Replacement(host) => format!("the successor of host {host}"),
         Kind::Readmission(host) => format!("host {host}"),
         Kind::SignIn(principal) => format!("a sign-in of {principal}"),
@@ -167,7 +166,7 @@ async fn tokens(user: User) -> Result<Json<Vec<ListedToken>>> {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct NewToken {
-    /// `host`, `with-metadata`, `chunks-only`, `operator/NAME`, `reader/NAME` or `auditor/NAME`.
+    /// `with-metadata`, `chunks-only`, `operator/NAME`, `reader/NAME` or `auditor/NAME`.
     #[schema(example = "reader/anna")]
     admits: String,
 }
@@ -177,15 +176,14 @@ struct NewToken {
 async fn create_token(user: User, Json(new): Json<NewToken>) -> Result<Json<Done>> {
     let role = new.admits.parse::<Principal>().map(|principal| principal.role());
     let (kind, command) = match (new.admits.as_str(), role) {
-        ("host", _) => (Kind::Hosts(true), "node join"),
-        ("with-metadata", _) => (Kind::MetadataHosts(MetadataHosts {}), "node join"),
+        ("with-metadata", _) => (Kind::Hosts(true), "node join"),
         ("chunks-only", _) => (Kind::Hosts(false), "node join"),
         (_, Ok(Role::Operator | Role::Reader | Role::Auditor)) => {
             (Kind::Client(new.admits), "credential fetch")
         }
         _ => {
             return Err(ConsoleError::Invalid(
-                "admits: use host, with-metadata, chunks-only, operator/NAME, reader/NAME or auditor/NAME"
+                "admits: use with-metadata, chunks-only, operator/NAME, reader/NAME or auditor/NAME"
                     .to_owned(),
             ));
         }
@@ -202,7 +200,7 @@ async fn replace_host(user: User, Path(host): Path<u64>) -> Result<Json<Done>> {
 async fn invite(user: &User, kind: Kind, command: &str) -> Result<Json<Done>> {
     let token = token_for(user, kind.clone()).await?;
     let mut result = done(user, format!("created a token for {}", admitted_by(&kind)));
-    result.command = Some(format!("mooseng {command} {token}"));
+    result.command = Some(command_with_token(token, &format!("{command} -")));
     Ok(result)
 }
 

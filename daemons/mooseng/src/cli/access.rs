@@ -12,6 +12,7 @@ use mooseng_client::ClientError;
 use mooseng_core::export::{ANONYMOUS_ID, Export, ExportRule, Operation, Operations, Squash};
 use mooseng_core::identity::{Principal, Role};
 use mooseng_fs::broker::BrokeredExport;
+use mooseng_net::hosts::command_with_token;
 use mooseng_net::proto::admin::AdminClient;
 use mooseng_net::proto::exports::{
     self as wire, ExportStatus, ExportsClient, GrantExportRequest, ListExportsRequest, RevokeExportRequest,
@@ -196,9 +197,8 @@ async fn print_token(leader: &mut Leader, export: &Export) -> Result<(), CliErro
             CliError::Other(format!("{} has the export, but no token: {error}", export.principal))
         })?
         .token;
-    print_line(format_args!(
-        "on the client, within {TOKEN_HOURS} hours: mooseng mount --background {token} /mnt"
-    ))
+    let command = command_with_token(token, "mount --background - /mnt");
+    print_line(format_args!("on the client, within {TOKEN_HOURS} hours: {command}"))
 }
 
 /// An export with its secret.

@@ -17,7 +17,7 @@ use super::reload::{LOG_FORMAT, LOG_LEVEL, Reloader};
 use super::settings;
 use crate::settings::{FromText, RoleSettings, Section, SettingKey, key};
 use certificate::{Certifier, https};
-use clap::{ArgMatches, Command};
+use clap::{Arg, ArgMatches, Command, value_parser};
 use futures::future::join;
 use mooseng_api::http::{self, Https};
 use mooseng_console::{Collector, Console, ConsoleConfig, Store};
@@ -75,6 +75,7 @@ pub(super) static SECTION: Section = Section {
     ],
 };
 
+const CERTIFY: &str = "certify";
 /// The role that can get a console's certificate.
 const ROLES: [Role; 1] = [Role::Operator];
 
@@ -92,6 +93,11 @@ pub(super) fn command() -> Command {
         .flags(Command::new("console").about("Run a web console, or sign in to one"))
         .mut_args(|flag| flag.global(false))
         .arg(parent_argument())
+        .arg(
+            Arg::new(CERTIFY).long(CERTIFY).value_name("FILE").value_parser(value_parser!(PathBuf)).help(
+                "Serve nothing; keep a credential in FILE, for a console that may not read an operator's",
+            ),
+        )
         .args_conflicts_with_subcommands(true)
         .subcommand(client::SECTION.flags(login))
 }
@@ -103,6 +109,9 @@ pub(super) fn run(matches: &ArgMatches) -> Result<(), CliError> {
         });
     }
     let settings = with_default_file(settings(&SECTION, matches)?)?;
+    if let Some(file) = matches.get_one::<PathBuf>(CERTIFY) {
+        return run_main(run_until_signal(certify(&settings, file.clone())));
+    }
     if settings.text("data").is_none() {
         let line =
             "data: not set; pass --data to run a console, or sign in to one with `mooseng console login`";
@@ -143,15 +152,26 @@ async fn open_store(path: &Path) -> Result<Store, CliError> {
     Store::open(path).await.map_err(|error| failed(&error))
 }
 
+/// Also returns the metadata servers.
+fn certifier(settings: &RoleSettings, saved: PathBuf) -> Result<(Certifier, Vec<Address>), CliError> {
+    let servers = credential::servers(settings, &ROLES)?;
+    let source = credential::of_client(credential::selected(settings, &ROLES)?, &servers, &ROLES)?;
+    let names = settings.find("name")?.into_iter().chain([settings.get("address")?]).collect();
+    Ok((Certifier::new(source, saved, names)?, servers))
+}
+
+async fn certify(settings: &RoleSettings, file: PathBuf) -> Result<(), CliError> {
+    let (mut certifier, servers) = certifier(settings, file)?;
+    certifier.supply(&RealEnv::without_disk()?, &servers).await;
+    Ok(())
+}
+
 async fn serve(settings: &RoleSettings) -> Result<(), CliError> {
     let reloader = Reloader::new(settings, |_| Ok(()))?;
     let collector = settings.find("otlp")?;
-    let servers = credential::servers(settings, &ROLES)?;
-    let operator = credential::of_client(credential::selected(settings, &ROLES)?, &servers, &ROLES)?;
-    let host: String = settings.get("address")?;
-    let name = settings.find("name")?.unwrap_or(host.clone());
+    let name: String = settings.find("name")?.unwrap_or(settings.get("address")?);
     let data: PathBuf = settings.get("data")?;
-    let mut certifier = Certifier::new(operator, data.join("console.pem"), vec![name.clone(), host.clone()])?;
+    let (mut certifier, servers) = certifier(settings, data.join("console.pem"))?;
     create_data_dir(&data)?;
     let env = RealEnv::start(&data)?;
     reloader.start(&env);

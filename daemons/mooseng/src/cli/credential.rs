@@ -43,6 +43,9 @@ pub(super) const HOST_CREDENTIAL: SettingKey = key(
     "The credential of this server's host, which the server keeps renewed",
 );
 
+/// The credential of a host without a metadata server, below the directory of credentials.
+pub(super) const HOST_READER: &str = "chunk/reader.pem";
+
 /// A slower server is left to the command itself.
 const CHECK_MAX: Duration = Duration::from_secs(1);
 
@@ -52,7 +55,9 @@ pub(super) fn configured(settings: &RoleSettings) -> Result<Option<PathBuf>, Set
 }
 
 fn default_paths(roles: &[Role]) -> impl Iterator<Item = PathBuf> + Clone {
-    roles.iter().copied().map(credentials::default_path)
+    let of_host = roles.contains(&Role::Reader).then(|| directory().join(HOST_READER));
+    // Another user cannot look into that directory.
+    roles.iter().copied().map(credentials::default_path).chain(of_host.filter(|path| path.exists()))
 }
 
 /// The file that selects a client's cluster: the configured one, or else the directory's, unless a flag or variable

@@ -68,7 +68,9 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
     fs::create_dir_all(directory)?;
     // Several mounts of one cluster share the file.
     let temporary = path.with_extension(std::process::id().to_string());
-    let written = fs::File::create(&temporary).and_then(|mut file| {
+    // Root may write in a server's directory, and must follow no link there.
+    let _ = fs::remove_file(&temporary);
+    let written = fs::File::create_new(&temporary).and_then(|mut file| {
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
         fs::rename(&temporary, path)

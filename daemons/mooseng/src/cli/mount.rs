@@ -165,16 +165,17 @@ fn serve(matches: &ArgMatches, redemption: Option<Redemption>) -> Result<(), Cli
     }
     let mut request = MountRequest::read(matches)?;
     let point: &PathBuf = matches.get_one("point").expect("a required argument");
-    let token = matches.get_one("source").and_then(|source: &MountSource| source.token.as_ref());
-    if let Some(token) = token
+    let source: Option<&MountSource> = matches.get_one("source");
+    let token = source.and_then(|source| Some((source.token.as_ref()?, &source.text)));
+    if let Some((token, _)) = token
         && token::renew(token, &request, point)?
     {
         return Ok(());
     }
     let place = MountPoint::prepare(point)?;
     disk_cache::check_outside(&request, place.path())?;
-    if let Some(token) = token {
-        return token::mount(token, &request, place.path(), matches.get_flag("background"));
+    if let Some((token, written)) = token {
+        return token::mount(token, written, &request, place.path(), matches.get_flag("background"));
     }
     request.config.session.client = Some(super::session::client_info("mount", Some(place.path())));
     if matches.get_flag("background") && !detached {

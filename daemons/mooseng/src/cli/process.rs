@@ -12,10 +12,10 @@ use mooseng_machine::describe_listen_error;
 use rustix::fs::Mode;
 use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal, umask};
 use std::fmt::Display;
-use std::fs::{DirBuilder, File};
+use std::fs::{DirBuilder, File, Permissions};
 use std::io;
 use std::num::NonZero;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::pin::pin;
 use std::thread::available_parallelism;
@@ -89,9 +89,13 @@ pub(super) fn create_data_dir(path: &Path) -> Result<(), CliError> {
     create_dir(path, 0o700)
 }
 
-/// Missing ancestors get the usual mode.
+/// A server's user can pass through the ancestors that this creates, whatever the umask is.
 pub(super) fn create_dir(path: &Path, mode: u32) -> Result<(), CliError> {
-    let above = path.parent().map_or(Ok(()), std::fs::create_dir_all);
+    let missing = path.ancestors().skip(1).take_while(|above| above.file_name().is_some() && !above.exists());
+    let missing = Vec::from_iter(missing);
+    let above = path.parent().map_or(Ok(()), std::fs::create_dir_all).and_then(|()| {
+        missing.iter().try_for_each(|above| std::fs::set_permissions(above, Permissions::from_mode(0o755)))
+    });
     above.and_then(|()| DirBuilder::new().recursive(true).mode(mode).create(path)).map_err(|error| {
         let why = match error.kind() {
             io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory => {

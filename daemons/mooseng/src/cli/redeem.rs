@@ -1,28 +1,64 @@
-//! Exchanges a client's token for a credential file.
+//! Reads tokens, and exchanges a client's token for a credential file.
 
 use super::failure::CliError;
+use super::output::escaped;
 use crate::credentials::{self, CredentialError, write_secret};
 use mooseng_core::identity::Role;
 use mooseng_machine::RealEnv;
 use mooseng_net::hosts::{self, Enrolment, LeaderError, Token, from_hex, random_bytes, to_hex};
-use std::fs;
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+const TOKEN_BYTES_MAX: u64 = 64 << 10;
+
 impl From<LeaderError> for CliError {
     fn from(error: LeaderError) -> Self {
-        Self::Other(super::output::escaped(&error.to_string()))
+        Self::Other(escaped(&error.to_string()))
     }
 }
 
-/// Parses a token from the command line, or from standard input if it is `-`. Other users can read a command line.
-pub(super) fn parse_token(text: &str) -> Result<Token, CliError> {
-    let mut line = text.to_owned();
-    if text == "-" {
-        line.clear();
-        std::io::stdin().read_line(&mut line).map_err(|error| CliError::Other(format!("token: {error}")))?;
-    }
-    line.parse().map_err(|error| CliError::Usage(format!("{error}")))
+/// The help of each argument that names a token.
+pub(super) const TOKEN_HELP: &str =
+    "Where the token is: `-` for standard input, @FILE, or env:NAME for a variable";
+
+/// Whether [`read_token`] takes this argument for the place of a token.
+pub(super) fn is_token_place(argument: &str) -> bool {
+    argument == "-" || argument.starts_with('@') || variable(argument).is_some()
+}
+
+fn variable(argument: &str) -> Option<&str> {
+    argument.strip_prefix("env:").filter(|name| name.starts_with(char::is_alphabetic))
+}
+
+/// Returns the text of a token of any kind. Any argument that names no place is the token itself.
+pub(super) fn read_token(argument: &str) -> Result<String, CliError> {
+    let first_line = |source: &mut dyn BufRead| {
+        let mut line = String::new();
+        source.take(TOKEN_BYTES_MAX).read_line(&mut line).map(|_| line)
+    };
+    let text = if argument == "-" {
+        let line = first_line(&mut io::stdin().lock());
+        // A later question needs the keyboard, not the end of the pipe.
+        let _ = File::open("/dev/tty").map(rustix::stdio::dup2_stdin);
+        line
+    } else if let Some(path) = argument.strip_prefix('@') {
+        File::open(path).and_then(|file| first_line(&mut BufReader::new(file)))
+    } else if let Some(name) = variable(argument) {
+        std::env::var(name).map_err(io::Error::other)
+    } else {
+        return Ok(argument.to_owned());
+    };
+    text.map(|text| text.trim().to_owned()).map_err(|error| {
+        CliError::Usage(escaped(&format!(
+            "token: {error}; write `-`, @FILE or env:NAME for a place that has it"
+        )))
+    })
+}
+
+pub(super) fn parse_token(argument: &str) -> Result<Token, CliError> {
+    read_token(argument)?.parse().map_err(|error| CliError::Usage(format!("{error}")))
 }
 
 /// The nonce of an attempt to use a token. It stays in `path` until the result is stored, so that the cluster

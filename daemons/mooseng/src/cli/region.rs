@@ -8,10 +8,11 @@ use super::federation::{
 };
 use super::node::hosts::parse_lifetime;
 use super::output::{escaped, human_duration, human_size, long_duration, or_dash, table};
+use super::redeem::{TOKEN_HELP, read_token};
 use clap::{ArgMatches, Command, Subcommand};
 use mooseng_admin::regions::Regions;
 use mooseng_core::identity::Fingerprint;
-use mooseng_net::hosts::{from_hex, to_hex};
+use mooseng_net::hosts::{command_with_token, from_hex, to_hex};
 use mooseng_volume::{FederationCommand, Order};
 use serde_json::json;
 use std::time::Duration;
@@ -38,7 +39,7 @@ enum RegionChange {
     Join {
         /// The name of this region
         name: String,
-        /// From `region token`; `-` reads it from standard input
+        #[arg(help = TOKEN_HELP)]
         token: String,
     },
     /// Limit the traffic with another region
@@ -103,17 +104,11 @@ async fn execute(own: &RegionSession<'_>, change: RegionChange) -> Result<Printo
         RegionChange::Token { lifetime } => {
             let token = own.operator.token(lifetime).await.map_err(failed)?;
             let time = long_duration(lifetime.as_millis() as u64);
-            (
-                format!("in the other cluster, within {time}: mooseng region join NAME {token}"),
-                json!({ "token": token }),
-            )
+            let command = command_with_token(&token, "region join NAME -");
+            (format!("in the other cluster, within {time}: {command}"), json!({ "token": token }))
         }
-        RegionChange::Join { name, mut token } => {
-            if token == "-" {
-                token.clear();
-                std::io::stdin().read_line(&mut token).map_err(|error| failed(format!("token: {error}")))?;
-            }
-            own.operator.join(&name, token.trim()).await.map_err(failed)?;
+        RegionChange::Join { name, token } => {
+            own.operator.join(&name, &read_token(&token)?).await.map_err(failed)?;
             (format!("this cluster has joined as region {name}"), json!({ "region": name }))
         }
         RegionChange::Set { name, rate: Rate { bytes: rate } } => {

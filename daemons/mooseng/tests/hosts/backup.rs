@@ -240,7 +240,7 @@ fn a_bare_host_needs_only_the_backup_and_the_master_key() {
     let printed = stdout(restore(&new));
     assert!(printed.contains("\n  laptop /kept\n"), "{printed}");
     assert!(printed.contains(&format!("`mooseng meta --config {settings}`")));
-    assert!(printed.contains("`mooseng node join TOKEN --keep-data`"), "{printed}");
+    assert!(printed.contains("the printed command with `--keep-data`"), "{printed}");
     // The usual members file belongs to this computer, not to the test.
     let members = format!("{}/members", new_keys.as_str());
     let configured =

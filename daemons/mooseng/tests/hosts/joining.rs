@@ -39,9 +39,9 @@ fn new_address() -> String {
     support::address().as_str().split_once(':').expect("a port").0.to_owned()
 }
 
-/// The token at the end of a command's output.
+/// The token in a command's output.
 fn token_in(output: &str) -> String {
-    output.split_whitespace().last().expect("a token").to_owned()
+    output.split_whitespace().find(|word| word.starts_with("mooseng1.")).expect("a token").to_owned()
 }
 
 impl Node {
@@ -109,7 +109,9 @@ impl Node {
     }
 
     fn join(&mut self, token: &str, rack: &str) -> String {
-        self.complete(self.setup(&["node", "join", token, "--rack", rack]))
+        let file = self.root.path().join("token");
+        fs::write(&file, token).expect("write");
+        self.complete(self.setup(&["node", "join", &format!("@{}", file.display()), "--rack", rack]))
     }
 
     fn spawn(&mut self, arguments: &[&str]) {
@@ -271,7 +273,7 @@ fn seven_hosts_join_and_a_dead_one_is_replaced_while_the_first_is_down() {
 fn a_cluster_of_three_grows_and_refuses_mistakes() {
     let (mut nodes, spent) = build(3);
     nodes[0].expect(0, &["3 of 3 voters"]);
-    for name in ["master.key", "operator.pem", "meta-1.pem", "chunk-101.pem"] {
+    for name in ["master.key", "operator.pem", "meta-1.pem", "chunk/chunk-101.pem"] {
         assert_eq!(
             fs::metadata(nodes[0].file(name)).expect("stat").permissions().mode() & 0o777,
             0o600,
@@ -288,6 +290,7 @@ fn a_cluster_of_three_grows_and_refuses_mistakes() {
     let (mut fourth, revoked) =
         (Node::new(4), token_in(&nodes[1].run(&["node", "token", "--with-metadata"])));
     assert!(nodes[1].run(&["credential", "ls"]).contains("hosts, with metadata"));
+    assert!(failure(nodes[1].output(&["node", "token", "--uses", "5"])).1.contains("for one role"));
     let token = token_in(&nodes[1].run(&["node", "token", "--chunks-only"]));
     let for_reader = token_in(&nodes[1].run(&["credential", "token", "reader/grafana"]));
     nodes[1].run(&["node", "token", "--revoke", &revoked]);
@@ -310,7 +313,9 @@ fn a_cluster_of_three_grows_and_refuses_mistakes() {
     disks_are_added_and_retired(&mut fourth, &nodes[0]);
 
     let laptop = Node::new(5);
-    laptop.run(&["credential", "fetch", &for_reader]);
+    stdout(
+        laptop.command(&["credential", "fetch", "env:T"]).env("T", &for_reader).output().expect("it starts"),
+    );
     laptop.expect(0, &[]);
     let (_, line) = failure(nodes[0].output(&["credential", "revoke", "reader/grafna", "--yes"]));
     assert!(line.contains("no token for reader/grafna is recorded"), "{line}");
@@ -321,7 +326,7 @@ fn a_cluster_of_three_grows_and_refuses_mistakes() {
     // One host loses its credentials, and comes back at another address.
     let (third, address) = (&mut nodes[2], new_address());
     third.servers.clear();
-    for name in ["operator.pem", "meta-3.pem", "chunk-103.pem"] {
+    for name in ["operator.pem", "meta-3.pem", "chunk/chunk-103.pem"] {
         fs::remove_file(third.file(name)).expect("rm");
     }
     for path in ["node.toml", "chunk.toml"].map(|name| third.file(name)) {

@@ -5,26 +5,33 @@ use crate::cli::client::run_without_credential;
 use crate::cli::failure::CliError;
 use crate::cli::host::{self, HostFiles, HostOptions, HostPlan, TOKEN_LIFETIME};
 use crate::cli::new_store;
+use crate::cli::node::token::{JOIN, new_hosts};
 use crate::cli::output::print_line;
 use clap::{Args, value_parser};
 use mooseng_core::identity::Principal;
 use mooseng_machine::RealEnv;
 use mooseng_meta_server::{CertificateConfig, Founding};
 use mooseng_meta_state::StateConfig;
-use mooseng_meta_state::hosts::{NewHost, chunk_process};
-use mooseng_net::hosts::Enrolment;
+use mooseng_meta_state::hosts::{METADATA_HOSTS_MAX, NewHost, chunk_process};
+use mooseng_net::hosts::{Enrolment, command_with_token};
 use mooseng_storage::JournalConfig;
 use std::fs::File;
 
 /// Marks an unfinished attempt. No server has used its keys, so they may be replaced.
 const FOUNDING: &str = "founding";
-pub(in crate::cli) const TOKEN_USES: u32 = 10;
+
+#[derive(Args)]
+pub(in crate::cli) struct FirstToken {
+    /// How many hosts may join with the first token; each runs a metadata server, and gets the master key
+    #[arg(long, value_name = "NUMBER", default_value_t = 1)]
+    #[arg(value_parser = value_parser!(u32).range(1..METADATA_HOSTS_MAX as i64))]
+    pub(in crate::cli) uses: u32,
+}
 
 #[derive(Args)]
 pub(super) struct InitOptions {
-    /// How many hosts may join with the printed token
-    #[arg(long, value_name = "NUMBER", default_value_t = TOKEN_USES, value_parser = value_parser!(u32).range(1..=1_000))]
-    uses: u32,
+    #[command(flatten)]
+    token: FirstToken,
     /// Store file data without encryption; `mooseng key create default` turns it on later
     #[arg(long)]
     no_encryption: bool,
@@ -34,10 +41,12 @@ pub(super) struct InitOptions {
 
 pub(super) fn run(options: &InitOptions) -> Result<(), CliError> {
     let files = HostFiles::new(options.host.root.as_deref())?;
-    let (token, _lock) = create(&files, &options.host, options.uses, !options.no_encryption)?;
+    let (token, _lock) = create(&files, &options.host, options.token.uses, !options.no_encryption)?;
     run_without_credential(async |env| {
         host::start(&env, &files, &files.load()?, options.host.wait).await?;
-        print_line(format_args!("on each further host, within 24 hours: mooseng node join {token}"))?;
+        let hosts = new_hosts(options.token.uses, true);
+        print_line(format_args!("on {hosts}, within 24 hours: {}", command_with_token(token, JOIN)))?;
+        print_line("for further hosts, run `mooseng node token`")?;
         files.finish()
     })
 }

@@ -7,7 +7,7 @@ use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
 use crate::cli::node::hosts::{call, invite, parse_lifetime, token_request};
 use crate::cli::output::print_line;
-use crate::cli::redeem::{parse_token, redeem};
+use crate::cli::redeem::{TOKEN_HELP, parse_token, redeem};
 use crate::credentials::LocalAuthority;
 use clap::{ArgMatches, Command, Subcommand, ValueHint};
 use mooseng_core::env::Authority;
@@ -41,7 +41,7 @@ enum CredentialCommand {
     },
     /// Exchange a token for a credential file
     Fetch {
-        /// From `credential token`; `-` reads it from standard input
+        #[arg(help = TOKEN_HELP)]
         token: String,
         /// The new file [default: ROLE.pem in /etc/mooseng, such as operator.pem]
         #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
@@ -100,8 +100,7 @@ pub(in crate::cli) fn run(matches: &ArgMatches) -> Result<(), CliError> {
             run_client(settings, async |env, settings| {
                 let grant = Grant::Client(principal.clone());
                 let request = CreateTokenRequest { may, ..token_request(&grant, 1, lifetime) };
-                let words =
-                    invite(&mut Leader::new(&env, settings), &request, "mooseng credential fetch").await?;
+                let words = invite(&mut Leader::new(&env, settings), &request, "credential fetch -").await?;
                 print_line(format_args!("on the computer of {principal}, {words}"))
             })
         }

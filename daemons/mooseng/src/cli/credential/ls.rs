@@ -85,9 +85,8 @@ pub(in crate::cli) fn id(token: &TokenStatus) -> String {
 
 pub(in crate::cli) fn admits(token: &TokenStatus) -> String {
     match token.grant.as_ref().and_then(|grant| grant.kind.as_ref()) {
-        Some(Kind::Hosts(true)) => "hosts".to_owned(),
+        Some(Kind::Hosts(true)) => "hosts, with metadata".to_owned(),
         Some(Kind::Hosts(false)) => "hosts, chunks only".to_owned(),
-        Some(Kind::MetadataHosts(_)) => "hosts, with metadata".to_owned(),
         Some(Kind::Replacement(host)) => format!("a replacement of host {host}"),
         Some(Kind::Readmission(host)) => format!("host {host} again"),
         Some(Kind::Client(principal)) => principal.clone(),

@@ -6,8 +6,10 @@
 //!   disks/NAME.toml    one disk of that server
 //!   buckets/LABEL.toml one of its buckets, with the secret
 //!   master.key         only with a metadata server
-//!   operator.pem       the host's own credential; reader.pem without a metadata server
-//!   meta-N.pem, chunk-N.pem
+//!   operator.pem       the host's own credential, with a metadata server
+//!   meta-N.pem
+//!   chunk/chunk-N.pem  the chunk server can renew credentials only in this directory
+//!   chunk/reader.pem   the host's own credential, without a metadata server
 //!   starting           the command that wrote these files has not finished
 //! ```
 //!
@@ -22,7 +24,7 @@ use crate::credentials::{self, LocalAuthority, write_secret};
 use crate::settings::{Section, key};
 use mooseng_core::env::Address;
 use mooseng_core::id::{ClusterId, ServerId};
-use mooseng_core::identity::{Credential, Principal};
+use mooseng_core::identity::{Credential, Principal, Role};
 use mooseng_meta_state::hosts::chunk_process;
 use mooseng_net::hosts::Enrolment;
 use mooseng_storage::Identity;
@@ -196,20 +198,27 @@ impl HostFiles {
     }
 
     pub(in crate::cli) fn host_credential(&self, has_metadata: bool) -> PathBuf {
-        self.path(if has_metadata { "operator.pem" } else { "reader.pem" })
+        self.path(if has_metadata { "operator.pem" } else { credential::HOST_READER })
     }
 
     fn server_credential(&self, principal: &Principal) -> PathBuf {
-        self.path(&LocalAuthority::file_name(principal))
+        let directory = if principal.role() == Role::Chunk { "chunk" } else { "" };
+        self.path(directory).join(LocalAuthority::file_name(principal))
     }
 
-    pub(super) fn members_file(&self) -> PathBuf {
-        self.data.join("metadata-servers")
+    /// Each server has its own, because they run as different users. Clients prefer that of the metadata server.
+    pub(super) fn members_file(&self, is_metadata: bool) -> PathBuf {
+        self.data.join(if is_metadata { "meta-state" } else { "chunk-state" }).join("metadata-servers")
     }
 
     /// Excludes other commands until the returned file is closed.
     pub(in crate::cli) fn lock(&self) -> Result<File, CliError> {
-        fs::create_dir_all(&self.settings).map_err(failure_at(&self.settings))?;
+        if !self.settings.exists() {
+            // The servers' users read their settings there, whatever the umask is.
+            fs::create_dir_all(&self.settings)
+                .and_then(|()| fs::set_permissions(&self.settings, Permissions::from_mode(0o755)))
+                .map_err(failure_at(&self.settings))?;
+        }
         let directory = File::open(&self.settings).map_err(failure_at(&self.settings))?;
         let busy = |_| {
             CliError::Other(format!(
@@ -331,7 +340,7 @@ impl HostFiles {
             ("cluster", config.cluster.0.to_string().into()),
             ("credential", path_value(&self.server_credential(principal))),
             ("host-credential", path_value(&self.host_credential(config.has_metadata))),
-            ("members-file", path_value(&self.members_file())),
+            ("members-file", path_value(&self.members_file(principal.role() == Role::Meta))),
         ]
     }
 
@@ -346,7 +355,9 @@ impl HostFiles {
         sync_ancestors(&disk.data)?;
         let mut entries = vec![("server", Value::from(server.0 as i64)), ("data", path_value(&disk.data))];
         entries.extend(kind.map(|kind| ("kind", Value::from(kind))));
-        publish(&self.disk_settings(&disk.name), &section("disk", &entries))
+        publish(&self.disk_settings(&disk.name), &section("disk", &entries))?;
+        let directory = self.path("disks");
+        fs::set_permissions(&directory, Permissions::from_mode(0o755)).map_err(failure_at(&directory))
     }
 
     /// Stores the chunk server's credential, and writes its settings unless it has some.
@@ -361,7 +372,7 @@ impl HostFiles {
             return Ok(());
         }
         // The server notes there that it runs.
-        create_dir(&self.data, 0o755)?;
+        create_dir(&self.members_file(false).with_file_name(""), 0o700)?;
         let process = chunk_process(config.number);
         let own: [(&str, Value); 5] = [
             ("server", (process.0 as i64).into()),
@@ -396,7 +407,9 @@ impl HostFiles {
         // An earlier attempt may have had other disks, and an earlier cluster other members.
         let _ = fs::remove_dir_all(self.path("disks"));
         self.remove(CHUNK)?;
-        let _ = fs::remove_file(self.members_file());
+        for is_metadata in [true, false] {
+            let _ = fs::remove_file(self.members_file(is_metadata));
+        }
         self.save_credentials(enrolment)?;
         plan.disks
             .iter()
@@ -423,7 +436,7 @@ impl HostFiles {
     ) -> Result<(), CliError> {
         if self.is_installed {
             // It would take precedence, and lists the old group.
-            let _ = fs::remove_file(self.members_file());
+            let _ = fs::remove_file(self.members_file(true));
         }
         publish(&self.node_settings(), &self.node_text(config, own))
     }
@@ -431,7 +444,7 @@ impl HostFiles {
     fn node_text(&self, config: &HostConfig, own: &[(&'static str, Value)]) -> String {
         let (cluster, number) =
             (Value::from(config.cluster.0.to_string()), Value::from(config.number.0 as i64));
-        let saved = ("members-file", path_value(&self.members_file()));
+        let saved = ("members-file", path_value(&self.members_file(config.has_metadata)));
         let node: [(&str, Value); 5] = [
             ("cluster", cluster.clone()),
             ("number", number.clone()),
@@ -463,9 +476,13 @@ impl HostFiles {
     }
 }
 
-/// Writes a file that holds no secret.
+/// Writes a file that holds no secret. A running server can read it as soon as it has its name.
 pub(super) fn publish(path: &Path, text: &str) -> Result<(), CliError> {
-    write_secret(path, text.as_bytes())
-        .and_then(|()| fs::set_permissions(path, Permissions::from_mode(0o644)))
-        .map_err(failure_at(path))
+    let new = path.with_added_extension("new");
+    let written = write_secret(&new, text.as_bytes()).and_then(|()| {
+        fs::set_permissions(&new, Permissions::from_mode(0o644))?;
+        fs::rename(&new, path)?;
+        File::open(path.with_file_name(""))?.sync_all()
+    });
+    written.map_err(failure_at(path))
 }

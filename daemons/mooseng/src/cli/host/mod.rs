@@ -15,7 +15,7 @@ pub(super) use options::{
     CHUNK_PORT, DiskPlan, HostOptions, HostPlan, check_empty, check_port, check_usable,
 };
 pub(super) use services::{
-    leader, restart, roles_to_start, start, start_servers, uses_systemd, wait_for_mount,
+    give_to_chunk_server, leader, restart, roles_to_start, start, start_servers, uses_systemd, wait_for_mount,
 };
 
 use super::failure::CliError;

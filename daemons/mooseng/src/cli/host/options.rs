@@ -16,6 +16,7 @@ use mooseng_net::proto::hosts::JoiningHost;
 use std::collections::BTreeSet;
 use std::fs::{self, DirEntry};
 use std::net::{IpAddr, TcpListener, UdpSocket};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 const META_PORT: u16 = 9421;
@@ -281,6 +282,14 @@ pub(in crate::cli) fn check_usable(files: &HostFiles, data: &Path) -> Result<(),
         return Ok(());
     }
     let real = real_path(data);
+    let is_closed = |above: &&Path| above.metadata().is_ok_and(|found| found.mode() & 0o001 == 0);
+    if let Some(closed) = real.ancestors().skip(1).find(is_closed) {
+        let remedy = format!("run `chmod o+x {}`, or choose another directory", closed.display());
+        return Err(CliError::Usage(format!(
+            "{}: the server's user cannot reach it; {remedy}",
+            data.display()
+        )));
+    }
     match PROTECTED.into_iter().find(|top| real.starts_with(top)) {
         Some(top) => Err(CliError::Usage(format!(
             "{}: the systemd units cannot use a directory in {top}; choose another, such as one in /srv",

@@ -28,8 +28,9 @@ pub(in crate::cli) fn leader(
     config: &HostConfig,
 ) -> Result<Leader, CliError> {
     credential::adopt(env, &files.host_credential(config.has_metadata))?;
-    let mut servers =
-        members_file::load(&files.members_file()).map(|(_, saved)| saved.get()).unwrap_or_default();
+    let mut servers = members_file::load(&files.members_file(config.has_metadata))
+        .map(|(_, saved)| saved.get())
+        .unwrap_or_default();
     let configured: Vec<_> =
         config.members.iter().filter(|member| !servers.contains(member)).cloned().collect();
     servers.extend(configured);
@@ -74,14 +75,35 @@ pub(in crate::cli) fn restart(files: &HostFiles, config: &HostConfig) -> Result<
     Ok(())
 }
 
-/// Makes a unit start only after the file systems of its data directory are mounted.
+/// Gives a tree that root has written to the user of the unit `mooseng-chunk`.
+///
+/// The other units take their files at each start. This one gets disks and buckets while it runs, and one hung disk
+/// must not delay its start.
+pub(in crate::cli) fn give_to_chunk_server(files: &HostFiles, path: &Path) -> Result<(), CliError> {
+    if !uses_systemd(files) {
+        return Ok(());
+    }
+    let real = path.canonicalize().map_err(failure_at(path))?;
+    // chown ends with the directory itself. So if that and its entries are done, the millions of files below are too.
+    let script = r#"others=$(find "$0" -maxdepth 1 ! -user mooseng-chunk) && [ -z "$others" ] || chown -R mooseng-chunk: "$0""#;
+    let output = Command::new("sh").args(["-c", script]).arg(real).output().map_err(failure_at(path))?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let why = String::from_utf8_lossy(&output.stderr).lines().last().unwrap_or_default().to_owned();
+    Err(CliError::Other(escaped(&format!("{why}; correct that, and repeat this command"))))
+}
+
+/// Makes a unit wait for the file systems of its data directory, and then take what root has written there.
 pub(in crate::cli) fn wait_for_mount(unit: &str, data: &Path) -> Result<(), CliError> {
     // systemd follows no links.
     let real = data.canonicalize().map_err(failure_at(data))?;
     let quoted = real.display().to_string().replace('\\', "\\\\").replace('"', "\\\"").replace('%', "%%");
     let directory = Path::new("/etc/systemd/system").join(format!("{unit}.service.d"));
     std::fs::create_dir_all(&directory).map_err(failure_at(&directory))?;
-    publish(&directory.join("mount.conf"), &format!("[Unit]\nRequiresMountsFor=\"{quoted}\"\n"))
+    let take = format!("ExecStartPre=-:+/bin/chown -R {unit}: \"{quoted}\"");
+    let text = format!("[Unit]\nRequiresMountsFor=\"{quoted}\"\n\n[Service]\n{take}\n");
+    publish(&directory.join("mount.conf"), &text)
 }
 
 /// Starts the servers, or prints their commands. Returns whether it has waited for them.

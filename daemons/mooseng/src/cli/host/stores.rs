@@ -1,7 +1,7 @@
 //! Creates the stores of a host's servers. The servers themselves never do.
 
 use super::options::real_path;
-use super::{HostConfig, HostFiles, check_empty};
+use super::{HostConfig, HostFiles, check_empty, give_to_chunk_server};
 use crate::cli::consent::confirm;
 use crate::cli::data_directory::has_store;
 use crate::cli::failure::CliError;
@@ -27,7 +27,8 @@ pub(in crate::cli) async fn create_missing(
     {
         create_if_missing(&data, config.identity(server), role, asks).await?;
     }
-    Ok(())
+    // Also an existing store: after a new installation, the user may have another number.
+    config.disks.iter().try_for_each(|(disk, _)| give_to_chunk_server(files, &disk.data))
 }
 
 /// Gives a server an empty store, unless it has one. That is only the identity: the server adds the rest at its start.

@@ -146,7 +146,12 @@ struct Scan {
 }
 
 /// Creates the directories, removes what the source lacks, and lists the other entries that need work.
-fn scan(trees: &Trees, classes: &ClassTable, record: &Record, failures: &Failures) -> Result<Scan, CliError> {
+fn scan(
+    trees: &Trees,
+    classes: &ClassTable,
+    record: &Record,
+    failures: &Failures<'_>,
+) -> Result<Scan, CliError> {
     let lists = Lists { directory: record.new_lists()?, ..Lists::default() };
     let mut scan = Scan { lists, ..Scan::default() };
     walk("entries scanned", &trees.source, false, |path, source, is_in_replaced| {
@@ -346,7 +351,7 @@ impl Lists {
 }
 
 /// Returns the number of regular files that it has copied.
-fn copy(trees: &Trees, lists: &Lists, jobs: u16, failures: &Failures) -> Result<u64, CliError> {
+fn copy(trees: &Trees, lists: &Lists, jobs: u16, failures: &Failures<'_>) -> Result<u64, CliError> {
     let style =
         ProgressStyle::with_template("{bar:30} {bytes} of {total_bytes}, {bytes_per_sec}, {eta} left");
     let bytes = lists.closed.iter().fold(0, |sum: u64, (_, bytes)| sum.saturating_add(*bytes));

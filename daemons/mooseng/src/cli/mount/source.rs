@@ -1,15 +1,15 @@
 //! What to mount: the first field of a line in /etc/fstab.
 
 use super::super::ns::path::NsPath;
+use super::super::redeem::{is_token_place, parse_token};
 use crate::settings::FromText;
 use mooseng_core::env::Address;
-use mooseng_core::identity::IdentityError;
 use mooseng_net::hosts::Token;
 use std::str::FromStr;
 
 pub(super) const HELP: &str = "A directory of the cluster. `mooseng:/PATH` takes the metadata servers from the settings, \
-                               by default those in /etc/mooseng/node.toml. `HOST[:PORT],…:/PATH` names them. A token from `mooseng access grant` \
-    saves a credential and the servers, and mounts its export";
+                               by default those in /etc/mooseng/node.toml. `HOST[:PORT],…:/PATH` names them. `-`, @FILE and env:NAME \
+    read a token from `mooseng access grant`, save a credential and the servers, and mount its export";
 /// Stands for the metadata servers of the settings.
 const CONFIGURED: &str = "mooseng";
 const DEFAULT_PORT: u16 = 9421;
@@ -28,8 +28,8 @@ impl FromStr for MountSource {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        if Token::is_meant(text) {
-            let token: Token = text.parse().map_err(|error: IdentityError| error.to_string())?;
+        if Token::is_meant(text) || is_token_place(text) {
+            let token = parse_token(text).map_err(|error| error.to_string())?;
             let servers = Some(token.servers.iter().map(Address::as_str).collect::<Vec<_>>().join(","));
             return Ok(Self {
                 text: text.to_owned(),

@@ -1,4 +1,4 @@
-//! `mooseng mount TOKEN MOUNTPOINT`: exchanges a token for a credential, saves that, and mounts.
+//! `mooseng mount - MOUNTPOINT`: exchanges a token for a credential, saves that, and mounts.
 //! Until it has mounted, the command can be repeated on this computer. On a running mount, it renews the credential.
 
 use super::super::client::run_without_credential;
@@ -50,8 +50,10 @@ pub(super) fn renew(token: &Token, request: &MountRequest, point: &Path) -> Resu
 }
 
 /// With the setting `credential`, saves the credential there, and leaves the default one as it is.
+/// `written` is the argument that has named the token.
 pub(super) fn mount(
     token: &Token,
+    written: &str,
     request: &MountRequest,
     point: &Path,
     detaches: bool,
@@ -83,10 +85,8 @@ pub(super) fn mount(
         Ok(redemption)
     })?;
     let source = OsString::from(format!("{servers}:/"));
-    let is_token = |argument: &OsString| argument.to_str().is_some_and(Token::is_meant);
-    let arguments = std::env::args_os()
-        .skip(2)
-        .map(|argument| if is_token(&argument) { source.clone() } else { argument });
+    let arguments = std::env::args_os().skip(2);
+    let arguments = arguments.map(|argument| if argument == written { source.clone() } else { argument });
     let flag = [OsString::from("--credential"), path.into()].into_iter().filter(|_| configured.is_none());
     let arguments = flag.chain(arguments);
     if !detaches {

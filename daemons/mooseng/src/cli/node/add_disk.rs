@@ -84,10 +84,9 @@ pub(super) fn run(options: &AddDiskOptions, timeout: Duration) -> Result<(), Cli
             }
             let asks = existing.is_some() && !options.yes;
             stores::create_if_missing(&disk.data, config.identity(server), Role::Chunks, asks).await?;
-            if existing.is_some() {
-                // A new file makes the server open a failed disk at once.
-                files.install_disk(&disk, server, kind)?;
-            }
+            host::give_to_chunk_server(&files, &disk.data)?;
+            // A new file makes the server open a failed disk at once.
+            files.install_disk(&disk, server, kind)?;
             print_line(format_args!("disk {} of {} has number {}", disk.name, config.name, server.0))?;
             config.disks.push((disk, server));
         }

@@ -4,7 +4,7 @@ use super::hosts::leader_health;
 use crate::cli::client::{ClientSettings, run_client};
 use crate::cli::consent::Consent;
 use crate::cli::failure::CliError;
-use crate::cli::host::{BucketFile, HostFiles, disk_files, failure_at, sync_ancestors};
+use crate::cli::host::{BucketFile, HostFiles, disk_files, failure_at, give_to_chunk_server, sync_ancestors};
 use crate::cli::leader::Leader;
 use crate::cli::output::{escaped, print_line};
 use crate::cli::process::create_dir;
@@ -172,6 +172,9 @@ pub(super) fn add(options: &AddBucketOptions, settings: ClientSettings) -> Resul
         target.order(label, Some(identity.number().0)).await?;
         create_dir(&target.directory, 0o700)?;
         write_secret(&path, BucketFile::text(&identity, access).as_bytes()).map_err(failure_at(&path))?;
+        if target.server.is_some() {
+            give_to_chunk_server(&HostFiles::new(options.bucket.root.as_deref())?, &target.directory)?;
+        }
         sync_ancestors(&target.directory)?;
         let served = tokio::time::timeout(WAIT_MAX, target.wait_until_served(identity.number().0)).await;
         served.map_err(|_| {

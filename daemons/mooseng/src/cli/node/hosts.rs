@@ -6,6 +6,7 @@ use crate::cli::output::{escaped, long_duration};
 use crate::settings::FromText;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::hosts::Grant;
+use mooseng_net::hosts::command_with_token;
 use mooseng_net::proto::admin::{HealthReply, HealthRequest};
 use mooseng_net::proto::hosts::{CreateTokenRequest, HostStage, HostStatus, HostsClient, ListHostsRequest};
 use mooseng_net::rpc::{CallError, Code, Status};
@@ -68,7 +69,7 @@ pub(in crate::cli) fn parse_lifetime(text: &str) -> Result<Duration, String> {
     Duration::from_text(text).map_err(|why| format!("{why}; use {}", Duration::FORM))
 }
 
-/// Returns the words that end in the command for the token's holder, such as `within 24 hours: COMMAND TOKEN`.
+/// Returns the words that end in the command for the token's holder, from `within 24 hours:` on.
 pub(in crate::cli) async fn invitation(
     leader: &mut Leader,
     grant: &Grant,
@@ -90,5 +91,6 @@ pub(in crate::cli) async fn invite(
     command: &str,
 ) -> Result<String, CliError> {
     let reply = call(leader, async |client, deadline| client.create_token(request, deadline).await).await?;
-    Ok(format!("within {}: {command} {}", long_duration(request.lifetime_ms), escaped(&reply.token)))
+    let command = command_with_token(escaped(&reply.token), command);
+    Ok(format!("within {}: {command}", long_duration(request.lifetime_ms)))
 }

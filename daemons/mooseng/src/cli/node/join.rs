@@ -6,7 +6,7 @@ use crate::cli::client::run_without_credential;
 use crate::cli::failure::CliError;
 use crate::cli::host::{self, HostConfig, HostFiles, HostOptions, HostPlan};
 use crate::cli::output::print_line;
-use crate::cli::redeem::{nonce, parse_token};
+use crate::cli::redeem::{TOKEN_HELP, nonce, parse_token};
 use crate::credentials;
 use clap::Args;
 use mooseng_core::env::Net;
@@ -26,7 +26,7 @@ const CATCH_UP_ROUNDS: usize = 6;
 
 #[derive(Args)]
 pub(super) struct JoinOptions {
-    /// From `cluster init`, `node token` or `node replace`; `-` reads it from standard input
+    #[arg(help = TOKEN_HELP)]
     token: String,
     #[command(flatten)]
     host: HostOptions,

@@ -15,7 +15,7 @@ mod remove;
 mod replace;
 mod retire;
 mod supervised;
-mod token;
+pub(super) mod token;
 
 pub(super) use chunk_servers::report;
 

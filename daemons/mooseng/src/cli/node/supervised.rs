@@ -28,6 +28,8 @@ pub(super) struct RunOptions {
     #[arg(long, value_name = "NAME")]
     first: Option<String>,
     #[command(flatten)]
+    first_token: init::FirstToken,
+    #[command(flatten)]
     host: HostOptions,
 }
 
@@ -66,7 +68,7 @@ fn become_member(files: &HostFiles, options: &RunOptions, timeout: Duration) -> 
     let is_first =
         !files.is_member() && options.first == Some(options.host.name()) && read_token(path)?.is_none();
     if has_founded || is_first {
-        let (token, _lock) = init::create(files, &options.host, init::TOKEN_USES, true)?;
+        let (token, _lock) = init::create(files, &options.host, options.first_token.uses, true)?;
         if let Err(error) = write_secret(path, token.as_bytes()) {
             stderr::log(format_args!(
                 "{}: {error}; for further hosts, run `mooseng node token`",

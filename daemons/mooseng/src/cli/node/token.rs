@@ -1,6 +1,6 @@
 //! `mooseng node token`: creates a join token, or revokes one.
 
-use super::hosts::{call, find, invitation, parse_lifetime};
+use super::hosts::{call, find, invitation, list, parse_lifetime};
 use crate::cli::credential::ls::find_token;
 use crate::cli::failure::CliError;
 use crate::cli::leader::Leader;
@@ -8,12 +8,12 @@ use crate::cli::output::print_line;
 use crate::cli::redeem::parse_token;
 use clap::Args;
 use mooseng_core::id::ServerId;
-use mooseng_meta_state::hosts::Grant;
+use mooseng_meta_state::hosts::{Grant, usual_metadata_hosts};
 use mooseng_net::hosts::from_hex;
-use mooseng_net::proto::hosts::{RevokeIdentityRequest, revoke_identity_request};
+use mooseng_net::proto::hosts::{HostStage, RevokeIdentityRequest, revoke_identity_request};
 use std::time::Duration;
 
-pub(super) const JOIN: &str = "mooseng node join";
+pub(in crate::cli) const JOIN: &str = "node join -";
 
 #[derive(Args)]
 pub(super) struct TokenOptions {
@@ -26,7 +26,7 @@ pub(super) struct TokenOptions {
     /// The hosts run no metadata server, and do not get the master key
     #[arg(long)]
     chunks_only: bool,
-    /// Each host runs a metadata server, even if the cluster has enough voters; this adds memory for metadata
+    /// Each host runs a metadata server, and gets the master key [default: until seven hosts do]
     #[arg(long, conflicts_with_all = ["chunks_only", "node", "revoke"])]
     with_metadata: bool,
     /// Admit this host again, after its certificates have expired or were lost
@@ -56,17 +56,35 @@ pub(super) async fn run(leader: &mut Leader, options: &TokenOptions) -> Result<(
             (Grant::Readmission(ServerId(host.number)), host.name)
         }
         None => {
-            let place = if options.uses == 1 { "the new host" } else { "each new host" };
-            let grant = if options.with_metadata {
-                Grant::MetadataHosts
-            } else {
-                Grant::Hosts { metadata: !options.chunks_only }
-            };
-            (grant, place.to_owned())
+            let metadata = has_metadata(leader, options).await?;
+            (Grant::Hosts { metadata }, new_hosts(options.uses, metadata))
         }
     };
     print_line(format_args!(
         "on {place}, {}",
         invitation(leader, &grant, (options.uses, options.lifetime), JOIN).await?
     ))
+}
+
+/// Chooses the role of all hosts of a new token.
+async fn has_metadata(leader: &mut Leader, options: &TokenOptions) -> Result<bool, CliError> {
+    if options.chunks_only || options.with_metadata {
+        return Ok(options.with_metadata);
+    }
+    let hosts = list(leader).await?;
+    let count = hosts.iter().filter(|host| host.metadata && host.stage() == HostStage::Member).count();
+    match usual_metadata_hosts().saturating_sub(count) {
+        0 => Ok(false),
+        missing if options.uses as usize <= missing => Ok(true),
+        missing => Err(CliError::Other(format!(
+            "uses: a token is for one role, and only {missing} of these hosts would need a metadata server; add \
+             --with-metadata or --chunks-only"
+        ))),
+    }
+}
+
+/// Names the hosts that a token admits.
+pub(in crate::cli) fn new_hosts(uses: u32, has_metadata: bool) -> String {
+    let role = if has_metadata { "metadata" } else { "chunk" };
+    if uses == 1 { format!("one new {role} host") } else { format!("{uses} new {role} hosts") }
 }
