@@ -3,9 +3,9 @@
 use crate::request::ReadRequest;
 use mooseng_core::export::{Operation, Operations};
 use mooseng_core::id::IdKind;
-use mooseng_core::namespace::{Access, Query};
+use mooseng_core::namespace::{Access, Query, XattrNamespace};
 
-/// Only maps, listings and totals show contents. An open fails, too, so that programs get the error early.
+/// Only maps, extended attributes, listings and totals show contents. An open fails, too, so that programs get the error early.
 pub(super) fn of_read(request: &ReadRequest) -> Operations {
     match request {
         ReadRequest::Query { query, .. } => of_query(query),
@@ -17,8 +17,11 @@ pub(super) fn of_read(request: &ReadRequest) -> Operations {
 }
 
 pub(super) fn of_query(query: &Query) -> Operations {
+    // Programs keep checksums and descriptions of contents there. The kernel needs the other namespaces to write.
+    let is_description = matches!(query, Query::GetXattr { name, .. }
+        if matches!(name.space(), XattrNamespace::User | XattrNamespace::Trusted));
     Operations::those([
-        (matches!(query, Query::Map { .. }), Operation::Read),
+        (is_description || matches!(query, Query::Map { .. }), Operation::Read),
         (matches!(query, Query::ReadDir { .. } | Query::Usage { .. }), Operation::Readdir),
     ])
 }

@@ -200,6 +200,9 @@ impl Oracle {
         self.require(!is_closed || outcome.is_err(), || format!("{sent:?} has read as root: {query:?}"));
         let shown = match outcome {
             Ok(Answer::Map { .. }) => Some(Operation::Read),
+            Ok(Answer::Value(_)) if matches!(query, Query::GetXattr { name, .. } if name.as_bytes().starts_with(b"user.")) => {
+                Some(Operation::Read)
+            }
             Ok(Answer::Entries { .. }) => Some(Operation::Readdir),
             _ => None,
         };
