@@ -4,11 +4,12 @@ use crate::Connection;
 use mooseng_core::capability::Key;
 use mooseng_core::env::{Address, Net};
 use mooseng_core::export::Export;
+use mooseng_core::id::InodeId;
 use mooseng_core::identity::{Credential, IdentityError, Principal, Role};
 use mooseng_machine::LogLevel;
 use mooseng_net::convert::{self, Malformed};
 use mooseng_net::hosts::{self, LeaderError, Token, random_bytes, to_hex};
-use mooseng_net::proto::exports::{ExportSecret, ExportsClient, ListExportsRequest};
+use mooseng_net::proto::exports::{CheckRootRequest, ExportSecret, ExportsClient, ListExportsRequest};
 use mooseng_net::proto::hosts::{CreateTokenRequest, HostsClient, TokenGrant, token_grant};
 use mooseng_net::proto::telemetry::{ConsolesClient, ListConsolesRequest};
 use std::sync::Arc;
@@ -100,6 +101,13 @@ impl Broker {
                 all.push(listed.try_into().map_err(malformed)?);
             }
         }
+    }
+
+    /// Is this directory the root of an export, a snapshot or a schedule?
+    pub async fn is_root(&self, directory: InodeId) -> Result<bool, LeaderError> {
+        let request = &CheckRootRequest { directory: directory.raw() };
+        let check = |channel, end| async move { ExportsClient::new(channel).check_root(request, end).await };
+        Ok(self.connection.leader().call(check).await?.is_root)
     }
 
     /// The URLs of the running consoles.

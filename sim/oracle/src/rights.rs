@@ -55,6 +55,7 @@ fn may_call(role: Role, method: &str) -> Option<bool> {
         ("Metaloggers", "ReadLog" | "AnnounceMetalogger") => &[Metalogger],
         ("Drain" | "Backup", _) | ("Hosts", "RevokeIdentity" | "RemoveHost") => &[Operator],
         ("Hosts", "CreateToken") | ("Exports", "ListSecrets") => &[Operator, Broker],
+        ("Exports", "CheckRoot") => &[Broker],
         ("Hosts", "Join") | ("Consoles", "ListConsoles") => &Role::ALL,
         ("Consoles", "AnnounceConsole" | "RedeemSignIn") => &[Console],
         ("Consoles", "CertifyConsole") => &[Operator],

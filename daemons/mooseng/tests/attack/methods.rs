@@ -22,7 +22,7 @@ const RIGHTS: [(Role, &str); 10] = [
     (
         Role::Broker,
         "Cluster.Status Hosts.Join Hosts.Renew Hosts.CheckAuthorities Hosts.CreateToken Exports.ListSecrets \
-         Consoles.ListConsoles",
+         Exports.CheckRoot Consoles.ListConsoles",
     ),
     (
         Role::Metalogger,

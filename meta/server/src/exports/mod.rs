@@ -20,9 +20,9 @@ use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_meta_state::exports::{EXPORTS_MAX, ExportCommand, ExportRecord};
 use mooseng_net::convert;
 use mooseng_net::proto::exports::{
-    ExportSecret, ExportStatus, Exports, GetCapabilityReply, GetCapabilityRequest, GrantExportReply,
-    GrantExportRequest, ListExportsReply, ListExportsRequest, ListSecretsReply, Proofs, RevokeExportReply,
-    RevokeExportRequest, ServerKeys,
+    CheckRootReply, CheckRootRequest, ExportSecret, ExportStatus, Exports, GetCapabilityReply,
+    GetCapabilityRequest, GrantExportReply, GrantExportRequest, ListExportsReply, ListExportsRequest,
+    ListSecretsReply, Proofs, RevokeExportReply, RevokeExportRequest, ServerKeys,
 };
 use mooseng_net::proto::groups::RevokedExport;
 use mooseng_net::proto::groups::ask_leader_request::Question;
@@ -231,6 +231,19 @@ impl Exports for ExportsService {
         };
         let exports = page(&state, &request.after, is_listed).into_iter().map(with_secret).collect();
         Ok(ListSecretsReply { exports })
+    }
+
+    async fn check_root(&self, _: Call, request: CheckRootRequest) -> Result<CheckRootReply, Status> {
+        let directory = convert::inode("directory", request.directory)?;
+        let state = self.current().await?;
+        let catalog = state.catalog();
+        let is_root = catalog.of_root(directory).next().is_some()
+            || catalog.schedules().any(|(root, _)| root == directory)
+            || state
+                .exports
+                .iter()
+                .any(|(_, record)| record.revoked.is_none() && record.export.root == directory);
+        Ok(CheckRootReply { is_root })
     }
 
     async fn revoke_export(
