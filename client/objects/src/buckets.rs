@@ -1,12 +1,12 @@
 //! Buckets are the subdirectories of the mount's root.
 
 use crate::listing::Cursor;
-use crate::location::{UPLOADS, bucket_name};
+use crate::location::bucket_name;
+use crate::pruning::Removal;
 use crate::request::{CALLS_MAX, Request};
 use crate::tree::NewMode;
 use crate::{Error, ListRequest, Reply, UniqueId};
-use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{DirEntry, FileKind, Op, Refusal};
+use mooseng_core::namespace::{Attr, DirEntry, FileKind, Op, Refusal};
 use mooseng_core::time::WallTime;
 
 /// Max buckets that are listed, as in S3.
@@ -70,7 +70,14 @@ impl Request {
         if !self.list(bucket, &first).await?.objects.is_empty() {
             return Err(Error::BucketNotEmpty);
         }
-        self.clear(self.bucket(&name).await?.inode, 0).await?;
+        let directory = self.bucket(&name).await?;
+        let root = self.attributes(self.mount().root()).await?.ok_or(Error::NoSuchBucket)?;
+        if self.has_policy(&root, &directory).await? {
+            return Err(Error::Forbidden(
+                "the bucket has its own class, retention, quota, export or snapshots; ask an operator to remove it",
+            ));
+        }
+        self.clear(directory, 0).await?;
         match self.change(Op::Rmdir { parent: self.mount().root(), name }).await? {
             Ok(_) => Ok(()),
             Err(Refusal::NotEmpty) => Err(Error::BucketNotEmpty),
@@ -80,14 +87,14 @@ impl Request {
     }
 
     /// Removes uploads, temporary files and empty implicit directories. An object that has come meanwhile stays.
-    fn clear(&self, directory: InodeId, depth: usize) -> Reply<'_, ()> {
+    fn clear(&self, directory: Attr, depth: usize) -> Reply<'_, ()> {
         Box::pin(async move {
             let mut next_cookie = Some(0);
             while let Some(cookie) = next_cookie
-                && let Some(page) = self.entries(directory, cookie, CALLS_MAX as u32).await?
+                && let Some(page) = self.entries(directory.inode, cookie, CALLS_MAX as u32).await?
             {
                 for entry in page.entries {
-                    self.clear_entry(directory, entry, depth).await?;
+                    self.clear_entry(&directory, entry, depth).await?;
                 }
                 self.commit_if_long().await?;
                 next_cookie = page.next_cookie;
@@ -96,20 +103,21 @@ impl Request {
         })
     }
 
-    async fn clear_entry(&self, parent: InodeId, entry: DirEntry, depth: usize) -> Result<(), Error> {
-        if UniqueId::of_temporary(&entry.name).is_some() {
-            return self.remove_file(parent, entry.name).await;
+    async fn clear_entry(&self, parent: &Attr, entry: DirEntry, depth: usize) -> Result<(), Error> {
+        match UniqueId::of_temporary(&entry.name) {
+            Some(id) if entry.kind == FileKind::Directory => {
+                return self.remove_upload(parent.inode, id).await;
+            }
+            Some(_) => return self.remove_file(parent.inode, entry.name).await,
+            None => {}
         }
-        let Some(directory) = self.find_kind(parent, &entry.name, FileKind::Directory).await? else {
-            return Ok(());
-        };
-        if entry.name.as_bytes() == UPLOADS.as_bytes() {
-            self.remove_all_uploads(directory.inode).await?;
-        } else if depth < DEPTH_MAX && self.is_implicit(&directory).await? {
-            self.clear(directory.inode, depth + 1).await?;
-        } else {
-            return Ok(());
+        if let Some(directory) = self.find_kind(parent.inode, &entry.name, FileKind::Directory).await?
+            && depth < DEPTH_MAX
+            && self.is_implicit(&directory).await?
+        {
+            self.clear(directory, depth + 1).await?;
+            self.prune_one(parent, &entry.name, &directory, Removal::Unused).await?;
         }
-        self.remove_directory(parent, entry.name).await.map(drop)
+        Ok(())
     }
 }

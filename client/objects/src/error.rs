@@ -50,6 +50,9 @@ pub enum Error {
     Changed,
     #[error("the export or the permissions of a file forbid this")]
     AccessDenied,
+    /// Like [`Self::AccessDenied`], with the reason.
+    #[error("{0}")]
+    Forbidden(&'static str),
     /// It has the kind of the quota.
     #[error("{0}; delete objects, or ask an operator to raise it with `mooseng quota set`")]
     QuotaExceeded(Refusal),
@@ -100,7 +103,7 @@ impl Error {
             Self::PathConflict => ("PathConflict", 409),
             // Clients repeat a request after this code.
             Self::Contended | Self::Changed => ("SlowDown", 503),
-            Self::AccessDenied => ("AccessDenied", 403),
+            Self::AccessDenied | Self::Forbidden(_) => ("AccessDenied", 403),
             Self::QuotaExceeded(_) => ("QuotaExceeded", 403),
             Self::NoSpace(_) => ("InsufficientStorage", 507),
             Self::NotImplemented(_) => ("NotImplemented", 501),

@@ -20,11 +20,7 @@ impl UniqueId {
         Some(Self { time: WallTime((number >> 64) as i64), random: number as u64 })
     }
 
-    /// The name of an upload's directory.
-    pub(crate) fn name(self) -> Name {
-        Name::new(self.to_string()).expect("digits are a name")
-    }
-
+    /// The name of a temporary file, or of an upload's directory.
     pub(crate) fn temporary_name(self) -> Name {
         Name::new(format!("{HIDDEN_PREFIX}{self}")).expect("a prefix and digits are a name")
     }

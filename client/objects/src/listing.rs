@@ -4,11 +4,13 @@
 
 use crate::location::{DIRECTORY_OBJECT, KEY_BYTES_MAX, bucket_name, component, directories_of, fixed_name};
 use crate::names::{NameSorter, Names};
+use crate::pruning::Removal;
 use crate::request::{CALLER, CALLS_MAX, Request, outcome};
 use crate::scan::{Scan, TOKEN_VERSIONS_MAX, successor};
 use crate::{Error, ListRequest, ListToken, Metadata, ObjectInfo, Reply, UniqueId};
 use futures::FutureExt;
 use futures::future::join_all;
+use mooseng_core::export::Operation;
 use mooseng_core::history::View;
 use mooseng_core::id::InodeId;
 use mooseng_core::limit;
@@ -42,7 +44,7 @@ pub(crate) struct Cursor {
     from: String,
     /// A version that the directory had after the listing began.
     version: Option<u64>,
-    /// The temporary files that its first read has found.
+    /// The temporary files and uploads that its first read has found.
     temporary: Vec<UniqueId>,
 }
 
@@ -148,12 +150,12 @@ impl Request {
                 return Ok(Some(Item { key, info: None }));
             }
             let name = if name.is_empty() { fixed_name(DIRECTORY_OBJECT) } else { component(name)? };
-            let Some(info) = self.describe_name(directory, name).await? else { return Ok(None) };
+            let Some((_, info)) = self.describe_name(directory, name).await? else { return Ok(None) };
             Ok(Some(Item { key, info: Some(ObjectInfo { metadata: Metadata::default(), ..info }) }))
         })
     }
 
-    /// Removes the temporary files of servers that have died.
+    /// Removes the temporary files of servers that have died, and expired uploads.
     async fn remove_leftovers(&self, bucket: &str, level: &mut Level) -> Result<(), Error> {
         let clock = self.shared.clock();
         let age = self.shared.config.leftover_age;
@@ -165,11 +167,16 @@ impl Request {
         }
         for id in old {
             let name = id.temporary_name();
-            if self.find(directory, &name).await?.is_some_and(|file| clock.has_lasted(file.ctime, age)) {
+            let Some(found) = self.find(directory, &name).await? else { continue };
+            if found.kind == FileKind::Directory {
+                if self.has_upload_expired(id) {
+                    let _ = self.remove_upload(directory, id).await;
+                }
+            } else if self.may(Operation::Unlink) && clock.has_lasted(found.ctime, age) {
                 self.remove_file(directory, name).await?;
             }
         }
-        self.prune(&directories_of(bucket, &level.path)?, false).await
+        self.prune(&directories_of(bucket, &level.path)?, Removal::Unused).await
     }
 
     /// Up to `count` names, and none only at the end.

@@ -8,8 +8,6 @@ pub(crate) const KEY_BYTES_MAX: usize = 1_024;
 pub(crate) const HIDDEN_PREFIX: &str = ".s3-";
 /// The file in `dir` that is the object `dir/`.
 pub(crate) const DIRECTORY_OBJECT: &str = ".s3-object";
-/// The directory of a bucket that has its uploads.
-pub(crate) const UPLOADS: &str = ".s3";
 
 /// A valid bucket and key. Its path stays in the bucket.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -62,9 +60,7 @@ pub(crate) fn bucket_name(bucket: &str) -> Result<Name, Error> {
 
 pub(crate) fn component(text: &str) -> Result<Name, Error> {
     if is_reserved(text) {
-        return Err(Error::InvalidArgument(
-            "no part of a key may be `.s3` or `.mooseng`, or begin with `.s3-`",
-        ));
+        return Err(Error::InvalidArgument("no part of a key may be `.mooseng`, or begin with `.s3-`"));
     }
     Name::new(text.to_owned()).map_err(|refusal| match refusal {
         Refusal::NameTooLong => Error::KeyTooLong,
@@ -75,7 +71,7 @@ pub(crate) fn component(text: &str) -> Result<Name, Error> {
 }
 
 pub(crate) fn is_reserved(name: &str) -> bool {
-    name == UPLOADS || name == VIEWS_NAME || name.starts_with(HIDDEN_PREFIX)
+    name == VIEWS_NAME || name.starts_with(HIDDEN_PREFIX)
 }
 
 pub(crate) fn fixed_name(name: &'static str) -> Name {

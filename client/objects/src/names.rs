@@ -13,7 +13,7 @@ use std::sync::Arc;
 /// The memory of a name beyond its bytes, and of a directory beyond its names.
 const NAME_OVERHEAD_BYTES: usize = 32;
 const DIRECTORY_OVERHEAD_BYTES: usize = 1_536;
-/// Max temporary files that are remembered for a directory.
+/// Max temporary files and uploads that are remembered for a directory.
 const TEMPORARY_MAX: usize = 64;
 
 /// The visible names of a directory. If they exceed the memory limit, only one range of them.
@@ -57,7 +57,7 @@ impl NameSorter {
         let Ok(text) = str::from_utf8(entry.name.as_bytes()) else { return };
         let name = match entry.kind {
             FileKind::Regular if text == DIRECTORY_OBJECT => String::new(),
-            FileKind::Regular if is_reserved(text) => {
+            _ if is_reserved(text) => {
                 let temporary = &mut self.names.temporary;
                 temporary.extend(UniqueId::of_temporary(&entry.name));
                 temporary.sort_unstable();
@@ -65,7 +65,7 @@ impl NameSorter {
                 return;
             }
             FileKind::Regular => text.to_owned(),
-            FileKind::Directory if !is_reserved(text) => format!("{text}/"),
+            FileKind::Directory => format!("{text}/"),
             _ => return,
         };
         if self.names.covers(&name) {

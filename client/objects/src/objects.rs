@@ -4,17 +4,18 @@ use crate::names::NameCache;
 use crate::next_pages::NextPages;
 use crate::request::Request;
 use crate::{
-    BucketInfo, Completion, Condition, Error, ListPage, ListRequest, Location, Metadata, ObjectInfo,
+    BucketInfo, Completion, Condition, Error, Etag, ListPage, ListRequest, Location, Metadata, ObjectInfo,
     PartPage, Reader, UniqueId, UploadPage, Writer,
 };
 use futures::StreamExt;
 use futures::channel::mpsc::{self, UnboundedSender};
-use futures::future::BoxFuture;
+use futures::future::{self, BoxFuture};
 use mooseng_client::ClientError;
 use mooseng_client::mount::Mount;
 use mooseng_client::write_behind::WriteBehind;
 use mooseng_core::age::{ClockHistory, OwnClock};
 use mooseng_core::env::Env;
+use mooseng_core::id::InodeId;
 use mooseng_core::random::Rng;
 use rand_chacha::ChaCha8Rng;
 use std::collections::BTreeMap;
@@ -41,6 +42,8 @@ pub struct Config {
     /// Measures both ages. Clones of the settings share it, so it outlives an idle mount. An upload or leftover
     /// from before the server's start ages from the first reading of this clock.
     pub clock: Arc<Mutex<OwnClock>>,
+    /// Is a directory the root of an export, a snapshot or a schedule? A mount cannot ask that.
+    pub is_root: Arc<dyn Fn(InodeId) -> Reply<'static, bool> + Send + Sync>,
 }
 
 impl Default for Config {
@@ -52,6 +55,7 @@ impl Default for Config {
             leftover_age: DAY,
             upload_age: 7 * DAY,
             clock: Arc::new(Mutex::new(OwnClock::after(ClockHistory::unknown()))),
+            is_root: Arc::new(|_| Box::pin(future::ok(false))),
         }
     }
 }
@@ -168,6 +172,11 @@ impl Objects {
         })
     }
 
+    /// Would a key encrypt an object that is written there now?
+    pub fn would_encrypt<'a>(&'a self, location: &'a Location) -> Reply<'a, bool> {
+        serve!(self.would_encrypt(location))
+    }
+
     /// Without a condition, a missing key is no error.
     pub fn delete<'a>(&'a self, location: &'a Location, condition: &'a Condition) -> Reply<'a, ()> {
         serve!(self.delete(location, condition))
@@ -207,6 +216,7 @@ impl Objects {
         serve!(self.list_parts(location, id, after, max))
     }
 
+    /// Succeeds again while the key has the object that it has made.
     pub fn complete_upload<'a>(
         &'a self,
         location: &'a Location,
@@ -214,6 +224,16 @@ impl Objects {
         completion: Completion,
     ) -> Reply<'a, ObjectInfo> {
         serve!(self.complete_upload(location, id, completion))
+    }
+
+    /// The object of the key, if a completion of this upload has made it with this ETag.
+    pub fn find_completed<'a>(
+        &'a self,
+        location: &'a Location,
+        id: &'a str,
+        etag: Etag,
+    ) -> Reply<'a, Option<ObjectInfo>> {
+        serve!(self.find_completed(location, id, etag))
     }
 
     pub fn abort_upload<'a>(&'a self, location: &'a Location, id: &'a str) -> Reply<'a, ()> {

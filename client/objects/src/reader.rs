@@ -3,7 +3,7 @@
 use crate::objects::Shared;
 use crate::record::RECORD_XATTR;
 use crate::request::{CALLER, Request, TRIES_MAX, outcome};
-use crate::{ByteRange, Condition, Error, Location, ObjectInfo, ObjectRecord, Reply};
+use crate::{ByteRange, Condition, Crc, CrcKind, Error, Location, ObjectInfo, ObjectRecord, Reply};
 use bytes::Bytes;
 use futures::FutureExt;
 use mooseng_client::mount::{AccessMode, HandleId};
@@ -19,6 +19,14 @@ pub struct Reader {
     info: ObjectInfo,
     /// The bytes that are still to read.
     pub(crate) range: Range<u64>,
+    /// Only for a file from a mount, which may be a log that grows.
+    pub(crate) passed: Option<Passed>,
+}
+
+/// The bytes that a reader has returned.
+pub(crate) struct Passed {
+    length: u64,
+    crc: Crc,
 }
 
 /// Releases its handle when it is dropped.
@@ -36,6 +44,12 @@ impl Drop for OpenFile {
     }
 }
 
+impl Passed {
+    fn none_of(info: &ObjectInfo) -> Option<Self> {
+        info.is_from_mount().then(|| Self { length: 0, crc: Crc::new(CrcKind::Crc64Nvme) })
+    }
+}
+
 impl Reader {
     pub fn info(&self) -> &ObjectInfo {
         &self.info
@@ -44,10 +58,11 @@ impl Reader {
     /// Limits the following reads to a range, and returns it.
     pub fn select(&mut self, range: ByteRange) -> Result<Range<u64>, Error> {
         self.range = range.resolve(self.info.size)?;
+        self.passed = Passed::none_of(&self.info);
         Ok(self.range.clone())
     }
 
-    /// The next piece. If a mount has written to the file, [`Error::Changed`] takes the place of the last one.
+    /// The next piece. If a mount has done more than append to the file, [`Error::Changed`] takes the place of the last one.
     #[allow(clippy::should_implement_trait, reason = "it is asynchronous")]
     pub fn next(&mut self) -> Reply<'_, Option<Bytes>> {
         Box::pin(self.next_before(u64::MAX))
@@ -55,18 +70,41 @@ impl Reader {
 
     /// Like [`Self::next`], but the piece ends at `end` or earlier.
     pub(crate) async fn next_before(&mut self, end: u64) -> Result<Option<Bytes>, Error> {
-        let Shared { mount, config, .. } = &*self.file.shared;
-        let length = self.range.end.min(end).saturating_sub(self.range.start).min(config.read_bytes as u64);
-        if length == 0 {
+        let wanted = self.range.start..self.range.end.min(end);
+        if wanted.is_empty() {
             return Ok(None);
         }
-        let piece =
-            match outcome(mount.read(self.file.handle, self.range.start, length as usize).boxed().await)? {
-                Err(Refusal::Stale) => return Err(Error::Changed),
-                read => read?,
-            };
+        let piece = self.read(wanted).await?;
+        if let Some(passed) = &mut self.passed {
+            passed.length += piece.len() as u64;
+            passed.crc.update(&piece);
+        }
         self.advance(piece.len() as u64).await?;
         Ok(Some(piece))
+    }
+
+    /// At least one byte.
+    async fn read(&self, range: Range<u64>) -> Result<Bytes, Error> {
+        let Shared { mount, config, .. } = &*self.file.shared;
+        let length = (range.end - range.start).min(config.read_bytes as u64) as usize;
+        match outcome(mount.read(self.file.handle, range.start, length).boxed().await)? {
+            Err(Refusal::Stale) => Err(Error::Changed),
+            Ok(piece) if piece.is_empty() => Err(Error::Changed),
+            read => Ok(read?),
+        }
+    }
+
+    /// Reads the returned bytes again. No attribute tells an append from a rewrite to a greater size.
+    async fn still_has_passed_bytes(&self) -> Result<bool, Error> {
+        let Some(passed) = &self.passed else { return Ok(false) };
+        let mut range = self.range.end - passed.length..self.range.end;
+        let mut crc = Crc::new(CrcKind::Crc64Nvme);
+        while !range.is_empty() {
+            let piece = self.read(range.clone()).await?;
+            crc.update(&piece);
+            range.start += piece.len() as u64;
+        }
+        Ok(crc.to_bytes() == passed.crc.to_bytes())
     }
 
     /// Passes bytes that were read or copied. Fails if there were none, or after the last ones if the file has changed.
@@ -76,7 +114,10 @@ impl Reader {
         }
         if self.range.start + length >= self.range.end {
             let now = outcome(self.file.shared.mount.getattr(&CALLER, self.file.inode).boxed().await)?;
-            if !now.is_ok_and(|now| self.info.describes(&now)) {
+            let Ok(now) = now else { return Err(Error::Changed) };
+            let is_whole = self.info.describes(&now)
+                || (now.size > self.info.size && self.still_has_passed_bytes().await?);
+            if !is_whole {
                 return Err(Error::Changed);
             }
         }
@@ -102,11 +143,11 @@ impl Request {
         &self,
         parent: InodeId,
         name: Name,
-    ) -> Result<Option<ObjectInfo>, Error> {
+    ) -> Result<Option<(Attr, ObjectInfo)>, Error> {
         for _ in 0..TRIES_MAX {
             let Some(file) = self.find_kind(parent, &name, FileKind::Regular).await? else { return Ok(None) };
             if let Some(info) = self.describe(&file).await? {
-                return Ok(Some(info));
+                return Ok(Some((file, info)));
             }
         }
         Err(Error::Contended)
@@ -114,7 +155,9 @@ impl Request {
 
     pub(crate) async fn head(&self, location: &Location) -> Result<ObjectInfo, Error> {
         let parent = self.find_directory(&location.directories).await?.ok_or(Error::NoSuchKey)?;
-        self.describe_name(parent, location.name.clone()).await?.ok_or(Error::NoSuchKey)
+        let (file, info) =
+            self.describe_name(parent, location.name.clone()).await?.ok_or(Error::NoSuchKey)?;
+        Ok(ObjectInfo { is_encrypted: self.is_encrypted(file.class).await?, ..info })
     }
 
     pub(crate) async fn get(&self, location: &Location) -> Result<Reader, Error> {
@@ -135,8 +178,12 @@ impl Request {
             let file = OpenFile { shared: self.shared.clone(), inode, handle };
             // The open has made other mounts commit their writes. Those may have come after the file lost this name.
             let Some(now) = self.attributes(inode).await? else { continue };
-            if let Some(info) = self.describe(&now).await?.filter(|info| info.describes(&found)) {
-                return Ok(Some(Reader { file, range: 0..info.size, info }));
+            let Some(mut info) = self.describe(&now).await? else { continue };
+            if info.describes(&found)
+                || self.find(parent, name).await?.is_some_and(|again| again.inode == inode)
+            {
+                info.is_encrypted = self.is_encrypted(now.class).await?;
+                return Ok(Some(Reader { file, range: 0..info.size, passed: Passed::none_of(&info), info }));
             }
         }
         Err(Error::Contended)
@@ -148,8 +195,8 @@ impl Request {
         tags: BTreeMap<String, String>,
     ) -> Result<(), Error> {
         for _ in 0..TRIES_MAX {
-            let file = self.find_object(location).await?.ok_or(Error::NoSuchKey)?.file;
-            let Some(mut info) = self.describe(&file).await? else { continue };
+            // Only a reader sees the record, whose other fields must stay.
+            let Reader { file, mut info, .. } = self.get(location).await?;
             info.metadata.tags = tags.clone();
             match self.set_xattr(file.inode, RECORD_XATTR, ObjectRecord(info).encode()?).await? {
                 Ok(_) => return Ok(()),

@@ -8,6 +8,9 @@ use crate::{Error, Reply};
 use bytes::Bytes;
 use futures::FutureExt;
 use mooseng_client::mount::{FsError, Mount};
+use mooseng_core::class::FileClass;
+use mooseng_core::env::sleep;
+use mooseng_core::export::Operation;
 use mooseng_core::history::View;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{
@@ -15,6 +18,7 @@ use mooseng_core::namespace::{
 };
 use mooseng_core::plant;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 pub(crate) static CALLER: Caller = Caller::ROOT;
 /// Max attempts of a step that other clients disturb.
@@ -23,6 +27,9 @@ pub(crate) const TRIES_MAX: usize = 32;
 pub(crate) const CALLS_MAX: usize = 64;
 /// A long request commits after it has noted this many queries.
 const NOTED_MAX: usize = 4_096;
+/// A new mount, or a new class, needs a moment until the mount knows the class.
+const CLASS_PAUSE: Duration = Duration::from_millis(20);
+const CLASS_TRIES_MAX: usize = 1_500;
 
 pub(crate) struct Request {
     pub(crate) shared: Arc<Shared>,
@@ -64,6 +71,22 @@ impl Request {
 
     pub(crate) fn mount(&self) -> &Mount {
         &self.shared.mount
+    }
+
+    /// Does the export allow this? The servers decide; the answer only lets a request choose its steps.
+    pub(crate) fn may(&self, operation: Operation) -> bool {
+        self.mount().export().is_none_or(|export| !export.rule.denied.contains(operation))
+    }
+
+    /// Does a key apply to the data of this class?
+    pub(crate) async fn is_encrypted(&self, class: FileClass) -> Result<bool, Error> {
+        for _ in 0..CLASS_TRIES_MAX {
+            if let Some(target) = self.mount().store().current_target(class) {
+                return Ok(target.is_sealed);
+            }
+            sleep(&self.shared.env, CLASS_PAUSE).await;
+        }
+        Err(Error::Unavailable("the cluster does not answer".to_owned()))
     }
 
     /// Returns the result once all that it depends on is committed. That includes errors such as a missing key.
@@ -201,15 +224,6 @@ impl Request {
     ) -> Reply<'_, Result<Answer, Refusal>> {
         self.note_inode(inode);
         self.change(Op::SetXattr { inode, name: xattr_name(name), value: value.into(), mode: XattrMode::Set })
-    }
-
-    pub(crate) fn remove_xattr(
-        &self,
-        inode: InodeId,
-        name: &'static str,
-    ) -> Reply<'_, Result<Answer, Refusal>> {
-        self.note_inode(inode);
-        self.change(Op::RemoveXattr { inode, name: xattr_name(name) })
     }
 
     /// Removes a hidden file, unless that is refused.

@@ -1,13 +1,10 @@
-//! The directories on the path of a key. A PUT makes and marks those that it needs, and the last DELETE removes them.
+//! The directories on the path of a key. A PUT makes and marks those that it needs.
 
-use crate::location::DIRECTORY_OBJECT;
+use crate::pruning::Removal;
 use crate::request::{CALLER, Request, TRIES_MAX};
-use crate::{Condition, Error, Location};
+use crate::{Condition, Error, Location, Reply};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Answer, Attr, FileKind, Name, Op, Refusal};
-
-/// The extended attribute of a directory that exists only for the keys in it.
-const IMPLICIT_XATTR: &str = "user.s3.implicit";
 
 /// The permissions of a new inode. `umasked` counts only under a default ACL.
 #[derive(Clone, Copy)]
@@ -26,9 +23,9 @@ impl NewMode {
 }
 
 /// The file of an object.
-pub(crate) struct Found {
-    pub(crate) parent: InodeId,
-    pub(crate) file: Attr,
+struct Found {
+    parent: InodeId,
+    file: Attr,
 }
 
 impl Request {
@@ -53,38 +50,30 @@ impl Request {
         Ok(self.walk(directories).await?.get(directories.len() - 1).map(|last| last.inode))
     }
 
-    pub(crate) async fn find_object(&self, location: &Location) -> Result<Option<Found>, Error> {
+    async fn find_object(&self, location: &Location) -> Result<Option<Found>, Error> {
         let Some(parent) = self.find_directory(&location.directories).await? else { return Ok(None) };
         let file = self.find_kind(parent, &location.name, FileKind::Regular).await?;
         Ok(file.map(|file| Found { parent, file }))
     }
 
     /// Makes the directories of a key, and returns the last. `None` if a DELETE has removed one meanwhile.
-    pub(crate) async fn make_parent(&self, location: &Location) -> Result<Option<InodeId>, Error> {
-        let mut parent = self.bucket(&location.directories[0]).await?.inode;
+    pub(crate) async fn make_parent(&self, location: &Location) -> Result<Option<Attr>, Error> {
+        let mut parent = self.bucket(&location.directories[0]).await?;
         for name in &location.directories[1..] {
-            let Some(child) = self.make_directory(parent, name, NewMode::DIRECTORY).await? else {
-                return Ok(None);
-            };
+            let Some(child) = self.make_directory(parent.inode, name).await? else { return Ok(None) };
             parent = child;
         }
         Ok(Some(parent))
     }
 
     /// Finds or makes a directory. `None` if it or its parent was removed meanwhile.
-    pub(crate) async fn make_directory(
-        &self,
-        parent: InodeId,
-        name: &Name,
-        mode: NewMode,
-    ) -> Result<Option<InodeId>, Error> {
+    async fn make_directory(&self, parent: InodeId, name: &Name) -> Result<Option<Attr>, Error> {
         let mut found = self.find(parent, name).await?;
         if found.is_none() {
-            match self.change(mode.mkdir(parent, name.clone())).await? {
+            match self.change(NewMode::DIRECTORY.mkdir(parent, name.clone())).await? {
                 Ok(Answer::Attr(made)) => {
-                    // If the export forbids the mark, the directory outlasts its keys.
-                    let _ = self.set_xattr(made.inode, IMPLICIT_XATTR, Vec::new()).await?;
-                    return Ok(Some(made.inode));
+                    self.mark_implicit(&made).await?;
+                    return Ok(Some(made));
                 }
                 Ok(_) | Err(Refusal::Exists) => found = self.find(parent, name).await?,
                 Err(Refusal::Stale | Refusal::NotFound) => {}
@@ -93,48 +82,43 @@ impl Request {
         }
         match found {
             Some(found) if found.kind != FileKind::Directory => Err(Error::PathConflict),
-            found => Ok(found.map(|found| found.inode)),
+            found => Ok(found),
         }
     }
 
-    pub(crate) async fn is_implicit(&self, directory: &Attr) -> Result<bool, Error> {
-        // A directory that is gone must not stop the removal of its parents.
-        Ok(!matches!(self.xattr(directory, IMPLICIT_XATTR).await?, Ok(None)))
-    }
-
-    /// Returns whether the directory is gone. It looks first, because a refused rmdir would cost the mount its delegation.
-    pub(crate) async fn remove_if_empty(
-        &self,
-        parent: InodeId,
-        name: &Name,
-        directory: &Attr,
-    ) -> Result<bool, Error> {
-        if self.entries(directory.inode, 0, 1).await?.is_some_and(|page| !page.entries.is_empty()) {
-            return Ok(false);
-        }
-        self.remove_directory(parent, name.clone()).await
-    }
-
-    /// Removes the empty, implicit directories at the end of a path. With `is_named`, the last one need not be implicit.
-    pub(crate) async fn prune(&self, directories: &[Name], is_named: bool) -> Result<(), Error> {
-        let walked = self.walk(directories).await?;
-        for depth in (1..walked.len()).rev() {
-            let directory = &walked[depth];
-            let may_go = (is_named && depth == directories.len() - 1) || self.is_implicit(directory).await?;
-            if !may_go
-                || !self.remove_if_empty(walked[depth - 1].inode, &directories[depth], directory).await?
-            {
-                break;
+    /// Makes something in the directory of a key. `create` returns `None` if that is gone. A refusal leaves no directory.
+    pub(crate) async fn create_beside<'a, T>(
+        &'a self,
+        location: &Location,
+        create: impl Fn(InodeId) -> Reply<'a, Option<T>>,
+    ) -> Result<T, Error> {
+        let attempts = async {
+            for _ in 0..TRIES_MAX {
+                if let Some(parent) = self.make_parent(location).await?
+                    && let Some(created) = create(parent.inode).await?
+                {
+                    return Ok(created);
+                }
             }
+            Err(Error::Contended)
+        };
+        let created = attempts.await;
+        if created.as_ref().is_err_and(|error| !error.is_uncertain()) {
+            let _ = self.prune(&location.directories, Removal::Unused).await;
         }
-        Ok(())
+        created
+    }
+
+    pub(crate) async fn would_encrypt(&self, location: &Location) -> Result<bool, Error> {
+        let walked = self.walk(&location.directories).await?;
+        self.is_encrypted(walked[walked.len() - 1].class).await
     }
 
     pub(crate) async fn delete(&self, location: &Location, condition: &Condition) -> Result<(), Error> {
         self.unlink(location, condition).await?;
+        let removal = if location.key().ends_with('/') { Removal::Named } else { Removal::Unused };
         // The key is gone, whatever becomes of its directories.
-        let _ =
-            self.prune(&location.directories, location.name.as_bytes() == DIRECTORY_OBJECT.as_bytes()).await;
+        let _ = self.prune(&location.directories, removal).await;
         Ok(())
     }
 

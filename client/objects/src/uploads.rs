@@ -1,27 +1,27 @@
-//! Multipart uploads. Each is a directory `.s3/ID` of its bucket, with a file for each part.
+//! Multipart uploads. Each is a directory `.s3-ID` beside its target, with a file for each part. So the parts inherit the
+//! target's class, and count for its quotas.
 //!
-//! An upload exists while its directory has a record. So one change begins it, and one ends it.
+//! An upload exists while its directory has a record. One change sets that, and one empties it.
 
 use crate::listing::Cursor;
-use crate::location::{UPLOADS, bucket_name, fixed_name};
+use crate::pruning::Removal;
 use crate::record::RECORD_XATTR;
-use crate::request::{CALLER, CALLS_MAX, Request, TRIES_MAX};
+use crate::request::{CALLS_MAX, Request};
 use crate::scan::{PAGE_ITEMS_MAX, successor};
 use crate::tree::NewMode;
 use crate::writer::Target;
-use crate::{Condition, Error, Etag, Location, Metadata, ObjectInfo, Reply, UniqueId, UploadRecord, Writer};
-use futures::future::join_all;
-use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{
-    Answer, Attr, AttrChange, DirEntry, FileKind, Name, Op, Refusal, SET_GID, SET_UID,
+use crate::{
+    Condition, Error, Etag, Location, Metadata, ObjectInfo, Parts, Reply, UniqueId, UploadRecord, Writer,
 };
-use mooseng_core::time::WallTime;
-use std::collections::{BTreeMap, BTreeSet};
+use futures::FutureExt;
+use futures::future::join_all;
+use mooseng_core::export::Operation;
+use mooseng_core::id::InodeId;
+use mooseng_core::namespace::{Answer, Attr, AttrChange, DirEntry, FileKind, Name, Op, Refusal};
+use std::collections::BTreeMap;
 
 const PARTS_MAX: u16 = 10_000;
-/// How many other uploads a new one checks for their expiry.
-const EXPIRY_CHECKS: u32 = 16;
-/// The permissions of the target directory do not protect parts, so only their owner may enter.
+/// Only the owner of an upload may see or change its parts.
 const PRIVATE: NewMode = NewMode { mode: 0o700, umasked: 0 };
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -40,25 +40,10 @@ pub struct PartPage {
     pub is_truncated: bool,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct UploadPage {
-    pub uploads: Vec<UploadInfo>,
-    pub is_truncated: bool,
-}
-
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct UploadInfo {
-    pub key: String,
-    pub id: String,
-    pub initiated: WallTime,
-}
-
-struct Upload {
-    /// The bucket's `.s3`.
-    parent: InodeId,
+pub(crate) struct Upload {
     id: UniqueId,
     directory: InodeId,
-    record: UploadRecord,
+    pub(crate) record: UploadRecord,
 }
 
 /// These names sort like their numbers.
@@ -76,41 +61,32 @@ impl Request {
         location: &Location,
         metadata: Metadata,
     ) -> Result<String, Error> {
-        let record = UploadRecord { key: location.key().to_owned(), metadata }.encode()?;
-        for _ in 0..TRIES_MAX {
-            let walked = self.walk(&location.directories).await?;
-            let bucket = &walked[0];
-            let class = walked[walked.len() - 1].class;
-            let Some(parent) = self.make_uploads(bucket).await? else { continue };
-            let _ = self.expire_some(parent).await;
-            let id = self.shared.new_id();
-            let made = match self.change(PRIVATE.mkdir(parent, id.name())).await? {
-                Ok(Answer::Attr(made)) => made,
-                Ok(_) | Err(Refusal::Stale | Refusal::NotFound) => continue,
-                Err(refusal) => return Err(refusal.into()),
-            };
-            if made.class != class {
-                self.change(Op::SetClass { inode: made.inode, class }).await??;
-            }
-            self.set_xattr(made.inode, RECORD_XATTR, record).await??;
-            return Ok(id.to_string());
+        let may_free = self.may(Operation::Unlink) || self.may(Operation::Truncate);
+        if !(self.may(Operation::Read) && self.may(Operation::Readdir) && may_free) {
+            return Err(Error::Forbidden(
+                "the export denies joining or freeing parts; send the object with one PUT",
+            ));
         }
-        Err(Error::Contended)
+        let record = UploadRecord { key: location.key().to_owned(), metadata }.encode()?;
+        self.create_beside(location, |parent| self.make_upload(parent, record.clone()).boxed()).await
     }
 
-    /// Finds or makes the bucket's `.s3`. Each user who may write to the bucket may begin an upload.
-    async fn make_uploads(&self, bucket: &Attr) -> Result<Option<InodeId>, Error> {
-        let mode = NewMode { mode: bucket.mode & !(SET_UID | SET_GID), umasked: 0 };
-        let Some(inode) = self.make_directory(bucket.inode, &fixed_name(UPLOADS), mode).await? else {
-            return Ok(None);
+    /// `None` if a directory is gone.
+    async fn make_upload(&self, parent: InodeId, record: Vec<u8>) -> Result<Option<String>, Error> {
+        let id = self.shared.new_id();
+        let recorded = match self.change(PRIVATE.mkdir(parent, id.temporary_name())).await? {
+            Ok(Answer::Attr(made)) => self.set_xattr(made.inode, RECORD_XATTR, record).await?,
+            Ok(_) | Err(Refusal::Stale | Refusal::NotFound) => return Ok(None),
+            Err(refusal) => return Err(refusal.into()),
         };
-        let is_foreign =
-            |made: Attr| made.uid == CALLER.uid && (made.uid, made.gid) != (bucket.uid, bucket.gid);
-        if self.attributes(inode).await?.is_some_and(is_foreign) {
-            let change = AttrChange { uid: Some(bucket.uid), gid: Some(bucket.gid), ..AttrChange::default() };
-            let _ = self.change(Op::SetAttr { inode, change }).await?;
+        match recorded {
+            Ok(_) => Ok(Some(id.to_string())),
+            Err(Refusal::Stale) => Ok(None),
+            Err(refusal) => {
+                self.remove_directory(parent, id.temporary_name()).await?;
+                Err(refusal.into())
+            }
         }
-        Ok(Some(inode))
     }
 
     pub(crate) async fn upload_metadata(&self, location: &Location, id: &str) -> Result<Metadata, Error> {
@@ -148,7 +124,7 @@ impl Request {
             }
             let infos = join_all(calls).await;
             for (number, info) in numbers.into_iter().zip(infos) {
-                parts.extend(info?.map(|info| (number, info)));
+                parts.extend(info?.map(|(_, info)| (number, info)));
             }
         }
         let is_truncated = parts.len() > max;
@@ -162,182 +138,186 @@ impl Request {
         id: &str,
         completion: Completion,
     ) -> Result<ObjectInfo, Error> {
-        let Completion { parts, digest, headers, condition } = completion;
-        let Upload { parent, id, directory, record } = self.upload(location, id).await?;
-        if !(1..=usize::from(PARTS_MAX)).contains(&parts.len()) {
+        if !(1..=usize::from(PARTS_MAX)).contains(&completion.parts.len()) {
             return Err(Error::InvalidArgument("an upload has between 1 and 10,000 parts"));
         }
+        let etag = Etag { digest: completion.digest, parts: completion.parts.len() as u16 };
+        // The client may have missed the reply to an earlier attempt, which may even be in progress.
+        let info = match self.find_completed(location, id, etag).await? {
+            Some(info) => info,
+            None => match self.assemble(location, id, completion, etag).boxed().await {
+                Err(error) if !error.is_uncertain() => {
+                    self.find_completed(location, id, etag).await?.ok_or(error)?
+                }
+                assembled => assembled?,
+            },
+        };
+        match self.end_upload(location, id).await {
+            // After a success, no repetition may write the object again.
+            Err(error) if error.is_uncertain() => Err(error),
+            _ => Ok(info),
+        }
+    }
+
+    pub(crate) async fn find_completed(
+        &self,
+        location: &Location,
+        id: &str,
+        etag: Etag,
+    ) -> Result<Option<ObjectInfo>, Error> {
+        let info = match self.head(location).await {
+            Err(Error::NoSuchKey) => return Ok(None),
+            info => info?,
+        };
+        let is_own =
+            info.metadata.parts.as_ref().is_some_and(|parts| UniqueId::parse(id) == Some(parts.upload));
+        Ok((is_own && info.etag == etag).then_some(info))
+    }
+
+    async fn assemble(
+        &self,
+        location: &Location,
+        id: &str,
+        completion: Completion,
+        etag: Etag,
+    ) -> Result<ObjectInfo, Error> {
+        let Completion { parts, headers, condition, .. } = completion;
+        let Upload { id, directory, record } = self.upload(location, id).await?;
         if !parts.is_sorted_by(|first, second| first.0 < second.0) {
             return Err(Error::InvalidPartOrder);
         }
         let mut writer = self.put(location).await?;
-        if let Err(error) = self.join(directory, &parts, &mut writer).await {
-            if !error.is_uncertain() {
-                writer.abort().await;
+        let sizes = match self.join(directory, &parts, &mut writer).await {
+            Ok(sizes) => sizes,
+            Err(error) => {
+                if !error.is_uncertain() {
+                    writer.abort().await;
+                }
+                return Err(error);
             }
-            return Err(error);
-        }
-        let mut metadata = record.metadata;
+        };
+        let mut metadata = Metadata { parts: Some(Parts::new(id, &sizes)), ..record.metadata };
         metadata.headers.extend(headers);
-        let info =
-            writer.finish(Some(Etag { digest, parts: parts.len() as u16 }), metadata, &condition).await?;
-        // The object is complete. What this leaves expires.
-        let _ = self.remove_upload(parent, id).await;
-        Ok(info)
+        writer.finish(Some(etag), metadata, &condition).await
     }
 
+    /// Returns the sizes of the parts.
     async fn join(
         &self,
         directory: InodeId,
         parts: &[(u16, Etag)],
         writer: &mut Writer,
-    ) -> Result<(), Error> {
+    ) -> Result<Vec<u64>, Error> {
+        let mut sizes = Vec::new();
         for (index, (number, etag)) in parts.iter().enumerate() {
             let part = self.open(directory, &part_name(*number)).await?;
             let part = part.filter(|part| part.info().etag == *etag).ok_or(Error::InvalidPart)?;
             if index + 1 < parts.len() && part.info().size < self.shared.config.part_bytes_min {
                 return Err(Error::PartTooSmall);
             }
+            sizes.push(part.info().size);
             writer.append(part).await?;
             self.commit_if_long().await?;
         }
-        Ok(())
+        Ok(sizes)
     }
 
     pub(crate) async fn abort_upload(&self, location: &Location, id: &str) -> Result<(), Error> {
-        let upload = self.upload(location, id).await?;
-        self.remove_upload(upload.parent, upload.id).await
+        self.upload(location, id).await?;
+        self.end_upload(location, id).await?;
+        let _ = self.prune(&location.directories, Removal::Unused).await;
+        Ok(())
     }
 
-    pub(crate) async fn list_uploads(
-        &self,
-        bucket: &str,
-        prefix: &str,
-        after_key: &str,
-        after_id: Option<&str>,
-        max: usize,
-    ) -> Result<UploadPage, Error> {
-        let Some(parent) = self.find_uploads(bucket).await? else { return Ok(UploadPage::default()) };
-        let max = max.min(PAGE_ITEMS_MAX);
-        let mut cursor = Cursor::new(parent, String::new());
-        let mut first = BTreeSet::new();
-        while let Some(ids) = self.next_ids(&mut cursor).await? {
-            for id in ids {
-                if self.has_upload_expired(id) {
-                    let _ = self.remove_upload(parent, id).await;
-                }
-                let Some(upload) = self.find_upload(parent, id).await? else { continue };
-                let info = UploadInfo { key: upload.record.key, id: id.to_string(), initiated: id.time };
-                let is_later = info.key.as_str() > after_key
-                    || (info.key == after_key && after_id.is_some_and(|after| info.id.as_str() > after));
-                if is_later && info.key.starts_with(prefix) {
-                    first.insert(info);
-                }
-                if first.len() > max + 1 {
-                    first.pop_last();
-                }
-            }
-        }
-        let is_truncated = first.len() > max;
-        Ok(UploadPage { uploads: first.into_iter().take(max).collect(), is_truncated })
+    /// Where the upload with this ID would be.
+    async fn place_of(&self, location: &Location, id: &str) -> Result<(InodeId, UniqueId), Error> {
+        self.find_directory(&location.directories).await?.zip(UniqueId::parse(id)).ok_or(Error::NoSuchUpload)
     }
 
-    /// `None` at the end.
-    async fn next_ids(&self, cursor: &mut Cursor) -> Result<Option<Vec<UniqueId>>, Error> {
-        let names = self.next_names(cursor, CALLS_MAX).await?;
-        let ids = names.iter().filter_map(|name| UniqueId::parse(name.strip_suffix('/')?)).collect();
-        Ok(if names.is_empty() { None } else { Some(ids) })
-    }
-
-    async fn find_uploads(&self, bucket: &str) -> Result<Option<InodeId>, Error> {
-        self.find_directory(&[bucket_name(bucket)?, fixed_name(UPLOADS)]).await
+    async fn end_upload(&self, location: &Location, id: &str) -> Result<(), Error> {
+        let (parent, id) = self.place_of(location, id).await?;
+        self.remove_upload(parent, id).await
     }
 
     /// The upload with this ID, if it is one of this key.
     async fn upload(&self, location: &Location, id: &str) -> Result<Upload, Error> {
-        let parent = self.find_uploads(location.bucket()).await?.ok_or(Error::NoSuchUpload)?;
-        let upload = self.find_upload(parent, UniqueId::parse(id).ok_or(Error::NoSuchUpload)?).await?;
+        let (parent, id) = self.place_of(location, id).await?;
+        let upload = self.find_upload(parent, id).await?;
         upload.filter(|upload| upload.record.key == location.key()).ok_or(Error::NoSuchUpload)
     }
 
-    async fn find_upload(&self, parent: InodeId, id: UniqueId) -> Result<Option<Upload>, Error> {
+    pub(crate) async fn find_upload(&self, parent: InodeId, id: UniqueId) -> Result<Option<Upload>, Error> {
         if self.has_upload_expired(id) {
             return Ok(None);
         }
-        let Some(directory) = self.find_kind(parent, &id.name(), FileKind::Directory).await? else {
+        let Some(directory) = self.find_kind(parent, &id.temporary_name(), FileKind::Directory).await? else {
             return Ok(None);
         };
         self.note_inode(directory.inode);
         let Ok(Some(value)) = self.xattr(&directory, RECORD_XATTR).await? else { return Ok(None) };
-        Ok(UploadRecord::decode(&value).map(|record| Upload {
-            parent,
-            id,
-            directory: directory.inode,
-            record,
-        }))
+        Ok(UploadRecord::decode(&value).map(|record| Upload { id, directory: directory.inode, record }))
     }
 
-    fn has_upload_expired(&self, id: UniqueId) -> bool {
+    pub(crate) fn has_upload_expired(&self, id: UniqueId) -> bool {
         self.shared.clock().has_lasted(id.time, self.shared.config.upload_age)
     }
 
-    async fn expire_some(&self, parent: InodeId) -> Result<(), Error> {
-        let Some(page) = self.entries(parent, 0, EXPIRY_CHECKS).await? else { return Ok(()) };
-        for entry in page.entries {
-            let id = str::from_utf8(entry.name.as_bytes()).ok().and_then(UniqueId::parse);
-            if let Some(id) = id.filter(|id| self.has_upload_expired(*id)) {
-                let _ = self.remove_upload(parent, id).await;
-            }
-        }
-        Ok(())
-    }
-
-    pub(crate) async fn remove_all_uploads(&self, parent: InodeId) -> Result<(), Error> {
-        let mut cursor = Cursor::new(parent, String::new());
-        while let Some(ids) = self.next_ids(&mut cursor).await? {
-            for id in ids {
-                self.remove_upload(parent, id).await?;
-            }
-        }
-        Ok(())
-    }
-
-    fn remove_upload(&self, parent: InodeId, id: UniqueId) -> Reply<'_, ()> {
+    /// A user can give this name to a directory that it may not enter, but cannot set the attribute there. So a
+    /// directory without it keeps its files.
+    pub(crate) fn remove_upload(&self, parent: InodeId, id: UniqueId) -> Reply<'_, ()> {
         Box::pin(async move {
-            let Some(found) = self.find_kind(parent, &id.name(), FileKind::Directory).await? else {
+            let Some(directory) = self.find_kind(parent, &id.temporary_name(), FileKind::Directory).await?
+            else {
                 return Ok(());
             };
-            let directory = found.inode;
-            match self.remove_xattr(directory, RECORD_XATTR).await? {
-                Ok(_) | Err(Refusal::NoAttribute | Refusal::Stale) => {}
-                Err(refusal) => return Err(refusal.into()),
-            }
-            let mut next_cookie = Some(0);
-            while let Some(cookie) = next_cookie
-                && let Some(page) = self.entries(directory, cookie, CALLS_MAX as u32).await?
-            {
-                let mut calls = Vec::new();
-                for entry in page.entries {
-                    calls.push(self.remove_part(directory, entry));
+            if let Ok(Some(record)) = self.xattr(&directory, RECORD_XATTR).await? {
+                if !record.is_empty() {
+                    match self.set_xattr(directory.inode, RECORD_XATTR, Vec::new()).await? {
+                        Ok(_) | Err(Refusal::Stale) => {}
+                        Err(refusal) => return Err(refusal.into()),
+                    }
                 }
-                join_all(calls).await.into_iter().collect::<Result<(), Error>>()?;
-                self.commit_if_long().await?;
-                next_cookie = page.next_cookie;
+                self.remove_parts(&directory).await?;
             }
-            self.remove_directory(parent, id.name()).await.map(drop)
+            if self.may(Operation::Rmdir) {
+                self.remove_directory(parent, id.temporary_name()).await?;
+            }
+            Ok(())
         })
     }
 
+    async fn remove_parts(&self, directory: &Attr) -> Result<(), Error> {
+        let mut next_cookie = Some(0);
+        while let Some(cookie) = next_cookie
+            && let Some(page) = self.entries(directory.inode, cookie, CALLS_MAX as u32).await?
+        {
+            let mut calls = Vec::new();
+            for entry in page.entries {
+                calls.push(self.remove_part(directory, entry));
+            }
+            join_all(calls).await.into_iter().collect::<Result<(), Error>>()?;
+            self.commit_if_long().await?;
+            next_cookie = page.next_cookie;
+        }
+        Ok(())
+    }
+
     /// Empties a part first, so that the trash does not keep its bytes. A file that is still being written keeps them:
-    /// its writer would go on behind a hole.
-    async fn remove_part(&self, directory: InodeId, entry: DirEntry) -> Result<(), Error> {
+    /// its writer would go on behind a hole. So does a file that the upload's owner has only moved there.
+    async fn remove_part(&self, directory: &Attr, entry: DirEntry) -> Result<(), Error> {
         if UniqueId::of_temporary(&entry.name).is_none()
-            && let Some(part) = self.find_kind(directory, &entry.name, FileKind::Regular).await?
+            && self.may(Operation::Truncate)
+            && let Some(part) = self.find_kind(directory.inode, &entry.name, FileKind::Regular).await?
             && part.links == 1
+            && part.uid == directory.uid
+            && part.size > 0
         {
             let change = AttrChange { size: Some(0), ..AttrChange::default() };
             let _ = self.change(Op::SetAttr { inode: part.inode, change }).await?;
         }
-        self.remove_file(directory, entry.name).await
+        if self.may(Operation::Unlink) {
+            self.remove_file(directory.inode, entry.name).await?;
+        }
+        Ok(())
     }
 }

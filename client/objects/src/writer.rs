@@ -3,7 +3,11 @@
 //! ```text
 //! create .s3-ID -> write -> flush -> set user.s3 -> close -> rename -> commit -> reply
 //! ```
+//!
+//! If the export denies the rename, or the removal of a refused file, the file begins without a name and gets a link.
+//! That is slower, and replaces nothing.
 
+use crate::pruning::Removal;
 use crate::record::RECORD_XATTR;
 use crate::request::{CALLER, Request, TRIES_MAX, outcome};
 use crate::tree::{NewMode, error_of_change};
@@ -11,11 +15,14 @@ use crate::{Condition, Error, Etag, Location, Metadata, ObjectInfo, ObjectRecord
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use mooseng_client::mount::{AccessMode, HandleId, NewFile, WriteMode};
+use mooseng_core::class::FileClass;
+use mooseng_core::export::Operation;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{AttrChange, ExpectedEntry, FileKind, Name, NewTime, Op, Refusal, RenameMode};
 
 /// Max bytes of one copy by reference. After a refusal, this many are read and written.
 const COPY_BYTES: u64 = 64 << 20;
+const MAY_NOT_REPLACE: Error = Error::Forbidden("the name exists, and the export denies its replacement");
 
 /// An object or a part that no reader sees yet. Dropping it discards it.
 pub struct Writer {
@@ -35,8 +42,9 @@ pub(crate) enum Target {
 #[derive(Clone)]
 struct Temporary {
     parent: InodeId,
-    name: Name,
+    name: Option<Name>,
     inode: InodeId,
+    class: FileClass,
     handle: HandleId,
     /// Its rename may have begun, so the inode may be an object.
     is_closed: bool,
@@ -45,36 +53,38 @@ struct Temporary {
 
 impl Request {
     pub(crate) async fn put(&self, location: &Location) -> Result<Writer, Error> {
-        let writer = self.create_in_parent(location).await;
-        if writer.as_ref().is_err_and(|error| !error.is_uncertain()) {
-            let _ = self.prune(&location.directories, false).await;
-        }
-        writer
-    }
-
-    async fn create_in_parent(&self, location: &Location) -> Result<Writer, Error> {
-        for _ in 0..TRIES_MAX {
-            if let Some(parent) = self.make_parent(location).await?
-                && let Some(writer) = self.create(parent, Target::Object(location.clone())).await?
-            {
-                return Ok(writer);
-            }
-        }
-        Err(Error::Contended)
+        self.create_beside(location, |parent| self.create(parent, Target::Object(location.clone())).boxed())
+            .await
     }
 
     /// `None` if the directory is gone.
     pub(crate) async fn create(&self, parent: InodeId, target: Target) -> Result<Option<Writer>, Error> {
-        let name = self.shared.new_id().temporary_name();
         let NewMode { mode: permissions, umasked } = NewMode::FILE;
-        // The name is unique. An exclusive create would count as a lock file, whose late commit can fence all writers.
-        let new = NewFile { parent, name: name.clone(), permissions, umasked, exclusive: false, owner: None };
         let mode = AccessMode { write: true, ..AccessMode::default() };
-        let (file, handle) = match outcome(self.mount().create(&CALLER, new, mode).boxed().await)? {
+        let mut name = None;
+        let created = if self.may(Operation::Rename) && self.may(Operation::Unlink) {
+            let name = name.insert(self.shared.new_id().temporary_name()).clone();
+            // The name is unique. An exclusive create would count as a lock file, whose late commit can fence all writers.
+            let new = NewFile { parent, name, permissions, umasked, exclusive: false, owner: None };
+            self.mount().create(&CALLER, new, mode).boxed().await
+        } else {
+            let op =
+                Op::CreateUnnamed { parent, mode: permissions, umasked, uid: CALLER.uid, gid: CALLER.gid };
+            self.mount().create_unnamed(&CALLER, &op, mode).boxed().await
+        };
+        let (file, handle) = match outcome(created)? {
             Err(Refusal::Stale | Refusal::NotFound) => return Ok(None),
             created => created?,
         };
-        let temporary = Temporary { parent, name, inode: file.inode, handle, is_closed: false, target };
+        let temporary = Temporary {
+            parent,
+            name,
+            inode: file.inode,
+            class: file.class,
+            handle,
+            is_closed: false,
+            target,
+        };
         Ok(Some(Writer { request: self.continued(), temporary, size: 0, needs_cleanup: true }))
     }
 }
@@ -99,6 +109,7 @@ impl Writer {
     /// Adds the selected range of an object. The two share their slices where that is possible.
     pub fn append(&mut self, mut source: Reader) -> Reply<'_, ()> {
         Box::pin(async move {
+            source.passed = None;
             while !source.range.is_empty() {
                 let start = source.range.start;
                 let length = (source.range.end - start).min(COPY_BYTES);
@@ -166,8 +177,13 @@ impl Writer {
             Target::Part(name) => match self.rename(self.temporary.parent, name, None).await? {
                 Ok(()) => {}
                 Err(Refusal::NotFound | Refusal::Stale) => return Err(Error::NoSuchUpload),
+                Err(Refusal::Exists) => return Err(MAY_NOT_REPLACE),
                 Err(refusal) => return Err(refusal.into()),
             },
+        }
+        if self.temporary.name.is_none() {
+            // The data are flushed, and the link has taken effect.
+            let _ = self.request.mount().release(self.temporary.handle).boxed().await;
         }
         Ok(info)
     }
@@ -185,10 +201,15 @@ impl Writer {
             let _ = request.change(Op::SetAttr { inode, change }).await?;
         }
         let etag = etag.unwrap_or_else(|| Etag::of_file(&file));
-        let record = ObjectRecord(ObjectInfo { size: file.size, modified: file.mtime, etag, metadata });
+        let is_encrypted = request.is_encrypted(file.class).await?;
+        let record =
+            ObjectRecord(ObjectInfo { size: file.size, modified: file.mtime, etag, metadata, is_encrypted });
         request.set_xattr(inode, RECORD_XATTR, record.encode()?).await??;
         self.temporary.is_closed = true;
-        request.mount().release(handle).boxed().await?;
+        // Only its handle keeps a file without a name.
+        if self.temporary.name.is_some() {
+            request.mount().release(handle).boxed().await?;
+        }
         Ok(record.0)
     }
 
@@ -198,20 +219,34 @@ impl Writer {
         let name = &location.name;
         for _ in 0..TRIES_MAX {
             let Some(parent) = request.make_parent(location).await? else { continue };
-            let current = request.find(parent, name).await?;
+            if parent.class != self.temporary.class {
+                // The client's next attempt gets the class that the directory has now.
+                return Err(Error::Contended);
+            }
+            let current = request.find(parent.inode, name).await?;
             if let Some(other) = current.filter(|current| current.kind != FileKind::Regular) {
                 // A crash can leave an implicit directory without keys.
-                let is_implicit = other.kind == FileKind::Directory && request.is_implicit(&other).await?;
-                if is_implicit && request.remove_if_empty(parent, name, &other).await? {
+                if other.kind == FileKind::Directory
+                    && request.prune_one(&parent, name, &other, Removal::Unused).await?
+                {
                     continue;
                 }
                 return Err(Error::PathConflict);
             }
             let Ok(expected) = request.expectation(condition, current.as_ref()).await? else { continue };
-            match self.rename(parent, name, expected).await? {
+            if self.temporary.name.is_none() && current.is_some() {
+                return Err(MAY_NOT_REPLACE);
+            }
+            match self.rename(parent.inode, name, expected).await? {
                 Ok(()) => return Ok(()),
                 // The condition may hold for what has the name now.
-                Err(Refusal::Conflict | Refusal::IsDirectory | Refusal::NotFound | Refusal::Stale) => {}
+                Err(
+                    Refusal::Conflict
+                    | Refusal::Exists
+                    | Refusal::IsDirectory
+                    | Refusal::NotFound
+                    | Refusal::Stale,
+                ) => {}
                 Err(refusal) => return Err(error_of_change(refusal, condition)),
             }
         }
@@ -224,13 +259,22 @@ impl Writer {
         name: &Name,
         expected: Option<ExpectedEntry>,
     ) -> Result<Result<(), Refusal>, Error> {
-        let op = Op::Rename {
-            source_parent: self.temporary.parent,
-            source_name: self.temporary.name.clone(),
-            target_parent: parent,
-            target_name: name.clone(),
-            mode: RenameMode::Replace,
-            expected,
+        let op = match self.temporary.name.clone() {
+            Some(source_name) => Op::Rename {
+                source_parent: self.temporary.parent,
+                source_name,
+                target_parent: parent,
+                target_name: name.clone(),
+                mode: RenameMode::Replace,
+                expected,
+            },
+            // In a convergent volume, two links of one name could both succeed.
+            None if expected.is_some() && parent.volume().is_some() => {
+                return Err(Error::NotImplemented(
+                    "in a volume, a condition needs an export that allows rename and unlink",
+                ));
+            }
+            None => Op::Link { inode: self.temporary.inode, parent, name: name.clone() },
         };
         Ok(self.request.change(op).await?.map(drop))
     }
@@ -250,15 +294,17 @@ impl Temporary {
     /// If a step fails, a listing removes the file later.
     async fn discard(&self, request: &Request) {
         let mount = request.mount();
-        if !self.is_closed {
+        if !self.is_closed && request.may(Operation::Truncate) {
             // This drops the buffered bytes, and keeps the stored ones out of the trash.
             let empty = AttrChange { size: Some(0), ..AttrChange::default() };
             let _ = mount.setattr(&CALLER, self.inode, Some(self.handle), empty).boxed().await;
         }
         let _ = mount.release(self.handle).boxed().await;
-        let _ = request.remove_file(self.parent, self.name.clone()).await;
+        if let Some(name) = &self.name {
+            let _ = request.remove_file(self.parent, name.clone()).await;
+        }
         if let Target::Object(location) = &self.target {
-            let _ = request.prune(&location.directories, false).await;
+            let _ = request.prune(&location.directories, Removal::Unused).await;
         }
     }
 }

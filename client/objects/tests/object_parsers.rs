@@ -5,7 +5,7 @@ use mooseng_core::id::InodeId;
 use mooseng_core::random::Rng;
 use mooseng_core::time::WallTime;
 use mooseng_objects::{
-    ByteRange, Error, Etag, ListToken, Location, Metadata, ObjectInfo, ObjectRecord, ReadConditions,
+    ByteRange, Error, Etag, ListToken, Location, Metadata, ObjectInfo, ObjectRecord, Parts, ReadConditions,
     UniqueId, UploadRecord,
 };
 use rand_chacha::ChaCha8Rng;
@@ -17,13 +17,20 @@ const SECOND: i64 = 1_000_000_000;
 
 fn info() -> ObjectInfo {
     let map = |name: &str, value: &str| BTreeMap::from([(name.to_owned(), value.to_owned())]);
-    let metadata = Metadata { headers: map("h", "v"), tags: map("t", "é") };
+    let metadata = Metadata { headers: map("h", "v"), tags: map("t", "é"), parts: None };
     ObjectInfo {
         size: 5,
         modified: WallTime(10 * SECOND + 7),
         etag: Etag { digest: [0xab; 16], parts: 2 },
         metadata,
+        is_encrypted: false,
     }
+}
+
+fn joined(sizes: &[u64]) -> ObjectInfo {
+    let mut info = info();
+    info.metadata.parts = Some(Parts::new(UniqueId { time: WallTime(1), random: 2 }, sizes));
+    info
 }
 
 /// Damages a valid input many times. What still parses must survive its own encoding.
@@ -56,6 +63,7 @@ fn fuzz<T: PartialEq + std::fmt::Debug>(
 #[test]
 fn damaged_records_tokens_and_ids_cause_no_panic() {
     fuzz(&ObjectRecord(info()), |record| record.encode().unwrap(), ObjectRecord::decode);
+    fuzz(&ObjectRecord(joined(&[3, 2])), |record| record.encode().unwrap(), ObjectRecord::decode);
     let upload = UploadRecord { key: "a/b".to_owned(), metadata: info().metadata };
     fuzz(&upload, |record| record.encode().unwrap(), UploadRecord::decode);
     let token = ListToken { last_key: "a/é".to_owned(), versions: vec![(InodeId::ROOT, 7)] };
@@ -83,8 +91,8 @@ fn the_record_of_an_object_keeps_its_format() {
 fn a_key_is_valid_if_all_its_parts_are() {
     let longest = "x".repeat(255);
     let too_long = "x".repeat(256);
-    let good = ["a", "é", "...", ".s3x", "a\\b", "%2e%2e", &longest];
-    let bad = ["", ".", "..", ".s3", ".s3-object", ".mooseng", "a\0", &too_long];
+    let good = ["a", "é", "...", ".s3", "a\\b", "%2e%2e", &longest];
+    let bad = ["", ".", "..", ".s3-object", ".mooseng", "a\0", &too_long];
     let mut rng = ChaCha8Rng::seed_from_u64(2);
     for _ in 0..ROUNDS {
         let count = rng.between(1, 6);
@@ -101,6 +109,17 @@ fn a_key_is_valid_if_all_its_parts_are() {
     }
     for bucket in ["", "..", "...", "ab", "a/b", ".s3", "Photos", "lost+found", "abc-", &longest] {
         assert_eq!(Location::new(bucket, "key"), Err(Error::InvalidBucketName));
+    }
+}
+
+#[test]
+fn parts_count_only_if_they_fit_the_object() {
+    assert_eq!(joined(&[3, 2]).part_ranges(), Some(vec![0..3, 3..5]));
+    for sizes in [&[][..], &[3, 3], &[2, 2, 1], &[u64::MAX, 6]] {
+        assert_eq!(joined(sizes).part_ranges(), None);
+    }
+    for sizes in [vec![5 << 20; 10_000], Vec::from_iter(0..10_000)] {
+        assert!(ObjectRecord(joined(&sizes)).encode().unwrap().len() < 128);
     }
 }
 

@@ -4,9 +4,13 @@ use crate::cluster::{add_chunk_servers, add_idle_node, add_metadata_groups, meta
 use futures::future::{join, join_all};
 use mooseng_client::SessionConfig;
 use mooseng_client::mount::{AccessMode, Mount, MountConfig, NewFile, WriteMode};
+use mooseng_core::class::{FileClass, StorageClass};
 use mooseng_core::env::{Env, sleep};
+use mooseng_core::history::Retention;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Attr, Caller, Name, Op, Target};
+use mooseng_core::namespace::{
+    Attr, AttrChange, Caller, Limit, Name, Op, QuotaLimits, Target, XattrMode, XattrName,
+};
 use mooseng_core::random::Rng;
 use mooseng_objects::{
     ByteRange, Completion, Condition, Config, Error, Etag, ListRequest, Location, Metadata, ObjectInfo,
@@ -229,6 +233,96 @@ fn directories_come_and_go_with_their_keys() {
     });
 }
 
+fn three_copies() -> FileClass {
+    FileClass::Plain(StorageClass::copies(3).unwrap())
+}
+
+#[test]
+fn a_directory_with_settings_outlasts_its_keys() {
+    let settings: [fn(InodeId) -> Op; 6] = [
+        |inode| Op::SetClass { inode, class: three_copies() },
+        |inode| Op::SetAttr { inode, change: AttrChange { mode: Some(0o700), ..AttrChange::default() } },
+        |inode| Op::SetAttr { inode, change: AttrChange { gid: Some(7), ..AttrChange::default() } },
+        |inode| Op::SetXattr {
+            inode,
+            name: XattrName::new("user.a").unwrap(),
+            value: "b".into(),
+            mode: XattrMode::Set,
+        },
+        |directory| Op::SetRetention { directory, retention: Retention(77) },
+        |directory| {
+            let inodes = Limit { soft: None, hard: Some(9) };
+            Op::SetQuota { directory, limits: QuotaLimits { inodes, ..QuotaLimits::default() } }
+        },
+    ];
+    run(|world| async move {
+        for (number, setting) in settings.into_iter().enumerate() {
+            let path = format!("{number}/");
+            put(&world.first, &format!("{path}a/key"), b"1").await.unwrap();
+            let inode = world.find(&path).await.inode;
+            world.mount.change(&Caller::ROOT, &setting(inode)).await.unwrap();
+            // A subdirectory would now get another class or retention.
+            delete(&world.first, &format!("{path}a/key")).await;
+            if let Some(parent) = world.names(&path).await.pop().map(|_| inode) {
+                world.mount.change(&Caller::ROOT, &Op::Rmdir { parent, name: name("a") }).await.unwrap();
+            }
+            delete(&world.second, &path).await;
+            assert_eq!(put(&world.first, &number.to_string(), b"1").await, Err(Error::PathConflict));
+            assert_eq!(world.first.delete_bucket(BUCKET).await, Err(Error::BucketNotEmpty));
+            assert_eq!(world.find(&path).await.inode, inode);
+        }
+    });
+}
+
+#[test]
+fn an_object_has_the_class_of_its_directory() {
+    run(|world| async move {
+        put(&world.first, "a/", b"").await.unwrap();
+        let writer = world.first.put(&at("a/key")).await.unwrap();
+        let inode = world.find("a").await.inode;
+        world.mount.change(&Caller::ROOT, &Op::SetClass { inode, class: three_copies() }).await.unwrap();
+        assert_eq!(fill(writer, b"1", &Condition::None).await, Err(Error::Contended));
+        let id = world.first.create_upload(&at("a/b/key"), Metadata::default()).await.unwrap();
+        fill(world.first.put_part(&at("a/b/key"), &id, 1).await.unwrap(), b"1", &Condition::None)
+            .await
+            .unwrap();
+        assert_eq!(world.find(&format!("a/b/.s3-{id}/00001")).await.class, three_copies());
+        world.second.abort_upload(&at("a/b/key"), &id).await.unwrap();
+        assert_eq!(world.names("a").await, [".s3-object"]);
+    });
+}
+
+#[test]
+fn a_reader_tells_an_append_from_a_rewrite() {
+    run(|world| async move {
+        world.write("log", &pattern(1, 200_000)).await;
+        for (seed, size, expected) in [(1, 210_000, Ok(200_000)), (2, 220_000, Err(Error::Changed))] {
+            let mut reader = world.first.get(&at("log")).await.unwrap();
+            let first = reader.next().await.unwrap().unwrap();
+            world.write("log", &pattern(seed, size)).await;
+            assert_eq!(read(reader).await.map(|rest| first.len() + rest.len()), expected);
+        }
+    });
+}
+
+#[test]
+fn uploads_are_listed_by_key_across_directories() {
+    run(|world| async move {
+        let mut keys = Vec::from_iter((0..40).map(|number| format!("d{number}/e/key")));
+        keys.extend(["d1".to_owned() + "-key", "d1/key".to_owned(), "top".to_owned()]);
+        for key in &keys {
+            world.first.create_upload(&at(key), Metadata::default()).await.unwrap();
+        }
+        keys.sort();
+        for prefix in ["", "d1", "d1/", "d1/e/key", "x/", "../"] {
+            let page = world.second.list_uploads(BUCKET, prefix, "", None, 100).await.unwrap();
+            let expected = keys.iter().filter(|key| key.starts_with(prefix));
+            assert!(page.uploads.iter().map(|upload| &upload.key).eq(expected), "{prefix}: {page:?}");
+        }
+        world.second.delete_bucket(BUCKET).await.unwrap();
+    });
+}
+
 #[test]
 fn a_put_survives_the_removal_of_its_directory() {
     async fn churn(server: &Objects, key: &str) {
@@ -377,9 +471,15 @@ fn parts_are_joined_and_removed() {
         }
         let info = second.complete_upload(&target, &id, completion(&parts[..3])).await.unwrap();
         assert_eq!(info.etag, Etag { digest: [9; 16], parts: 3 });
-        assert_eq!(info.metadata, metadata);
+        assert_eq!(info.metadata.headers, metadata.headers);
+        assert_eq!(info.part_ranges().unwrap()[2], info.size - 9..info.size);
+        assert_eq!(first.complete_upload(&target, &id, completion(&parts[..3])).await, Ok(info));
+        assert_eq!(
+            first.complete_upload(&target, &id, completion(&parts[..2])).await,
+            Err(Error::NoSuchUpload)
+        );
         assert_eq!(first.abort_upload(&target, &id).await, Err(Error::NoSuchUpload));
-        assert_eq!(world.names(".s3").await, [""; 0]);
+        assert_eq!(world.names("a").await, ["joined"]);
         sleep(&world.env, Duration::from_secs(20)).await;
         assert!(get(first, "a/joined").await.unwrap() == whole[..whole.len() - 9]);
     });
@@ -418,12 +518,12 @@ fn leftovers_and_uploads_expire() {
         assert_eq!(world.names("a/b").await.len(), 1);
         sleep(&world.env, AGE + Duration::from_secs(1)).await;
         assert_eq!(list(&world, everything()).await, [""; 0]);
-        assert_eq!(world.names("").await, [".s3"]);
+        assert_eq!(world.names("").await, [""; 0]);
         assert!(fill(writer, b"late", &Condition::None).await.is_err());
 
         assert_eq!(second.put_part(&at("key"), &id, 1).await.err(), Some(Error::NoSuchUpload));
         let next = second.create_upload(&at("key"), Metadata::default()).await.unwrap();
-        assert_eq!(world.names(".s3").await, [next]);
+        assert_eq!(world.names("").await, [format!(".s3-{next}")]);
 
         let _unfinished = first.put(&at("c/key")).await.unwrap();
         second.delete_bucket(BUCKET).await.unwrap();

@@ -163,11 +163,11 @@ impl Server {
         self.client.record_write(target.key, value, target.only_if, ending).await;
     }
 
-    async fn finish(&self, target: Target, writer: Writer, etag: Etag) {
+    async fn finish(&self, target: Target, writer: Writer, etag: Etag, metadata: Metadata) {
         let size = writer.size();
         lock(&self.client.scene.etags).entry(size).or_insert(etag);
         let write = async {
-            let info = writer.finish(Some(etag), Metadata::default(), &self.condition(target)).await?;
+            let info = writer.finish(Some(etag), metadata, &self.condition(target)).await?;
             self.check_etag(target.key, &info);
             Ok(())
         };
@@ -177,16 +177,16 @@ impl Server {
     async fn put(&self, target: Target, size: u64) -> Done {
         let mut writer = self.objects.put(&location(target.key)).boxed().await?;
         writer.write(&contents(size)).boxed().await?;
-        self.finish(target, writer, etag_of(size)).await;
+        self.finish(target, writer, etag_of(size), Metadata::default()).await;
         Ok(())
     }
 
     async fn copy(&self, source: &'static str, target: Target) -> Done {
         let reader = self.open(source).await?;
-        let etag = reader.info().etag;
+        let ObjectInfo { etag, metadata, .. } = reader.info().clone();
         let mut writer = self.objects.put(&location(target.key)).boxed().await?;
         writer.append(reader).boxed().await?;
-        self.finish(target, writer, etag).await;
+        self.finish(target, writer, etag, metadata).await;
         Ok(())
     }
 
@@ -207,12 +207,24 @@ impl Server {
         let digest = etag_of(size).digest;
         let completion =
             Completion { parts, digest, headers: BTreeMap::new(), condition: self.condition(target) };
+        let mut is_complete = false;
         let write = async {
-            let info = self.objects.complete_upload(&location, &id, completion).await?;
+            let info = self.objects.complete_upload(&location, &id, completion.clone()).await?;
             self.check_etag(target.key, &info);
+            is_complete = true;
             Ok(())
         };
         self.record_write(target, Some(size), write.boxed()).await;
+        if is_complete {
+            // As after a lost reply. It must write nothing, and fail only if the key has another object.
+            let began = self.client.now();
+            match self.objects.complete_upload(&location, &id, completion).await {
+                Err(Error::NoSuchUpload) => {
+                    self.client.record(target.key, Access::Mismatch(Some(size)), began)
+                }
+                repeated => self.record_read(target.key, began, Ok(&repeated?)),
+            }
+        }
         Ok(())
     }
 
