@@ -1,70 +1,126 @@
-//! The memory of requests in progress. A request waits only while it holds none, so waits form no cycle.
+//! What the access keys share: the memory of requests in progress, and connections.
+//!
+//! A key may grow only while it holds no more than is free, so a full budget refuses its largest holders first. A key
+//! that holds little always gets in, even beyond the total. The operator's grants bound that excess.
 
-use s3s::{S3Error, S3Result, s3_error};
-use std::sync::Arc;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use std::pin::pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::Notify;
 
-/// A request begins with this much. It holds a piece of an object, an XML body, or a usual `aws-chunked` chunk.
-pub(crate) const REQUEST_BYTES: usize = REQUEST_MIB as usize * MIB;
-const REQUEST_MIB: u32 = 2;
-const MIB: usize = 1 << 20;
-
-/// The budget of the server. Each permit is 1 MiB.
 pub(crate) struct Budget {
-    free: Arc<Semaphore>,
-    total_mib: u32,
+    limits: Limits,
+    usage: Mutex<Usage>,
+    released: Notify,
+}
+
+pub(crate) struct Limits {
+    pub(crate) total: usize,
+    /// A key gets this much whatever the others hold, and never more than `of_key_max`.
+    pub(crate) of_key_min: usize,
+    pub(crate) of_key_max: usize,
+}
+
+#[derive(Default)]
+struct Usage {
+    used: usize,
+    is_closed: bool,
 }
 
 impl Budget {
-    pub(crate) fn new(total_mib: u32) -> Self {
-        Self { free: Arc::new(Semaphore::new(total_mib as usize)), total_mib }
+    pub(crate) fn new(limits: Limits) -> Arc<Self> {
+        Arc::new(Self { limits, usage: Mutex::default(), released: Notify::new() })
     }
 
-    /// Half of the budget, so that one key cannot stop the others.
-    pub(crate) fn share(&self) -> Share {
-        Share { of_key: Arc::new(Semaphore::new(self.total_mib as usize / 2)), of_server: self.free.clone() }
+    pub(crate) fn new_share(self: &Arc<Self>) -> Arc<Share> {
+        Arc::new(Share { budget: self.clone(), held: AtomicUsize::new(0), turn: tokio::sync::Mutex::new(()) })
     }
 
-    pub(crate) fn used_bytes(&self) -> u64 {
-        ((self.total_mib as usize - self.free.available_permits()) * MIB) as u64
+    fn usage(&self) -> MutexGuard<'_, Usage> {
+        self.usage.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for the requests in progress, and refuses later ones.
+    pub(crate) fn used(&self) -> usize {
+        self.usage().used
+    }
+
+    /// Refuses further reservations, and waits for the end of all others.
     pub(crate) async fn drain(&self) {
-        let _all = self.free.acquire_many(self.total_mib).await;
-        self.free.close();
+        self.usage().is_closed = true;
+        self.wait_for(|| (self.used() == 0).then_some(())).await;
+    }
+
+    async fn wait_for<T>(&self, attempt: impl Fn() -> Option<T>) -> T {
+        loop {
+            // It notices each release from now on.
+            let released = pin!(self.released.notified());
+            if let Some(result) = attempt() {
+                return result;
+            }
+            released.await;
+        }
     }
 }
 
-/// The part of the budget that one access key may use.
+/// The account of one access key.
 pub(crate) struct Share {
-    of_key: Arc<Semaphore>,
-    of_server: Arc<Semaphore>,
+    budget: Arc<Budget>,
+    /// It changes only under the budget's lock.
+    held: AtomicUsize,
+    /// The key's requests wait in line, so a release wakes only one of them.
+    turn: tokio::sync::Mutex<()>,
 }
 
 impl Share {
-    pub(crate) async fn reserve(&self) -> S3Result<Reservation> {
-        let of_key = self.of_key.clone().acquire_many_owned(REQUEST_MIB).await.map_err(exhausted)?;
-        let of_server = self.of_server.clone().acquire_many_owned(REQUEST_MIB).await.map_err(exhausted)?;
-        Ok(Reservation([of_key, of_server]))
+    pub(crate) fn held(&self) -> usize {
+        self.held.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn try_reserve(self: &Arc<Self>, amount: usize) -> Option<Reservation> {
+        self.take(amount).then(|| Reservation { share: self.clone(), amount })
+    }
+
+    /// A request waits only while it holds nothing, so waits form no cycle.
+    pub(crate) async fn reserve(self: &Arc<Self>, amount: usize) -> Reservation {
+        let _turn = self.turn.lock().await;
+        self.budget.wait_for(|| self.try_reserve(amount)).await
+    }
+
+    fn take(&self, amount: usize) -> bool {
+        let Limits { total, of_key_min, of_key_max } = self.budget.limits;
+        let mut usage = self.budget.usage();
+        let allowed = total.saturating_sub(usage.used).min(of_key_max).max(of_key_min);
+        let fits = !usage.is_closed && self.held() + amount <= allowed;
+        if fits {
+            usage.used += amount;
+            self.held.fetch_add(amount, Ordering::Relaxed);
+        }
+        fits
     }
 }
 
-pub(crate) struct Reservation([OwnedSemaphorePermit; 2]);
+pub(crate) struct Reservation {
+    share: Arc<Share>,
+    amount: usize,
+}
 
 impl Reservation {
-    /// Grows to `bytes`, or fails at once.
-    pub(crate) fn cover(&mut self, bytes: usize) -> S3Result<()> {
-        for permit in &mut self.0 {
-            while permit.num_permits() * MIB < bytes {
-                let more = permit.semaphore().clone().try_acquire_owned().map_err(exhausted)?;
-                permit.merge(more);
-            }
+    /// Returns whether it has grown to this amount. It does not wait.
+    pub(crate) fn cover(&mut self, amount: usize) -> bool {
+        if amount > self.amount && self.share.take(amount - self.amount) {
+            self.amount = amount;
         }
-        Ok(())
+        amount <= self.amount
     }
 }
 
-pub(crate) fn exhausted<Cause>(_: Cause) -> S3Error {
-    s3_error!(SlowDown, "the server has no memory for this request; send fewer at a time, or smaller chunks")
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        let budget = &self.share.budget;
+        let mut usage = budget.usage();
+        usage.used -= self.amount;
+        self.share.held.fetch_sub(self.amount, Ordering::Relaxed);
+        drop(usage);
+        budget.released.notify_waiters();
+    }
 }

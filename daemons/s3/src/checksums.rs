@@ -4,6 +4,7 @@ use base64_simd::STANDARD as BASE64;
 use hyper::HeaderMap;
 use mooseng_objects::{Crc, CrcKind};
 use s3s::crypto::{Checksum, Sha1, Sha256};
+use s3s::dto::ChecksumType;
 use s3s::{S3Result, s3_error};
 use std::collections::BTreeMap;
 
@@ -14,6 +15,27 @@ pub(crate) const TYPE: &str = "x-amz-checksum-type";
 pub(crate) const MODE: &str = "x-amz-checksum-mode";
 const COMPOSITE: &str = "COMPOSITE";
 pub(crate) const FULL_OBJECT: &str = "FULL_OBJECT";
+
+/// A value of a type of s3s, with the checksum that the headers of an object or a part have.
+macro_rules! with_checksum {
+    ($headers:expr, $type:ident { $($rest:tt)* }) => {
+        $type {
+            checksum_crc32: $headers.get("x-amz-checksum-crc32").cloned(),
+            checksum_crc32c: $headers.get("x-amz-checksum-crc32c").cloned(),
+            checksum_crc64nvme: $headers.get("x-amz-checksum-crc64nvme").cloned(),
+            checksum_sha1: $headers.get("x-amz-checksum-sha1").cloned(),
+            checksum_sha256: $headers.get("x-amz-checksum-sha256").cloned(),
+            $($rest)*
+        }
+    };
+}
+pub(crate) use with_checksum;
+
+/// `None` without a checksum, as after a copied part.
+pub(crate) fn type_of(headers: &BTreeMap<String, String>) -> Option<ChecksumType> {
+    headers.keys().find(|name| Algorithm::parse(name).is_ok())?;
+    headers.get(TYPE).cloned().map(ChecksumType::from)
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Algorithm {
@@ -125,8 +147,11 @@ impl UploadChecksum {
 
     pub(crate) fn to_stored(self) -> BTreeMap<String, String> {
         let name = self.algorithm.header()[PREFIX.len()..].to_ascii_uppercase();
-        let kind = if self.is_composite { COMPOSITE } else { FULL_OBJECT };
-        BTreeMap::from([(ALGORITHM.to_owned(), name), (TYPE.to_owned(), kind.to_owned())])
+        BTreeMap::from([(ALGORITHM.to_owned(), name), (TYPE.to_owned(), self.kind().to_owned())])
+    }
+
+    pub(crate) fn kind(self) -> &'static str {
+        if self.is_composite { COMPOSITE } else { FULL_OBJECT }
     }
 
     /// Takes the checksum and the size of each part. `None` if one has no valid checksum, as after a copy.

@@ -1,9 +1,9 @@
 //! One request and its reply: the memory that they hold, and the bodies that count against it.
 
+use crate::budget::Reservation;
 use crate::early_reply;
-use crate::keys::Lease;
+use crate::keys::{Lease, MIB};
 use crate::listener::Peer;
-use crate::memory::Reservation;
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use hyper::http::Extensions;
@@ -88,11 +88,17 @@ impl RequestBody {
         let mut state = self.exchange.state();
         state.received_bytes += bytes as u64;
         state.buffered_bytes += bytes + FRAME_BYTES;
-        let buffered_bytes = state.buffered_bytes;
+        let buffered_mib = state.buffered_bytes.div_ceil(MIB);
         let reservation = state.reservation.as_mut();
-        reservation
-            .ok_or_else(|| s3_error!(InvalidRequest, "x-amz-content-sha256: missing"))?
-            .cover(buffered_bytes)
+        let reservation =
+            reservation.ok_or_else(|| s3_error!(InvalidRequest, "x-amz-content-sha256: missing"))?;
+        if !reservation.cover(buffered_mib) {
+            return Err(s3_error!(
+                SlowDown,
+                "this access key has used its share of memory; send smaller chunks"
+            ));
+        }
+        Ok(())
     }
 
     /// s3s drops CDATA sections, so it would delete `b` instead of `<![CDATA[a]]>b`.

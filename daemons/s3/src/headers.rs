@@ -1,6 +1,6 @@
 //! Translates between HTTP headers and the types of `mooseng-objects`.
 
-use crate::checksums;
+use crate::{checksums, content_types};
 use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH};
 use hyper::{HeaderMap, StatusCode, Uri};
 use mooseng_core::time::WallTime;
@@ -10,6 +10,7 @@ use s3s::{S3Error, S3ErrorCode, S3Request, S3Result, s3_error};
 use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
+pub(crate) const ENCRYPTION: &str = "x-amz-server-side-encryption";
 /// Beside `x-amz-meta-*` and a checksum, an object keeps these.
 const STANDARD: [&str; 6] = [
     "cache-control",
@@ -131,8 +132,17 @@ pub(crate) fn add(headers: &mut HeaderMap, name: &str, value: &str) {
     }
 }
 
-pub(crate) fn of_checksum(stored: &BTreeMap<String, String>) -> HeaderMap {
+pub(crate) fn of_encryption(is_encrypted: bool) -> HeaderMap {
     let mut headers = HeaderMap::new();
+    if is_encrypted {
+        headers.insert(ENCRYPTION, HeaderValue::from_static("AES256"));
+    }
+    headers
+}
+
+/// With the header of encryption.
+pub(crate) fn of_checksum(stored: &BTreeMap<String, String>, is_encrypted: bool) -> HeaderMap {
+    let mut headers = of_encryption(is_encrypted);
     for (name, value) in stored.iter().filter(|(name, _)| name.starts_with(checksums::PREFIX)) {
         add(&mut headers, name, value);
     }
@@ -140,10 +150,20 @@ pub(crate) fn of_checksum(stored: &BTreeMap<String, String>) -> HeaderMap {
 }
 
 /// The headers of a reply to GET or HEAD, without those of its length.
-pub(crate) fn of_object<Input>(request: &S3Request<Input>, info: &ObjectInfo, is_whole: bool) -> HeaderMap {
+pub(crate) fn of_object<Input>(
+    request: &S3Request<Input>,
+    key: &str,
+    info: &ObjectInfo,
+    is_whole: bool,
+) -> HeaderMap {
     let wants_checksum = is_whole && request.headers.contains_key(checksums::MODE);
-    let mut headers = if wants_checksum { of_checksum(&info.metadata.headers) } else { HeaderMap::new() };
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
+    let mut headers = if wants_checksum {
+        of_checksum(&info.metadata.headers, info.is_encrypted)
+    } else {
+        of_encryption(info.is_encrypted)
+    };
+    let content_type = if info.is_from_mount() { content_types::of_key(key) } else { content_types::UNKNOWN };
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     for (name, value) in info.metadata.headers.iter().filter(|(name, _)| is_stored(name)) {
         add(&mut headers, name, value);
     }

@@ -1,6 +1,7 @@
 //! The access keys, and a mount for each one in use. A timer lists them, so an unknown key causes no call.
 
-use crate::memory::{Budget, Share};
+use crate::budget::{Budget, Limits, Share};
+use futures::FutureExt;
 use futures::future::join_all;
 use mooseng_api::http::Metrics;
 use mooseng_client::mount::Mount;
@@ -9,12 +10,13 @@ use mooseng_fs::broker::{Broker, BrokeredExport};
 use mooseng_machine::LogLevel;
 use mooseng_net::hosts::LeaderError;
 use mooseng_objects::{Config, Objects};
-use s3s::{S3Result, StdError, s3_error};
+use rustix::process::{Resource, getrlimit};
+use s3s::{S3Error, S3Result, StdError, s3_error};
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
-use tokio::sync::{Mutex, Semaphore, watch};
+use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 const LIST_INTERVAL: Duration = Duration::from_secs(1);
@@ -24,12 +26,20 @@ const IDLE_MAX: Duration = Duration::from_secs(300);
 const OPEN_MAX: Duration = Duration::from_secs(30);
 /// For the requests in progress, and again for a mount.
 const CLOSE_MAX: Duration = Duration::from_secs(10);
-/// Of each key.
+/// The connections of one key. All keys share half of the process's descriptors.
+const CONNECTIONS_MIN: usize = 8;
 const CONNECTIONS_MAX: usize = 1_024;
+/// A request begins with this much. It holds a piece of an object, an XML body, or a usual `aws-chunked` chunk.
+pub(crate) const REQUEST_MIB: usize = 2;
+pub(crate) const MIB: usize = 1 << 20;
+/// The log names a key that is at a limit once in this time.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(crate) struct Keys {
     broker: Broker,
-    budget: Budget,
+    /// In MiB.
+    memory: Arc<Budget>,
+    connections: Arc<Budget>,
     config: Config,
     list: watch::Sender<List>,
 }
@@ -42,8 +52,9 @@ struct List {
 
 pub(crate) struct Key {
     export: BrokeredExport,
-    pub(crate) memory: Share,
-    pub(crate) connections: Arc<Semaphore>,
+    pub(crate) memory: Arc<Share>,
+    pub(crate) connections: Arc<Share>,
+    warned: std::sync::Mutex<Option<Instant>>,
     /// With the time of its last use.
     mount: Mutex<Option<(Lease, Instant)>>,
 }
@@ -60,12 +71,14 @@ pub(crate) struct KeyMount {
 impl Keys {
     pub(crate) async fn start(connection: Connection, memory_mib: u32) -> Result<Arc<Self>, Box<dyn Error>> {
         let list = watch::Sender::new(List { keys: BTreeMap::new(), asked: Instant::now() });
-        let keys = Arc::new(Self {
-            broker: Broker::new(connection)?,
-            budget: Budget::new(memory_mib),
-            config: Config::default(),
-            list,
-        });
+        let broker = Broker::new(connection)?;
+        let total = memory_mib as usize;
+        let memory = Budget::new(Limits { total, of_key_min: REQUEST_MIB, of_key_max: total / 2 });
+        let total =
+            getrlimit(Resource::Nofile).current.map_or(usize::MAX, |descriptors| descriptors as usize / 2);
+        let connections =
+            Budget::new(Limits { total, of_key_min: CONNECTIONS_MIN, of_key_max: CONNECTIONS_MAX });
+        let keys = Arc::new(Self { config: config(broker.clone()), broker, memory, connections, list });
         keys.refresh().await?;
         tokio::spawn(keys.clone().maintain());
         Ok(keys)
@@ -81,6 +94,21 @@ impl Keys {
         };
         let unknown = || s3_error!(InvalidAccessKeyId, "no export has this key; see `mooseng access key`");
         list.keys.get(access_key).cloned().ok_or_else(unknown)
+    }
+
+    /// The error for a key at a limit. The log tells the operator which key that is.
+    pub(crate) fn slow_down(&self, key: &Key, resource: &str) -> S3Error {
+        let mut warned = key.warned.lock().unwrap_or_else(PoisonError::into_inner);
+        if warned.is_none_or(|last| last.elapsed() > WARNING_INTERVAL) {
+            *warned = Some(Instant::now());
+            let name = key.export.export.name();
+            let held = format!("{} MiB and {} connections", key.memory.held(), key.connections.held());
+            self.log(
+                LogLevel::Warning,
+                format!("the export {name} has used its share of {resource}; it holds {held}"),
+            );
+        }
+        s3_error!(SlowDown, "this access key has used its share of {resource}; send fewer requests at a time")
     }
 
     pub(crate) async fn lease(&self, key: &Key) -> S3Result<Lease> {
@@ -135,8 +163,9 @@ impl Keys {
                 let key = old.remove(export.access_key()).unwrap_or_else(|| {
                     Arc::new(Key {
                         export: export.clone(),
-                        memory: self.budget.share(),
-                        connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+                        memory: self.memory.new_share(),
+                        connections: self.connections.new_share(),
+                        warned: Default::default(),
                         mount: Mutex::default(),
                     })
                 });
@@ -156,7 +185,7 @@ impl Keys {
 
     /// Ends the sessions, so that other servers need not wait for their leases.
     pub(crate) async fn close(&self) {
-        let _ = timeout(CLOSE_MAX, self.budget.drain()).await;
+        let _ = timeout(CLOSE_MAX, self.memory.drain()).await;
         join_all(self.all().into_iter().map(Key::close)).await;
     }
 
@@ -174,18 +203,26 @@ impl Keys {
     pub(crate) fn metrics(&self) -> Metrics {
         let keys = self.all();
         let mounts = keys.iter().filter(|key| key.mount.try_lock().map_or(true, |mount| mount.is_some()));
-        let connections = keys.iter().map(|key| CONNECTIONS_MAX - key.connections.available_permits());
         let mut metrics = Metrics::default();
         metrics.gauge("mooseng_s3_keys", [keys.len() as u64]);
         metrics.gauge("mooseng_s3_mounts", [mounts.count() as u64]);
-        metrics.gauge("mooseng_s3_connections", [connections.sum::<usize>() as u64]);
-        metrics.gauge("mooseng_s3_memory_bytes", [self.budget.used_bytes()]);
+        metrics.gauge("mooseng_s3_connections", [self.connections.used() as u64]);
+        metrics.gauge("mooseng_s3_memory_bytes", [(self.memory.used() * MIB) as u64]);
         metrics
     }
 
     fn log(&self, level: LogLevel, line: String) {
         self.broker.connection().env().log(level, line);
     }
+}
+
+fn config(broker: Broker) -> Config {
+    let is_root = move |directory| {
+        let broker = broker.clone();
+        let unavailable = |error: LeaderError| mooseng_objects::Error::Unavailable(error.to_string());
+        async move { broker.is_root(directory).await.map_err(unavailable) }.boxed()
+    };
+    Config { is_root: Arc::new(is_root), ..Config::default() }
 }
 
 impl Key {

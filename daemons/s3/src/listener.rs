@@ -1,5 +1,6 @@
 //! Accepts connections. Those without a valid signature yet displace each other, and never one that has shown one.
 
+use crate::budget::{Reservation, Share};
 use crate::front::Front;
 use futures::future::{Either, select};
 use hyper::server::conn::http1;
@@ -7,14 +8,13 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use mooseng_api::http::accept;
 use mooseng_machine::Handshakes;
-use s3s::{S3Result, s3_error};
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::io::{self, AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
@@ -30,20 +30,18 @@ const LINGER_MAX: Duration = Duration::from_secs(2);
 #[derive(Default)]
 pub(crate) struct Peer {
     admitted: Notify,
-    permit: OnceLock<OwnedSemaphorePermit>,
+    permit: OnceLock<Reservation>,
 }
 
 impl Peer {
-    /// Counts the connection among those of the first key that has signed on it.
-    pub(crate) fn admit(&self, connections: &Arc<Semaphore>) -> S3Result<()> {
+    /// Counts the connection among those of the first key that has signed on it. False if that has too many.
+    pub(crate) fn admit(&self, connections: &Arc<Share>) -> bool {
         if self.permit.get().is_none() {
-            let permit = connections.clone().try_acquire_owned();
-            let permit =
-                permit.map_err(|_| s3_error!(SlowDown, "this access key has too many connections"))?;
+            let Some(permit) = connections.try_reserve(1) else { return false };
             self.permit.get_or_init(|| permit);
             self.admitted.notify_one();
         }
-        Ok(())
+        true
     }
 }
 

@@ -1,14 +1,17 @@
 //! `mooseng-s3`: HTTP, signatures and limits around the rules of `mooseng-objects`. It stores nothing locally.
 
+mod budget;
 mod checksums;
+mod content_types;
+mod cors;
 mod early_reply;
 mod exchange;
 mod front;
 mod headers;
 mod keys;
 mod lingering;
+mod links;
 mod listener;
-mod memory;
 mod monitor;
 mod operations;
 mod screening;
@@ -114,7 +117,7 @@ async fn run(env: RealEnv, arguments: Arguments) -> Result<(), Box<dyn Error>> {
     let keys = Keys::start(connection, arguments.memory_mib).await?;
     let monitor = Arc::new(Monitor::new(keys.clone()));
     let timeout = Duration::from_secs(arguments.timeout_seconds);
-    let front = Front::new(keys.clone(), monitor.clone(), arguments.domain.as_deref(), timeout)?;
+    let front = Front::new(&env, keys.clone(), monitor.clone(), arguments.domain.as_deref(), timeout)?;
     if let Some(address) = &arguments.http {
         tokio::spawn(http::serve(bind("http", address).await?, env.clone(), monitor, Default::default()));
     }

@@ -1,6 +1,7 @@
 //! Refuses, by its head alone, a request that s3s would accept unsafely or serve without a feature that it asks for.
 
-use crate::headers::parameters;
+use crate::headers::{ENCRYPTION, parameters};
+use crate::links;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
 use hyper::http::request::Parts;
 use hyper::{Method, Uri};
@@ -27,7 +28,10 @@ const PLAIN_OPERATIONS: [&str; 6] =
 /// Parsed as s3s does.
 type Query<'a> = Vec<(Cow<'a, str>, Cow<'a, str>)>;
 
-pub(crate) fn check(head: &Parts) -> S3Result<()> {
+pub(crate) fn check(head: &mut Parts) -> S3Result<()> {
+    if links::is_version_2(&head.uri) {
+        links::prepare(head)?;
+    }
     // s3s leaves other values out of the signature.
     let mut headers = Vec::new();
     for (name, value) in &head.headers {
@@ -72,11 +76,11 @@ fn values<'a>(pairs: &'a [(impl AsRef<str>, impl AsRef<str>)], name: &str) -> Ve
     pairs.iter().filter(|pair| pair.0.as_ref() == name).map(|pair| pair.1.as_ref()).collect()
 }
 
-/// The list that s3s will verify; `None` without a signature. A request with two candidates is refused.
+/// The list that s3s will verify; `None` without a signature of version 4. A request with two candidates is refused.
 fn signed_headers<'a>(headers: &'a [(&str, &str)], query: &'a Query<'_>) -> S3Result<Option<&'a str>> {
     let authorizations = values(headers, AUTHORIZATION.as_str());
     let is_version_4 = |value: &&str| value.starts_with("AWS4-HMAC-SHA256 ");
-    if !values(query, "Signature").is_empty() || !authorizations.iter().all(is_version_4) {
+    if !authorizations.iter().all(is_version_4) {
         return Err(s3_error!(
             InvalidRequest,
             "use the signature AWS4-HMAC-SHA256; in boto3, set Config(signature_version=\"s3v4\")"
@@ -84,6 +88,7 @@ fn signed_headers<'a>(headers: &'a [(&str, &str)], query: &'a Query<'_>) -> S3Re
     }
     let lists = match (&authorizations[..], values(query, "X-Amz-Signature").len()) {
         ([], 0) => return Ok(None),
+        _ if !values(query, "Signature").is_empty() => Vec::new(),
         ([], 1) => {
             let is_short =
                 |seconds: &str| seconds.parse().is_ok_and(|seconds: u64| seconds <= LINK_SECONDS_MAX);
@@ -113,6 +118,7 @@ fn check_features(headers: &[(&str, &str)], query: &Query<'_>) -> S3Result<()> {
         let is_supported = match name {
             "versionId" => value == "null",
             "x-amz-acl" => ["", "private", "bucket-owner-full-control"].contains(&value),
+            ENCRYPTION => value == "AES256",
             "x-amz-bucket-object-lock-enabled" => value.eq_ignore_ascii_case("false"),
             _ => !UNSUPPORTED.iter().any(|start| name.starts_with(start)),
         };

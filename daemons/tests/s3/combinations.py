@@ -28,7 +28,7 @@ def start_site(cluster, **options):
 
 
 def users(cluster):
-    """An upload of root does not lock the bucket's owner out. A shared `.s3` admits the owners of subdirectories."""
+    """An upload of root does not lock the bucket's owner out. The owner of a subdirectory needs no other right."""
     bucket, user, root = start_site(cluster)
     data = os.urandom(12 * MIB)
     root.upload("/data/first", [data]).expect("200")
@@ -41,10 +41,8 @@ def users(cluster):
     home = bucket.with_name("homes") / "anna"
     home.mkdir(parents=True)
     os.chown(home, 1000, 1000)
-    user.call("POST", "/homes/anna/large", query={"uploads": ""}).expect("403 AccessDenied")
-    run("mkdir", "-m", "1777", home.with_name(".s3"))
     user.upload("/homes/anna/large", [b"part"]).expect("200")
-    user.upload("/homes/large", [b"part"]).expect("403 AccessDenied")
+    user.call("POST", "/homes/large", query={"uploads": ""}).expect("403 AccessDenied")
 
 
 def classes_and_history(cluster):
@@ -55,7 +53,7 @@ def classes_and_history(cluster):
     data = os.urandom(5 * MIB)
     upload = user.start_upload("/data/cold/new/key")
     parts = user.put_parts("/data/cold/new/key", upload, [data])
-    assert "ec=2+1" in cluster.run(f"file info /site/data/.s3/{upload}/00001")
+    assert "ec=2+1" in cluster.run(f"file info /site/data/cold/new/.s3-{upload}/00001")
     age(bucket)
     user.complete("/data/cold/new/key", upload, parts).expect("200")
     etag = user.call("HEAD", "/data/cold/new/key").headers["etag"]
@@ -67,7 +65,7 @@ def classes_and_history(cluster):
     cluster.run("trash restore", bucket)
     restored = user.get("/data/cold/new/key")
     assert restored.body == data and restored.headers["etag"] == etag
-    assert not any(path.stat().st_size for path in bucket.glob(".s3/*/*"))
+    assert not any(path.stat().st_size for path in bucket.rglob(".s3-*/*"))
 
 
 def quotas_and_full_disks(cluster):

@@ -45,8 +45,8 @@ def check_forms_and_version_2(client):
     with client.begin("POST", "/data", form, 5 << 30) as connection:
         Reply.read(connection).expect("501 NotImplemented")
     link = f"/data/secret?AWSAccessKeyId={client.access_key}&Expires=9999999999&%53ignature=x"
-    for reply in client.send("GET", link), client.send("GET", "/data", {"authorization": f"AWS {client.access_key}:x"}):
-        assert b"s3v4" in reply.expect("400 InvalidRequest").body
+    client.send("GET", link).expect("403 SignatureDoesNotMatch")
+    assert b"s3v4" in client.send("GET", "/data", {"authorization": f"AWS {client.access_key}:x"}).expect("400 InvalidRequest").body
 
 
 def check_unknown_operations(client):
@@ -119,7 +119,7 @@ def confinement(cluster):
     assert client.get("/other/secret").body == b"hidden"
 
     keys = "../other/secret", "../../outside/secret", "./../other/secret", "/outside/secret", "a/../../other/secret"
-    keys += "directory/secret", "root/secret", "file\0", ".s3/x", ".s3-object", "fifo/x"
+    keys += "directory/secret", "root/secret", "file\0", ".s3-a/x", ".s3-object", "fifo/x"
     paths = [f"/data/{key}" for key in keys] + ["/linked/secret", "/../outside/secret", "/outside/secret"]
     upload = client.start_upload("/data/copy")
     for path in *paths, "/data/file", "/data/fifo":
@@ -136,9 +136,9 @@ def confinement(cluster):
     client.put("/data/file", b"overwritten")
     deletions = "".join(f"<Object><Key>{key}</Key></Object>" for key in keys if "\0" not in key)
     client.call("POST", "/data", f"<Delete>{deletions}</Delete>".encode(), {"delete": ""}).expect("200 InvalidArgument")
-    for escape in "../../other", "..", f"../../data/.s3/{upload}":
+    for escape in "../../other", "..", f"/../../data/.s3-{upload}":
         client.call("DELETE", "/other/secret", query={"uploadId": escape}).expect("404 NoSuchUpload")
-    for prefix in "", "../", "../other/", "directory/", "root/", ".s3/", "/":
+    for prefix in "", "../", "../other/", "directory/", "root/", f".s3-{upload}/", "/":
         assert b"secret" not in client.get("/data", query={"list-type": "2", "prefix": prefix}).body, prefix
     assert all(secret.read_text() == "hidden" for secret in secrets)
 
@@ -258,12 +258,16 @@ def fuzz(cluster):
         return [
             ("GET", "/data/a/b", {"response-content-type": "a/b"}, {"range": "bytes=2-5", "if-unmodified-since": date}, ""),
             ("HEAD", "/data/a/b", {"partNumber": "1"}, {"range": "bytes=-5", "if-none-match": '"a", "b"'}, ""),
+            ("GET", "/data/u", {"partNumber": "1"}, {"if-none-match": etag}, ""),
+            ("GET", "/data/u", {"attributes": ""}, {"x-amz-object-attributes": "ObjectParts,Checksum", "x-amz-max-parts": "1"}, ""),
+            ("GET", "/data", listing | {"versions": "", "key-marker": "a", "version-id-marker": "null"}, {}, ""),
+            ("PUT", "/data/a/b", {"acl": ""}, {"x-amz-acl": "private"}, ""),
             ("PUT", "/data/c/d", {}, stored | checksum | {"x-amz-sdk-checksum-algorithm": "CRC32"}, "part"),
             ("PUT", "/data/c/d", {}, source | stored | {"x-amz-metadata-directive": "REPLACE", "if-match": "*"}, ""),
             ("PUT", "/data/c/d", {"tagging": ""}, {}, "<Tagging><TagSet><Tag><Key>a</Key><Value>b</Value></Tag></TagSet></Tagging>"),
             ("GET", "/data", listing | {"list-type": "2", "continuation-token": token, "start-after": "a"}, {}, ""),
             ("GET", "/data", listing | {"marker": "a/a"}, {}, ""),
-            ("GET", "/data", {"uploads": "", "key-marker": "u", "upload-id-marker": upload, "max-uploads": "2"}, {}, ""),
+            ("GET", "/data", {"uploads": "", "prefix": "", "key-marker": "u", "upload-id-marker": upload, "max-uploads": "2"}, {}, ""),
             ("POST", "/data", {"delete": ""}, {}, "<Delete><Object><Key>c/e</Key><ETag>a</ETag></Object></Delete>"),
             ("POST", "/data/v", {"uploads": ""}, {"x-amz-checksum-algorithm": "CRC32", "x-amz-checksum-type": "COMPOSITE"}, ""),
             ("PUT", "/data/u", {"uploadId": upload, "partNumber": "1"}, checksum, "part"),

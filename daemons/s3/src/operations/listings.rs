@@ -1,14 +1,18 @@
 //! Listings of buckets, objects, uploads and parts.
 
+use super::access::owner;
 use super::{Reply, locate};
+use crate::checksums::{self, with_checksum};
 use crate::headers::{etag, refusal, timestamp};
 use mooseng_objects::{ListPage, ListRequest, Objects};
 use s3s::dto::*;
 use s3s::{S3Response, S3Result, s3_error};
 
 const PAGE_MAX: usize = 1_000;
+/// The only version of each object.
+const NULL_VERSION: &str = "null";
 
-fn page_size(asked: Option<i32>) -> S3Result<usize> {
+pub(super) fn page_size(asked: Option<i32>) -> S3Result<usize> {
     let size = asked.map_or(Ok(PAGE_MAX), usize::try_from);
     Ok(size.map_err(|_| s3_error!(InvalidArgument, "the size of a page must not be negative"))?.min(PAGE_MAX))
 }
@@ -35,13 +39,14 @@ impl Encoding {
         }
     }
 
-    fn entries(self, page: ListPage) -> (Vec<Object>, Vec<CommonPrefix>) {
+    fn entries(self, page: ListPage, owner: Option<Owner>) -> (Vec<Object>, Vec<CommonPrefix>) {
         let objects = page.objects.into_iter().map(|(key, info)| Object {
             key: Some(self.key(key)),
             size: i64::try_from(info.size).ok(),
             e_tag: Some(etag(info.etag)),
             last_modified: Some(timestamp(info.modified)),
             storage_class: Some(ObjectStorageClass::from_static(ObjectStorageClass::STANDARD)),
+            owner: owner.clone(),
             ..Object::default()
         });
         let prefixes =
@@ -59,8 +64,12 @@ pub(super) async fn buckets(objects: Objects, input: ListBucketsInput) -> Reply<
         creation_date: Some(timestamp(bucket.created)),
         bucket_region: None,
     });
-    let output =
-        ListBucketsOutput { buckets: Some(buckets.collect()), prefix: input.prefix, ..Default::default() };
+    let output = ListBucketsOutput {
+        buckets: Some(buckets.collect()),
+        prefix: input.prefix,
+        owner: owner(&objects),
+        ..Default::default()
+    };
     Ok(S3Response::new(output))
 }
 
@@ -75,7 +84,7 @@ pub(super) async fn version_1(objects: Objects, input: ListObjectsInput) -> Repl
     };
     let mut page = objects.list(&input.bucket, &request).await.map_err(refusal)?;
     let next = page.next.take();
-    let (contents, prefixes) = encoding.entries(page);
+    let (contents, prefixes) = encoding.entries(page, owner(&objects));
     Ok(S3Response::new(ListObjectsOutput {
         name: Some(input.bucket),
         prefix: Some(encoding.key(request.prefix)),
@@ -102,7 +111,8 @@ pub(super) async fn version_2(objects: Objects, input: ListObjectsV2Input) -> Re
     };
     let mut page = objects.list(&input.bucket, &request).await.map_err(refusal)?;
     let next = page.next.take();
-    let (contents, prefixes) = encoding.entries(page);
+    let (contents, prefixes) =
+        encoding.entries(page, if input.fetch_owner == Some(true) { owner(&objects) } else { None });
     Ok(S3Response::new(ListObjectsV2Output {
         name: Some(input.bucket),
         prefix: Some(encoding.key(request.prefix)),
@@ -118,6 +128,58 @@ pub(super) async fn version_2(objects: Objects, input: ListObjectsV2Input) -> Re
         common_prefixes: Some(prefixes),
         ..Default::default()
     }))
+}
+
+/// As in a bucket that never had versioning.
+pub(super) async fn versions(
+    objects: Objects,
+    input: ListObjectVersionsInput,
+) -> Reply<ListObjectVersionsOutput> {
+    if input.version_id_marker.as_deref().is_some_and(|id| !["", NULL_VERSION].contains(&id)) {
+        return Err(s3_error!(InvalidArgument, "version-id-marker: the only version is null"));
+    }
+    let ListObjectVersionsInput { bucket, delimiter, encoding_type, key_marker, max_keys, prefix, .. } =
+        input;
+    let plain = ListObjectsInput {
+        bucket,
+        delimiter,
+        encoding_type,
+        marker: key_marker,
+        max_keys,
+        prefix,
+        ..Default::default()
+    };
+    let page = version_1(objects, plain).await?.output;
+    let versions = page.contents.into_iter().flatten().map(|object| ObjectVersion {
+        key: object.key,
+        size: object.size,
+        e_tag: object.e_tag,
+        last_modified: object.last_modified,
+        owner: object.owner,
+        storage_class: Some(ObjectVersionStorageClass::from_static(ObjectVersionStorageClass::STANDARD)),
+        version_id: Some(NULL_VERSION.to_owned()),
+        is_latest: Some(true),
+        ..Default::default()
+    });
+    Ok(S3Response::new(ListObjectVersionsOutput {
+        name: page.name,
+        prefix: page.prefix,
+        delimiter: page.delimiter,
+        key_marker: page.marker,
+        version_id_marker: Some(input.version_id_marker.unwrap_or_default()),
+        max_keys: page.max_keys,
+        encoding_type: page.encoding_type,
+        is_truncated: page.is_truncated,
+        next_version_id_marker: page.next_marker.as_ref().map(|_| NULL_VERSION.to_owned()),
+        next_key_marker: page.next_marker,
+        versions: Some(versions.collect()),
+        common_prefixes: page.common_prefixes,
+        ..Default::default()
+    }))
+}
+
+fn initiator(objects: &Objects) -> Option<Initiator> {
+    owner(objects).map(|Owner { id, display_name }| Initiator { id, display_name })
 }
 
 /// It forms no common prefixes, whatever the delimiter is.
@@ -136,6 +198,9 @@ pub(super) async fn uploads(
         key: Some(encoding.key(upload.key)),
         upload_id: Some(upload.id),
         initiated: Some(timestamp(upload.initiated)),
+        initiator: initiator(&objects),
+        owner: owner(&objects),
+        storage_class: Some(StorageClass::from_static(StorageClass::STANDARD)),
         ..Default::default()
     }));
     Ok(S3Response::new(ListMultipartUploadsOutput {
@@ -158,19 +223,17 @@ pub(super) async fn parts(objects: Objects, input: ListPartsInput) -> Reply<List
     let size = page_size(input.max_parts)?;
     let after = input.part_number_marker.unwrap_or(0).clamp(0, u16::MAX.into()) as u16;
     let page = objects.list_parts(&location, &input.upload_id, after, size).await.map_err(refusal)?;
-    let parts = Vec::from_iter(page.parts.into_iter().map(|(number, mut info)| {
-        let mut checksum = |name| info.metadata.headers.remove(name);
-        Part {
-            checksum_crc32: checksum("x-amz-checksum-crc32"),
-            checksum_crc32c: checksum("x-amz-checksum-crc32c"),
-            checksum_crc64nvme: checksum("x-amz-checksum-crc64nvme"),
-            checksum_sha1: checksum("x-amz-checksum-sha1"),
-            checksum_sha256: checksum("x-amz-checksum-sha256"),
-            part_number: Some(number.into()),
-            size: i64::try_from(info.size).ok(),
-            e_tag: Some(etag(info.etag)),
-            last_modified: Some(timestamp(info.modified)),
-        }
+    let mut upload = objects.upload_metadata(&location, &input.upload_id).await.map_err(refusal)?.headers;
+    let parts = Vec::from_iter(page.parts.into_iter().map(|(number, info)| {
+        with_checksum!(
+            info.metadata.headers,
+            Part {
+                part_number: Some(number.into()),
+                size: i64::try_from(info.size).ok(),
+                e_tag: Some(etag(info.etag)),
+                last_modified: Some(timestamp(info.modified)),
+            }
+        )
     }));
     Ok(S3Response::new(ListPartsOutput {
         bucket: Some(input.bucket),
@@ -181,6 +244,11 @@ pub(super) async fn parts(objects: Objects, input: ListPartsInput) -> Reply<List
         is_truncated: Some(page.is_truncated),
         next_part_number_marker: parts.last().and_then(|last| last.part_number),
         parts: Some(parts),
+        checksum_algorithm: upload.remove(checksums::ALGORITHM).map(ChecksumAlgorithm::from),
+        checksum_type: upload.remove(checksums::TYPE).map(ChecksumType::from),
+        initiator: initiator(&objects),
+        owner: owner(&objects),
+        storage_class: Some(StorageClass::from_static(StorageClass::STANDARD)),
         ..Default::default()
     }))
 }

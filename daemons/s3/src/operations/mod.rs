@@ -1,5 +1,6 @@
 //! The operations of S3, as calls of `mooseng-objects`. s3s answers all others with 501.
 
+mod access;
 mod listings;
 mod multipart;
 mod reads;
@@ -79,6 +80,52 @@ impl S3 for Operations {
         listings::version_2(objects(&request), request.input).await
     }
 
+    async fn list_object_versions(
+        &self,
+        request: S3Request<ListObjectVersionsInput>,
+    ) -> Reply<ListObjectVersionsOutput> {
+        listings::versions(objects(&request), request.input).await
+    }
+
+    async fn get_bucket_acl(&self, request: S3Request<GetBucketAclInput>) -> Reply<GetBucketAclOutput> {
+        let objects = objects(&request);
+        objects.head_bucket(&request.input.bucket).await.map_err(refusal)?;
+        Ok(S3Response::new(GetBucketAclOutput {
+            owner: access::owner(&objects),
+            grants: access::grants(&objects),
+        }))
+    }
+
+    async fn put_bucket_acl(&self, request: S3Request<PutBucketAclInput>) -> Reply<PutBucketAclOutput> {
+        let objects = objects(&request);
+        objects.head_bucket(&request.input.bucket).await.map_err(refusal)?;
+        access::set(&objects, request.input.access_control_policy)
+    }
+
+    async fn get_object_acl(&self, request: S3Request<GetObjectAclInput>) -> Reply<GetObjectAclOutput> {
+        let objects = objects(&request);
+        objects.head(&locate(&request.input.bucket, &request.input.key)?).await.map_err(refusal)?;
+        let grants = access::grants(&objects);
+        Ok(S3Response::new(GetObjectAclOutput {
+            owner: access::owner(&objects),
+            grants,
+            request_charged: None,
+        }))
+    }
+
+    async fn put_object_acl(&self, request: S3Request<PutObjectAclInput>) -> Reply<PutObjectAclOutput> {
+        let objects = objects(&request);
+        objects.head(&locate(&request.input.bucket, &request.input.key)?).await.map_err(refusal)?;
+        access::set(&objects, request.input.access_control_policy)
+    }
+
+    async fn get_object_attributes(
+        &self,
+        request: S3Request<GetObjectAttributesInput>,
+    ) -> Reply<GetObjectAttributesOutput> {
+        reads::attributes(objects(&request), request).await
+    }
+
     async fn head_object(&self, request: S3Request<HeadObjectInput>) -> Reply<HeadObjectOutput> {
         reads::head(objects(&request), request).await
     }
@@ -111,10 +158,16 @@ impl S3 for Operations {
         request: S3Request<GetObjectTaggingInput>,
     ) -> Reply<GetObjectTaggingOutput> {
         let objects = objects(&request);
-        let info =
-            objects.head(&locate(&request.input.bucket, &request.input.key)?).await.map_err(refusal)?;
-        let tags =
-            info.metadata.tags.into_iter().map(|(key, value)| Tag { key: Some(key), value: Some(value) });
+        // HEAD would show no tags to a key that may not read them.
+        let reader =
+            objects.get(&locate(&request.input.bucket, &request.input.key)?).await.map_err(refusal)?;
+        let tags = reader
+            .info()
+            .metadata
+            .tags
+            .clone()
+            .into_iter()
+            .map(|(key, value)| Tag { key: Some(key), value: Some(value) });
         Ok(S3Response::new(GetObjectTaggingOutput { tag_set: tags.collect(), version_id: None }))
     }
 

@@ -1,9 +1,9 @@
 //! Multipart uploads.
 
 use super::reads::byte_range;
-use super::writes::{Received, open_source, receive};
+use super::writes::{Received, check_encryption, open_source, receive};
 use super::{Reply, locate};
-use crate::checksums::{self, Algorithm, UploadChecksum};
+use crate::checksums::{self, Algorithm, UploadChecksum, with_checksum};
 use crate::headers::{self, refusal, text};
 use mooseng_objects::{Completion, Condition, CrcKind, Error, Etag, Location, Metadata, Objects};
 use s3s::crypto::{Checksum, Md5};
@@ -49,12 +49,14 @@ pub(super) async fn create(
     request: S3Request<CreateMultipartUploadInput>,
 ) -> Reply<CreateMultipartUploadOutput> {
     let location = locate(&request.input.bucket, &request.input.key)?;
+    check_encryption(&objects, &request, &location).await?;
     let mut metadata = headers::metadata(&request)?;
     if let Some(algorithm) = Algorithm::of_request(&request.headers)? {
         let kind = text(&request.headers, checksums::TYPE);
         metadata.headers.extend(UploadChecksum::new(algorithm, kind.as_deref())?.to_stored());
     }
-    let reply_headers = headers::of_checksum(&metadata.headers);
+    let is_encrypted = objects.would_encrypt(&location).await.map_err(refusal)?;
+    let reply_headers = headers::of_checksum(&metadata.headers, is_encrypted);
     let output = CreateMultipartUploadOutput {
         upload_id: Some(objects.create_upload(&location, metadata).await.map_err(refusal)?),
         bucket: Some(request.input.bucket),
@@ -79,11 +81,10 @@ pub(super) async fn put_part(
     }
     let writer = objects.put_part(&location, &input.upload_id, number).await.map_err(refusal)?;
     let Received { writer, etag, checksum } = receive(&request, body, algorithm, writer).await?;
-    let reply_headers = headers::of_checksum(&checksum);
     let metadata = Metadata { headers: checksum, ..Metadata::default() };
     let info = writer.finish(Some(etag), metadata, &Condition::None).await.map_err(refusal)?;
     let output = UploadPartOutput { e_tag: Some(headers::etag(info.etag)), ..Default::default() };
-    Ok(S3Response::with_headers(output, reply_headers))
+    Ok(S3Response::with_headers(output, headers::of_checksum(&info.metadata.headers, info.is_encrypted)))
 }
 
 pub(super) async fn copy_part(
@@ -110,7 +111,8 @@ pub(super) async fn copy_part(
         last_modified: Some(headers::timestamp(info.modified)),
         ..Default::default()
     };
-    Ok(S3Response::new(UploadPartCopyOutput { copy_part_result: Some(result), ..Default::default() }))
+    let output = UploadPartCopyOutput { copy_part_result: Some(result), ..Default::default() };
+    Ok(S3Response::with_headers(output, headers::of_encryption(info.is_encrypted)))
 }
 
 pub(super) async fn complete(
@@ -127,31 +129,54 @@ pub(super) async fn complete(
     let parts = named.iter().map(identify).collect::<S3Result<Vec<_>>>()?;
     let mut md5 = Md5::new();
     parts.iter().for_each(|(_, etag)| md5.update(&etag.digest));
+    let digest = md5.finalize();
 
-    let mut output = CompleteMultipartUploadOutput::default();
-    let mut stored = BTreeMap::new();
-    if let Some(rule) = upload_checksum(&objects, &location, &input.upload_id).await? {
-        let name = rule.algorithm.header();
-        let of_parts =
-            part_checksums(&objects, &location, &input.upload_id, rule.algorithm, &mut named).await?;
-        let checksum = rule.combine(&of_parts);
-        // Clients send a composite one with or without the number of parts.
-        let bare = |checksum: &str| checksum.split('-').next().map(str::to_owned);
-        if text(&request.headers, name)
-            .is_some_and(|given| bare(&given) != checksum.as_deref().and_then(bare))
-        {
-            return Err(s3_error!(BadDigest, "{name}: differs from that of the parts"));
+    let id = &input.upload_id;
+    let info = match object_checksum(&objects, &request, &location, &mut named).await {
+        Ok(headers) => {
+            let completion = Completion { parts, digest, headers, condition };
+            objects.complete_upload(&location, id, completion).await.map_err(refusal)?
         }
-        stored.extend(checksum.clone().map(|checksum| (name.to_owned(), checksum)));
-        *checksum_field!(output, rule.algorithm) = checksum;
+        // An earlier attempt may have removed the parts.
+        Err(error) => {
+            let etag = Etag { digest, parts: parts.len() as u16 };
+            objects.find_completed(&location, id, etag).await.map_err(refusal)?.ok_or(error)?
+        }
+    };
+    let output = with_checksum!(
+        info.metadata.headers,
+        CompleteMultipartUploadOutput {
+            checksum_type: checksums::type_of(&info.metadata.headers),
+            e_tag: Some(headers::etag(info.etag)),
+            location: Some(request.uri.path().to_owned()),
+            bucket: Some(request.input.bucket),
+            key: Some(request.input.key),
+            ..Default::default()
+        }
+    );
+    Ok(S3Response::with_headers(output, headers::of_encryption(info.is_encrypted)))
+}
+
+/// The header with the checksum of the joined parts, if they have one.
+async fn object_checksum(
+    objects: &Objects,
+    request: &S3Request<CompleteMultipartUploadInput>,
+    location: &Location,
+    named: &mut [CompletedPart],
+) -> S3Result<BTreeMap<String, String>> {
+    let id = &request.input.upload_id;
+    let Some(rule) = upload_checksum(objects, location, id).await? else { return Ok(BTreeMap::new()) };
+    if text(&request.headers, checksums::TYPE).is_some_and(|given| given != rule.kind()) {
+        return Err(s3_error!(BadDigest, "{}: differs from that of the upload", checksums::TYPE));
     }
-    let completion = Completion { parts, digest: md5.finalize(), headers: stored, condition };
-    let info = objects.complete_upload(&location, &input.upload_id, completion).await.map_err(refusal)?;
-    output.e_tag = Some(headers::etag(info.etag));
-    output.location = Some(request.uri.path().to_owned());
-    output.bucket = Some(request.input.bucket);
-    output.key = Some(request.input.key);
-    Ok(S3Response::new(output))
+    let name = rule.algorithm.header();
+    let checksum = rule.combine(&part_checksums(objects, location, id, rule.algorithm, named).await?);
+    // Clients send a composite one with or without the number of parts.
+    let bare = |checksum: &str| checksum.split('-').next().map(str::to_owned);
+    if text(&request.headers, name).is_some_and(|given| bare(&given) != checksum.as_deref().and_then(bare)) {
+        return Err(s3_error!(BadDigest, "{name}: differs from that of the parts"));
+    }
+    Ok(BTreeMap::from_iter(checksum.map(|checksum| (name.to_owned(), checksum))))
 }
 
 fn identify(part: &CompletedPart) -> S3Result<(u16, Etag)> {

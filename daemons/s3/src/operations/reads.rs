@@ -1,14 +1,16 @@
-//! GET and HEAD.
+//! GET, HEAD, and the attributes of an object.
 
+use super::listings::page_size;
 use super::{Reply, locate};
+use crate::checksums::{self, with_checksum};
 use crate::headers::{self, refusal, text};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{Stream, StreamExt};
 use hyper::HeaderMap;
 use mooseng_objects::{ByteRange, Error, ObjectInfo, Objects};
-use s3s::dto::{GetObjectInput, GetObjectOutput, HeadObjectInput, HeadObjectOutput, Range, StreamingBlob};
-use s3s::{S3Request, S3Response, S3Result};
+use s3s::dto::*;
+use s3s::{S3Request, S3Response, S3Result, s3_error};
 use std::sync::{Mutex, PoisonError};
 
 pub(super) fn byte_range(range: Range) -> ByteRange {
@@ -18,6 +20,9 @@ pub(super) fn byte_range(range: Range) -> ByteRange {
     }
 }
 
+/// The only headers of the status 304. With a checksum, boto3 would look for a body.
+const VALIDATORS: [&str; 4] = ["cache-control", "etag", "expires", "last-modified"];
+
 /// What a reply says about an object.
 struct Description {
     headers: HeaderMap,
@@ -26,23 +31,41 @@ struct Description {
     content_length: Option<i64>,
 }
 
+/// The bytes of a part, or `None` for all. An object without known parts is its only part.
+fn range_of_part(info: &ObjectInfo, number: i32) -> S3Result<Option<ByteRange>> {
+    let missing = || headers::refusal_with(416, "InvalidPartNumber", "the object has no such part".into());
+    let ranges = info.part_ranges().unwrap_or_default();
+    if number == 1 && ranges.len() <= 1 {
+        return Ok(None);
+    }
+    let bytes =
+        (1..).zip(ranges).find(|(own, bytes)| *own == number && !bytes.is_empty()).ok_or_else(missing)?.1;
+    Ok(Some(ByteRange::From { first: bytes.start, last: Some(bytes.end - 1) }))
+}
+
 /// Checks the conditions and the range.
 fn describe<Input>(
     request: &S3Request<Input>,
+    key: &str,
     info: &ObjectInfo,
     range: Option<Range>,
     part_number: Option<i32>,
 ) -> S3Result<Description> {
-    // The borders of the parts are not kept, so an object is its only part.
-    if part_number.is_some_and(|number| number != 1) {
-        return Err(headers::refusal_with(416, "InvalidPartNumber", "partNumber: use 1, or a range".into()));
+    let range = match (range, part_number) {
+        (range, None) => range.map(byte_range),
+        (None, Some(number)) => range_of_part(info, number)?,
+        (Some(_), Some(_)) => return Err(s3_error!(InvalidRequest, "use either a range or partNumber")),
+    };
+    let mut headers = headers::of_object(request, key, info, range.is_none());
+    if let Some(ranges) = part_number.and_then(|_| info.part_ranges()) {
+        headers::add(&mut headers, "x-amz-mp-parts-count", &ranges.len().to_string());
     }
-    let mut headers = headers::of_object(request, info, range.is_none());
     headers::read_conditions(&request.headers, "").check(info).map_err(|error| {
         let is_current = error == Error::NotModified;
         let mut refusal = refusal(error);
         if is_current {
-            refusal.set_headers(std::mem::take(&mut headers));
+            let validators = headers.iter().filter(|(name, _)| VALIDATORS.contains(&name.as_str()));
+            refusal.set_headers(validators.map(|(name, value)| (name.clone(), value.clone())).collect());
         }
         refusal
     })?;
@@ -50,7 +73,7 @@ fn describe<Input>(
     let is_same = text(&request.headers, "if-range").is_none_or(|given| {
         ["etag", "last-modified"].iter().any(|name| text(&headers, name).as_ref() == Some(&given))
     });
-    let range = range.filter(|_| is_same).map(byte_range);
+    let range = range.filter(|_| is_same);
     let selected = range.map(|range| range.resolve(info.size)).transpose().map_err(refusal)?;
     let length = selected.as_ref().map_or(info.size, |bytes| bytes.end - bytes.start);
     let content_range = selected
@@ -63,7 +86,7 @@ pub(super) async fn head(objects: Objects, request: S3Request<HeadObjectInput>) 
     let input = &request.input;
     let info = objects.head(&locate(&input.bucket, &input.key)?).await.map_err(refusal)?;
     let Description { headers, content_range, content_length, .. } =
-        describe(&request, &info, input.range, input.part_number)?;
+        describe(&request, &input.key, &info, input.range, input.part_number)?;
     Ok(S3Response::with_headers(
         HeadObjectOutput { content_range, content_length, ..Default::default() },
         headers,
@@ -74,7 +97,7 @@ pub(super) async fn get(objects: Objects, request: S3Request<GetObjectInput>) ->
     let input = &request.input;
     let mut reader = objects.get(&locate(&input.bucket, &input.key)?).await.map_err(refusal)?;
     let Description { headers, range, content_range, content_length } =
-        describe(&request, reader.info(), input.range, input.part_number)?;
+        describe(&request, &input.key, reader.info(), input.range, input.part_number)?;
     if let Some(range) = range {
         reader.select(range).map_err(refusal)?;
     }
@@ -87,6 +110,60 @@ pub(super) async fn get(objects: Objects, request: S3Request<GetObjectInput>) ->
     let body = Some(StreamingBlob::wrap(shareable(stream::iter(first.map(Ok)).chain(rest).boxed())));
     let output = GetObjectOutput { body, content_range, content_length, ..Default::default() };
     Ok(S3Response::with_headers(output, headers))
+}
+
+pub(super) async fn attributes(
+    objects: Objects,
+    request: S3Request<GetObjectAttributesInput>,
+) -> Reply<GetObjectAttributesOutput> {
+    let input = &request.input;
+    let info = objects.head(&locate(&input.bucket, &input.key)?).await.map_err(refusal)?;
+    let stored = &info.metadata.headers;
+    let mut output = GetObjectAttributesOutput {
+        last_modified: Some(headers::timestamp(info.modified)),
+        ..Default::default()
+    };
+    // s3s does not split the list.
+    for name in input.object_attributes.iter().flat_map(|names| names.as_str().split(',')) {
+        match name.trim() {
+            ObjectAttributes::ETAG => output.e_tag = Some(headers::etag(info.etag)),
+            ObjectAttributes::OBJECT_SIZE => output.object_size = i64::try_from(info.size).ok(),
+            ObjectAttributes::STORAGE_CLASS => {
+                output.storage_class = Some(StorageClass::from_static(StorageClass::STANDARD))
+            }
+            ObjectAttributes::CHECKSUM => {
+                let kind = checksums::type_of(stored);
+                output.checksum =
+                    kind.map(|kind| with_checksum!(stored, Checksum { checksum_type: Some(kind) }));
+            }
+            ObjectAttributes::OBJECT_PARTS => output.object_parts = page_of_parts(&info, input)?,
+            _ => return Err(s3_error!(InvalidArgument, "x-amz-object-attributes: has an unknown name")),
+        }
+    }
+    Ok(S3Response::new(output))
+}
+
+fn page_of_parts(
+    info: &ObjectInfo,
+    input: &GetObjectAttributesInput,
+) -> S3Result<Option<GetObjectAttributesParts>> {
+    let Some(ranges) = info.part_ranges() else { return Ok(None) };
+    let size = page_size(input.max_parts)?;
+    let after = input.part_number_marker.unwrap_or(0);
+    let mut later = (1..).zip(&ranges).filter(|(number, _)| *number > after);
+    let parts = Vec::from_iter(later.by_ref().take(size).map(|(number, bytes)| ObjectPart {
+        part_number: Some(number),
+        size: i64::try_from(bytes.end - bytes.start).ok(),
+        ..Default::default()
+    }));
+    Ok(Some(GetObjectAttributesParts {
+        total_parts_count: Some(ranges.len() as i32),
+        part_number_marker: Some(after),
+        max_parts: Some(size as i32),
+        is_truncated: Some(later.next().is_some()),
+        next_part_number_marker: parts.last().and_then(|last| last.part_number),
+        parts: Some(parts),
+    }))
 }
 
 /// s3s requires `Sync`.

@@ -1,9 +1,9 @@
 //! PUT, copies, and the deletion of many keys.
 
 use super::{Reply, locate};
-use crate::checksums::{self, Algorithm, Hasher};
+use crate::checksums::{self, Algorithm, Hasher, with_checksum};
 use crate::exchange::Exchange;
-use crate::headers::{self, refusal, text};
+use crate::headers::{self, ENCRYPTION, parameters, refusal, text};
 use base64_simd::STANDARD as BASE64;
 use futures::{StreamExt, stream};
 use mooseng_objects::{Condition, Error, Etag, Location, Metadata, Objects, Reader, Writer};
@@ -20,8 +20,26 @@ const DELETIONS_MAX: usize = 1_000;
 /// Concurrent deletions share their commits.
 const DELETIONS_AT_ONCE: usize = 32;
 
+/// The directory's class decides about encryption. A request that asks for it fails where no key applies.
+pub(super) async fn check_encryption<Input>(
+    objects: &Objects,
+    request: &S3Request<Input>,
+    location: &Location,
+) -> S3Result<()> {
+    let is_asked = request.headers.contains_key(ENCRYPTION)
+        || parameters(&request.uri).any(|(name, _)| name.eq_ignore_ascii_case(ENCRYPTION));
+    if is_asked && !objects.would_encrypt(location).await.map_err(refusal)? {
+        return Err(s3_error!(
+            NotImplemented,
+            "{ENCRYPTION}: no key applies here; ask an operator for a class with a key"
+        ));
+    }
+    Ok(())
+}
+
 pub(super) async fn put(objects: Objects, mut request: S3Request<PutObjectInput>) -> Reply<PutObjectOutput> {
     let location = locate(&request.input.bucket, &request.input.key)?;
+    check_encryption(&objects, &request, &location).await?;
     let mut metadata = headers::metadata(&request)?;
     let condition = headers::write_condition(&request.headers)?;
     let algorithm = Algorithm::of_request(&request.headers)?;
@@ -31,11 +49,10 @@ pub(super) async fn put(objects: Objects, mut request: S3Request<PutObjectInput>
     if !checksum.is_empty() {
         checksum.insert(checksums::TYPE.to_owned(), checksums::FULL_OBJECT.to_owned());
     }
-    let reply_headers = headers::of_checksum(&checksum);
     metadata.headers.append(&mut checksum);
     let info = writer.finish(Some(etag), metadata, &condition).await.map_err(refusal)?;
     let output = PutObjectOutput { e_tag: Some(headers::etag(info.etag)), ..Default::default() };
-    Ok(S3Response::with_headers(output, reply_headers))
+    Ok(S3Response::with_headers(output, headers::of_checksum(&info.metadata.headers, info.is_encrypted)))
 }
 
 /// A body that is written and verified, but has no name yet.
@@ -147,6 +164,7 @@ pub(super) async fn open_source<Input>(
 pub(super) async fn copy(objects: Objects, request: S3Request<CopyObjectInput>) -> Reply<CopyObjectOutput> {
     let location = locate(&request.input.bucket, &request.input.key)?;
     let condition = headers::write_condition(&request.headers)?;
+    check_encryption(&objects, &request, &location).await?;
     let given = headers::metadata(&request)?;
     let replaces = |directive| match text(&request.headers, directive).as_deref() {
         None | Some("COPY") => Ok(false),
@@ -155,7 +173,7 @@ pub(super) async fn copy(objects: Objects, request: S3Request<CopyObjectInput>) 
     };
     let reader = open_source(&objects, &request, &request.input.copy_source).await?;
     let etag = reader.info().etag;
-    let Metadata { headers: mut stored, mut tags } = reader.info().metadata.clone();
+    let Metadata { headers: mut stored, mut tags, parts } = reader.info().metadata.clone();
     if replaces("x-amz-metadata-directive")? {
         stored.retain(|name, _| name.starts_with(checksums::PREFIX));
         stored.extend(given.headers);
@@ -165,14 +183,20 @@ pub(super) async fn copy(objects: Objects, request: S3Request<CopyObjectInput>) 
     }
     let mut writer = objects.put(&location).await.map_err(refusal)?;
     writer.append(reader).await.map_err(refusal)?;
-    let info =
-        writer.finish(Some(etag), Metadata { headers: stored, tags }, &condition).await.map_err(refusal)?;
-    let result = CopyObjectResult {
-        e_tag: Some(headers::etag(info.etag)),
-        last_modified: Some(headers::timestamp(info.modified)),
-        ..Default::default()
-    };
-    Ok(S3Response::new(CopyObjectOutput { copy_object_result: Some(result), ..Default::default() }))
+    let info = writer
+        .finish(Some(etag), Metadata { headers: stored, tags, parts }, &condition)
+        .await
+        .map_err(refusal)?;
+    let result = with_checksum!(
+        info.metadata.headers,
+        CopyObjectResult {
+            e_tag: Some(headers::etag(info.etag)),
+            last_modified: Some(headers::timestamp(info.modified)),
+            checksum_type: checksums::type_of(&info.metadata.headers),
+        }
+    );
+    let output = CopyObjectOutput { copy_object_result: Some(result), ..Default::default() };
+    Ok(S3Response::with_headers(output, headers::of_encryption(info.is_encrypted)))
 }
 
 pub(super) async fn delete_many(objects: Objects, input: DeleteObjectsInput) -> Reply<DeleteObjectsOutput> {
