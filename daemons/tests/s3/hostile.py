@@ -257,7 +257,8 @@ def fuzz(cluster):
         checksum = {"x-amz-checksum-crc32": crc32(b"part")}
         return [
             ("GET", "/data/a/b", {"response-content-type": "a/b"}, {"range": "bytes=2-5", "if-unmodified-since": date}, ""),
-            ("HEAD", "/data/a/b", {"partNumber": "1"}, {"range": "bytes=-5", "if-none-match": '"a", "b"'}, ""),
+            ("HEAD", "/data/a/b", {}, {"range": "bytes=-5", "if-none-match": '"a", "b"'}, ""),
+            ("HEAD", "/data/a/b", {"partNumber": "2"}, {"x-amz-checksum-mode": "ENABLED"}, ""),
             ("GET", "/data/u", {"partNumber": "1"}, {"if-none-match": etag}, ""),
             ("GET", "/data/u", {"attributes": ""}, {"x-amz-object-attributes": "ObjectParts,Checksum", "x-amz-max-parts": "1"}, ""),
             ("GET", "/data", listing | {"versions": "", "key-marker": "a", "version-id-marker": "null"}, {}, ""),
