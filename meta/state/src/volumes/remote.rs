@@ -248,8 +248,9 @@ impl Volume<'_> {
         let segments = view.locate(source, bounds(range)).ok_or(VolumeError::Gone)?;
         let extents = segments.into_iter().flat_map(|(space, range)| view.extents(space, range));
         let mut lost = Vec::from_iter(extents.filter(|extent| view.state.is_remote(extent.slice)));
+        // A gateway would take a success for progress, and never reach its other work.
         if lost.is_empty() {
-            return Ok(());
+            return Err(VolumeError::Lost(range));
         }
         let class = view.class_of(if let Source::File { file, .. } = source { file } else { self.id.root() });
         let slice = self.allocate_slice()?;

@@ -315,9 +315,11 @@ fn a_resync_ends_without_lost_bytes_and_a_repair_can_still_fetch_them() {
     let range = ByteRange { offset: 2, length: 3 };
     let map = VolumeQuery::Map { source, range };
     assert_eq!(other.ask(&map), VolumeReply::Failed(VolumeError::Gone));
-    for _ in 0..2 {
-        other.command(VolumeCommand::MarkLost { source, range }).unwrap();
-    }
+    other.command(VolumeCommand::MarkLost { source, range }).unwrap();
+    assert_eq!(
+        other.command(VolumeCommand::MarkLost { source, range }).err(),
+        Some(VolumeError::Lost(range))
+    );
     other.fill_from(&home);
     assert_eq!(other.ask(&map), VolumeReply::Failed(VolumeError::Lost(range)));
     assert_eq!(other.read_source(source, ByteRange { offset: 5, length: 3 }), b"nal");
