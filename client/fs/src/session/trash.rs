@@ -38,6 +38,23 @@ impl Session {
         self.purge_below(top, None).await
     }
 
+    /// Purges all trash of the cluster, also the files whose names an early purge has taken.
+    pub async fn purge_all_trash(&self) -> Result<Result<(), Refusal>, ClientError> {
+        let map = self.slot_map();
+        for slot in map.slots.counts().into_keys().filter_map(|group| map.slots.slots_of(group).next()) {
+            let op =
+                Op::PurgeTrash { directory: InodeId::unused_in(slot), after: 0, last: 0, inodes: Vec::new() };
+            loop {
+                match self.mutate(&op).await?.outcome {
+                    Ok(_) => {}
+                    Err(Refusal::NotFound) => break,
+                    Err(refusal) => return Ok(Err(refusal)),
+                }
+            }
+        }
+        Ok(Ok(()))
+    }
+
     /// Purges all that a directory has lost under one name, or one `NAME@TIME`.
     pub async fn purge_name(
         &self,

@@ -124,7 +124,7 @@ impl Session {
     }
 
     /// The last early purge of any group. A name and its inode may be in different ones, and their slots may have moved.
-    pub(crate) async fn last_early_purge(&self) -> Result<Option<WallTime>, ClientError> {
+    pub async fn last_early_purge(&self) -> Result<Option<WallTime>, ClientError> {
         let map = self.slots().map();
         let mut groups = BTreeSet::from_iter(map.slots.counts().into_keys());
         groups.extend(map.servers.keys().filter(|group| !map.closed.contains(group)));

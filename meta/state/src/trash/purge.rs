@@ -49,7 +49,8 @@ pub(crate) fn purge(state: &mut State, time: WallTime, items: &[TrashItem], reas
     unlink::collect(state, &orphans)
 }
 
-/// An operator's purge: the names of one page of a listing, or their inodes in one slot.
+/// An operator's purge: the names of one page of a listing, or their inodes in one slot. For an unused directory, it is
+/// one page of all the group's trash, or `NotFound`.
 pub(crate) fn purge_in(
     state: &mut State,
     ctx: &ApplyContext<'_>,
@@ -59,6 +60,13 @@ pub(crate) fn purge_in(
 ) -> Outcome {
     if !ctx.caller.is_root() {
         return Err(Refusal::NotPermitted);
+    }
+    if directory == InodeId::unused_in(directory.slot()) {
+        let queues = state.trash_queues.partitions().filter(|(slot, _)| !state.is_frozen(*slot));
+        let items = queues.flat_map(|(_, queues)| queues.iter()).map(|((_, item), ())| *item);
+        let items = Vec::from_iter(items.take(PURGE_ITEMS_MAX));
+        purge(state, ctx.time, &items, PurgeReason::Expiry);
+        return if items.is_empty() { Err(Refusal::NotFound) } else { Ok(Answer::Done) };
     }
     let is_in_one_slot =
         |first: &InodeId| cookies.is_empty() && inodes.iter().all(|inode| inode.slot() == first.slot());

@@ -111,6 +111,21 @@ impl Group {
 }
 
 #[test]
+fn a_purge_of_all_finds_a_file_whose_name_was_purged_early() {
+    let (mut group, inode) = Group::new();
+    group.run(unlink(ROOT, "file"));
+    group.collect();
+    let names = group.state.trash_until(WallTime(i64::MAX), |_| true);
+    let items = Vec::from_iter(names.filter(|item| matches!(item.record, super::TrashKey::Name { .. })));
+    group.apply(CommandKind::PurgeTrash { items, reason: PurgeReason::Memory });
+    assert!(group.list(0, ROOT).is_empty() && group.state.is_hidden(inode));
+    let all = Op::PurgeTrash { directory: InodeId::UNUSED, after: 0, last: 0, inodes: Vec::new() };
+    assert_eq!(group.run_as(7, all.clone()), Err(Refusal::NotPermitted));
+    group.run(all.clone());
+    assert_eq!((group.run_as(0, all), group.state.attr(inode)), (Err(Refusal::NotFound), None));
+}
+
+#[test]
 fn a_closed_file_is_only_in_the_trash_until_it_expires() {
     let (mut group, inode) = Group::new();
     group.run(unlink(ROOT, "file"));

@@ -129,6 +129,15 @@ impl TrashPurge {
                 }
                 (None, _) => {}
             }
+            if namespace.session.last_early_purge().await?.is_some() {
+                if live == Some(InodeId::ROOT) {
+                    namespace.session.purge_all_trash().await?.map_err(|refusal| refused(&path, refusal))?;
+                } else {
+                    stderr::log(
+                        "warning: an early purge may have left files without their names; they stay until they expire, or until `mooseng trash purge /`",
+                    );
+                }
+            }
             print_line(format_args!("purged {}", count(names, "name")))
         })
     }
