@@ -15,6 +15,8 @@ use std::fmt;
 pub const ANONYMOUS_ID: u32 = 65_534;
 /// Max length of an export's path.
 pub const PATH_BYTES_MAX: usize = 4_096;
+/// Max storage classes that an export names.
+pub const GRANTED_CLASSES_MAX: usize = 32;
 
 /// Which user and group IDs of a mount are replaced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -51,6 +53,8 @@ pub struct Export {
     /// The path of `root` at the time of the grant.
     pub path: Bytes,
     pub rule: ExportRule,
+    /// The storage classes that its mount may choose. Each is [canonical](crate::class::Classes::canonical).
+    pub classes: Vec<String>,
     /// The broker that may obtain certificates of `principal`.
     pub broker: Option<Principal>,
 }
@@ -62,12 +66,16 @@ impl Export {
         name.rsplit_once('.').map_or(name, |(name, _suffix)| name)
     }
 
-    /// The rule and the broker, as `mooseng access grant` takes them.
+    /// The rule, the classes and the broker, as `mooseng access grant` takes them.
     pub fn options(&self) -> String {
-        match &self.broker {
-            Some(broker) => format!("{} --broker {}", self.rule, broker.name()),
-            None => self.rule.to_string(),
+        let mut options = self.rule.to_string();
+        if !self.classes.is_empty() {
+            options += &format!(" classes={}", self.classes.join(":"));
         }
+        if let Some(broker) = &self.broker {
+            options += &format!(" --broker {}", broker.name());
+        }
+        options
     }
 
     /// May its mount read every file of the cluster? Then it needs no tags for files.

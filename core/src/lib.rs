@@ -34,6 +34,7 @@ pub mod plant;
 pub mod random;
 pub mod schedule;
 pub mod setting;
+pub mod share;
 pub mod slot_table;
 pub mod telemetry;
 pub mod time;

@@ -637,7 +637,7 @@ pub enum Refusal {
     #[error("another owner holds a conflicting lock")]
     Locked,
     /// ENOLCK.
-    #[error("the file or the session has too many locks")]
+    #[error("too many locks")]
     TooManyLocks,
     /// EDEADLK.
     #[error("waiting for the lock would deadlock")]
@@ -653,6 +653,9 @@ pub enum Refusal {
     OwnerQuotaExceeded,
     #[error("it would cross the border of a volume")]
     CrossesVolumes,
+    /// EXDEV, so that `mv` makes a copy.
+    #[error("its storage class does not meet that of the target directory")]
+    CrossesClasses,
     #[error("it is the root of a volume")]
     VolumeRoot,
     /// The change was sent before its client could know of the loss.

@@ -19,7 +19,7 @@ pub use data::{
     server, slice, slice_info,
 };
 pub use drain::drain;
-pub use export::{broker, key, mount_principal};
+pub use export::{broker, granted_classes, key, mount_principal};
 pub use field::{
     Malformed, NONCE_BYTES, count, group, inode, inodes, nonce, put_group, required, session, sessions, slot,
     view,

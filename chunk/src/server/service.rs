@@ -8,7 +8,7 @@ use crate::incoming::is_valid_run;
 use bytes::Bytes;
 use futures::channel::oneshot;
 use futures::future::join_all;
-use mooseng_core::capability::{PartRight, is_restricted};
+use mooseng_core::capability::{PartRight, PrincipalId, is_restricted};
 use mooseng_core::checksum::{decode_checksums, encode_checksums, first_bad_leaf};
 use mooseng_core::class::LEAF_BYTES;
 use mooseng_core::env::{Body, FRAME_BODY_BYTES_MAX};
@@ -196,7 +196,8 @@ impl Chunk for ChunkService {
         if !request.sums.len().is_multiple_of(4) || !is_valid_run(request.offset, body.len(), sums.len()) {
             return Err(invalid("sums: expected one checksum per leaf of an aligned range within a slice"));
         }
-        let piece = UploadPiece { offset: request.offset, sums, data: body };
+        let sender = PrincipalId::of(&call.claims()?.principal);
+        let piece = UploadPiece { sender, offset: request.offset, sums, data: body };
         let done = self.store_piece(&call.claims()?.principal, part, &request, piece).await;
         match done {
             Ok(Some(Sealed { root, incarnation })) => {

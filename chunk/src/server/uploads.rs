@@ -7,10 +7,11 @@ use crate::incoming::{ReceivedRuns, RunKind};
 use crate::shares::upload_share;
 use bytes::{Bytes, BytesMut};
 use futures::lock::Mutex as AsyncMutex;
+use mooseng_core::capability::PrincipalId;
 use mooseng_core::env::Env;
 use mooseng_core::id::PartId;
-use mooseng_core::plant;
 use mooseng_core::time::Instant;
+use mooseng_core::{plant, share};
 use mooseng_storage::store::{PartUpload, Sealed};
 use mooseng_storage::{Store, StoreError};
 use std::collections::BTreeMap;
@@ -19,6 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// A run of bytes and its checksums. [`Uploads`] expects that they are verified.
 pub(super) struct UploadPiece {
+    pub(super) sender: PrincipalId,
     pub(super) offset: u32,
     pub(super) sums: Vec<u32>,
     pub(super) data: Bytes,
@@ -37,6 +39,7 @@ pub(super) struct Uploads {
 }
 
 struct UploadSlot {
+    holder: PrincipalId,
     /// The lock serializes puts.
     upload: Arc<AsyncMutex<UploadState>>,
     last_used: Instant,
@@ -87,13 +90,19 @@ impl Uploads {
         self.lock().len()
     }
 
-    fn slot(&self, part: PartId, now: Instant) -> Result<Arc<AsyncMutex<UploadState>>, StoreError> {
+    fn slot(
+        &self,
+        part: PartId,
+        holder: PrincipalId,
+        now: Instant,
+    ) -> Result<Arc<AsyncMutex<UploadState>>, StoreError> {
         let mut parts = self.lock();
         if let Some(slot) = parts.get_mut(&part) {
             plant!("active-upload-expires", slot.last_used = now, ());
             return Ok(slot.upload.clone());
         }
-        if parts.len() >= self.uploads_max {
+        let own = || parts.values().filter(|slot| slot.holder == holder).count();
+        if !share::admits(parts.len(), self.uploads_max, own) {
             return Err(StoreError::Busy("too many uploads in progress"));
         }
         let upload = Arc::new(AsyncMutex::new(UploadState {
@@ -104,7 +113,7 @@ impl Uploads {
             closed: false,
             bytes: self.bytes.clone(),
         }));
-        parts.insert(part, UploadSlot { upload: upload.clone(), last_used: now });
+        parts.insert(part, UploadSlot { holder, upload: upload.clone(), last_used: now });
         Ok(upload)
     }
 
@@ -115,7 +124,7 @@ impl Uploads {
 
     /// Adds a run of bytes to the part's upload. Fails with `Conflict` if the run overlaps a different one.
     pub(super) async fn put(&self, part: PartId, piece: UploadPiece, now: Instant) -> Result<(), StoreError> {
-        let slot = self.slot(part, now)?;
+        let slot = self.slot(part, piece.sender, now)?;
         let mut state = slot.lock().await;
         self.add_piece(&mut state, piece).await
     }
@@ -124,7 +133,7 @@ impl Uploads {
         if state.closed {
             return Err(StoreError::Busy("the upload was just sealed or has expired"));
         }
-        let UploadPiece { offset, sums, data } = piece;
+        let UploadPiece { offset, sums, data, .. } = piece;
         let length = data.len() as u32;
         match state.incoming.classify(offset, length, &sums) {
             RunKind::Duplicate => return Ok(()),
@@ -180,7 +189,7 @@ impl Uploads {
         length: u32,
         check: ContentCheck,
     ) -> Result<Option<Sealed>, StoreError> {
-        let slot = self.slot(part, env.clock().now())?;
+        let slot = self.slot(part, piece.sender, env.clock().now())?;
         let mut state = slot.lock().await;
         self.add_piece(&mut state, piece).await?;
         let Some(sums) = state.incoming.complete(length) else { return Ok(None) };

@@ -121,6 +121,7 @@ impl From<Refusal> for Error {
             }
             Refusal::QuotaExceeded | Refusal::OwnerQuotaExceeded => Self::QuotaExceeded(refusal),
             Refusal::NoSpace => Self::NoSpace(refusal.to_string()),
+            Refusal::CrossesClasses => Self::Contended,
             other => Self::Internal(other.to_string()),
         }
     }

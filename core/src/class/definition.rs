@@ -43,6 +43,19 @@ fields!(enum Since { 1 => Write, 2 => Read, });
 fields!(struct ClassDefinition { name, stages, since, key });
 fields!(struct Classes { 0 });
 
+fn check_name(name: &str) -> Result<(), String> {
+    let is_name = name.len() <= NAME_BYTES_MAX
+        && name.starts_with(|first: char| first.is_ascii_lowercase())
+        && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_'));
+    if is_name {
+        return Ok(());
+    }
+    Err(format!(
+        "`{}` is not valid; begin with a letter, and use at most {NAME_BYTES_MAX} of a-z, 0-9, `-` and `_`",
+        shown(name)
+    ))
+}
+
 impl ClassDefinition {
     /// Parses and validates a definition. The error is one line for the operator.
     pub fn parse(
@@ -62,16 +75,7 @@ impl ClassDefinition {
 
     /// Validates all that does not depend on the cluster. The error is one line for the operator.
     pub fn check(&self) -> Result<(), String> {
-        let is_name = self.name.len() <= NAME_BYTES_MAX
-            && self.name.starts_with(|first: char| first.is_ascii_lowercase())
-            && self.name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_'));
-        if !is_name {
-            return Err(format!(
-                "name: `{}` is not valid; begin with a letter, and use at most {NAME_BYTES_MAX} of a-z, 0-9, \
-                 `-` and `_`",
-                shown(&self.name)
-            ));
-        }
+        check_name(&self.name).map_err(|error| format!("name: {error}"))?;
         if !(1..=STAGES_MAX).contains(&self.stages.len()) {
             return Err(format!("stages: name 1 to {STAGES_MAX} of them"));
         }
@@ -117,6 +121,17 @@ impl Classes {
             let remedy = "write copies=N, ec=K+M or a name from `mooseng class ls`";
             format!("`{}` is not a storage class: {remedy}", shown(text))
         })
+    }
+
+    /// A class as [`Self::name_of`] shows it. A name need not be defined yet.
+    pub fn canonical(text: &str) -> Result<String, String> {
+        if text.contains('=') {
+            return text
+                .parse::<StorageClass>()
+                .map(|class| class.to_string())
+                .map_err(|error| error.to_string());
+        }
+        check_name(text).map(|()| text.to_owned())
     }
 
     /// Refuses a change of class that would take data out of the reach of their own key.

@@ -49,6 +49,17 @@ impl FileClass {
         }
     }
 
+    /// Does a file of this class have all the protection that a directory of the class `demanded` gives? Named classes
+    /// may differ in their keys.
+    pub fn meets(self, demanded: Self) -> bool {
+        match (self, demanded) {
+            (Self::Plain(own), Self::Plain(demanded)) => {
+                own.parity() >= demanded.parity() && own.losses_at_commit() >= demanded.losses_at_commit()
+            }
+            _ => self == demanded,
+        }
+    }
+
     /// The disk and wire encoding. That of a plain class equals its redundancy's.
     pub fn to_raw(self) -> u32 {
         match self {

@@ -1,7 +1,7 @@
 //! flock(2) and fcntl(2) locks, and range arithmetic on one owner's locks. The metadata server detects
 //! conflicts between owners.
 
-/// Max locks per file.
+/// Max locks of one mount in one file.
 pub const FILE_LOCKS_MAX: usize = 4_096;
 /// Max locks per session.
 pub const SESSION_LOCKS_MAX: usize = 65_536;

@@ -22,6 +22,7 @@ use crate::groups::summaries;
 use crate::history;
 use crate::keys;
 use crate::survey::Survey;
+use std::collections::BTreeSet;
 
 /// The values are the exit codes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -99,10 +100,14 @@ impl Verdict {
             {
                 storage::judge_incomplete(of_data, file);
             }
-            storage::judge_lost_and_found(of_data, &report.lost_and_found);
+            storage::judge_lost_and_found(of_data, report);
             storage::judge_stalls(of_data, report);
             of_data.facts.extend(crate::classes::facts(report));
             of_data.facts.extend(crate::owners::fact(report));
+            let healths = survey.servers.iter().flat_map(|server| &server.health);
+            of_data
+                .facts
+                .extend(BTreeSet::from_iter(healths.flat_map(|health| health.limited_tenants.clone())));
             of_data.reasons.extend(crate::classes::warnings(report));
             of_data.facts.extend(history::facts(report));
             of_data.facts.extend(report.keys.iter().flat_map(keys::facts));

@@ -31,8 +31,17 @@ pub fn io_error(error: impl Into<FsError>) -> io::Error {
 /// The way back, for the system calls of the copier.
 pub fn from_system(error: Errno) -> FsError {
     use Refusal::*;
-    let of_names =
-        [NotFound, Exists, NotDirectory, IsDirectory, NotEmpty, TooManyLinks, CrossesVolumes, Stale];
+    let of_names = [
+        NotFound,
+        Exists,
+        NotDirectory,
+        IsDirectory,
+        NotEmpty,
+        TooManyLinks,
+        CrossesVolumes,
+        CrossesClasses,
+        Stale,
+    ];
     let others = [NotPermitted, AccessDenied, NoSpace, NoAttribute, Unsupported, ReadOnly, QuotaExceeded];
     let known = of_names.into_iter().chain(others).find(|refusal| refused(*refusal) == error);
     known.map_or_else(|| FsError::Io { what: error.to_string() }, FsError::Refused)
@@ -62,7 +71,7 @@ fn refused(refusal: Refusal) -> Errno {
         Refusal::ReadOnly => Errno::ROFS,
         Refusal::QuotaExceeded | Refusal::OwnerQuotaExceeded => Errno::DQUOT,
         Refusal::LocksLost => Errno::IO,
-        Refusal::CrossesVolumes => Errno::XDEV,
+        Refusal::CrossesVolumes | Refusal::CrossesClasses => Errno::XDEV,
         Refusal::VolumeRoot => Errno::BUSY,
         // Internal to the protocol. Applications see these only if the client and the service are out of
         // sync.

@@ -172,12 +172,16 @@ impl Adapter {
         }
         let may_bypass = self.maps_direct_handles && !mode.execute;
         let always_bypasses = self.direct_io && !mode.execute;
+        let uid = request.uid().unwrap_or_default();
         let storing = mode.write.then(|| self.kernel.sizes.begin_writer_open(inode.0));
         let work = move |mount: MountRef, caller, storing: Option<StoreLock>| async move {
             if let Some(storing) = storing {
                 drop(storing.lock().await);
             }
-            mount.open_file(&caller, mount.inode(inode)?, mode).await
+            let inode = mount.inode(inode)?;
+            mount
+                .open_for(mount.tenant(uid, inode), mount.open_file(&caller, inode, mode), |file| file.handle)
+                .await
         };
         let mount = self.mount.clone();
         let kernel = self.kernel.clone();

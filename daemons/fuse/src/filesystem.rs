@@ -375,9 +375,10 @@ impl Filesystem for Adapter {
             // The kernel has checked only the directory, so a privilege must not open a file that another mount has
             // just created. After ESTALE, the kernel looks that file up and checks it.
             let exclusive = !may_exist || caller.uid != owner.uid;
+            let tenant = mount.tenant(owner.uid, parent);
             let owner = Some(NewOwner { uid: owner.uid, gid: owner.gid });
             let file = NewFile { parent, name, permissions, umasked, exclusive, owner };
-            match mount.create(&caller, file, open_mode(flags)).await {
+            match mount.open_for(tenant, mount.create(&caller, file, open_mode(flags)), |made| made.1).await {
                 Err(FsError::Refused(Refusal::Exists)) if may_exist => Err(Refusal::Stale.into()),
                 created => created,
             }
@@ -403,7 +404,8 @@ impl Filesystem for Adapter {
         let Owner { uid, gid } = owner;
         let work = move |mount: MountRef, caller, parent| async move {
             let op = Op::CreateUnnamed { parent, mode, umasked, uid, gid };
-            mount.create_unnamed(&caller, &op, open_mode(flags)).await
+            let create = mount.create_unnamed(&caller, &op, open_mode(flags));
+            mount.open_for(mount.tenant(uid, parent), create, |made| made.1).await
         };
         let replier = self.replier();
         self.serve_checked(request, Checked::Use(parent), self.mount.inode(parent), work, move |result| {
@@ -669,8 +671,10 @@ impl Filesystem for Adapter {
             return self.open_view_directory(request, ino, reply);
         }
         let keeps_atime = open_mode(flags.0).keeps_atime;
+        let uid = request.uid().unwrap_or_default();
         let work = move |mount: MountRef, caller, inode| async move {
-            let opened = mount.opendir(&caller, inode, keeps_atime).await;
+            let opened =
+                mount.opendir_for(mount.tenant(uid, inode), mount.opendir(&caller, inode, keeps_atime)).await;
             mount.or_removed(inode, opened, |attr| mount.opendir_with(&caller, attr, true))
         };
         self.serve_checked(request, Checked::Read(ino), self.mount.inode(ino), work, move |result| {

@@ -230,6 +230,19 @@ impl<Hold> KnownInodes<Hold> {
         self.inodes.get(&directory)?.names.first().cloned()
     }
 
+    /// The directory directly below `root` that has this inode, as far as the kernel's names show it.
+    pub(super) fn top_directory(&self, mut inode: InodeId, root: InodeId) -> Option<InodeId> {
+        // Renames on other mounts can leave a cycle.
+        for _ in 0..self.inodes.len() {
+            let (parent, _) = self.inodes.get(&inode)?.names.first()?;
+            if *parent == root {
+                return Some(inode);
+            }
+            inode = *parent;
+        }
+        None
+    }
+
     /// A move changes a directory's version.
     pub(super) fn may_have_moved(&self, current: &Attr) -> bool {
         let named_version = self.inodes.get(&current.inode).and_then(|known| known.named_version);

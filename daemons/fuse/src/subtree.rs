@@ -12,6 +12,7 @@ use mooseng_client::mount::{FsError, Mount};
 use mooseng_core::history::{SnapshotNumber, View};
 use mooseng_core::id::{IdKind, InodeId};
 use mooseng_core::namespace::{Attr, Caller, FileKind, Name, Query, Refusal};
+use mooseng_core::share::Tenant;
 use mooseng_fs::process::own_caller;
 use std::ffi::OsStr;
 use std::ops::Deref;
@@ -118,6 +119,13 @@ impl Subtree {
 
     pub(super) fn known(&self) -> MutexGuard<'_, KnownInodes<Kept>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Who pays for a handle of this inode, or of a new file in it.
+    pub(super) fn tenant(&self, uid: u32, inode: InodeId) -> Tenant {
+        let claim =
+            if self.has_claims() { self.known().top_directory(inode, self.directory()) } else { None };
+        Tenant { claim: claim.map_or(0, InodeId::raw), uid }
     }
 
     /// If the leader has deleted an inode that the kernel still uses, derives the result from its last attributes.

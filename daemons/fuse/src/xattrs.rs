@@ -126,6 +126,10 @@ impl Adapter {
                 };
             }
             if let Op::SetClass { inode, class } = op {
+                // The root of a container is a tenant.
+                if caller.is_root() && !process.has_over(Capability::SysAdmin, Caller::ROOT.uid) {
+                    return Err(Refusal::NotPermitted.into());
+                }
                 mount.check_keeps_key(inode, class).await?;
             }
             // As with chmod, the caller's groups decide whether an access ACL clears the set-gid bit.

@@ -55,6 +55,7 @@ impl MetaServer {
         own.lost_and_found = problems.lost_and_found;
         own.stalled_sessions = problems.stalled_sessions;
         own.stalled_export_sessions = problems.stalled_export_sessions;
+        own.lost_and_found_sessions = problems.lost_and_found_sessions;
         own.workers_label = state.workers_label().map(|label| label.to_string()).unwrap_or_default();
         if request.brief {
             own.chunk_servers.iter_mut().for_each(health::clear_parts);
@@ -71,7 +72,14 @@ impl MetaServer {
 
     pub(super) fn own_health(&self, members: Vec<MemberHealth>) -> HealthReply {
         let (locked_keys, faults) = (self.keyring().locked() as u32, self.scrubber.warnings());
-        HealthReply { members, locked_keys, faults, time: self.env.clock().wall().0, report: None }
+        HealthReply {
+            members,
+            locked_keys,
+            faults,
+            limited_tenants: self.limited_tenants(),
+            time: self.env.clock().wall().0,
+            report: None,
+        }
     }
 
     /// Reports the chunk servers and the data of one group, and counts one batch of its slices.

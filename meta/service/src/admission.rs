@@ -5,14 +5,19 @@ use super::starvation::Claimant;
 use crate::FileStateMachine;
 use crate::data::maps::Turn;
 use crate::slots::redirect::redirect_change;
+use mooseng_core::delegation::RECORD_BYTES;
 use mooseng_core::id::{GroupId, InodeId, VolumeId};
-use mooseng_core::namespace::Op;
+use mooseng_core::namespace::{Caller, Op};
+use mooseng_core::owner::Owner;
 use mooseng_core::{plant, probe};
 use mooseng_meta_raft::handle::Denied;
 use mooseng_meta_raft::machine::StateMachine;
 use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_meta_state::sessions::answered;
 use mooseng_net::memory::MemoryLevel;
+
+/// This many small owners would fill a group.
+const SMALL_OWNERS: u64 = 128;
 
 /// What happens to a change.
 #[expect(clippy::large_enum_variant, reason = "it is matched at once and never stored")]
@@ -69,6 +74,14 @@ impl FileStateMachine {
             probe!("growth refused for lack of disk space");
             return Admission::Reply(Err(denied));
         }
+        // Large attributes end before names do, but only once the trash has given way.
+        if leads
+            && let CommandKind::Mutate { op: op @ Op::SetXattr { .. }, .. } = &*kind
+            && self.known_groups.memory().is_short_without_trash(self.group.now())
+            && self.group.state.sets_large_xattr(op)
+        {
+            return Admission::Reply(Err(NO_MEMORY));
+        }
         if leads && self.exceeds_memory_budget(kind) {
             return Admission::Reply(Err(if self.expects_memory_from_trash() {
                 Denied::Overloaded
@@ -104,7 +117,8 @@ impl FileStateMachine {
             return Some(Admission::Hold(volume));
         }
         if !self.is_forwarded(kind) {
-            return self.voter_refusal(volume, kind).map(|denied| Admission::Reply(Err(denied)));
+            let refusal = self.voter_refusal(volume, kind).map(Err);
+            return refusal.or_else(|| self.refusal_for_orphans(volume, kind)).map(Admission::Reply);
         }
         // The home has executed it, so no limit on space may refuse it.
         let claimant = self.claimant(kind);
@@ -165,11 +179,14 @@ impl FileStateMachine {
     /// Are too many changes in flight, or is the remaining capacity reserved for starving claimants?
     fn lacks_capacity(&self, kind: &CommandKind, claimant: Claimant, turn: Turn) -> bool {
         // Only new requests yield. A resumed write has passed this check before, and requests may wait for other commands.
-        if kind.request().is_none() || turn == Turn::Resumed {
+        let (Some((session, _)), Turn::Arrived) = (kind.request(), turn) else {
             return self.is_full_for(kind);
-        }
+        };
+        let sessions = self.changes_in_flight().filter_map(|change| Some(change.request?.0));
+        let capacity = self.group.config().requests_max;
         let reserved = plant!("refused-session-starves", self.starvation.reserved_against(claimant), 0);
         self.group.is_full_with_reserve(self.queued(), reserved)
+            || !self.group.state.has_share(session, self.group.in_flight(self.queued()), capacity, sessions)
     }
 
     fn exceeds_memory_budget(&self, kind: &CommandKind) -> bool {
@@ -178,12 +195,24 @@ impl FileStateMachine {
                 self.memory_level() == MemoryLevel::Full
                     && !merging_volume(op).is_some_and(|volume| self.may_overdraw(volume))
             }
-            CommandKind::Mutate { op, .. } => {
-                let grows = op.grows() || self.group.state.grows_by_undo_record(op);
-                grows && self.memory_level() >= MemoryLevel::NearlyFull
+            CommandKind::Mutate { op, caller, .. } => {
+                let state = &self.group.state;
+                (op.grows() || state.grows_by_undo_record(op))
+                    && match self.memory_level() {
+                        MemoryLevel::Enough | MemoryLevel::Short => false,
+                        MemoryLevel::NearlyFull => state.sets_large_xattr(op) || !self.is_small_owner(caller),
+                        MemoryLevel::Full => true,
+                    }
             }
             _ => false,
         }
+    }
+
+    /// Do the inodes of this user take a very small part of the group's memory? Root owns what the operator makes.
+    fn is_small_owner(&self, caller: &Caller) -> bool {
+        let state = &self.group.state;
+        let inodes = state.owner_use(Owner::User(caller.uid)).inodes;
+        !caller.is_root() && inodes.saturating_mul(RECORD_BYTES * SMALL_OWNERS) < state.memory()
     }
 
     /// The level of the fullest server with a replica of this group.

@@ -19,6 +19,7 @@ use mooseng_meta_raft::machine::{AppliedEntry, StateMachine};
 use mooseng_meta_state::Usage;
 use mooseng_meta_state::apply::apply_in_term;
 use mooseng_meta_state::command::{Command, CommandKind, Effect, GroupCommand, Reply, SlotCommand};
+use mooseng_meta_state::data::inline_budget::inline_memory;
 use std::time::Duration;
 
 impl FileStateMachine {
@@ -210,8 +211,9 @@ impl FileStateMachine {
         self.follow_delegations(&command.kind);
         let (before, extents_before) = (self.group.state.usage(), self.group.state.extents_count());
         let key_changes = self.group.state.key_changes();
+        let classes_hash = self.group.state.classes_hash();
         let applied = apply_in_term(&mut self.group.state, (index, term), &command);
-        if self.group.state.key_changes() != key_changes {
+        if self.group.state.key_changes() != key_changes || self.group.state.classes_hash() != classes_hash {
             self.known_groups.observe(&self.group.state);
         }
         self.free_discarded();
@@ -226,10 +228,15 @@ impl FileStateMachine {
         }
         let (request, pause) = match (&command.kind, &applied.reply) {
             // A retry's reply has the index of the first attempt.
-            (CommandKind::Mutate { session, sequence, op, .. }, Reply::Outcome { outcome, index: first })
-                if *first == index =>
-            {
-                let pause = if outcome.is_ok() { self.pause(op, before) } else { Duration::ZERO };
+            (
+                CommandKind::Mutate { session, sequence, op, caller, .. },
+                Reply::Outcome { outcome, index: first },
+            ) if *first == index => {
+                let pause = if outcome.is_ok() {
+                    self.charge(*session, caller.uid, op, before)
+                } else {
+                    Duration::ZERO
+                };
                 (Some((*session, *sequence)), pause)
             }
             _ => (None, Duration::ZERO),
@@ -290,10 +297,15 @@ impl FileStateMachine {
         }
     }
 
-    /// For how long back pressure delays the client of an op that has just been applied.
-    fn pause(&mut self, op: &Op, before: Usage) -> Duration {
-        let state = &self.group.state;
-        self.back_pressure.pause(op, (before, state.usage()), state.chunk_servers.len(), self.group.now())
+    /// Counts the data of an op that has just been applied. Returns for how long back pressure delays its client.
+    fn charge(&mut self, session: SessionId, uid: u32, op: &Op, before: Usage) -> Duration {
+        if !matches!(op, Op::Commit { .. } | Op::Compact { .. }) {
+            return Duration::ZERO;
+        }
+        let (state, now) = (&self.group.state, self.group.now());
+        let user = (state.export_of(session), uid);
+        self.inline_use.add(user, inline_memory(op), now);
+        self.back_pressure.pause(user, op, (before, state.usage()), state.chunk_servers.len(), now)
     }
 
     fn effects(&mut self, effects: &[Effect], index: u64, term: u64) {

@@ -33,6 +33,7 @@ pub use request::{FileServiceHandle, Outbox};
 use bytes::Bytes;
 use data::back_pressure::BackPressure;
 use data::maps;
+use data::recent_use::RecentUse;
 use leases::leasing::{ChangeInfo, Leasing, Proposal};
 use leases::{BudgetShare, LeaseBudget, LeaseTable};
 use locks::waits::{LockWaits, WAITS_MAX};
@@ -90,6 +91,7 @@ pub struct FileStateMachine {
     delegations: delegations::Delegations,
     lock_waits: LockWaits<Responder<ReadReply>>,
     back_pressure: BackPressure,
+    inline_use: RecentUse,
     starvation: Starvation,
     deletion: maps::Deletion,
     transactions: Transactions,
@@ -137,6 +139,7 @@ impl FileStateMachine {
             delegations: delegations::Delegations::default(),
             lock_waits: LockWaits::new(Responder::is_canceled, config.lock_calls_max),
             back_pressure: BackPressure::new(config.back_pressure),
+            inline_use: RecentUse::new(data::inline::INLINE_LIFETIME),
             starvation: Starvation::default(),
             deletion: maps::Deletion::default(),
             transactions: Transactions::new(outbox),
@@ -203,7 +206,9 @@ impl StateMachine for FileStateMachine {
         }
         match request {
             FileRequest::Change(change) => self.on_proposal(change, maps::Turn::Arrived),
-            FileRequest::Read(read) => self.reads.push(read, self.group.config().requests_max),
+            FileRequest::Read(read) => {
+                self.reads.push(read, self.group.config().requests_max, &self.group.state)
+            }
             FileRequest::FindAnswer { session, sequence, requester, reply } => {
                 let _ = reply.send(self.find_answer(session, sequence, requester.as_deref()));
             }
@@ -339,6 +344,7 @@ impl StateMachine for FileStateMachine {
             self.contacts.wake(self.group.now());
         }
         self.starvation.expire(self.group.now());
+        self.inline_use.age(self.group.now());
         self.known_groups.memory().tick(self.group.now());
         self.known_groups.observe_size(&self.group.state);
         // Followers report too: the placement of directories reads the sizes of all groups on its own server.
@@ -378,6 +384,7 @@ impl StateMachine for FileStateMachine {
             self.collect_orphans();
             self.learn_owners();
             self.maintain_volumes();
+            self.count_open_orphans();
         }
     }
 

@@ -15,6 +15,7 @@ use mooseng_core::time::Instant;
 use mooseng_core::{plant, probe};
 use mooseng_meta_raft::handle::Denied;
 use mooseng_meta_raft::read_queue::ReadQueue;
+use mooseng_meta_state::State;
 use mooseng_meta_state::query::query;
 
 /// Whether the reply to a read may carry leases.
@@ -62,10 +63,12 @@ impl PendingReads {
     }
 
     /// Queues a read, or refuses it at the limit. Keep-alives and queries count separately.
-    pub(super) fn push(&mut self, read: PendingRead, count_max: usize) {
+    pub(super) fn push(&mut self, read: PendingRead, count_max: usize, state: &State) {
         let is_keep_alive = read.request.is_high_priority();
         let count = if is_keep_alive { self.keep_alives } else { self.queries() };
-        if count >= count_max {
+        let alike = self.parked.iter().chain(self.queue.iter());
+        let alike = alike.filter(|other| other.request.is_high_priority() == is_keep_alive);
+        if !state.has_share(read.session, count, count_max, alike.map(|other| other.session)) {
             probe!("too many queries in flight");
             return drop(read.reply.send(Err(Denied::Overloaded)));
         }

@@ -126,6 +126,21 @@ pub struct PendingChange {
     pub(super) reply: Responder<ChangeReply>,
 }
 
+impl PendingChange {
+    /// May it join a queue of `capacity` that has `used` changes?
+    pub(crate) fn has_share<'a>(
+        &self,
+        state: &State,
+        used: usize,
+        capacity: usize,
+        queue: impl Iterator<Item = &'a Self>,
+    ) -> bool {
+        let session = |change: &Self| change.kind.request().map(|(session, _)| session);
+        session(self)
+            .map_or(used < capacity, |own| state.has_share(own, used, capacity, queue.filter_map(session)))
+    }
+}
+
 /// Sends requests to the file service of a group.
 #[derive(Clone)]
 pub struct FileServiceHandle(pub GroupHandle<State, FileRequest>);

@@ -29,6 +29,7 @@ pub mod query;
 pub mod quota;
 pub mod sessions;
 mod setting;
+mod shares;
 pub mod slots;
 pub mod snapshots;
 mod state;

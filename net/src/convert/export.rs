@@ -5,7 +5,8 @@ use super::table::{Field, enums};
 use crate::proto::exports as proto;
 use bytes::Bytes;
 use mooseng_core::capability::{Key, Tagged};
-use mooseng_core::export::{Export, ExportRule, Operations, PATH_BYTES_MAX, Squash};
+use mooseng_core::class::Classes;
+use mooseng_core::export::{Export, ExportRule, GRANTED_CLASSES_MAX, Operations, PATH_BYTES_MAX, Squash};
 use mooseng_core::history::View;
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::identity::{Principal, Role};
@@ -33,10 +34,17 @@ impl TryFrom<proto::ExportRule> for ExportRule {
 }
 
 impl From<&Export> for proto::Export {
-    fn from(Export { principal, root, path, rule, broker }: &Export) -> Self {
+    fn from(Export { principal, root, path, rule, classes, broker }: &Export) -> Self {
         let principal = principal.to_string();
         let broker = broker.as_ref().map(Principal::to_string).unwrap_or_default();
-        Self { principal, root: root.raw(), path: path.clone(), rule: Some((*rule).into()), broker }
+        Self {
+            principal,
+            root: root.raw(),
+            path: path.clone(),
+            rule: Some((*rule).into()),
+            classes: classes.clone(),
+            broker,
+        }
     }
 }
 
@@ -52,9 +60,17 @@ impl TryFrom<proto::Export> for Export {
             root: inode("export.root", export.root)?,
             path: export.path,
             rule: required("export.rule", export.rule)?.try_into()?,
+            classes: granted_classes(&export.classes)?,
             broker: broker("export.broker", &export.broker)?,
         })
     }
+}
+
+pub fn granted_classes(texts: &[String]) -> Result<Vec<String>, Malformed> {
+    if texts.len() > GRANTED_CLASSES_MAX {
+        return Err(Malformed::new("classes", format!("name at most {GRANTED_CLASSES_MAX}")));
+    }
+    texts.iter().map(|text| Classes::canonical(text).map_err(|why| Malformed::new("classes", why))).collect()
 }
 
 pub fn mount_principal(field: &'static str, text: &str) -> Result<Principal, Malformed> {

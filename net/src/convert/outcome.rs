@@ -119,6 +119,6 @@ enums! {
         Stale, NoSpace, NotPending, TooManyPending, ServerRetired,
         Conflict, AccessDenied, NoAttribute, TooBig,
         Unsupported, Locked, TooManyLocks, Deadlock, ReadOnly, QuotaExceeded, CrossesVolumes, VolumeRoot,
-        LocksLost, OwnerQuotaExceeded,
+        LocksLost, OwnerQuotaExceeded, CrossesClasses,
     }
 }

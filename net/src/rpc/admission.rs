@@ -2,7 +2,8 @@
 //! capacities, so heartbeats get through under any client load.
 //!
 //! At the connection limit, a new connection evicts the one that has been idle longest. This clears out
-//! connections of dead peers and lets many callers take turns, each for a minimum time. Does no I/O; the
+//! connections of dead peers and lets many callers take turns, each for a minimum time. A principal with far
+//! more connections than the caller loses one first. Does no I/O; the
 //! caller supplies the time.
 
 use super::config::{Capacity, ServerConfig};
@@ -10,9 +11,10 @@ use super::in_flight::Limits;
 use super::revoked::Revoked;
 use super::route::MemberList;
 use futures::channel::oneshot;
+use mooseng_core::capability::PrincipalId;
 use mooseng_core::identity::Claims;
 use mooseng_core::time::Instant;
-use mooseng_core::{plant, probe};
+use mooseng_core::{plant, probe, share};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -102,7 +104,23 @@ const EVICTION_AGE_MIN: Duration = Duration::from_millis(200);
 const STARVED_AFTER: Duration = Duration::from_millis(500);
 const REFUSED_HOSTS_MAX: usize = 4_096;
 
+impl AdmissionState {
+    /// The newest connection of the principal with the most, if that has eight times as many as `holder` would.
+    fn newest_of_greedy(&self, holder: Option<PrincipalId>) -> Option<u64> {
+        let mut counts = BTreeMap::new();
+        for (number, slot) in &self.slots {
+            let (count, newest) = counts.entry(slot.holder).or_insert((0, 0));
+            *count += 1;
+            *newest = *number;
+        }
+        let own = counts.get(&holder).map_or(0, |(count, _)| *count);
+        let (most, newest) = counts.into_values().max()?;
+        (share::left(most, own + 1) == 0).then_some(newest)
+    }
+}
+
 struct SlotState {
+    holder: Option<PrincipalId>,
     admitted_at: Instant,
     /// When the connection became idle; `None` while it has calls in flight, other than high-priority ones.
     idle_since: Option<Instant>,
@@ -133,7 +151,12 @@ impl SlotPool {
     }
 
     /// Takes a free slot, evicting an idle connection if needed. `None` if neither is possible.
-    pub(super) fn admit(self: &Arc<Self>, host: &str, now: Instant) -> Option<ConnectionSlot> {
+    pub(super) fn admit(
+        self: &Arc<Self>,
+        host: &str,
+        holder: Option<PrincipalId>,
+        now: Instant,
+    ) -> Option<ConnectionSlot> {
         let mut inner = self.lock();
         if inner.slots.len() >= self.capacity.connections_max {
             let is_starved = inner.refused.get(host).is_some_and(|since| now.since(*since) >= STARVED_AFTER);
@@ -143,7 +166,10 @@ impl SlotPool {
                 .slots
                 .first_key_value()
                 .filter(|(_, one)| is_starved && now.since(one.admitted_at) >= STARVED_AFTER);
-            let longest = idle.min().map(|(_, number)| number).or(oldest.map(|(number, _)| *number));
+            let longest = inner
+                .newest_of_greedy(holder)
+                .or(idle.min().map(|(_, number)| number))
+                .or(oldest.map(|(number, _)| *number));
             if longest.is_none() {
                 probe!("rpc connection refused: too many");
                 if inner.refused.len() >= REFUSED_HOSTS_MAX {
@@ -161,7 +187,7 @@ impl SlotPool {
         let number = inner.next;
         inner.next += 1;
         let (keep, evicted) = oneshot::channel();
-        inner.slots.insert(number, SlotState { admitted_at: now, idle_since: Some(now), keep });
+        inner.slots.insert(number, SlotState { holder, admitted_at: now, idle_since: Some(now), keep });
         Some(ConnectionSlot { pool: self.clone(), number, evicted })
     }
 }
@@ -199,21 +225,31 @@ mod tests {
     fn servers_are_admitted_when_the_client_pool_is_full() {
         let admission = admission(2);
         let clients = [
-            admission.clients.admit("host", at(1)).unwrap(),
-            admission.clients.admit("host", at(1)).unwrap(),
+            admission.clients.admit("host", None, at(1)).unwrap(),
+            admission.clients.admit("host", None, at(1)).unwrap(),
         ];
         clients.iter().for_each(|client| client.idle(None));
-        assert!(admission.clients.admit("host", at(2)).is_none());
-        assert!(admission.control.admit("host", at(2)).is_some());
+        assert!(admission.clients.admit("host", None, at(2)).is_none());
+        assert!(admission.control.admit("host", None, at(2)).is_some());
         let connections = admission.loads().into_iter().find(|load| load.what == "client connections");
         assert_eq!(connections, Some(Load { what: "client connections", value: 2, limit: 2 }));
+    }
+
+    #[test]
+    fn a_principal_with_most_connections_gives_one_up_even_if_it_is_busy() {
+        let admission = admission(16);
+        let admit = |holder| admission.clients.admit("host", Some(PrincipalId(holder)), at(1));
+        let mut greedy = Vec::from_iter((0..16).filter_map(|_| admit(1)));
+        greedy.iter().for_each(|slot| slot.idle(None));
+        assert!(admit(1).is_none() && admit(2).is_some());
+        assert!(greedy[15].evicted.try_recv().is_err());
     }
 
     /// Does a connection that arrives this much later evict the first one?
     fn evicts(later: Duration) -> bool {
         let admission = admission(1);
-        let _slot = admission.clients.admit("host", at(1)).unwrap();
-        admission.clients.admit("host", at(1) + later).is_some()
+        let _slot = admission.clients.admit("host", None, at(1)).unwrap();
+        admission.clients.admit("host", None, at(1) + later).is_some()
     }
 
     #[test]
@@ -226,18 +262,18 @@ mod tests {
         let admission = admission(3);
         let pool = &admission.clients;
         let mut slots: Vec<ConnectionSlot> =
-            (1..=3).map(|second| pool.admit("host", at(second)).unwrap()).collect();
+            (1..=3).map(|second| pool.admit("host", None, at(second)).unwrap()).collect();
         slots[0].idle(None);
         slots[1].idle(Some(at(9)));
-        let newcomer = pool.admit("host", at(10)).unwrap();
+        let newcomer = pool.admit("host", None, at(10)).unwrap();
         let mut is_evicted = |slot: usize| slots[slot].evicted.try_recv().is_err();
         assert_eq!([is_evicted(0), is_evicted(1), is_evicted(2)], [false, false, true]);
         drop(slots.pop());
         newcomer.idle(None);
         slots[1].idle(None);
-        assert!(pool.admit("host", at(12)).is_none(), "all connections are busy");
+        assert!(pool.admit("host", None, at(12)).is_none(), "all connections are busy");
 
         assert_eq!(slots.iter_mut().map(|slot| slot.evicted.try_recv()).collect::<Vec<_>>(), [Ok(None); 2]);
-        assert!(pool.admit("other", at(13)).is_none() && pool.admit("host", at(13)).is_some());
+        assert!(pool.admit("other", None, at(13)).is_none() && pool.admit("host", None, at(13)).is_some());
     }
 }

@@ -16,6 +16,7 @@ use super::status::Status;
 use futures::channel::oneshot;
 use futures::future::{Abortable, Aborted, select};
 use futures::stream::{FuturesUnordered, Stream, StreamExt, unfold};
+use mooseng_core::capability::PrincipalId;
 use mooseng_core::env::{
     Address, Arrival, Body, Conn, Env, Frame, FrameReceiver, FrameSender, NetError, timeout,
 };
@@ -117,8 +118,13 @@ impl<H: Handler> ServerConnection<H> {
             return Err(super::REMOVED);
         }
         let pool = self.admission.of(caller.as_ref());
-        let slot =
-            pool.admit(host_of(&self.peer), self.env.clock().now()).ok_or("connection limit reached")?;
+        let slot = pool
+            .admit(
+                host_of(&self.peer),
+                caller.as_ref().map(|caller| PrincipalId::of(&caller.principal)),
+                self.env.clock().now(),
+            )
+            .ok_or("connection limit reached")?;
         let target = match &negotiated.relay_target {
             Some(target) => {
                 Some(Box::pin(self.connect_for(caller.clone(), target, negotiated.version)).await?)

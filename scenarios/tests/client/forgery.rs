@@ -88,6 +88,7 @@ impl Client {
     async fn with_export(operator: &Env) -> Self {
         let rule = ExportRule { writable: true, squash: Squash::None, ..ExportRule::default() };
         let request = &GrantExportRequest {
+            classes: Vec::new(),
             name: "forger".into(),
             path: "/".into(),
             rule: Some(rule.into()),

@@ -293,7 +293,7 @@ fn an_object_has_the_class_of_its_directory() {
 }
 
 #[test]
-fn a_reader_tells_an_append_from_a_rewrite() {
+fn a_reader_distinguishes_an_append_from_a_rewrite() {
     run(|world| async move {
         world.write("log", &pattern(1, 200_000)).await;
         for (seed, size, expected) in [(1, 210_000, Ok(200_000)), (2, 220_000, Err(Error::Changed))] {

@@ -149,6 +149,7 @@ impl Cluster {
 
     async fn export_with(&self, path: &'static str, rule: ExportRule) -> Mount {
         let request = &GrantExportRequest {
+            classes: Vec::new(),
             name: rule.history.to_string(),
             path: path.into(),
             rule: Some(rule.into()),

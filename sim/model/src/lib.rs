@@ -33,6 +33,8 @@ pub mod testing;
 mod tree;
 mod xattr;
 
+pub use xattr::xattr_charge;
+
 #[cfg(test)]
 mod tests;
 

@@ -1,6 +1,7 @@
 //! POSIX permission checks. They return every applicable error, regardless of which one Linux reports first.
 
 use crate::{MODE_MASK, Model, ModelNode, NodeKey};
+use mooseng_core::class::StorageClass;
 use mooseng_core::namespace::{AttrChange, Caller, FileKind, NewTime, Op, Refusal};
 
 pub(super) const READ: u16 = 4;
@@ -115,11 +116,30 @@ impl Model {
         reasons
     }
 
-    /// Only the owner or root may set the storage class.
+    /// Only root may set the storage class. The model has no exports.
     pub(super) fn owner_refusals(&self, caller: &Caller, operation: &Op) -> Vec<Refusal> {
         let Op::SetClass { inode, .. } = operation else { return vec![] };
-        let owned = self.find(*inode).is_none_or(|node| [0, self.nodes[&node].uid].contains(&caller.uid));
-        if owned { vec![] } else { vec![Refusal::NotPermitted] }
+        if caller.uid == 0 || self.find(*inode).is_none() { vec![] } else { vec![Refusal::NotPermitted] }
+    }
+
+    /// Only root may give a name to data that survive fewer losses than the directory demands, or may have another key.
+    pub(super) fn class_refusal(
+        &self,
+        caller: &Caller,
+        node: NodeKey,
+        directory: NodeKey,
+    ) -> Option<Refusal> {
+        let [own, demanded] = [node, directory].map(|key| self.nodes[&key].class);
+        let is_met = match (own.plain(), demanded.plain()) {
+            (Some(own), Some(demanded)) => {
+                let at_once =
+                    |class: StorageClass| if class.strict() { class.parity() } else { class.parity().min(1) };
+                own.parity() >= demanded.parity() && at_once(own) >= at_once(demanded)
+            }
+            _ => own == demanded,
+        };
+        let has_data = matches!(self.nodes[&node].kind, FileKind::Regular | FileKind::Directory);
+        (caller.uid != 0 && has_data && !is_met).then_some(Refusal::CrossesClasses)
     }
 
     pub(super) fn set_flags_refusals(&self, caller: &Caller, node: NodeKey, bits: u8) -> Vec<Refusal> {

@@ -3,7 +3,7 @@
 //! It does not know the leader's clock, so any grace period may have ended, and any orphan may be collected. The oracle
 //! `totals` knows both from the log.
 
-use crate::{Expected, Model, NodeKey, wrong};
+use crate::{Expected, Model, NodeKey, wrong, xattr_charge};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Caller, Limit, LimitUse, Op, Quota, QuotaLimits, Refusal, Totals};
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,10 +32,16 @@ impl Model {
         children.flat_map(|child| [vec![child], self.below(child)].concat()).collect()
     }
 
+    fn charged_bytes(&self, node: NodeKey) -> u128 {
+        let node = &self.nodes[&node];
+        u128::from(node.size)
+            + u128::from(xattr_charge(node.xattrs.iter().map(|(name, value)| (name, value.len()))))
+    }
+
     /// A directory's limits on bytes and on inodes, each with what its names use.
     fn uses(&self, directory: NodeKey) -> [(Limit, u128); 2] {
         let (below, limits) = (self.below(directory), self.nodes[&directory].limits);
-        let bytes = below.iter().map(|node| u128::from(self.nodes[node].size)).sum();
+        let bytes = below.iter().chain([&directory]).map(|node| self.charged_bytes(*node)).sum();
         [(limits.bytes, bytes), (limits.inodes, below.len() as u128)]
     }
 
@@ -59,7 +65,7 @@ impl Model {
         let below = self.below(directory);
         let counts = |at: NodeKey| at == directory || below.contains(&at);
         let orphans = self.nodes.iter().filter(|(_, node)| node.orphaned_in.is_some_and(counts));
-        orphans.map(|(key, node)| (*key, [node.size.into(), 1])).collect()
+        orphans.map(|(key, _)| (*key, [self.charged_bytes(*key), 1])).collect()
     }
 
     /// A directory's limit on a resource, with its use if all orphans are collected, and if none is.

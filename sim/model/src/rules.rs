@@ -203,6 +203,12 @@ impl Model {
             Some(existing) => reasons.extend(self.remove_refusals(caller, target.parent, existing)),
             None => reasons.extend(self.add_refusals(caller, target.parent)),
         }
+        if self.nodes[&source.parent].class != self.nodes[&target.parent].class {
+            reasons.extend(self.class_refusal(caller, moved, target.parent));
+            if let (RenameMode::Exchange, Some(existing)) = (mode, target.child) {
+                reasons.extend(self.class_refusal(caller, existing, source.parent));
+            }
+        }
         if source.parent != target.parent {
             reasons.extend(self.move_refusals(caller, moved));
             if let (RenameMode::Exchange, Some(existing)) = (mode, target.child) {
@@ -283,7 +289,8 @@ impl Model {
     fn link_refusals(&self, caller: &Caller, inode: InodeId, parent: InodeId, name: &Name) -> Vec<Refusal> {
         let mut reasons = self.directory_refusals(parent, |parent| {
             let taken = self.child(parent, name).map(|_| Refusal::Exists);
-            self.add_refusals(caller, parent).into_iter().chain(taken).collect()
+            let class = self.find(inode).and_then(|node| self.class_refusal(caller, node, parent));
+            self.add_refusals(caller, parent).into_iter().chain(taken).chain(class).collect()
         });
         match self.find(inode) {
             None if inode.kind() == IdKind::Directory => {

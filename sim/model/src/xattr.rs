@@ -14,6 +14,13 @@ fn has_prefix(name: &XattrName, prefix: &str) -> bool {
     name.as_bytes().starts_with(prefix.as_bytes())
 }
 
+/// What these attributes count in quotas: whole KiB beyond the first, with 32 more bytes for each attribute.
+pub fn xattr_charge<'a>(lengths: impl Iterator<Item = (&'a XattrName, usize)>) -> u64 {
+    let counted = lengths.filter(|(name, _)| !is_acl(name) && name.as_bytes() != b"security.capability");
+    let bytes: usize = counted.map(|(name, length)| name.as_bytes().len() + length + 32).sum();
+    bytes.div_ceil(1_024).saturating_sub(1).min(255) as u64 * 1_024
+}
+
 /// The value that an operation on an ACL sets. It is empty for a removal.
 fn acl_change(operation: &Op) -> Option<(&XattrName, Bytes)> {
     match operation {

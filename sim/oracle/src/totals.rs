@@ -5,9 +5,10 @@
 use crate::history::CallInput;
 use crate::{Fact, Observation, Oracle, Promise, Violation, find_inode, find_whiteout};
 use mooseng_core::id::{IdKind, InodeId};
-use mooseng_core::namespace::{Answer, Attr, Name, Op, Query, Quota, RenameMode};
+use mooseng_core::namespace::{Answer, Attr, Name, Op, Query, Quota, RenameMode, XattrName};
 use mooseng_core::time::WallTime;
 use mooseng_meta_state::command::{CommandKind, Reply};
+use mooseng_sim_model::xattr_charge;
 use std::collections::BTreeMap;
 
 /// A quota with the bytes and inodes that its names use, and those that its orphans use.
@@ -18,6 +19,7 @@ pub struct QuotaTotals {
     names: BTreeMap<(InodeId, Name), InodeId>,
     /// The last directory of each orphan that counts, or the nearest one above that still exists.
     orphans: BTreeMap<InodeId, InodeId>,
+    xattrs: BTreeMap<InodeId, BTreeMap<XattrName, usize>>,
     accounts: BTreeMap<InodeId, Account>,
     /// The accounts after each request and collection, by log index, since the first quota was set.
     past: BTreeMap<u64, BTreeMap<InodeId, Account>>,
@@ -26,20 +28,23 @@ pub struct QuotaTotals {
 }
 
 impl QuotaTotals {
+    fn bytes(&self, attr: &Attr) -> u128 {
+        let xattrs = self.xattrs.get(&attr.inode).into_iter().flatten();
+        u128::from(attr.size) + u128::from(xattr_charge(xattrs.map(|(name, length)| (name, *length))))
+    }
+
     fn used(&self, directory: InodeId, inodes: &[Attr]) -> [[u128; 2]; 2] {
-        let (mut used, mut left) = ([0; 2], vec![directory]);
+        let mut used = [find_inode(inodes, directory).map_or(0, |attr| self.bytes(attr)), 0];
+        let mut left = vec![directory];
         let mut orphans = [0; 2];
         // A planted bug may have made a cycle.
         while let Some(at) = left.pop().filter(|_| used[1] <= self.names.len() as u128) {
             let own = self.orphans.iter().filter(|(_, directory)| **directory == at);
             for orphan in own.filter_map(|(file, _)| find_inode(inodes, *file)) {
-                orphans = [orphans[0] + u128::from(orphan.size), orphans[1] + 1];
+                orphans = [orphans[0] + self.bytes(orphan), orphans[1] + 1];
             }
             for (_, inode) in self.names.iter().filter(|((parent, _), _)| *parent == at) {
-                used = [
-                    used[0] + find_inode(inodes, *inode).map_or(0, |attr| u128::from(attr.size)),
-                    used[1] + 1,
-                ];
+                used = [used[0] + find_inode(inodes, *inode).map_or(0, |attr| self.bytes(attr)), used[1] + 1];
                 left.extend(Some(*inode).filter(|inode| inode.kind() == IdKind::Directory));
             }
         }
@@ -61,6 +66,10 @@ impl QuotaTotals {
                 let account = (Quota { limits: *limits, ..Quota::default() }, self.used(*directory, inodes));
                 self.accounts.insert(*directory, account);
             }
+            (Op::SetXattr { inode, name, value, .. }, ..) => {
+                self.xattrs.entry(*inode).or_default().insert(name.clone(), value.len());
+            }
+            (Op::RemoveXattr { inode, name }, ..) => _ = self.xattrs.entry(*inode).or_default().remove(name),
             (Op::CreateUnnamed { parent, .. }, Answer::Attr(attr), ..) => {
                 self.note_removal(*parent, attr.inode, inodes)
             }

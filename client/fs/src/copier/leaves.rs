@@ -207,7 +207,11 @@ impl<F: Files> Copier<'_, F> {
         let Some(original) = original else { return Ok(false) };
         match self.files.link(&original.copy.node, &directory.node, name).await {
             Err(FsError::Refused(
-                Refusal::CrossesVolumes | Refusal::TooManyLinks | Refusal::NotPermitted | Refusal::NotFound,
+                Refusal::CrossesVolumes
+                | Refusal::CrossesClasses
+                | Refusal::TooManyLinks
+                | Refusal::NotPermitted
+                | Refusal::NotFound,
             )) => Ok(false),
             result => result.map(|()| true),
         }

@@ -1,7 +1,9 @@
 //! The table of open handles. Numbers are never reused, so a late request cannot reach the wrong file.
 
 use super::FsError;
+use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Refusal;
+use mooseng_core::share::{Holders, Tenant};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -18,11 +20,22 @@ pub(super) struct Handles<T> {
 struct HandleTable<T> {
     next: u64,
     open: BTreeMap<u64, Arc<T>>,
+    /// The handles that are charged to a tenant, and how many of them each inode has.
+    tenants: BTreeMap<u64, (Tenant, InodeId)>,
+    inodes: BTreeMap<InodeId, u32>,
+    holders: Holders,
 }
 
 impl<T> Handles<T> {
     pub(super) fn new(open_max: usize, first: u64) -> Self {
-        Self { table: Mutex::new(HandleTable { next: first, open: BTreeMap::new() }), open_max, first }
+        let table = HandleTable {
+            next: first,
+            open: BTreeMap::new(),
+            tenants: BTreeMap::new(),
+            inodes: BTreeMap::new(),
+            holders: Holders::default(),
+        };
+        Self { table: Mutex::new(table), open_max, first }
     }
 
     /// Fails for a handle of the mount that this one has replaced.
@@ -48,7 +61,40 @@ impl<T> Handles<T> {
     }
 
     pub(super) fn remove(&self, handle: HandleId) -> Result<Arc<T>, FsError> {
-        self.with(|table| table.open.remove(&handle.0)).ok_or(FsError::BadHandle)
+        self.with(|table| {
+            if let Some((tenant, inode)) = table.tenants.remove(&handle.0) {
+                table.holders.remove(tenant, 1);
+                if let Some(count @ 2..) = table.inodes.remove(&inode) {
+                    table.inodes.insert(inode, count - 1);
+                }
+            }
+            table.open.remove(&handle.0).ok_or(FsError::BadHandle)
+        })
+    }
+
+    /// Fails if the tenant has its share of the handles, or of the inodes that may be open.
+    pub(super) fn admit(&self, tenant: Tenant, inodes_max: usize) -> Result<(), FsError> {
+        self.with(|table| {
+            let free = self
+                .open_max
+                .saturating_sub(table.open.len())
+                .min(inodes_max.saturating_sub(table.inodes.len()));
+            if table.holders.left(tenant, free as u64) > 0 { Ok(()) } else { Err(FsError::TooManyHandles) }
+        })
+    }
+
+    pub(super) fn charge(&self, handle: HandleId, tenant: Tenant, inode: InodeId) {
+        self.with(|table| {
+            if table.open.contains_key(&handle.0) && table.tenants.insert(handle.0, (tenant, inode)).is_none()
+            {
+                *table.inodes.entry(inode).or_default() += 1;
+                table.holders.add(tenant, 1);
+            }
+        });
+    }
+
+    pub(super) fn tenant(&self, handle: HandleId) -> Tenant {
+        self.with(|table| table.tenants.get(&handle.0).map(|(tenant, _)| *tenant).unwrap_or_default())
     }
 
     pub(super) fn count(&self) -> u64 {
@@ -82,6 +128,18 @@ mod tests {
         assert_ne!(first, second);
         assert_eq!(handles.get(first), Err(FsError::BadHandle));
         assert_eq!(handles.remove(first), Err(FsError::BadHandle));
+    }
+
+    #[test]
+    fn a_tenant_leaves_handles_for_the_others() {
+        let handles = Handles::new(900, 1);
+        let [greedy, modest] = [1, 2].map(|claim| Tenant { claim, uid: 0 });
+        while handles.admit(greedy, usize::MAX).is_ok() {
+            handles.charge(handles.add(()).unwrap(), greedy, InodeId::ROOT);
+        }
+        assert_eq!((handles.count(), handles.admit(modest, 2)), (790, Ok(())));
+        handles.remove(HandleId(1)).unwrap();
+        assert_eq!(handles.admit(greedy, usize::MAX), Ok(()));
     }
 
     #[test]

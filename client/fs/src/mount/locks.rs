@@ -14,9 +14,10 @@ use futures::channel::oneshot;
 use mooseng_core::env::{Env, timeout};
 use mooseng_core::id::{InodeId, SessionId, VolumeId};
 use mooseng_core::namespace::{
-    Answer, Attr, Caller, FileLock, HeldRange, LockKind, LockOwner, LockRange, Op, Query, Refusal, held_in,
-    set_range,
+    Answer, Attr, Caller, FILE_LOCKS_MAX, FileLock, HeldRange, LockKind, LockOwner, LockRange, Op, Query,
+    Refusal, SESSION_LOCKS_MAX, held_in, set_range,
 };
+use mooseng_core::share::{Holders, Tenant};
 use mooseng_core::{plant, probe};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -29,6 +30,9 @@ struct OwnerLocks {
     /// Serializes changes. Held until the reply arrives.
     serial: futures::lock::Mutex<()>,
     state: Mutex<LockState>,
+    tenant: Tenant,
+    /// The ranges of all owners on this mount.
+    holders: Arc<Mutex<Holders>>,
 }
 
 struct LockState {
@@ -56,7 +60,10 @@ impl OwnerLocks {
 
     fn update(&self, range: LockRange, to: Option<HeldRange>) {
         let mut state = self.state();
+        let mut holders = self.holders.lock().unwrap_or_else(PoisonError::into_inner);
+        holders.remove(self.tenant, state.ranges.len() as u64);
         state.ranges = set_range(&state.ranges, range, to);
+        holders.add(self.tenant, state.ranges.len() as u64);
     }
 
     /// True if locks were lost and the owner has not released them yet.
@@ -74,6 +81,8 @@ struct RangeChange {
     owner: LockOwner,
     range: LockRange,
     to: Option<HeldRange>,
+    /// It pays for the locks of a new owner.
+    tenant: Tenant,
 }
 
 impl RangeChange {
@@ -84,7 +93,7 @@ impl RangeChange {
     }
 
     fn op(&self) -> Op {
-        let Self { inode, owner, range, to } = *self;
+        let Self { inode, owner, range, to, .. } = *self;
         match to {
             Some(held) => Op::Lock { inode, lock: FileLock { owner, held: HeldRange { range, ..held } } },
             None => Op::Unlock { inode, owner, range },
@@ -149,11 +158,18 @@ pub(super) struct MountLocks {
     files: OpenFileSet,
     /// The last number assigned to a lock wait.
     wait_last: AtomicU64,
+    holders: Arc<Mutex<Holders>>,
 }
 
 impl MountLocks {
     pub(super) fn new(env: &Env, sessions: Arc<MountSessions>, files: OpenFileSet) -> Arc<Self> {
-        Arc::new(Self { env: env.clone(), sessions, files, wait_last: AtomicU64::new(0) })
+        Arc::new(Self {
+            env: env.clone(),
+            sessions,
+            files,
+            wait_last: AtomicU64::new(0),
+            holders: Arc::default(),
+        })
     }
 
     fn table(&self) -> MutexGuard<'_, BTreeMap<Key, Arc<OwnerLocks>>> {
@@ -170,12 +186,31 @@ impl MountLocks {
         owners.iter().filter_map(|owner| table.get(&(inode, *owner))).any(|held| held.is_lost())
     }
 
-    fn enter(&self, key: Key) -> Arc<OwnerLocks> {
+    fn enter(&self, key: Key, tenant: Tenant) -> Arc<OwnerLocks> {
         let new = || {
             let state = Mutex::new(LockState { ranges: Vec::new(), grant: None });
-            Arc::new(OwnerLocks { serial: futures::lock::Mutex::new(()), state })
+            Arc::new(OwnerLocks {
+                serial: futures::lock::Mutex::new(()),
+                state,
+                tenant,
+                holders: self.holders.clone(),
+            })
         };
         self.table().entry(key).or_insert_with(new).clone()
+    }
+
+    /// May a tenant hold one more range in this file, and on this mount? The server knows only sessions.
+    fn has_share(&self, inode: InodeId, tenant: Tenant) -> bool {
+        let mut of_file = Holders::default();
+        let first = LockOwner { kind: LockKind::Flock, number: 0 };
+        for (_, held) in self.table().range((inode, first)..).take_while(|((of, _), _)| *of == inode) {
+            of_file.add(held.tenant, held.state().ranges.len() as u64);
+        }
+        let admits = |holders: &Holders, max: usize| {
+            holders.left(tenant, (max as u64).saturating_sub(holders.total())) > 0
+        };
+        admits(&of_file, FILE_LOCKS_MAX)
+            && admits(&self.holders.lock().unwrap_or_else(PoisonError::into_inner), SESSION_LOCKS_MAX)
     }
 
     /// Forgets an owner that holds nothing any more.
@@ -200,13 +235,17 @@ impl MountLocks {
         let locks = self.clone();
         self.env.spawn("file lock", async move {
             let key = (change.inode, change.owner);
-            let held = locks.enter(key);
+            let held = locks.enter(key, change.tenant);
             let serial = held.serial.lock().await;
             let before = held.state().ranges.clone();
             if change.admits_others(&before) {
                 locks.files.flush_for_next_owner(change.inode).await;
             }
+            let grows = set_range(&before, change.range, change.to).len() > before.len();
             let done = loop {
+                if grows && !locks.has_share(change.inode, held.tenant) {
+                    break Err(Refusal::TooManyLocks.into());
+                }
                 match locks.execute(&held, change).await {
                     // The owner had no lock to lose, and a lock that was granted has ended with the session.
                     Err(FsError::SessionLost) if before.is_empty() => {}
@@ -327,7 +366,13 @@ impl Mount {
     pub async fn lock(&self, handle: HandleId, lock: FileLock, waits: bool) -> Result<bool, FsError> {
         let file = self.files.get(handle)?;
         let (inode, owner) = (file.open.inode(), lock.owner);
-        let change = RangeChange { inode, owner, range: lock.held.range, to: Some(lock.held) };
+        let change = RangeChange {
+            inode,
+            owner,
+            range: lock.held.range,
+            to: Some(lock.held),
+            tenant: self.files.tenant(handle),
+        };
         file.lockers.add(owner);
         let number = self.locks.wait_last.fetch_add(1, Ordering::Relaxed) + 1;
         let attr = loop {
@@ -373,7 +418,14 @@ impl Mount {
         if !self.locks.holds((inode, owner)) {
             return Ok(());
         }
-        self.await_unlock(self.locks.change(RangeChange { inode, owner, range, to: None })).await
+        self.await_unlock(self.locks.change(RangeChange {
+            inode,
+            owner,
+            range,
+            to: None,
+            tenant: Tenant::default(),
+        }))
+        .await
     }
 
     /// Waits for an unlock in flight.
@@ -410,7 +462,7 @@ impl Mount {
         file.lockers.owners().remove(&owner);
         let holds = self.locks.holds((inode, owner));
         // The unlock starts first, and flushes by itself: this call is dropped soon if the process is killed.
-        let unlock = RangeChange { inode, owner, range: LockRange::ALL, to: None };
+        let unlock = RangeChange { inode, owner, range: LockRange::ALL, to: None, tenant: Tenant::default() };
         let unlock = holds.then(|| self.locks.change(unlock));
         let flushed = self.flush(handle).await;
         if let Some(unlock) = unlock {

@@ -28,6 +28,7 @@ mod sessions;
 mod sharing;
 mod space;
 mod sync_pattern;
+mod tenants;
 mod unsafe_changes;
 mod views;
 mod walks;

@@ -117,28 +117,40 @@ pub fn changed_acl(
     Ok((mode, acl.filter(Acl::is_extended)))
 }
 
-/// Checks a new value against the names and value lengths of an inode's extended attributes.
+/// The extended attributes of an inode count in quotas beyond this size.
+pub const XATTR_FREE_BYTES: usize = 1 << 10;
+/// What an attribute takes beside its name and its value.
+const XATTR_RECORD_BYTES: usize = 32;
+
+/// What attributes of these names and lengths count in quotas. File capabilities are free, because each write removes them.
+pub fn charged_kib<'a>(xattrs: impl Iterator<Item = (&'a [u8], usize)>) -> u8 {
+    let counted = xattrs.filter(|(name, _)| *name != b"security.capability");
+    let bytes: usize = counted.map(|(name, length)| name.len() + length + XATTR_RECORD_BYTES).sum();
+    u8::try_from(bytes.saturating_sub(XATTR_FREE_BYTES).div_ceil(1 << 10)).unwrap_or(u8::MAX)
+}
+
+/// Checks a new value against the names and value lengths of an inode's extended attributes. Returns their
+/// [`charged_kib`] with it.
 ///
 /// Refusals, in order: value too long, attribute exists (`Create`) or is missing (`Replace`), per-inode size limit
 /// exceeded.
 pub fn check_xattr<'a>(
     existing: impl Iterator<Item = (&'a [u8], usize)>,
-    name: &XattrName,
+    name: &'a XattrName,
     value: &[u8],
     mode: XattrMode,
-) -> Result<(), Refusal> {
+) -> Result<u8, Refusal> {
     if value.len() > XATTR_VALUE_BYTES_MAX {
         return Err(Refusal::TooBig);
     }
     let mut exists = false;
-    let mut total = name.as_bytes().len() + 1 + value.len();
-    for (other, length) in existing {
-        if other == name.as_bytes() {
-            exists = true;
-        } else {
-            total += other.len() + 1 + length;
-        }
-    }
+    let mut total = 0;
+    let others = existing.filter(|(other, _)| {
+        exists |= *other == name.as_bytes();
+        *other != name.as_bytes()
+    });
+    let all = others.chain([(name.as_bytes(), value.len())]);
+    let kib = charged_kib(all.inspect(|(name, length)| total += name.len() + 1 + length));
     match mode {
         XattrMode::Create if exists => Err(Refusal::Exists),
         XattrMode::Replace if !exists => Err(Refusal::NoAttribute),
@@ -146,6 +158,6 @@ pub fn check_xattr<'a>(
             probe!("an inode has no space for an extended attribute");
             Err(Refusal::NoSpace)
         }
-        _ => Ok(()),
+        _ => Ok(kib),
     }
 }

@@ -158,6 +158,7 @@ impl Predictor<'_> {
         let file = self.file(inode)?;
         require(self.facts.directory_of(inode)? == parent && file.links < self.limits.links_max)?;
         let directory = self.directory_for_new_name(parent, name)?;
+        require(file.class == directory.class && self.has_free_xattrs(&file)?)?;
         let entries = vec![(parent, name.clone(), Some(inode))];
         let names = [NameChange::added(parent, inode)];
         let prediction = self.of_names(&names, vec![directory, file], entries, file.size);
@@ -196,6 +197,7 @@ impl Predictor<'_> {
             vec![NameChange::removed(source.inode, inode), NameChange::added(target.inode, inode)];
         if source_parent != target_parent {
             require(file.links == 1 && source_parent.volume() == target_parent.volume())?;
+            require(source.class == target.class && self.has_free_xattrs(&file)?)?;
             attrs.push(source);
         }
         if let Some(replaced) = self.facts.entry(*target_parent, target_name)? {
@@ -279,10 +281,20 @@ impl Predictor<'_> {
     ) -> Option<Prediction> {
         let attr = self.attr(inode)?;
         self.check(&attr, |caller, inode| permission::may_set_xattr(caller, inode, name))?;
-        let sizes = if attr.may_have_xattrs { self.facts.xattr_sizes(inode)? } else { Vec::new() };
+        let sizes = self.xattr_sizes(&attr)?;
         let existing = sizes.iter().map(|(name, length)| (name.as_bytes(), *length));
-        effects::check_xattr(existing, name, value, mode).ok()?;
+        require(effects::check_xattr(existing, name, value, mode).ok()? == 0)?;
         self.of_one_inode(Answer::Done, changed(Attr { may_have_xattrs: true, ..attr }, self.change.time))
+    }
+
+    fn xattr_sizes(&self, attr: &Attr) -> Option<Vec<(XattrName, usize)>> {
+        if attr.may_have_xattrs { self.facts.xattr_sizes(attr.inode) } else { Some(Vec::new()) }
+    }
+
+    /// Credit pays only for lengths.
+    fn has_free_xattrs(&self, attr: &Attr) -> Option<bool> {
+        let sizes = self.xattr_sizes(attr)?;
+        Some(effects::charged_kib(sizes.iter().map(|(name, length)| (name.as_bytes(), *length))) == 0)
     }
 
     /// An inode that a local change may touch.

@@ -280,8 +280,13 @@ pub(super) fn judge_incomplete(topic: &mut Topic, file: &IncompleteFile) {
     });
 }
 
-pub(super) fn judge_lost_and_found(topic: &mut Topic, directories: &[String]) {
-    for directory in directories {
+/// The claim of an export changes no verdict.
+pub(super) fn judge_lost_and_found(topic: &mut Topic, report: &LeaderReport) {
+    let sessions = report.lost_and_found_sessions.iter();
+    topic.facts.extend(
+        sessions.map(|session| format!("session {session} reports files in its export's lost+found")),
+    );
+    for directory in &report.lost_and_found {
         topic.warn(format!(
             "a mount has saved files that lost their names in {}; move or remove them",
             directory.escape_debug()

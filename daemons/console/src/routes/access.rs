@@ -102,7 +102,7 @@ async fn grant_export(user: User, Json(new): Json<NewExport>) -> Result<Json<Don
         name: new.name,
         path: path_bytes(&new.path)?.into(),
         rule: Some(rule.into()),
-        broker: String::new(),
+        ..GrantExportRequest::default()
     };
     let export = export_of(call!(user.leader(), ExportsClient::grant_export, request)?.export)?;
     let mut result = done(&user, format!("granted an export to {}", export.name()));

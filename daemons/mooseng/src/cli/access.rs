@@ -9,6 +9,7 @@ use super::output::{path_text, print_line, table};
 use bytes::Bytes;
 use clap::{ArgMatches, Command, Subcommand};
 use mooseng_client::ClientError;
+use mooseng_core::class::Classes;
 use mooseng_core::export::{ANONYMOUS_ID, Export, ExportRule, Operation, Operations, Squash};
 use mooseng_core::identity::{Principal, Role};
 use mooseng_fs::broker::BrokeredExport;
@@ -35,7 +36,8 @@ enum AccessCommand {
         path: NsPath,
         /// ro (the default) or rw; squash=root (the default), all or none; uid=NUMBER and gid=NUMBER for squashed
         /// users; history, for the trash and snapshots; audit, to log opens; quotas, to set quotas below the
-        /// directory; deny=OPERATIONS, such as deny=unlink:rmdir
+        /// directory; classes=CLASSES that it may choose, such as classes=copies=3:archive;
+        /// deny=OPERATIONS, such as deny=unlink:rmdir
         options: Vec<String>,
         /// Print no token, and let this broker admit the clients, such as an S3 server
         #[arg(long, value_name = "NAME", value_parser = parse_broker)]
@@ -113,10 +115,19 @@ fn parse_broker(text: &str) -> Result<Principal, String> {
     Principal::new(Role::Broker, text.strip_prefix("broker/").unwrap_or(text)).map_err(|error| error.0)
 }
 
-/// Reads options that are separated by spaces or commas.
-fn parse_rule(options: &[String]) -> Result<ExportRule, String> {
+/// Reads options that are separated by spaces or commas. Returns the rule and the classes.
+fn parse_options(options: &[String]) -> Result<(ExportRule, Vec<String>), String> {
     let mut rule = ExportRule::default();
-    for option in options.iter().flat_map(|options| options.split(',')) {
+    let mut classes = Vec::new();
+    // A class may have a comma, so their list ends only with its word.
+    let lists = options.iter().flat_map(|options| match options.split_once("classes=") {
+        Some((before, list)) => {
+            classes.extend(list.split(':').map(Classes::canonical));
+            before.split_terminator(',')
+        }
+        None => options.split_terminator(','),
+    });
+    for option in lists {
         let id = |text: &str| text.parse().map_err(|_| format!("{option}: use a number, such as 1000"));
         match option.split_once('=') {
             None if option == "ro" || option == "rw" => rule.writable = option == "rw",
@@ -135,7 +146,7 @@ fn parse_rule(options: &[String]) -> Result<ExportRule, String> {
             }
             _ => {
                 return Err(format!(
-                    "{option}: unknown option; use ro, rw, history, audit, quotas, squash=, uid=, gid= or deny=A:B (with colons)"
+                    "{option}: unknown option; use ro, rw, history, audit, quotas, squash=, uid=, gid=, classes=A:B or deny=A:B (with colons)"
                 ));
             }
         }
@@ -146,7 +157,12 @@ fn parse_rule(options: &[String]) -> Result<ExportRule, String> {
     if rule.quotas && (!rule.writable || rule.squashes()) {
         return Err("quotas: only root sets a quota; add rw and squash=none".to_owned());
     }
-    Ok(rule)
+    let classes =
+        classes.into_iter().collect::<Result<Vec<_>, _>>().map_err(|why| format!("classes: {why}"))?;
+    if !classes.is_empty() && !rule.writable {
+        return Err("classes: a read-only export chooses none; add rw".to_owned());
+    }
+    Ok((rule, classes))
 }
 
 /// Reads names that are separated by colons.
@@ -166,21 +182,14 @@ async fn grant(
     options: &[String],
     broker: Option<Principal>,
 ) -> Result<Export, CliError> {
-    let rule = parse_rule(options).map_err(CliError::Usage)?;
+    let (rule, classes) = parse_options(options).map_err(CliError::Usage)?;
     let names: Vec<&[u8]> = path.names().iter().map(|name| name.as_bytes()).collect();
     let path = Bytes::from([b"/", &names.join(&b'/')[..]].concat());
     let broker = broker.map(|broker| broker.to_string()).unwrap_or_default();
-    let request = GrantExportRequest { name, path, rule: Some(rule.into()), broker };
+    let request = GrantExportRequest { name, path, rule: Some(rule.into()), broker, classes };
     let reply =
         leader.call(async |admin, deadline| exports(&admin).grant_export(&request, deadline).await).await?;
-    let export = export_of(reply.export)?;
-    if export.rule != rule {
-        let name = export.name();
-        return Err(CliError::Other(format!(
-            "deny: the leader is too old for it; run `mooseng access revoke {name}`, and upgrade the cluster"
-        )));
-    }
-    Ok(export)
+    export_of(reply.export)
 }
 
 async fn print_token(leader: &mut Leader, export: &Export) -> Result<(), CliError> {
@@ -289,6 +298,7 @@ fn export_json((export, status): &(Export, ExportStatus)) -> Value {
         "history": export.rule.history,
         "audit": export.rule.audit,
         "quotas": export.rule.quotas,
+        "classes": export.classes,
         "broker": export.broker.as_ref().map(Principal::name),
         "squash": export.rule.squash.as_str(),
         "uid": export.rule.uid,
@@ -304,7 +314,10 @@ mod tests {
 
     #[test]
     fn options_are_read_as_they_are_printed() {
-        let parse = |text: &str| parse_rule(&text.split_whitespace().map(str::to_owned).collect::<Vec<_>>());
+        let parse_all =
+            |text: &str| parse_options(&text.split_whitespace().map(str::to_owned).collect::<Vec<_>>());
+        let parse = |text: &str| parse_all(text).map(|(rule, _)| rule);
+        assert_eq!(parse_all("rw,classes=copies=3:archive").unwrap().1, ["copies=3", "archive"]);
         assert_eq!(parse("").unwrap().to_string(), "ro squash=root");
         assert_eq!(parse("rw,squash=all uid=7 gid=8").unwrap().to_string(), "rw squash=all uid=7 gid=8");
         let denying = parse("squash=none deny=rmdir:unlink,deny=read").unwrap();
@@ -312,6 +325,8 @@ mod tests {
         assert_eq!(parse("quotas rw squash=none").unwrap().to_string(), "rw squash=none quotas");
         for bad in [
             "rw quotas",
+            "classes=archive",
+            "rw classes=Archive",
             "deny=",
             "deny=rm",
             "deny=unlink,rmdir",

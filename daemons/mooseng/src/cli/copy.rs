@@ -105,7 +105,7 @@ fn judge(base: &Path, report: Report) -> Result<Report, CliError> {
     if report.other_classes > 0 {
         let names = count(report.other_classes, "name");
         stderr::log(format_args!(
-            "warning: kept today's class for {names}, because it has a key or another owner; `mooseng class set` changes it"
+            "warning: kept today's class for {names}, because it has a key, or this user may not choose it; `mooseng class set` changes it"
         ));
     }
     if report.failures.is_empty() {

@@ -165,8 +165,7 @@ fn serve(matches: &ArgMatches, redemption: Option<Redemption>) -> Result<(), Cli
     }
     let mut request = MountRequest::read(matches)?;
     let point: &PathBuf = matches.get_one("point").expect("a required argument");
-    let source: Option<&MountSource> = matches.get_one("source");
-    let token = source.and_then(|source| Some((source.token.as_ref()?, &source.text)));
+    let token = matches.get_one::<MountSource>("source").and_then(MountSource::token_and_text);
     if let Some((token, _)) = token
         && token::renew(token, &request, point)?
     {

@@ -249,7 +249,7 @@ fn a_bare_host_needs_only_the_backup_and_the_master_key() {
     assert!(call(&old_keys, &new, &["ns", "ls", "/"]).contains("kept"));
     // A token needs the master key.
     let token = stdout(configured(&["node", "token"]).output().expect("the binary starts"));
-    assert!(token.ends_with(&format!("@{}\n", new.address)), "{token}");
+    assert!(token.contains(&format!("@{} | mooseng node join -", new.address)), "{token}");
 }
 
 #[test]

@@ -116,7 +116,8 @@ def clones():
         process.communicate()
     if not os.path.exists("shared/copy"):
         run("clone home/tree --snapshot one shared/copy", ANNA)
-    check_equal("shared/copy", ORIGINAL)
+    # A user chooses no class, so `empty` gets that of its new parent.
+    check_equal("shared/copy", ORIGINAL | {"empty": [*ORIGINAL["empty"][:4], ORIGINAL["."][4]]})
     assert os.stat("shared/copy/a").st_mtime_ns == os.stat(TREE / "a").st_mtime_ns
     run("clone home/tree/large small/copy", refusal="quota")
     assert os.listdir("small") == []

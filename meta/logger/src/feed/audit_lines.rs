@@ -65,7 +65,9 @@ fn of_refusal(names: &Names, op: &Op, refusal: Refusal) -> Option<Event> {
     let line = refused(op.name(), refusal);
     let shape = op.shape();
     match (op, shape.subject) {
+        (Op::PurgeTrash { .. }, _) if refusal == Refusal::NotFound => return None,
         (Op::PurgeTrash { directory, .. }, _) => return Some(at(names, *directory, line)),
+        _ if refusal == Refusal::TooManyLocks => {}
         (_, Subject::Slices | Subject::Lock | Subject::Unlock | Subject::AccessTimes(_)) => return None,
         (_, Subject::Batch(batch)) => {
             return (!batch.changes.is_empty())

@@ -358,6 +358,7 @@ fn with_exports_an_inline_job_has_a_new_slice_for_each_file() {
         root: InodeId::ROOT,
         path: "/".into(),
         rule: ExportRule::default(),
+        classes: Vec::new(),
         broker: None,
     };
     for command in [ExportCommand::RotateKeys { epoch: 1, key: Key([1; 32]) }, ExportCommand::Grant(export)] {

@@ -3,6 +3,7 @@
 //! No call waits for a note. Only their count is on the disk, so that a restart leaves a loss with a number.
 
 mod chains;
+mod limits;
 mod noting;
 mod ring;
 
@@ -34,6 +35,7 @@ pub(crate) struct Notes {
     ring: Arc<Mutex<NoteRing>>,
     /// Wakes the task that saves the counter.
     changed: Mutex<mpsc::Sender<()>>,
+    limits: Mutex<limits::Limits>,
 }
 
 impl Notes {
@@ -43,7 +45,7 @@ impl Notes {
         let ring = Arc::new(Mutex::new(NoteRing::new(NotePosition { server: server.0, run, next })));
         let (changed, changes) = mpsc::channel(0);
         env.spawn("notes counted", keep_counter(env.clone(), ring.clone(), changes));
-        Self { ring, changed: Mutex::new(changed) }
+        Self { ring, changed: Mutex::new(changed), limits: Mutex::default() }
     }
 
     fn push(&self, note: AuditNote) {
@@ -117,6 +119,19 @@ impl MetaServer {
         let AuditNote { kind, principal, peer, .. } = note_of(call, kind, "");
         let error = outcome.as_ref().err().map(Refusal::to_string).unwrap_or_default();
         self.note(AuditNote { kind, principal, peer, error, ..*note });
+    }
+
+    /// Remembers for `status` that a user has met a limit. The audit log has that from the log.
+    pub(crate) fn note_limit(&self, call: &Call, uid: u32, outcome: &Outcome) {
+        if let (Some(who), &Err(refusal)) = (&call.who, outcome)
+            && (refusal.is_over_quota() || refusal == Refusal::TooManyLocks)
+        {
+            lock(&self.notes.limits).add(&who.principal, refusal, uid, self.env.clock().now());
+        }
+    }
+
+    pub(crate) fn limited_tenants(&self) -> Vec<String> {
+        lock(&self.notes.limits).lines(self.env.clock().now())
     }
 
     /// The log has the changes of an operator's session. Only this note tells whose session it is.

@@ -174,7 +174,8 @@ async fn status(server: &MetaServer, state: &State, record: &ExportRecord) -> Ex
 
 impl Exports for ExportsService {
     async fn grant_export(&self, _: Call, request: GrantExportRequest) -> Result<GrantExportReply, Status> {
-        let GrantExportRequest { name, path, rule, broker } = request;
+        let GrantExportRequest { name, path, rule, broker, classes } = request;
+        let classes = convert::granted_classes(&classes)?;
         let broker = convert::broker("broker", &broker)?;
         let rule = ExportRule::try_from(convert::required("rule", rule)?)?;
         let principal = self.draw_principal(&name)?;
@@ -187,8 +188,9 @@ impl Exports for ExportsService {
                 "broker: is unknown or revoked; run `mooseng credential token {broker}`"
             )));
         }
+        let wanted = Export { principal, root, path, rule, classes, broker };
         if let Some(export) = state.export_named(&name) {
-            if (export.root, &export.path, export.rule, &export.broker) != (root, &path, rule, &broker) {
+            if *export != (Export { principal: export.principal.clone(), ..wanted }) {
                 return Err(invalid(format!("name: {name} has another export; revoke it first")));
             }
             return Ok(GrantExportReply { export: Some(export.into()) });
@@ -196,9 +198,8 @@ impl Exports for ExportsService {
         if state.keys().is_none() {
             self.propose(self.server.draw_key(1)).await?;
         }
-        let export = Export { principal, root, path, rule, broker };
-        match self.propose(ExportCommand::Grant(export.clone())).await? {
-            Reply::Done => Ok(GrantExportReply { export: Some((&export).into()) }),
+        match self.propose(ExportCommand::Grant(wanted.clone())).await? {
+            Reply::Done => Ok(GrantExportReply { export: Some((&wanted).into()) }),
             Reply::Refused(Refusal::NoSpace) => Err(invalid(format!(
                 "the cluster has {EXPORTS_MAX} exports; revoke some, and wait 20 minutes"
             ))),

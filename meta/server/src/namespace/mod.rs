@@ -6,7 +6,7 @@ pub(crate) mod locations;
 
 use super::exports::{no_export, requester};
 use crate::MetaServer;
-use crate::volumes::given_plan;
+use crate::volumes::{given_plan, with_terms};
 use futures::TryFutureExt;
 use mooseng_core::id::{SessionId, Slot, VolumeId};
 use mooseng_core::lease::Poll;
@@ -314,20 +314,17 @@ impl Metadata for MetadataService {
         let group = self.server.named_group(request.group);
         let volume = op.shared_volume();
         let accepts_unsafe = request.accepts_unsafe && matches!(op, Op::Commit { .. } | Op::SetAttr { .. });
-        let mut plan = given_plan(request.attached_volume, request.replacements, &op, requester.is_none())?;
-        if let Some(late) = request.late {
-            plan.get_or_insert_default().late = Some(late.into());
-        }
-        if volume.is_some() && request.lock_epoch != 0 {
-            plan.get_or_insert_default().lock_epoch = request.lock_epoch;
-        }
+        let plan = given_plan(request.attached_volume, request.replacements, &op, requester.is_none())?;
+        let plan = with_terms(plan, request.late.map(Into::into), volume.map_or(0, |_| request.lock_epoch));
+        let caller = convert::caller("caller", request.caller)?;
+        let uid = caller.uid;
         let kind = CommandKind::Mutate {
             session,
             sequence: convert::count("sequence", request.sequence)?,
             low_water: request.low_water,
             slot: convert::slot("slot", request.slot)?,
             op,
-            caller: convert::caller("caller", request.caller)?,
+            caller,
             plan,
         };
         let inodes = convert::inodes("dropped", request.dropped)?;
@@ -361,6 +358,7 @@ impl Metadata for MetadataService {
         }
         if let Reply::Outcome { outcome, .. } = &done.reply {
             self.server.note_request(&call, requester.as_deref(), outcome);
+            self.server.note_limit(&call, uid, outcome);
         }
         let has_lost_locks = matches!(done.reply, Reply::Outcome { outcome: Err(Refusal::LocksLost), .. });
         let is_unsafe = match volume {

@@ -4,6 +4,7 @@
 
 use super::{PROPOSALS_MAX, volume_id};
 use crate::MetaServer;
+use mooseng_core::delegation::LateTerms;
 use mooseng_core::env::timeout_at;
 use mooseng_core::id::{IdKind, InodeId, SessionId, VolumeId};
 use mooseng_core::namespace::{Answer, Op};
@@ -48,6 +49,19 @@ pub(crate) fn given_plan(
         return Err(Status::new(Code::Invalid, "attached_volume: choose a directory outside all volumes"));
     }
     Ok(Some(Box::new(Plan { new_inode: Some(volume_id(number)?.root()), ..Plan::default() })))
+}
+
+/// Adds the terms of a late commit and the epoch of the caller's locks, if there are any.
+pub(crate) fn with_terms(
+    mut plan: Option<Box<Plan>>,
+    late: Option<LateTerms>,
+    lock_epoch: u64,
+) -> Option<Box<Plan>> {
+    if late.is_some() || lock_epoch != 0 {
+        let plan = plan.get_or_insert_default();
+        (plan.late, plan.lock_epoch) = (late, lock_epoch);
+    }
+    plan
 }
 
 /// The change may take effect. A refusal would let its client repeat it under another number.

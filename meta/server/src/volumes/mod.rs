@@ -6,7 +6,7 @@ mod images;
 mod silences;
 mod snapshots;
 
-pub(crate) use clients::given_plan;
+pub(crate) use clients::{given_plan, with_terms};
 pub(crate) use federation::GatewayReports;
 pub(crate) use images::VolumeImages;
 

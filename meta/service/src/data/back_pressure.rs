@@ -7,8 +7,9 @@
 //! ```
 //!
 //! A commit waits in proportion to the bytes it overwrites, so new files and small synchronous writes hardly
-//! wait. The client waits, not the server: a late reply would look like a hung server.
+//! wait. Neither does a user who has lately overwritten far less than another. The client waits, not the server: a late reply would look like a hung server.
 
+use super::recent_use::{RecentUse, User};
 use mooseng_core::namespace::Op;
 use mooseng_core::time::Instant;
 use mooseng_meta_state::Usage;
@@ -52,16 +53,18 @@ pub(crate) struct BackPressure {
     compacted: Option<Instant>,
     /// When each current pause ends. The waiting clients share the allowed overwrite rate.
     waiting: Vec<Instant>,
+    overwritten: RecentUse,
 }
 
 impl BackPressure {
     pub(crate) fn new(config: BackPressureConfig) -> Self {
-        Self { config, compacted: None, waiting: Vec::new() }
+        Self { config, compacted: None, waiting: Vec::new(), overwritten: RecentUse::new(COMPACTED_WITHIN) }
     }
 
     /// Returns how long the client of an applied op must wait, given the usage before and after the op.
     pub(crate) fn pause(
         &mut self,
+        user: User,
         op: &Op,
         (before, after): (Usage, Usage),
         chunk_servers: usize,
@@ -76,7 +79,11 @@ impl BackPressure {
                 let written: u64 = slices.iter().map(|info| u64::from(info.plain_length)).sum();
                 // Written bytes that did not add to the live data replaced older data.
                 let overwritten = written.saturating_sub(after.live().saturating_sub(before.live()));
-                self.pause_for(overwritten, after, chunk_servers, now)
+                self.overwritten.add(user, overwritten, now);
+                // A user with a quarter of the largest use is as responsible as that one.
+                let weight =
+                    self.overwritten.of(user) as f64 / (self.overwritten.largest() / 4).max(1) as f64;
+                self.pause_for((overwritten as f64 * weight.min(1.0)) as u64, after, chunk_servers, now)
             }
             _ => Duration::ZERO,
         }

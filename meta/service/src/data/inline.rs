@@ -1,26 +1,33 @@
 //! Decides whether a commit may carry inline data. Commits in flight count toward the budget.
 
+use super::recent_use::User;
 use crate::FileStateMachine;
 use crate::request::{ClientState, STORE_FIRST};
-use mooseng_core::probe;
+use mooseng_core::{probe, share};
 use mooseng_meta_raft::handle::Denied;
 use mooseng_meta_state::command::CommandKind;
 use mooseng_meta_state::data::inline_budget::{
     COMMIT_MEMORY_MAX, drop_bytes, fits_uncertain_commit, inline_memory, is_safe,
 };
+use std::time::Duration;
+
+/// Workers store inline data after this time.
+pub(crate) const INLINE_LIFETIME: Duration = Duration::from_secs(5);
 
 impl FileStateMachine {
     /// Decides whether the leader refuses a commit's inline data. A retry may exceed the budget, because an
     /// earlier attempt may have been applied. But no commit may be less durable than its storage class requires.
     pub(crate) fn inline_refusal(&self, kind: &CommandKind, client: &ClientState) -> Option<Denied> {
-        let CommandKind::Mutate { op, session, sequence, .. } = kind else { return None };
+        let CommandKind::Mutate { op, session, sequence, caller, .. } = kind else { return None };
         let wanted = inline_memory(op);
         if wanted == 0 {
             return None;
         }
         let allowed =
             self.config.inline_bytes_max > 0 && is_safe(self.group.replica().members().voters().len(), op);
-        if allowed && (client.uncertain || !self.group.is_short_of_space() && self.has_inline_budget(wanted))
+        let user = (self.group.state.export_of(*session), caller.uid);
+        if allowed
+            && (client.uncertain || !self.group.is_short_of_space() && self.has_inline_budget(user, wanted))
         {
             return None;
         }
@@ -54,9 +61,12 @@ impl FileStateMachine {
         }
     }
 
-    fn has_inline_budget(&self, wanted: u64) -> bool {
+    fn has_inline_budget(&self, user: User, wanted: u64) -> bool {
         let held = self.inline_taken();
         let limit = self.config.inline_bytes_max;
+        if share::left(self.inline_use.of(user).min(held), limit.saturating_sub(held)) == 0 {
+            return false;
+        }
         // Fast path: the budget suffices even if every change in flight has the maximum size. A batch may be larger.
         if !self.delegates() && held + wanted + self.unapplied_max() * COMMIT_MEMORY_MAX <= limit {
             return true;

@@ -173,9 +173,12 @@ impl FileStateMachine {
         probe!("a write waits until extents are deleted");
         let writes = &mut self.deletion.writes;
         let write = WaitingWrite { change, file, arrived: self.group.now(), refused: None };
+        let others = writes.iter().map(|other| &other.change);
+        let has_share =
+            write.change.has_share(&self.group.state, writes.len(), self.group.config().requests_max, others);
         let refused = if let Some(earlier) = writes.iter_mut().find(|other| other.is_retried_by(&write)) {
             std::mem::replace(earlier, write)
-        } else if writes.len() < self.group.config().requests_max {
+        } else if has_share {
             return writes.push_back(write);
         } else {
             write

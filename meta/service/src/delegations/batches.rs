@@ -10,6 +10,7 @@ use mooseng_core::delegation::{
 use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::namespace::Op;
 use mooseng_core::plant;
+use mooseng_core::share::left;
 use mooseng_meta_state::command::CommandKind;
 use mooseng_meta_state::data::map_memory::used;
 use mooseng_meta_state::delegations::BatchTerms;
@@ -22,12 +23,12 @@ const METADATA_BYTES_MAX: u64 = 64 << 20;
 /// a batch, which takes up to half of it.
 const ENTRY_BYTES_PER_ID: usize = 128;
 
-/// A tenure gets a sixteenth of what the others leave.
-fn share(free: Budget, promised: Budget) -> Budget {
-    let part = |free: u64, promised: u64| free.saturating_sub(promised) / 16;
+/// A tenure gets a sixteenth of what the others leave to its export. `own` is the export's part of `promised`.
+fn share(free: Budget, promised: Budget, own: Budget) -> Budget {
+    let part = |of: fn(Budget) -> u64| left(of(own), of(free).saturating_sub(of(promised))) / 16;
     Budget {
-        metadata_bytes: part(free.metadata_bytes, promised.metadata_bytes).min(BUDGET_MAX.metadata_bytes),
-        inline_bytes: part(free.inline_bytes, promised.inline_bytes).min(BUDGET_MAX.inline_bytes),
+        metadata_bytes: part(|budget| budget.metadata_bytes).min(BUDGET_MAX.metadata_bytes),
+        inline_bytes: part(|budget| budget.inline_bytes).min(BUDGET_MAX.inline_bytes),
     }
 }
 
@@ -126,7 +127,12 @@ impl FileStateMachine {
         let held = state.inline_memory() + state.budget_of(session).inline_bytes;
         let inline_bytes =
             self.config.inline_bytes_max.saturating_sub(held).min(appends_max.saturating_mul(RECORD_BYTES));
-        share(Budget { metadata_bytes: METADATA_BYTES_MAX, inline_bytes }, promised)
+        let mut own = Budget::default();
+        for other in state.holder_of(session).into_iter().filter(|other| *other != session) {
+            own.metadata_bytes += state.budget_of(other).metadata_bytes;
+            own.inline_bytes += state.budget_of(other).inline_bytes;
+        }
+        share(Budget { metadata_bytes: METADATA_BYTES_MAX, inline_bytes }, promised, own)
     }
 
     /// How many servers have a committed log entry.
@@ -152,13 +158,15 @@ mod tests {
     fn any_number_of_budgets_fits_into_what_is_free() {
         let free = Budget { metadata_bytes: METADATA_BYTES_MAX, inline_bytes: 100 << 20 };
         let mut promised = Budget::default();
-        assert_eq!(share(free, promised), BUDGET_MAX);
+        assert_eq!(share(free, promised, promised), BUDGET_MAX);
         for _ in 0..1_000 {
-            let next = share(free, promised);
+            let next = share(free, promised, promised);
             promised.metadata_bytes += next.metadata_bytes;
             promised.inline_bytes += next.inline_bytes;
         }
         assert!(free.checked_sub(promised).is_some());
-        assert_eq!(share(Budget::default(), promised), Budget::default());
+        assert_eq!(share(Budget::default(), promised, promised), Budget::default());
+        let of_another_export = share(free, promised, Budget::default());
+        assert!(of_another_export.metadata_bytes >= METADATA_BYTES_MAX / 9 / 16 - 1, "{of_another_export:?}");
     }
 }

@@ -158,13 +158,14 @@ impl FileStateMachine {
     pub(crate) fn hold_rival(&mut self, proposal: Proposal, awaited: Awaited) {
         let Proposal { kind, mut client, change, reply, arrived } = proposal;
         self.leasing.table.finish(change.number);
-        if self.delegations.changes.len() >= HELD_MAX {
-            return drop(reply.send(Err(Denied::Overloaded)));
-        }
         client.trace.enter(Stage::Recall, &self.group.env);
         // A change that has come back from the log has no state of its client.
         client.slot_moves = change.slot_moves;
         let call = PendingChange { kind, client, open: change.open, reply };
+        let held = &self.delegations.changes;
+        if !call.has_share(&self.group.state, held.len(), HELD_MAX, held.iter().map(|held| &held.call)) {
+            return drop(call.reply.send(Err(Denied::Overloaded)));
+        }
         self.delegations.changes.push(Held {
             call,
             awaited,
@@ -198,7 +199,13 @@ impl FileStateMachine {
         let Some(awaited) = flush.or_else(|| self.recall_for(session, directories)) else {
             return Some(read);
         };
-        if self.delegations.reads.len() < HELD_MAX {
+        let held = &self.delegations.reads;
+        if self.group.state.has_share(
+            read.session,
+            held.len(),
+            HELD_MAX,
+            held.iter().map(|held| held.call.session),
+        ) {
             read.trace.enter(Stage::Recall, &self.group.env);
             let until = self.group.now() + self.leasing.table.config().hold();
             self.delegations.reads.push(Held { call: read, awaited, until });
@@ -249,7 +256,7 @@ impl FileStateMachine {
             if self.is_in_the_way(held.awaited, held.call.flush) {
                 self.delegations.reads.push(held);
             } else if !held.call.reply.is_canceled() {
-                self.reads.push(held.call, self.group.config().requests_max);
+                self.reads.push(held.call, self.group.config().requests_max, &self.group.state);
             }
         }
     }

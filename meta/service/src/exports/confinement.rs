@@ -48,7 +48,10 @@ impl FileStateMachine {
         if answered(state, session, *sequence).is_some() {
             return None;
         }
-        let checked = gate.change(caller, op);
+        let checked = gate.change(caller, op).and_then(|()| match *op {
+            Op::SetClass { inode, class } => gate.choice(caller, inode, class, &self.known_groups.classes()),
+            _ => Ok(()),
+        });
         if requester.is_undecided() {
             return Some(Err(Denied::Overloaded));
         }

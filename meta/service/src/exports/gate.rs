@@ -10,11 +10,12 @@ use super::requester::Admitted;
 use super::{Requester, operations};
 use crate::request::ReadRequest;
 use mooseng_core::capability::{PartRight, Tagged};
+use mooseng_core::class::{Classes, FileClass};
 use mooseng_core::delegation::{LocalAction, LocalBatch};
 use mooseng_core::export::Export;
 use mooseng_core::history::View;
 use mooseng_core::id::{IdKind, InodeId, SessionId, Slot};
-use mooseng_core::namespace::{Access, Caller, Op, Outcome, Query, Refusal};
+use mooseng_core::namespace::{Access, Attr, Caller, Op, Outcome, Query, Refusal};
 use mooseng_core::plant;
 use mooseng_meta_state::exports::reach::{Climb, ClimbEnd, STEPS_MAX, may_use};
 use mooseng_meta_state::query::{EXTENTS_MAX, space};
@@ -132,6 +133,26 @@ impl<'a> Gate<'a> {
             | Op::SetFlags { .. } => {}
         }
         Ok(())
+    }
+
+    /// An export chooses only among the classes of its grant, and takes no file from its key. With `quotas`, its
+    /// subdirectories are claims, whose users choose nothing.
+    pub(crate) fn choice(
+        &self,
+        caller: &Caller,
+        inode: InodeId,
+        class: FileClass,
+        classes: &Classes,
+    ) -> Result<(), Refusal> {
+        let export = self.export.ok_or(Refusal::NotPermitted)?;
+        let keeps_key = |attr: Attr| {
+            let is_known = attr.class.plain().is_some() || classes.definition(attr.class).is_some();
+            is_known && classes.check_keeps_key(attr.class, class).is_ok()
+        };
+        let may_choose = export.classes.contains(&classes.name_of(class))
+            && (caller.is_root() || !export.rule.quotas)
+            && self.state.attr(inode).is_none_or(keeps_key);
+        if plant!("export-chooses-any-class", may_choose, true) { Ok(()) } else { Err(Refusal::NotPermitted) }
     }
 
     /// Checks the reach of a batch. `apply` confines each change, and checks that the directories in `used` cover it.
@@ -397,6 +418,7 @@ fn in_volume(slot: Slot) -> Result<(), Refusal> {
 mod tests {
     use super::*;
     use mooseng_core::capability::Key;
+    use mooseng_core::class::{ClassDefinition, ClassId, Since};
     use mooseng_core::export::ExportRule;
     use mooseng_core::id::{ServerId, Slot};
     use mooseng_core::identity::Principal;
@@ -413,7 +435,14 @@ mod tests {
 
     fn grant_root_with(state: &mut State, name: &str, rule: ExportRule) -> Requester {
         let principal = format!("mount/{name}.5f1c09ab").parse().unwrap();
-        let export = Export { principal, root: InodeId::ROOT, path: "/".into(), rule, broker: None };
+        let export = Export {
+            principal,
+            root: InodeId::ROOT,
+            path: "/".into(),
+            rule,
+            classes: Vec::new(),
+            broker: None,
+        };
         assert_eq!(export.name(), name);
         let mount = Requester::new(&export.principal, None).unwrap();
         assert_eq!(apply_next(state, CommandKind::Export(ExportCommand::Grant(export))), Reply::Done);
@@ -464,6 +493,33 @@ mod tests {
             let mut caller = Caller::ROOT;
             assert_eq!(Gate::new(&state, mount).unwrap().change(&mut caller, &mut op), expected);
         }
+    }
+
+    #[test]
+    fn an_export_chooses_only_a_granted_class_that_keeps_the_key() {
+        let mut state = batches::with_mounts();
+        apply_next(
+            &mut state,
+            CommandKind::Export(ExportCommand::RotateKeys { epoch: 1, key: Key([1; 32]) }),
+        );
+        let define =
+            |name, key| ClassDefinition::parse(name, &["copies=2"], Since::Write, Some(key)).unwrap();
+        let definitions = [define("acme", "acme"), define("cold", "acme"), define("other", "other")];
+        let classes = Classes((1..).filter_map(ClassId::new).zip(definitions).collect());
+        let class = |text| classes.parse(text).unwrap();
+        mutate(&mut state, SessionId(1), Op::SetClass { inode: InodeId::ROOT, class: class("acme") })
+            .unwrap();
+        let mount = grant_root(&mut state, "anna");
+        let mut export = state.export(mount.id).unwrap().clone();
+        export.classes = ["cold", "other", "copies=3"].map(String::from).into();
+        let may_choose = |export, uid, text| {
+            let gate = Gate { export: Some(export), ..Gate::new(&state, &mount).unwrap() };
+            gate.choice(&Caller { uid, ..Caller::ROOT }, InodeId::ROOT, class(text), &classes).is_ok()
+        };
+        let chosen = ["cold", "acme", "other", "copies=3"].map(|text| may_choose(&export, 7, text));
+        assert_eq!(chosen, [true, false, false, false]);
+        let with_claims = Export { rule: ExportRule { quotas: true, ..export.rule }, ..export.clone() };
+        assert_eq!([0, 7].map(|uid| may_choose(&with_claims, uid, "cold")), [true, false]);
     }
 
     #[test]

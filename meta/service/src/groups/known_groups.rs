@@ -7,6 +7,7 @@ use crate::keys::KnownKeys;
 use crate::slots::known_slots::KnownSlots;
 use futures::channel::oneshot;
 use futures::task::AtomicWaker;
+use mooseng_core::class::Classes;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_meta_state::quota::Shortage;
 use mooseng_meta_state::snapshots::Catalog;
@@ -15,7 +16,7 @@ use mooseng_net::proto::groups::GroupReport;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 
 const SHORTAGES_MAX: usize = 64;
@@ -30,6 +31,8 @@ pub struct KnownGroups {
     removal_waiters: Mutex<Vec<(GroupId, oneshot::Sender<()>)>>,
     catalog: Mutex<Catalog>,
     keys: Mutex<KnownKeys>,
+    /// The definitions of classes, and their hash.
+    classes: Mutex<(Arc<Classes>, u128)>,
     memory: Mutex<KnownMemory>,
     slots: Mutex<KnownSlots>,
     reports: Mutex<KnownReports>,
@@ -50,6 +53,7 @@ impl KnownGroups {
             if state.group() == GroupId::ROOT {
                 *self.catalog.lock().unwrap_or_else(PoisonError::into_inner) = state.catalog();
                 self.keys().observe(state);
+                self.observe_classes(state);
                 self.observe_removals(state);
                 let ready =
                     Vec::from_iter(state.ready_groups().filter(|group| self.removal(*group).is_none()));
@@ -63,6 +67,18 @@ impl KnownGroups {
         if !state.is_vacant() {
             self.memory().set_replica(state.group(), state.memory(), state.trash_memory());
         }
+    }
+
+    fn observe_classes(&self, root: &State) {
+        let mut known = self.classes.lock().unwrap_or_else(PoisonError::into_inner);
+        if known.1 != root.classes_hash() {
+            *known = (Arc::new(root.classes()), root.classes_hash());
+        }
+    }
+
+    /// The classes of this server's replica of the root group, which may lag.
+    pub(crate) fn classes(&self) -> Arc<Classes> {
+        self.classes.lock().unwrap_or_else(PoisonError::into_inner).0.clone()
     }
 
     fn observe_removals(&self, root: &State) {

@@ -122,6 +122,10 @@ impl KnownMemory {
         self.own
     }
 
+    pub(crate) fn is_short_without_trash(&self, now: Instant) -> bool {
+        !self.counts_trash(now) && self.own.level() >= MemoryLevel::Short
+    }
+
     pub fn of_peer(&self, server: ServerId, now: Instant) -> Option<MetadataMemory> {
         self.peers.get(&server).filter(|(_, heard)| now < *heard + AGE_MAX).map(|(memory, _)| *memory)
     }

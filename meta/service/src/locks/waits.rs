@@ -105,12 +105,13 @@ impl<R> LockWaits<R> {
             self.forget_number(wait.session, wait.number);
             return vec![(reply, Err(Refusal::Deadlock))];
         }
-        let hold = if self.waiters.len() < self.calls_max { CALL_TIMEOUT } else { Duration::ZERO };
+        let hold = if self.may_block(wait.session, state) { CALL_TIMEOUT } else { Duration::ZERO };
         if let Some(waiter) = known.and_then(|ticket| self.waiters.get_mut(&ticket))
             && waiter.wait == wait
         {
             (waiter.reply, waiter.is_its_turn, waiter.until) = (Some(reply), false, now + hold);
-        } else if self.waiters.len() < WAITS_MAX {
+        } else if state.has_share(wait.session, self.len(), WAITS_MAX, self.by_number.keys().map(|key| key.0))
+        {
             self.forget_number(wait.session, wait.number);
             self.add(wait, reply, now + hold);
         } else {
@@ -121,6 +122,12 @@ impl<R> LockWaits<R> {
             answers.extend(self.tick(state, now));
         }
         answers
+    }
+
+    fn may_block(&self, session: SessionId, state: &State) -> bool {
+        let blocked = || self.waiters.values().filter(|one| one.reply.is_some()).map(|one| one.wait.session);
+        self.len() < self.calls_max / 2
+            || state.has_share(session, blocked().count(), self.calls_max, blocked())
     }
 
     fn add(&mut self, wait: WaitRequest, reply: R, until: Instant) {

@@ -4,10 +4,12 @@
 //! leases have expired, housekeeping expires the session as it does any other.
 
 use crate::FileStateMachine;
+use mooseng_core::capability::is_restricted;
 use mooseng_core::env::Address;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::identity::Principal;
+use mooseng_core::plant;
 use mooseng_meta_raft::handle::Denied;
 use mooseng_net::holdings::REPORTED_MAX;
 use mooseng_net::proto::admin::SessionStatus;
@@ -39,9 +41,15 @@ pub struct ClientProblems {
     pub lost_and_found: Vec<String>,
     pub stalled_sessions: Vec<u64>,
     pub stalled_export_sessions: Vec<u64>,
+    pub lost_and_found_sessions: Vec<u64>,
 }
 
 impl ClientRecord {
+    /// Only the report of an operator's mount may change the verdict of `status`, or put text there.
+    fn is_operator(&self) -> bool {
+        plant!("export-speaks-for-the-operator", !self.principal.as_ref().is_some_and(is_restricted), true)
+    }
+
     pub fn new(peer: Address, principal: Option<Principal>, info: &ClientInfo) -> Self {
         let cut = |text: &str| {
             let end = (0..=TEXT_BYTES_MAX).rfind(|end| text.is_char_boundary(*end));
@@ -49,7 +57,10 @@ impl ClientRecord {
         };
         let ClientInfo { program, build, host, mount_point, lost_and_found, open_files, .. } = info;
         let lost_and_found = lost_and_found.iter().take(LISTED_MAX).map(|path| cut(path)).collect();
-        let (program, build, host, mount_point) = (cut(program), cut(build), cut(host), cut(mount_point));
+        // Commands show these within their own sentences.
+        let word =
+            |text: &str| cut(text).replace(|c: char| !c.is_ascii_alphanumeric() && !"+-._".contains(c), "_");
+        let (program, build, host, mount_point) = (word(program), word(build), word(host), cut(mount_point));
         Self {
             peer,
             principal,
@@ -114,20 +125,21 @@ impl FileStateMachine {
     }
 
     pub(crate) fn client_problems(&self) -> ClientProblems {
-        let paths = BTreeSet::from_iter(self.clients.values().flat_map(|client| &client.info.lost_and_found));
-        let stalled = |of_exports: bool| {
-            let sessions =
-                self.clients.iter().filter(|(_, client)| client.info.is_stalled).map(|(id, _)| *id);
-            let is_export = |session| {
-                let state = &self.group.state;
-                state.session_owner(session).is_some_and(|owner| state.exports.get(&owner).is_some())
-            };
-            sessions.filter(|id| is_export(*id) == of_exports).take(LISTED_MAX).map(|id| id.0).collect()
+        let with = |is_operator: bool, has_problem: fn(&ClientInfo) -> bool| {
+            let is_listed =
+                move |client: &ClientRecord| client.is_operator() == is_operator && has_problem(&client.info);
+            self.clients.iter().filter(move |(_, client)| is_listed(client))
         };
+        let sessions = |is_operator, has_problem| {
+            with(is_operator, has_problem).take(LISTED_MAX).map(|(id, _)| id.0).collect()
+        };
+        let paths =
+            BTreeSet::from_iter(with(true, |_| true).flat_map(|(_, client)| &client.info.lost_and_found));
         ClientProblems {
             lost_and_found: paths.into_iter().take(LISTED_MAX).cloned().collect(),
-            stalled_sessions: stalled(false),
-            stalled_export_sessions: stalled(true),
+            stalled_sessions: sessions(true, |info| info.is_stalled),
+            stalled_export_sessions: sessions(false, |info| info.is_stalled),
+            lost_and_found_sessions: sessions(false, |info| !info.lost_and_found.is_empty()),
         }
     }
 

@@ -111,7 +111,10 @@ impl FileStateMachine {
 
     pub(crate) fn hold_change(&mut self, volume: VolumeId, call: PendingChange) {
         let is_forwarded = self.is_forwarded(&call.kind);
-        let Some(led) = self.volumes.led.get_mut(&volume).filter(|led| led.changes.len() < HELD_MAX) else {
+        let has_share = |held: &[Held<PendingChange>]| {
+            call.has_share(&self.group.state, held.len(), HELD_MAX, held.iter().map(|held| &held.call))
+        };
+        let Some(led) = self.volumes.led.get_mut(&volume).filter(|led| has_share(&led.changes)) else {
             return drop(call.reply.send(Err(Denied::Overloaded)));
         };
         if led.is_outrun {

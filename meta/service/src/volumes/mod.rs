@@ -84,6 +84,8 @@ struct LedVolume {
     unclaimed: Option<Held<RequestId>>,
     demands: Demands,
     orphans: OrphanSweep,
+    /// The bytes of the open orphans below each quota, as of the last housekeeping.
+    open_orphan_bytes: BTreeMap<InodeId, u64>,
     /// Until then, merges may exceed the metadata budget.
     overdraws_until: Instant,
     /// Until then, they may exceed the limit on file maps, and use the reserve of the disks.

@@ -1,9 +1,13 @@
-//! Keeps a removed file readable while a cache has it open.
+//! The removed files of a volume that are still open. They count for their quotas, and stay readable in a cache.
 //!
-//! The full members delete it once all have acknowledged its removal. So the cache first fetches what it lacks of it.
+//! The full members delete one once all have acknowledged its removal. So the cache first fetches what it lacks of it.
 
 use crate::FileStateMachine;
+use crate::request::ChangeReply;
 use mooseng_core::id::{IdKind, InodeId, VolumeId};
+use mooseng_core::namespace::Refusal;
+use mooseng_meta_raft::handle::Denied;
+use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_volume::Missing;
 use std::collections::BTreeSet;
 
@@ -14,9 +18,7 @@ impl FileStateMachine {
         (self.group.state.orphans_count(volume) > 0).then_some(eviction.bytes_max)
     }
 
-    /// The open orphans with remote bytes, and where those begin.
-    fn remote_orphans(&self, volume: VolumeId) -> impl Iterator<Item = (InodeId, u64)> {
-        let state = &self.group.state;
+    fn open_orphans(&self, volume: VolumeId) -> impl Iterator<Item = InodeId> {
         let firsts =
             (0..u8::MAX).map_while(move |region| InodeId::new(region, IdKind::File, volume.slot(), 1));
         let open = firsts.flat_map(|first| {
@@ -24,8 +26,43 @@ impl FileStateMachine {
                 .inodes_from(first)
                 .take_while(move |file| file.region() == first.region() && file.slot() == first.slot())
         });
-        let removed = open.filter(|file| state.is_orphan(*file));
-        removed.filter_map(|file| Some((file, state.first_remote_byte(file)?)))
+        open.filter(|file| self.group.state.is_orphan(*file))
+    }
+
+    pub(crate) fn count_open_orphans(&mut self) {
+        let state = &self.group.state;
+        for volume in Vec::from_iter(self.volumes.led.keys().copied()) {
+            let may_count = state.has_quotas() && state.orphans_count(volume) > 0;
+            let sums =
+                state.uncounted_orphans(may_count.then(|| self.open_orphans(volume)).into_iter().flatten());
+            self.volumes.led.entry(volume).and_modify(|led| led.open_orphan_bytes = sums);
+        }
+    }
+
+    /// The reply to a write for which open orphans leave no space in a quota.
+    pub(crate) fn refusal_for_orphans(
+        &self,
+        volume: VolumeId,
+        kind: &CommandKind,
+    ) -> Option<Result<ChangeReply, Denied>> {
+        let CommandKind::Mutate { op, .. } = kind else { return None };
+        let (state, held) = (&self.group.state, &self.volumes.led.get(&volume)?.open_orphan_bytes);
+        if held.is_empty() || !state.exceeds_quota_with(op, held) {
+            return None;
+        }
+        // An earlier attempt must not be applied after this refusal.
+        if !self.group.holds_lease()
+            || self.changes_in_flight().any(|change| change.request == kind.request())
+        {
+            return Some(Err(Denied::Overloaded));
+        }
+        let index = state.applied();
+        Some(Ok(ChangeReply::cached(Reply::Outcome { outcome: Err(Refusal::QuotaExceeded), index }, index)))
+    }
+
+    /// The open orphans with remote bytes, and where those begin.
+    fn remote_orphans(&self, volume: VolumeId) -> impl Iterator<Item = (InodeId, u64)> {
+        self.open_orphans(volume).filter_map(|file| Some((file, self.group.state.first_remote_byte(file)?)))
     }
 
     /// May a program still read bytes of a removed file that only other regions have?

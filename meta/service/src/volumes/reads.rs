@@ -67,7 +67,10 @@ impl FileStateMachine {
         if !waits {
             return Some(read);
         }
-        match led.filter(|led| led.reads.len() < HELD_MAX) {
+        let has_share = |held: &[Held<PendingRead>]| {
+            state.has_share(read.session, held.len(), HELD_MAX, held.iter().map(|held| held.call.session))
+        };
+        match led.filter(|led| has_share(&led.reads)) {
             Some(led) if led.is_outrun => drop(read.reply.send(Err(OUTRUN))),
             Some(led) => led.reads.push(Held { call: read, until: now + HOLD_MAX }),
             None => drop(read.reply.send(Err(Denied::Overloaded))),
@@ -84,7 +87,8 @@ impl FileStateMachine {
         let ready = led.reads.extract_if(.., |held| {
             map_start(&held.call.request).is_none_or(|(file, offset)| !is_remote_at(state, file, offset))
         });
-        ready.for_each(|held| self.reads.push(held.call, self.group.config().requests_max));
+        ready
+            .for_each(|held| self.reads.push(held.call, self.group.config().requests_max, &self.group.state));
     }
 
     /// Removes the inodes that may change without a recall. A reply that has passed through an alias gets no lease.

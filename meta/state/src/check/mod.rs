@@ -13,6 +13,7 @@ use crate::namespace::entry;
 use crate::{EntryKey, EntryRecord, Inode, State, SymlinkTarget, volumes};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::FileKind;
+use mooseng_core::namespace::rules::effects::charged_kib;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Max defects listed.
@@ -116,6 +117,11 @@ fn check_owners(state: &State) -> Result<(), String> {
     let is_unmarked = |inode| state.inodes.get(&inode).is_some_and(|record| !record.may_have_xattrs());
     if let Some((key, _)) = state.xattrs.iter().find(|(key, _)| is_unmarked(key.inode)) {
         return Err(format!("{:?} has an extended attribute and no mark for it", key.inode));
+    }
+    for (id, record) in state.inodes.iter().filter(|(_, record)| record.may_have_xattrs()) {
+        if record.xattr_kib != charged_kib(state.xattr_lengths(*id)) {
+            return Err(format!("{id}: its extended attributes are miscounted"));
+        }
     }
     Ok(())
 }

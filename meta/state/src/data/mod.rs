@@ -32,7 +32,7 @@ use mooseng_core::extent::{GRANT_MAX, SIZE_MAX};
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::rules::{effects, permission};
 use mooseng_core::namespace::{Answer, Attr, ContentChange, FileKind, Op, Outcome, Refusal, Shape, Subject};
-use mooseng_core::probe;
+use mooseng_core::{plant, probe};
 
 pub(super) fn grant(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, count: u32) -> Outcome {
     if inode != InodeId::for_rewrites(inode.slot()) || state.live.partition(inode.slot()).is_none() {
@@ -153,6 +153,10 @@ pub(super) fn set_class(
         return Err(Refusal::Invalid);
     }
     permission::must_own(ctx.caller, record)?;
+    // The gate has checked the grant of an export.
+    if !ctx.caller.is_root() && state.export_of(ctx.session).is_none() {
+        plant!("any-user-chooses-a-class", return Err(Refusal::NotPermitted), ());
+    }
     state.recent_files.push(recent::FileChange::Written(inode));
     update(state, inode, |record| {
         record.set_class(class);

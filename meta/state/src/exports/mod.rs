@@ -17,13 +17,14 @@ use mooseng_net::proto::exports::export_command::Kind;
 
 /// Max exports, including those that were revoked in this epoch or the one before.
 pub const EXPORTS_MAX: usize = 16_384;
-/// Flags of an export's record. With `DENIES`, its denied operations follow. With `BROKERED`, it ends with its broker.
+/// Flags of an export's record. `DENIES`, `BROKERED` and `CLASSES` each announce an optional field.
 const WRITABLE: u8 = 1;
 const DENIES: u8 = 2;
 const HISTORY: u8 = 4;
 const AUDIT: u8 = 8;
 const QUOTAS: u8 = 16;
 const BROKERED: u8 = 32;
+const CLASSES: u8 = 64;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ExportCommand {
@@ -243,7 +244,7 @@ impl StateRecord for ExportRecord {
     const TABLE: u8 = 80;
 
     fn put<S: Sink>(&self, _: &PrincipalId, sink: &mut S) {
-        let Export { principal, root, path, rule, broker } = &self.export;
+        let Export { principal, root, path, rule, classes, broker } = &self.export;
         sink.bytes(principal.name().as_bytes());
         sink.u64(root.raw());
         sink.long(path);
@@ -253,7 +254,8 @@ impl StateRecord for ExportRecord {
             | (u8::from(rule.history) * HISTORY)
             | (u8::from(rule.audit) * AUDIT)
             | (u8::from(rule.quotas) * QUOTAS)
-            | (u8::from(broker.is_some()) * BROKERED));
+            | (u8::from(broker.is_some()) * BROKERED)
+            | (u8::from(!classes.is_empty()) * CLASSES));
         if denies {
             sink.u32(rule.denied.bits());
         }
@@ -263,6 +265,9 @@ impl StateRecord for ExportRecord {
         sink.u64(self.revoked.unwrap_or(0));
         if let Some(broker) = broker {
             sink.bytes(broker.name().as_bytes());
+        }
+        if !classes.is_empty() {
+            classes.write(sink);
         }
     }
 
@@ -291,7 +296,8 @@ impl StateRecord for ExportRecord {
         let revoked = Some(reader.count("epoch of a revocation")?).filter(|epoch| *epoch != 0);
         let broker =
             (flags & BROKERED != 0).then(|| take_principal(reader, Role::Broker, "broker")).transpose()?;
-        let export = Export { principal, root, path, rule, broker };
+        let classes = if flags & CLASSES == 0 { Vec::new() } else { Field::read(reader)? };
+        let export = Export { principal, root, path, rule, classes, broker };
         Ok((PrincipalId::of(&export.principal), Self { export, revoked }))
     }
 }
@@ -354,6 +360,7 @@ mod tests {
                 audit: denied == 0,
                 quotas: denied != 0,
             },
+            classes: if denied == 0 { Vec::new() } else { vec!["copies=3".into(), "acme".into()] },
             broker: (denied != 0).then(|| "broker/s3".parse().unwrap()),
         };
         let (old, new) = (export("a.1", Squash::All, 0), export("a.2", Squash::None, 0x180));

@@ -9,7 +9,11 @@ use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{
     Answer, FILE_LOCKS_MAX, FileLock, LockOwner, LockRange, Outcome, Refusal, SESSION_LOCKS_MAX,
 };
-use mooseng_core::{plant, probe};
+use mooseng_core::{limit, plant, probe, share};
+
+/// Max locks of all mounts in one file, and in one group.
+const SHARED_FILE_LOCKS_MAX: usize = 2 * FILE_LOCKS_MAX;
+const GROUP_LOCKS_MAX: usize = 16 * SESSION_LOCKS_MAX;
 
 /// Takes a lock. Returns the file's attributes, so that the new owner sees the previous owner's commits.
 ///
@@ -46,9 +50,12 @@ fn check_limits(state: &State, ctx: &ApplyContext<'_>, inode: InodeId, growth: u
     if growth == 0 {
         return Ok(());
     }
-    let of_file = state.locks.of_file(inode).take(FILE_LOCKS_MAX + 1).count();
-    let of_session = state.locks.count(ctx.session);
-    if of_file + growth > FILE_LOCKS_MAX || of_session + growth > SESSION_LOCKS_MAX {
+    let of_file = || state.locks.of_file(inode).map(|(session, _)| session);
+    let of_holder = || state.holder_of(ctx.session).iter().map(|session| state.locks.count(*session)).sum();
+    let fits = state.locks.count(ctx.session) + growth <= SESSION_LOCKS_MAX
+        && state.has_share(ctx.session, of_file().count(), limit!(SHARED_FILE_LOCKS_MAX, 90), of_file())
+        && share::admits(state.locks.table().len(), GROUP_LOCKS_MAX, of_holder);
+    if !fits {
         probe!("too many locks");
         return Err(Refusal::TooManyLocks);
     }

@@ -114,7 +114,7 @@ impl State {
         let orphan = match (remains, names) {
             (Some(Remains::Orphan { directory, weight, .. }), _) => Some((directory, weight)),
             (_, [linked]) if linked.is_added => record_of(linked.inode)
-                .and_then(|file| Some((file.orphaned_in()?, -Amount::orphan(file.size())))),
+                .and_then(|file| Some((file.orphaned_in()?, -Amount::orphan(file.charged_bytes())))),
             _ => None,
         };
         if plant!("link-ignores-quota", true, change.created.is_some() || names.len() > 1) {
@@ -146,7 +146,11 @@ impl State {
             return Some(Remains::Total(inode));
         }
         let is_orphaned = record.links == 1 && plant!("orphan-leaves-its-quota", true, false);
-        is_orphaned.then(|| Remains::Orphan { inode, directory, weight: Amount::orphan(record.size()) })
+        is_orphaned.then(|| Remains::Orphan {
+            inode,
+            directory,
+            weight: Amount::orphan(record.charged_bytes()),
+        })
     }
 }
 

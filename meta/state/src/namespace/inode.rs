@@ -52,7 +52,9 @@ pub struct Inode {
     pub links: u16,
     /// How many of a regular file's latest versions have left its contents and size as they were. Saturates.
     /// In the root of a volume, it marks that the volume is dropped.
-    attribute_changes: u16,
+    attribute_changes: u8,
+    /// What its extended attributes count in quotas.
+    pub(crate) xattr_kib: u8,
     pub(crate) uid: u32,
     pub(crate) gid: u32,
     pub(crate) mode: u16,
@@ -78,6 +80,7 @@ impl Inode {
             birth: second_of(time),
             links: 1,
             attribute_changes: 0,
+            xattr_kib: 0,
             uid,
             gid,
             mode: mode & MODE_MASK,
@@ -219,6 +222,11 @@ impl Inode {
 
     pub(crate) fn size(&self) -> u64 {
         if self.is_directory() || self.is_device() { 0 } else { self.payload }
+    }
+
+    /// What it counts in quotas. A directory counts these bytes in its own total.
+    pub(crate) fn charged_bytes(&self) -> u64 {
+        self.size() + (u64::from(self.xattr_kib) << 10)
     }
 
     fn is_device(&self) -> bool {
@@ -423,7 +431,8 @@ impl StateRecord for Inode {
         StoredMode { mode: self.mode, flags: self.flags(), acls: self.acls, may_have_xattrs }.put(sink);
         let links = if self.is_hidden() { HIDDEN_LINKS } else { self.links };
         sink.u16(if self.is_unnamed() { UNNAMED_LINKS } else { links });
-        sink.u16(self.attribute_changes);
+        sink.u8(self.attribute_changes);
+        sink.u8(self.xattr_kib);
         sink.u32(self.uid);
         sink.u32(self.gid);
         sink.u64(self.payload);
@@ -443,7 +452,8 @@ impl StateRecord for Inode {
         let kind = take_kind(reader, id)?;
         let StoredMode { mode, flags, acls, may_have_xattrs } = StoredMode::take(reader)?;
         let links = reader.u16("links")?;
-        let attribute_changes = reader.u16("attribute changes")?;
+        let attribute_changes = reader.u8("attribute changes")?;
+        let xattr_kib = reader.u8("size of attributes")?;
         let uid = reader.u32("uid")?;
         let gid = reader.u32("gid")?;
         let payload = reader.u64("parent, number or size")?;
@@ -476,6 +486,7 @@ impl StateRecord for Inode {
             ctime,
             links,
             attribute_changes,
+            xattr_kib,
             uid,
             gid,
             mode,

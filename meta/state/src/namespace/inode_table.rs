@@ -32,7 +32,7 @@ impl Charge {
     /// Volumes and the trash do not count.
     pub(crate) fn of(id: InodeId, inode: &Inode) -> Option<Self> {
         let is_trash = inode.is_hidden() && plant!("trash-counts-for-its-owner", true, false);
-        let charge = Self { owners: Owner::both(inode.uid, inode.gid), bytes: inode.size() };
+        let charge = Self { owners: Owner::both(inode.uid, inode.gid), bytes: inode.charged_bytes() };
         (id.volume().is_none() && !is_trash).then_some(charge)
     }
 

@@ -1,6 +1,6 @@
 //! Hard links.
 
-use super::plan::{EntryChange, Planned};
+use super::plan::{EntryChange, Planned, check_class};
 use crate::apply::ApplyContext;
 use crate::{EntryLookup, State};
 use mooseng_core::id::InodeId;
@@ -11,8 +11,8 @@ use mooseng_core::probe;
 /// Adds a hard link.
 ///
 /// Refusals, in order: inode missing, parent missing, parent not a directory, no search permission, name
-/// exists, no write permission, inode has flags, inode is a directory, inode was removed, link limit reached, no
-/// free entry key, quota exceeded.
+/// exists, no write permission, inode has flags, inode is a directory, inode was removed, link limit reached,
+/// another class, no free entry key, quota exceeded.
 pub(crate) fn link<'a>(
     state: &State,
     ctx: &ApplyContext<'_>,
@@ -42,6 +42,7 @@ pub(crate) fn link<'a>(
         probe!("link limit of a file");
         return Err(Refusal::TooManyLinks);
     }
+    check_class(state, ctx, record, &directory)?;
     let key = key.ok_or(Refusal::NoSpace)?;
     let mut linked = record.clone();
     linked.relink(1, ctx.time);

@@ -60,6 +60,23 @@ pub(crate) fn plan<'a>(state: &State, ctx: &ApplyContext<'_>, op: &'a Op) -> Pla
     Ok(planned)
 }
 
+/// Refuses a tenant's move or link that gives a file less protection than its new directory demands, or another key.
+pub(super) fn check_class(
+    state: &State,
+    ctx: &ApplyContext<'_>,
+    inode: &Inode,
+    directory: &Inode,
+) -> Result<(), Refusal> {
+    let is_met = !matches!(inode.kind, FileKind::Regular | FileKind::Directory)
+        || inode.class().meets(directory.class());
+    let is_operator = || ctx.caller.is_root() && state.export_of(ctx.session).is_none();
+    if plant!("move-ignores-class", is_met, true) || is_operator() {
+        Ok(())
+    } else {
+        Err(Refusal::CrossesClasses)
+    }
+}
+
 fn check_expected(state: &State, op: &Op) -> Result<(), Refusal> {
     let Shape { expected: Some(expected), names: [source, target], .. } = op.shape() else { return Ok(()) };
     let found = match target.or(source).and_then(|(parent, name)| state.find(parent, name).ok()) {

@@ -1,6 +1,6 @@
 //! rename in all its modes. It is the only operation that could create a directory cycle.
 
-use super::plan::{EntryChange, NewInode, Planned, TreeChange};
+use super::plan::{EntryChange, NewInode, Planned, TreeChange, check_class};
 use crate::apply::ApplyContext;
 use crate::volumes::is_root;
 use crate::{EntryKey, EntryLookup, Inode, InodeWithAcl, State};
@@ -21,7 +21,7 @@ struct ResolvedEntry {
 ///
 /// Refusals, in Linux's order: parent missing, not a directory or not searchable (the source's first); source
 /// missing; target exists (`Keep`) or is missing (`Exchange`); source is an ancestor of the target; target is
-/// an ancestor of the source; no permission; target of the wrong kind; too many links; target not empty; the
+/// an ancestor of the source; no permission; another class; target of the wrong kind; too many links; target not empty; the
 /// session's export denies the target's removal; no free entry key; quota exceeded.
 pub(crate) fn rename<'a>(
     state: &State,
@@ -56,6 +56,13 @@ pub(crate) fn rename<'a>(
     check_permission(state, ctx, &source, target_parent, target_directory, target.as_ref(), mode)?;
     if is_root(source.id) || target.as_ref().is_some_and(|target| is_root(target.id)) {
         return Err(Refusal::VolumeRoot);
+    }
+    // Files from before a change of their directory's class can still move within that tree.
+    if source_directory.class() != target_directory.class() {
+        check_class(state, ctx, &source.inode, &target_directory)?;
+        if let Some(target) = target.as_ref().filter(|_| mode == RenameMode::Exchange) {
+            check_class(state, ctx, &target.inode, &source_directory)?;
+        }
     }
     let whiteout =
         mode.leaves_whiteout().then(|| whiteout(state, ctx, source_parent, target_parent)).transpose()?;

@@ -7,11 +7,12 @@ use bytes::Bytes;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::rules::{effects, permission};
 use mooseng_core::namespace::{Answer, Outcome, Refusal, XattrMode, XattrName};
+use mooseng_core::plant;
 
 /// Sets an extended attribute.
 ///
 /// Refusals, in order: inode missing, no permission, value too long, attribute exists (`Create`) or is
-/// missing (`Replace`), per-inode size limit exceeded.
+/// missing (`Replace`), per-inode size limit exceeded, quota exceeded.
 pub(crate) fn set(
     state: &mut State,
     ctx: &ApplyContext<'_>,
@@ -23,11 +24,16 @@ pub(crate) fn set(
         return set_acl::set(state, ctx, inode, kind, value);
     }
     permission::may_set_xattr(ctx.caller, state.inode_with_acl(inode)?, name)?;
-    let existing = state.xattrs_of(inode).map(|(key, xattr)| (key.name(), xattr.0.len()));
-    effects::check_xattr(existing, name, value, mode)?;
+    let kib = effects::check_xattr(state.xattr_lengths(inode), name, value, mode)?;
+    let growth = (u64::from(kib) << 10).saturating_sub(state.xattr_bytes(inode));
+    if plant!("xattrs-evade-quota", growth > 0, false) {
+        state.check_owners_of_growth(inode, growth, ctx.time)?;
+        state.check_growth(inode, growth, ctx.time)?;
+    }
     state.xattrs.insert(XattrKey::new(inode, name), Xattr(value[..].into()));
-    state.inodes.change(&inode, |node| {
+    state.change_inode(inode, |node| {
         node.mark_xattrs();
+        node.xattr_kib = kib;
         node.changed(ctx.time);
     });
     Ok(Answer::Done)
@@ -39,6 +45,7 @@ pub(crate) fn remove(state: &mut State, ctx: &ApplyContext<'_>, inode: InodeId, 
     }
     permission::may_set_xattr(ctx.caller, state.inode_with_acl(inode)?, name)?;
     state.xattrs.remove(&XattrKey::new(inode, name)).ok_or(Refusal::NoAttribute)?;
+    state.charge_xattrs(inode);
     state.inodes.change(&inode, |node| node.changed(ctx.time));
     Ok(Answer::Done)
 }

@@ -4,7 +4,8 @@ use super::inode::take_id;
 use crate::State;
 use crate::store::record::{Reader, Sink, StateRecord};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{XATTR_VALUE_BYTES_MAX, XattrName};
+use mooseng_core::namespace::rules::effects::{XATTR_FREE_BYTES, charged_kib, check_xattr};
+use mooseng_core::namespace::{Op, XATTR_VALUE_BYTES_MAX, XattrName};
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct XattrKey {
@@ -31,6 +32,29 @@ impl XattrKey {
 pub(crate) struct Xattr(pub(crate) Box<[u8]>);
 
 impl State {
+    /// The name and the length of each attribute.
+    pub(crate) fn xattr_lengths(&self, inode: InodeId) -> impl Iterator<Item = (&[u8], usize)> {
+        self.xattrs_of(inode).map(|(key, xattr)| (key.name(), xattr.0.len()))
+    }
+
+    /// What the attributes of an inode count in quotas.
+    pub(crate) fn xattr_bytes(&self, inode: InodeId) -> u64 {
+        self.inodes.get(&inode).map_or(0, |record| record.charged_bytes() - record.size())
+    }
+
+    /// Call this after a change of an inode's attributes.
+    pub(crate) fn charge_xattrs(&mut self, inode: InodeId) {
+        let kib = charged_kib(self.xattr_lengths(inode));
+        self.change_inode(inode, |record| record.xattr_kib = kib);
+    }
+
+    /// Would this operation leave an inode with more attributes than quotas give for free?
+    pub fn sets_large_xattr(&self, op: &Op) -> bool {
+        let Op::SetXattr { inode, name, value, mode } = op else { return false };
+        value.len() > XATTR_FREE_BYTES
+            || check_xattr(self.xattr_lengths(*inode), name, value, *mode).is_ok_and(|kib| kib > 0)
+    }
+
     /// Takes its capabilities from a program whose contents or owner change.
     pub(crate) fn remove_file_capabilities(&mut self, inode: InodeId) {
         if self.xattrs_of(inode).next().is_some() {

@@ -36,7 +36,18 @@ impl State {
         let Some(before) = self.enforced_charge(inode) else { return Ok(()) };
         let [user, group] = before.owners;
         let owners = [change.uid.map_or(user, Owner::User), change.gid.map_or(group, Owner::Group)];
-        self.check_charge(Some(before), Charge { owners, bytes: change.size.unwrap_or(before.bytes) }, time)
+        let bytes = change.size.map_or(before.bytes, |size| size.saturating_add(self.xattr_bytes(inode)));
+        self.check_charge(Some(before), Charge { owners, bytes }, time)
+    }
+
+    pub(crate) fn check_owners_of_growth(
+        &self,
+        inode: InodeId,
+        growth: u64,
+        time: WallTime,
+    ) -> Result<(), Refusal> {
+        let Some(before) = self.enforced_charge(inode) else { return Ok(()) };
+        self.check_charge(Some(before), Charge { bytes: before.bytes + growth, ..before }, time)
     }
 
     /// Checks a write of `extents` that makes the file at least `end` bytes long.
@@ -50,7 +61,8 @@ impl State {
         time: WallTime,
     ) -> Result<(), Refusal> {
         let Some(before) = self.enforced_charge(file) else { return Ok(()) };
-        self.check_charge(Some(before), Charge { bytes: before.bytes.max(end), ..before }, time)?;
+        let bytes = before.bytes.max(end.saturating_add(self.xattr_bytes(file)));
+        self.check_charge(Some(before), Charge { bytes, ..before }, time)?;
         let is_above =
             |owner| self.owner_cap(owner).is_some_and(|cap| cap.exceeds_hard_bytes(self.owner_use(owner)));
         if before.owners.into_iter().any(is_above) && self.fills_hole(file, extents) {

@@ -36,7 +36,7 @@ impl Amount {
         if inode.is_directory() {
             Self { directories: 1, ..Self::default() }
         } else {
-            Self::file(inode.size())
+            Self::file(inode.charged_bytes())
         }
     }
 

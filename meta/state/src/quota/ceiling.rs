@@ -111,7 +111,7 @@ impl State {
         places.into_iter().map(|(place, _)| (place, state.quotas_at(place, self.time()))).collect()
     }
 
-    fn known_ceiling(&self, inode: InodeId) -> Ceiling {
+    pub(super) fn known_ceiling(&self, inode: InodeId) -> Ceiling {
         self.known_quotas(inode).into_iter().filter_map(|(_, quotas)| quotas).flatten().collect()
     }
 

@@ -39,6 +39,11 @@ pub fn count_again(states: &mut [State]) {
             states[owner].record_name(NameChange::added(key.directory, entry.inode()));
         }
     }
+    for (&directory, record) in states.iter().flat_map(|state| state.inodes.iter()) {
+        if record.is_directory() && record.xattr_kib > 0 {
+            sums.add(directory, Amount::growth(record.charged_bytes().into(), 1));
+        }
+    }
     let parent_of = |at| states[position(states, at)?].parent_of(at);
     for (directory, total) in with_ancestors(&Vec::from_iter(sums.0), parent_of) {
         position(states, directory)
@@ -74,8 +79,11 @@ impl TotalsCheck {
             if record.is_directory() && self.directories.insert(inode) && record.parent() != inode {
                 self.left.add(record.parent(), state.weight(inode));
             }
+            if record.is_directory() {
+                self.left.add(inode, Amount::growth(record.charged_bytes().into(), 1));
+            }
             if let Some(directory) = record.orphaned_in() {
-                self.left.add(directory, Amount::orphan(record.size()));
+                self.left.add(directory, Amount::orphan(record.charged_bytes()));
             }
             for (directory, count) in state.names_of(inode) {
                 self.count_names(inode, directory, -i64::from(count));

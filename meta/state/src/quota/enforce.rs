@@ -34,12 +34,25 @@ impl State {
             return Ok(());
         };
         self.check_orphan_size(file, size)?;
+        self.check_growth(file, growth, time)
+    }
+
+    /// Checks that an inode may count `growth` more bytes.
+    pub(crate) fn check_growth(
+        &mut self,
+        inode: InodeId,
+        growth: u64,
+        time: WallTime,
+    ) -> Result<(), Refusal> {
         if !self.has_quotas() {
             return Ok(());
         }
-        let gains = match self.inodes.get(&file).and_then(Inode::orphaned_in) {
+        let gains = match self.inodes.get(&inode).and_then(Inode::orphaned_in) {
             Some(directory) => vec![(self.nearest_place(directory), Amount::orphan_growth(growth.into()))],
-            None => self.gains_of_growth(file, growth.into()),
+            None if inode.kind() == IdKind::Directory => {
+                vec![(self.nearest_place(inode), Amount::growth(growth.into(), 1))]
+            }
+            None => self.gains_of_growth(inode, growth.into()),
         };
         self.check_gains(&gains, None, time)
     }

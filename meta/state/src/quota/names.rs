@@ -58,12 +58,16 @@ impl State {
     pub(crate) fn change_inode(&mut self, inode: InodeId, change: impl FnOnce(&mut Inode)) -> Option<Inode> {
         let mut before = 0;
         let changed = self.inodes.change(&inode, |record| {
-            before = record.size();
+            before = record.charged_bytes();
             change(record);
         });
         let record = changed?;
-        if record.size() != before {
-            let growth = i128::from(record.size()) - i128::from(before);
+        if record.charged_bytes() != before {
+            let growth = i128::from(record.charged_bytes()) - i128::from(before);
+            if record.is_directory() {
+                self.add_difference(inode, Amount::growth(growth, 1));
+                return Some(record);
+            }
             if let Some(directory) = record.orphaned_in() {
                 self.add_difference(directory, Amount::orphan_growth(growth));
                 return Some(record);
@@ -71,7 +75,7 @@ impl State {
             self.charge_growth(inode, growth);
             let is_linked = plant!("write-counted-under-one-name", self.has_further_names(inode), false);
             if is_linked || self.recounts.get(&inode).is_some() {
-                self.start_recount(inode, before, record.size());
+                self.start_recount(inode, before, record.charged_bytes());
             } else if let Some(directory) = record.named_in() {
                 self.add_unpropagated(directory, Amount::growth(growth, 1));
             }

@@ -1,20 +1,23 @@
 //! No total counts an orphan of a volume, because other regions can keep it long after its last close. Instead, the bytes
-//! that were free at its last name limit its size.
+//! that were free at its last name limit its size, and the leader counts it while it is open.
 
 use super::amount::Resources;
 use crate::store::field::keyed_records;
 use crate::{Claim, Shortage, State, fields};
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::Refusal;
+use mooseng_core::namespace::{AttrChange, FileExtent, Op, Refusal};
+use std::collections::BTreeMap;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct OrphanLimit {
     bytes: u64,
     /// The quotas over this directory count from the first growth on. A removal must not wait for their groups.
     border: Option<InodeId>,
+    /// The nearest quota over its last name.
+    quota: Option<InodeId>,
 }
 
-fields!(struct OrphanLimit { bytes, border });
+fields!(struct OrphanLimit { bytes, border, quota });
 keyed_records! { 109 => OrphanLimit: InodeId, }
 
 impl State {
@@ -27,8 +30,57 @@ impl State {
         let border = places.pop_if(|place| self.is_border(*place));
         let bytes = self.free_bytes(&places);
         if bytes < u64::MAX || border.is_some() {
-            self.orphan_limits.insert(file, OrphanLimit { bytes, border });
+            self.orphan_limits.insert(file, OrphanLimit { bytes, border, quota: places.first().copied() });
         }
+    }
+
+    /// Sums the bytes of these files for each quota, if they are orphans that no total counts.
+    pub fn uncounted_orphans(&self, files: impl Iterator<Item = InodeId>) -> BTreeMap<InodeId, u64> {
+        let mut nearest = BTreeMap::<InodeId, u64>::new();
+        for file in files {
+            if let (Some(quota), Some(record)) = (self.quota_of_orphan(file), self.inodes.get(&file)) {
+                let sum = nearest.entry(quota).or_default();
+                *sum = sum.saturating_add(record.charged_bytes());
+            }
+        }
+        let mut sums = BTreeMap::<InodeId, u64>::new();
+        for (inner, bytes) in nearest {
+            for quota in self.quotas_over(inner) {
+                let sum = sums.entry(quota).or_default();
+                *sum = sum.saturating_add(bytes);
+            }
+        }
+        sums
+    }
+
+    /// Would a write exceed a quota if that counted these [`Self::uncounted_orphans`]?
+    pub fn exceeds_quota_with(&self, op: &Op, orphans: &BTreeMap<InodeId, u64>) -> bool {
+        let Some((file, record)) = op.written_file().and_then(|file| Some((file, self.inodes.get(&file)?)))
+        else {
+            return false;
+        };
+        let end = match op {
+            Op::Commit { extents, terms, .. } if terms.append => {
+                extents.iter().fold(record.size(), |end, extent| end.saturating_add(extent.length.into()))
+            }
+            Op::Commit { extents, .. } => extents.iter().map(FileExtent::end).max().unwrap_or(0),
+            Op::CopyRange { offset, length, .. } => offset.saturating_add(*length),
+            Op::Lengthen { size, .. } | Op::SetAttr { change: AttrChange { size: Some(size), .. }, .. } => {
+                *size
+            }
+            _ => 0,
+        };
+        let growth = Resources { bytes: end.saturating_sub(record.size()).into(), ..Resources::default() };
+        self.known_ceiling(self.quota_of_orphan(file).unwrap_or(file)).into_iter().any(|quota| {
+            let held = orphans
+                .get(&quota.directory)
+                .map(|bytes| Resources { bytes: (*bytes).into(), ..Resources::default() });
+            held.is_some_and(|held| quota.plus(held).forbids(growth))
+        })
+    }
+
+    fn quota_of_orphan(&self, file: InodeId) -> Option<InodeId> {
+        self.orphan_limits.get(&file)?.quota
     }
 
     fn free_bytes(&self, places: &[InodeId]) -> u64 {
@@ -40,7 +92,9 @@ impl State {
     }
 
     pub(super) fn check_orphan_size(&mut self, file: InodeId, size: u64) -> Result<(), Refusal> {
-        let Some(&OrphanLimit { mut bytes, border }) = self.orphan_limits.get(&file) else { return Ok(()) };
+        let Some(&OrphanLimit { mut bytes, border, quota }) = self.orphan_limits.get(&file) else {
+            return Ok(());
+        };
         if let Some(directory) = border {
             if let Err(border) = self.ceiling(directory, self.time()) {
                 return self
@@ -48,7 +102,7 @@ impl State {
             }
             let places = self.places_over(directory);
             bytes = bytes.min(self.free_bytes(&places));
-            self.orphan_limits.insert(file, OrphanLimit { bytes, border: None });
+            self.orphan_limits.insert(file, OrphanLimit { bytes, border: None, quota });
         }
         if size > bytes { Err(Refusal::QuotaExceeded) } else { Ok(()) }
     }

@@ -46,7 +46,7 @@ impl State {
         if let Some(record) = self.inodes.get(&file)
             && let Some(directory) = record.orphaned_in()
         {
-            self.add_difference(directory, -Amount::orphan(record.size()));
+            self.add_difference(directory, -Amount::orphan(record.charged_bytes()));
             self.inodes.change(&file, |record| record.set_named_in(None));
         }
     }
@@ -54,6 +54,7 @@ impl State {
     /// Call this just before a directory is removed whose parent goes on counting its total.
     pub(crate) fn keep_total(&mut self, directory: InodeId) {
         let Some(parent) = self.recorded_parent(directory) else { return };
+        self.change_inode(directory, |record| record.xattr_kib = 0);
         self.removed_directories.insert(directory, RemovedDirectory { parent });
         let pending = self.unpropagated.remove(&directory).map(|pending| pending.0);
         self.add_unpropagated(directory, pending.unwrap_or_default());

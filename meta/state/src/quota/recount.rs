@@ -21,7 +21,7 @@ keyed_records! { 168 => Recount: InodeId, }
 
 impl State {
     fn size_of(&self, file: InodeId) -> u64 {
-        self.inodes.get(&file).map_or(0, Inode::size)
+        self.inodes.get(&file).map_or(0, Inode::charged_bytes)
     }
 
     /// By how much the file is larger than a name of it counts in this directory.

@@ -136,7 +136,7 @@ impl State {
             // Totals and quotas end at the root of a volume.
             IdKind::Directory if is_root(inode) => Amount::named(inode, Amount::default()),
             IdKind::Directory => Amount::named(inode, self.total_of(inode)),
-            IdKind::File => Amount::file(self.inodes.get(&inode).map_or(0, Inode::size)),
+            IdKind::File => Amount::file(self.inodes.get(&inode).map_or(0, Inode::charged_bytes)),
         }
     }
 

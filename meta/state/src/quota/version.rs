@@ -19,7 +19,7 @@ keyed_records! { 169 => QuotaVersion: GroupId, }
 
 impl State {
     /// May the cluster have a quota?
-    pub(crate) fn has_quotas(&self) -> bool {
+    pub fn has_quotas(&self) -> bool {
         !(self.quota_version.is_empty() && self.quotas.is_empty())
     }
 

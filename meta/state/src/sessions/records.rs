@@ -293,7 +293,7 @@ fn take_attr(reader: &mut Reader<'_>) -> Result<Attr, &'static str> {
 }
 
 /// The encoding of refusals in images. It must never change.
-const REFUSALS: [(u8, Refusal); 28] = [
+const REFUSALS: [(u8, Refusal); 29] = [
     (1, Refusal::NotFound),
     (2, Refusal::Exists),
     (3, Refusal::NotDirectory),
@@ -317,6 +317,7 @@ const REFUSALS: [(u8, Refusal); 28] = [
     (17, Refusal::TooManyLocks),
     (18, Refusal::Deadlock),
     (19, Refusal::QuotaExceeded),
+    (81, Refusal::CrossesClasses),
     (200, Refusal::CrossesVolumes),
     (201, Refusal::VolumeRoot),
     (202, Refusal::ReadOnly),

@@ -118,6 +118,9 @@ impl Volume<'_> {
             }
         }
         self.state.inodes.insert(id, record);
+        if let Attribute::Xattr { .. } = value {
+            self.state.charge_xattrs(id);
+        }
         Ok(())
     }
 
@@ -126,6 +129,7 @@ impl Volume<'_> {
         for key in keys {
             self.state.xattrs.remove(&key);
         }
+        self.state.charge_xattrs(id);
     }
 
     /// Keeps this region from allocating an id that it has used in a history that it has lost.

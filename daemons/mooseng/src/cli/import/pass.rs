@@ -222,7 +222,7 @@ impl Scan {
 }
 
 fn is_same_version(source: &Metadata, target: &Metadata) -> bool {
-    let version = |file: &Metadata| (file.file_type(), file.is_file().then(|| file.len()), mtime(file));
+    let version = |file: &Metadata| (file.file_type(), file.is_file().then_some(file.len()), mtime(file));
     version(source) == version(target)
 }
 

@@ -216,6 +216,7 @@ mod tests {
         let mut observe = |leader, members: &[MemberHealth], report: &LeaderReport| {
             let group = GroupStatus { leader, term: 4, ..Default::default() };
             let health = HealthReply {
+                limited_tenants: Vec::new(),
                 faults: Vec::new(),
                 time: 0,
                 locked_keys: 0,

@@ -24,6 +24,12 @@ pub(super) struct MountSource {
     pub(super) token: Option<Token>,
 }
 
+impl MountSource {
+    pub(super) fn token_and_text(&self) -> Option<(&Token, &str)> {
+        Some((self.token.as_ref()?, &self.text))
+    }
+}
+
 impl FromStr for MountSource {
     type Err = String;
 

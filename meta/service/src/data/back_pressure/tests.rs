@@ -109,7 +109,8 @@ fn overwrite(writers: usize) -> Vec<(u64, Duration)> {
             let slices = vec![file.put(&(0..SLICE_PAGES).map(|_| rng.below(PAGES)).collect())];
             let (inode, terms) = (file.inode, CommitTerms::default());
             let commit = Op::Commit { inode, slices, extents: Vec::new(), mtime: WRITTEN, terms };
-            ready[0] = now + COMMIT + back_pressure.pause(&commit, (before, file.state.usage()), 1, now);
+            ready[0] =
+                now + COMMIT + back_pressure.pause((None, 0), &commit, (before, file.state.usage()), 1, now);
             peak = peak.max(file.stored_percent());
         }
         let end = ready.iter().copied().min().unwrap();
@@ -144,7 +145,7 @@ fn pause(
     let slices = vec![SliceInfo::stored(slice, StorageClass::default(), bytes, Vec::new())];
     let (extents, mtime, terms) = (Vec::new(), WRITTEN, CommitTerms::default());
     let commit = Op::Commit { inode, slices, extents, mtime, terms };
-    back_pressure.pause(&commit, (before, after), 4, Instant::ZERO + COMMIT)
+    back_pressure.pause((None, 0), &commit, (before, after), 4, Instant::ZERO + COMMIT)
 }
 
 #[test]
@@ -164,4 +165,26 @@ fn clients_wait_in_proportion_to_what_they_overwrite() {
     let mut shared = fresh();
     let pauses = [(); 3].map(|()| pause(&mut shared, 4 * MIB, true, half));
     assert_eq!(pauses, [millis(122), millis(245), millis(368)], "clients share the overwrite rate");
+}
+
+#[test]
+fn a_user_who_overwrites_little_hardly_waits() {
+    let mut back_pressure = BackPressure::new(CONFIG);
+    back_pressure.compacted = Some(Instant::ZERO);
+    let usage = Usage { stored: 100 << 20, dead: 44 << 20, ..Usage::default() };
+    let (inode, terms) = (InodeId::ROOT, CommitTerms::default());
+    let slices =
+        vec![SliceInfo::stored(SliceId::from_raw(1).unwrap(), StorageClass::default(), 1 << 20, Vec::new())];
+    let commit = Op::Commit { inode, slices, extents: Vec::new(), mtime: WRITTEN, terms };
+    let mut pause = |uid, second| {
+        back_pressure.pause(
+            (None, uid),
+            &commit,
+            (usage, usage),
+            1,
+            Instant::ZERO + Duration::from_secs(second),
+        )
+    };
+    let greedy = (0..400).map(|_| pause(1, 1)).min().unwrap();
+    assert!(greedy > Duration::from_secs(1) && pause(2, 5) < greedy / 50);
 }

@@ -5,7 +5,7 @@ use crate::FileStateMachine;
 use crate::leases::Grant;
 use crate::reads::Leases;
 use crate::request::{PendingRead, ReadReply, ReadRequest};
-use crate::transaction::Obstacle;
+use crate::transaction::{Obstacle, WAITING_MAX};
 use mooseng_core::id::IdKind;
 use mooseng_core::namespace::{Caller, Outcome, Query};
 use mooseng_meta_state::query::intents_met;
@@ -38,6 +38,11 @@ impl FileStateMachine {
     pub(crate) fn wait_for_outcome(&mut self, read: PendingRead, caller: Caller, query: Query) {
         if !self.leads_transactions() {
             return drop(read.reply.send(Err(self.group.not_leader())));
+        }
+        let waiting = &self.transactions.reads;
+        let sessions = waiting.values().map(|waiting| waiting.read.session);
+        if !self.group.state.has_share(read.session, waiting.len(), WAITING_MAX, sessions) {
+            return drop(read.reply.send(Err(denial(Obstacle::Busy))));
         }
         let (id, applied) = (self.transactions.next_serial(), self.group.replica().applied());
         self.transactions.reads.insert(id, WaitingRead { read, applied });

@@ -129,21 +129,22 @@ fn a_closed_session_leaves_no_locks() {
 }
 
 #[test]
-fn locks_are_limited_per_file() {
-    let mut file = File::new(1);
+fn a_session_gets_only_its_share_of_the_locks_of_a_file() {
+    let mut file = File::new(2);
     let one = owner(LockKind::Fcntl, 1);
     // Bypass `Shard::run`: checking the whole state after each lock is too slow.
     let inode = file.inode;
-    for byte in 0..FILE_LOCKS_MAX as u64 {
-        file.shard.run_unchecked(2, Op::Lock { inode, lock: lock(one, 3 * byte, 3 * byte + 1, true) });
+    let end = 6 * FILE_LOCKS_MAX as u64;
+    for first in (0..end).step_by(3) {
+        file.shard.run_unchecked(2, Op::Lock { inode, lock: lock(one, first, first + 1, true) });
     }
-    assert_eq!(file.count(), FILE_LOCKS_MAX);
-    let end = 3 * FILE_LOCKS_MAX as u64;
+    assert_eq!(file.count(), (2 * FILE_LOCKS_MAX * 8).div_ceil(9));
     assert_eq!(file.lock(0, lock(one, end, end, true)), Err(Refusal::TooManyLocks));
     assert_eq!(file.lock(0, lock(one, 3, 3, false)), Err(Refusal::TooManyLocks), "splits a lock");
     assert_eq!(file.lock(0, lock(one, 2, 2, true)), DONE, "merges two locks");
+    assert_eq!(file.lock(1, lock(one, end, end, true)), DONE, "another session");
     assert_eq!(file.unlock(0, one, 0, u64::MAX), DONE);
-    assert_eq!(file.count(), 0);
+    assert_eq!(file.count(), 1);
 }
 
 /// Maps (byte, session, owner) to whether the lock is exclusive.

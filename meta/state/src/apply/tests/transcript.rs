@@ -95,20 +95,20 @@ fn a_transcript_is_pinned() {
 }
 
 const PINNED: &str = "
-2 3a64b7c9 d2@0.1317 mode 755 links 2 size 0 owner 1.2 times 20 20 20 version 1
-3 c1c2b0f5 f3@0.1317 mode 644 links 1 size 0 owner 1.2 times 30 30 30 version 1
-4 ab37737d Err(Exists)
-5 eef8d32f f3@0.1317 mode 644 links 2 size 0 owner 1.2 times 30 30 50 version 2
-6 aab51397 f3@0.1317 mode 644 links 2 size 5 owner 9.2 times 30 60 60 version 3
-7 fb8cf6dc Err(Exists)
-8 3e3fd194 Ok(Done)
-9 99f1319b Err(NotFound)
-10 88519cdc Err(NotEmpty)
-11 c09fa51b Ok(Done)
-12 b77ae138 Ok(Done)
-13 af614dcb Ok(Done)
-14 30e6b5c0 Err(Stale)
-15 488e3c66 Replica { replica: r1000 }
-16 4207b612 Done
-17 6d05339f Done
+2 197f4964 d2@0.1317 mode 755 links 2 size 0 owner 1.2 times 20 20 20 version 1
+3 01f4f96b f3@0.1317 mode 644 links 1 size 0 owner 1.2 times 30 30 30 version 1
+4 eb69bbf3 Err(Exists)
+5 971af512 f3@0.1317 mode 644 links 2 size 0 owner 1.2 times 30 30 50 version 2
+6 09c7a0aa f3@0.1317 mode 644 links 2 size 5 owner 9.2 times 30 60 60 version 3
+7 5a9f83ef Err(Exists)
+8 118e8b2b Ok(Done)
+9 6d3feb32 Err(NotFound)
+10 5ba05674 Err(NotEmpty)
+11 1e74b579 Ok(Done)
+12 6ac262b3 Ok(Done)
+13 00ece89e Ok(Done)
+14 82725094 Err(Stale)
+15 9a19d73a Replica { replica: r1000 }
+16 939350e6 Done
+17 c040ec58 Done
 ";

@@ -162,6 +162,7 @@ fn predictions_are_exact_for_a_squashed_export() {
         root: InodeId::ROOT,
         path: "/".into(),
         rule,
+        classes: Vec::new(),
         broker: None,
     };
     let nonce = (u128::from(PrincipalId::of(&export.principal).0) << 64).to_be_bytes();

@@ -128,8 +128,14 @@ fn a_merged_move_brings_no_snapshot_into_an_export() {
     for region in [first, second] {
         let has_always_had_it = |root| {
             let principal = "mount/anna.5f1c09ab".parse().unwrap();
-            let export =
-                Export { principal, root, path: "/".into(), rule: ExportRule::default(), broker: None };
+            let export = Export {
+                principal,
+                root,
+                path: "/".into(),
+                rule: ExportRule::default(),
+                classes: Vec::new(),
+                broker: None,
+            };
             Residence::of(moved).advance(&region.state, &export).since == MoveTime::MIN
         };
         assert_eq!([root(), home].map(has_always_had_it), [true, false]);

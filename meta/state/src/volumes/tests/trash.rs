@@ -67,8 +67,14 @@ fn a_union_brings_no_trash_into_an_export() {
         first.sync(&mut second);
 
         let principal = "mount/anna.5f1c09ab".parse().unwrap();
-        let export =
-            Export { principal, root: home, path: "/".into(), rule: ExportRule::default(), broker: None };
+        let export = Export {
+            principal,
+            root: home,
+            path: "/".into(),
+            rule: ExportRule::default(),
+            classes: Vec::new(),
+            broker: None,
+        };
         let parent = second.find(root(), "home");
         let secret = Query::Lookup { parent, name: name("secret") };
         let is_shown = |since: MoveTime| {

@@ -157,7 +157,7 @@ pub(super) async fn grant(
         name,
         path: format!("/{}", area.name()).into(),
         rule: Some(rule.into()),
-        broker: String::new(),
+        ..GrantExportRequest::default()
     };
     let reply =
         call(env, oracle, |client, deadline| async move { client.grant_export(request, deadline).await })

@@ -101,6 +101,7 @@ impl HostsRun<'_, '_> {
             path: Bytes::from_static(b"/"),
             rule: Some(ExportRule::default().into()),
             broker: broker.to_owned(),
+            classes: Vec::new(),
         };
         let reply = call!(self, &self.operator(), ExportsClient::grant_export, request)?;
         Ok(self.succeeded(reply)?.export.expect("a reply has its export").principal)

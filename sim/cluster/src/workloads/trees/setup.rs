@@ -98,7 +98,7 @@ async fn grant(env: &Env, config: &MountConfig, name: &str, path: &str) -> Princ
         name: name.to_owned(),
         path: path.to_owned().into(),
         rule: Some(rule.into()),
-        broker: String::new(),
+        ..GrantExportRequest::default()
     };
     let mut route = LeaderRoute::new(env, config.session.servers.clone(), config.session.channel, CALL_MAX);
     loop {

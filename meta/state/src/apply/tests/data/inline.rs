@@ -278,7 +278,14 @@ fn is_mixed_after_a_deletion(before: impl Fn(&mut Shard), between: impl Fn(&mut 
 fn a_deleted_slice_may_be_of_any_file_unless_its_job_began_after_the_first_export() {
     let grant = |shard: &mut Shard| {
         let (principal, rule) = ("mount/a.1".parse().unwrap(), ExportRule::default());
-        let export = Export { principal, root: InodeId::ROOT, path: "/".into(), rule, broker: None };
+        let export = Export {
+            principal,
+            root: InodeId::ROOT,
+            path: "/".into(),
+            rule,
+            classes: Vec::new(),
+            broker: None,
+        };
         for command in
             [ExportCommand::RotateKeys { epoch: 1, key: Key([1; 32]) }, ExportCommand::Grant(export)]
         {

@@ -1,0 +1,43 @@
+//! Remembers which tenants have met a limit lately. It has no text that a client has chosen. Pure.
+
+use mooseng_core::identity::Principal;
+use mooseng_core::namespace::Refusal;
+use mooseng_core::time::Instant;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+const SHOWN_FOR: Duration = Duration::from_secs(600);
+const LISTED_MAX: usize = 16;
+
+/// The last user of each principal at each limit.
+#[derive(Default)]
+pub(super) struct Limits(BTreeMap<(Principal, Refusal), (u32, Instant)>);
+
+impl Limits {
+    pub(super) fn add(&mut self, principal: &Principal, refusal: Refusal, uid: u32, now: Instant) {
+        if self.0.insert((principal.clone(), refusal), (uid, now)).is_none() {
+            self.0.retain(|_, (_, at)| now < *at + SHOWN_FOR);
+        }
+    }
+
+    pub(super) fn lines(&self, now: Instant) -> Vec<String> {
+        let recent = self.0.iter().filter(|(_, (_, at))| now < *at + SHOWN_FOR).take(LISTED_MAX);
+        recent
+            .map(|((principal, why), (uid, _))| format!("user {uid} of {principal} was refused: {why}"))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_is_shown_for_ten_minutes() {
+        let mut limits = Limits::default();
+        limits.add(&"mount/anna.1".parse().unwrap(), Refusal::QuotaExceeded, 7, Instant::ZERO);
+        let line = "user 7 of mount/anna.1 was refused: the quota of a directory is exceeded";
+        assert_eq!(limits.lines(Instant::ZERO + SHOWN_FOR / 2), [line]);
+        assert!(limits.lines(Instant::ZERO + SHOWN_FOR).is_empty());
+    }
+}
