@@ -112,6 +112,7 @@ fn only_a_genuine_revocation_ends_a_restored_export() {
         root: InodeId::ROOT,
         path: "/".into(),
         rule: Default::default(),
+        classes: Vec::new(),
         broker: None,
     };
     apply(&mut root, &ExportCommand::RotateKeys { epoch: 1, key: Key([1; 32]) });
@@ -163,7 +164,7 @@ fn every_flipped_bit_and_truncation_of_a_file_is_detected() {
     let (info, mut encoder) =
         (ImageInfo { cluster: 7, index: 2, ..ImageInfo::default() }, Encoder::default());
     let mut file = encoder.header(&info).to_vec();
-    assert!(file.starts_with(b"MOOSEBAK\x09\0\0\0\x04\0\0\0\x08\x07\x20\x02"));
+    assert!(file.starts_with(b"MOOSEBAK\x0a\0\0\0\x04\0\0\0\x08\x07\x20\x02"));
     let header_bytes = file.len();
     image(&state).for_each(|chunk| file.extend(encoder.chunk(0, &chunk)));
     file.extend(encoder.finish());
@@ -179,7 +180,7 @@ fn every_flipped_bit_and_truncation_of_a_file_is_detected() {
 
 #[test]
 fn a_file_of_another_version_is_refused() {
-    for version in [1_u32, 8, 10] {
+    for version in [1_u32, 9, 11] {
         let mut file = [&b"MOOSEBAK"[..], &version.to_le_bytes(), &[0; 4]].concat();
         file.extend(crc32c(&file).to_le_bytes());
         let line =
