@@ -25,6 +25,7 @@ mod opens;
 mod replies;
 mod slow_calls;
 mod support;
+mod tenants;
 
 use crate::{Checked, Component, Trial};
 use mooseng_sim_machine::MachineConfig;
@@ -52,6 +53,7 @@ pub(super) const ALL: &[Component] = &[
     calm("group-outage", Promise(6), group_outage::play),
     calm("host-disks", Promise(10), host_disks::play),
     calm("hostile-client", Promise(10), hostile::play),
+    calm("tenants", Promise(10), tenants::play),
 ];
 
 /// A scenario whose only faults are those of its driver, so that it can check how long calls take.

@@ -82,6 +82,7 @@ const SLOW_COMPONENTS: &[&str] = &[
     "maintenance-loop",
     "raft-servers",
     "session-calls",
+    "tenants",
     "volume-ring",
 ];
 /// While a common probe is missing, a short sweep without findings goes on, up to three times its length and this many

@@ -167,7 +167,10 @@ impl Driver {
     fn wait(&mut self, rng: &mut ChaCha8Rng) -> Checked {
         let (wait, call) = (self.draw(rng), Call { id: rng.word(), is_cancelled: Rc::default() });
         self.actual = self.table.wait(wait, call.clone(), &self.state, self.now);
-        let (blocks, closes_cycle) = (self.queue.len() < self.calls_max, self.waits_for_itself(&wait));
+        let calls = || self.queue.iter().filter(|waiter| waiter.call().is_some());
+        let own = calls().filter(|waiter| waiter.wait.session == wait.session).count();
+        let blocks = own < 8 * self.calls_max.saturating_sub(calls().count());
+        let closes_cycle = self.waits_for_itself(&wait);
         let earlier = self.position(&wait).map(|at| (at, self.queue.remove(at)));
         if closes_cycle || earlier.as_ref().is_some_and(|(_, waiter)| waiter.is_victim) {
             self.expected.push((call, Err(Refusal::Deadlock)));
