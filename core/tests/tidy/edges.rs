@@ -57,7 +57,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("daemons/api", &["daemons/machine"]),
     ("benches/suite", &["daemons/machine"]),
     ("daemons/console", &["daemons/admin", "daemons/api", "daemons/fs", "benches/suite"]),
-    ("daemons/csi", &["daemons/fs"]),
+    ("daemons/csi", &["daemons/api", "daemons/fs"]),
     ("daemons/sign-in", &["daemons/fs", "daemons/api"]),
     ("daemons/mooseng", &["daemons/fuse", "daemons/console", "chunk", "meta/logger", "client/gateway"]),
     ("daemons/s3", &["daemons/api", "daemons/fs", "client/objects"]),

@@ -5,6 +5,7 @@ mod documents;
 mod edges;
 mod entropy;
 mod features;
+mod limits;
 mod source;
 mod words;
 

@@ -10,7 +10,7 @@ pub(crate) const FOLDERS: [&str; 10] =
     ["core", "net", "storage", "meta", "chunk", "client", "sim", "scenarios", "daemons", "benches"];
 
 /// Path and contents of every Rust file in the workspace.
-fn sources() -> Vec<(PathBuf, String)> {
+pub(crate) fn sources() -> Vec<(PathBuf, String)> {
     let mut found = Vec::new();
     for folder in FOLDERS {
         collect(&crate::root().join(folder), &mut found);

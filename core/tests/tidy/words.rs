@@ -26,7 +26,6 @@ const RETIRED: &str = "\
     settle settled settles: flush, resolve
     sight sights: observation
     tell teller tells told untold: notify, report, receive
-    tenant tenants: cache owner
     trail: recent hashes
     vital: high priority
     wish wishes: action, membership change";
