@@ -58,7 +58,7 @@ pub(crate) fn rename<'a>(
         return Err(Refusal::VolumeRoot);
     }
     // Files from before a change of their directory's class can still move within that tree.
-    if source_directory.class() != target_directory.class() {
+    if source_directory.class() != target_directory.class() && !adds_claim(state, ctx, target_parent) {
         check_class(state, ctx, &source.inode, &target_directory)?;
         if let Some(target) = target.as_ref().filter(|_| mode == RenameMode::Exchange) {
             check_class(state, ctx, &target.inode, &source_directory)?;
@@ -98,6 +98,12 @@ pub(crate) fn rename<'a>(
         EntryChange { key, name: target_name, old: target.map(|target| target.id), new: moved },
     ];
     Ok((Answer::Done, TreeChange { entries, created: whiteout }))
+}
+
+/// Does the provisioner move a finished claim, whose class it has chosen, into the root of its export? No pod sees that root.
+fn adds_claim(state: &State, ctx: &ApplyContext<'_>, target_parent: InodeId) -> bool {
+    let export = state.export_of(ctx.session).and_then(|owner| state.export(owner));
+    ctx.caller.is_root() && export.is_some_and(|export| export.rule.quotas && export.root == target_parent)
 }
 
 /// The inode that takes the source's name. It is in the slot of the target's parent, whose group decides the rename.
