@@ -1,22 +1,31 @@
 //! The one rule by which tenants share a table, a queue or a budget.
 //!
-//! A holder may take more only while it has less than eight times what is free. So each holder leaves a ninth of what it
-//! finds, and `n` holders that grow together leave `1 / (8n + 1)`. No holder has to know the others.
+//! A holder may take more only while it has less than eight times what is free, so the first one leaves a ninth. The
+//! last 32nd is a reserve for holders that have less than a 1,024th. No holder has to know the others.
 
 use crate::plant;
 use std::collections::BTreeMap;
 
-const FACTOR: u64 = 8;
+/// A holder stops at this many times what is free.
+pub const FACTOR: u64 = 8;
+/// The reserve, and what one holder gets of it, as divisors of the capacity.
+const RESERVE: u64 = 32;
+const SMALL: u64 = 1_024;
 
-/// How much of `free` a holder of `own` may take now.
-pub fn left(own: u64, free: u64) -> u64 {
-    free.min(free.saturating_mul(FACTOR).saturating_sub(plant!("largest-holder-takes-all", own, 0)))
+/// How much more a holder may take now. `own` is its part of `used`.
+pub fn left(own: u64, used: u64, capacity: u64) -> u64 {
+    let own = plant!("largest-holder-takes-all", own, 0);
+    let free = capacity.saturating_sub(used);
+    let above_reserve = free.saturating_sub(capacity / RESERVE);
+    let as_large = above_reserve.min(free.saturating_mul(FACTOR).saturating_sub(own));
+    let as_small = free.min((capacity / SMALL).max(1).saturating_sub(own));
+    as_large.max(as_small)
 }
 
 /// May a holder add an entry to a table? `own` counts its entries, and is called only if the table is nearly full.
 pub fn admits(used: usize, capacity: usize, own: impl FnOnce() -> usize) -> bool {
-    let free = capacity.saturating_sub(used) as u64;
-    left(used as u64, free) > 0 || (free > 0 && left(own() as u64, free) > 0)
+    let has_share = |own: usize| left(own as u64, used as u64, capacity as u64) > 0;
+    has_share(used) || (used < capacity && has_share(own()))
 }
 
 /// A user of a mount. On a node of Kubernetes, the pods of different claims may have the same user.
@@ -56,7 +65,9 @@ impl Holders {
     pub fn left(&self, tenant: Tenant, free: u64) -> u64 {
         let users = self.counts.range(Tenant { uid: 0, ..tenant }..=Tenant { uid: u32::MAX, ..tenant });
         let of_claim = users.map(|(_, count)| count).sum();
-        left(self.counts.get(&tenant).copied().unwrap_or(0), left(of_claim, free))
+        let own = self.counts.get(&tenant).copied().unwrap_or(0);
+        let left_to_claim = left(of_claim, self.total, self.total.saturating_add(free));
+        left(own, of_claim, of_claim + left_to_claim)
     }
 }
 
@@ -78,6 +89,19 @@ mod tests {
     }
 
     #[test]
+    fn thirty_holders_that_take_all_they_can_in_turn_leave_space_for_a_small_one() {
+        let mut used = 0;
+        for _ in 0..30 {
+            let mut own = 0;
+            while admits(used + own, 8_192, || own) {
+                own += 1;
+            }
+            assert!(own >= 8, "a holder gets only {own} beside {used}");
+            used += own;
+        }
+    }
+
+    #[test]
     fn the_users_of_one_claim_cannot_fill_the_table() {
         let mut holders = Holders::default();
         let left =
@@ -88,7 +112,7 @@ mod tests {
             }
             assert!(uid > 0 || left(&holders, 1, 1) > 0);
         }
-        assert_eq!(left(&holders, 2, 0), 1_000);
+        assert!(left(&holders, 2, 0) >= 9_000 / 13);
         holders.remove(Tenant { claim: 1, uid: 0 }, 7_000);
         assert!(left(&holders, 1, 0) > 0);
     }

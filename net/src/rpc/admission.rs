@@ -115,7 +115,7 @@ impl AdmissionState {
         }
         let own = counts.get(&holder).map_or(0, |(count, _)| *count);
         let (most, newest) = counts.into_values().max()?;
-        (share::left(most, own + 1) == 0).then_some(newest)
+        (most >= share::FACTOR * (own + 1)).then_some(newest)
     }
 }
 

@@ -64,7 +64,7 @@ impl FileStateMachine {
     fn has_inline_budget(&self, user: User, wanted: u64) -> bool {
         let held = self.inline_taken();
         let limit = self.config.inline_bytes_max;
-        if share::left(self.inline_use.of(user).min(held), limit.saturating_sub(held)) == 0 {
+        if share::left(self.inline_use.of(user).min(held), held, limit) == 0 {
             return false;
         }
         // Fast path: the budget suffices even if every change in flight has the maximum size. A batch may be larger.

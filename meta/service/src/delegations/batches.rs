@@ -25,7 +25,7 @@ const ENTRY_BYTES_PER_ID: usize = 128;
 
 /// A tenure gets a sixteenth of what the others leave to its export. `own` is the export's part of `promised`.
 fn share(free: Budget, promised: Budget, own: Budget) -> Budget {
-    let part = |of: fn(Budget) -> u64| left(of(own), of(free).saturating_sub(of(promised))) / 16;
+    let part = |of: fn(Budget) -> u64| left(of(own), of(promised), of(free)) / 16;
     Budget {
         metadata_bytes: part(|budget| budget.metadata_bytes).min(BUDGET_MAX.metadata_bytes),
         inline_bytes: part(|budget| budget.inline_bytes).min(BUDGET_MAX.inline_bytes),
@@ -129,8 +129,9 @@ impl FileStateMachine {
             self.config.inline_bytes_max.saturating_sub(held).min(appends_max.saturating_mul(RECORD_BYTES));
         let mut own = Budget::default();
         for other in state.holder_of(session).into_iter().filter(|other| *other != session) {
-            own.metadata_bytes += state.budget_of(other).metadata_bytes;
-            own.inline_bytes += state.budget_of(other).inline_bytes;
+            let budget = state.budget_of(other);
+            own.metadata_bytes += budget.metadata_bytes;
+            own.inline_bytes += budget.inline_bytes;
         }
         share(Budget { metadata_bytes: METADATA_BYTES_MAX, inline_bytes }, promised, own)
     }
@@ -167,6 +168,6 @@ mod tests {
         assert!(free.checked_sub(promised).is_some());
         assert_eq!(share(Budget::default(), promised, promised), Budget::default());
         let of_another_export = share(free, promised, Budget::default());
-        assert!(of_another_export.metadata_bytes >= METADATA_BYTES_MAX / 9 / 16 - 1, "{of_another_export:?}");
+        assert!(of_another_export.metadata_bytes >= METADATA_BYTES_MAX / 13 / 16, "{of_another_export:?}");
     }
 }
