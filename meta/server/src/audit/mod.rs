@@ -122,7 +122,7 @@ impl MetaServer {
     }
 
     /// Remembers for `status` that a user has met a limit. The audit log has that from the log.
-    pub(crate) fn note_limit(&self, call: &Call, uid: u32, outcome: &Outcome) {
+    pub(crate) fn note_limit(&self, call: &Call, uid: Option<u32>, outcome: &Outcome) {
         if let (Some(who), &Err(refusal)) = (&call.who, outcome)
             && (refusal.is_over_quota() || refusal == Refusal::TooManyLocks)
         {

@@ -317,7 +317,8 @@ impl Metadata for MetadataService {
         let plan = given_plan(request.attached_volume, request.replacements, &op, requester.is_none())?;
         let plan = with_terms(plan, request.late.map(Into::into), volume.map_or(0, |_| request.lock_epoch));
         let caller = convert::caller("caller", request.caller)?;
-        let uid = caller.uid;
+        // A commit has the data of all writers of a file, so its caller is none of them.
+        let uid = (!matches!(op, Op::Commit { .. })).then_some(caller.uid);
         let kind = CommandKind::Mutate {
             session,
             sequence: convert::count("sequence", request.sequence)?,
