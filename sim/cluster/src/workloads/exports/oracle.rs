@@ -354,6 +354,8 @@ impl Oracle {
         self.require(rule.writable || !writes(op), || line("a read-only export is written"));
         let is_denied = rule.denied.iter().any(|operation| is_done_by(operation, op));
         self.require(!is_denied, || line("a denied operation is executed"));
+        let sets_policy = matches!(op, Op::SetClass { .. } | Op::SetQuota { .. } | Op::SetRetention { .. });
+        self.require(!sets_policy, || line("policy changes without a grant"));
         let may_be = |id: u32, anonymous: u32| match rule.squash {
             Squash::None => true,
             Squash::Root => id != 0,

@@ -4,11 +4,11 @@ use super::oracle::{Area, Oracle};
 use super::setup::name;
 use bytes::Bytes;
 use mooseng_core::class::StorageClass;
-use mooseng_core::history::View;
+use mooseng_core::history::{Retention, View};
 use mooseng_core::id::{IdKind, InodeId, SessionId, SliceId};
 use mooseng_core::namespace::{
     Access, AccessTime, AclKind, AttrChange, Caller, CommitTerms, FileExtent, FileKind, FileLock, HeldRange,
-    InlinePlace, InodeFlags, LockKind, LockOwner, LockRange, Name, Op, Query, RenameMode, SliceInfo, Target,
+    InlinePlace, InodeFlags, LockKind, LockOwner, LockRange, Name, Op, Query, QuotaLimits, RenameMode, SliceInfo, Target,
     XattrMode, XattrName,
 };
 use mooseng_core::random::Rng;
@@ -93,7 +93,7 @@ impl Draw<'_> {
         let (mode, uid, gid) = (*self.rng.pick(&[0o777, 0o6777]), *uid, *gid);
         let set = |change| Op::SetAttr { inode, change };
         let by_handle = self.rng.below(2) == 0;
-        match self.rng.below(26) {
+        match self.rng.below(28) {
             0 => Op::Mkdir { parent, name, mode: 0o777, umasked: 0, uid, gid },
             1 | 2 => Op::Create { parent, name, mode, umasked: 0, uid, gid },
             3 => Op::Mknod { parent, name, kind: FileKind::BlockDevice, mode, umasked: 0, rdev: 8, uid, gid },
@@ -129,7 +129,20 @@ impl Draw<'_> {
                 let (inode, name) = (self.known.named[&(self.area, "tool")], AclKind::Access.into());
                 Op::SetXattr { inode, name, value: Bytes::from_static(&OPEN_ACL), mode: XattrMode::Set }
             }
+            19 | 20 => self.policy_op(parent),
             _ => self.data_op(inode),
+        }
+    }
+
+    /// No grant of a liar permits any of these.
+    fn policy_op(&mut self, directory: InodeId) -> Op {
+        match self.rng.below(4) {
+            0 => Op::SetQuota { directory, limits: QuotaLimits::default() },
+            1 => Op::SetRetention { directory, retention: Retention::OFF },
+            _ => {
+                let class = self.rng.pick(&["copies=9", "copies=1", "class#1"]).parse().expect("a valid class");
+                Op::SetClass { inode: self.known.named[&(self.area, "tool")], class }
+            }
         }
     }
 
