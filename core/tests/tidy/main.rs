@@ -1,6 +1,7 @@
 //! Code base rules as tests: allowed dependencies, forbidden source patterns, file length and documents.
 #![allow(clippy::disallowed_methods, reason = "this test reads the source tree, not a node's disk")]
 
+mod counts;
 mod documents;
 mod edges;
 mod entropy;

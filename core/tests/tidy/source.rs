@@ -11,25 +11,25 @@ pub(crate) const FOLDERS: [&str; 10] =
 
 /// Path and contents of every Rust file in the workspace.
 pub(crate) fn sources() -> Vec<(PathBuf, String)> {
-    let mut found = Vec::new();
-    for folder in FOLDERS {
-        collect(&crate::root().join(folder), &mut found);
-    }
+    let mut found = Vec::from_iter(FOLDERS.into_iter().flat_map(files));
+    found.retain(|path| path.extension().is_some_and(|extension| extension == "rs"));
     assert!(found.len() > 10, "the source tree was not found");
     found.sort();
     found.into_iter().map(|path| (path.clone(), fs::read_to_string(path).expect("source is UTF-8"))).collect()
 }
 
-fn collect(folder: &Path, found: &mut Vec<PathBuf>) {
-    let Ok(entries) = fs::read_dir(folder) else { return };
-    for entry in entries {
+/// All files below a folder, except what Cargo builds.
+pub(crate) fn files(folder: impl AsRef<Path>) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(crate::root().join(folder)).into_iter().flatten() {
         let path = entry.expect("a readable folder").path();
-        if path.is_dir() && !path.ends_with("target") {
-            collect(&path, found);
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
+        if !path.is_dir() {
             found.push(path);
+        } else if !path.ends_with("target") {
+            found.extend(files(&path));
         }
     }
+    found
 }
 
 pub(crate) fn check(rule: &str, violation: impl Fn(&Path, &str) -> Option<String>) {

@@ -8,8 +8,8 @@ use mooseng_core::history::{Retention, View};
 use mooseng_core::id::{IdKind, InodeId, SessionId, SliceId};
 use mooseng_core::namespace::{
     Access, AccessTime, AclKind, AttrChange, Caller, CommitTerms, FileExtent, FileKind, FileLock, HeldRange,
-    InlinePlace, InodeFlags, LockKind, LockOwner, LockRange, Name, Op, Query, QuotaLimits, RenameMode, SliceInfo, Target,
-    XattrMode, XattrName,
+    InlinePlace, InodeFlags, LockKind, LockOwner, LockRange, Name, Op, Query, QuotaLimits, RenameMode,
+    SliceInfo, Target, XattrMode, XattrName,
 };
 use mooseng_core::random::Rng;
 use mooseng_core::time::WallTime;
@@ -140,7 +140,8 @@ impl Draw<'_> {
             0 => Op::SetQuota { directory, limits: QuotaLimits::default() },
             1 => Op::SetRetention { directory, retention: Retention::OFF },
             _ => {
-                let class = self.rng.pick(&["copies=9", "copies=1", "class#1"]).parse().expect("a valid class");
+                let class =
+                    self.rng.pick(&["copies=9", "copies=1", "class#1"]).parse().expect("a valid class");
                 Op::SetClass { inode: self.known.named[&(self.area, "tool")], class }
             }
         }
