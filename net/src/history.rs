@@ -6,7 +6,7 @@ pub mod question;
 mod schedules;
 
 pub use client::{ListedSnapshot, SnapshotClient, SnapshotError};
-pub use diff::{Diff, DiffWalk, Difference, DifferenceKind};
+pub use diff::{Diff, Difference, DifferenceKind};
 pub use schedules::ListedSchedule;
 
 pub use crate::proto::history::{SnapshotRefusal, SnapshotRoot};

@@ -130,7 +130,6 @@ struct MetaServer {
     barrier_turn: Arc<futures::lock::Mutex<()>>,
     slot_loads: Mutex<SlotLoads>,
     snapshot_queue: Mutex<snapshots::SnapshotQueue>,
-    open_diffs: Mutex<snapshots::OpenDiffs>,
     /// How many closed groups each session has left.
     groups_left: Mutex<BTreeMap<SessionId, u64>>,
     couriers: groups::Couriers,
@@ -209,7 +208,6 @@ async fn start_and_serve(env: Env, config: MetaServerConfig) -> Result<(), MetaS
         barrier_turn: Arc::default(),
         slot_loads: Mutex::default(),
         snapshot_queue: Mutex::default(),
-        open_diffs: Mutex::default(),
         groups_left: Mutex::default(),
         couriers: groups::Couriers::default(),
         admission: admission.clone(),

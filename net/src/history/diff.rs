@@ -4,7 +4,6 @@
 use super::client::{SnapshotClient, SnapshotError};
 use super::question::{Listing, PastAnswer, PastEntry, PastQuestion, QUESTIONS_MAX};
 use crate::convert::Malformed;
-use crate::proto::history::{ChangedRange, PathChange};
 use mooseng_core::history::{Snapshot, SnapshotNumber};
 use mooseng_core::id::{InodeId, SLOTS, Slot};
 use mooseng_core::namespace::{FileKind, Name};
@@ -54,21 +53,6 @@ impl Difference {
     }
 }
 
-impl From<&Difference> for PathChange {
-    fn from(difference: &Difference) -> Self {
-        let ranges = difference.ranges.iter();
-        let ranges = ranges
-            .map(|range| ChangedRange { offset: range.start, length: range.end.saturating_sub(range.start) });
-        Self {
-            change: difference.kind.sign().to_string(),
-            path: difference.path_bytes().into(),
-            kind: crate::proto::namespace::FileKind::from(difference.file_kind).into(),
-            inode: difference.inode.raw(),
-            ranges: ranges.collect(),
-        }
-    }
-}
-
 /// A diff in progress. All additions follow all removals, and a new directory precedes its contents.
 pub struct Diff<'a> {
     client: &'a mut SnapshotClient,
@@ -110,7 +94,7 @@ struct Task {
 }
 
 /// The pure part of a diff.
-pub struct DiffWalk {
+struct DiffWalk {
     root: InodeId,
     /// `None` once the descent has begun.
     second_root: Option<InodeId>,
@@ -127,7 +111,7 @@ pub struct DiffWalk {
     /// The tasks whose answers come next.
     asked: Vec<Task>,
     /// Sorted by path. The driver takes them before it asks again.
-    pub found: Vec<Difference>,
+    found: Vec<Difference>,
 }
 
 fn at_root(kind: DifferenceKind, inode: InodeId) -> Difference {
@@ -135,7 +119,7 @@ fn at_root(kind: DifferenceKind, inode: InodeId) -> Difference {
 }
 
 impl DiffWalk {
-    pub fn new(first: &Snapshot, second: &Snapshot) -> Self {
+    fn new(first: &Snapshot, second: &Snapshot) -> Self {
         let mut walk = Self {
             root: first.root,
             second_root: Some(second.root),
@@ -161,20 +145,20 @@ impl DiffWalk {
         walk
     }
 
-    pub fn numbers(&self) -> [SnapshotNumber; 2] {
+    fn numbers(&self) -> [SnapshotNumber; 2] {
         [self.first, self.second]
     }
 
-    pub fn is_finished(&self) -> bool {
+    fn is_finished(&self) -> bool {
         self.asked.is_empty()
     }
 
-    pub fn questions(&self) -> Vec<PastQuestion> {
+    fn questions(&self) -> Vec<PastQuestion> {
         self.asked.iter().map(|task| task.question.clone()).collect()
     }
 
     /// Takes an optional answer for each of [`Self::questions`].
-    pub fn on_answers(&mut self, answers: Vec<Option<PastAnswer>>) -> Result<(), Malformed> {
+    fn on_answers(&mut self, answers: Vec<Option<PastAnswer>>) -> Result<(), Malformed> {
         for (task, answer) in std::mem::take(&mut self.asked).into_iter().zip(answers) {
             match answer {
                 Some(answer) => self.on_answer(task, answer)?,

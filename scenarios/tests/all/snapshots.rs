@@ -15,7 +15,6 @@ use mooseng_meta_state::command::{CommandKind, GroupCommand};
 use mooseng_meta_state::snapshots::SnapshotCommand;
 use mooseng_net::history::{Difference, SnapshotClient, SnapshotError, SnapshotRefusal, SnapshotRoot};
 use mooseng_net::hosts::LeaderRoute;
-use mooseng_net::proto::history::{DiffSnapshotsRequest, HistoryClient, PathChange};
 use mooseng_net::proto::slot_moves::{MoveSlotsRequest, SlotMovesClient};
 use mooseng_net::rpc::ChannelConfig;
 use mooseng_sim_machine::Fault;
@@ -37,24 +36,6 @@ fn operator(env: &Env) -> SnapshotClient {
 
 async fn take(env: Env, path: &str, text: &str) -> Result<Snapshot, SnapshotError> {
     operator(&env).create(&SnapshotRoot::at(path), &file_name(text)).await
-}
-
-/// As a client of gRPC does.
-async fn diff_at_leader(env: Env, mut request: DiffSnapshotsRequest) -> Vec<PathChange> {
-    let mut route = route(&env);
-    let mut changes = Vec::new();
-    loop {
-        let call = move |channel, end| async move {
-            HistoryClient::new(channel).diff_snapshots(&request, end).await
-        };
-        let page = route.call(call).await.expect("a page");
-        assert!(request.page_token == 0 || route.call(call).await.is_err(), "a token must not skip a page");
-        changes.extend(page.changes);
-        request.page_token = page.next_page_token;
-        if request.page_token == 0 {
-            return changes;
-        }
-    }
 }
 
 fn refusal(result: Result<Snapshot, SnapshotError>) -> SnapshotRefusal {
@@ -136,10 +117,7 @@ impl Cluster {
 
     fn diff(&mut self, pair: [&Snapshot; 2]) -> Result<String, SnapshotError> {
         let [first, second] = pair.map(Snapshot::clone);
-        let request = DiffSnapshotsRequest { first: first.number.0, second: second.number.0, page_token: 0 };
         let all = self.run(|env| async move { operator(&env).whole_diff(&first, &second).await })?;
-        let paged = self.run(|env| diff_at_leader(env, request));
-        assert!(paged.len() == all.len() && all.iter().all(|one| paged.contains(&one.into())), "{paged:?}");
         let line = |one: &Difference| {
             let ranges = String::from_iter(one.ranges.iter().map(|range| format!(":{range:?}")));
             format!("{}{}{ranges}", one.kind.sign(), one.path_bytes().escape_ascii())

@@ -4,7 +4,6 @@ mod ancestors;
 mod attempts;
 mod barrier;
 mod calls;
-mod diffs;
 mod failure;
 mod schedules;
 mod service;
@@ -12,7 +11,6 @@ mod sweep;
 
 pub(crate) use attempts::SnapshotQueue;
 pub(crate) use calls::CALL_TIMEOUT;
-pub(crate) use diffs::OpenDiffs;
 pub(crate) use schedules::ScheduledAttempts;
 pub(crate) use service::HistoryService;
 pub(crate) use sweep::SweepProgress;

@@ -18,7 +18,7 @@ use mooseng_meta_state::{Field, State};
 use mooseng_net::convert;
 use mooseng_net::history::question::{PastAnswer, PastQuestion, QUESTIONS_MAX};
 use mooseng_net::proto::history::{
-    CreateSnapshotReply, CreateSnapshotRequest, DiffSnapshotsReply, DiffSnapshotsRequest, History,
+    CreateSnapshotReply, CreateSnapshotRequest, History,
     ListSchedulesReply, ListSchedulesRequest, ListSnapshotsReply, ListSnapshotsRequest, ReadPastReply,
     ReadPastRequest, RemoveSnapshotReply, RemoveSnapshotRequest, SetScheduleReply, SetScheduleRequest,
     SnapshotInfo, SnapshotRoot,
@@ -137,7 +137,7 @@ impl MetaServer {
     }
 
     /// Answers at least one question. `None` if one of the snapshots is gone, so that answers may be incomplete.
-    pub(super) async fn read_past(
+    async fn read_past(
         &self,
         questions: &[PastQuestion],
         snapshots: &[u32],
@@ -279,14 +279,5 @@ impl History for HistoryService {
             bytes += answer.to_bytes().len();
         }
         Ok(ReadPastReply { answers: answers.to_bytes(), removed: false })
-    }
-
-    async fn diff_snapshots(
-        &self,
-        call: Call,
-        request: DiffSnapshotsRequest,
-    ) -> Result<DiffSnapshotsReply, Status> {
-        let end = self.server.env.clock().now() + self.wait_max(&call);
-        Box::pin(self.server.diff_page(request, end)).await
     }
 }
