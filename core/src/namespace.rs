@@ -147,8 +147,6 @@ pub struct CommitTerms {
     pub keeps_data: bool,
     /// The data include mapped pages, which also have bytes that their program has not changed.
     pub has_pages: bool,
-    /// In a `convergent` volume, other regions may show this growth of the file before they have its data.
-    pub may_lag: bool,
 }
 
 /// A namespace mutation. New inodes belong to `uid` and `gid`, or to the directory's group if it has the

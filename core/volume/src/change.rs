@@ -10,8 +10,6 @@ use mooseng_core::time::{Stamp, WallTime};
 
 pub const BATCH_CHANGES_MAX: usize = 1_000;
 pub const BATCH_BYTES_MAX: usize = 256 << 10;
-/// Smaller writes in a `convergent` volume may overtake the payload of a write with this many bytes.
-pub const LARGE_BYTES: u64 = 1 << 20;
 /// The newest format of changes that this build knows.
 pub const CHANGE_LEVEL: u8 = 1;
 
@@ -48,10 +46,6 @@ impl Change {
     pub fn running_hash(&self) -> u128 {
         let hash = blake3::hash(&self.to_bytes());
         u128::from_le_bytes(std::array::from_fn(|index| hash.as_bytes()[index]))
-    }
-
-    pub fn is_growth(&self) -> bool {
-        self.effects.contains(&Effect::Growth)
     }
 
     pub fn writes(&self) -> impl Iterator<Item = &FileWrite> {
@@ -141,10 +135,6 @@ pub enum Effect {
     Keep {
         file: InodeId,
     },
-    /// The change's write only extends its file, and its mount lets members merge it before they have the payload.
-    Growth,
-    /// The change's write replaces or cuts bytes of a large file. It waits for the payloads that a member has deferred.
-    Overwrite,
 }
 
 fields!(enum Effect {
@@ -163,8 +153,6 @@ fields!(enum Effect {
     13 => Control(inner),
     14 => Access { file, version, permissions, place },
     15 => Keep { file },
-    16 => Growth,
-    17 => Overwrite,
 });
 
 /// An effect on the volume itself.

@@ -10,7 +10,7 @@ mod vector;
 
 pub use change::{
     Attribute, BATCH_BYTES_MAX, BATCH_CHANGES_MAX, ByteRange, CHANGE_LEVEL, Change, Control, Effect,
-    FileWrite, LARGE_BYTES, Node, Origin, Place, RequestId, Tag, Version,
+    FileWrite, Node, Origin, Place, RequestId, Tag, Version,
 };
 pub use federation::{
     Contact, Federation, FederationCommand, FederationReply, FederationRequest, FederationTable,

@@ -165,8 +165,6 @@ impl<'a> Pass<'a> {
             Effect::ClearConflict { inode } => self.clear_known_conflicts(*inode),
             Effect::RemoveDirectory { .. }
             | Effect::Discard { .. }
-            | Effect::Growth
-            | Effect::Overwrite
             | Effect::Lock { .. }
             | Effect::EndSessions { .. }
             | Effect::Control(_) => Ok(()),

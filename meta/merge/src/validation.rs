@@ -93,7 +93,6 @@ impl Check {
             }
             Effect::Discard { file } | Effect::Keep { file } => self.files(&[*file]),
             Effect::ClearConflict { inode } => self.inode(*inode),
-            Effect::Growth | Effect::Overwrite => Ok(()),
             Effect::Lock { .. } | Effect::EndSessions { .. } | Effect::Control(_) => Ok(()),
         }
     }

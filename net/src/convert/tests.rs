@@ -210,7 +210,6 @@ fn op(rng: &mut ChaCha8Rng) -> Op {
                 clear_set_id: rng.chance(500_000),
                 keeps_data: rng.chance(500_000),
                 has_pages: rng.chance(500_000),
-                may_lag: rng.chance(500_000),
             },
         },
         9 => Op::Compact {

@@ -287,7 +287,6 @@ impl OpGenerator {
                     clear_set_id: self.rng.chance(200_000),
                     keeps_data: self.rng.chance(100_000),
                     has_pages: false,
-                    may_lag: false,
                 };
                 Op::Commit { inode, slices, extents, mtime: WallTime(self.rng.below(9) as i64), terms }
             }

@@ -337,7 +337,6 @@ impl FileState {
             clear_set_id: first.is_some_and(|change| change.clear_set_id),
             keeps_data: first.is_some_and(|change| change.keeps_data),
             has_pages: first.is_some_and(|change| change.has_pages),
-            may_lag: false,
         }
     }
 

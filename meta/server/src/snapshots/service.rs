@@ -18,10 +18,9 @@ use mooseng_meta_state::{Field, State};
 use mooseng_net::convert;
 use mooseng_net::history::question::{PastAnswer, PastQuestion, QUESTIONS_MAX};
 use mooseng_net::proto::history::{
-    CreateSnapshotReply, CreateSnapshotRequest, History,
-    ListSchedulesReply, ListSchedulesRequest, ListSnapshotsReply, ListSnapshotsRequest, ReadPastReply,
-    ReadPastRequest, RemoveSnapshotReply, RemoveSnapshotRequest, SetScheduleReply, SetScheduleRequest,
-    SnapshotInfo, SnapshotRoot,
+    CreateSnapshotReply, CreateSnapshotRequest, History, ListSchedulesReply, ListSchedulesRequest,
+    ListSnapshotsReply, ListSnapshotsRequest, ReadPastReply, ReadPastRequest, RemoveSnapshotReply,
+    RemoveSnapshotRequest, SetScheduleReply, SetScheduleRequest, SnapshotInfo, SnapshotRoot,
 };
 use mooseng_net::rpc::{Call, Code, Status};
 use std::collections::{BTreeMap, BTreeSet};

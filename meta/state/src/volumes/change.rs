@@ -45,8 +45,6 @@ pub(super) fn edited_by(effect: &Effect) -> Vec<InodeId> {
         Effect::Discard { .. }
         | Effect::Access { .. }
         | Effect::Keep { .. }
-        | Effect::Growth
-        | Effect::Overwrite
         | Effect::ClearConflict { .. }
         | Effect::Lock { .. }
         | Effect::EndSessions { .. }

@@ -14,12 +14,11 @@ use crate::command::{Plan, Reply};
 use crate::sessions::{self, SessionRequest};
 use crate::transaction::footprint::Footprint;
 use crate::{COUNTER_MAX, SliceMark, State, data};
-use mooseng_core::extent::INLINE_BYTES_MAX;
 use mooseng_core::id::{IdKind, InodeId, VolumeId};
 use mooseng_core::namespace::{Answer, ContentChange, FileExtent, Op, Outcome, Refusal, Shape, Subject};
 use mooseng_meta_regions::Member;
 use mooseng_volume::{
-    ByteRange, Effect, FileWrite, Forwarded, LARGE_BYTES, Mode, Origin, TreeEdit, VolumeError, VolumeStore,
+    ByteRange, Effect, FileWrite, Forwarded, Mode, Origin, TreeEdit, VolumeError, VolumeStore,
 };
 use std::collections::BTreeSet;
 
@@ -256,15 +255,12 @@ impl Volume<'_> {
                 observation.inodes().for_each(|inode| self.count_links(inode, 0));
             }
             let write = self.write_data(call, size_before)?;
-            let mark =
-                write.as_ref().and_then(|write| mark_of_write(member.mode, call.op, write, size_before));
             let directory_version = observation.directory_version;
             let edits = observation.edits(self.view(), answered, write);
             if edits.iter().any(|edit| matches!(edit, TreeEdit::RemoveDirectory { .. })) {
                 self.note_removed_version(directory_version);
             }
             effects = mooseng_meta_merge::describe(self, &context(member), &edits)?;
-            effects.extend(mark);
         }
         if self.state.shortage.is_some() || (effects.is_empty() && call.forwarded.is_none()) {
             return Ok((outcome, BTreeSet::new()));
@@ -349,22 +345,6 @@ impl Volume<'_> {
     }
 }
 
-/// Notifies other regions whether they may defer the payload, or must first fetch those that they have deferred.
-/// With a home, a copy must stay a state that the home has had. A small payload travels with its change.
-fn mark_of_write(mode: Mode, op: &Op, write: &FileWrite, size_before: u64) -> Option<Effect> {
-    if mode != Mode::Convergent {
-        return None;
-    }
-    let keeps_all = write.hole.is_none()
-        && write.size >= size_before
-        && write.ranges.iter().all(|range| range.offset >= size_before);
-    if !keeps_all {
-        return (size_before >= LARGE_BYTES).then_some(Effect::Overwrite);
-    }
-    let may_lag = matches!(op, Op::Commit { terms, .. } if terms.may_lag);
-    (may_lag && write.payload_bytes() > u64::from(INLINE_BYTES_MAX)).then_some(Effect::Growth)
-}
-
 pub(super) fn origin_of(forwarded: &Forwarded, outcome: &Outcome) -> Origin {
     Origin { request: forwarded.request, low_water: forwarded.low_water, outcome: encode_outcome(outcome) }
 }
@@ -378,31 +358,5 @@ impl State {
     ) -> Result<(), Reply> {
         altered.retain(|inode| !recalled.contains(inode) && self.inodes.contains(inode));
         if altered.is_empty() { Ok(()) } else { Err(Reply::Recall(altered)) }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use mooseng_core::namespace::CommitTerms;
-    use mooseng_core::time::WallTime;
-
-    /// Writes as many bytes as a large file has.
-    fn mark(mode: Mode, may_lag: bool, offset: u64, size_before: u64) -> Option<Effect> {
-        let inode = InodeId::ROOT;
-        let terms = CommitTerms { may_lag, ..CommitTerms::default() };
-        let op = Op::Commit { inode, slices: Vec::new(), extents: Vec::new(), mtime: WallTime(1), terms };
-        let ranges = vec![ByteRange { offset, length: LARGE_BYTES }];
-        let write = FileWrite { file: inode, version: inode, hole: None, ranges, size: offset + LARGE_BYTES };
-        mark_of_write(mode, &op, &write, size_before)
-    }
-
-    #[test]
-    fn only_growth_under_write_behind_may_lag() {
-        assert_eq!(mark(Mode::Convergent, true, 5, 5), Some(Effect::Growth));
-        assert_eq!(mark(Mode::Convergent, false, 5, 5), None);
-        assert_eq!(mark(Mode::Home, true, 5, 5), None);
-        assert_eq!(mark(Mode::Convergent, true, 4, 5), None);
-        assert_eq!(mark(Mode::Convergent, true, 4, LARGE_BYTES), Some(Effect::Overwrite));
     }
 }
