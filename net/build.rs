@@ -28,7 +28,6 @@ const FILES: &[&str] = &[
     "mooseng/v1/feed.proto",
     "mooseng/v1/keys.proto",
     "mooseng/v1/level.proto",
-    "mooseng/v1/log.proto",
     "mooseng/v1/metadata.proto",
     "mooseng/v1/metalogger.proto",
     "mooseng/v1/namespace.proto",

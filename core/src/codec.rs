@@ -1,23 +1,32 @@
-//! One encoding for the values that groups and regions exchange. They appear in images, log entries and messages alike.
+//! One encoding for records, log commands, and the values that groups and regions exchange. Each can gain a field.
 
+mod fields;
 mod stream;
 
-pub use stream::{Reader, Sink};
+pub use stream::{COUNT_MAX, NEWER, Reader, Sink, level_of};
 
+use crate::capability::{Key, PrincipalId};
 use crate::class::{ClassId, FileClass, SliceFormat, StorageClass};
 use crate::cross_checksum::SliceDigest;
 use crate::env::Address;
-use crate::id::{GroupId, InodeId, RegionId, ServerId, SessionId, SliceId, Slot, VolumeId};
-use crate::identity::{Certificate, Fingerprint};
+use crate::export::Operations;
+use crate::fields;
+use crate::id::{
+    GroupId, IdKind, InodeId, RegionId, ReplicaId, ServerId, SessionId, SliceId, Slot, VolumeId,
+};
+use crate::identity::{Certificate, Fingerprint, Principal, Role, Roles};
 use crate::level::Level;
+use crate::namespace::rules::effects::MODE_MASK;
 use crate::namespace::{
-    Caller, FileExtent, FileKind, InodeFlags, Limit, Name, QuotaLimits, SliceInfo, Target, XattrName,
+    Acl, AclKind, AclSummary, Attr, CALLER_GROUPS_MAX, Caller, FileExtent, FileKind, InodeFlags, Limit,
+    LockKind, LockOwner, Name, QuotaLimits, Refusal, SliceInfo, Target, XattrName,
 };
 use crate::parts_digest::PartsDigest;
 use crate::slot_table::Ownership;
 use crate::time::{Stamp, WallTime};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// A value that takes at least one byte, so the input bounds the length of a list.
 pub trait Field: Sized {
@@ -32,51 +41,15 @@ pub trait Field: Sized {
         bytes.into()
     }
 
+    /// Refuses a field that this build does not know, as a replica must, and whatever passes the value on.
     fn from_bytes(bytes: &[u8]) -> Result<Self, &'static str> {
-        let mut reader = Reader::new(bytes);
-        let value = Self::read(&mut reader)?;
-        if reader.is_empty() { Ok(value) } else { Err("length") }
+        Reader::new(bytes).whole()
     }
-}
 
-/// Implements [`Field`] for a struct as its fields in order, or for an enum as a tag and the variant's fields.
-#[macro_export]
-macro_rules! fields {
-    (struct $name:ty { $($field:tt),* }) => {
-        impl $crate::codec::Field for $name {
-            fn write<S: $crate::codec::Sink>(&self, sink: &mut S) {
-                $($crate::codec::Field::write(&self.$field, sink);)*
-            }
-
-            fn read(reader: &mut $crate::codec::Reader<'_>) -> Result<Self, &'static str> {
-                Ok(Self { $($field: $crate::codec::Field::read(reader)?),* })
-            }
-        }
-    };
-    (enum $name:ty { $($tag:literal => $variant:ident $(($inner:ident))? $({ $($field:ident),* })?,)* }) => {
-        impl $crate::codec::Field for $name {
-            fn write<S: $crate::codec::Sink>(&self, sink: &mut S) {
-                match self {
-                    $(Self::$variant $(($inner))? $({ $($field),* })? => {
-                        sink.u8($tag);
-                        $($crate::codec::Field::write($inner, sink);)?
-                        $($($crate::codec::Field::write($field, sink);)*)?
-                    })*
-                }
-            }
-
-            fn read(reader: &mut $crate::codec::Reader<'_>) -> Result<Self, &'static str> {
-                match reader.u8(stringify!($name))? {
-                    $($tag => {
-                        $(let $inner = $crate::codec::Field::read(reader)?;)?
-                        $($(let $field = $crate::codec::Field::read(reader)?;)*)?
-                        Ok(Self::$variant $(($inner))? $({ $($field),* })?)
-                    })*
-                    _ => Err(stringify!($name)),
-                }
-            }
-        }
-    };
+    /// Skips such a field.
+    fn from_report(bytes: &[u8]) -> Result<Self, &'static str> {
+        Reader::of_report(bytes).whole()
+    }
 }
 
 /// Implements [`Field`] with one expression for each direction.
@@ -96,7 +69,8 @@ macro_rules! plain {
 }
 
 plain! {
-    bool: |value, sink| sink.u8(u8::from(*value)), |reader| reader.u8("flag").map(|byte| byte != 0);
+    bool: |value, sink| sink.u8(u8::from(*value)),
+        |reader| [false, true].get(usize::from(reader.u8("flag")?)).copied().ok_or("flag");
     u8: |value, sink| sink.u8(*value), |reader| reader.u8("number");
     u16: |value, sink| sink.u16(*value), |reader| reader.u16("number");
     u32: |value, sink| sink.u32(*value), |reader| reader.u32("number");
@@ -137,6 +111,21 @@ plain! {
         |reader| XattrName::new(reader.bytes("attribute name")?.to_vec()).map_err(|_| "attribute name");
     InodeFlags: |flags, sink| sink.u8(flags.bits()),
         |reader| InodeFlags::new(reader.u8("flags")?.into()).ok_or("flags");
+    Box<str>: |text, sink| sink.long(text.as_bytes()), |reader| String::read(reader).map(Box::from);
+    Box<[u8]>: |bytes, sink| sink.long(bytes), |reader| reader.long("bytes").map(Box::from);
+    Duration: |span, sink| sink.u64(u64::try_from(span.as_micros()).unwrap_or(u64::MAX)),
+        |reader| reader.u64("duration").map(Duration::from_micros);
+    Principal: |principal, sink| principal.to_string().write(sink),
+        |reader| String::read(reader)?.parse().map_err(|_| "principal");
+    Role: |role, sink| sink.long(role.as_str().as_bytes()), |reader| String::read(reader)?.parse().map_err(|_| "role");
+    Roles: |roles, sink| Vec::from_iter(roles.iter()).write(sink),
+        |reader| BTreeSet::read(reader).map(|roles| Roles::of(&Vec::from_iter(roles)));
+    Operations: |set, sink| sink.u32(set.bits()), |reader| Operations::new(reader.u32("operations")?).ok_or("operations");
+    AclSummary: |acls, sink| sink.u8(acls.bits()),
+        |reader| AclSummary::new(reader.u8("summary of ACLs")?.into()).ok_or("summary of ACLs");
+    Acl: |acl, sink| sink.long(&acl.encode()), |reader| Acl::decode(reader.long("ACL")?).ok().flatten().ok_or("ACL");
+    [Key; 3]: |keys, sink| keys.iter().for_each(|key| key.write(sink)),
+        |reader| Ok([Key::read(reader)?, Key::read(reader)?, Key::read(reader)?]);
     [u8; 32]: |hash, sink| sink.bytes(hash), |reader| reader.bytes("hash")?.try_into().map_err(|_| "hash");
     [u8; 16]: |nonce, sink| sink.bytes(nonce), |reader| reader.bytes("nonce")?.try_into().map_err(|_| "nonce");
 }
@@ -150,15 +139,23 @@ impl Field for () {
     }
 }
 
-fields!(struct FileExtent { offset, length, slice, slice_offset });
-fields!(struct PartsDigest { parts, hash });
-fields!(struct Limit { soft, hard });
+fields!(closed struct FileExtent { offset, length, slice, slice_offset });
+fields!(closed struct PartsDigest { parts, hash });
+fields!(closed struct Limit { soft, hard });
 fields!(struct Ownership { group, epoch });
 fields!(struct QuotaLimits { bytes, inodes, grace_seconds });
 fields!(struct SliceInfo { slice, class, length, parts, inline, digest, stored_as, plain_length, format, key });
-fields!(struct Caller { uid, gid, groups });
-fields!(struct Certificate { 0 });
-fields!(struct Fingerprint { 0 });
+fields!(struct Caller { uid, gid, groups } where |caller| caller.groups.len() <= CALLER_GROUPS_MAX);
+fields!(struct Attr {
+    inode, kind, mode, links, uid, gid, size, atime, mtime, ctime, version, class, blocks, rdev, flags, acls,
+    may_have_xattrs, replacements
+} where |attr| attr.mode <= MODE_MASK && attr.kind.fits(attr.inode));
+fields!(closed struct LockOwner { kind, number });
+fields!(closed struct Key { 0 });
+fields!(closed struct PrincipalId { 0 });
+fields!(closed struct ReplicaId { 0 });
+fields!(closed struct Certificate { 0 });
+fields!(closed struct Fingerprint { 0 });
 fields!(enum FileKind {
     1 => Regular,
     2 => Directory,
@@ -168,14 +165,57 @@ fields!(enum FileKind {
     6 => CharDevice,
     7 => BlockDevice,
 });
+fields!(enum AclKind { 1 => Access, 2 => Default, });
+fields!(enum LockKind { 1 => Flock, 2 => Fcntl, });
+fields!(enum Refusal {
+    1 => NotFound,
+    2 => Exists,
+    3 => NotDirectory,
+    4 => IsDirectory,
+    5 => NotEmpty,
+    6 => Invalid,
+    7 => NameTooLong,
+    8 => TooManyLinks,
+    9 => NotPermitted,
+    10 => Stale,
+    11 => NoSpace,
+    12 => AccessDenied,
+    13 => NoAttribute,
+    14 => TooBig,
+    15 => Unsupported,
+    16 => Locked,
+    17 => TooManyLocks,
+    18 => Deadlock,
+    19 => QuotaExceeded,
+    20 => NotPending,
+    21 => TooManyPending,
+    22 => Conflict,
+    23 => ServerRetired,
+    24 => CrossesClasses,
+    25 => CrossesVolumes,
+    26 => VolumeRoot,
+    27 => ReadOnly,
+    28 => LocksLost,
+    29 => OwnerQuotaExceeded,
+});
 
+impl FileKind {
+    /// Is it a directory exactly if the ID says so?
+    pub fn fits(self, inode: InodeId) -> bool {
+        (self == Self::Directory) == (inode.kind() == IdKind::Directory)
+    }
+}
+
+/// A value that names a level needs it.
 impl Field for Level {
     fn write<S: Sink>(&self, sink: &mut S) {
+        sink.needs(*self);
         sink.u8(self.get());
     }
 
     fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
-        Self::new(reader.u8("level")?.into()).filter(|level| *level <= Self::TEST).ok_or("level")
+        let level = Self::new(reader.u8("level")?.into()).ok_or("level")?;
+        reader.permit(level).map(|()| level)
     }
 }
 

@@ -250,10 +250,13 @@ pub struct TenureStatus {
 
 fields!(struct DirectoryGrant { directory, ids, credit, may_mkdir });
 fields!(struct LateTerms { tenure, created, source, target, version, is_exclusive, uses_credit });
-fields!(struct IdRange { first, count });
+fields!(closed struct IdRange { first, count });
 fields!(struct Credit { bytes, inodes });
 fields!(struct Budget { metadata_bytes, inline_bytes });
 fields!(struct BatchLimits { bytes_max, links_max, inline_copies });
+fields!(struct BatchAnswer {
+    tenure, applied, refusal, created, grants, spares, budget, limits, near_limit, time
+});
 
 impl LocalBatch {
     pub fn appends(&self) -> impl Iterator<Item = &LocalAppend> {

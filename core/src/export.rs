@@ -5,8 +5,9 @@ mod operation;
 
 pub use operation::{Operation, Operations};
 
+use crate::class::Classes;
 use crate::id::InodeId;
-use crate::identity::Principal;
+use crate::identity::{Principal, Role};
 use crate::namespace::{Caller, Refusal};
 use bytes::Bytes;
 use std::fmt;
@@ -59,7 +60,19 @@ pub struct Export {
     pub broker: Option<Principal>,
 }
 
+crate::fields!(enum Squash { 1 => None, 2 => Root, 3 => All, });
+crate::fields!(struct ExportRule { writable, squash, uid, gid, denied, history, audit, quotas });
+crate::fields!(struct Export { principal, root, path, rule, classes, broker } where Export::is_valid);
+
 impl Export {
+    fn is_valid(&self) -> bool {
+        self.principal.role() == Role::Mount
+            && self.path.len() <= PATH_BYTES_MAX
+            && self.classes.len() <= GRANTED_CLASSES_MAX
+            && self.classes.iter().all(|class| Classes::canonical(class).is_ok())
+            && self.broker.as_ref().is_none_or(|broker| broker.role() == Role::Broker)
+    }
+
     /// The name under which it was granted.
     pub fn name(&self) -> &str {
         let name = self.principal.name();

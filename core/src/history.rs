@@ -14,7 +14,7 @@ pub const VIEWS_NAME: &str = ".mooseng";
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct SnapshotNumber(pub u32);
 
-crate::fields!(struct SnapshotNumber { 0 });
+crate::fields!(closed struct SnapshotNumber { 0 });
 
 /// The state of the file system that a query reads.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
@@ -26,7 +26,7 @@ pub enum View {
     Snapshot(SnapshotNumber),
 }
 
-crate::fields!(enum View {
+crate::fields!(closed enum View {
     1 => Live,
     2 => Trash,
     3 => Snapshot(number),
@@ -128,7 +128,7 @@ impl TrashGaps {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Retention(pub u32);
 
-crate::fields!(struct Retention { 0 });
+crate::fields!(closed struct Retention { 0 });
 
 impl Retention {
     pub const OFF: Self = Self(0);

@@ -157,7 +157,7 @@ impl SliceSecret {
     }
 }
 
-fields!(struct SliceKey { 0 });
+fields!(closed struct SliceKey { 0 });
 fields!(enum SliceSecret {
     1 => Clear(key),
     2 => Wrapped(key),

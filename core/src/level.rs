@@ -12,8 +12,8 @@ impl Level {
     pub const OLDEST: Self = Self(1);
     /// New clusters start at this level, and an upgrade ends at it.
     pub const NEWEST: Self = Self(1);
-    /// Stands for the next level in tests of upgrades. It adds one setting without effect. Every build can decode it,
-    /// but a server accepts it only if a test has widened its [`LevelRange`].
+    /// Stands for the next level in tests of upgrades. It adds a setting, and a mark in an inode, a host, a command and a
+    /// volume's change. None has an effect. A server accepts the level only if a test has widened its [`LevelRange`].
     pub const TEST: Self = Self(Self::NEWEST.0 + 1);
 
     /// The highest number that formats can express.
@@ -22,6 +22,12 @@ impl Level {
     /// A level by its number, which may belong to another build. `None` if no build can have it.
     pub fn new(number: u32) -> Option<Self> {
         u8::try_from(number).ok().filter(|number| (1..=Self::NUMBER_MAX).contains(number)).map(Self)
+    }
+
+    /// A level that this build knows.
+    pub const fn numbered(number: u8) -> Self {
+        assert!(Self::OLDEST.0 <= number && number <= Self::TEST.0, "a level of this build");
+        Self(number)
     }
 
     pub const fn get(self) -> u8 {

@@ -38,12 +38,12 @@ pub struct OwnerReport {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct OwnerFilter(pub Bytes);
 
-fields!(enum Owner {
+fields!(closed enum Owner {
     1 => User(id),
     2 => Group(id),
 });
-fields!(struct OwnerUse { bytes, inodes });
-fields!(struct OwnerFilter { 0 });
+fields!(closed struct OwnerUse { bytes, inodes });
+fields!(closed struct OwnerFilter { 0 });
 fields!(struct Quota { limits, bytes_grace_end, inodes_grace_end });
 
 impl Owner {

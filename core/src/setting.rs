@@ -7,26 +7,37 @@ use crate::schedule::PointSchedule;
 pub const BACKUPS_HELD: u64 = 3;
 pub const BACKUPS_HELD_MAX: u64 = 32;
 
-/// Rates are in bytes per second. The numbers are in the log and in images, so a new one needs a new level.
+/// Rates are in bytes per second.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Setting {
     /// How fast each chunk server reads to rebuild or move parts.
-    RepairRate = 1,
+    RepairRate,
     /// How fast each chunk server verifies its parts.
-    ScrubRate = 2,
+    ScrubRate,
     /// The percentage of the time in which a chunk server may rebuild parts while clients use it.
-    RepairShare = 3,
+    RepairShare,
     /// How many metadata servers vote in each group, if the cluster has that many.
-    Voters = 4,
+    Voters,
     /// For how many backups the cluster holds the data.
-    BackupsHeld = 5,
+    BackupsHeld,
     /// Only the workers of hosts with a disk of this label get jobs. The value is [`Label::to_raw`].
-    WorkersLabel = 6,
+    WorkersLabel,
     /// Which restore points the cluster holds. The value is [`PointSchedule::to_raw`].
-    PointsKeep = 7,
-    /// Has no effect. It is all that the format level for tests adds, so other clusters refuse it.
-    Test = 255,
+    PointsKeep,
+    /// Has no effect. The format level for tests adds it, so other clusters refuse it.
+    Test,
 }
+
+crate::fields!(enum Setting {
+    1 => RepairRate,
+    2 => ScrubRate,
+    3 => RepairShare,
+    4 => Voters,
+    5 => BackupsHeld,
+    6 => WorkersLabel,
+    7 => PointsKeep,
+    255 => Test since 2,
+});
 
 impl Setting {
     /// The settings that operators see.
@@ -62,10 +73,6 @@ impl Setting {
                 Self::ALL.map(Self::name).join(", ")
             )
         })
-    }
-
-    pub fn numbered(number: u32) -> Option<Self> {
-        Self::ALL.into_iter().chain([Self::Test]).find(|setting| *setting as u32 == number)
     }
 
     /// The lowest valid value in MiB/s, percent, servers or backups, and the harm of a lower one.

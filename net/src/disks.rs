@@ -98,7 +98,7 @@ impl<T: Field + PartialEq> HashedList<T> {
 
     fn update(&mut self, encoded: &[u8]) -> Result<(), &'static str> {
         if !encoded.is_empty() {
-            let value = Arc::new(T::from_bytes(encoded)?);
+            let value = Arc::new(T::from_report(encoded)?);
             *self = Self { value, hash: hash_of(encoded), encoded: Bytes::new() };
         }
         Ok(())

@@ -30,7 +30,8 @@ use bytes::Bytes;
 use mooseng_core::env::{DiskError, Env, OpenMode};
 use mooseng_core::id::{ClusterId, ServerId};
 
-const IDENTITY: Envelope = Envelope { magic: b"MOOSEIDN", version: 9, name: "identity file", bytes_max: 512 };
+const IDENTITY: Envelope =
+    Envelope { magic: b"MOOSEIDN", version: 10, name: "identity file", bytes_max: 512 };
 const ROLE: Envelope = Envelope { magic: b"MOOSEROL", version: 1, name: "server role", bytes_max: 512 };
 /// Offset of the role within each copy.
 const ROLE_AT: usize = IDENTITY.bytes_max;
@@ -281,8 +282,8 @@ mod tests {
             "identity: the header of this identity file is truncated or fails its checksum; empty the data directory \
              and let the server join again as a new one"
         );
-        let newer = Envelope { version: 10, ..IDENTITY }.seal(b"something else");
-        assert!(line(&newer).contains("has format version 10, and this program knows 9"));
+        let newer = Envelope { version: 11, ..IDENTITY }.seal(b"something else");
+        assert!(line(&newer).contains("has format version 11, and this program knows 10"));
         let mut rotten = IDENTITY_ONE.image(Role::Metadata);
         rotten[2] ^= 3;
         rotten[COPY_AT + 2] ^= 3;

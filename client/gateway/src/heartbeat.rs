@@ -7,7 +7,7 @@ use crate::failure::Failure;
 use crate::gateway::Gateway;
 use crate::link::{Endpoint, Lane, Link, SILENCE_MAX};
 use crate::members::admits;
-use crate::packing::{decode, plain};
+use crate::packing::{decode_report, plain};
 use crate::tasks::race;
 use crate::view::description_hash;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -15,9 +15,7 @@ use mooseng_core::env::{Address, sleep, timeout, timeout_at};
 use mooseng_core::id::{RegionId, VolumeId};
 use mooseng_core::time::Instant;
 use mooseng_net::proto::regions::BodyOnly;
-use mooseng_volume::{
-    CHANGE_LEVEL, FederationCommand, Heartbeat, KnownRegion, PeerReply, PeerRequest, Progress,
-};
+use mooseng_volume::{FederationCommand, Heartbeat, KnownRegion, PeerReply, PeerRequest, Progress};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::sync::Arc;
@@ -84,7 +82,7 @@ async fn exchange(
     let client = endpoint.client(Lane::Control);
     let result = client.heartbeat(&BodyOnly {}, body, sent_at + SILENCE_MAX).await;
     let (_, body) = result.inspect_err(|_| endpoint.on_failure())?;
-    let reply: Heartbeat = decode(&body).map_err(Failure::unavailable)?;
+    let reply: Heartbeat = decode_report(&body).map_err(Failure::unavailable)?;
     let now = gateway.now();
     {
         let mut state = link.state();
@@ -132,7 +130,7 @@ fn compose(gateway: &Gateway, target: RegionId, is_wanted: impl Fn(&Progress) ->
     shared.retain(|work| admits(&work.status, target));
     Heartbeat {
         time: gateway.env.clock().wall(),
-        level: CHANGE_LEVEL,
+        level: shared.iter().map(|work| work.status.group_level.get()).min().unwrap_or(0),
         table: view.position(),
         description_hash: description_hash(&view.contact, &view.trusts(target)),
         alive: shared.iter().map(|work| work.status.progress.volume.id).collect(),

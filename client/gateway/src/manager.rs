@@ -3,8 +3,9 @@
 use crate::election::{is_working_home, next_epoch};
 use crate::members::{Observations, is_established, other_regions};
 use mooseng_core::id::RegionId;
+use mooseng_core::level::Level;
 use mooseng_core::time::Instant;
-use mooseng_volume::{CHANGE_LEVEL, Epoch, MemberId, MemberStatus, Mode, Phase};
+use mooseng_volume::{Epoch, MemberId, MemberStatus, Mode, Phase};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ pub(crate) enum Step {
     Stop(&'static str),
     Remove(MemberId),
     DropLocks(RegionId),
-    RaiseLevel(u8),
+    RaiseLevel(Level),
 }
 
 #[derive(Default)]
@@ -90,7 +91,7 @@ impl Manager {
             return removal;
         }
         let levels = others.iter().map(|region| around.levels.get(region).copied().unwrap_or(0));
-        let level = levels.fold(CHANGE_LEVEL, u8::min);
+        let level = Level::new(levels.fold(status.group_level.get(), u8::min).into())?;
         (level > status.settings.level).then_some(Step::RaiseLevel(level))
     }
 

@@ -5,7 +5,7 @@ mod volumes;
 
 use crate::failure::Failure;
 use crate::orders::volume_of;
-use crate::packing::{decode, plain};
+use crate::packing::{decode_report, plain};
 use crate::tasks::lock;
 use crate::view::View;
 use crate::volume::PAUSE;
@@ -151,7 +151,7 @@ impl Operator {
         let gateway = gateway.ok_or_else(|| Failure::unavailable(NO_GATEWAY))?;
         let client = GatewayClient::new(self.channels.to(&gateway.local));
         let (_, body) = client.operate(&BodyOnly {}, plain(order), self.now() + CALL_MAX).await?;
-        decode(&body).map_err(Failure::unavailable)
+        decode_report(&body).map_err(Failure::unavailable)
     }
 
     /// The table's home needs no gateway for this.

@@ -17,6 +17,10 @@ pub(crate) fn decode<T: Field>(bytes: &[u8]) -> Result<T, Status> {
     T::from_bytes(bytes).map_err(malformed)
 }
 
+pub(crate) fn decode_report<T: Field>(bytes: &[u8]) -> Result<T, Status> {
+    T::from_report(bytes).map_err(malformed)
+}
+
 fn malformed(field: &str) -> Status {
     Status::new(Code::Invalid, format!("body: the field `{field}` is malformed"))
 }

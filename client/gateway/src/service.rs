@@ -8,7 +8,7 @@ use crate::gateway::Gateway;
 use crate::heartbeat;
 use crate::link::{CALL_MAX, Lane, Link, volume_call};
 use crate::orders::Orders;
-use crate::packing::{decode, pack, plain, unpack};
+use crate::packing::{decode, decode_report, pack, plain, unpack};
 use crate::supervisor::REPORT_INTERVAL;
 use crate::view::View;
 use bytes::Bytes;
@@ -72,7 +72,7 @@ impl wire::Region for Service {
 
     async fn heartbeat(&self, call: Call, _: BodyOnly, body: Bytes) -> Result<(BodyOnly, Body), Status> {
         let link = self.caller(&call)?;
-        let reply = plain(&heartbeat::answer(&self.gateway, &link, decode(&body)?));
+        let reply = plain(&heartbeat::answer(&self.gateway, &link, decode_report(&body)?));
         link.state().bytes_received += body.len() as u64;
         link.state().bytes_sent += reply.len();
         Ok((BodyOnly {}, reply))

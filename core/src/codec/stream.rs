@@ -1,6 +1,16 @@
 //! Writes and reads numbers, which are little-endian, and byte strings, which have a length prefix.
 
-/// The output of the encoder: a buffer or a hash.
+use super::Field;
+use crate::level::Level;
+
+/// The error for a field or a variant that needs a higher level than the reader has.
+pub const NEWER: &str = "field of a newer version";
+/// No counter that is read can overflow.
+pub const COUNT_MAX: u64 = 1 << 62;
+/// Ends a list of later fields.
+const END: u8 = 0;
+
+/// The output of the encoder: a buffer, a hash, or the level that the output needs.
 pub trait Sink {
     fn u8(&mut self, value: u8);
     fn u16(&mut self, value: u16);
@@ -10,6 +20,52 @@ pub trait Sink {
     fn bytes(&mut self, value: &[u8]);
     /// Bytes of any length.
     fn long(&mut self, value: &[u8]);
+
+    /// Only a build that supports this level can read the output.
+    fn needs(&mut self, _: Level) {}
+
+    /// Like [`Self::long`], for bytes that are costly to compute.
+    fn long_with<B: AsRef<[u8]>>(&mut self, encode: impl FnOnce() -> B) {
+        self.long(encode().as_ref());
+    }
+
+    /// Writes a field that was added at a level, unless it has its default.
+    fn later<T: Field + Default + PartialEq>(&mut self, tag: u8, since: Level, value: &T) {
+        if *value != T::default() {
+            self.needs(since.max(level_of(value)));
+            self.u8(tag);
+            self.long_with(|| value.to_bytes());
+        }
+    }
+
+    /// Ends the later fields.
+    #[inline]
+    fn end(&mut self) {
+        self.u8(END);
+    }
+}
+
+/// The lowest level at which a value may be written.
+pub fn level_of(value: &impl Field) -> Level {
+    let mut needed = Needed(Level::OLDEST);
+    value.write(&mut needed);
+    needed.0
+}
+
+struct Needed(Level);
+
+impl Sink for Needed {
+    fn u8(&mut self, _: u8) {}
+    fn u16(&mut self, _: u16) {}
+    fn u32(&mut self, _: u32) {}
+    fn u64(&mut self, _: u64) {}
+    fn bytes(&mut self, _: &[u8]) {}
+    fn long(&mut self, _: &[u8]) {}
+    fn long_with<B: AsRef<[u8]>>(&mut self, _: impl FnOnce() -> B) {}
+
+    fn needs(&mut self, level: Level) {
+        self.0 = self.0.max(level);
+    }
 }
 
 impl Sink for Vec<u8> {
@@ -50,12 +106,56 @@ impl Sink for Vec<u8> {
 /// Decodes untrusted bytes field by field. Every error names the field.
 pub struct Reader<'a> {
     remaining: &'a [u8],
+    level: Level,
+    skips_unknown: bool,
 }
 
 impl<'a> Reader<'a> {
     #[inline]
     pub fn new(bytes: &'a [u8]) -> Self {
-        Self { remaining: bytes }
+        Self::up_to(Level::TEST, bytes)
+    }
+
+    /// Refuses what needs a higher level.
+    #[inline]
+    pub fn up_to(level: Level, bytes: &'a [u8]) -> Self {
+        Self { remaining: bytes, level, skips_unknown: false }
+    }
+
+    /// Skips the fields that this build does not know.
+    pub fn of_report(bytes: &'a [u8]) -> Self {
+        Self { skips_unknown: true, ..Self::new(bytes) }
+    }
+
+    /// Reads a value that takes all remaining bytes.
+    pub fn whole<T: Field>(mut self) -> Result<T, &'static str> {
+        let value = T::read(&mut self)?;
+        if self.is_empty() { Ok(value) } else { Err("length") }
+    }
+
+    #[inline]
+    pub fn permit(&self, level: Level) -> Result<(), &'static str> {
+        if level <= self.level || self.skips_unknown { Ok(()) } else { Err(NEWER) }
+    }
+
+    /// Reads what [`Sink::later`] has written.
+    #[inline]
+    pub fn later<T: Field + Default>(&mut self, tag: u8, since: Level) -> Result<T, &'static str> {
+        let Some(rest) = self.remaining.strip_prefix(&[tag]) else { return Ok(T::default()) };
+        self.remaining = rest;
+        self.permit(since)?;
+        Self { remaining: self.long("later field")?, ..*self }.whole()
+    }
+
+    /// Reads the end of the later fields. Those before it are unknown to this build.
+    pub fn end(&mut self) -> Result<(), &'static str> {
+        while self.u8("end of a record")? != END {
+            if !self.skips_unknown {
+                return Err(NEWER);
+            }
+            self.long("later field")?;
+        }
+        Ok(())
     }
 
     #[inline]
@@ -99,7 +199,7 @@ impl<'a> Reader<'a> {
     #[inline]
     pub fn count(&mut self, field: &'static str) -> Result<u64, &'static str> {
         let count = self.u64(field)?;
-        if count > 1 << 62 { Err(field) } else { Ok(count) }
+        if count > COUNT_MAX { Err(field) } else { Ok(count) }
     }
 
     #[inline]

@@ -3,11 +3,11 @@
 use crate::source::{files, sources};
 use std::path::Path;
 
-fn relative(path: &Path) -> String {
+pub(crate) fn relative(path: &Path) -> String {
     path.strip_prefix(crate::root()).expect("a file of the repository").display().to_string()
 }
 
-fn is_product(path: &str) -> bool {
+pub(crate) fn is_product(path: &str) -> bool {
     let is_test = |word: &str| {
         ["/", "_"]
             .iter()
@@ -18,7 +18,7 @@ fn is_product(path: &str) -> bool {
 }
 
 /// The lines of a file before its module of tests.
-fn without_tests(text: &str) -> Vec<&str> {
+pub(crate) fn without_tests(text: &str) -> Vec<&str> {
     let mut lines = Vec::from_iter(text.lines());
     let opens_tests = |pair: &[&str]| {
         pair[0].starts_with("#[cfg(test") && pair[1].starts_with("mod ") && pair[1].contains('{')

@@ -7,6 +7,7 @@ mod edges;
 mod entropy;
 mod features;
 mod limits;
+mod records;
 mod source;
 mod words;
 

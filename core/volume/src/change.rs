@@ -10,8 +10,6 @@ use mooseng_core::time::{Stamp, WallTime};
 
 pub const BATCH_CHANGES_MAX: usize = 1_000;
 pub const BATCH_BYTES_MAX: usize = 256 << 10;
-/// The newest format of changes that this build knows.
-pub const CHANGE_LEVEL: u8 = 1;
 
 /// Names the contents of a file. A new file's version is its own id, and a conflict copy's id is its first version.
 pub type Version = InodeId;
@@ -29,9 +27,11 @@ pub struct Change {
     pub previous: u128,
     pub effects: Vec<Effect>,
     pub origin: Option<Origin>,
+    /// The field that the format level for tests adds.
+    pub is_marked: bool,
 }
 
-fields!(struct Change { id, stamp, epoch, seen, previous, effects, origin });
+fields!(struct Change { id, stamp, epoch, seen, previous, effects, origin } later { 1 => is_marked since 2 });
 
 impl Change {
     pub fn knew(&self, other: ChangeId) -> bool {
@@ -191,7 +191,7 @@ pub struct Place {
     pub name: Name,
 }
 
-fields!(struct Place { directory, name });
+fields!(closed struct Place { directory, name });
 
 /// All that regions share of an inode, except its names and contents.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -240,7 +240,7 @@ pub struct ByteRange {
     pub length: u64,
 }
 
-fields!(struct ByteRange { offset, length });
+fields!(closed struct ByteRange { offset, length });
 
 /// Punches `hole`, writes `ranges` in order, and sets the size. Its *payload* is the bytes of all ranges in a row.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -267,7 +267,7 @@ pub struct RequestId {
     pub sequence: u64,
 }
 
-fields!(struct RequestId { region, session, sequence });
+fields!(closed struct RequestId { region, session, sequence });
 
 /// The forwarded request that a change answers. `outcome` is a protobuf message.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -9,8 +9,8 @@ mod tree;
 mod vector;
 
 pub use change::{
-    Attribute, BATCH_BYTES_MAX, BATCH_CHANGES_MAX, ByteRange, CHANGE_LEVEL, Change, Control, Effect,
-    FileWrite, Node, Origin, Place, RequestId, Tag, Version,
+    Attribute, BATCH_BYTES_MAX, BATCH_CHANGES_MAX, ByteRange, Change, Control, Effect, FileWrite, Node,
+    Origin, Place, RequestId, Tag, Version,
 };
 pub use federation::{
     Contact, Federation, FederationCommand, FederationReply, FederationRequest, FederationTable,

@@ -4,6 +4,7 @@ use crate::{ByteRange, Change, Epoch, MemberId, Position, Vector};
 use mooseng_core::class::FileClass;
 use mooseng_core::fields;
 use mooseng_core::id::{RegionId, VolumeId};
+use mooseng_core::level::Level;
 use mooseng_core::time::Stamp;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +30,7 @@ pub struct VolumeKey {
     pub nonce: u64,
 }
 
-fields!(struct VolumeKey { id, nonce });
+fields!(closed struct VolumeKey { id, nonce });
 
 /// What all members of a volume share. The latest value wins.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -37,7 +38,8 @@ pub struct Settings {
     pub invited: BTreeSet<RegionId>,
     pub backlog_bytes_max: u64,
     pub failover_after_ms: u64,
-    pub level: u8,
+    /// The format level of its changes. It rises once the clusters of all members have reached it.
+    pub level: Level,
 }
 
 fields!(struct Settings { invited, backlog_bytes_max, failover_after_ms, level });
@@ -161,6 +163,8 @@ pub struct MemberStatus {
     pub members: BTreeMap<MemberId, Peer>,
     pub settings: Settings,
     pub limits: LocalLimits,
+    /// The format level of the group that has this member.
+    pub group_level: Level,
     pub horizon: Stamp,
     pub backlog_changes: u64,
     pub backlog_bytes: u64,
@@ -173,8 +177,8 @@ pub struct MemberStatus {
 }
 
 fields!(struct MemberStatus {
-    progress, mode, region, is_home, successor, next_id, members, settings, limits, horizon, backlog_changes,
-    backlog_bytes, held_bytes, conflicts, lags, size
+    progress, mode, region, is_home, successor, next_id, members, settings, limits, group_level, horizon,
+    backlog_changes, backlog_bytes, held_bytes, conflicts, lags, size
 });
 
 /// The names that a member shows, the data of their files without holes, and the data of removed files that it still holds.

@@ -24,6 +24,7 @@ fields!(struct Joiner { secret, name, contact });
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Heartbeat {
     pub time: WallTime,
+    /// The lowest format level among the sender's groups that share a volume with the receiver.
     pub level: u8,
     pub table: Position,
     /// Changes when the answer to `Describe` does.

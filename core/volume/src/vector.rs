@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct MemberId(pub u64);
 
-fields!(struct MemberId { 0 });
+fields!(closed struct MemberId { 0 });
 
 impl MemberId {
     /// Numbers all changes of a volume with a home, so they form one sequence.
@@ -24,7 +24,7 @@ pub struct ChangeId {
     pub number: u64,
 }
 
-fields!(struct ChangeId { member, number });
+fields!(closed struct ChangeId { member, number });
 
 /// The term of a home. In a convergent volume it is the default.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -33,7 +33,7 @@ pub struct Epoch {
     pub home: RegionId,
 }
 
-fields!(struct Epoch { number, home });
+fields!(closed struct Epoch { number, home });
 
 /// The epoch and number of a member's last change.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -42,7 +42,7 @@ pub struct Position {
     pub number: u64,
 }
 
-fields!(struct Position { epoch, number });
+fields!(closed struct Position { epoch, number });
 
 /// For each member, how many of its changes are merged.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

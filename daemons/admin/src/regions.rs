@@ -76,7 +76,7 @@ impl Regions {
     pub async fn fetch(leader: Channel, now: WallTime, deadline: Instant) -> Result<Option<Self>, CallError> {
         let client = VolumesClient::new(leader);
         let (_, body) = client.describe_region(&BodyOnly {}, Body::Empty, deadline).await?;
-        Ok(RegionReport::from_bytes(&body).ok().map(|report| Self::of(&report, now)))
+        Ok(RegionReport::from_report(&body).ok().map(|report| Self::of(&report, now)))
     }
 
     pub fn of(report: &RegionReport, now: WallTime) -> Self {

@@ -617,7 +617,7 @@ fn a_metadata_directory_of_another_version_is_rejected_and_left_intact() {
 fn assert_other_versions_are_rejected(directory: &Path, server: &[&str]) {
     let identity = directory.join("identity");
     let mut bytes = std::fs::read(&identity).expect("read");
-    for version in [8, 10] {
+    for version in [9, 11] {
         for copy in [0, 4_096] {
             bytes[copy + 8] = version;
             let checksum = crc32c(&bytes[copy..copy + 32]);
@@ -625,7 +625,7 @@ fn assert_other_versions_are_rejected(directory: &Path, server: &[&str]) {
         }
         std::fs::write(&identity, &bytes).expect("write");
         let before = contents(directory);
-        let why = format!("this identity file has format version {version}, and this program knows 9");
+        let why = format!("this identity file has format version {version}, and this program knows 10");
         assert_fails(server, &format!("identity: {why}; start the version of MooseNG that wrote it"));
         assert!(contents(directory) == before, "the data directory was modified");
     }

@@ -18,8 +18,8 @@ use mooseng_machine::RealEnv;
 use mooseng_net::proto::regions::{BodyOnly, GatewayClient, RegionClient};
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use mooseng_volume::{
-    Attribute, Batch, CHANGE_LEVEL, Change, ChangeId, Effect, Heartbeat, Order, VolumeCommand, VolumeQuery,
-    VolumeReply, VolumeRequest,
+    Attribute, Batch, Change, ChangeId, Effect, Heartbeat, Order, VolumeCommand, VolumeQuery, VolumeReply,
+    VolumeRequest,
 };
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -77,7 +77,7 @@ fn gateway(env: &RealEnv) -> Channel {
 async fn gets_heartbeat(env: &RealEnv) -> bool {
     let heartbeat = Heartbeat {
         time: env.clock().wall(),
-        level: CHANGE_LEVEL,
+        level: 1,
         table: Default::default(),
         description_hash: 0,
         alive: Default::default(),
@@ -96,6 +96,7 @@ async fn merge_malformed(env: &RealEnv, session: &Session) {
     let member = *status.members.keys().find(|member| **member != own.member).expect("a peer");
     let change = Change {
         id: ChangeId { member, number: own.vector.get(member) + 1 },
+        is_marked: false,
         stamp: Stamp::new(env.clock().wall().0.unsigned_abs() / 1_000_000, 0),
         epoch: own.promised,
         seen: own.vector.clone(),

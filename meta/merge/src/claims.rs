@@ -33,7 +33,7 @@ pub(crate) struct ClaimId {
     pub(crate) tag: Tag,
 }
 
-fields!(struct ClaimId { place, added, inode, tag });
+fields!(closed struct ClaimId { place, added, inode, tag });
 
 impl ClaimId {
     pub(crate) fn key(&self, table: Table) -> Key {

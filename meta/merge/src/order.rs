@@ -13,7 +13,7 @@ pub(crate) struct Dot {
     pub(crate) number: u64,
 }
 
-fields!(struct Dot { stamp, member, number });
+fields!(closed struct Dot { stamp, member, number });
 
 impl Dot {
     pub(crate) fn id(self) -> ChangeId {

@@ -17,7 +17,7 @@ pub(crate) struct Sweep {
     prefix: Bytes,
 }
 
-fields!(struct Sweep { next, prefix });
+fields!(closed struct Sweep { next, prefix });
 
 impl Pass<'_> {
     /// Has the names that a table has for `source` decided in the union of `target`.

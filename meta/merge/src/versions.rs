@@ -40,7 +40,7 @@ struct Rank {
     index: u64,
 }
 
-fields!(struct Rank { run, index });
+fields!(closed struct Rank { run, index });
 
 impl Rank {
     fn exit_key(self) -> Key {

@@ -3,6 +3,7 @@
 use crate::member::{Member, takes_part};
 use crate::{check, malformed, refuse_unless, require};
 use mooseng_core::codec::Field;
+use mooseng_core::level::Level;
 use mooseng_core::time::{HybridClock, Stamp, WallTime};
 use mooseng_core::{fields, plant};
 use mooseng_volume::{
@@ -181,6 +182,7 @@ impl Member {
             previous: self.log.last(member).hash,
             effects,
             origin,
+            is_marked: self.settings.level >= Level::TEST,
         };
         self.append(records, &change);
         change

@@ -254,7 +254,7 @@ impl Member {
         }
     }
 
-    /// The caller fills in `held_bytes` and `conflicts`.
+    /// The caller fills in `group_level`, `held_bytes` and `conflicts`.
     pub fn status(&self, records: &dyn Records) -> MemberStatus {
         let others =
             self.acknowledgements().filter(|(id, _)| *id != self.id && self.roster.peer(*id).is_some());
@@ -268,6 +268,7 @@ impl Member {
             members: self.roster.peers().map(|(id, peer)| (id, peer.clone())).collect(),
             settings: self.settings.clone(),
             limits: self.limits,
+            group_level: self.settings.level,
             horizon: self.horizon,
             backlog_changes: self.lag(records, &Vector::default()).changes,
             backlog_bytes: self.log.bytes,

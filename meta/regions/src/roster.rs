@@ -7,8 +7,8 @@ use mooseng_core::id::RegionId;
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::time::{Stamp, WallTime};
 use mooseng_volume::{
-    CHANGE_LEVEL, Change, Control, Effect, MEMBERS_MAX, MemberId, Mode, Peer, Phase, RecordsMut, Settings,
-    Vector, VolumeError,
+    Change, Control, Effect, MEMBERS_MAX, MemberId, Mode, Peer, Phase, RecordsMut, Settings, Vector,
+    VolumeError,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -178,8 +178,7 @@ impl Member {
     }
 
     fn check_settings(&self, settings: &Settings) -> Result<(), VolumeError> {
-        let is_known = (self.settings.level..=CHANGE_LEVEL).contains(&settings.level);
-        refuse_unless(is_known, "level: it cannot fall, or rise above what this version supports")?;
+        refuse_unless(settings.level >= self.settings.level, "level: it cannot fall")?;
         refuse_unless(settings.backlog_bytes_max > 0, "backlog: it must be above 0")?;
         refuse_unless(settings.failover_after_ms > 0, "failover time: it must be above 0")
     }
@@ -189,9 +188,6 @@ impl Member {
         change.effects.iter().try_for_each(|effect| match effect {
             Effect::Control(Control::Add { member, peer }) => {
                 check(self.is_valid_add(*member, peer), "a new member")
-            }
-            Effect::Control(Control::Configure(settings)) => {
-                check(settings.level <= CHANGE_LEVEL, "the level")
             }
             Effect::Control(Control::HandOver { .. }) | Effect::Lock { .. } | Effect::EndSessions { .. } => {
                 check(self.mode != Mode::Convergent, "the volume has no home")

@@ -119,7 +119,7 @@ impl Admin for AdminService {
                 return Err(invalid(format!("{name}: no disk has the label `{label}`; {remedy}")));
             }
         }
-        self.commit(CommandKind::SetSetting { setting, value }).await?;
+        self.commit(CommandKind::set(setting, value)).await?;
         if setting == Setting::WorkersLabel {
             self.server.ask_all(Question::Follow(true)).await?;
         }

@@ -10,7 +10,7 @@ use crate::{ChangeInfo, FileServiceConfig, FileStateMachine, Proposal};
 use bytes::Bytes;
 use futures::channel::oneshot;
 use mooseng_core::event::Event;
-use mooseng_core::id::{InodeId, SessionId};
+use mooseng_core::id::{GroupId, InodeId, SessionId};
 use mooseng_core::namespace::{Answer, Op, RequestFate};
 use mooseng_core::plant;
 use mooseng_core::telemetry::Stage;
@@ -144,6 +144,12 @@ impl FileStateMachine {
         }
         if !self.group.is_ready_leader() {
             return Some(Denied::Unavailable("the new leader has not applied its log yet".into()));
+        }
+        // The command may have records of a group that has risen before this one.
+        if self.group.state.group() != GroupId::ROOT {
+            return Some(Denied::Unavailable(
+                "the group has not reached the cluster's format level yet".into(),
+            ));
         }
         Some(LEVEL_TOO_LOW)
     }

@@ -95,6 +95,7 @@ impl StateConfig {
         sink.u32(self.pending_max);
         sink.u32(self.root_retention.0);
         sink.u32(self.trash_age_min);
+        sink.end();
     }
 
     pub(crate) fn take(reader: &mut Reader<'_>, level: Level) -> Result<Self, &'static str> {
@@ -111,6 +112,7 @@ impl StateConfig {
             trash_age_min: reader.u32("trash_age_min")?,
             level,
         };
+        reader.end()?;
         config.check().map_err(|_| "configuration")?;
         Ok(config)
     }

@@ -3,12 +3,16 @@
 
 use crate::State;
 use crate::command::Reply;
-use crate::store::record::{Reader, Sink, StateRecord};
+use crate::fields;
+use crate::store::field::keyed_records;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::setting::Setting;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SettingValue(u64);
+
+fields!(struct SettingValue { 0 });
+keyed_records! { 104 => SettingValue: Setting, }
 
 impl State {
     pub fn setting(&self, setting: Setting) -> Option<u64> {
@@ -24,20 +28,11 @@ impl State {
         self.follow_point_schedule();
         Reply::Done
     }
-}
 
-impl StateRecord for SettingValue {
-    type Key = Setting;
-    const TABLE: u8 = 104;
-
-    fn put<S: Sink>(&self, key: &Setting, sink: &mut S) {
-        sink.u8(*key as u8);
-        sink.u64(self.0);
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(Setting, Self), &'static str> {
-        let setting = Setting::numbered(reader.u8("setting")?.into()).ok_or("setting")?;
-        Ok((setting, Self(reader.u64("value of a setting")?)))
+    pub(crate) fn mark_hosts(&mut self) {
+        for number in Vec::from_iter(self.hosts().map(|(number, _)| number)) {
+            self.hosts.change(&number, |host| host.is_marked = true);
+        }
     }
 }
 
@@ -51,7 +46,7 @@ mod tests {
     use mooseng_core::level::Level;
 
     fn set(state: &mut State, value: Option<u64>) -> Reply {
-        apply_next(state, CommandKind::SetSetting { setting: Setting::RepairRate, value })
+        apply_next(state, CommandKind::set(Setting::RepairRate, value))
     }
 
     #[test]
@@ -69,7 +64,7 @@ mod tests {
 
     #[test]
     fn the_repair_share_is_a_percentage() {
-        let share = |value| CommandKind::SetSetting { setting: Setting::RepairShare, value: Some(value) };
+        let share = |value| CommandKind::set(Setting::RepairShare, Some(value));
         let mut state = State::new(StateConfig::default());
         let accepted = [0, 1, 100, 101].map(|value| apply_next(&mut state, share(value)) == Reply::Done);
         assert_eq!(accepted, [false, true, true, false]);
@@ -78,7 +73,7 @@ mod tests {
 
     #[test]
     fn the_test_setting_needs_the_test_level() {
-        let set = CommandKind::SetSetting { setting: Setting::Test, value: Some(7) };
+        let set = CommandKind::set(Setting::Test, Some(7));
         let mut state = State::new(StateConfig::default());
         assert_eq!(apply_next(&mut state, set.clone()), Reply::Refused(Refusal::Unsupported));
         apply_next(&mut state, CommandKind::RaiseLevel { level: Level::TEST });

@@ -46,13 +46,12 @@ use crate::{
     AllocatedReplica, Amount, AnswerKey, Arrival, Balancing, CachedReply, CachingSession, CallId,
     ChunkServerRecord, CommitRecord, Counter, Cut, Departure, EntryKey, EntryLookup, EntryRecord, ExtentKey,
     Garbage, Inline, Inode, InodeWithAcl, Intent, IntentId, Item, Live, LockTable, Nonce, Orphan, Pending,
-    Placement, Reader, Rebalance, ServerMode, SessionRecord, Shortage, Sink, SliceCounter, SliceMark,
-    SlotSet, StateConfig, StateRecord, StateTable, SymlinkTarget, Table, TableVisitor, Usage, Xattr,
-    XattrKey,
+    Placement, Reader, Rebalance, ServerMode, SessionRecord, Shortage, SliceCounter, SliceMark, SlotSet,
+    StateConfig, StateRecord, StateTable, SymlinkTarget, Table, TableVisitor, Usage, Xattr, XattrKey, fields,
 };
 use mooseng_core::age::ClockHistory;
 use mooseng_core::class::ClassDefinition;
-use mooseng_core::codec::Field;
+use mooseng_core::codec::{COUNT_MAX, Field};
 use mooseng_core::delegation::Budget;
 use mooseng_core::id::{GroupId, IdKind, InodeId, ReplicaId, ServerId, SessionId, SliceId, Slot, VolumeId};
 use mooseng_core::key::WrappedKey;
@@ -65,7 +64,7 @@ use mooseng_volume::Change;
 use std::sync::Arc;
 
 tables::state! {
-    // The records of slots, which move with them. An image has all tables in the order of these lists.
+    // The records of slots, which move with them. An edit names its table by its place in the first three lists.
     slot_tables {
         pub inodes: InodeTable,
         pub entries: Tracked<EntryRecord>,
@@ -331,7 +330,7 @@ impl State {
     fn hash_with(&self, tables: u128) -> u128 {
         let mut digest = Digest::new(0);
         self.config.put(&mut digest);
-        self.scalars.put(&mut digest);
+        self.scalars.write(&mut digest);
         let rises = u128::from(self.level().get() - 1);
         digest.finish().wrapping_add(tables).wrapping_add(rises)
     }
@@ -541,22 +540,5 @@ impl State {
     }
 }
 
-impl Scalars {
-    pub(crate) fn put<S: Sink>(&self, sink: &mut S) {
-        sink.u64(self.applied);
-        sink.u64(self.stamp.0);
-        self.clock.write(sink);
-        sink.u64(self.next_session);
-        sink.u64(self.next_replica);
-    }
-
-    pub(crate) fn take(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
-        Ok(Self {
-            applied: reader.count("applied index")?,
-            stamp: Stamp(reader.u64("stamp")?),
-            clock: Field::read(reader)?,
-            next_session: reader.count("next session")?,
-            next_replica: reader.count("next replica")?,
-        })
-    }
-}
+fields!(struct Scalars { applied, stamp, clock, next_session, next_replica }
+    where |scalars| scalars.applied.max(scalars.next_session).max(scalars.next_replica) <= COUNT_MAX);

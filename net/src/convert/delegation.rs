@@ -46,7 +46,7 @@ fields! {
 }
 
 fn inline_key(field: &'static str, wire: Bytes) -> Result<Option<(KeyVersion, WrappedKey)>, Malformed> {
-    let key = (!wire.is_empty()).then(|| codec::Field::from_bytes(&wire));
+    let key = (!wire.is_empty()).then(|| codec::Field::from_report(&wire));
     key.transpose().map_err(|what| Malformed::new(field, format!("invalid {what}")))
 }
 

@@ -33,7 +33,10 @@ pub fn nonce(field: &'static str, bytes: &[u8]) -> Result<[u8; NONCE_BYTES], Mal
 }
 
 pub fn session(field: &'static str, raw: u64) -> Result<SessionId, Malformed> {
-    if raw == 0 { Err(Malformed::new(field, "0 is not a valid session id")) } else { Ok(SessionId(raw)) }
+    if !(1..=mooseng_core::codec::COUNT_MAX).contains(&raw) {
+        return Err(Malformed::new(field, format!("{raw} is not a valid session id")));
+    }
+    Ok(SessionId(raw))
 }
 
 pub fn slot(field: &'static str, raw: u32) -> Result<Slot, Malformed> {

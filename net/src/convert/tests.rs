@@ -1,7 +1,7 @@
 //! Values round-trip, malformed input never panics, and errors name the invalid field.
 
 use super::*;
-use crate::proto::{cluster, log, metadata, namespace as proto, raft, rpc};
+use crate::proto::{cluster, metadata, namespace as proto, raft, rpc};
 use bytes::Bytes;
 use mooseng_core::class::{FileClass, SliceFormat, StorageClass};
 use mooseng_core::delegation::{
@@ -504,7 +504,6 @@ fn decode_everything(bytes: &Bytes) -> u32 {
         + plain::<raft::FetchSnapshotReply>(bytes)
         + plain::<cluster::StatusReply>(bytes)
         + plain::<cluster::JoinReplicaRequest>(bytes)
-        + plain::<log::CommandRecord>(bytes)
         + plain::<rpc::Hello>(bytes)
         + plain::<rpc::StatusDetail>(bytes)
 }

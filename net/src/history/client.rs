@@ -238,7 +238,7 @@ impl SnapshotClient {
             let line = "one of the snapshots was removed meanwhile; see `mooseng snapshot ls`";
             return Err(SnapshotError::Refused(SnapshotRefusal::NoSnapshot, line.into()));
         }
-        match Vec::from_bytes(&reply.answers) {
+        match Vec::from_report(&reply.answers) {
             Ok(answers) if answers.len() == questions.len() => Ok(answers),
             _ => Err(Malformed::new("answers", "it needs one for each question").into()),
         }

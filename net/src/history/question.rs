@@ -104,7 +104,7 @@ fields!(enum PastAnswer {
     5 => Unchanged,
     6 => Stale,
 });
-fields!(struct Span { directory, after, until });
+fields!(closed struct Span { directory, after, until });
 fields!(struct PastEntry { name, inode, kind, differs });
 
 impl PastQuestion {

@@ -1,7 +1,7 @@
 //! Pins the wire encoding of one message per service and of a log record, so that older builds can still read
 //! them.
 
-use super::{chunk, cluster, log, metadata, namespace, raft, rpc};
+use super::{chunk, cluster, metadata, namespace, raft, rpc};
 use bytes::Bytes;
 use prost::Message;
 
@@ -105,33 +105,6 @@ fn put_part_request_encoding_is_stable() {
         ..Default::default()
     };
     assert_eq!(hex(&request), "080311010000000050520018022080202a04010203043001388420");
-}
-
-#[test]
-fn log_record_encoding_is_stable() {
-    let mutate = log::MutateCommand {
-        session: 7,
-        sequence: 300,
-        low_water: 299,
-        slot: 1317,
-        op: Some(mkdir()),
-        caller: None,
-        plan: Default::default(),
-        range: 0,
-    };
-    let record = log::CommandRecord {
-        elapsed_micros: 0,
-        format: 1,
-        time: 1_700_000_000_000_000_000,
-        stamp: 0x018b_cfe5_6800_0000,
-        region: 0,
-        kind: Some(log::command_record::Kind::Mutate(mutate)),
-        deleted_max: 0,
-    };
-    assert_eq!(
-        hex(&record),
-        "08011100002a36fe9c97171900000068e5cf8b014a22080710ac0218ab0220a50a2a150a13090100000000000001120365746318ed032864"
-    );
 }
 
 #[test]

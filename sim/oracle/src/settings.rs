@@ -83,10 +83,10 @@ impl Oracle for Settings {
                 self.moves.clear();
             }
             Fact::Command { command, applied, .. } if applied.reply == Reply::Done => match command.kind {
-                CommandKind::SetSetting { setting, value: Some(value) } => {
+                CommandKind::SetSetting { setting, value: Some(value), .. } => {
                     self.values.insert(setting, (value, seen.at));
                 }
-                CommandKind::SetSetting { setting, value: None } => _ = self.values.remove(&setting),
+                CommandKind::SetSetting { setting, value: None, .. } => _ = self.values.remove(&setting),
                 CommandKind::MovePart { target: Some(target), .. } => {
                     checked = self.check_move(seen.at, target)
                 }
@@ -108,8 +108,7 @@ mod tests {
     fn a_setting_overrides_the_own_value_until_it_is_reset() {
         let (script, mut oracle, setting) = (Script::new(), Settings::new(true), Setting::ScrubRate);
         for (value, expected) in [(Some(7), 7), (None, 5)] {
-            apply(&mut oracle, &script, (CommandKind::SetSetting { setting, value }, Reply::Done), &[])
-                .unwrap();
+            apply(&mut oracle, &script, (CommandKind::set(setting, value), Reply::Done), &[]).unwrap();
             for in_force in [5, 7] {
                 let rates = [RateInForce { server: ServerId(1), setting, own: 5, in_force }];
                 assert_eq!(

@@ -5,12 +5,13 @@ use crate::operation::Operation;
 use crate::store::Store;
 use crate::{Archive, Checked, Replay, check_conflicts, ensure};
 use mooseng_core::id::{InodeId, RegionId, VolumeId};
+use mooseng_core::level::Level;
 use mooseng_core::time::WallTime;
 use mooseng_meta_merge::{self as merge, Context};
 use mooseng_meta_regions::{Member, Verdict};
 use mooseng_volume::{
-    Batch, CHANGE_LEVEL, Change, Control, Effect, LocalLimits, MemberCommand, MemberId, MemberStatus, Mode,
-    NewMember, Peer, Phase, Progress, Settings, TreeEdit, Vector, VolumeError, VolumeKey,
+    Batch, Change, Control, Effect, LocalLimits, MemberCommand, MemberId, MemberStatus, Mode, NewMember,
+    Peer, Phase, Progress, Settings, TreeEdit, Vector, VolumeError, VolumeKey,
 };
 
 const REGIONS_MAX: u8 = 5;
@@ -99,7 +100,7 @@ impl Replica {
                 invited,
                 backlog_bytes_max: 1 << 30,
                 failover_after_ms: 400,
-                level: CHANGE_LEVEL,
+                level: Level::OLDEST,
             },
             limits: LocalLimits { cache_bytes_max: None, held_bytes_max: 1 << 30 },
             is_first: number == 0,

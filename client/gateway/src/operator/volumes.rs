@@ -6,11 +6,12 @@ use crate::tasks::lock;
 use crate::view::View;
 use mooseng_core::class::FileClass;
 use mooseng_core::id::{InodeId, RegionId, VolumeId};
+use mooseng_core::level::Level;
 use mooseng_core::namespace::{Answer, Name, Op, Query, Refusal};
 use mooseng_volume::{
-    CHANGE_LEVEL, FederationCommand, FederationTable, LocalLimits, MemberCommand, MemberId, MemberStatus,
-    Mode, NewMember, Order, Peer, Phase, Settings, TableEdit, VolumeCommand, VolumeEntry, VolumeError,
-    VolumeKey, VolumeQuery, VolumeReply, VolumeRequest,
+    FederationCommand, FederationTable, LocalLimits, MemberCommand, MemberId, MemberStatus, Mode, NewMember,
+    Order, Peer, Phase, Settings, TableEdit, VolumeCommand, VolumeEntry, VolumeError, VolumeKey, VolumeQuery,
+    VolumeReply, VolumeRequest,
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -277,7 +278,7 @@ impl Operator {
                 invited: entry.regions.clone(),
                 backlog_bytes_max: self.backlog_bytes_max,
                 failover_after_ms: FAILOVER_AFTER_MS,
-                level: CHANGE_LEVEL,
+                level: Level::OLDEST,
             },
             limits,
             class: FileClass::default(),

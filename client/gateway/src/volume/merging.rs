@@ -371,6 +371,7 @@ mod tests {
             };
             Change {
                 id: ChangeId { member: MemberId(1), number },
+                is_marked: false,
                 stamp: Stamp(number),
                 epoch: Epoch::default(),
                 seen: Vector::default(),

@@ -110,7 +110,7 @@ fn of_cluster(names: &Names, kind: &CommandKind) -> Option<Event> {
             count: Some(items.len() as u64),
             ..detailed("purge_trash", format!("{reason:?}").to_lowercase())
         },
-        CommandKind::SetSetting { setting, value } => {
+        CommandKind::SetSetting { setting, value, .. } => {
             let value = value.map_or("default".into(), |value| value.to_string());
             detailed("set", format!("{} {value}", setting.name()))
         }

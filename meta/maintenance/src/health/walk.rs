@@ -40,8 +40,8 @@ struct Visit {
     borrowed: BTreeSet<SliceId>,
 }
 
-fields!(struct TreePosition { 0 });
-fields!(struct Visit { inode, entry, cursor, borrowed });
+fields!(closed struct TreePosition { 0 });
+fields!(closed struct Visit { inode, entry, cursor, borrowed });
 
 impl Default for TreePosition {
     fn default() -> Self {

@@ -152,6 +152,7 @@ impl Script {
         region.store.execute(steps);
         let change = Change {
             id: ChangeId { member, number: region.vector.get(member) + 1 },
+            is_marked: false,
             stamp: Stamp((region.clock + 1).max(self.wall + region.skew)),
             epoch: Epoch::default(),
             seen: region.vector.clone(),

@@ -17,7 +17,7 @@ use prost::Message;
 use std::io::{ErrorKind, Read};
 
 const MAGIC: &[u8; 8] = b"MOOSEBAK";
-const VERSION: u32 = 10;
+const VERSION: u32 = 11;
 
 /// Max length of the header's message, and of a chunk.
 const FRAME_BYTES_MAX: usize = 16 << 20;

@@ -221,7 +221,7 @@ impl Backup for BackupService {
             BackupStep::Abort => BackupCommand::Abort { index },
             BackupStep::Release => BackupCommand::Release { index: (index != 0).then_some(index) },
             BackupStep::ConfirmGeneration => BackupCommand::ConfirmGeneration { generation: index },
-            BackupStep::Unspecified | BackupStep::Begin | BackupStep::Free | BackupStep::Point => {
+            BackupStep::Unspecified | BackupStep::Begin => {
                 return Err(Status::new(Code::Invalid, "step: must be confirm, complete, abort or release"));
             }
         };

@@ -53,7 +53,7 @@ fn held(state: &State) -> Vec<SliceId> {
 #[test]
 fn a_backup_holds_its_slices_until_the_next_one_is_complete() {
     let (mut state, file) = with_file();
-    apply_next(&mut state, CommandKind::SetSetting { setting: Setting::BackupsHeld, value: Some(1) });
+    apply_next(&mut state, CommandKind::set(Setting::BackupsHeld, Some(1)));
     let [before, first] = [(); 2].map(|()| overwrite(&mut state, file));
     let index = begin(&mut state);
     let [between, second] = [(); 2].map(|()| overwrite(&mut state, file));
@@ -164,7 +164,7 @@ fn every_flipped_bit_and_truncation_of_a_file_is_detected() {
     let (info, mut encoder) =
         (ImageInfo { cluster: 7, index: 2, ..ImageInfo::default() }, Encoder::default());
     let mut file = encoder.header(&info).to_vec();
-    assert!(file.starts_with(b"MOOSEBAK\x0a\0\0\0\x04\0\0\0\x08\x07\x20\x02"));
+    assert!(file.starts_with(b"MOOSEBAK\x0b\0\0\0\x04\0\0\0\x08\x07\x20\x02"));
     let header_bytes = file.len();
     image(&state).for_each(|chunk| file.extend(encoder.chunk(0, &chunk)));
     file.extend(encoder.finish());
@@ -180,7 +180,7 @@ fn every_flipped_bit_and_truncation_of_a_file_is_detected() {
 
 #[test]
 fn a_file_of_another_version_is_refused() {
-    for version in [1_u32, 9, 11] {
+    for version in [1_u32, 10, 12] {
         let mut file = [&b"MOOSEBAK"[..], &version.to_le_bytes(), &[0; 4]].concat();
         file.extend(crc32c(&file).to_le_bytes());
         let line =

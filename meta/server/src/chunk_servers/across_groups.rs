@@ -64,7 +64,7 @@ fn describe(
         level: root.level().get().into(),
         keys: root.keys().map(Field::to_bytes).unwrap_or_default(),
         receipt: Some(receipt),
-        rebalance: root.rebalance_order(),
+        rebalance: root.rebalance_order().as_ref().map(Field::to_bytes).unwrap_or_default(),
         backups: root.held_backups().backups.into_iter().collect(),
         unconfirmed: !root.may_delete_parts(),
         key_changes: root.key_changes(),
@@ -90,9 +90,11 @@ fn differences(state: &State, root: &ListHeartbeatsReply, lists: &DiskLists) -> 
     }
     commands.extend(disk_differences(state, lists, root.index));
     if state.setting(Setting::WorkersLabel) != root.workers_label {
-        commands.push(CommandKind::SetSetting { setting: Setting::WorkersLabel, value: root.workers_label });
+        commands.push(CommandKind::set(Setting::WorkersLabel, root.workers_label));
     }
-    if let Some(order) = root.rebalance.filter(|order| state.lacks_rebalance_order(*order)) {
+    if let Ok(order) = Field::from_bytes(&root.rebalance)
+        && state.lacks_rebalance_order(order)
+    {
         commands.push(CommandKind::Rebalance(RebalanceChange::Copy(order)));
     }
     if !root.unconfirmed && !state.may_delete_parts() {

@@ -6,10 +6,9 @@ use mooseng_core::id::{GroupId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_meta_raft::handle::Input;
 use mooseng_meta_raft::members::ADDRESS_BYTES_MAX;
+use mooseng_meta_state::hosts::HostCommand;
 use mooseng_net::proto::chunk::{ChunkClient, ChunkStatusRequest};
-use mooseng_net::proto::hosts::{
-    AddressAnnouncement, HostsClient, SetDataPathCommand, WallClockRequest, hosts_command,
-};
+use mooseng_net::proto::hosts::{AddressAnnouncement, HostsClient, WallClockRequest};
 use mooseng_net::rpc::{Call, Code, Status};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -81,9 +80,7 @@ impl MetaServer {
     }
 
     pub(crate) async fn record_path(&self, server: Principal, path: String) -> Result<(), Status> {
-        let command =
-            hosts_command::Kind::SetDataPath(SetDataPathCommand { principal: server.to_string(), path });
-        Box::pin(self.commit_hosts(command.try_into()?)).await.map(drop)
+        Box::pin(self.commit_hosts(HostCommand::SetDataPath { server, path: path.into() })).await.map(drop)
     }
 
     /// Refuses an address at which this server does not reach that one. A chunk server must answer for its `disk`.

@@ -28,13 +28,12 @@ use mooseng_meta_state::hosts::{self, Grant, HostCommand, HostRecord, HostRefusa
 use mooseng_net::convert;
 use mooseng_net::hosts::TokenSecret;
 use mooseng_net::proto::hosts::{
-    AddDiskCommand, AddDiskReply, AddDiskRequest, AddressAnnouncement, CheckAuthoritiesReply,
-    CheckAuthoritiesRequest, CreateTokenReply, CreateTokenRequest, HostDisk, HostStage, HostStatus, Hosts,
-    JoinReply, JoinRequest, ListHostsReply, ListHostsRequest, ListIdentitiesReply, ListIdentitiesRequest,
-    RemoveHostReply, RemoveHostRequest, RenewReply, RenewRequest, RevokeIdentityReply, RevokeIdentityRequest,
+    AddDiskReply, AddDiskRequest, AddressAnnouncement, CheckAuthoritiesReply, CheckAuthoritiesRequest,
+    CreateTokenReply, CreateTokenRequest, HostDisk, HostStage, HostStatus, Hosts, JoinReply, JoinRequest,
+    ListHostsReply, ListHostsRequest, ListIdentitiesReply, ListIdentitiesRequest, RemoveHostReply,
+    RemoveHostRequest, RenewReply, RenewRequest, RevokeIdentityReply, RevokeIdentityRequest,
     RotateAuthorityReply, RotateAuthorityRequest, RotationStatusReply, RotationStatusRequest,
-    SaveMasterKeyReply, SaveMasterKeyRequest, WallClockReply, WallClockRequest, hosts_command,
-    revoke_identity_request,
+    SaveMasterKeyReply, SaveMasterKeyRequest, WallClockReply, WallClockRequest, revoke_identity_request,
 };
 use mooseng_net::rpc::{Call, Code, Status};
 use std::sync::Arc;
@@ -55,6 +54,7 @@ fn invalid(error: IdentityError) -> Status {
 
 impl MetaServer {
     pub(crate) async fn commit_hosts(&self, command: HostCommand) -> Result<ServerId, Status> {
+        command.check()?;
         match self.group()?.propose(CommandKind::Hosts(command)).await? {
             (Reply::Hosts(result), _) => Ok(result?),
             (other, _) => Err(Status::new(Code::Internal, format!("unexpected reply {other:?}"))),
@@ -188,8 +188,7 @@ impl Hosts for HostsService {
                 format!("{caller} is no host; use the host's own credential"),
             ));
         };
-        let command =
-            hosts_command::Kind::AddDisk(AddDiskCommand { host: host.0, name: request.name }).try_into()?;
+        let command = HostCommand::AddDisk { host, name: request.name.into() };
         let signer = self.server.signer(&view, &state).await?;
         let server = self.server.commit_hosts(command).await?;
         let certificate =
@@ -271,10 +270,15 @@ impl Hosts for HostsService {
         request: RevokeIdentityRequest,
     ) -> Result<RevokeIdentityReply, Status> {
         let command = match convert::required("subject", request.subject)? {
-            revoke_identity_request::Subject::TokenHash(hash) => hosts_command::Kind::DeleteToken(hash),
-            revoke_identity_request::Subject::Principal(principal) => hosts_command::Kind::Revoke(principal),
+            revoke_identity_request::Subject::TokenHash(hash) => {
+                let hash =
+                    hash[..].try_into().map_err(|_| convert::Malformed::new("hash", "must have 32 bytes"))?;
+                HostCommand::DeleteToken { hash }
+            }
+            revoke_identity_request::Subject::Principal(principal) => {
+                HostCommand::Revoke { principal: mooseng_meta_state::hosts::parse_principal(&principal)? }
+            }
         };
-        let command = command.try_into()?;
         if let HostCommand::Revoke { principal } = &command
             && !request.force
             && self.server.confirmed_state().await?.1.is_stranger(principal)

@@ -2,22 +2,20 @@
 
 use super::member_addresses;
 use crate::MetaServer;
-use bytes::Bytes;
 use mooseng_core::env::Address;
 use mooseng_core::identity::{Principal, Role};
 use mooseng_meta_state::hosts::{self, Grant, HostCommand, HostRefusal};
 use mooseng_net::hosts::{Token, TokenSecret, random_bytes};
-use mooseng_net::proto::hosts::token_grant::{Brokered, Kind};
-use mooseng_net::proto::hosts::{
-    CreateTokenCommand, CreateTokenRequest, SetBrokerCommand, TokenGrant, hosts_command,
-};
+use mooseng_net::proto::hosts::token_grant::Kind;
+use mooseng_net::proto::hosts::{CreateTokenRequest, TokenGrant};
 use mooseng_net::rpc::{Code, Status};
+use std::time::Duration;
 
 impl MetaServer {
     /// Commits an operator's token, and returns it with its secret.
     pub(super) async fn create_token(&self, request: CreateTokenRequest) -> Result<Token, Status> {
         let CreateTokenRequest { grant, uses, lifetime_ms, may } = request;
-        let (secret, command) = self.draw_token(grant, uses, lifetime_ms)?;
+        let (secret, command) = self.draw_token(grant.unwrap_or_default().try_into()?, uses, lifetime_ms)?;
         let invalid = |line: &str| Err(Status::new(Code::Invalid, line));
         match &command {
             HostCommand::CreateToken { grant: Grant::SignIn(_) | Grant::Brokered { .. }, .. } => {
@@ -26,9 +24,8 @@ impl MetaServer {
             HostCommand::CreateToken { grant: Grant::Client(broker), .. }
                 if broker.role() == Role::Broker =>
             {
-                let set =
-                    hosts_command::Kind::SetBroker(SetBrokerCommand { broker: broker.to_string(), may });
-                self.commit_hosts(set.try_into()?).await?;
+                let may = hosts::parse_roles(may.iter().map(String::as_str))?;
+                self.commit_hosts(HostCommand::SetBroker { broker: broker.clone(), may }).await?;
             }
             _ if !may.is_empty() => return invalid("may: only a broker gives roles; leave it out"),
             _ => {}
@@ -44,20 +41,22 @@ impl MetaServer {
         let Some(TokenGrant { kind: Some(Kind::Client(user)) }) = request.grant else {
             return Err(HostRefusal::NotBrokered.into());
         };
-        let grant = TokenGrant { kind: Some(Kind::Brokered(Brokered { broker: broker.to_string(), user })) };
-        let (secret, command) = self.draw_token(Some(grant), request.uses, request.lifetime_ms)?;
+        let grant = Grant::Brokered { broker: broker.clone(), user: hosts::parse_principal(&user)? };
+        let (secret, command) = self.draw_token(grant, request.uses, request.lifetime_ms)?;
         self.commit_token(secret, command).await
     }
 
     fn draw_token(
         &self,
-        grant: Option<TokenGrant>,
+        grant: Grant,
         uses: u32,
         lifetime_ms: u64,
     ) -> Result<(TokenSecret, HostCommand), Status> {
         let secret = TokenSecret(self.with_rng(random_bytes));
-        let hash = Bytes::copy_from_slice(&secret.hash());
-        Ok((secret, CreateTokenCommand { hash, grant, uses, lifetime_ms }.try_into()?))
+        let lifetime = Duration::from_millis(lifetime_ms);
+        let command = HostCommand::CreateToken { hash: secret.hash(), grant, uses, lifetime };
+        command.check()?;
+        Ok((secret, command))
     }
 
     async fn commit_token(&self, secret: TokenSecret, command: HostCommand) -> Result<Token, Status> {

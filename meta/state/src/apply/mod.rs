@@ -131,7 +131,12 @@ fn dispatch(state: &mut State, (index, term): (u64, u64), command: &Command) -> 
             maintenance::register(state, *server, *process, *kind, address, rack)
         }
         CommandKind::ServerMode { server, change } => set_mode::change(state, *server, *change),
-        CommandKind::SetSetting { setting, value } => state.apply_setting(*setting, *value),
+        CommandKind::SetSetting { setting, value, marks_hosts } => {
+            if *marks_hosts {
+                state.mark_hosts();
+            }
+            state.apply_setting(*setting, *value)
+        }
         CommandKind::Chain(report) => state.apply_chain(command.time, report),
         CommandKind::Classes(step) => state.apply_classes(step),
         CommandKind::Rebalance(change) => state.apply_rebalance(*change),

@@ -6,7 +6,10 @@
 //!
 //! The skipped slice IDs count as forgotten, so their parts are deleted once the operator has confirmed the generation.
 
-use crate::{Counter, Reader, Sink, SliceCounter, State, StateRecord, StateTable, hosts};
+use crate::fields;
+use crate::store::field::keyed_records;
+use crate::{Counter, SliceCounter, State, StateTable, hosts};
+use mooseng_core::codec::COUNT_MAX;
 use mooseng_core::id::{ReplicaId, SessionId, Slot};
 use mooseng_core::plant;
 use mooseng_core::time::{Stamp, WallTime};
@@ -35,24 +38,9 @@ pub(crate) struct Generation {
     is_confirmed: bool,
 }
 
-impl StateRecord for Generation {
-    type Key = ();
-    const TABLE: u8 = 92;
-
-    fn put<S: Sink>(&self, (): &(), sink: &mut S) {
-        sink.u64(self.number);
-        sink.u64(self.first_session);
-        sink.u64(self.first_slice);
-        sink.u8(self.is_confirmed.into());
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<((), Self), &'static str> {
-        let number = reader.count("generation")?;
-        let first_session = reader.count("first session")?;
-        let first_slice = reader.count("first slice")?;
-        Ok(((), Self { number, first_session, first_slice, is_confirmed: reader.u8("confirmation")? != 0 }))
-    }
-}
+fields!(struct Generation { number, first_session, first_slice, is_confirmed }
+    where |record| record.number.max(record.first_session).max(record.first_slice) <= COUNT_MAX);
+keyed_records! { 92 => Generation: (), }
 
 /// The generation that issued a session, compared to the state's.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

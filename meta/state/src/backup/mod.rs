@@ -23,10 +23,9 @@ mod snapshots;
 mod tests;
 
 use crate::command::{BackupCommand, Reply};
-use crate::data::slice::take_slice;
 use crate::store::field::keyed_records;
-use crate::store::record::{Reader, Sink, StateRecord};
 use crate::{HeldBackups, State, StateTable, fields};
+use mooseng_core::codec::COUNT_MAX;
 use mooseng_core::id::{GroupId, SliceId};
 use mooseng_core::namespace::Refusal;
 use mooseng_core::setting::{BACKUPS_HELD, BACKUPS_HELD_MAX, Setting};
@@ -62,19 +61,8 @@ pub(crate) struct Held {
     released: u64,
 }
 
-impl StateRecord for Held {
-    type Key = SliceId;
-    const TABLE: u8 = 91;
-
-    fn put<S: Sink>(&self, slice: &SliceId, sink: &mut S) {
-        sink.u64(slice.raw());
-        sink.u64(self.released);
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(SliceId, Self), &'static str> {
-        Ok((take_slice(reader)?, Self { released: reader.count("index of a held slice")? }))
-    }
-}
+fields!(struct Held { released } where |held| held.released <= COUNT_MAX);
+keyed_records! { 91 => Held: SliceId, }
 
 impl State {
     /// The log index and the time of each backup that can be restored, oldest first.

@@ -2,7 +2,9 @@
 //! service has no record. A retired server keeps its record for good, so that its number is never used again.
 
 use crate::State;
-use crate::store::record::{Reader, Sink, StateRecord};
+use crate::fields;
+use crate::store::field::keyed_records;
+use mooseng_core::codec::COUNT_MAX;
 use mooseng_core::id::ServerId;
 use mooseng_core::setting::Drain;
 
@@ -25,6 +27,10 @@ pub struct ServerMode {
     /// The log index at which the server was retired or began to drain, or last got a part or was unsealed since.
     pub changed: u64,
 }
+
+fields!(struct Maintenance { since, left_ms } where |period| period.since <= COUNT_MAX);
+fields!(struct ServerMode { drain, maintenance, is_retired, sealed, changed } where |mode| mode.changed <= COUNT_MAX);
+keyed_records! { 70 => ServerMode: ServerId, }
 
 impl ServerMode {
     pub fn is_draining(&self) -> bool {
@@ -60,43 +66,5 @@ impl State {
         if mode.is_draining() {
             self.set_server_mode(server, ServerMode { changed: self.applied(), ..mode });
         }
-    }
-}
-
-const RETIRED: u8 = 3;
-/// A flag beside the mode. The index of the seal then ends the record.
-const SEALED: u8 = 0x80;
-
-impl StateRecord for ServerMode {
-    type Key = ServerId;
-    const TABLE: u8 = 70;
-
-    fn put<S: Sink>(&self, key: &ServerId, sink: &mut S) {
-        sink.u64(key.0);
-        let flag = if self.sealed == 0 { 0 } else { SEALED };
-        sink.u8(flag | if self.is_retired { RETIRED } else { self.drain as u8 });
-        sink.u64(self.changed);
-        sink.u64(self.maintenance.map_or(0, |maintenance| maintenance.since));
-        sink.u64(self.maintenance.map_or(0, |maintenance| maintenance.left_ms));
-        if self.sealed != 0 {
-            sink.u64(self.sealed);
-        }
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(ServerId, Self), &'static str> {
-        let server = ServerId(reader.u64("chunk server")?);
-        let mode = reader.u8("mode of a chunk server")?;
-        let (drain, is_retired) = match mode & !SEALED {
-            0 => (Drain::Off, false),
-            1 => (Drain::KeepSpread, false),
-            2 => (Drain::IgnoreRacks, false),
-            RETIRED => (Drain::Off, true),
-            _ => return Err("mode of a chunk server"),
-        };
-        let changed = reader.count("last change of a chunk server")?;
-        let (since, left_ms) = (reader.count("start of maintenance")?, reader.u64("rest of maintenance")?);
-        let maintenance = (left_ms > 0).then_some(Maintenance { since, left_ms });
-        let sealed = if mode & SEALED == 0 { 0 } else { reader.u64("seal of a chunk server")? };
-        Ok((server, Self { drain, maintenance, is_retired, sealed, changed }))
     }
 }

@@ -1,13 +1,8 @@
 //! The commands that label, drain, maintain and retire a chunk server, and their encoding.
 
-use crate::Maintenance;
-use mooseng_core::id::ServerId;
+use crate::{Maintenance, fields};
 use mooseng_core::label::Labels;
 use mooseng_core::setting::Drain;
-use mooseng_net::convert::{self, Malformed, count, required};
-use mooseng_net::proto::drain::DrainMode;
-use mooseng_net::proto::log::server_mode_command::Change;
-use mooseng_net::proto::log::{MaintenanceCountdown, NoopCommand, ServerModeCommand};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ModeChange {
@@ -37,36 +32,13 @@ pub enum ModeChange {
     },
 }
 
-impl ModeChange {
-    pub(crate) fn encode(self, server: ServerId) -> ServerModeCommand {
-        let change = match self {
-            Self::Label(labels) => Change::Labels(labels.to_string()),
-            Self::Drain(drain) => Change::Drain(DrainMode::from(drain).into()),
-            Self::Maintain { duration_ms } => Change::MaintainMs(duration_ms),
-            Self::CountDown(Maintenance { since, left_ms }) => {
-                Change::CountDown(MaintenanceCountdown { since, left_ms })
-            }
-            Self::Retire { checked } => Change::RetireChecked(checked),
-            Self::RetireByForce => Change::RetireByForce(NoopCommand {}),
-            Self::Seal { since } => Change::SealSince(since),
-            Self::Unseal { map_index } => Change::UnsealMapIndex(map_index),
-        };
-        ServerModeCommand { server: server.0, change: Some(change) }
-    }
-
-    pub(crate) fn decode(command: ServerModeCommand) -> Result<(ServerId, Self), Malformed> {
-        let change = match required("server_mode.change", command.change)? {
-            Change::Labels(text) => Self::Label(required("server_mode.labels", text.parse().ok())?),
-            Change::Drain(raw) => Self::Drain(convert::drain("server_mode.drain", raw)?),
-            Change::MaintainMs(duration_ms) => Self::Maintain { duration_ms },
-            Change::CountDown(MaintenanceCountdown { since, left_ms }) => {
-                Self::CountDown(Maintenance { since, left_ms })
-            }
-            Change::RetireChecked(checked) => Self::Retire { checked },
-            Change::RetireByForce(NoopCommand {}) => Self::RetireByForce,
-            Change::SealSince(since) => Self::Seal { since },
-            Change::UnsealMapIndex(map_index) => Self::Unseal { map_index },
-        };
-        Ok((ServerId(count("server_mode.server", command.server)?), change))
-    }
-}
+fields!(enum ModeChange {
+    1 => Label(labels),
+    2 => Drain(drain),
+    3 => Maintain { duration_ms },
+    4 => CountDown(period),
+    5 => Retire { checked },
+    6 => RetireByForce,
+    7 => Seal { since },
+    8 => Unseal { map_index },
+});

@@ -25,8 +25,8 @@ pub struct ClassTotal {
     pub bytes: u64,
 }
 
-fields!(struct PartTotal { bytes, digest });
-fields!(struct ClassTotal { slices, bytes });
+fields!(closed struct PartTotal { bytes, digest });
+fields!(closed struct ClassTotal { slices, bytes });
 
 impl Summand for PartTotal {
     fn plus(self, other: Self) -> Self {

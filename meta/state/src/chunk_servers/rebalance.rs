@@ -2,21 +2,22 @@
 
 use crate::State;
 use crate::command::{RebalanceChange, Reply};
-use crate::store::record::{Reader, Sink, StateRecord};
+use crate::fields;
+use crate::store::field::keyed_records;
+use mooseng_core::codec::COUNT_MAX;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::plant;
-use mooseng_net::proto::log::RebalanceOrder;
 use std::ops::RangeInclusive;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RebalancePhase {
-    Running = 0,
+    Running,
     /// The operator has stopped it.
-    Stopped = 1,
+    Stopped,
     /// It has ended within the threshold.
-    Balanced = 2,
+    Balanced,
     /// It has ended outside the threshold, because no part could move.
-    Blocked = 3,
+    Blocked,
 }
 
 /// The only record of its table.
@@ -28,6 +29,21 @@ pub struct Rebalance {
     pub threshold_percent: u32,
     pub phase: RebalancePhase,
 }
+
+/// The operator's last order, as the other groups copy it from the root group.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RebalanceOrder {
+    /// The index of its start in the root group's log.
+    pub started: u64,
+    pub threshold_percent: u32,
+    pub is_stopped: bool,
+}
+
+fields!(struct RebalanceOrder { started, threshold_percent, is_stopped });
+fields!(enum RebalancePhase { 1 => Running, 2 => Stopped, 3 => Balanced, 4 => Blocked, });
+fields!(struct Rebalance { started, threshold_percent, phase }
+    where |record| record.started <= COUNT_MAX && Rebalance::THRESHOLDS_PERCENT.contains(&record.threshold_percent));
+keyed_records! { 105 => Rebalance: (), }
 
 impl Rebalance {
     pub const THRESHOLDS_PERCENT: RangeInclusive<u32> = 1..=100;
@@ -93,28 +109,5 @@ impl State {
         };
         self.rebalance.insert((), record);
         Reply::Done
-    }
-}
-
-impl StateRecord for Rebalance {
-    type Key = ();
-    const TABLE: u8 = 105;
-
-    fn put<S: Sink>(&self, (): &(), sink: &mut S) {
-        sink.u64(self.started);
-        sink.u32(self.threshold_percent);
-        sink.u8(self.phase as u8);
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<((), Self), &'static str> {
-        use RebalancePhase::{Balanced, Blocked, Running, Stopped};
-        let started = reader.count("start of a rebalance")?;
-        let threshold_percent = reader.u32("threshold of a rebalance")?;
-        if !Self::THRESHOLDS_PERCENT.contains(&threshold_percent) {
-            return Err("threshold of a rebalance");
-        }
-        let number = reader.u8("phase of a rebalance")?;
-        let phase = [Running, Stopped, Balanced, Blocked].into_iter().find(|phase| *phase as u8 == number);
-        Ok(((), Self { started, threshold_percent, phase: phase.ok_or("phase of a rebalance")? }))
     }
 }

@@ -1,10 +1,9 @@
 //! The commands that start and end a rebalance, and their encoding.
 
-use crate::Rebalance;
-use mooseng_net::convert::{Malformed, required};
+use super::rebalance::RebalanceOrder;
+use crate::{Rebalance, fields};
+use mooseng_net::convert::Malformed;
 use mooseng_net::proto::admin::SetRebalanceRequest;
-use mooseng_net::proto::log::rebalance_command::Change;
-use mooseng_net::proto::log::{NoopCommand, RebalanceCommand, RebalanceFinish, RebalanceOrder};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RebalanceChange {
@@ -18,26 +17,12 @@ pub enum RebalanceChange {
     Copy(RebalanceOrder),
 }
 
-impl RebalanceChange {
-    pub(crate) fn encode(self) -> RebalanceCommand {
-        let change = match self {
-            Self::Start { threshold_percent } => Change::StartThresholdPercent(threshold_percent),
-            Self::Copy(order) => Change::Copy(order),
-            Self::Stop => Change::Stop(NoopCommand {}),
-            Self::Finish { started, is_balanced } => Change::Finish(RebalanceFinish { started, is_balanced }),
-        };
-        RebalanceCommand { change: Some(change) }
-    }
-
-    pub(crate) fn decode(command: RebalanceCommand) -> Result<Self, Malformed> {
-        Ok(match required("rebalance.change", command.change)? {
-            Change::StartThresholdPercent(threshold_percent) => Self::Start { threshold_percent },
-            Change::Copy(order) => Self::Copy(order),
-            Change::Stop(NoopCommand {}) => Self::Stop,
-            Change::Finish(RebalanceFinish { started, is_balanced }) => Self::Finish { started, is_balanced },
-        })
-    }
-}
+fields!(enum RebalanceChange {
+    1 => Start { threshold_percent },
+    2 => Stop,
+    3 => Finish { started, is_balanced },
+    4 => Copy(order),
+});
 
 impl TryFrom<SetRebalanceRequest> for RebalanceChange {
     type Error = Malformed;

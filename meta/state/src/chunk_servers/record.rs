@@ -2,9 +2,9 @@
 //! are only in the leader's memory.
 
 use crate::State;
+use crate::fields;
 use crate::hosts::chunk_process;
-use crate::store::record::{Reader, Sink, StateRecord};
-use mooseng_core::codec::Field;
+use crate::store::field::keyed_records;
 use mooseng_core::id::ServerId;
 use mooseng_core::label::{DiskKind, Labels};
 
@@ -21,6 +21,10 @@ pub struct ChunkServerRecord {
     pub address: Box<str>,
     pub rack: Box<str>,
 }
+
+fields!(struct ChunkServerRecord { address, rack, process, kind, labels }
+    where |disk| disk.address.len().max(disk.rack.len()) <= LOCATION_BYTES_MAX);
+keyed_records! { 15 => ChunkServerRecord: ServerId where |server, _| *server != ServerId(0), }
 
 impl State {
     /// Does this chunk server have a registered disk?
@@ -41,39 +45,5 @@ impl State {
             // A restore forgets the disks that were added after the backup.
             None => self.hosts().next().is_none() || self.generation() > 0,
         }
-    }
-}
-
-fn take_text(reader: &mut Reader<'_>, field: &'static str) -> Result<Box<str>, &'static str> {
-    let bytes = reader.bytes(field)?;
-    if bytes.len() > LOCATION_BYTES_MAX {
-        return Err(field);
-    }
-    std::str::from_utf8(bytes).map(Into::into).map_err(|_| field)
-}
-
-impl StateRecord for ChunkServerRecord {
-    type Key = ServerId;
-    const TABLE: u8 = 15;
-
-    fn put<S: Sink>(&self, key: &ServerId, sink: &mut S) {
-        sink.u64(key.0);
-        sink.bytes(self.address.as_bytes());
-        sink.bytes(self.rack.as_bytes());
-        sink.u64(self.process.0);
-        self.kind.write(sink);
-        self.labels.write(sink);
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(ServerId, Self), &'static str> {
-        let server = ServerId(reader.u64("chunk server")?);
-        if server == ServerId(0) {
-            return Err("chunk server");
-        }
-        let address = take_text(reader, "address of a chunk server")?;
-        let rack = take_text(reader, "rack of a chunk server")?;
-        let process = ServerId(reader.u64("process of a disk")?);
-        let kind = DiskKind::read(reader)?;
-        Ok((server, Self { process, kind, labels: Labels::read(reader)?, address, rack }))
     }
 }

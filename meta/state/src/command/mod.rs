@@ -2,13 +2,13 @@
 //! so applying it needs no outside input.
 
 mod codec;
-mod level;
 
 #[cfg(test)]
 mod tests;
 
 pub use crate::backup::command::BackupCommand;
 pub use crate::chunk_servers::mode_command::ModeChange;
+pub use crate::chunk_servers::rebalance::RebalanceOrder;
 pub use crate::chunk_servers::rebalance_command::RebalanceChange;
 pub use crate::classes::ClassCommand;
 pub use crate::groups::command::{GroupCommand, Plan, Prepare, Resolution};
@@ -135,6 +135,8 @@ pub enum CommandKind {
     SetSetting {
         setting: Setting,
         value: Option<u64>,
+        /// The field that the format level for tests adds.
+        marks_hosts: bool,
     },
     Rebalance(RebalanceChange),
     /// Drops garbage slices whose parts were deleted wherever possible.
@@ -151,6 +153,10 @@ pub enum CommandKind {
 }
 
 impl CommandKind {
+    pub fn set(setting: Setting, value: Option<u64>) -> Self {
+        Self::SetSetting { setting, value, marks_hosts: setting == Setting::Test }
+    }
+
     /// The session and sequence number of a client's change.
     pub fn request(&self) -> Option<(SessionId, u64)> {
         let Self::Mutate { session, sequence, .. } = self else { return None };

@@ -12,9 +12,9 @@
 //! range is visible. Cuts of a file never overlap. Cuts outlive a removed file.
 
 use super::extent_table::{ExtentTable, Extents};
-use crate::namespace::inode::take_id;
+use crate::fields;
 use crate::store::by_slot::SlotWalk;
-use crate::store::record::{Reader, Sink, StateRecord};
+use crate::store::field::keyed_records;
 use crate::store::tree::Walk;
 use crate::{ExtentKey, ExtentRecord, State, StateTable};
 use mooseng_core::id::{InodeId, SliceId};
@@ -34,23 +34,8 @@ impl Cut {
     }
 }
 
-impl StateRecord for Cut {
-    type Key = ExtentKey;
-    const TABLE: u8 = 20;
-
-    fn put<S: Sink>(&self, key: &ExtentKey, sink: &mut S) {
-        sink.u64(key.inode.raw());
-        sink.u64(self.from);
-        sink.u64(key.end);
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(ExtentKey, Self), &'static str> {
-        let inode = take_id(reader, "inode of a cut")?;
-        let from = reader.u64("start of a cut")?;
-        let end = reader.u64("end of a cut")?;
-        if from >= end { Err("end of a cut") } else { Ok((ExtentKey { inode, end }, Self { from })) }
-    }
-}
+fields!(struct Cut { from });
+keyed_records! { 20 => Cut: ExtentKey where |key, cut| cut.from < key.end, }
 
 type Cuts<'a> = SlotWalk<'a, StateTable<Cut>, Walk<'a, ExtentKey, Cut>>;
 
@@ -250,6 +235,7 @@ impl State {
 mod tests {
     use super::*;
     use crate::StateConfig;
+    use crate::{Reader, StateRecord};
 
     #[test]
     fn a_merged_cut_covers_both_ranges() {
@@ -265,7 +251,6 @@ mod tests {
         assert_eq!(ranges.map(merged), [[(10, 50)], [(20, 50)], [(20, 70)], [(10, 70)]]);
     }
 
-    /// The bytes match `docs/development/formats.md`.
     #[test]
     fn the_bytes_of_a_cut_are_pinned() {
         let inode = InodeId::from_raw(0x0452_5000_0000_0002).expect("file 2 of region 1, slot 1317");
@@ -273,9 +258,9 @@ mod tests {
         let mut bytes = Vec::new();
         cut.put(&key, &mut bytes);
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_eq!((Cut::TABLE, hex.as_str()), (0x14, "02000000005052040010000000000000ffffffffffffffff"));
+        assert_eq!((Cut::TABLE, hex.as_str()), (0x14, "0200000000505204ffffffffffffffff001000000000000000"));
         assert_eq!(Cut::take(&mut Reader::new(&bytes)), Ok((key, cut)));
-        bytes[8..].fill(9);
-        assert_eq!(Cut::take(&mut Reader::new(&bytes)), Err("end of a cut"));
+        bytes[8..24].fill(9);
+        assert_eq!(Cut::take(&mut Reader::new(&bytes)), Err("Cut"));
     }
 }

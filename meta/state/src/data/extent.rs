@@ -3,9 +3,8 @@
 //! Extents are keyed by their end. The first one that ends after an offset either contains the offset or is
 //! the next extent, so one search finds the start of a range.
 
-use super::slice::take_slice;
-use crate::namespace::inode::take_id;
-use crate::store::record::{Reader, Sink, StateRecord};
+use crate::fields;
+use crate::store::field::keyed_records;
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::FileExtent;
 
@@ -15,7 +14,7 @@ pub(crate) struct ExtentKey {
     pub(crate) end: u64,
 }
 
-crate::fields!(struct ExtentKey { inode, end });
+fields!(closed struct ExtentKey { inode, end });
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ExtentRecord {
@@ -36,27 +35,8 @@ impl ExtentRecord {
     }
 }
 
-impl StateRecord for ExtentRecord {
-    type Key = ExtentKey;
-    const TABLE: u8 = 10;
-
-    fn put<S: Sink>(&self, key: &ExtentKey, sink: &mut S) {
-        sink.u64(key.inode.raw());
-        sink.u64(key.end);
-        sink.u64(self.slice.raw());
-        sink.u32(self.slice_offset);
-        sink.u32(self.length);
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(ExtentKey, Self), &'static str> {
-        let inode = take_id(reader, "inode of an extent")?;
-        let end = reader.u64("end of an extent")?;
-        let slice = take_slice(reader)?;
-        let slice_offset = reader.u32("offset in a slice")?;
-        let extent = Self { slice, slice_offset, length: reader.u32("length of an extent")? };
-        if u64::from(extent.length) > end || !extent.ending_at(end).is_valid() {
-            return Err("length of an extent");
-        }
-        Ok((ExtentKey { inode, end }, extent))
-    }
+fields!(struct ExtentRecord { slice, slice_offset, length });
+keyed_records! {
+    10 => ExtentRecord: ExtentKey
+        where |key, extent| u64::from(extent.length) <= key.end && extent.ending_at(key.end).is_valid(),
 }

@@ -17,7 +17,7 @@ pub struct FormatTotal {
     pub held: u64,
 }
 
-fields!(struct FormatTotal { slices, plain, stored, inline, held });
+fields!(closed struct FormatTotal { slices, plain, stored, inline, held });
 
 impl FormatTotal {
     fn combine(self, other: Self, by: fn(u64, u64) -> u64) -> Self {

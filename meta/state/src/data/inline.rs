@@ -5,11 +5,12 @@
 //! slice, whichever files they are in.
 
 use super::recent::FileChange;
-use super::slice::take_slice;
-use crate::store::record::{Reader, Sink, StateRecord};
+use crate::fields;
+use crate::store::field::keyed_records;
 use crate::volumes::is_held_file;
 use crate::{ExtentKey, ExtentRecord, State};
 use bytes::Bytes;
+use mooseng_core::codec::COUNT_MAX;
 use mooseng_core::extent::INLINE_BYTES_MAX;
 use mooseng_core::id::{InodeId, SliceId};
 
@@ -25,26 +26,9 @@ pub(crate) struct Inline {
     pub(crate) bytes: Bytes,
 }
 
-impl StateRecord for Inline {
-    type Key = SliceId;
-    const TABLE: u8 = 21;
-
-    fn put<S: Sink>(&self, key: &SliceId, sink: &mut S) {
-        sink.u64(key.raw());
-        sink.u64(self.index);
-        sink.long(&self.bytes);
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(SliceId, Self), &'static str> {
-        let slice = take_slice(reader)?;
-        let index = reader.count("index of an inline slice")?;
-        let bytes = reader.long("bytes of an inline slice")?;
-        if bytes.is_empty() || bytes.len() > INLINE_BYTES_MAX as usize {
-            return Err("bytes of an inline slice");
-        }
-        Ok((slice, Self { index, bytes: Bytes::copy_from_slice(bytes) }))
-    }
-}
+fields!(struct Inline { index, bytes }
+    where |inline| inline.index <= COUNT_MAX && (1..=INLINE_BYTES_MAX as usize).contains(&inline.bytes.len()));
+keyed_records! { 21 => Inline: SliceId, }
 
 impl State {
     /// How much of their budget inline slices use.
@@ -120,8 +104,8 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{Reader, StateRecord};
 
-    /// The bytes match `docs/development/formats.md`.
     #[test]
     fn the_bytes_of_an_inline_slice_are_pinned() {
         let slice = SliceId::from_raw(0x0452_5000_0000_0002).expect("slice 2 of region 1, slot 1317");
@@ -129,8 +113,8 @@ mod tests {
         let mut bytes = Vec::new();
         record.put(&slice, &mut bytes);
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_eq!((Inline::TABLE, hex.as_str()), (0x15, "02000000005052040700000000000000020000006869"));
+        assert_eq!((Inline::TABLE, hex.as_str()), (0x15, "0200000000505204070000000000000002000000686900"));
         assert_eq!(Inline::take(&mut Reader::new(&bytes)), Ok((slice, record)));
-        assert_eq!(Inline::take(&mut Reader::new(&bytes[..20])), Err("bytes of an inline slice"));
+        assert_eq!(Inline::take(&mut Reader::new(&bytes[..20])), Err("bytes"));
     }
 }

@@ -40,7 +40,7 @@ impl Usage {
     }
 }
 
-crate::fields!(struct Usage { stored, dead, inline, held });
+crate::fields!(closed struct Usage { stored, dead, inline, held });
 
 impl Summand for Usage {
     fn plus(self, other: Self) -> Self {

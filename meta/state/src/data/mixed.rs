@@ -4,9 +4,9 @@
 //! Only a copy by reference and the storing of inline slices can mix one. Marks are set even
 //! while the cluster has no export. A mark ends with its slice. A slot that borrows the slice has a mark of its own.
 
-use super::slice::take_slice;
 use crate::State;
-use crate::store::record::{Reader, Sink, StateRecord};
+use crate::fields;
+use crate::store::field::keyed_records;
 use crate::volumes::is_held_file;
 use mooseng_core::id::{InodeId, SliceId};
 use mooseng_core::namespace::{FileExtent, InlinePlace};
@@ -19,6 +19,9 @@ pub enum SliceMark {
     /// Only `owner` has had all of its bytes.
     Mixed { owner: Option<InodeId> },
 }
+
+fields!(enum SliceMark { 1 => Alone, 2 => Mixed { owner }, });
+keyed_records! { 107 => SliceMark: SliceId, }
 
 impl State {
     /// Might the slice have bytes that were never part of this file?
@@ -97,29 +100,4 @@ pub(crate) fn covers(extents: &[FileExtent], length: u32) -> bool {
         (u64::from(extent.slice_offset) <= end).then(|| end.max(extent.slice_end()))
     });
     end == Some(u64::from(length))
-}
-
-impl StateRecord for SliceMark {
-    type Key = SliceId;
-    const TABLE: u8 = 107;
-
-    fn put<S: Sink>(&self, key: &SliceId, sink: &mut S) {
-        sink.u64(key.raw());
-        match self {
-            Self::Alone => sink.u8(0),
-            Self::Mixed { owner } => {
-                sink.u8(1);
-                sink.u64(owner.map_or(0, InodeId::raw));
-            }
-        }
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(SliceId, Self), &'static str> {
-        let slice = take_slice(reader)?;
-        match reader.u8("mark of a slice")? {
-            0 => Ok((slice, Self::Alone)),
-            1 => Ok((slice, Self::Mixed { owner: InodeId::from_raw(reader.u64("owner of a slice")?) })),
-            _ => Err("mark of a slice"),
-        }
-    }
 }

@@ -14,6 +14,7 @@
 //! again, so its parts may be deleted wherever they are found. Nothing is known about an id that is not
 //! allocated yet.
 
+use crate::fields;
 use crate::store::field::{Field, keyed_records};
 use crate::store::record::{Reader, Sink, StateRecord};
 use mooseng_core::class::{SLICE_BYTES_MAX, SliceFormat, StorageClass};
@@ -24,10 +25,6 @@ use mooseng_core::namespace::SliceInfo;
 use mooseng_core::time::WallTime;
 use std::time::Duration;
 
-/// Marks the storage class of an inline slice in an image.
-const INLINE: u32 = 1 << 24;
-/// Marks that of a slice whose record ends with a digest.
-const HAS_DIGEST: u32 = 1 << 25;
 /// Marks the slice that stands for the bytes of a volume in other regions. No commit may have it.
 pub(crate) const REMOTE_DIGEST: SliceDigest = SliceDigest([0xfe; DIGEST_BYTES]);
 
@@ -58,14 +55,19 @@ impl PartServers {
             *entry = server.unwrap_or(ServerId(0));
         }
     }
+}
 
-    fn put<S: Sink>(&self, sink: &mut S) {
-        self.0.iter().for_each(|server| sink.u64(server.0));
+impl Field for PartServers {
+    fn write<S: Sink>(&self, sink: &mut S) {
+        sink.u8(self.0.len() as u8);
+        self.0.iter().for_each(|server| server.write(sink));
     }
 
-    fn take(reader: &mut Reader<'_>, parts: u8) -> Result<Self, &'static str> {
-        let each = (0..parts).map(|_| reader.u64("server of a part").map(ServerId));
-        Ok(Self(each.collect::<Result<_, _>>()?))
+    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
+        (0..reader.u8("parts of a slice")?)
+            .map(|_| ServerId::read(reader))
+            .collect::<Result<_, _>>()
+            .map(Self)
     }
 }
 
@@ -73,7 +75,7 @@ impl PartServers {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct SliceTime(pub u32);
 
-crate::fields!(struct SliceTime { 0 });
+fields!(closed struct SliceTime { 0 });
 
 impl SliceTime {
     /// Rounds up, so that no slice is due early.
@@ -129,6 +131,15 @@ pub(crate) struct Pending {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SliceCounter(pub(crate) u64);
 
+fields!(struct Garbage { class, servers } where |slice| slice.servers.0.len() == usize::from(slice.class.parts()));
+fields!(struct Pending { session });
+fields!(struct SliceCounter { 0 } where |next| (1..=1 << 44).contains(&next.0));
+keyed_records! {
+    12 => Pending: SliceId,
+    13 => Garbage: SliceId,
+    14 => SliceCounter: u16 where |slot, _| Slot::new(*slot).is_some(),
+}
+
 impl Live {
     pub fn format(&self) -> SliceFormat {
         SliceFormat::from_raw(self.raw_format).expect("a record has a valid format")
@@ -183,19 +194,6 @@ impl Live {
     }
 }
 
-pub(crate) fn take_slice(reader: &mut Reader<'_>) -> Result<SliceId, &'static str> {
-    SliceId::from_raw(reader.u64("slice")?).ok_or("slice")
-}
-
-fn take_class(reader: &mut Reader<'_>) -> Result<StorageClass, &'static str> {
-    StorageClass::from_raw(reader.u32("storage class")?).ok_or("storage class")
-}
-
-pub(crate) fn take_digest(reader: &mut Reader<'_>) -> Result<SliceDigest, &'static str> {
-    let field = "digest of a slice";
-    reader.bytes(field)?.try_into().map(SliceDigest).map_err(|_| field)
-}
-
 impl StateRecord for Live {
     type Key = SliceId;
     const TABLE: u8 = 11;
@@ -216,17 +214,14 @@ impl StateRecord for Live {
         sink.u32(self.plain_length);
         self.time.write(sink);
         sink.u64(self.raw_format);
-        let inline = if self.is_inline() { INLINE } else { 0 };
-        let has_digest = if self.digest.is_some() { HAS_DIGEST } else { 0 };
-        sink.u32(self.class.to_raw() | inline | has_digest);
-        self.servers.put(sink);
-        if let Some(digest) = &self.digest {
-            sink.bytes(&digest.0);
-        }
+        self.class.write(sink);
+        self.servers.write(sink);
+        self.digest.write(sink);
+        sink.end();
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<(SliceId, Self), &'static str> {
-        let slice = take_slice(reader)?;
+        let slice = SliceId::read(reader)?;
         let extents = reader.u32("extents of a slice")?;
         let length = reader.u32("length of a slice")?;
         let plain_length = reader.u32("length of a slice")?;
@@ -235,61 +230,16 @@ impl StateRecord for Live {
         if extents == 0 || length.max(plain_length) > SLICE_BYTES_MAX {
             return Err("extents or length of a slice");
         }
-        let raw = reader.u32("storage class")?;
-        let class = StorageClass::from_raw(raw & !(INLINE | HAS_DIGEST)).ok_or("storage class")?;
-        let servers = PartServers::take(reader, if raw & INLINE == 0 { class.parts() } else { 0 })?;
-        let digest = (raw & HAS_DIGEST != 0).then(|| take_digest(reader)).transpose()?;
+        let class = StorageClass::read(reader)?;
+        let servers = PartServers::read(reader)?;
+        if ![0, usize::from(class.parts())].contains(&servers.0.len()) {
+            return Err("parts of a slice");
+        }
+        let digest = Field::read(reader)?;
+        reader.end()?;
         Ok((
             slice,
             Self { extents, referred: 0, length, class, plain_length, time, raw_format, digest, servers },
         ))
-    }
-}
-
-impl StateRecord for Pending {
-    type Key = SliceId;
-    const TABLE: u8 = 12;
-
-    fn put<S: Sink>(&self, key: &SliceId, sink: &mut S) {
-        sink.u64(key.raw());
-        sink.u64(self.session.0);
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(SliceId, Self), &'static str> {
-        let slice = take_slice(reader)?;
-        Ok((slice, Self { session: SessionId(reader.u64("session of a slice")?) }))
-    }
-}
-
-impl StateRecord for Garbage {
-    type Key = SliceId;
-    const TABLE: u8 = 13;
-
-    fn put<S: Sink>(&self, key: &SliceId, sink: &mut S) {
-        sink.u64(key.raw());
-        sink.u32(self.class.to_raw());
-        self.servers.put(sink);
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(SliceId, Self), &'static str> {
-        let slice = take_slice(reader)?;
-        let class = take_class(reader)?;
-        Ok((slice, Self { class, servers: PartServers::take(reader, class.parts())? }))
-    }
-}
-
-impl StateRecord for SliceCounter {
-    type Key = u16;
-    const TABLE: u8 = 14;
-
-    fn put<S: Sink>(&self, key: &u16, sink: &mut S) {
-        sink.u16(*key);
-        sink.u64(self.0);
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(u16, Self), &'static str> {
-        let slot = Slot::new(reader.u16("slot")?).ok_or("slot")?;
-        let next = reader.u64("slice counter")?;
-        if !(1..=1 << 44).contains(&next) { Err("slice counter") } else { Ok((slot.get(), Self(next))) }
     }
 }

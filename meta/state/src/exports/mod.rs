@@ -4,27 +4,17 @@ pub mod reach;
 pub mod residence;
 
 use crate::command::Reply;
-use crate::{Field, Keyed, Nonce, Reader, Sink, State, StateRecord, fields};
-use bytes::Bytes;
+use crate::store::field::keyed_records;
+use crate::{Keyed, Nonce, State, fields};
 use mooseng_core::capability::{Key, PartAccess, PrincipalId};
-use mooseng_core::export::{Export, ExportRule, Operations, PATH_BYTES_MAX, Squash};
-use mooseng_core::id::{InodeId, SessionId};
+use mooseng_core::codec::COUNT_MAX;
+use mooseng_core::export::{Export, ExportRule};
+use mooseng_core::id::SessionId;
 use mooseng_core::identity::{Principal, Role};
 use mooseng_core::namespace::Refusal;
-use mooseng_net::convert::{self, Malformed};
-use mooseng_net::proto::exports as proto;
-use mooseng_net::proto::exports::export_command::Kind;
 
 /// Max exports, including those that were revoked in this epoch or the one before.
 pub const EXPORTS_MAX: usize = 16_384;
-/// Flags of an export's record. `DENIES`, `BROKERED` and `CLASSES` each announce an optional field.
-const WRITABLE: u8 = 1;
-const DENIES: u8 = 2;
-const HISTORY: u8 = 4;
-const AUDIT: u8 = 8;
-const QUOTAS: u8 = 16;
-const BROKERED: u8 = 32;
-const CLASSES: u8 = 64;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ExportCommand {
@@ -62,7 +52,18 @@ pub struct ExportCopy {
     map_index: u64,
 }
 
+fields!(enum ExportCommand {
+    1 => Grant(export),
+    2 => Revoke(principal),
+    3 => RotateKeys { epoch, key },
+} where |command| !matches!(command, ExportCommand::Revoke(principal) if principal.role() != Role::Mount));
 fields!(struct ExportCopy { export, keys, map_index });
+fields!(struct ExportRecord { export, revoked } where |record| record.revoked <= Some(COUNT_MAX));
+fields!(struct AccessKeys { epoch, tag_key, epoch_keys } where |keys| keys.epoch <= COUNT_MAX);
+keyed_records! {
+    80 => ExportRecord: PrincipalId where |id, record| *id == PrincipalId::of(&record.export.principal),
+    81 => AccessKeys: (),
+}
 
 impl AccessKeys {
     pub fn capability(&self, principal: PrincipalId, access: PartAccess) -> u64 {
@@ -85,13 +86,13 @@ pub fn owned_nonce(owner: PrincipalId, nonce: Nonce) -> Nonce {
 
 impl State {
     pub fn keys(&self) -> Option<&AccessKeys> {
-        self.access_keys.get(&0)
+        self.access_keys.get(&())
     }
 
     /// Takes over the root group's keys, unless they are older.
     pub(crate) fn copy_keys(&mut self, keys: AccessKeys) {
         if self.keys().is_none_or(|own| own.epoch < keys.epoch) {
-            self.access_keys.insert(0, keys);
+            self.access_keys.insert((), keys);
             forget_revoked(self, keys.epoch);
         }
     }
@@ -197,7 +198,7 @@ fn rotate_keys(state: &mut State, epoch: u64, key: &Key) -> Result<(), Refusal> 
         }
         _ => return Err(Refusal::Conflict),
     };
-    state.access_keys.insert(0, keys);
+    state.access_keys.insert((), keys);
     forget_revoked(state, epoch);
     Ok(())
 }
@@ -211,138 +212,13 @@ fn forget_revoked(state: &mut State, epoch: u64) {
     }
 }
 
-impl From<&ExportCommand> for proto::ExportCommand {
-    fn from(command: &ExportCommand) -> Self {
-        let kind = match command {
-            ExportCommand::Grant(export) => Kind::Grant(export.into()),
-            ExportCommand::Revoke(principal) => Kind::Revoke(principal.to_string()),
-            ExportCommand::RotateKeys { epoch, key } => Kind::RotateKeys(proto::RotateKeysCommand {
-                epoch: *epoch,
-                key: Bytes::copy_from_slice(&key.0),
-            }),
-        };
-        Self { kind: Some(kind) }
-    }
-}
-
-impl TryFrom<proto::ExportCommand> for ExportCommand {
-    type Error = Malformed;
-
-    fn try_from(command: proto::ExportCommand) -> Result<Self, Malformed> {
-        Ok(match convert::required("export.kind", command.kind)? {
-            Kind::Grant(export) => Self::Grant(export.try_into()?),
-            Kind::Revoke(principal) => Self::Revoke(convert::mount_principal("export.revoke", &principal)?),
-            Kind::RotateKeys(proto::RotateKeysCommand { epoch, key }) => {
-                Self::RotateKeys { epoch, key: convert::key("export.rotate_keys.key", &key)? }
-            }
-        })
-    }
-}
-
-impl StateRecord for ExportRecord {
-    type Key = PrincipalId;
-    const TABLE: u8 = 80;
-
-    fn put<S: Sink>(&self, _: &PrincipalId, sink: &mut S) {
-        let Export { principal, root, path, rule, classes, broker } = &self.export;
-        sink.bytes(principal.name().as_bytes());
-        sink.u64(root.raw());
-        sink.long(path);
-        let denies = !rule.denied.is_empty();
-        sink.u8((u8::from(rule.writable) * WRITABLE)
-            | (u8::from(denies) * DENIES)
-            | (u8::from(rule.history) * HISTORY)
-            | (u8::from(rule.audit) * AUDIT)
-            | (u8::from(rule.quotas) * QUOTAS)
-            | (u8::from(broker.is_some()) * BROKERED)
-            | (u8::from(!classes.is_empty()) * CLASSES));
-        if denies {
-            sink.u32(rule.denied.bits());
-        }
-        sink.bytes(rule.squash.as_str().as_bytes());
-        sink.u32(rule.uid);
-        sink.u32(rule.gid);
-        sink.u64(self.revoked.unwrap_or(0));
-        if let Some(broker) = broker {
-            sink.bytes(broker.name().as_bytes());
-        }
-        if !classes.is_empty() {
-            classes.write(sink);
-        }
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(PrincipalId, Self), &'static str> {
-        let principal = take_principal(reader, Role::Mount, "name of an export")?;
-        let root = InodeId::from_raw(reader.u64("root of an export")?).ok_or("root of an export")?;
-        let path = Some(reader.long("path of an export")?).filter(|path| path.len() <= PATH_BYTES_MAX);
-        let path = Bytes::copy_from_slice(path.ok_or("path of an export")?);
-        let flags = reader.u8("flags of an export")?;
-        let denied = if flags & DENIES == 0 { 0 } else { reader.u32("denied operations")? };
-        let denied = Operations::new(denied).ok_or("denied operations")?;
-        let (writable, squash) = (flags & WRITABLE != 0, reader.bytes("squash")?);
-        let squash =
-            Squash::ALL.into_iter().find(|known| known.as_str().as_bytes() == squash).ok_or("squash")?;
-        let history = flags & HISTORY != 0;
-        let rule = ExportRule {
-            writable,
-            squash,
-            uid: reader.u32("uid")?,
-            gid: reader.u32("gid")?,
-            denied,
-            history,
-            audit: flags & AUDIT != 0,
-            quotas: flags & QUOTAS != 0,
-        };
-        let revoked = Some(reader.count("epoch of a revocation")?).filter(|epoch| *epoch != 0);
-        let broker =
-            (flags & BROKERED != 0).then(|| take_principal(reader, Role::Broker, "broker")).transpose()?;
-        let classes = if flags & CLASSES == 0 { Vec::new() } else { Field::read(reader)? };
-        let export = Export { principal, root, path, rule, classes, broker };
-        Ok((PrincipalId::of(&export.principal), Self { export, revoked }))
-    }
-}
-
-fn take_principal(
-    reader: &mut Reader<'_>,
-    role: Role,
-    field: &'static str,
-) -> Result<Principal, &'static str> {
-    let name = std::str::from_utf8(reader.bytes(field)?).map_err(|_| field)?;
-    Principal::new(role, name).map_err(|_| field)
-}
-
-impl StateRecord for AccessKeys {
-    type Key = u8;
-    const TABLE: u8 = 81;
-
-    fn put<S: Sink>(&self, _: &u8, sink: &mut S) {
-        sink.u64(self.epoch);
-        sink.bytes(&self.tag_key.0);
-        self.epoch_keys.iter().for_each(|key| sink.bytes(&key.0));
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(u8, Self), &'static str> {
-        let epoch = reader.count("key epoch")?;
-        let mut key = || reader.bytes("key")?.try_into().map(Key).map_err(|_| "key");
-        Ok((0, Self { epoch, tag_key: key()?, epoch_keys: [key()?, key()?, key()?] }))
-    }
-}
-
-impl Field for AccessKeys {
-    fn write<S: Sink>(&self, sink: &mut S) {
-        self.put(&0, sink);
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
-        Self::take(reader).map(|(_, keys)| keys)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::StateConfig;
     use crate::image::{image, restore};
+    use mooseng_core::export::{ExportRule, Operations, Squash};
+    use mooseng_core::id::InodeId;
 
     #[test]
     fn exports_revocations_and_keys_survive_an_image() {

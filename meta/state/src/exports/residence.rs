@@ -48,7 +48,7 @@ pub struct Residence {
     steps_left: u32,
 }
 
-fields!(struct MoveTime { time, number });
+fields!(closed struct MoveTime { time, number });
 fields!(struct LastMove { source, entered_source, left_source, united });
 fields!(struct Residence { directory, since, at, latest, steps_left });
 keyed_records! { 240 => LastMove: InodeId, }

@@ -6,7 +6,6 @@ use crate::exports::AccessKeys;
 use crate::{
     Age, CallId, CommitRecord, Evidence, Fact, IntentId, Item, LayoutCommand, Nonce, TransactionId, fields,
 };
-use mooseng_core::codec::{Field, Reader, Sink};
 use mooseng_core::delegation::LateTerms;
 use mooseng_core::id::{GroupId, InodeId, SessionId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -137,44 +136,9 @@ fields!(enum GroupCommand {
     223 => Snapshots(command),
     5 => Forget { intents },
 });
+fields!(struct Plan { new_inode, transaction, evidence, parents, recalled, replacements, lock_epoch, batch, late });
 fields!(struct Prepare { call, age, session, items, new_inode });
 fields!(struct Resolution { transaction, intent, commit });
-
-/// A plan is never part of another value, so empty fields at its end can be left out.
-impl Field for Plan {
-    fn write<S: Sink>(&self, sink: &mut S) {
-        self.new_inode.write(sink);
-        self.transaction.write(sink);
-        self.evidence.write(sink);
-        self.parents.write(sink);
-        if !self.recalled.is_empty()
-            || !self.replacements.is_empty()
-            || self.batch.is_some()
-            || self.late.is_some()
-            || self.lock_epoch != 0
-        {
-            self.recalled.write(sink);
-            self.replacements.write(sink);
-            self.batch.write(sink);
-            self.late.write(sink);
-            self.lock_epoch.write(sink);
-        }
-    }
-
-    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
-        Ok(Self {
-            new_inode: Field::read(reader)?,
-            transaction: Field::read(reader)?,
-            evidence: Field::read(reader)?,
-            parents: Field::read(reader)?,
-            recalled: if reader.is_empty() { BTreeSet::new() } else { Field::read(reader)? },
-            replacements: if reader.is_empty() { Vec::new() } else { Field::read(reader)? },
-            batch: if reader.is_empty() { None } else { Field::read(reader)? },
-            late: if reader.is_empty() { None } else { Field::read(reader)? },
-            lock_epoch: if reader.is_empty() { 0 } else { Field::read(reader)? },
-        })
-    }
-}
 
 impl From<LayoutCommand> for CommandKind {
     fn from(command: LayoutCommand) -> Self {

@@ -1,7 +1,7 @@
 //! Which group a state belongs to, and which slots it owns.
 
-use crate::store::record::{Reader, Sink, StateRecord};
-use crate::{Field, SlotSet, State, StateConfig, fields};
+use crate::store::field::keyed_records;
+use crate::{SlotSet, State, StateConfig, fields};
 use mooseng_core::id::{GroupId, IdKind, InodeId, SLOTS, Slot};
 use mooseng_core::slot_table::{Ownership, SlotTable};
 use std::sync::Arc;
@@ -15,25 +15,12 @@ pub(crate) struct Membership {
     map_index: u64,
 }
 
-fields!(struct Membership { group, groups, map_index });
+fields!(struct Membership { group, groups, map_index } where Membership::is_valid);
+keyed_records! { 117 => Membership: (), }
 
 impl Membership {
-    fn is_valid(self) -> bool {
+    fn is_valid(&self) -> bool {
         (1..=SLOTS).contains(&self.groups) && (1..=u64::from(SLOTS)).contains(&self.group.0)
-    }
-}
-
-impl StateRecord for Membership {
-    type Key = ();
-    const TABLE: u8 = 117;
-
-    fn put<S: Sink>(&self, (): &(), sink: &mut S) {
-        self.write(sink);
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<((), Self), &'static str> {
-        let record = Self::read(reader)?;
-        if record.is_valid() { Ok(((), record)) } else { Err("number of the group") }
     }
 }
 

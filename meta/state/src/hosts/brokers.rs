@@ -3,7 +3,9 @@
 //! A user's name ends with the broker's, as in `reader/anna.sso`. So a broker cannot take the name of another's user.
 
 use super::{Grant, HostRefusal};
-use crate::{Reader, Sink, State, StateRecord};
+use crate::State;
+use crate::fields;
+use crate::store::field::keyed_records;
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::identity::{Principal, Role, Roles};
 use mooseng_core::plant;
@@ -17,8 +19,15 @@ const USERS_MAX: usize = 4_096;
 #[derive(Clone)]
 pub(crate) struct BrokerRecord(pub(super) Roles);
 
+fields!(struct BrokerRecord { 0 } where |record| may_be_given(record.0));
+keyed_records! { 61 => BrokerRecord: Principal, }
+
+pub(super) fn may_be_given(roles: Roles) -> bool {
+    roles.iter().all(|role| Roles::BROKERED.contains(role))
+}
+
 /// Reads the names of roles that a broker may give.
-pub(super) fn parse_roles<'a>(names: impl Iterator<Item = &'a str>) -> Result<Roles, Malformed> {
+pub fn parse_roles<'a>(names: impl Iterator<Item = &'a str>) -> Result<Roles, Malformed> {
     let parse = |name: &str| name.parse().ok().filter(|role| Roles::BROKERED.contains(*role));
     let mut roles: Vec<Role> = names
         .map(parse)
@@ -27,10 +36,6 @@ pub(super) fn parse_roles<'a>(names: impl Iterator<Item = &'a str>) -> Result<Ro
     roles.sort_unstable();
     roles.dedup();
     Ok(Roles::of(&roles))
-}
-
-pub(super) fn role_names(roles: Roles) -> Vec<String> {
-    roles.iter().map(|role| role.as_str().to_owned()).collect()
 }
 
 /// The refusal does not tell whether the export exists.
@@ -75,21 +80,5 @@ impl State {
     /// Does its name end with that of a broker?
     pub(super) fn is_brokered_user(&self, principal: &Principal) -> bool {
         principal.broker().is_some_and(|broker| self.brokers.get(&broker).is_some())
-    }
-}
-
-impl StateRecord for BrokerRecord {
-    type Key = Principal;
-    const TABLE: u8 = 61;
-
-    fn put<S: Sink>(&self, broker: &Principal, sink: &mut S) {
-        sink.bytes(broker.to_string().as_bytes());
-        sink.bytes(role_names(self.0).join(" ").as_bytes());
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(Principal, Self), &'static str> {
-        let broker = super::records::principal(reader, "broker")?;
-        let names = super::records::text(reader, "roles of a broker")?;
-        Ok((broker, Self(parse_roles(names.split_whitespace()).map_err(|_| "roles of a broker")?)))
     }
 }

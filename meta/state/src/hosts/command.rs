@@ -2,17 +2,14 @@
 //! the same validation.
 
 use super::records::{AuthorityRecord, Grant, Joiner, USES_MAX};
-use super::{METADATA_HOSTS_MAX, brokers};
-use crate::LOCATION_BYTES_MAX;
+use super::{DATA_PATH_BYTES_MAX, METADATA_HOSTS_MAX, brokers};
+use crate::{LOCATION_BYTES_MAX, fields};
 use bytes::Bytes;
 use mooseng_core::id::ServerId;
-use mooseng_core::identity::{Certificate, IdentityError, Principal, Role, Roles};
+use mooseng_core::identity::{IdentityError, Principal, Role, Roles};
 use mooseng_core::time::WallTime;
 use mooseng_net::convert::{self, Malformed};
-use mooseng_net::proto::hosts::{
-    AddDiskCommand, BeginRotationCommand, CertifyCommand, CreateTokenCommand, HostsCommand, JoiningHost,
-    SetBrokerCommand, SetDataPathCommand, TokenGrant, UseTokenCommand, hosts_command, token_grant,
-};
+use mooseng_net::proto::hosts::{JoiningHost, TokenGrant, token_grant};
 use mooseng_net::rpc::{Code, Status};
 use std::time::Duration;
 
@@ -96,6 +93,24 @@ pub struct NewHost {
     pub number: Option<ServerId>,
 }
 
+fields!(enum HostCommand {
+    1 => CreateToken { hash, grant, uses, lifetime },
+    2 => DeleteToken { hash },
+    3 => UseToken { hash, joiner, host },
+    4 => AddDisk { host, name },
+    5 => SetDataPath { server, path },
+    6 => SetBroker { broker, may },
+    7 => Leave { host },
+    8 => Remove { host },
+    9 => Revoke { principal },
+    10 => RevokeAgain { principal },
+    11 => Certify { principal, expires, steps },
+    12 => BeginRotation { steps, next, sealed_master_key },
+    13 => AdvanceRotation { steps },
+    14 => ForceRotation { steps },
+} where |command| command.check().is_ok());
+fields!(struct NewHost { name, rack, address, number } where |host| host.check().is_ok());
+
 /// Why a command changed nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum HostRefusal {
@@ -171,23 +186,87 @@ fn invalid(error: IdentityError) -> Malformed {
     Malformed::new("name", error.0.trim_start_matches("name: "))
 }
 
-fn array<const N: usize>(field: &'static str, bytes: &[u8]) -> Result<[u8; N], Malformed> {
-    bytes.try_into().map_err(|_| Malformed::new(field, format!("must have {N} bytes")))
+impl HostCommand {
+    /// Refuses what must not enter the log.
+    pub fn check(&self) -> Result<(), Malformed> {
+        match self {
+            Self::CreateToken { grant, uses, lifetime, .. } => check_token(grant, *uses, *lifetime),
+            Self::AddDisk { name, .. } => check_name(name).map(drop).map_err(invalid),
+            Self::SetDataPath { path, .. } if path.len() > DATA_PATH_BYTES_MAX => {
+                Err(Malformed::new("path", format!("use at most {DATA_PATH_BYTES_MAX} bytes")))
+            }
+            Self::SetBroker { broker, .. } if broker.role() != Role::Broker => {
+                Err(Malformed::new("broker", "must be broker/NAME"))
+            }
+            Self::SetBroker { broker, .. } if broker.name().contains('.') => {
+                Err(Malformed::new("name", "use no '.' in the name of a broker"))
+            }
+            Self::SetBroker { may, .. } if !brokers::may_be_given(*may) => {
+                Err(Malformed::new("may", format!("use {}", Roles::BROKERED)))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+fn check_token(grant: &Grant, uses: u32, lifetime: Duration) -> Result<(), Malformed> {
+    let uses_max = match grant {
+        Grant::Replacement(_) | Grant::Readmission(_) | Grant::Brokered { .. } => 1,
+        _ => USES_MAX,
+    };
+    if !(1..=uses_max).contains(&uses) {
+        return Err(Malformed::new("uses", format!("use a number from 1 to {uses_max}")));
+    }
+    if lifetime.is_zero() || lifetime > LIFETIME_MAX {
+        return Err(Malformed::new("lifetime", "use a time from 1 ms to 30 days"));
+    }
+    if matches!(grant, Grant::Brokered { .. }) && lifetime > BROKERED_LIFETIME_MAX {
+        return Err(Malformed::new("lifetime", "a broker's token lasts at most an hour"));
+    }
+    Ok(())
+}
+
+pub fn parse_principal(text: &str) -> Result<Principal, Malformed> {
+    text.parse().map_err(invalid)
+}
+
+impl NewHost {
+    fn check(&self) -> Result<(), Malformed> {
+        for (field, text, bytes_max) in
+            [("rack", &self.rack, RACK_BYTES_MAX), ("address", &self.address, LOCATION_BYTES_MAX)]
+        {
+            if text.is_empty() || text.len() > bytes_max || text.contains(char::is_control) {
+                return Err(Malformed::new(field, format!("use 1 to {bytes_max} printable bytes")));
+            }
+        }
+        check_name(&self.name).map(drop).map_err(invalid)
+    }
 }
 
 impl TryFrom<JoiningHost> for NewHost {
     type Error = Malformed;
 
     fn try_from(JoiningHost { name, rack, address, number }: JoiningHost) -> Result<Self, Malformed> {
-        for (field, text, bytes_max) in
-            [("rack", &rack, RACK_BYTES_MAX), ("address", &address, LOCATION_BYTES_MAX)]
-        {
-            if text.is_empty() || text.len() > bytes_max || text.contains(char::is_control) {
-                return Err(Malformed::new(field, format!("use 1 to {bytes_max} printable bytes")));
+        let number = convert::server(number);
+        let host = Self { name: name.into(), rack: rack.into(), address: address.into(), number };
+        host.check().map(|()| host)
+    }
+}
+
+impl TryFrom<TokenGrant> for Grant {
+    type Error = Malformed;
+
+    fn try_from(grant: TokenGrant) -> Result<Self, Malformed> {
+        Ok(match convert::required("grant", grant.kind)? {
+            token_grant::Kind::Hosts(metadata) => Self::Hosts { metadata },
+            token_grant::Kind::Replacement(host) => Self::Replacement(ServerId(host)),
+            token_grant::Kind::Readmission(host) => Self::Readmission(ServerId(host)),
+            token_grant::Kind::Client(principal) => Self::Client(parse_principal(&principal)?),
+            token_grant::Kind::SignIn(user) => Self::SignIn(parse_principal(&user)?),
+            token_grant::Kind::Brokered(token_grant::Brokered { broker, user }) => {
+                Self::Brokered { broker: parse_principal(&broker)?, user: parse_principal(&user)? }
             }
-        }
-        let name = check_name(&name).map_err(invalid)?;
-        Ok(Self { name, rack: rack.into(), address: address.into(), number: convert::server(number) })
+        })
     }
 }
 
@@ -203,154 +282,6 @@ impl From<&Grant> for TokenGrant {
                 broker: broker.to_string(),
                 user: user.to_string(),
             }),
-        };
-        Self { kind: Some(kind) }
-    }
-}
-
-impl TryFrom<CreateTokenCommand> for HostCommand {
-    type Error = Malformed;
-
-    fn try_from(
-        CreateTokenCommand { hash, grant, uses, lifetime_ms }: CreateTokenCommand,
-    ) -> Result<Self, Malformed> {
-        let grant = match convert::required("grant", grant.and_then(|grant| grant.kind))? {
-            token_grant::Kind::Hosts(metadata) => Grant::Hosts { metadata },
-            token_grant::Kind::Replacement(host) => Grant::Replacement(ServerId(host)),
-            token_grant::Kind::Readmission(host) => Grant::Readmission(ServerId(host)),
-            token_grant::Kind::Client(principal) => Grant::Client(principal.parse().map_err(invalid)?),
-            token_grant::Kind::SignIn(user) => Grant::SignIn(user.parse().map_err(invalid)?),
-            token_grant::Kind::Brokered(token_grant::Brokered { broker, user }) => Grant::Brokered {
-                broker: broker.parse().map_err(invalid)?,
-                user: user.parse().map_err(invalid)?,
-            },
-        };
-        let uses_max = match grant {
-            Grant::Replacement(_) | Grant::Readmission(_) | Grant::Brokered { .. } => 1,
-            _ => USES_MAX,
-        };
-        if !(1..=uses_max).contains(&uses) {
-            return Err(Malformed::new("uses", format!("use a number from 1 to {uses_max}")));
-        }
-        let lifetime = Duration::from_millis(lifetime_ms);
-        if lifetime.is_zero() || lifetime > LIFETIME_MAX {
-            return Err(Malformed::new("lifetime", "use a time from 1 ms to 30 days"));
-        }
-        if matches!(grant, Grant::Brokered { .. }) && lifetime > BROKERED_LIFETIME_MAX {
-            return Err(Malformed::new("lifetime", "a broker's token lasts at most an hour"));
-        }
-        Ok(Self::CreateToken { hash: array("hash", &hash)?, grant, uses, lifetime })
-    }
-}
-
-impl TryFrom<hosts_command::Kind> for HostCommand {
-    type Error = Malformed;
-
-    fn try_from(kind: hosts_command::Kind) -> Result<Self, Malformed> {
-        use hosts_command::Kind;
-        Ok(match kind {
-            Kind::CreateToken(create) => create.try_into()?,
-            Kind::DeleteToken(hash) => Self::DeleteToken { hash: array("hash", &hash)? },
-            Kind::UseToken(UseTokenCommand { hash, joiner, host }) => Self::UseToken {
-                hash: array("hash", &hash)?,
-                joiner: array("joiner", &joiner)?,
-                host: host.map(NewHost::try_from).transpose()?,
-            },
-            Kind::AddDisk(AddDiskCommand { host, name }) => {
-                Self::AddDisk { host: ServerId(host), name: check_name(&name).map_err(invalid)? }
-            }
-            Kind::SetDataPath(SetDataPathCommand { principal, path }) => {
-                if path.len() > super::DATA_PATH_BYTES_MAX {
-                    return Err(Malformed::new("path", "use at most 255 bytes"));
-                }
-                Self::SetDataPath { server: principal.parse().map_err(invalid)?, path: path.into() }
-            }
-            Kind::SetBroker(SetBrokerCommand { broker, may }) => {
-                let broker = convert::required("broker", convert::broker("broker", &broker)?)?;
-                if broker.name().contains('.') {
-                    return Err(Malformed::new("name", "use no '.' in the name of a broker"));
-                }
-                Self::SetBroker { broker, may: brokers::parse_roles(may.iter().map(String::as_str))? }
-            }
-            Kind::Leave(host) => Self::Leave { host: ServerId(host) },
-            Kind::Remove(host) => Self::Remove { host: ServerId(host) },
-            Kind::RevokeAgain(principal) => {
-                Self::RevokeAgain { principal: principal.parse().map_err(invalid)? }
-            }
-            Kind::Revoke(principal) => Self::Revoke { principal: principal.parse().map_err(invalid)? },
-            Kind::BeginRotation(BeginRotationCommand {
-                steps,
-                certificate,
-                sealed_key,
-                sealed_master_key,
-            }) => {
-                let next = AuthorityRecord { certificate: Certificate(certificate), sealed_key };
-                Self::BeginRotation { steps, next, sealed_master_key }
-            }
-            Kind::Certify(CertifyCommand { principal, expires, steps }) => Self::Certify {
-                principal: principal.parse().map_err(invalid)?,
-                expires: WallTime(expires),
-                steps,
-            },
-            Kind::AdvanceRotation(steps) => Self::AdvanceRotation { steps },
-            Kind::ForceRotation(steps) => Self::ForceRotation { steps },
-        })
-    }
-}
-
-impl From<&HostCommand> for HostsCommand {
-    fn from(command: &HostCommand) -> Self {
-        use hosts_command::Kind;
-        let bytes = |bytes: &[u8]| Bytes::copy_from_slice(bytes);
-        let kind = match command {
-            HostCommand::CreateToken { hash, grant, uses, lifetime } => {
-                Kind::CreateToken(CreateTokenCommand {
-                    hash: bytes(hash),
-                    grant: Some(grant.into()),
-                    uses: *uses,
-                    lifetime_ms: lifetime.as_millis() as u64,
-                })
-            }
-            HostCommand::DeleteToken { hash } => Kind::DeleteToken(bytes(hash)),
-            HostCommand::UseToken { hash, joiner, host } => {
-                let host = host.as_ref().map(|host| JoiningHost {
-                    name: host.name.to_string(),
-                    rack: host.rack.to_string(),
-                    address: host.address.to_string(),
-                    number: host.number.map_or(0, |number| number.0),
-                });
-                Kind::UseToken(UseTokenCommand { hash: bytes(hash), joiner: bytes(joiner), host })
-            }
-            HostCommand::SetDataPath { server, path } => Kind::SetDataPath(SetDataPathCommand {
-                principal: server.to_string(),
-                path: path.to_string(),
-            }),
-            HostCommand::AddDisk { host, name } => {
-                Kind::AddDisk(AddDiskCommand { host: host.0, name: name.to_string() })
-            }
-            HostCommand::SetBroker { broker, may } => Kind::SetBroker(SetBrokerCommand {
-                broker: broker.to_string(),
-                may: brokers::role_names(*may),
-            }),
-            HostCommand::Leave { host } => Kind::Leave(host.0),
-            HostCommand::Remove { host } => Kind::Remove(host.0),
-            HostCommand::RevokeAgain { principal } => Kind::RevokeAgain(principal.to_string()),
-            HostCommand::Revoke { principal } => Kind::Revoke(principal.to_string()),
-            HostCommand::BeginRotation { steps, next, sealed_master_key } => {
-                Kind::BeginRotation(BeginRotationCommand {
-                    steps: *steps,
-                    certificate: next.certificate.0.clone(),
-                    sealed_key: next.sealed_key.clone(),
-                    sealed_master_key: sealed_master_key.clone(),
-                })
-            }
-            HostCommand::Certify { principal, expires, steps } => Kind::Certify(CertifyCommand {
-                principal: principal.to_string(),
-                expires: expires.0,
-                steps: *steps,
-            }),
-            HostCommand::AdvanceRotation { steps } => Kind::AdvanceRotation(*steps),
-            HostCommand::ForceRotation { steps } => Kind::ForceRotation(*steps),
         };
         Self { kind: Some(kind) }
     }

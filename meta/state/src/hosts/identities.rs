@@ -1,7 +1,7 @@
 //! Lists the tokens and credentials that are valid. Pure. The records of certificates admit and refuse no caller.
 
 use super::rules::check_grant;
-use super::{CertifiedClient, Grant, RotationStage, Stage, brokers};
+use super::{CertifiedClient, Grant, RotationStage, Stage};
 use crate::State;
 use bytes::Bytes;
 use mooseng_core::capability::PrincipalId;
@@ -74,7 +74,7 @@ impl State {
                         .map(|export| String::from_utf8_lossy(&export.path).into())
                         .unwrap_or_default(),
                     expires: Some(record.expires.0),
-                    may: brokers::role_names(self.roles_of(principal)),
+                    may: self.roles_of(principal).iter().map(|role| role.as_str().to_owned()).collect(),
                 });
             }
         }

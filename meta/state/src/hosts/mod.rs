@@ -19,7 +19,8 @@ mod rules;
 mod tests;
 
 pub(crate) use brokers::BrokerRecord;
-pub use command::{HostCommand, HostRefusal, NewHost, check_name};
+pub use brokers::parse_roles;
+pub use command::{HostCommand, HostRefusal, NewHost, check_name, parse_principal};
 pub use progress::RotationProgress;
 pub use records::{AuthorityRecord, Grant, HostRecord, Stage};
 pub(crate) use records::{

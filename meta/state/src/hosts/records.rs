@@ -1,7 +1,9 @@
 //! The tables of the CA, tokens, hosts, revoked principals and server numbers.
 
-use crate::{Reader, Sink, StateRecord};
+use crate::fields;
+use crate::store::field::keyed_records;
 use bytes::Bytes;
+use mooseng_core::codec::COUNT_MAX;
 use mooseng_core::id::ServerId;
 use mooseng_core::identity::{Certificate, Principal};
 use mooseng_core::time::WallTime;
@@ -58,11 +60,11 @@ pub struct TokenRecord {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Stage {
-    Member = 0,
+    Member,
     /// Its servers still serve, while others take over their work.
-    Leaving = 1,
+    Leaving,
     /// Its principals are revoked.
-    Removed = 2,
+    Removed,
 }
 
 /// A host. Its key is its number, which is also that of its metadata server.
@@ -79,6 +81,8 @@ pub struct HostRecord {
     /// The host that replaces it.
     pub successor: Option<ServerId>,
     pub(crate) joiner: Joiner,
+    /// The field that the format level for tests adds.
+    pub(crate) is_marked: bool,
 }
 
 #[derive(Clone)]
@@ -107,188 +111,37 @@ pub(crate) struct NextNumber {
     pub(super) disk: u64,
 }
 
-pub(super) fn text(reader: &mut Reader<'_>, field: &'static str) -> Result<Box<str>, &'static str> {
-    std::str::from_utf8(reader.bytes(field)?).map(Into::into).map_err(|_| field)
-}
-
-fn array<const N: usize>(reader: &mut Reader<'_>, field: &'static str) -> Result<[u8; N], &'static str> {
-    reader.bytes(field)?.try_into().map_err(|_| field)
-}
-
-pub(super) fn principal(reader: &mut Reader<'_>, field: &'static str) -> Result<Principal, &'static str> {
-    text(reader, field)?.parse().map_err(|_| field)
-}
-
-impl StateRecord for AuthorityRecord {
-    type Key = ();
-    const TABLE: u8 = 50;
-
-    fn put<S: Sink>(&self, (): &(), sink: &mut S) {
-        sink.long(&self.certificate.0);
-        sink.long(&self.sealed_key);
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<((), Self), &'static str> {
-        let certificate = Certificate(Bytes::copy_from_slice(reader.long("certificate of the CA")?));
-        Ok(((), Self { certificate, sealed_key: Bytes::copy_from_slice(reader.long("key of the CA")?) }))
-    }
-}
-
-impl StateRecord for TokenRecord {
-    type Key = [u8; 32];
-    const TABLE: u8 = 51;
-
-    fn put<S: Sink>(&self, hash: &[u8; 32], sink: &mut S) {
-        sink.bytes(hash);
-        match &self.grant {
-            Grant::Hosts { metadata } => sink.u8(u8::from(*metadata)),
-            Grant::Replacement(host) | Grant::Readmission(host) => {
-                sink.u8(if matches!(self.grant, Grant::Replacement(_)) { 2 } else { 3 });
-                sink.u64(host.0);
-            }
-            Grant::Client(principal) | Grant::SignIn(principal) => {
-                sink.u8(if matches!(self.grant, Grant::Client(_)) { 4 } else { 5 });
-                sink.bytes(principal.to_string().as_bytes());
-            }
-            Grant::Brokered { broker, user } => {
-                sink.u8(7);
-                sink.bytes(broker.to_string().as_bytes());
-                sink.bytes(user.to_string().as_bytes());
-            }
-        }
-        sink.u32(self.uses);
-        sink.u64(self.expires.0 as u64);
-        sink.long(self.joiners.as_flattened());
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<([u8; 32], Self), &'static str> {
-        let hash = array(reader, "hash of a token")?;
-        let field = "grant of a token";
-        let grant = match reader.u8(field)? {
-            kind @ (0 | 1) => Grant::Hosts { metadata: kind == 1 },
-            2 => Grant::Replacement(ServerId(reader.count(field)?)),
-            3 => Grant::Readmission(ServerId(reader.count(field)?)),
-            4 => Grant::Client(principal(reader, field)?),
-            5 => Grant::SignIn(principal(reader, field)?),
-            7 => Grant::Brokered { broker: principal(reader, field)?, user: principal(reader, field)? },
-            _ => return Err(field),
-        };
-        let (uses, expires) =
-            (reader.u32("uses of a token")?, WallTime(reader.u64("end of a token")? as i64));
-        match reader.long("joiners of a token")?.as_chunks::<16>() {
-            (joiners, []) if uses <= USES_MAX && joiners.len() <= USES_MAX as usize => {
-                Ok((hash, Self { grant, uses, expires, joiners: joiners.to_vec() }))
-            }
-            _ => Err("joiners of a token"),
-        }
-    }
-}
-
-impl StateRecord for HostRecord {
-    type Key = ServerId;
-    const TABLE: u8 = 52;
-
-    fn put<S: Sink>(&self, number: &ServerId, sink: &mut S) {
-        sink.u64(number.0);
-        [&self.name, &self.rack, &self.address].into_iter().for_each(|text| sink.bytes(text.as_bytes()));
-        sink.u8(u8::from(self.metadata));
-        sink.u8(self.stage as u8);
-        sink.u64(self.successor.map_or(0, |successor| successor.0));
-        sink.bytes(&self.joiner);
-        sink.u8(self.disks.len() as u8);
-        for (name, server) in &self.disks {
-            sink.bytes(name.as_bytes());
-            sink.u64(server.0);
-        }
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(ServerId, Self), &'static str> {
-        let number = ServerId(reader.count("host")?);
-        let (name, rack) = (text(reader, "name of a host")?, text(reader, "rack of a host")?);
-        let address = text(reader, "address of a host")?;
-        let metadata =
-            *[false, true].get(usize::from(reader.u8("role of a host")?)).ok_or("role of a host")?;
-        let stages = [Stage::Member, Stage::Leaving, Stage::Removed];
-        let stage = *stages.get(usize::from(reader.u8("stage of a host")?)).ok_or("stage of a host")?;
-        let successor = Some(ServerId(reader.count("successor of a host")?)).filter(|host| host.0 != 0);
-        let joiner = array(reader, "joiner of a host")?;
-        let count = usize::from(reader.u8("disks of a host")?);
-        if count > DISKS_PER_HOST_MAX {
-            return Err("disks of a host");
-        }
-        let disk = |_| Ok((text(reader, "name of a disk")?, ServerId(reader.count("server of a disk")?)));
-        let disks = (0..count).map(disk).collect::<Result<_, &'static str>>()?;
-        Ok((number, Self { name, rack, address, metadata, disks, stage, successor, joiner }))
-    }
-}
-
-impl StateRecord for RevokedPrincipal {
-    type Key = Principal;
-    const TABLE: u8 = 53;
-
-    fn put<S: Sink>(&self, principal: &Principal, sink: &mut S) {
-        sink.bytes(principal.to_string().as_bytes());
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(Principal, Self), &'static str> {
-        Ok((principal(reader, "revoked principal")?, Self))
-    }
-}
-
-impl StateRecord for NextNumber {
-    type Key = ();
-    const TABLE: u8 = 54;
-
-    fn put<S: Sink>(&self, (): &(), sink: &mut S) {
-        sink.u64(self.host);
-        sink.u64(self.disk);
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<((), Self), &'static str> {
-        Ok(((), Self { host: reader.count("next host")?, disk: reader.count("next disk")? }))
-    }
-}
-
-impl StateRecord for InvitedPrincipal {
-    type Key = Principal;
-    const TABLE: u8 = 56;
-
-    fn put<S: Sink>(&self, principal: &Principal, sink: &mut S) {
-        sink.bytes(principal.to_string().as_bytes());
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(Principal, Self), &'static str> {
-        Ok((principal(reader, "invited principal")?, Self))
-    }
-}
-
-impl StateRecord for DataPath {
-    type Key = Principal;
-    const TABLE: u8 = 60;
-
-    fn put<S: Sink>(&self, server: &Principal, sink: &mut S) {
-        sink.bytes(server.to_string().as_bytes());
-        sink.bytes(self.0.as_bytes());
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(Principal, Self), &'static str> {
-        Ok((principal(reader, "server of a path")?, Self(text(reader, "path of a server")?)))
-    }
-}
-
-impl StateRecord for CertifiedClient {
-    type Key = Principal;
-    const TABLE: u8 = 59;
-
-    fn put<S: Sink>(&self, principal: &Principal, sink: &mut S) {
-        sink.bytes(principal.to_string().as_bytes());
-        sink.u64(self.authority);
-        sink.u64(self.expires.0 as u64);
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(Principal, Self), &'static str> {
-        let principal = principal(reader, "certified principal")?;
-        let authority = reader.u64("CA of a certificate")?;
-        Ok((principal, Self { authority, expires: WallTime(reader.u64("end of a certificate")? as i64) }))
-    }
+fields!(struct AuthorityRecord { certificate, sealed_key });
+fields!(enum Grant {
+    1 => Hosts { metadata },
+    2 => Replacement(host),
+    3 => Readmission(host),
+    4 => Client(principal),
+    5 => SignIn(user),
+    6 => Brokered { broker, user },
+});
+fields!(struct TokenRecord { grant, uses, expires, joiners }
+    where |token| token.uses <= USES_MAX && token.joiners.len() <= USES_MAX as usize);
+fields!(enum Stage { 1 => Member, 2 => Leaving, 3 => Removed, });
+fields!(struct HostRecord { name, rack, address, metadata, disks, stage, successor, joiner }
+    later { 1 => is_marked since 2 }
+    where |host| host.disks.len() <= DISKS_PER_HOST_MAX && host.disks.iter().all(|(_, disk)| disk.0 <= COUNT_MAX));
+fields!(
+    struct RevokedPrincipal {}
+);
+fields!(
+    struct InvitedPrincipal {}
+);
+fields!(struct CertifiedClient { authority, expires });
+fields!(struct DataPath { 0 } where |path| path.0.len() <= super::DATA_PATH_BYTES_MAX);
+fields!(struct NextNumber { host, disk } where |next| next.host.max(next.disk) <= COUNT_MAX);
+keyed_records! {
+    50 => AuthorityRecord: (),
+    51 => TokenRecord: [u8; 32],
+    52 => HostRecord: ServerId where |host, _| host.0 <= COUNT_MAX,
+    53 => RevokedPrincipal: Principal,
+    54 => NextNumber: (),
+    56 => InvitedPrincipal: Principal,
+    59 => CertifiedClient: Principal,
+    60 => DataPath: Principal,
 }

@@ -13,8 +13,11 @@
 //! there, whichever server leads.
 
 use super::{AuthorityRecord, HostRefusal, Stage};
-use crate::{Reader, Sink, State, StateRecord};
+use crate::State;
+use crate::fields;
+use crate::store::field::keyed_records;
 use bytes::Bytes;
+use mooseng_core::codec::COUNT_MAX;
 use mooseng_core::env::Authority;
 use mooseng_core::identity::{Certificate, CertificateAuthority, IdentityError, MasterKey};
 use mooseng_net::proto::hosts::Authorities;
@@ -53,26 +56,9 @@ pub struct RotationRecord {
     dropped: Bytes,
 }
 
-impl StateRecord for RotationRecord {
-    type Key = ();
-    const TABLE: u8 = 55;
-
-    fn put<S: Sink>(&self, (): &(), sink: &mut S) {
-        sink.u64(self.steps);
-        sink.u8(u8::from(self.is_forced));
-        for field in [&self.other, &self.sealed_key, &self.sealed_master_key, &self.dropped] {
-            sink.long(field);
-        }
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<((), Self), &'static str> {
-        let (steps, field) = (reader.count("steps of rotations")?, "force of a rotation");
-        let is_forced = *[false, true].get(usize::from(reader.u8(field)?)).ok_or(field)?;
-        let mut long = || reader.long("key or certificate of a rotation").map(Bytes::copy_from_slice);
-        let (other, sealed_key, sealed_master_key, dropped) = (long()?, long()?, long()?, long()?);
-        Ok(((), Self { steps, is_forced, other, sealed_key, sealed_master_key, dropped }))
-    }
-}
+fields!(struct RotationRecord { steps, is_forced, other, sealed_key, sealed_master_key, dropped }
+    where |record| record.steps <= COUNT_MAX);
+keyed_records! { 55 => RotationRecord: (), }
 
 impl State {
     pub fn rotation(&self) -> RotationRecord {

@@ -332,7 +332,7 @@ pub fn add_host(
     let (disks, stage, successor) = (Vec::new(), Stage::Member, None);
     state.hosts.insert(
         ServerId(number),
-        HostRecord { name, rack, address, metadata, disks, stage, successor, joiner },
+        HostRecord { name, rack, address, metadata, disks, stage, successor, joiner, is_marked: false },
     );
     Ok(ServerId(number))
 }

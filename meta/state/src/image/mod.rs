@@ -6,7 +6,7 @@
 //!              7 bytes          1 byte     from 0        of records  of all else
 //!
 //!   records  0 | configuration | scalars         once, first
-//!            table | record                      tables in the order of `state.rs`, by slot and key
+//!            table | record                      tables by number; records by slot and key
 //!            254 | edit                          the staged records of an arriving move
 //!            255 | hash u128                     once, last
 //! ```
@@ -25,16 +25,16 @@ use crate::{Field, Sink, SlotRecords, State, StateRecord, Table, TableVisitor};
 use bytes::Bytes;
 use mooseng_core::checksum::crc32c_of;
 use mooseng_core::level::Level;
-use mooseng_core::namespace::{XATTR_NAME_BYTES_MAX, XATTR_VALUE_BYTES_MAX};
+use mooseng_core::namespace::XATTR_VALUE_BYTES_MAX;
 use mooseng_core::plant;
 use mooseng_meta_raft::machine::ReplicatedState;
 use std::borrow::Borrow;
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 /// The newest image format this build supports.
 pub const FORMAT: u8 = format_of(Level::NEWEST);
 /// Each level has one format. The numbers up to this one belong to development builds, and are refused.
-const FORMAT_OFFSET: u8 = 14;
+const FORMAT_OFFSET: u8 = 16;
 /// Length of the image prefix that identifies the format.
 pub const PREFIX_BYTES: usize = 8;
 
@@ -64,9 +64,8 @@ fn supported_level(format: u8) -> Option<Level> {
 
 const MAGIC: &[u8; 7] = b"mng-img";
 const HEADER_BYTES: usize = 20;
-/// The longest record is an extended attribute: table tag, inode, and a length-prefixed name and value of max
-/// size.
-const RECORD_BYTES_MAX: usize = 1 + 8 + 1 + XATTR_NAME_BYTES_MAX + 4 + XATTR_VALUE_BYTES_MAX;
+/// The longest records have all extended attributes of an inode.
+const RECORD_BYTES_MAX: usize = 2 * XATTR_VALUE_BYTES_MAX;
 /// What a staged record has in addition.
 const EDIT_HEADER_BYTES: usize = 8;
 const PREAMBLE: u8 = 0;
@@ -93,12 +92,15 @@ pub struct ImageChunks {
 /// Continues writing one table into a chunk of a max length. Returns whether the table is complete.
 type TableWriter = Box<dyn FnMut(&State, &mut Vec<u8>, usize) -> bool + Send + Sync>;
 
-impl TableVisitor for VecDeque<TableWriter> {
+impl TableVisitor for BTreeMap<u8, TableWriter> {
     fn visit<T: Table>(&mut self, table: fn(&State) -> &T) {
         let mut last = None;
-        self.push_back(Box::new(move |state, out, max| {
-            put_after::<T::Record>(table(state).records(Option::clone(&last)), &mut last, out, max)
-        }));
+        self.insert(
+            T::Record::TABLE,
+            Box::new(move |state, out, max| {
+                put_after::<T::Record>(table(state).records(Option::clone(&last)), &mut last, out, max)
+            }),
+        );
     }
 }
 
@@ -125,8 +127,9 @@ impl ImageChunks {
     pub fn new(state: State, chunk_bytes: usize) -> Self {
         assert!(chunk_bytes >= CHUNK_BYTES_MIN, "chunk size below the minimum");
         let chunk_bytes = plant!("control-small-chunks", chunk_bytes, CHUNK_BYTES_MIN);
-        let mut tables = VecDeque::new();
-        State::visit_tables(&mut tables);
+        let mut by_number = BTreeMap::new();
+        State::visit_tables(&mut by_number);
+        let mut tables = VecDeque::from_iter(by_number.into_values());
         tables.push_back(staged_writer(&state.staged));
         Self { state, chunk_bytes, ordinal: 0, tables, finished: false }
     }
@@ -141,7 +144,7 @@ impl ImageChunks {
         if self.ordinal == 0 {
             out.u8(PREAMBLE);
             self.state.config.put(out);
-            self.state.scalars.put(out);
+            self.state.scalars.write(out);
         }
         while let Some(write) = self.tables.front_mut() {
             if !write(&self.state, out, self.chunk_bytes) {

@@ -1,7 +1,9 @@
 //! Rebuilds a state from image chunks. They come from disk or the network, so they are validated: damaged,
 //! missing, reordered or unsupported chunks give a one-line error.
 
-use super::{FORMAT, HEADER_BYTES, MAGIC, PREAMBLE, STAGED, TRAILER, header, supported_level};
+use super::{
+    FORMAT, HEADER_BYTES, MAGIC, PREAMBLE, RECORD_BYTES_MAX, STAGED, TRAILER, header, supported_level,
+};
 use crate::store::edits::RecordEdit;
 use crate::{
     CachingSession, Field, Pending, Reader, Scalars, SessionRecord, State, StateConfig, StateRecord,
@@ -83,9 +85,13 @@ impl Restorer {
         if *raw_header != header(format, self.chunks, records) {
             return Err("damaged, or out of order".into());
         }
-        let mut reader = Reader::new(records);
+        let mut reader = Reader::up_to(level, records);
         while !reader.is_empty() {
+            let before = reader.remaining().len();
             self.record(&mut reader, level).map_err(|field| format!("invalid {field}"))?;
+            if before - reader.remaining().len() > RECORD_BYTES_MAX {
+                return Err("a record is too long".into());
+            }
         }
         Ok(())
     }
@@ -100,7 +106,7 @@ impl Restorer {
                 return Err("first record");
             }
             let config = StateConfig::take(reader, level)?;
-            self.state = Some(State::empty(config, Scalars::take(reader)?));
+            self.state = Some(State::empty(config, Scalars::read(reader)?));
             return Ok(());
         };
         match table {

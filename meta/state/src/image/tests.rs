@@ -422,7 +422,7 @@ const PINNED: [&str; 28] = [
 #[test]
 fn an_image_has_the_format_of_its_level() {
     let mut state = populated(60);
-    for (level, format) in [(Level::OLDEST, 15), (Level::TEST, 16), (Level::OLDEST, 16)] {
+    for (level, format) in [(Level::OLDEST, 17), (Level::TEST, 18), (Level::OLDEST, 18)] {
         let before = state.level();
         apply_next(&mut state, CommandKind::RaiseLevel { level });
         let chunks: Vec<Bytes> = image(&state).collect();

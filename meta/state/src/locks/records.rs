@@ -1,9 +1,9 @@
 //! File locks: one record per locked range, sorted by inode and owner. `apply` decides which locks are
 //! granted; this module stores them and counts them per session.
 
-use crate::namespace::inode::take_id;
+use crate::fields;
 use crate::store::by_slot::{BySlot, Partitioned};
-use crate::store::record::{Reader, Sink, StateRecord};
+use crate::store::field::keyed_records;
 use crate::store::tree::Tree;
 use crate::{State, StateTable};
 use mooseng_core::id::{InodeId, SessionId, Slot};
@@ -23,6 +23,10 @@ pub(crate) struct LockRecord {
     exclusive: bool,
     pid: u32,
 }
+
+fields!(closed struct LockKey { inode, session, owner, first });
+fields!(struct LockRecord { last, exclusive, pid });
+keyed_records! { 18 => LockRecord: LockKey where |key, lock| LockRange::new(key.first, lock.last).is_some(), }
 
 const FIRST_OWNER: LockOwner = LockOwner { kind: LockKind::Flock, number: 0 };
 
@@ -262,51 +266,12 @@ impl State {
     }
 }
 
-const FLOCK: u8 = 1;
-const FCNTL: u8 = 2;
-
-impl StateRecord for LockRecord {
-    type Key = LockKey;
-    const TABLE: u8 = 18;
-
-    fn put<S: Sink>(&self, key: &LockKey, sink: &mut S) {
-        sink.u64(key.inode.raw());
-        sink.u64(key.session.0);
-        sink.u8(if key.owner.kind == LockKind::Flock { FLOCK } else { FCNTL });
-        sink.u64(key.owner.number);
-        sink.u64(key.first);
-        sink.u64(self.last);
-        sink.u8(u8::from(self.exclusive));
-        sink.u32(self.pid);
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(LockKey, Self), &'static str> {
-        let inode = take_id(reader, "inode of a lock")?;
-        let session = SessionId(reader.u64("session of a lock")?);
-        let kind = match reader.u8("kind of a lock")? {
-            FLOCK => LockKind::Flock,
-            FCNTL => LockKind::Fcntl,
-            _ => return Err("kind of a lock"),
-        };
-        let owner = LockOwner { kind, number: reader.u64("owner of a lock")? };
-        let (first, last) = (reader.u64("range of a lock")?, reader.u64("range of a lock")?);
-        LockRange::new(first, last).ok_or("range of a lock")?;
-        let exclusive = match reader.u8("mode of a lock")? {
-            0 => false,
-            1 => true,
-            _ => return Err("mode of a lock"),
-        };
-        let lock = Self { last, exclusive, pid: reader.u32("process of a lock")? };
-        Ok((LockKey { inode, session, owner, first }, lock))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{Reader, StateRecord};
     use mooseng_core::id::{IdKind, Slot};
 
-    /// The bytes match `docs/development/formats.md`.
     #[test]
     fn the_bytes_of_a_lock_are_pinned() {
         let inode = InodeId::new(1, IdKind::File, Slot::new(1317).unwrap(), 2).unwrap();
@@ -317,11 +282,11 @@ mod tests {
         lock.put(&key, &mut bytes);
         let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
         let pinned = "12020000000050520401000000000000000207000000000000000000000000000000\
-                      09000000000000000105000000";
+                      0900000000000000010500000000";
         assert_eq!(hex, pinned);
         assert_eq!(LockRecord::take(&mut Reader::new(&bytes[1..])), Ok((key, lock)));
         // A range that ends before it begins.
         bytes[26] = 10;
-        assert_eq!(LockRecord::take(&mut Reader::new(&bytes[1..])), Err("range of a lock"));
+        assert_eq!(LockRecord::take(&mut Reader::new(&bytes[1..])), Err("LockRecord"));
     }
 }

@@ -1,35 +1,15 @@
 //! ACLs: one record for each. An inode without any has no record, and is never looked up here.
 
-use super::inode::take_id;
-use crate::store::record::{Reader, Sink, StateRecord};
+use crate::store::field::keyed_records;
 use crate::{Inode, State};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::rules::permission::WithAcl;
 use mooseng_core::namespace::{Acl, AclKind, AclSummary, FileKind, Refusal};
 use std::ops::Deref;
 
-/// The record of an access ACL has the mode 0. The entries for the owner, the mask and the others are the inode's
-/// mode, so a chmod changes no record.
-impl StateRecord for Acl {
-    type Key = (InodeId, AclKind);
-    const TABLE: u8 = 100;
-
-    fn put<S: Sink>(&self, (inode, kind): &Self::Key, sink: &mut S) {
-        sink.u64(inode.raw());
-        sink.u8(if *kind == AclKind::Access { 1 } else { 2 });
-        sink.long(&self.encode());
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(Self::Key, Self), &'static str> {
-        let inode = take_id(reader, "inode of an ACL")?;
-        let kind = match reader.u8("kind of an ACL")? {
-            1 => AclKind::Access,
-            2 => AclKind::Default,
-            _ => return Err("kind of an ACL"),
-        };
-        Ok(((inode, kind), Acl::decode(reader.long("ACL")?).ok().flatten().ok_or("ACL")?))
-    }
-}
+// The record of an access ACL has the mode 0. The entries for the owner, the mask and the others are the inode's
+// mode, so a chmod changes no record.
+keyed_records! { 100 => Acl: (InodeId, AclKind), }
 
 /// An inode with its access ACL, which is all that a permission check needs.
 #[derive(Clone, Copy)]

@@ -4,6 +4,7 @@ use super::plan::{EntryChange, NewInode, Planned, TreeChange};
 use crate::apply::ApplyContext;
 use crate::{EntryLookup, Inode, InodeWithAcl, Keyed, Orphan, State, volumes};
 use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::level::Level;
 use mooseng_core::namespace::rules::{effects, permission};
 use mooseng_core::namespace::{Acl, AclKind, Answer, FileKind, Name, Outcome, Refusal, Target};
 use mooseng_core::{plant, probe};
@@ -95,6 +96,9 @@ fn inherit(
     inode: &mut Inode,
     umasked: u16,
 ) -> Option<Acl> {
+    if state.level() >= Level::TEST {
+        inode.mark_for_test();
+    }
     if plant!("subdirectory-forgets-class", true, !inode.is_directory()) {
         inode.set_class(directory.class());
     }

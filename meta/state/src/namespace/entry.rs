@@ -8,8 +8,8 @@
 //! One index serves both lookups, by hash, and listings, in cookie order. An entry keeps its cookie as long
 //! as it exists, so a listing that resumes after a cookie neither skips nor repeats it. No cookie is 0.
 
-use super::inode::{kind_number, take_id, take_kind};
-use crate::store::record::{Reader, Sink, StateRecord};
+use crate::store::field::keyed_records;
+use crate::{Field, Reader, Sink, fields};
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{FileKind, Name};
 use std::ops::RangeInclusive;
@@ -52,10 +52,7 @@ pub(crate) fn bucket(name: &[u8], hash_bits: u32) -> RangeInclusive<u64> {
 
 impl EntryRecord {
     pub(crate) fn new(name: &Name, inode: InodeId, kind: FileKind) -> Self {
-        Self::of(name.as_bytes(), inode, kind)
-    }
-
-    fn of(bytes: &[u8], inode: InodeId, kind: FileKind) -> Self {
+        let bytes = name.as_bytes();
         if bytes.len() > SHORT_BYTES {
             return Self::Long { kind, name: bytes.into(), inode };
         }
@@ -84,29 +81,22 @@ impl EntryRecord {
     }
 }
 
-impl StateRecord for EntryRecord {
-    type Key = EntryKey;
-    const TABLE: u8 = 2;
+fields!(closed struct EntryKey { directory, cookie } where |key| key.cookie != 0 && key.cookie >> COOKIE_BITS == 0);
+keyed_records! { 2 => EntryRecord: EntryKey, }
 
-    fn put<S: Sink>(&self, key: &EntryKey, sink: &mut S) {
-        sink.u64(key.directory.raw());
-        sink.u64(key.cookie);
-        sink.u64(self.inode().raw());
-        sink.u8(kind_number(self.kind()));
+impl Field for EntryRecord {
+    fn write<S: Sink>(&self, sink: &mut S) {
+        self.inode().write(sink);
+        self.kind().write(sink);
         sink.bytes(self.name());
+        sink.end();
     }
 
-    fn take(reader: &mut Reader<'_>) -> Result<(EntryKey, Self), &'static str> {
-        let directory = take_id(reader, "directory")?;
-        let cookie = reader.u64("cookie")?;
-        if cookie == 0 || cookie >> COOKIE_BITS != 0 {
-            return Err("cookie");
-        }
-        let inode = take_id(reader, "inode of an entry")?;
-        let kind = take_kind(reader, inode)?;
-        let name = reader.bytes("name")?;
-        Name::new(name.to_vec()).map_err(|_| "name")?;
-        Ok((EntryKey { directory, cookie }, Self::of(name, inode, kind)))
+    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
+        let (inode, kind) = <(InodeId, FileKind)>::read(reader)?;
+        let name = Name::read(reader)?;
+        reader.end()?;
+        if kind.fits(inode) { Ok(Self::new(&name, inode, kind)) } else { Err("file kind") }
     }
 }
 
@@ -122,7 +112,7 @@ mod tests {
                 EntryRecord::new(&Name::new(bytes.clone()).unwrap(), InodeId::ROOT, FileKind::Directory);
             assert_eq!((entry.name(), entry.inode()), (&bytes[..], InodeId::ROOT));
             let file = InodeId::from_raw(9).unwrap();
-            let entry = EntryRecord::of(&bytes, file, FileKind::Fifo);
+            let entry = EntryRecord::new(&Name::new(bytes.clone()).unwrap(), file, FileKind::Fifo);
             assert_eq!((entry.name(), entry.inode(), entry.kind()), (&bytes[..], file, FileKind::Fifo));
         }
     }

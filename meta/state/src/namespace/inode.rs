@@ -5,7 +5,8 @@ use crate::store::record::{Reader, Sink, StateRecord};
 use mooseng_core::class::FileClass;
 use mooseng_core::history::Retention;
 use mooseng_core::history::SnapshotNumber;
-use mooseng_core::id::{IdKind, InodeId};
+use mooseng_core::id::InodeId;
+use mooseng_core::level::Level;
 use mooseng_core::namespace::rules::effects::MODE_MASK;
 use mooseng_core::namespace::{AclSummary, Attr, FileKind, InodeFlags, Permissions, Target};
 use mooseng_core::plant;
@@ -22,7 +23,9 @@ const UNNAMED: u64 = 4 << CLASS_BITS;
 const XATTRS: u64 = 8 << CLASS_BITS;
 /// Marks a removed file that no client has open. Only the trash keeps it.
 const HIDDEN: u64 = 16 << CLASS_BITS;
-const VERSION_SHIFT: u32 = CLASS_BITS + 5;
+/// The field that the format level for tests adds.
+const MARKED: u64 = 32 << CLASS_BITS;
+const VERSION_SHIFT: u32 = CLASS_BITS + 6;
 /// Never reached in practice: a version grows by one per change.
 const VERSION_MAX: u64 = (1 << (64 - VERSION_SHIFT)) - 1;
 /// Set in a stored mode that is followed by an [`AclSummary`].
@@ -35,7 +38,7 @@ const SECOND: i64 = 1_000_000_000;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Inode {
-    /// From the highest bit down: the version, [`HIDDEN`], [`XATTRS`], [`UNNAMED`], the flags and the storage class.
+    /// From the highest bit down: the version, four marks, the flags and the storage class.
     packed: u64,
     /// How many bytes extents cover. A directory has the second at which its last trash expires in the upper half,
     /// and its retention in the lower.
@@ -168,6 +171,10 @@ impl Inode {
 
     pub(crate) fn mark_xattrs(&mut self) {
         self.packed |= XATTRS;
+    }
+
+    pub(crate) fn mark_for_test(&mut self) {
+        self.packed |= MARKED;
     }
 
     pub(crate) fn add_links(&mut self, links: i32) {
@@ -347,53 +354,16 @@ fn second_of(time: WallTime) -> u32 {
     (time.0 / SECOND).clamp(0, u32::MAX.into()) as u32
 }
 
-/// The encoding of a file kind in images. It must never change.
-pub(crate) fn kind_number(kind: FileKind) -> u8 {
-    match kind {
-        FileKind::Regular => 1,
-        FileKind::Directory => 2,
-        FileKind::Symlink => 3,
-        FileKind::Fifo => 4,
-        FileKind::Socket => 5,
-        FileKind::CharDevice => 6,
-        FileKind::BlockDevice => 7,
-    }
-}
-
-pub(crate) fn kind_of(number: u8) -> Option<FileKind> {
-    Some(match number {
-        1 => FileKind::Regular,
-        2 => FileKind::Directory,
-        3 => FileKind::Symlink,
-        4 => FileKind::Fifo,
-        5 => FileKind::Socket,
-        6 => FileKind::CharDevice,
-        7 => FileKind::BlockDevice,
-        _ => return None,
-    })
-}
-
-pub(crate) fn take_id(reader: &mut Reader<'_>, field: &'static str) -> Result<InodeId, &'static str> {
-    InodeId::from_raw(reader.u64(field)?).ok_or(field)
-}
-
-/// Reads a file kind and checks that it matches the inode id.
-pub(crate) fn take_kind(reader: &mut Reader<'_>, inode: InodeId) -> Result<FileKind, &'static str> {
-    let kind = kind_of(reader.u8("file kind")?).ok_or("file kind")?;
-    let fits = (kind == FileKind::Directory) == (inode.kind() == IdKind::Directory);
-    if fits { Ok(kind) } else { Err("file kind") }
-}
-
 /// A mode with the marks above its 12 bits, and the summary of any ACLs.
-pub(crate) struct StoredMode {
-    pub(crate) mode: u16,
-    pub(crate) flags: InodeFlags,
-    pub(crate) acls: AclSummary,
-    pub(crate) may_have_xattrs: bool,
+struct StoredMode {
+    mode: u16,
+    flags: InodeFlags,
+    acls: AclSummary,
+    may_have_xattrs: bool,
 }
 
 impl StoredMode {
-    pub(crate) fn put(self, sink: &mut impl Sink) {
+    fn put(self, sink: &mut impl Sink) {
         let mark = if self.may_have_xattrs { MAY_HAVE_XATTRS } else { 0 };
         let bits = mark | u16::from(self.flags.bits()) << 12 | self.mode;
         if self.acls == AclSummary::NONE {
@@ -403,7 +373,7 @@ impl StoredMode {
         sink.u8(self.acls.bits());
     }
 
-    pub(crate) fn take(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
+    fn take(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
         let bits = reader.u16("mode")?;
         let flags = InodeFlags::new(u32::from((bits & !(HAS_ACLS | MAY_HAVE_XATTRS)) >> 12)).ok_or("mode")?;
         let acls = if bits & HAS_ACLS == 0 { 0 } else { reader.u8("summary of ACLs")? };
@@ -426,7 +396,7 @@ impl StateRecord for Inode {
     #[inline]
     fn put<S: Sink>(&self, key: &InodeId, sink: &mut S) {
         sink.u64(key.raw());
-        sink.u8(kind_number(self.kind));
+        self.kind.write(sink);
         let may_have_xattrs = self.may_have_xattrs();
         StoredMode { mode: self.mode, flags: self.flags(), acls: self.acls, may_have_xattrs }.put(sink);
         let links = if self.is_hidden() { HIDDEN_LINKS } else { self.links };
@@ -445,11 +415,15 @@ impl StateRecord for Inode {
         sink.u64(self.named_in);
         sink.u32(self.since.0);
         sink.u32(self.birth);
+        sink.later(1, Level::TEST, &(self.packed & MARKED != 0));
+        sink.end();
     }
 
     fn take(reader: &mut Reader<'_>) -> Result<(InodeId, Self), &'static str> {
-        let id = take_id(reader, "inode id")?;
-        let kind = take_kind(reader, id)?;
+        let (id, kind) = <(InodeId, FileKind)>::read(reader)?;
+        if !kind.fits(id) {
+            return Err("file kind");
+        }
         let StoredMode { mode, flags, acls, may_have_xattrs } = StoredMode::take(reader)?;
         let links = reader.u16("links")?;
         let attribute_changes = reader.u8("attribute changes")?;
@@ -474,7 +448,7 @@ impl StateRecord for Inode {
         let class = FileClass::read(reader)?;
         let packed = version << VERSION_SHIFT | u64::from(flags.bits()) << CLASS_BITS | class.to_bits();
         let covered = reader.u64("covered bytes")?;
-        let inode = Self {
+        let mut inode = Self {
             packed: if may_have_xattrs { packed | XATTRS } else { packed },
             covered,
             payload,
@@ -493,6 +467,10 @@ impl StateRecord for Inode {
             kind,
             acls,
         };
+        if reader.later(1, Level::TEST)? {
+            inode.mark_for_test();
+        }
+        reader.end()?;
         match links {
             UNNAMED_LINKS => Ok((id, Self::unnamed(inode))),
             HIDDEN_LINKS => Ok((id, Self { links: 0, packed: inode.packed | HIDDEN, ..inode })),

@@ -1,8 +1,8 @@
 //! Extended attributes: one record for each, in the order of inodes and names.
 
-use super::inode::take_id;
 use crate::State;
-use crate::store::record::{Reader, Sink, StateRecord};
+use crate::fields;
+use crate::store::field::keyed_records;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::rules::effects::{XATTR_FREE_BYTES, charged_kib, check_xattr};
 use mooseng_core::namespace::{Op, XATTR_VALUE_BYTES_MAX, XattrName};
@@ -30,6 +30,11 @@ impl XattrKey {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Xattr(pub(crate) Box<[u8]>);
+
+fields!(closed struct XattrKey { inode, name }
+    where |key| XattrName::new(key.name.to_vec()).is_ok_and(|name| name.acl_kind().is_none()));
+fields!(struct Xattr { 0 } where |value| value.0.len() <= XATTR_VALUE_BYTES_MAX);
+keyed_records! { 8 => Xattr: XattrKey, }
 
 impl State {
     /// The name and the length of each attribute.
@@ -60,28 +65,5 @@ impl State {
         if self.xattrs_of(inode).next().is_some() {
             self.xattrs.remove(&XattrKey::new(inode, &XattrName::file_capabilities()));
         }
-    }
-}
-
-impl StateRecord for Xattr {
-    type Key = XattrKey;
-    const TABLE: u8 = 8;
-
-    fn put<S: Sink>(&self, key: &XattrKey, sink: &mut S) {
-        sink.u64(key.inode.raw());
-        sink.bytes(&key.name);
-        sink.long(&self.0);
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(XattrKey, Self), &'static str> {
-        let inode = take_id(reader, "inode of an extended attribute")?;
-        let name = reader.bytes("name of an extended attribute")?;
-        let name = XattrName::new(name.to_vec()).ok().filter(|name| name.acl_kind().is_none());
-        let name = name.ok_or("name of an extended attribute")?;
-        let value = reader.long("value of an extended attribute")?;
-        if value.len() > XATTR_VALUE_BYTES_MAX {
-            return Err("value of an extended attribute");
-        }
-        Ok((XattrKey::new(inode, &name), Self(value.into())))
     }
 }

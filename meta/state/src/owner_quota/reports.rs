@@ -50,7 +50,7 @@ pub struct OwnerPage {
 }
 
 fields!(struct CapRow { cap, own });
-fields!(struct ReportId { term, number });
+fields!(closed struct ReportId { term, number });
 fields!(struct CapReport { id, is_first, has_more, slots, rows });
 fields!(struct OwnerPage { slots, owners });
 

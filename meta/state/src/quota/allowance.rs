@@ -83,7 +83,7 @@ pub(super) struct Demand {
     pub(super) only_moves: bool,
 }
 
-fields!(struct Purpose { directory, within });
+fields!(closed struct Purpose { directory, within });
 fields!(struct Allowance { left, ceiling, version, rounds });
 fields!(struct Claim { purpose, wanted });
 fields!(struct Restrictions { scarce, moving });

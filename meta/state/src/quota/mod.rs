@@ -24,8 +24,7 @@ pub use border::{BorderCommand, Delivery, Receipts};
 pub use check::{TotalsCheck, check_sums, count_again};
 
 use crate::State;
-use crate::namespace::inode::take_id;
-use crate::store::record::{Reader, Sink, StateRecord};
+use crate::store::field::keyed_records;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::{Limit, Quota, QuotaLimits};
 use mooseng_core::time::WallTime;
@@ -96,36 +95,4 @@ impl State {
     }
 }
 
-impl StateRecord for Quota {
-    type Key = InodeId;
-    const TABLE: u8 = 108;
-
-    fn put<S: Sink>(&self, key: &InodeId, sink: &mut S) {
-        let QuotaLimits { bytes, inodes, grace_seconds } = self.limits;
-        sink.u64(key.raw());
-        sink.u32(grace_seconds);
-        for (limit, grace_end) in [(bytes, self.bytes_grace_end), (inodes, self.inodes_grace_end)] {
-            for value in [limit.soft, limit.hard, grace_end.map(|end| end.0.cast_unsigned())] {
-                sink.u8(value.is_some().into());
-                value.into_iter().for_each(|value| sink.u64(value));
-            }
-        }
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(InodeId, Self), &'static str> {
-        let directory = take_id(reader, "directory of a quota")?;
-        let grace_seconds = reader.u32("grace period")?;
-        let mut optional = |field| match reader.u8(field)? {
-            0 => Ok(None),
-            1 => reader.u64(field).map(Some),
-            _ => Err(field),
-        };
-        let mut resource = || -> Result<_, &'static str> {
-            let limit = Limit { soft: optional("soft limit")?, hard: optional("hard limit")? };
-            Ok((limit, optional("end of a grace period")?.map(|end| WallTime(end.cast_signed()))))
-        };
-        let ((bytes, bytes_grace_end), (inodes, inodes_grace_end)) = (resource()?, resource()?);
-        let limits = QuotaLimits { bytes, inodes, grace_seconds };
-        Ok((directory, Self { limits, bytes_grace_end, inodes_grace_end }))
-    }
-}
+keyed_records! { 108 => Quota: InodeId, }

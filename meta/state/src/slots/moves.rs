@@ -67,7 +67,7 @@ pub(crate) struct Arrival {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Balancing(pub(crate) bool);
 
-fields!(struct MoveId { source, index });
+fields!(closed struct MoveId { source, index });
 fields!(struct Departure { id, target, epochs, level, is_frozen, quota_version, snapshot_numbers, clock, outcome });
 fields!(enum MoveOutcome {
     1 => Pending,

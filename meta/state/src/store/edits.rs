@@ -16,7 +16,7 @@ pub(crate) struct RecordEdit {
     record: Bytes,
 }
 
-fields!(struct RecordEdit { table, slot, is_removal, record });
+fields!(closed struct RecordEdit { table, slot, is_removal, record });
 
 /// Computes each edit on demand, from clones of the two versions.
 pub(crate) type RecordEdits = Box<dyn Iterator<Item = RecordEdit> + Send + Sync>;

@@ -33,9 +33,9 @@ impl<R: StateRecord<Key: SlotKey>> BySlot<crate::StateTable<R>> {
     }
 }
 
-/// Implements [`StateRecord`] as the key, followed by the record.
+/// Implements [`StateRecord`] as the key, followed by the record. The decoder refuses a pair that fails the condition.
 macro_rules! keyed_records {
-    ($($number:literal => $record:ty: $key:ty,)*) => {$(
+    ($($number:literal => $record:ty: $key:ty $(where $check:expr)?,)*) => {$(
         impl $crate::StateRecord for $record {
             type Key = $key;
             const TABLE: u8 = $number;
@@ -46,7 +46,14 @@ macro_rules! keyed_records {
             }
 
             fn take(reader: &mut $crate::Reader<'_>) -> Result<($key, Self), &'static str> {
-                Ok(($crate::Field::read(reader)?, $crate::Field::read(reader)?))
+                let pair = ($crate::Field::read(reader)?, $crate::Field::read(reader)?);
+                $(
+                    let is_valid: fn(&$key, &Self) -> bool = $check;
+                    if !is_valid(&pair.0, &pair.1) {
+                        return Err(stringify!($record));
+                    }
+                )?
+                Ok(pair)
             }
         }
     )*};

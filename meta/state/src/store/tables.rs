@@ -33,7 +33,7 @@ pub(crate) trait Table: 'static {
     fn restore(&mut self, key: KeyOf<Self>, record: Self::Record) -> bool;
 }
 
-/// Receives an accessor for each table, in the order of an image.
+/// Receives an accessor for each table.
 pub(crate) trait TableVisitor {
     fn visit<T: Table>(&mut self, table: fn(&State) -> &T);
 }

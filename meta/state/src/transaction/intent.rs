@@ -70,12 +70,12 @@ pub struct Intent {
     pub items: Vec<Item>,
 }
 
-fields!(struct TransactionId { group, term, number });
-fields!(struct CallId { transaction, number });
-fields!(struct IntentId { group, index });
-fields!(struct Age { stamp, first });
-fields!(struct Item { inode, aspect });
-fields!(enum Aspect {
+fields!(closed struct TransactionId { group, term, number });
+fields!(closed struct CallId { transaction, number });
+fields!(closed struct IntentId { group, index });
+fields!(closed struct Age { stamp, first });
+fields!(closed struct Item { inode, aspect });
+fields!(closed enum Aspect {
     1 => Whole,
     2 => Contents,
     3 => Name(name),

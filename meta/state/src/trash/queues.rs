@@ -54,13 +54,13 @@ pub struct TrashTotal {
     pub extra_memory: u64,
 }
 
-fields!(struct TrashQueue { owner, has_data });
-fields!(enum TrashKey {
+fields!(closed struct TrashQueue { owner, has_data });
+fields!(closed enum TrashKey {
     1 => Name { directory, cookie },
     2 => Inode { inode, directory },
 });
-fields!(struct TrashItem { expiry, record });
-fields!(struct TrashTotal { records, files, bytes, extra_memory });
+fields!(closed struct TrashItem { expiry, record });
+fields!(closed struct TrashTotal { records, files, bytes, extra_memory });
 
 impl TrashTotal {
     /// A rough estimate, to compare owners.

@@ -9,7 +9,7 @@
 
 use crate::namespace::entry;
 use crate::store::field::keyed_records;
-use crate::{EntryKey, EntryRecord, Field, Inode, Keyed, Reader, Sink, StateRecord, Xattr, fields};
+use crate::{EntryKey, EntryRecord, Inode, Keyed, Xattr, fields};
 use mooseng_core::history::name_stem;
 use mooseng_core::id::InodeId;
 use mooseng_core::namespace::Acl;
@@ -60,32 +60,15 @@ pub(super) struct RemovedDirectory {
     pub(super) xattrs: Vec<Keyed<Xattr>>,
 }
 
+fields!(struct RemovedName { entry, owner, user, time, removed, expiry, is_replaced });
 fields!(struct TrashedInode { removed, expiry, owner, version, bytes, extra_memory, xattrs_hash, directory });
 fields!(struct RemovedDirectory { inode, acls, xattrs });
-keyed_records! { 214 => TrashedInode: (InodeId, InodeId), }
+keyed_records! {
+    213 => RemovedName: EntryKey,
+    214 => TrashedInode: (InodeId, InodeId),
+}
 
 /// The cookies that a removed name may have.
 pub(super) fn bucket(name: &[u8]) -> RangeInclusive<u64> {
     entry::bucket(&name_stem(name), HASH_BITS)
-}
-
-impl StateRecord for RemovedName {
-    type Key = EntryKey;
-    const TABLE: u8 = 213;
-
-    fn put<S: Sink>(&self, key: &EntryKey, sink: &mut S) {
-        self.entry.put(key, sink);
-        (self.owner, self.user).write(sink);
-        (self.time, self.expiry).write(sink);
-        self.removed.write(sink);
-        self.is_replaced.write(sink);
-    }
-
-    fn take(reader: &mut Reader<'_>) -> Result<(EntryKey, Self), &'static str> {
-        let (key, entry) = EntryRecord::take(reader)?;
-        let (owner, user) = Field::read(reader)?;
-        let (time, expiry) = Field::read(reader)?;
-        let (removed, is_replaced) = Field::read(reader)?;
-        Ok((key, Self { entry, owner, user, time, removed, expiry, is_replaced }))
-    }
 }

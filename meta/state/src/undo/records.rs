@@ -49,10 +49,10 @@ pub struct UndoTotal {
 pub(crate) type UndoIndex = BySlot<Tree<(Slot, (Verdict, UndoKey)), SnapshotNumber>>;
 pub(crate) type UndoTotals = SlotSums<(Verdict, Option<VolumeId>), UndoTotal>;
 
-fields!(struct UndoKey { inode, until });
+fields!(closed struct UndoKey { inode, until });
 fields!(struct UndoRecord { inode, verdict, file, bytes });
-fields!(struct UndoTotal { records, bytes });
-fields!(enum Verdict {
+fields!(closed struct UndoTotal { records, bytes });
+fields!(closed enum Verdict {
     1 => Unjudged,
     2 => NeededBy(number),
     3 => Dropped,

@@ -40,7 +40,7 @@ impl Field for Encoded {
     }
 }
 
-fields!(enum ValueKey {
+fields!(closed enum ValueKey {
     1 => Entry(cookie),
     2 => Xattr(name),
     3 => Acl { is_default },

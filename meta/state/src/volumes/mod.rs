@@ -212,6 +212,7 @@ impl State {
     pub fn volume_status(&self, volume: VolumeId) -> Option<MemberStatus> {
         let view = self.view(volume);
         let mut status = self.volume_member(volume)?.status(&view);
+        status.group_level = self.level();
         status.held_bytes = view.number(Number::HeldBytes);
         status.backlog_bytes = status.backlog_bytes.saturating_add(mooseng_meta_merge::history_bytes(&view));
         status.conflicts =

@@ -34,7 +34,7 @@ pub(super) enum Space {
     OldPiece(u64),
 }
 
-fields!(enum Space {
+fields!(closed enum Space {
     1 => File(id),
     2 => Written(id),
     3 => Replaced(id),

@@ -134,7 +134,7 @@ fn a_group_copies_the_labels_and_the_limit_on_workers() {
     let label: Label = "trusted".parse().unwrap();
     root.change(ModeChange::Label(label.into()));
     for value in [Some(label.to_raw()), None] {
-        apply_next(&mut root.0, CommandKind::SetSetting { setting: Setting::WorkersLabel, value });
+        apply_next(&mut root.0, CommandKind::set(Setting::WorkersLabel, value));
         group.follow(&root.report(100));
         let restored = restore(image(&group.0)).unwrap();
         assert!(restored.admits_worker(SERVERS[0]));
@@ -227,7 +227,7 @@ fn a_group_copies_each_order_to_rebalance_once() {
             order(&mut root, RebalanceChange::Stop);
         }
         group.follow(&root.report(100));
-        order(&mut group, RebalanceChange::Copy(late.rebalance.unwrap()));
+        order(&mut group, RebalanceChange::Copy(Field::from_bytes(&late.rebalance).unwrap()));
         assert_eq!(group.0.running_rebalance(), None);
     }
 }

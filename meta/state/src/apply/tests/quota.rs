@@ -367,7 +367,7 @@ fn the_bytes_of_a_quota_are_pinned() {
         .put(&InodeId::ROOT, &mut bytes);
     let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     let fields =
-        "0100000000000001 03000000 010100000000000000 00 010400000000000000 00 010200000000000000 00";
+        "0100000000000001 010100000000000000 00 00 010200000000000000 03000000 00 010400000000000000 00 00";
     assert_eq!(hex, fields.replace(' ', ""));
 }
 

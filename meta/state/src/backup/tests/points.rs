@@ -82,7 +82,7 @@ fn points_and_backups_hold_data_apart() {
     let mut released = state.clone();
     apply_next(&mut released, CommandKind::Backup(BackupCommand::Release { index: None }));
     assert_eq!(needed_slices(&mut released), 7);
-    apply_next(&mut state, CommandKind::SetSetting { setting: Setting::PointsKeep, value: Some(0) });
+    apply_next(&mut state, CommandKind::set(Setting::PointsKeep, Some(0)));
     assert_eq!((needed_slices(&mut state), begin(&mut state, 500)), (1, None));
 }
 

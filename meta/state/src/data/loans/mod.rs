@@ -84,7 +84,7 @@ pub struct LoanReturn {
     serial: LoanSerial,
 }
 
-fields!(struct LoanSerial { epoch, index });
+fields!(closed struct LoanSerial { epoch, index });
 fields!(struct Loan { serial, reservations });
 fields!(struct Borrowed { serial, shared, extents, referred, is_mixed });
 fields!(struct SharedSlice { plain_length, format, time, stored_id, class, length, digest, key });

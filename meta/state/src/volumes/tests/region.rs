@@ -7,13 +7,14 @@ use crate::volumes::{VolumeImage, VolumeStep};
 use crate::{State, check};
 use mooseng_core::class::StorageClass;
 use mooseng_core::id::{InodeId, RegionId, SessionId, VolumeId};
+use mooseng_core::level::Level;
 use mooseng_core::namespace::{Answer, Caller, CommitTerms, FileExtent, Op, Outcome, SliceInfo};
 use mooseng_core::time::{Stamp, WallTime};
 use mooseng_meta_regions::Member;
 use mooseng_volume::{
-    Batch, ByteRange, CHANGE_LEVEL, Control, ForwardedCall, LocalLimits, MemberCommand, MemberId, Missing,
-    Mode, NewMember, Payload, Peer, Phase, Settings, Source, Stored, VolumeCommand, VolumeError, VolumeKey,
-    VolumeQuery, VolumeReply,
+    Batch, ByteRange, Control, ForwardedCall, LocalLimits, MemberCommand, MemberId, Missing, Mode, NewMember,
+    Payload, Peer, Phase, Settings, Source, Stored, VolumeCommand, VolumeError, VolumeKey, VolumeQuery,
+    VolumeReply,
 };
 use std::collections::BTreeSet;
 
@@ -60,7 +61,7 @@ impl Region {
                 invited,
                 backlog_bytes_max: 1 << 30,
                 failover_after_ms: 400,
-                level: CHANGE_LEVEL,
+                level: Level::OLDEST,
             },
             limits: LocalLimits {
                 cache_bytes_max: peer.is_cache.then_some(1 << 20),
