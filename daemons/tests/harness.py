@@ -1,8 +1,11 @@
 """What the end-to-end scripts share: they run commands, wait for conditions, and write in the background."""
+import contextlib
+import errno
 import fcntl
 import itertools
 import os
 import re
+import signal
 import subprocess
 import sys
 import tempfile
@@ -10,6 +13,8 @@ import threading
 import time
 import traceback
 from concurrent.futures import ThreadPoolExecutor
+
+from commands import Commands
 
 WAIT_SECONDS_MAX = 300
 POSIX_SETTINGS = """
@@ -34,7 +39,7 @@ def make_newer_build(binary, copy):
     data, mark = binary.read_bytes(), b"mooseng test level: "
     copy.write_bytes(data.replace(mark + b"0", mark + b"1"))
     copy.chmod(0o755)
-    assert run(copy, "upgrade", "levels") != run(binary, "upgrade", "levels"), "the copy has no further level"
+    assert Commands(copy).upgrade_levels() != Commands(binary).upgrade_levels(), "the copy has no further level"
     return copy
 
 
@@ -69,13 +74,71 @@ def check_lock_handovers(tops, settle=lambda: None):
         os.close(file)
 
 
+def error_of(call, *arguments, **options):
+    """The name of the errno, or None."""
+    try:
+        call(*arguments, **options)
+    except OSError as error:
+        return errno.errorcode[error.errno]
+    return None
+
+
+@contextlib.contextmanager
+def user(uid):
+    """Acts as that user, without capabilities."""
+    os.setegid(uid)
+    os.seteuid(uid)
+    try:
+        yield
+    finally:
+        os.seteuid(0)
+        os.setegid(0)
+
+
+@contextlib.contextmanager
+def frozen(*pids):
+    with contextlib.ExitStack() as stopped:
+        for pid in pids:
+            os.kill(pid, signal.SIGSTOP)
+            stopped.callback(os.kill, pid, signal.SIGCONT)
+        yield
+
+
+def wait_for(condition, seconds, sleep_seconds=0.2):
+    """Returns the first true result of `condition`, or its last one when the time is over."""
+    deadline = time.monotonic() + seconds
+    while not (result := condition()) and time.monotonic() < deadline:
+        time.sleep(sleep_seconds)
+    return result
+
+
 def wait_until(what, condition):
     """Returns the first true result of `condition`."""
-    deadline = time.monotonic() + WAIT_SECONDS_MAX
-    while not (result := condition()):
-        assert time.monotonic() < deadline, f"timed out waiting until {what}"
-        time.sleep(0.2)
+    result = wait_for(condition, WAIT_SECONDS_MAX)
+    assert result, f"timed out waiting until {what}"
     return result
+
+
+def require(what, condition, seconds):
+    """As `wait_until`, for a step without which a case cannot run."""
+    if not (result := wait_for(condition, seconds)):
+        raise RuntimeError(f"timed out waiting until {what}")
+    return result
+
+
+def report_cases(cases, *other_errors):
+    """The main program of a script whose cases return a verdict and what they saw. Exits with the number of failures."""
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
+    by_name = {case.__name__: case for case in cases}
+    failures = 0
+    for case in [by_name[name] for name in sys.argv[2:]] or cases:
+        try:
+            passed, seen = case()
+        except (OSError, RuntimeError, subprocess.SubprocessError, *other_errors) as error:
+            passed, seen = False, f"could not run: {error}"
+        failures += not passed
+        print("ok  " if passed else "FAIL", f"{case.__name__}: {seen}", flush=True)
+    sys.exit(failures)
 
 
 def run_cases(cases, new_cluster, seconds_max, at_once):

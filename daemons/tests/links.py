@@ -5,23 +5,21 @@ Each case starts its own hosts in network namespaces, at default settings and wi
 with `tc tbf`, and prints what it has measured. The exit status is the number of failures. MBIT sets the rate of a limited
 link, by default 100, and TCP the congestion control. Needs root and iproute2; with MBIT=1000, also 8 GiB of memory.
 """
-import contextlib
 import filecmp
 import http.server
 import json
 import os
 import re
 import signal
-import subprocess
 import sys
 import time
 import urllib.parse
 from pathlib import Path
 
 sys.dont_write_bytecode = True
-from harness import run, run_cases
+from cluster import Cluster, SwitchedHost, add_switch
+from harness import run, run_cases, token_in, wait_for
 
-BINARY = os.path.abspath(sys.argv[1])
 MIB = 1 << 20
 MBIT = int(os.environ.get("MBIT", 100))
 UNLIMITED = 10_000
@@ -36,75 +34,23 @@ WIRE_MAX = 1.3
 BYPASS_SECONDS_MAX = 5
 
 
-def wait_for(condition, seconds, sleep_seconds=0.2):
-    """Returns whether the condition has become true in time."""
-    end = time.monotonic() + seconds
-    while not condition():
-        if time.monotonic() > end:
-            return False
-        time.sleep(sleep_seconds)
-    return True
-
-
 def check(passed, seen):
     """Prints a measurement, and fails the case unless it has passed."""
     print(f"      {seen}", flush=True)
     assert passed, seen
 
 
-class Network(contextlib.AbstractContextManager):
-    """Hosts on one switch. They end with the namespaces that `run_cases` has made for the case."""
+class LinkedHost(SwitchedHost):
+    """A host whose link a case can limit, measure and cut."""
 
-    def __init__(self):
-        # `ip netns` keeps its names in /run.
-        run("mount", "-t", "tmpfs", "-o", "size=100g,mode=755", "run", "/run")
-        run("ip", "link", "add", "name", "switch", "up", "type", "bridge")
-        self.folder = Path("/run/links")
-        self.folder.mkdir()
-        self.hosts = []
-
-    def __exit__(self, failure, *_):
-        if failure:
-            for log in sorted(self.folder.glob("*/log")):
-                print(f"== {log.parent.name}: ...{log.read_text()[-500:]}", file=sys.stderr)
-
-    def random_file(self, mib):
-        """The source of all written files of this size."""
-        path = self.folder / f"random{mib}"
-        if not path.exists():
-            path.write_bytes(os.urandom(mib * MIB))
-        return path
-
-
-class Host:
-    def __init__(self, network, name):
-        network.hosts.append(self)
-        self.network = network
-        self.name = name
-        self.address = f"10.0.0.{len(network.hosts)}"
-        self.root = network.folder / name
-        self.enter = "nsenter", f"--net=/run/netns/{name}"
+    def __init__(self, cluster, name):
+        super().__init__(cluster, name)
         # For each direction, the options of `tc` and the device that sends.
         self.ends = {"in": ([], name), "out": (["-n", name], "eth0")}
-        self.processes = []
-        self.root.mkdir()
-        run("ip", "netns", "add", name)
-        run(*f"ip link add name {name} up master switch type veth peer name eth0 netns {name}".split())
-        route = f"route add 10.0.0.0/24 dev eth0 congctl {os.environ.get('TCP', 'cubic')}"
-        lines = "link set lo up", "link set eth0 up", f"address add {self.address}/32 dev eth0", route
-        run("ip", "-n", name, "-batch", "-", input="\n".join(lines))
+        run(*f"ip -n {name} route replace 10.0.0.0/24 dev eth0 congctl {os.environ.get('TCP', 'cubic')}".split())
 
-    def start(self, *command):
-        with open(self.root / "log", "a") as log:
-            self.processes.append(subprocess.Popen([*self.enter, *command], stdout=log, stderr=log))
-        return self.processes[-1]
-
-    def kill(self):
-        # A program ends only after its mount, so all get the signal first.
-        for process in self.processes:
-            process.kill()
-        for process in self.processes:
-            process.wait()
+    def launch(self, *command):
+        return self.spawn([*self.prefix, *command])
 
     def cut(self):
         """The switch drops all packets of the host. Its peers notice only silence."""
@@ -127,87 +73,75 @@ class Host:
         return json.loads(run("ip", "-s", "-j", "link", "show", "dev", self.name))[0]["stats64"]["tx"]["bytes"]
 
 
-class Cluster:
-    """Hosts with a chunk server each. The first `voters` also have a metadata server."""
+class LinkedCluster(Cluster):
+    """Hosts on one switch, with their data in memory."""
 
-    def __init__(self, network, size=3, voters=1, disks=1, lost_after="60s"):
-        self.network = network
-        self.hosts = [Host(network, f"host{number}") for number in range(1, size + 1)]
-        for number, host in enumerate(self.hosts):
-            options = f"--root {host.root} --name {host.name} --address {host.address} --yes"
-            options += "".join(f" --disk disk{disk}={host.root}/disk{disk}" for disk in range(disks))
-            verb = ["cluster", "init"]
-            if number:
-                verb = ["node", "join", self.token("node token" if number < voters else "node token --chunks-only")]
-            run(*host.enter, BINARY, *verb, *options.split())
+    has_log_files = True
+    command_seconds_max = 120
+    mount_seconds_max = 60
+
+    def start(self, size=3, voters=1, disks=1, lost_after="60s"):
+        """Each host has a chunk server. The first `voters` also have a metadata server."""
+        add_switch()
+        self.tmpfs(self.root, 100 << 10)
+        hosts = [LinkedHost(self, f"host{number}") for number in range(1, size + 1)]
+        self.run_commands_on(hosts[0])
+        for number, host in enumerate(hosts):
+            token = token_in(self.node_token(chunks_only=number >= voters)) if number else None
+            host.set_up(token, yes=True, disk=[f"disk{disk}={host.root}/disk{disk}" for disk in range(disks)])
             if number < voters:
-                host.start(BINARY, "meta", "--config", host.root / "etc/mooseng/node.toml", "--lost-after", lost_after)
-            host.start(BINARY, "chunk", "--config", host.root / "etc/mooseng/chunk.toml")
-        ready = rf"(?s)HEALTHY.* {voters} of {voters} voter.* {size * disks} of {size * disks} alive"
+                host.start("meta", lost_after=lost_after)
+            host.start("chunk")
+        ready = rf"HEALTHY.* {voters} of {voters} voter.* {size * disks} of {size * disks} alive"
         assert wait_for(lambda: re.match(ready, self.status()), 90), f"no cluster: {self.status()}"
 
-    def run(self, line, *more, check=True):
-        environment = os.environ | {"MOOSENG_CREDENTIALS": str(self.hosts[0].root / "etc/mooseng")}
-        command = [*self.hosts[0].enter, BINARY, *line.split(), *more]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=120, env=environment)
-        assert done.returncode == 0 or not check, f"{line}: {done.stderr}"
-        return done.stdout
-
-    def status(self, *options):
-        return self.run("status", *options, check=False)
-
-    def token(self, line):
-        return re.search(r"mooseng1\.\S+", self.run(line))[0]
+    def random_file(self, mib):
+        """The source of all written files of this size."""
+        path = self.root / f"random{mib}"
+        if not path.exists():
+            path.write_bytes(os.urandom(mib * MIB))
+        return path
 
     def under_replicated(self):
         return int(re.search(r"(\d+) slices? under-replicated", self.status())[1])
 
     def sessions(self):
-        return {session["session"] for session in json.loads(self.run("session ls --json"))}
-
-    def set_class(self, name):
-        self.run(f"class set / {name}")
+        return {session["session"] for session in self.session_ls.json()}
 
     def use_bucket(self, endpoint):
         """Lets all new data move to a bucket after a second."""
-        secret = self.network.folder / "secret"
+        secret = self.root / "secret"
         secret.write_text("aws_access_key_id = id\naws_secret_access_key = key\n")
-        credential = self.hosts[0].root / "etc/mooseng/operator.pem"
-        options = f"--secret {secret} --endpoint {endpoint} --credential {credential} --yes"
+        flags = {"secret": secret, "endpoint": endpoint, "credential": self.hosts[0].settings / "operator.pem", "yes": True}
         for host in self.hosts:
-            self.run(f"node add-bucket cloud s3://bucket/cluster --root {host.root} {options}")
-        self.run("class define cold copies=2", "after=1s on=cloud")
-        self.set_class("cold")
+            self.node_add_bucket("cloud", "s3://bucket/cluster", root=host.root, **flags)
+        self.class_define("cold", "copies=2", "after=1s on=cloud")
+        self.class_set("/", "cold")
 
     def bytes_in_bucket(self):
-        return sum(one["stages"][-1]["bytes"] for one in json.loads(self.status("--json"))["classes"])
+        return sum(one["stages"][-1]["bytes"] for one in self.cluster_status.ask()["classes"])
 
-    def mount(self, host, is_export=True):
-        point = host.root / f"mount{len(host.processes)}"
-        point.mkdir()
-        token = self.token(f"access grant {host.name}-{point.name} / rw squash=none")
-        files = "--credential", f"{point}.pem", "--state", f"{point}.state"
+    def mount_on(self, host, is_export=True):
+        first = self.hosts[0]
+        flags = {"export": "/", "access": "rw squash=none"}
         if not is_export:
-            token = f"{self.hosts[0].address}:/"
-            files = "--credential", self.hosts[0].root / "etc/mooseng/operator.pem"
+            flags = {"source": f"{first.address}:/", "credential": first.settings / "operator.pem"}
         # Write-behind is the default on a host, but not in the PID namespace of a case.
-        host.start(BINARY, "mount", "--write-behind=on", token, point, *files)
-        assert wait_for(point.is_mount, 60), "no mount"
-        return point
+        return self.mount(host=host, write_behind="on", state=self.root / f"state{len(self.mounts)}", **flags)
 
 
 class Load:
     """Reads or writes files, with one `dd` for each. A write ends with an fsync."""
 
     def __init__(self, host, verb, paths, mib, target="/dev/null"):
-        source = host.network.random_file(mib)
+        source = host.cluster.random_file(mib)
         self.verb = verb
         self.mib = mib
         self.jobs = []
         self.began = time.monotonic()
         for path in paths:
             ends = [f"if={path}", f"of={target}"] if verb == "read" else [f"if={source}", f"of={path}", "conv=fsync"]
-            self.jobs.append(host.start("dd", "bs=1M", "status=none", *ends))
+            self.jobs.append(host.launch("dd", "bs=1M", "status=none", *ends))
 
     def wait(self, seconds):
         """Returns whether all jobs have succeeded in time."""
@@ -239,15 +173,15 @@ def files_in(folder, count, prefix="file"):
 
 def fill(cluster, count, mib):
     """Writes `files_in` the root while no link is limited. Returns the first host's mount."""
-    point = cluster.mount(cluster.hosts[0])
+    point = cluster.mount_on(cluster.hosts[0])
     for path in files_in(point, count):
         assert Load(cluster.hosts[0], "write", [path], mib).wait(60), "cannot write the files"
     return point
 
 
-def check_contents(network, paths, mib):
+def check_contents(cluster, paths, mib):
     for path in paths:
-        assert filecmp.cmp(path, network.random_file(mib), shallow=False), f"{path} differs from its source"
+        assert filecmp.cmp(path, cluster.random_file(mib), shallow=False), f"{path} differs from its source"
 
 
 def judge(link, direction, load, goodput_min=GOODPUT_MIN):
@@ -306,27 +240,27 @@ def download_for_ever(source, host):
     script = """import socket
 connection, _ = socket.create_server(("", 9000)).accept()
 while True: connection.sendall(bytes(1 << 16))"""
-    source.start(sys.executable, "-c", script)
-    assert wait_for(lambda: run(*source.enter, "ss", "-Hltn"), 20), "the source does not listen"
-    host.start("bash", "-c", f"exec cat < /dev/tcp/{source.address}/9000 > /dev/null")
+    source.launch(sys.executable, "-c", script)
+    assert wait_for(lambda: run(*source.prefix, "ss", "-Hltn"), 20), "the source does not listen"
+    host.launch("bash", "-c", f"exec cat < /dev/tcp/{source.address}/9000 > /dev/null")
     time.sleep(12)
 
 
-def readers(network, mounts, files, mib, goodput_min):
-    cluster = Cluster(network)
-    client = Host(network, "client")
+def readers(cluster, mounts, files, mib, goodput_min):
+    cluster.start()
+    client = LinkedHost(cluster, "client")
     fill(cluster, files, mib)
-    points = [cluster.mount(client) for _ in range(mounts)]
+    points = [cluster.mount_on(client) for _ in range(mounts)]
     client.limit()
     paths = [points[number % mounts] / f"file{number}" for number in range(files)]
     judge(client, "in", Load(client, "read", paths, mib), goodput_min)
 
 
-def writers(network, files, mib, copies):
-    cluster = Cluster(network)
-    client = Host(network, "client")
-    cluster.set_class(f"copies={copies}")
-    point = cluster.mount(client)
+def writers(cluster, files, mib, copies):
+    cluster.start()
+    client = LinkedHost(cluster, "client")
+    cluster.class_set("/", f"copies={copies}")
+    point = cluster.mount_on(client)
     client.limit()
     judge(client, "out", Load(client, "write", files_in(point, files), mib), GOODPUT_PLAIN_MIN)
     # An fsync need not wait for the third copy.
@@ -334,97 +268,97 @@ def writers(network, files, mib, copies):
     assert wait_for(lambda: received() >= copies, 5), f"the servers have received only {received():.2f} copies"
 
 
-def one_reader(network):
+def one_reader(cluster):
     """One reader gets 80 % of its link's rate."""
-    readers(network, mounts=1, files=1, mib=128 * SCALE, goodput_min=GOODPUT_PLAIN_MIN)
+    readers(cluster, mounts=1, files=1, mib=128 * SCALE, goodput_min=GOODPUT_PLAIN_MIN)
 
 
-def parallel_readers(network):
+def parallel_readers(cluster):
     """16 readers on one mount get 80 % of its link's rate."""
-    readers(network, mounts=1, files=16, mib=12 * SCALE, goodput_min=GOODPUT_PLAIN_MIN)
+    readers(cluster, mounts=1, files=16, mib=12 * SCALE, goodput_min=GOODPUT_PLAIN_MIN)
 
 
-def many_mounts_read(network):
+def many_mounts_read(cluster):
     """6 mounts with 8 readers each get most of the rate of the link that they share."""
-    readers(network, mounts=6, files=48, mib=4, goodput_min=GOODPUT_MIN)
+    readers(cluster, mounts=6, files=48, mib=4, goodput_min=GOODPUT_MIN)
 
 
-def one_writer(network):
+def one_writer(cluster):
     """One writer gets 80 % of its link's rate, because only one of the two copies crosses it."""
-    writers(network, files=1, mib=128 * SCALE, copies=2)
+    writers(cluster, files=1, mib=128 * SCALE, copies=2)
 
 
-def parallel_writers(network):
+def parallel_writers(cluster):
     """So do 8 writers on one mount."""
-    writers(network, files=8, mib=32 * SCALE, copies=2)
+    writers(cluster, files=8, mib=32 * SCALE, copies=2)
 
 
-def one_writer_three_copies(network):
+def one_writer_three_copies(cluster):
     """A third copy does not cross the writer's link either."""
-    writers(network, files=1, mib=128 * SCALE, copies=3)
+    writers(cluster, files=1, mib=128 * SCALE, copies=3)
 
 
-def parallel_writers_three_copies(network):
+def parallel_writers_three_copies(cluster):
     """The same holds for 8 writers on one mount."""
-    writers(network, files=8, mib=32 * SCALE, copies=3)
+    writers(cluster, files=8, mib=32 * SCALE, copies=3)
 
 
-def slow_link(network):
+def slow_link(cluster):
     """Readers and writers get half of 10 Mbit/s. The gate runs this case, because even a slow machine fills that link."""
-    cluster = Cluster(network)
-    reader = Host(network, "reader")
-    writer = Host(network, "writer")
+    cluster.start()
+    reader = LinkedHost(cluster, "reader")
+    writer = LinkedHost(cluster, "writer")
     point = fill(cluster, 4, 2)
-    read_paths = files_in(cluster.mount(reader), 4)
-    written_paths = files_in(cluster.mount(writer), 2, "new")
+    read_paths = files_in(cluster.mount_on(reader), 4)
+    written_paths = files_in(cluster.mount_on(writer), 2, "new")
     reader.limit(10)
     judge(reader, "in", Load(reader, "read", read_paths, 2))
     writer.limit(10)
     judge(writer, "out", Load(writer, "write", written_paths, 4))
-    check_contents(network, files_in(point, 2, "new"), 4)
+    check_contents(cluster, files_in(point, 2, "new"), 4)
 
 
-def very_slow_link(network):
+def very_slow_link(cluster):
     """At 2 Mbit/s, a copy of 20 MiB in each direction is correct, and the mount keeps its session."""
-    cluster = Cluster(network)
-    client = Host(network, "client")
+    cluster.start()
+    client = LinkedHost(cluster, "client")
     near = fill(cluster, 1, 20)
-    far = cluster.mount(client)
+    far = cluster.mount_on(client)
     sessions = cluster.sessions()
     assert len(sessions) >= 2, f"two mounts have the sessions {sessions}"
     client.limit(2)
     judge(client, "in", Load(client, "read", [far / "file0"], 20, target=client.root / "copy"))
     judge(client, "out", Load(client, "write", [far / "copy"], 20))
-    check_contents(network, [client.root / "copy", near / "copy"], 20)
+    check_contents(cluster, [client.root / "copy", near / "copy"], 20)
     assert sessions <= cluster.sessions(), "a mount has lost its session"
 
 
-def dead_host(network):
+def dead_host(cluster):
     """Readers and writers on an idle link bypass a host that has fallen silent."""
-    cluster = Cluster(network)
-    client = Host(network, "client")
+    cluster.start()
+    client = LinkedHost(cluster, "client")
     fill(cluster, 24, 4)
     # Each mount has to notice the silence by itself, on a connection that has worked.
-    read_paths = files_in(cluster.mount(client), 24)
-    written_paths = files_in(cluster.mount(client), 24, "new")
+    read_paths = files_in(cluster.mount_on(client), 24)
+    written_paths = files_in(cluster.mount_on(client), 24, "new")
     assert Load(client, "read", read_paths[:12], 4).wait(60)
     assert Load(client, "write", written_paths[:12], 4).wait(60)
     cluster.hosts[2].cut()
     for verb, paths in ("read", read_paths), ("write", written_paths):
         load = Load(client, verb, paths[12:], 4)
         check(load.wait(BYPASS_SECONDS_MAX), f"without host3: {load}")
-    check_contents(network, read_paths + files_in(read_paths[0].parent, 24, "new"), 4)
+    check_contents(cluster, read_paths + files_in(read_paths[0].parent, 24, "new"), 4)
 
 
-def dead_host_and_full_links(network):
+def dead_host_and_full_links(cluster):
     """Readers and writers that fill their links bypass a host that falls silent during their transfers."""
-    cluster = Cluster(network)
-    reader = Host(network, "reader")
-    writer = Host(network, "writer")
+    cluster.start()
+    reader = LinkedHost(cluster, "reader")
+    writer = LinkedHost(cluster, "writer")
     mib = 8 * SCALE
     point = fill(cluster, 12, mib)
-    read_paths = files_in(cluster.mount(reader), 12)
-    written_paths = files_in(cluster.mount(writer), 12, "new")
+    read_paths = files_in(cluster.mount_on(reader), 12)
+    written_paths = files_in(cluster.mount_on(writer), 12, "new")
     reader.limit()
     writer.limit()
     loads = Load(reader, "read", read_paths, mib), Load(writer, "write", written_paths, mib)
@@ -433,15 +367,15 @@ def dead_host_and_full_links(network):
     for load in loads:
         end = load.began + load.seconds_max(reader) + BYPASS_SECONDS_MAX
         check(load.wait(end - time.monotonic()), f"host3 falls silent: {load}")
-    check_contents(network, read_paths + files_in(point, 12, "new"), mib)
+    check_contents(cluster, read_paths + files_in(point, 12, "new"), mib)
 
 
-def copies_stay_apart(network):
+def copies_stay_apart(cluster):
     """A synced file survives the loss of one of three hosts, also if the links of the other two were busy."""
-    cluster = Cluster(network, disks=2)
-    client = Host(network, "client")
-    first = cluster.mount(client)
-    second = cluster.mount(client)
+    cluster.start(disks=2)
+    client = LinkedHost(cluster, "client")
+    first = cluster.mount_on(client)
+    second = cluster.mount_on(client)
     for host in cluster.hosts[:2]:
         host.limit()
     write = Load(client, "write", files_in(first, 4), 48)
@@ -454,13 +388,13 @@ def copies_stay_apart(network):
     check(read.wait(30), f"all files are synced; without host3: {read}")
 
 
-def closed_files_are_visible(network):
+def closed_files_are_visible(cluster):
     """Another mount sees the files that `cp` has closed, also if their data cross a slow link."""
-    cluster = Cluster(network)
-    client = Host(network, "client")
-    first = cluster.mount(client) / "a/b/c"
-    second = cluster.mount(cluster.hosts[0]) / "a/b/c"
-    sources = files_in(network.folder, 30)
+    cluster.start()
+    client = LinkedHost(cluster, "client")
+    first = cluster.mount_on(client) / "a/b/c"
+    second = cluster.mount_on(cluster.hosts[0]) / "a/b/c"
+    sources = files_in(cluster.root, 30)
     for source in sources:
         source.write_bytes(os.urandom(2 * MIB))
     run("mkdir", "-p", first)
@@ -471,14 +405,14 @@ def closed_files_are_visible(network):
     check(whole == 30, f"`cp` has written 30 files; another mount lists {len(sizes)}, and {whole} of them are complete")
 
 
-def recalls_wait_for_uploads(network):
+def recalls_wait_for_uploads(cluster):
     """Another mount sees closed files and returned writes, also if a link slows down and their uploads take 25 s."""
-    cluster = Cluster(network)
-    near = cluster.mount(cluster.hosts[0])
-    copier, writer = Host(network, "copier"), Host(network, "writer")
-    copied, written = cluster.mount(copier), cluster.mount(writer)
-    source = network.random_file(2)
-    sources = files_in(network.folder, 12)
+    cluster.start()
+    near = cluster.mount_on(cluster.hosts[0])
+    copier, writer = LinkedHost(cluster, "copier"), LinkedHost(cluster, "writer")
+    copied, written = cluster.mount_on(copier), cluster.mount_on(writer)
+    source = cluster.random_file(2)
+    sources = files_in(cluster.root, 12)
     for path in sources:
         os.link(source, path)
     run("mkdir", copied / "warm", copied / "cold")
@@ -489,54 +423,54 @@ def recalls_wait_for_uploads(network):
         writer.limit(8)
         run("cp", *sources, copied / "cold", timeout=120)
         file.write(source.read_bytes() * 12)
-        looker = cluster.hosts[0].start("cmp", source, near / "open", "--ignore-initial=0:22M")
+        looker = cluster.hosts[0].launch("cmp", source, near / "open", "--ignore-initial=0:22M")
         sizes = run("find", near / "cold", "-type", "f", "-printf", "%s\n", timeout=120).split()
         check(sizes == [str(2 * MIB)] * 12, f"`cp` has written 12 files; another mount lists the sizes {sizes}")
         check(looker.wait(120) == 0, f"`cmp` of a file that another mount has open exits with {looker.returncode}")
 
 
-def foreign_download(network):
+def foreign_download(cluster):
     """A mount works while another program's download lengthens its round trips beyond the timeouts."""
-    cluster = Cluster(network)
+    cluster.start()
     near = fill(cluster, 1, 1)
-    client = Host(network, "client")
-    point = cluster.mount(client)
+    client = LinkedHost(cluster, "client")
+    point = cluster.mount_on(client)
     sessions = cluster.sessions()
     client.limit(5, queue_ms=700)
-    download_for_ever(Host(network, "source"), client)
+    download_for_ever(LinkedHost(cluster, "source"), client)
     for verb, path in ("read", point / "file0"), ("write", point / "new"):
         load = Load(client, verb, [path], 1)
         check(load.wait(120), f"beside a download: {load}")
-    check_contents(network, [near / "new"], 1)
+    check_contents(cluster, [near / "new"], 1)
     assert sessions <= cluster.sessions(), "a mount has lost its session"
 
 
-def writers_spare_metadata(network):
+def writers_spare_metadata(cluster):
     """One mount that fills the servers' links does not stop the small changes of another, also behind deep queues."""
-    cluster = Cluster(network, voters=3)
-    writer = Host(network, "writer")
-    other = Host(network, "other")
-    first = cluster.mount(writer)
-    second = cluster.mount(other)
+    cluster.start(voters=3)
+    writer = LinkedHost(cluster, "writer")
+    other = LinkedHost(cluster, "other")
+    first = cluster.mount_on(writer)
+    second = cluster.mount_on(other)
     for host in cluster.hosts:
         host.limit(queue_ms=300)
     load = Load(writer, "write", files_in(first, 8), 64)
     waits = []
     while time.monotonic() < load.began + 40:
         began = time.monotonic()
-        job = other.start("dd", "if=/dev/zero", f"of={second}/small{len(waits)}", "count=1", "conv=fsync")
+        job = other.launch("dd", "if=/dev/zero", f"of={second}/small{len(waits)}", "count=1", "conv=fsync")
         wait_for(lambda: job.poll() is not None, 30)
         waits.append(time.monotonic() - began if job.returncode == 0 else 30)
-    elections = sum((host.root / "log").read_text().count("became leader") for host in cluster.hosts) - 1
+    elections = sum(host.log().count("became leader") for host in cluster.hosts) - 1
     seen = f"the slowest of {len(waits)} small synced files takes {max(waits):.1f} s; {elections} elections"
     check(max(waits) < 5, seen)
 
 
-def coded_repair(network):
+def coded_repair(cluster):
     """After the loss of one of 8 hosts, the others rebuild its shards at least as fast as half of one link allows."""
-    cluster = Cluster(network, size=8, lost_after="5s")
+    cluster.start(size=8, lost_after="5s")
     *survivors, lost = cluster.hosts
-    cluster.set_class("ec=4+2")
+    cluster.class_set("/", "ec=4+2")
     lost.limit(UNLIMITED)
     fill(cluster, 12, 48)
     needed = 4 * lost.wire_bytes("in")
@@ -553,34 +487,34 @@ def coded_repair(network):
     check(finished and wire <= WIRE_MAX * needed, seen)
 
 
-def bucket_readers(network):
+def bucket_readers(cluster):
     """12 readers of data in a bucket get most of the rate of a slow link to the object store."""
-    cluster = Cluster(network, size=2)
-    store = Host(network, "store")
-    client = Host(network, "client")
-    store.start(sys.executable, __file__, "--store")
-    assert wait_for(lambda: run(*store.enter, "ss", "-Hltn"), 20), "the store does not listen"
+    cluster.start(size=2)
+    store = LinkedHost(cluster, "store")
+    client = LinkedHost(cluster, "client")
+    store.launch(sys.executable, __file__, "--store")
+    assert wait_for(lambda: run(*store.prefix, "ss", "-Hltn"), 20), "the store does not listen"
     cluster.use_bucket(f"http://{store.address}:9000")
     fill(cluster, 12, 4)
     assert wait_for(lambda: cluster.bytes_in_bucket() >= 12 * 4 * MIB, 120), "the data do not move to the bucket"
-    point = cluster.mount(client)
+    point = cluster.mount_on(client)
     store.limit(MBIT / 10)
     judge(store, "out", Load(client, "read", files_in(point, 12), 4))
 
 
-def operator_sees_it(network):
+def operator_sees_it(cluster):
     """`profile` names a full link. Only a write-back without progress shows in the log and in `status`."""
-    cluster = Cluster(network)
-    client = Host(network, "client")
-    point = cluster.mount(client, is_export=False)
+    cluster.start()
+    client = LinkedHost(cluster, "client")
+    point = cluster.mount_on(client, is_export=False)
     client.limit(10)
     load = Load(client, "write", [point / "file"], 32)
-    profile = json.loads(run(*client.enter, BINARY, "profile", point, "--for", "15s", "--json"))
+    profile = client.profile.json(point, duration="15s")
     cause = profile["slowest"][0]["causes"][0]["stage"]
     check(cause == "full link", f"the slowest operation waits for: {cause}")
-    is_logged = lambda text: text in (client.root / "log").read_text()
+    is_logged = lambda text: text in client.log()
     assert not is_logged("no progress") and cluster.status().startswith("HEALTHY"), "a full link counts as a stall"
-    servers = [host.processes[-1] for host in cluster.hosts]
+    servers = [host.servers["chunk"] for host in cluster.hosts]
     for server in servers:
         server.send_signal(signal.SIGSTOP)
     assert wait_for(lambda: is_logged("no progress"), 20), "the mount does not log the stall"
@@ -605,4 +539,4 @@ if __name__ == "__main__":
         http.server.ThreadingHTTPServer.request_queue_size = 1024
         http.server.ThreadingHTTPServer(("", 9000), Store).serve_forever()
     # One at a time, because a case at 1 Gbit/s needs the processors.
-    run_cases({case.__name__: case for case in CASES}, Network, seconds_max=600, at_once=1)
+    run_cases({case.__name__: case for case in CASES}, LinkedCluster, seconds_max=600, at_once=1)

@@ -1,10 +1,10 @@
 """All tests share one cluster and one browser. Each leaves the cluster healthy."""
 import os
-import tempfile
 from pathlib import Path
 
 import pytest
-from cluster import Cluster
+from console_cluster import ConsoleCluster
+from harness import run
 from playwright.sync_api import sync_playwright
 from viewer import Viewer
 
@@ -18,11 +18,19 @@ def pytest_addoption(parser):
 
 @pytest.fixture(scope="session")
 def cluster(pytestconfig):
-    os.environ.update(no_proxy="*", MOOSENG_CLIENT_TIMEOUT="2m")
-    with tempfile.TemporaryDirectory() as directory:
-        cluster = Cluster(pytestconfig.option.binary, Path(directory))
+    os.environ["no_proxy"] = "*"
+    # The mount namespace is private.
+    run("mount", "-t", "tmpfs", "none", "/mnt")
+    os.mkdir("/mnt/work")
+    with ConsoleCluster(pytestconfig.option.binary) as cluster:
+        cluster.start(port=9421, mount=Path("/mnt/work"), lost_after="1h")
+        cluster.sign_in()
+        cluster.quiet_mount = cluster.mount(name="/mnt/backup")
+        cluster.fill()
         yield cluster
-        cluster.stop()
+        cluster.mounts[cluster.quiet_mount].terminate()
+        cluster.mounts[cluster.quiet_mount].wait()
+        cluster.stop_up()
         assert "panicked" not in (cluster.data / "console.log").read_text()
 
 

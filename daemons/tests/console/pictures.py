@@ -3,7 +3,7 @@ import contextlib
 import subprocess
 from pathlib import Path
 
-from cluster import running
+from console_cluster import running
 
 MANUAL = Path(__file__).parents[3] / "docs/manual"
 LARGE_FILES = "dd if=/dev/zero of=vm/new.img bs=1M count=8 conv=fsync status=none && dd if=archive/2026.tar iflag=direct bs=1M status=none"
@@ -14,7 +14,7 @@ def test_take_pictures(cluster, operator):
     page = operator.page
     page.get_by_label("Time range").select_option("60")
     with contextlib.ExitStack() as loads:
-        for mount, commands in (cluster.mount, LARGE_FILES), (cluster.quiet_mount, SMALL_FILES):
+        for mount, commands in (cluster.point, LARGE_FILES), (cluster.quiet_mount, SMALL_FILES):
             loop = f"trap exit TERM; while {commands}; do sleep 0.05; done >/dev/null"
             loads.enter_context(running(subprocess.Popen(["sh", "-c", loop], cwd=mount)))
         page.wait_for_timeout(60_000)

@@ -4,7 +4,8 @@ import shlex
 import shutil
 import time
 
-from cluster import SECRET, Api, run, wait_until
+from console_cluster import SECRET, Api, wait_until
+from harness import run
 from playwright.sync_api import expect
 from viewer import LOOKS
 
@@ -20,33 +21,33 @@ def restore(cluster, viewer, row):
     """Runs the command that the row's dialog shows."""
     row.get_by_role("button", name="Restore").click()
     dialog = viewer.page.get_by_role("dialog")
-    dialog.locator("[name=point]").fill(str(cluster.mount))
-    cluster.run(*shlex.split(dialog.locator("code").inner_text())[1:])
+    dialog.locator("[name=point]").fill(str(cluster.point))
+    cluster.run_printed(*shlex.split(dialog.locator("code").inner_text())[1:])
     dialog.get_by_role("button", name="Close").click()
 
 
 def test_a_removed_tree_comes_back_and_a_reader_sees_no_name(cluster, operator):
-    top = cluster.mount / SECRET
+    top = cluster.point / SECRET
     (top / "2026").mkdir(parents=True)
     for name in "2026/march.csv", "notes.txt", "staff.db":
         (top / name).write_text(name)
-    run("sync", cluster.mount)
+    run("sync", cluster.point)
     operator.open("Files")
     operator.follow(SECRET)
     operator.sees("staff.db")
     trash, snapshots, changes = (card(operator, title) for title in ("Trash", "Snapshots", "Changes"))
     command = operator.act("Set retention", time="7d")
     expect(trash).to_contain_text("for 7 days")
-    cluster.run(*command)
+    cluster.run_printed(*command)
     operator.act("Create snapshot", name=f"{SECRET}-run")
     time.sleep(FILE_AGE_SECONDS)
     shutil.rmtree(top / "2026")
     (top / "notes.txt").rename(top / "<img src=x>")
     (top / "staff.db").write_text("changed")
-    run("sync", cluster.mount)
+    run("sync", cluster.point)
     command = operator.act("Set schedule", keep="30d=1")
     expect(snapshots).to_contain_text("scheduled")
-    cluster.run(*command)
+    cluster.run_printed(*command)
     operator.follow("Compare")
     for path, change in {"2026/march.csv": "removed", "<img src=x>": "added", "staff.db": "modified"}.items():
         expect(changes.get_by_role("row").filter(has_text=path)).to_contain_text(change)
@@ -57,12 +58,12 @@ def test_a_removed_tree_comes_back_and_a_reader_sees_no_name(cluster, operator):
     restore(cluster, operator, trash)
     assert (top / "2026/march.csv").read_text() == "2026/march.csv"
     restore(cluster, operator, operator.row(f"{SECRET}-run"))
-    clone = cluster.mount / f"{SECRET}-{SECRET}-run"
+    clone = cluster.point / f"{SECRET}-{SECRET}-run"
     assert (clone / "staff.db").read_text() == "staff.db"
     operator.follow("Trash", trash)
     command = operator.act("Purge")
     expect(trash).to_contain_text("It is empty")
-    assert cluster.run(*command) == "purged 0 names\n"
+    assert cluster.run_printed(*command) == "purged 0 names\n"
 
     reader = Api(cluster.link("reader/anna"))
     wait_until("the actions are recorded", lambda: reader.get("audit", text="purged the trash"))
@@ -82,4 +83,4 @@ def test_a_removed_tree_comes_back_and_a_reader_sees_no_name(cluster, operator):
     assert cluster.api.get("snapshots") == {"snapshots": [], "schedules": []}
     for directory in top, clone:
         shutil.rmtree(directory)
-    cluster.run("trash", "purge", "/")
+    cluster.trash_purge("/")

@@ -2,7 +2,7 @@
 import re
 import subprocess
 
-from cluster import running
+from console_cluster import running
 from playwright.sync_api import expect
 from viewer import LOOKS
 
@@ -16,8 +16,8 @@ def test_a_lock_leads_to_its_holder_and_its_waiter(cluster, operator):
     operator.follow("db")
     operator.follow("base")
     holder, waiter = operator.row("holds an exclusive flock lock"), operator.row("waits for an exclusive flock lock")
-    with lock(cluster.mount / "db/base"):
-        expect(holder).to_contain_text(str(cluster.mount))
+    with lock(cluster.point / "db/base"):
+        expect(holder).to_contain_text(str(cluster.point))
         with lock(cluster.quiet_mount / "db/base"):
             expect(waiter).to_contain_text(str(cluster.quiet_mount))
             operator.check("holders", LOOKS)
@@ -28,7 +28,7 @@ def test_a_lock_leads_to_its_holder_and_its_waiter(cluster, operator):
             operator.check("session", LOOKS)
         operator.follow("All sessions")
         expect(holder).to_have_count(0)
-        operator.follow("Files", operator.row(str(cluster.mount)))
+        operator.follow("Files", operator.row(str(cluster.point)))
         expect(holder).to_have_count(1)
     expect(holder).to_have_count(0)
 
@@ -36,4 +36,4 @@ def test_a_lock_leads_to_its_holder_and_its_waiter(cluster, operator):
 def test_a_slice_is_spelled_as_on_its_disks(cluster):
     first = cluster.api.get("files", path="/db/base")["slices"][0]["slice"]
     assert list(cluster.data.glob(f"chunk-*/store/parts/{first}-*.part"))
-    assert cluster.run("file", "which", first) == "/db/base\n"
+    assert cluster.file_which(first) == "/db/base\n"

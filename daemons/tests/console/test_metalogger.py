@@ -4,7 +4,7 @@ import os
 import re
 
 import pytest
-from cluster import HOSTILE_NAMES, SECRET, Api, Cluster, run, running, wait_until
+from console_cluster import HOSTILE_NAMES, SECRET, Api, ConsoleCluster, running, wait_until
 from playwright.sync_api import expect
 from test_rights import routes
 from viewer import LOOKS
@@ -13,46 +13,27 @@ FOR_AUDITORS = "audit-log login metaloggers openapi.json".split()
 SHOWN_NAMES = [name.decode() for name in HOSTILE_NAMES if name.isascii()] + [r"line\x0abreak\xff\x5c"]
 
 
-class LoggedCluster(Cluster):
-    def __init__(self, binary, directory):
-        self.binary, self.directory, self.data = binary, directory, directory / "data"
-        self.mount = self.data / "mount"
-        self.variables = {
-            "PATH": os.environ["PATH"],
-            "MOOSENG_BENCH_DATABASE": str(directory / "bench.sqlite"),
-            "MOOSENG_CLIENT_CREDENTIAL": str(self.data / "credentials/operator.pem"),
-            "MOOSENG_CLIENT_METADATA": "127.0.0.1:5421",
-            "MOOSENG_CLIENT_TIMEOUT": "2m",
-        }
-        flags = "--servers 1 --chunks 2 --port 5421 --chunk-port 5431 --metalogger".split()
-        self.up = self.start("up", "--data", self.data, *flags)
-        self.api = Api(next(line for line in self.up.stdout if line.startswith("console: ")).split()[1])
-
-    def start(self, *arguments):
-        return super().start(*arguments, env=self.variables)
-
-    def run(self, *arguments):
-        return run(self.binary, *arguments, env=self.variables)
-
+class LoggedCluster(ConsoleCluster):
     def fill(self):
         wait_until("the archive has begun", lambda: any(one["archive_start_time"] for one in self.api.get("metaloggers")))
         for name in "odd", "many":
-            (self.mount / name).mkdir()
+            (self.point / name).mkdir()
         for number in range(60):
-            (self.mount / f"many/{number}").mkdir()
+            (self.point / f"many/{number}").mkdir()
         for name in HOSTILE_NAMES:
-            (self.mount / "odd" / os.fsdecode(name)).write_text("text")
-        (self.mount / "draft").write_text("text")
-        (self.mount / "draft").rename(self.mount / SECRET)
-        (self.mount / SECRET).unlink()
+            (self.point / "odd" / os.fsdecode(name)).write_text("text")
+        (self.point / "draft").write_text("text")
+        (self.point / "draft").rename(self.point / SECRET)
+        (self.point / SECRET).unlink()
         wait_until("the removal is logged", lambda: self.api.get("audit-log", path=f"/{SECRET}", operations="remove")["lines"])
 
 
 @pytest.fixture(scope="module")
-def cluster(pytestconfig, tmp_path_factory):
+def cluster(pytestconfig):
     os.environ["no_proxy"] = "*"
-    own = LoggedCluster(pytestconfig.option.binary, tmp_path_factory.mktemp("metalogger"))
-    with running(own.up):
+    with LoggedCluster(pytestconfig.option.binary) as own:
+        own.start(servers=1, chunks=2, metalogger=True)
+        own.sign_in()
         own.fill()
         yield own
 
@@ -107,7 +88,7 @@ def test_an_auditor_sees_hostile_names_as_text_and_nothing_else(cluster, visit):
     api = Api(cluster.link("auditor/carl"))
     for method, path in set(routes(cluster)) - {("DELETE", "login")}:
         assert api.send(method, path).status_code == (200 if method == "GET" and path in FOR_AUDITORS else 403), (method, path)
-    cluster.run("credential", "revoke", "--yes", "auditor/carl")
+    cluster.credential_revoke("auditor/carl", yes=True)
     auditor.sees("was revoked")
 
 
@@ -126,11 +107,11 @@ def test_a_reader_sees_the_metalogger_but_no_line(cluster, visit):
 
 def test_a_named_cursor_shows_its_lag_until_it_is_forgotten(cluster, operator):
     open_search(operator, "path=/odd")
-    with running(cluster.start("watch", "/", "--name", "thumbs", "--exec", "false")):
+    with running(cluster.spawn(cluster.watch.line("/", name="thumbs", exec="false"))):
         operator.sees("thumbs")
-        (cluster.mount / "waits").mkdir()
+        (cluster.point / "waits").mkdir()
         expect(operator.row("thumbs")).to_contain_text(re.compile(r"\d s$"))
-    cluster.run("watch", "--name", "thumbs", "--forget")
+    cluster.watch(name="thumbs", forget=True)
     expect(operator.row("thumbs")).to_have_count(0)
 
 

@@ -3,7 +3,7 @@ import json
 import re
 import time
 
-from cluster import HOSTILE_NAMES, SECRET, wait_until
+from console_cluster import HOSTILE_NAMES, SECRET, wait_until
 from playwright.sync_api import expect
 from viewer import LOOKS
 
@@ -41,8 +41,8 @@ def test_the_busiest_client_comes_first(cluster, operator):
     operator.open("Clients")
     first = operator.row("session ").first
     with cluster.load():
-        expect(first).to_contain_text(str(cluster.mount))
-        assert str(cluster.mount) in cluster.run("top").split("MOUNT\n")[1].splitlines()[0]
+        expect(first).to_contain_text(str(cluster.point))
+        assert str(cluster.point) in cluster.cluster_top().split("MOUNT\n")[1].splitlines()[0]
     work = lambda: (cluster.quiet_mount / "db/log").write_text("entry")
     wait_until("the other mount is the busiest", lambda: work() and str(cluster.quiet_mount) in first.inner_text())
 
@@ -65,7 +65,7 @@ def test_a_killed_chunk_server_is_found(cluster, visit):
         assert operator.act("Start maintenance") == "node maintenance 103 30m".split()
         operator.follow("Show server")
         operator.sees("It is in maintenance")
-        cluster.run(*operator.act("End maintenance"))
+        cluster.run_printed(*operator.act("End maintenance"))
         for name in "Servers", "Data":
             operator.open(name)
             operator.check(f"killed-{name.lower()}")
@@ -84,7 +84,7 @@ def test_a_killed_chunk_server_is_found(cluster, visit):
 def test_a_slowed_disk_is_found_and_drained(cluster, operator):
     with cluster.load(), cluster.slow_disk("chunk-104"):
         line = rf"fsync .*/home/{SECRET}.db +chunk server 104: disk \d"
-        wait_until("`trace slow` names the disk", lambda: re.search(line, cluster.run("trace", "slow", "--since", "20s")))
+        wait_until("`trace slow` names the disk", lambda: re.search(line, cluster.trace_slow(since="20s")))
         operator.open("Performance")
         operator.page.get_by_label("Time range").select_option("60")
         operator.page.get_by_label("Operation", exact=True).select_option("fsync")
@@ -98,8 +98,8 @@ def test_a_slowed_disk_is_found_and_drained(cluster, operator):
         operator.open("Servers")
         expect(operator.row("chunk/104")).to_contain_text(re.compile("drain(ing|ed)"))
     operator.follow("chunk/104")
-    cluster.run(*operator.act("Stop drain"))
-    wait_until("the action is recorded", lambda: "started to drain chunk server 104" in cluster.run("events", "to drain"))
+    cluster.run_printed(*operator.act("Stop drain"))
+    wait_until("the action is recorded", lambda: "started to drain chunk server 104" in cluster.cluster_events("to drain"))
 
 
 def test_a_lost_quorum_is_explained(cluster, operator):
@@ -111,7 +111,7 @@ def test_a_lost_quorum_is_explained(cluster, operator):
             operator.open(name)
             operator.sees(text)
             operator.check(f"quorum-{name.lower()}")
-        assert cluster.run("top").startswith("ERROR: no quorum")
+        assert cluster.cluster_top().startswith("ERROR: no quorum")
 
 
 def test_hostile_names_stay_text(operator):
@@ -131,13 +131,13 @@ def test_classes_and_owners(cluster, operator):
     operator.open("Data")
     command = operator.act("Define a class", name="media", stage0="copies=3", stage1="after=2d ec=4+2 zstd")
     operator.sees("after=2d ec=4+2 zstd")
-    assert "has this definition already" in cluster.run(*command)
+    assert "has this definition already" in cluster.run_printed(*command)
     cluster.api.ok("POST", "owners/quota", json={"kind": "user", "id": 4711, "limits": {"inodes": 0, "grace_seconds": 0}})
     operator.open("Files")
     operator.follow("Users and groups")
     expect(operator.row("user 4711")).to_contain_text("full")
     operator.check("owners", LOOKS[1:2])
-    cluster.run("quota", "rm", "--user", "4711")
+    cluster.quota_rm(user=4711)
     wait_until("all groups have dropped the limit", lambda: all(one["id"] != 4711 for one in cluster.api.get("owners")["owners"]))
 
 
@@ -146,29 +146,29 @@ def test_actions_on_files_and_clients(cluster, operator):
     operator.follow("vm")
     operator.sees("web.img")
     commands = [operator.act("Set class", **{"class": "copies=3"}), operator.act("Set quota", bytes="1GiB")]
-    assert cluster.run("class", "get", "/vm") == "copies=3\n" and "1.0 GiB" in cluster.run("quota", "get", "/vm")
+    assert cluster.class_get("/vm") == "copies=3\n" and "1.0 GiB" in cluster.quota_get("/vm")
     for command in commands:
-        cluster.run(*command)
+        cluster.run_printed(*command)
     assert operator.act("Grant access", name="laptop")[1].startswith("mooseng1.")
-    assert re.search("laptop .* /vm", cluster.run("access", "ls"))
+    assert re.search("laptop .* /vm", cluster.access_ls())
     operator.open("Clients")
     fetch = operator.act("Add a user", name="carl")
     operator.row("reader/carl").get_by_role("button").click()
     operator.check("dialog", LOOKS)
     operator.page.keyboard.press("Escape")
     operator.act("Revoke", operator.row("reader/carl"))
-    assert cluster.start(*fetch, "--out", cluster.directory / "carl.pem").wait() == 1
+    assert cluster.run_printed.attempt(*fetch, out=cluster.root / "carl.pem").returncode == 1
     operator.act("Revoke", operator.row("/vm"))
-    assert "laptop" not in cluster.run("access", "ls")
+    assert "laptop" not in cluster.access_ls()
     session = operator.act("Evict", operator.row(str(cluster.quiet_mount)))[-1]
-    assert int(session) not in [one["session"] for one in json.loads(cluster.run("session", "ls", "--json"))]
+    assert int(session) not in [one["session"] for one in cluster.session_ls.json()]
 
 
 def test_actions_on_servers_and_groups(cluster, operator):
     operator.open("Servers")
     assert operator.act("Add a host")[:2] == ["node", "join"]
     operator.act("Rebalance", percent="77")
-    assert json.loads(cluster.run("rebalance", "status", "--json"))["rebalance"]["threshold_percent"] == 77
+    assert cluster.rebalance_status.json()["rebalance"]["threshold_percent"] == 77
     cluster.api.ok("DELETE", "rebalance")
     operator.open("Metadata")
     leader = operator.act("Move leader")[-1]
@@ -176,7 +176,7 @@ def test_actions_on_servers_and_groups(cluster, operator):
 
 
 def test_benchmarks_start_import_and_export_as_on_the_command_line(cluster, operator):
-    page, names = operator.page, sorted(cluster.mount.iterdir())
+    page, names = operator.page, sorted(cluster.point.iterdir())
     operator.open("Benchmarks")
     page.get_by_role("button", name="Start a benchmark").click()
     for box in page.get_by_role("checkbox").all():
@@ -185,13 +185,13 @@ def test_benchmarks_start_import_and_export_as_on_the_command_line(cluster, oper
     command = page.locator("dialog code").inner_text()
     page.get_by_role("button", name="Start", exact=True).click()
     expect(operator.row("Run 1")).to_contain_text("complete")
-    assert sorted(cluster.mount.iterdir()) == names
+    assert sorted(cluster.point.iterdir()) == names
     for name in "HTML", "CSV", "Markdown", "JSON":
         with page.expect_download() as download:
             page.get_by_role("button", name=name).click()
         exported = download.value.path().read_text()
-        assert exported == cluster.run("bench", "export", "1", "--format", name.lower())
-    cluster.run(*command.split()[1:])
+        assert exported == cluster.bench_export(1, format=name.lower())
+    cluster.run_printed(*command.split()[1:])
     refusal = cluster.api.send("POST", "bench/import", data=exported[:-9])
     assert (refusal.status_code, refusal.text.count("\n"), len(cluster.api.get("bench/runs"))) == (400, 0, 2)
     for number in range(1, 7):

@@ -13,7 +13,8 @@ import time
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import requests
-from cluster import Api, frozen, run, running, wait_until
+from console_cluster import Api, running, wait_until
+from harness import frozen, run
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 from viewer import LOOKS
 
@@ -21,14 +22,15 @@ from viewer import LOOKS
 REMOTE = "192.0.2.1"
 
 
-def second_console(cluster, data, *flags, **options):
+def second_console(cluster, data, stderr=None, **flags):
     credential = cluster.credential("operator/second")
-    return running(cluster.start("console", "--data", data, "--credential", credential, "--address", REMOTE, *flags, **options))
+    line = cluster.run_console.line(data=data, credential=credential, address=REMOTE, **flags)
+    return running(cluster.spawn(line, stderr=stderr, text=True))
 
 
 def test_beyond_loopback_only_https_is_served(cluster, visit, tmp_path):
     url, authority = f"https://{REMOTE}:9430", cluster.data / "credentials/ca.pem"
-    with second_console(cluster, tmp_path, "--bench-database", "postgres://anna:hidden@127.0.0.1:1/bench"):
+    with second_console(cluster, tmp_path, bench_database="postgres://anna:hidden@127.0.0.1:1/bench"):
         api = Api(cluster.link(url=url), verify=str(authority))
         wait_until("all servers report to this console too", lambda: all(one["process"] for one in api.get("servers")))
         visit(cluster.link(url=url)).sees("Busiest clients")
@@ -53,7 +55,7 @@ def test_an_own_certificate_is_served_and_a_collector_decodes_the_traces(cluster
     threading.Thread(target=HTTPServer(("127.0.0.1", 4318), Collector).serve_forever, daemon=True).start()
     pem = tmp_path / "own.pem"
     pem.write_text(run("openssl", "req", "-x509", "-nodes", "-keyout", "-", "-subj", "/CN=own", "-addext", f"subjectAltName=IP:{REMOTE}"))
-    with second_console(cluster, tmp_path, "--port", "8443", "--certificate", pem, "--otlp", "http://127.0.0.1:4318"):
+    with second_console(cluster, tmp_path, port=8443, certificate=pem, otlp="http://127.0.0.1:4318"):
         Api(cluster.link(url=f"https://{REMOTE}:8443"), verify=str(pem))
         is_slow_disk = lambda span: span.name == "disk" and "chunk/102" in str(span.attributes)
         with cluster.load(), cluster.slow_disk("chunk-102"):
@@ -78,7 +80,7 @@ def test_a_locked_history_is_shown_and_catches_up(cluster, operator):
         database.execute("BEGIN IMMEDIATE")
         cluster.credential("reader/meanwhile")
         operator.sees("database is locked")
-    with running(cluster.start("events", "--follow", "--json", "reader/meanwhile")) as follower:
+    with running(cluster.spawn(cluster.cluster_events.line("reader/meanwhile", follow=True, json=True), stdout=subprocess.PIPE, text=True)) as follower:
         assert json.loads(follower.stdout.readline())["source"] == "operator/admin"
         cluster.credential("reader/meanwhile2")
         assert "meanwhile2" in follower.stdout.readline()
@@ -86,22 +88,22 @@ def test_a_locked_history_is_shown_and_catches_up(cluster, operator):
 
 def test_a_frozen_console_delays_no_call_and_its_page_turns_grey(cluster, operator):
     operator.sees("Busiest clients")
-    with frozen(cluster.process("console")), cluster.load() as writer:
+    with frozen(cluster.server("console")), cluster.load() as writer:
         operator.sees("The console does not answer")
         writer.wait_for_progress(5)
     cluster.wait_until_healthy()
 
 
 def test_a_week_of_history_gives_a_forecast(cluster, operator):
-    assert "a forecast needs a week of history" in cluster.run("capacity")
+    assert "a forecast needs a week of history" in cluster.cluster_capacity()
     now = cluster.api.get("capacity")["history"][-1]
     hourly = now["used_bytes"] // 2000
     with sqlite3.connect(cluster.data / "console/history.sqlite", timeout=300) as database:
         for age in range(1, 500):
             space = {**now, "time": now["time"] - age * 3600, "used_bytes": now["used_bytes"] - age * hourly}
             database.execute("REPLACE INTO space VALUES (?, ?)", (space["time"] // 3600, json.dumps(space)))
-    assert json.loads(cluster.run("capacity", "--json"))["growth_bytes_per_day"] == 24 * hourly
-    assert "; with 32.0 PiB more: not full within ten years" in cluster.run("capacity", "--add", "2x16PiB")
+    assert cluster.cluster_capacity.json()["growth_bytes_per_day"] == 24 * hourly
+    assert "; with 32.0 PiB more: not full within ten years" in cluster.cluster_capacity(add="2x16PiB")
     operator.open("Data")
     operator.page.get_by_label("Add disks").fill("2x16PiB")
     operator.sees("With your plan: not full within ten years")
@@ -113,7 +115,7 @@ def test_top_draws_on_a_terminal_and_restores_it(cluster):
     screen, terminal = pty.openpty()
     fcntl.ioctl(terminal, termios.TIOCSWINSZ, struct.pack("4H", 30, 100, 0, 0))
     modes, shown = termios.tcgetattr(terminal), b""
-    with running(cluster.start("top", stdin=terminal, stdout=terminal, start_new_session=True)) as top:
+    with running(cluster.spawn(cluster.cluster_top.line(), stdin=terminal, stdout=terminal, start_new_session=True)) as top:
         os.close(terminal)
         while b"chunk/106" not in shown:
             shown += os.read(screen, 65536)

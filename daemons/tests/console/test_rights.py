@@ -5,7 +5,7 @@ import subprocess
 import sys
 
 import requests
-from cluster import SECRET, Api, wait_until
+from console_cluster import SECRET, Api, wait_until
 from playwright.sync_api import expect
 
 FOR_READERS = "audit capacity events groups live login metaloggers openapi.json series servers sessions slices slots status traces".split()
@@ -21,7 +21,7 @@ def routes(cluster):
 def test_no_route_answers_without_a_sign_in(cluster):
     revoked, signed_out = Api(cluster.link("operator/eve")), Api(cluster.link())
     signed_out.ok("DELETE", "login")
-    cluster.run("credential", "revoke", "--yes", "operator/eve")
+    cluster.credential_revoke("operator/eve", yes=True)
     wait_until("the console knows of the revocation", lambda: "revoked" in revoked.send("GET", "login").text)
     unused_link = cluster.link().split("#")[1]
     for token in None, "0" * 32, unused_link, revoked.token, signed_out.token:
@@ -40,14 +40,14 @@ def test_a_link_works_once(cluster, visit):
 def test_a_reader_changes_nothing_and_sees_no_file_name(cluster):
     reader = Api(cluster.link("reader/anna"))
     with cluster.load(), cluster.slow_disk("chunk-101"):
-        wait_until("a slow call names the file", lambda: SECRET in cluster.run("trace", "slow", "--limit", "100"))
+        wait_until("a slow call names the file", lambda: SECRET in cluster.trace_slow(limit=100))
     cluster.api.ok("POST", "files/class", json={"path": f"/home/{SECRET}.db", "class": "copies=2"})
     wait_until("the action is recorded", lambda: reader.get("audit", text="set the class"))
     for method, path in set(routes(cluster)) - {("DELETE", "login"), ("GET", "live")}:
         response = reader.send(method, path, params={"limit": 255})
         assert response.status_code == (200 if method == "GET" and path in FOR_READERS else 403), (method, path)
         assert SECRET not in response.text, path
-    slow = cluster.run("trace", "slow", "--limit", "100", "--credential", cluster.credential("reader/anna"))
+    slow = cluster.trace_slow(limit=100, credential=cluster.credential("reader/anna"))
     assert "inode " in slow and SECRET not in slow
 
 
@@ -57,7 +57,7 @@ def test_a_reader_has_no_buttons_and_a_revocation_ends_the_live_page(cluster, vi
         reader.open(name)
         expect(reader.main.locator("[aria-busy], button, .notice.error")).to_have_count(0)
     # This page uses only the WebSocket.
-    cluster.run("credential", "revoke", "--yes", "reader/ben")
+    cluster.credential_revoke("reader/ben", yes=True)
     reader.sees("was revoked")
 
 

@@ -1,48 +1,28 @@
 """What keeps an operator from mistakes. These tests remove servers, so they have a cluster of their own."""
-import json
 import os
 import re
-import subprocess
 
 import pytest
-from cluster import Api, Cluster, run, running, wait_until
+from console_cluster import ConsoleCluster, wait_until
 from playwright.sync_api import expect
 from viewer import LOOKS
 
 
-class OwnCluster(Cluster):
-    """Five voters, so that one group can lose its quorum alone. Its only file has two copies."""
-
-    def __init__(self, binary, directory):
-        self.binary = binary
-        self.data = directory / "data"
-        self.variables = {
-            "PATH": os.environ["PATH"],
-            "MOOSENG_BENCH_DATABASE": str(directory / "bench.sqlite"),
-            "MOOSENG_CLIENT_CREDENTIAL": str(self.data / "credentials/operator.pem"),
-            "MOOSENG_CLIENT_METADATA": "127.0.0.1:6421",
-            "MOOSENG_CLIENT_TIMEOUT": "2m",
-        }
-        flags = "--servers 5 --groups 2 --chunks 3 --port 6421 --chunk-port 6431 --lost-after 1h".split()
-        self.up = subprocess.Popen([binary, "up", "--data", self.data, *flags], stdout=subprocess.PIPE, text=True, env=self.variables)
-        self.api = Api(next(line for line in self.up.stdout if line.startswith("console: ")).split()[1])
-        self.wait_until_healthy()
-        with open(self.data / "mount/file", "wb", buffering=0) as file:
-            file.write(bytes(1 << 20))
-            os.fsync(file.fileno())
-
-    def run(self, *arguments):
-        return run(self.binary, *arguments, env=self.variables)
-
-    def holders(self):
-        return [part["server"] for part in json.loads(self.run("file", "info", "/file", "--json"))["slices"][0]["parts"]]
+def holders(cluster):
+    return [part["server"] for part in cluster.file_info.json("/file")["slices"][0]["parts"]]
 
 
 @pytest.fixture(scope="module")
-def cluster(pytestconfig, tmp_path_factory):
+def cluster(pytestconfig):
+    """Five voters, so that one group can lose its quorum alone. Its only file has two copies."""
     os.environ["no_proxy"] = "*"
-    own = OwnCluster(pytestconfig.option.binary, tmp_path_factory.mktemp("safety"))
-    with running(own.up):
+    with ConsoleCluster(pytestconfig.option.binary) as own:
+        own.start(servers=5, groups=2, chunks=3, lost_after="1h")
+        own.sign_in()
+        own.wait_until_healthy()
+        with open(own.point / "file", "wb", buffering=0) as file:
+            file.write(bytes(1 << 20))
+            os.fsync(file.fileno())
         yield own
 
 
@@ -71,7 +51,7 @@ def test_the_tolerance_is_shown_and_an_unsafe_maintenance_needs_force(cluster, o
     operator.open("Data")
     expect(operator.row("All data").get_by_role("cell")).to_have_text(["All data", "1", "0", "0", "0"])
     operator.check("tolerance", LOOKS[1:3])
-    first, second = cluster.holders()
+    first, second = holders(cluster)
     cluster.api.ok("POST", f"servers/{first}/maintenance", json={"minutes": 30})
     operator.open("Servers")
     operator.follow(f"chunk/{second}")
@@ -84,7 +64,7 @@ def test_the_tolerance_is_shown_and_an_unsafe_maintenance_needs_force(cluster, o
 
 
 def test_a_server_is_retired_and_a_host_replaced(cluster, operator):
-    server = cluster.holders()[0]
+    server = holders(cluster)[0]
     operator.open("Servers")
     operator.follow(f"chunk/{server}")
     assert operator.act("Replace host")[:2] == ["node", "join"]
@@ -100,7 +80,7 @@ def test_a_server_is_retired_and_a_host_replaced(cluster, operator):
 
 
 def test_partial_sums_are_not_shown_as_totals(cluster, operator):
-    cluster.run("group", "place", "2", "--on", "3,4,5")
+    cluster.group_place(2, on="3,4,5")
     operator.open("Data")
     total = operator.main.locator(".figure").first
     expect(total).to_contain_text(re.compile("1 MiBin [1-9]"))

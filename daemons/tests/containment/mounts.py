@@ -2,8 +2,8 @@
 """mounts.py MOOSENG [CASE...]: what write-behind and the caches do to mounts that share a cluster. Run as root.
 
 Each case starts its own cluster with `mooseng up`, and prints `ok` or `FAIL` with what it saw.
-The exit status is the number of failures. In the environment, WRITE_BEHIND=off runs the cases without write-behind,
-and PORT names the first of 20 free ports. MOOSENG_SNAPSHOTS=1 takes a snapshot every 10 s.
+The exit status is the number of failures. In the environment, WRITE_BEHIND=off runs the cases without write-behind.
+MOOSENG_SNAPSHOTS=1 takes a snapshot every 10 s.
 """
 import concurrent.futures
 import contextlib
@@ -12,108 +12,42 @@ import errno
 import multiprocessing
 import os
 import random
-import re
-import shutil
 import signal
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 from pathlib import Path
 
-BINARY = os.path.abspath(sys.argv[1])
+sys.dont_write_bytecode = True
+sys.path.append(str(Path(__file__).resolve().parents[1]))
+from cluster import RunningCluster
+from harness import error_of, frozen, report_cases
+
 WRITE_BEHIND = os.environ.get("WRITE_BEHIND", "on")
 LIBC = ctypes.CDLL(None, use_errno=True)
 
 
-def wait_for(condition, seconds):
-    end = time.monotonic() + seconds
-    while not condition():
-        if time.monotonic() > end:
-            return False
-        time.sleep(0.1)
-    return True
+class PausableCluster(RunningCluster):
+    """Four groups. A case can pause the metadata servers or a mount."""
 
-
-def error_of(call, *arguments, **options):
-    """The name of the errno, or None."""
-    try:
-        call(*arguments, **options)
-    except OSError as error:
-        return errno.errorcode[error.errno]
-    return None
-
-
-class Cluster:
-    def __init__(self):
-        self.folder = Path(tempfile.mkdtemp(prefix="write-behind.", dir=os.environ.get("TMPDIR", "/var/tmp")))
-        self.port = int(os.environ.get("PORT", random.randrange(20000, 30000)))
-        self.servers = ",".join(f"127.0.0.1:{self.port + n}" for n in range(3))
-        self.mounts = {}
-
-    def __enter__(self):
-        log = self.folder / "up.log"
-        command = [BINARY, "up", "--data", self.folder / "data", "--mount", "none", "--console", "none"]
-        command += ["--groups", "4", "--chunks", "3", "--port", str(self.port), "--chunk-port", str(self.port + 10)]
-        self.up = subprocess.Popen(command, stdout=open(log, "w"), stderr=subprocess.STDOUT)
-        if not wait_for(lambda: re.search(r"\bready\b", log.read_text()), 120):
-            reason = log.read_text()[-200:]
-            self.__exit__()
-            raise RuntimeError(f"no cluster: {reason}")
+    def set_up(self):
+        self.up_flags["groups"] = 4
+        super().set_up()
         if os.environ.get("MOOSENG_SNAPSHOTS"):
-            self.run("snapshot", "schedule", "/", "--keep", "10s=3")
-        return self
-
-    def __exit__(self, *_):
-        for point, process in self.mounts.items():
-            process.terminate()
-            process.wait()
-            subprocess.run(["umount", "-l", point], capture_output=True)
-        self.up.terminate()
-        self.up.wait()
-        shutil.rmtree(self.folder, ignore_errors=True)
-
-    def run(self, *arguments, check=True):
-        done = subprocess.run([BINARY, *arguments, "--metadata", self.servers], capture_output=True, text=True)
-        if check and done.returncode:
-            raise RuntimeError(f"{' '.join(arguments)}: {done.stderr.strip()[-200:]}")
-        return done
+            self.snapshot_schedule("/", keep="10s=3")
 
     def mount(self, export=None):
-        point = self.folder / f"mount{len(self.mounts)}"
-        point.mkdir()
-        source = [point, "--meta", self.servers]
-        if export:
-            token = re.search(r"mooseng1\.\S+", self.run("access", "grant", point.name, export, "rw").stdout)[0]
-            source = [token, point, "--credential", f"{point}.pem"]
-        options = ["--state", self.folder / "state", f"--write-behind={WRITE_BEHIND}"]
-        log = Path(f"{point}.log")
-        command = [BINARY, "mount", *source, *options]
-        self.mounts[point] = subprocess.Popen(command, stdout=open(log, "w"), stderr=subprocess.STDOUT)
-        if not wait_for(point.is_mount, 60):
-            raise RuntimeError(f"no mount: {log.read_text()[-200:]}")
-        return point
+        return super().mount(export, write_behind=WRITE_BEHIND)
 
-    @contextlib.contextmanager
     def frozen(self, point):
-        self.mounts[point].send_signal(signal.SIGSTOP)
-        try:
-            yield
-        finally:
-            self.mounts[point].send_signal(signal.SIGCONT)
+        return frozen(self.mounts[point].pid)
 
     @contextlib.contextmanager
     def metadata_paused(self, seconds):
         """Stops the metadata servers, and lets them go on in the background after that time."""
-        found = subprocess.run(["pgrep", "-P", str(self.up.pid), "-f", " meta "], capture_output=True).stdout.split()
-
-        def send(number):
-            for pid in found:
-                os.kill(int(pid), number)
-
-        send(signal.SIGSTOP)
-        timer = threading.Timer(seconds, send, [signal.SIGCONT])
+        self.signal_servers("meta", signal.SIGSTOP)
+        timer = threading.Timer(seconds, self.signal_servers, ["meta", signal.SIGCONT])
         timer.start()
         try:
             yield
@@ -167,7 +101,7 @@ def link_threads(top, threads):
 
 def parallel_links_stall():
     """200 threads make 800 hard links between directories in a few seconds, also if the servers pause for 0.2 s."""
-    with Cluster() as cluster:
+    with PausableCluster() as cluster:
         start, workers = link_threads(cluster.mount() / "a/b/c", 200)
         began = time.monotonic()
         with cluster.metadata_paused(0.2):
@@ -180,7 +114,7 @@ def parallel_links_stall():
 
 def parallel_links_lose_files():
     """A mount that is busy with hard links does not lose the closed files of another program."""
-    with Cluster() as cluster:
+    with PausableCluster() as cluster:
         first, second = cluster.mount(), cluster.mount()
         for attempt in range(3):
             top = f"{attempt}/b/c"
@@ -203,7 +137,7 @@ def parallel_links_lose_files():
 
 def chmod_loses_other_files():
     """A directory that an operator closes to an export costs no files in other directories."""
-    with Cluster() as cluster:
+    with PausableCluster() as cluster:
         operator = cluster.mount() / "export"
         for directory in "", "home", "home/anna":
             os.mkdir(operator / directory)
@@ -233,7 +167,7 @@ def rename_succeeds_twice():
             time.sleep(random.random() * random.choice([0.002, 0.01]))
             wins[number] = not error_of(os.rename, top / f"new/{number}", top / f"taken/{number}")
 
-    with Cluster() as cluster:
+    with PausableCluster() as cluster:
         tops = [cluster.mount() / "a/queue" for _ in range(2)]
         for name in "new", "taken":
             os.makedirs(tops[0] / name)
@@ -252,7 +186,7 @@ def rename_succeeds_twice():
 
 def frozen_mount_loses_files():
     """A mount that freezes while another lists its directory commits its files when it goes on."""
-    with Cluster() as cluster:
+    with PausableCluster() as cluster:
         first, second = cluster.mount(), cluster.mount()
         for attempt in range(6):
             job = f"{attempt}/b/c/job"
@@ -277,7 +211,7 @@ def frozen_mount_loses_files():
 
 def handle_of_new_file():
     """The handle of a new file opens on another mount."""
-    with Cluster() as cluster:
+    with PausableCluster() as cluster:
         first, second = cluster.mount(), os.open(cluster.mount(), os.O_RDONLY)
         errors = []
         for number in range(50):
@@ -297,7 +231,7 @@ def handle_of_new_file():
 
 def stale_name_in_large_directory():
     """After `ls -l` of 40,000 files, a mount still sees at once that another one creates a file there."""
-    with Cluster() as cluster:
+    with PausableCluster() as cluster:
         first, second = cluster.mount() / "a/b/c", cluster.mount() / "a/b/c"
         os.makedirs(first)
         for number in range(40000):
@@ -319,7 +253,7 @@ def stale_name_in_large_directory():
 
 def lock_file_has_two_owners():
     """If another mount takes a lock file while its owner's mount is frozen, the first owner's writes fail."""
-    with Cluster() as cluster:
+    with PausableCluster() as cluster:
         first, second = cluster.mount(), cluster.mount()
         obtain(first / "a/b/c")
         guarded = os.open(first / "a/guarded", os.O_CREAT | os.O_WRONLY)
@@ -343,17 +277,17 @@ def lock_file_has_two_owners():
 
 def dead_mount_blocks_slot_moves():
     """A dead mount delays a slot move by 5 s, as groups.md says."""
-    with Cluster() as cluster:
+    with PausableCluster() as cluster:
         first = cluster.mount()
         for name in "busy", "other":
             os.mkdir(first / name)
-            cluster.run("slot", "move", f"/{name}", "--to", "2")
+            cluster.slot_move(f"/{name}", to=2)
         obtain(first / "busy")
         sync(first)
         cluster.mounts[first].kill()
         began, failure = time.monotonic(), ""
         while time.monotonic() < began + 100:
-            if not (done := cluster.run("slot", "move", "/other", "--to", "3", check=False)).returncode:
+            if not (done := cluster.slot_move.attempt("/other", to=3)).returncode:
                 break
             failure = f", and fails meanwhile with `{done.stderr.split(': ')[-1].strip()}`"
         seconds = time.monotonic() - began
@@ -399,7 +333,7 @@ def race(cluster, first, second, queued, meanwhile):
 
 
 def late_change_keeps_synced_data(queued, kept):
-    with Cluster() as cluster:
+    with PausableCluster() as cluster:
         first, second = cluster.mount(), cluster.mount()
         race(cluster, first, second, queued, lambda job: put(job / "f", b"PRECIOUS"))
         synced, files = sync(first), contents(second)
@@ -424,7 +358,7 @@ def late_chmod():
     def hide(job):
         os.chmod(job / "f", 0o600)
         put(job / "f", b"SECRET")
-    with Cluster() as cluster:
+    with PausableCluster() as cluster:
         first, second = cluster.mount(), cluster.mount()
         file = second / race(cluster, first, second, lambda job: os.chmod(job / "f", 0o664), hide) / "f"
         synced, mode = sync(first), file.stat().st_mode & 0o777
@@ -439,7 +373,7 @@ def lock_taken_and_released():
         lock(job)
         put(second / "guarded", b"B")
         os.unlink(job / "lock")
-    with Cluster() as cluster:
+    with PausableCluster() as cluster:
         first, second = cluster.mount(), cluster.mount()
         put(first / "guarded", b"0")
         guarded = os.open(first / "guarded", os.O_WRONLY)
@@ -451,7 +385,7 @@ def lock_taken_and_released():
 
 def lost_and_found_is_taken():
     """Another user cannot make a mount drop files by taking a name in lost+found."""
-    with Cluster() as cluster:
+    with PausableCluster() as cluster:
         first, second = cluster.mount(), cluster.mount()
         second.chmod(0o1777)
         subprocess.run(["mkdir", "-p", "lost+found/0"], cwd=second, user=65534, check=True)
@@ -466,11 +400,11 @@ def quota_of_export():
         for number in range(3000):
             if error_of(os.mknod, job / f"fill{number}"):
                 break
-    with Cluster() as cluster:
+    with PausableCluster() as cluster:
         second = cluster.mount() / "export"
         second.mkdir()
         second.chmod(0o777)
-        cluster.run("quota", "set", "/export", "--inodes", "1000")
+        cluster.quota_set("/export", inodes=1000)
         first = cluster.mount("/export")
         file = second / race(cluster, first, second, lambda job: (job / "g").write_bytes(b"PRECIOUS"), fill) / "g"
         synced, found = sync(first), file.exists() and file.read_bytes()
@@ -488,7 +422,7 @@ def unrelated_names_are_no_conflict():
     def visit(job):
         put(job / "other", b"B", os.O_EXCL)
         os.unlink(job / "other")
-    with Cluster() as cluster:
+    with PausableCluster() as cluster:
         first, second = cluster.mount(), cluster.mount()
         log = os.open(first / "log", os.O_CREAT | os.O_WRONLY)
         file = second / race(cluster, first, second, save, visit) / "f"
@@ -500,7 +434,7 @@ def unrelated_names_are_no_conflict():
 
 def no_change_is_late():
     """Without write-behind, other mounts see every change of a mount that has frozen."""
-    with Cluster() as cluster:
+    with PausableCluster() as cluster:
         try:
             job = race(cluster, cluster.mount(), cluster.mount(), lambda job: None, lambda job: None)
         except NoLateChange as error:
@@ -531,13 +465,4 @@ LATE_CASES = [
 CASES += [no_change_is_late] if WRITE_BEHIND == "off" else LATE_CASES
 
 if __name__ == "__main__":
-    by_name = {case.__name__: case for case in CASES}
-    failures = 0
-    for case in [by_name[name] for name in sys.argv[2:]] or CASES:
-        try:
-            passed, seen = case()
-        except (OSError, RuntimeError, subprocess.SubprocessError) as error:
-            passed, seen = False, f"could not run: {error}"
-        failures += not passed
-        print("ok  " if passed else "FAIL", f"{case.__name__}: {seen}", flush=True)
-    sys.exit(failures)
+    report_cases(CASES)

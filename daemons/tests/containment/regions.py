@@ -6,9 +6,7 @@ The exit status is the number of failures. MOOSENG_SNAPSHOTS=1 takes snapshots e
 """
 import errno
 import fcntl
-import json
 import os
-import random
 import re
 import subprocess
 import sys
@@ -16,18 +14,13 @@ import tempfile
 import time
 from pathlib import Path
 
-BINARY = os.path.abspath(sys.argv[1])
+sys.dont_write_bytecode = True
+sys.path.append(str(Path(__file__).resolve().parents[1]))
+from cluster import RunningCluster
+from harness import error_of, report_cases, wait_for
+
 REGIONS = "r1", "r2", "r3"
 MIB = 1 << 20
-
-
-def wait_for(condition, seconds):
-    end = time.monotonic() + seconds
-    while not condition():
-        if time.monotonic() > end:
-            return False
-        time.sleep(0.2)
-    return True
 
 
 def write(path, data, flags=os.O_TRUNC):
@@ -37,18 +30,10 @@ def write(path, data, flags=os.O_TRUNC):
         os.fsync(file)
 
 
-def refusal(call, *arguments):
-    """The name of a call's errno, or None."""
-    try:
-        call(*arguments)
-    except OSError as error:
-        return errno.errorcode[error.errno]
-
-
 def fill(directory):
     """Fills the disks, and lets the gateways learn of it."""
     for number in range(100):
-        if refusal(write, directory / f"fill{number}", os.urandom(8 * MIB)):
+        if error_of(write, directory / f"fill{number}", os.urandom(8 * MIB)):
             break
         time.sleep(0.3)
     time.sleep(5)
@@ -59,85 +44,61 @@ def ends(seconds, *command):
     return subprocess.run(["timeout", "-s", "KILL", str(seconds), *command], capture_output=True).returncode == 0
 
 
-def mount_tmpfs(path, size):
-    path.mkdir(parents=True, exist_ok=True)
-    subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={size},mode=755", "none", path], check=True)
+class Regions(RunningCluster):
+    """Three small regions. Commands go to r1, unless they name another."""
 
-
-class Regions:
-    def __init__(self, *options, small_disks=None, shared_disk=None, disk_mib=200):
+    def __init__(self, small_disks=None, shared_disk=None, disk_mib=200, **flags):
         """`small_disks` names a region whose chunk servers have `disk_mib` each, and `shared_disk` one that has it in all."""
-        self.folder = Path(tempfile.mkdtemp(prefix="regions.", dir=os.environ.get("TMPDIR", "/var/tmp")))
-        self.port = 22300 + 10 * random.randrange(10) + 100 * random.randrange(4)
-        self.options = options
+        super().__init__(regions=3, servers=1, chunks=2, groups=1, mount=None, **flags)
         self.small_disks = small_disks
         self.shared_disk = shared_disk
         self.disk_mib = disk_mib
 
-    def __enter__(self):
-        mount_tmpfs(self.folder, "4g")
+    def set_up(self):
+        self.tmpfs(self.data, 4_096)
         if self.shared_disk:
-            mount_tmpfs(self.folder / self.shared_disk, f"{self.disk_mib}m")
-        for server in (101, 102) if self.small_disks else ():
-            mount_tmpfs(self.folder / self.small_disks / f"chunk-{server}", f"{self.disk_mib}m")
-        log = self.folder / "up.log"
-        size = "--regions 3 --servers 1 --chunks 2 --groups 1 --console none".split()
-        ports = f"--port {self.port} --chunk-port {self.port + 2} --gateway-port {self.port + 5}".split()
-        command = [BINARY, "up", "--data", self.folder, *size, *ports, *self.options]
-        self.up = subprocess.Popen(command, stdout=log.open("w"), stderr=subprocess.STDOUT)
-        if not wait_for(lambda: "\nready" in log.read_text(), 120):
-            reason = log.read_text()[-200:]
-            self.__exit__()
-            raise RuntimeError(f"not ready: {reason}")
-        if os.environ.get("MOOSENG_SNAPSHOTS"):
-            for region in "r1", "r2", "r3":
-                self.run("snapshot schedule / --keep 10s=3", region)
-                self.run("snapshot schedule /shared --keep 10s=3", region)
-        return self
+            self.tmpfs(self.data / self.shared_disk, self.disk_mib)
+        if self.small_disks:
+            self.limit_disks(2, self.disk_mib, self.small_disks)
+        super().set_up()
+        self.flags["region"] = "r1"
+        self.variables["MOOSENG_CLIENT_TIMEOUT"] = "60s"
+        for region in REGIONS if os.environ.get("MOOSENG_SNAPSHOTS") else ():
+            for path in "/", "/shared":
+                self.snapshot_schedule(path, keep="10s=3", region=region)
 
-    def __exit__(self, *_):
-        self.up.terminate()
-        self.up.wait()
-        subprocess.run(["umount", "-l", self.folder], capture_output=True)
-        self.folder.rmdir()
+    def port_flags(self):
+        return super().port_flags() | {"gateway_port": self.port + 5}
 
     def path(self, region, name=""):
-        return self.folder / region / "mount" / name
-
-    def run(self, line, region="r1", check=True):
-        options = ["--metadata", f"127.0.0.1:{self.port}", "--region", region]
-        environment = os.environ | {"MOOSENG_CLIENT_TIMEOUT": "60s"}
-        done = subprocess.run([BINARY, *line.split(), *options], capture_output=True, text=True, env=environment)
-        if check and done.returncode:
-            raise RuntimeError(f"{line}: {done.stderr.strip()[-200:]}")
-        return done
+        return self.data / region / "mount" / name
 
     def volume(self, name, region="r1"):
-        return next(one for one in json.loads(self.run("volume ls --json", region).stdout) if one["name"] == name)
+        return next(one for one in self.volume_ls.json(region=region) if one["name"] == name)
 
     def sync(self, name, seconds=120):
-        return self.run(f"volume sync {name} --wait {seconds}s", check=False).returncode == 0
+        return self.volume_sync.succeeds(name, wait=f"{seconds}s")
 
     def health(self, region):
-        return self.run("status", region, check=False).stdout.split()[0]
+        return self.cluster_status.attempt(region=region).stdout.split()[0]
 
     def stored_mib(self, region):
-        output = subprocess.run(["du", "-sm", self.folder / region / "chunk-101"], capture_output=True).stdout
+        output = subprocess.run(["du", "-sm", self.data / region / "chunk-101"], capture_output=True).stdout
         return int(output.split()[0])
 
     def start_mirror_resync(self):
         """r1 overruns the backlog of /mirror in a cut. Afterwards r2 and r3 resync, over slow links."""
-        self.run("volume set /mirror --held 8MiB")
+        self.volume_set("/mirror", held="8MiB")
         write(self.path("r1", "mirror/precious"), b"in all regions")
         write(self.path("r1", "mirror/large"), os.urandom(10 * MIB))
         self.sync("/mirror")
-        self.run("wan cut r1")
+        self.wan_cut("r1")
         time.sleep(3)
         os.unlink(self.path("r1", "mirror/large"))
         write(self.path("r1", "mirror/new"), os.urandom(30 * MIB))
         time.sleep(4)
-        self.run("wan set --rate 512KiB")
-        self.run("wan heal")
+        self.wan_set(rate="512KiB")
+        self.wan_heal()
         if not wait_for(lambda: all(self.volume("/mirror", region)["state"] == "resyncing" for region in REGIONS[1:]), 30):
             raise RuntimeError("r2 and r3 do not resync")
         time.sleep(5)
@@ -147,11 +108,11 @@ def home_lost_in_resync():
     """In mode `home`, a lost home takes only what it had not sent."""
     with Regions() as regions:
         regions.start_mirror_resync()
-        regions.run("wan kill r1")
-        regions.run("wan set --rate none")
+        regions.wan_kill("r1")
+        regions.wan_set(rate="none")
         time.sleep(3)
         for region in REGIONS[1:]:
-            done = regions.run("volume promote /mirror --force --wait 20s", region, check=False)
+            done = regions.volume_promote.attempt("/mirror", force=True, wait="20s", region=region)
             if done.returncode == 0 and ends(10, "grep", "regions", regions.path(region, "mirror/precious")):
                 return True, f"{region} has taken over, with the old file"
         return False, f"neither r2 nor r3 can take over or read a file that both had: {done.stderr.strip()}"
@@ -162,7 +123,7 @@ def full_region_frees_space(prepare=lambda regions: None):
     with Regions(small_disks="r1") as regions:
         shared = regions.path("r1", "shared")
         count = 0
-        while count < 100 and not refusal(write, shared / f"fill{count}", os.urandom(8 * MIB)):
+        while count < 100 and not error_of(write, shared / f"fill{count}", os.urandom(8 * MIB)):
             count += 1
             time.sleep(0.3)
         regions.sync("/shared")
@@ -173,10 +134,10 @@ def full_region_frees_space(prepare=lambda regions: None):
         before = regions.stored_mib("r1")
         for path in shared.glob("fill*"):
             path.unlink()
-        writes = wait_for(lambda: not refusal(write, regions.path("r1", "local"), os.urandom(MIB)), 70)
+        writes = wait_for(lambda: not error_of(write, regions.path("r1", "local"), os.urandom(MIB)), 70)
         merges = regions.sync("/shared", 10)
         # The trash gives way only as far as it must.
-        regions.run("trash purge /shared --yes")
+        regions.trash_purge("/shared", yes=True)
         is_freed = wait_for(lambda: regions.stored_mib("r1") < before / 2, 60)
         seen = f"{before} MiB before `rm`, {regions.stored_mib('r1')} after; r1 merges: {merges}; it writes again: {writes}"
         return is_freed and merges and writes, seen
@@ -205,15 +166,15 @@ def sparse_removal_keeps_copy():
         time.sleep(8)
         os.unlink(mirror / "sparse")
         time.sleep(15)
-        error = refusal(regions.path("r2", "mirror/db").read_bytes)
+        error = error_of(regions.path("r2", "mirror/db").read_bytes)
         return not error, f"a read of the old copy gives {error or 'no error'}"
 
 
 def full_voter_blocks_no_removal():
     """A strong volume refuses what its majority cannot store, and removals then make it writable again."""
     with Regions(small_disks="r2", disk_mib=240) as regions:
-        regions.run("volume create /pair --mode strong --regions r1,r2")
-        wait_for(lambda: regions.run("volume join /pair", "r2", check=False).returncode == 0, 30)
+        regions.volume_create("/pair", mode="strong", regions="r1,r2")
+        wait_for(lambda: regions.volume_join.succeeds("/pair", region="r2"), 30)
         regions.sync("/pair")
         pair = regions.path("r1", "pair")
         time.sleep(5)
@@ -232,27 +193,27 @@ def full_voter_blocks_no_removal():
 def trash_of_full_voter_gives_way():
     """A strong volume waits while its other voter purges the trash that fills its metadata disk."""
     with Regions(shared_disk="r2", disk_mib=1_000) as regions:
-        regions.run("volume create /pair --mode strong --regions r1,r2")
-        wait_for(lambda: regions.run("volume join /pair", "r2", check=False).returncode == 0, 30)
+        regions.volume_create("/pair", mode="strong", regions="r1,r2")
+        wait_for(lambda: regions.volume_join.succeeds("/pair", region="r2"), 30)
         regions.sync("/pair")
         if os.environ.get("MOOSENG_SNAPSHOTS"):
             # Only the trash may hold the file: a snapshot does not give way.
-            regions.run("snapshot schedule / --off --yes", "r2")
+            regions.snapshot_schedule("/", off=True, yes=True, region="r2")
         write(regions.path("r2", "old"), os.urandom(100 * MIB))
         time.sleep(6)
         regions.path("r2", "old").unlink()
-        space = os.statvfs(regions.folder / "r2")
-        ends(30, "fallocate", "-l", str(space.f_bavail * space.f_frsize - 8 * MIB), regions.folder / "r2/other")
-        is_full = wait_for(lambda: "growth refused" in regions.run("status", "r2", check=False).stdout, 60)
+        space = os.statvfs(regions.data / "r2")
+        ends(30, "fallocate", "-l", str(space.f_bavail * space.f_frsize - 8 * MIB), regions.data / "r2/other")
+        is_full = wait_for(lambda: "growth refused" in regions.cluster_status.attempt(region="r2").stdout, 60)
         # Until the home has heard of it, a change waits anyway.
         time.sleep(3)
-        error = refusal(os.mkdir, regions.path("r1", "pair/new"))
+        error = error_of(os.mkdir, regions.path("r1", "pair/new"))
         return is_full and not error, f"r2 was full: {is_full}; `mkdir` gave {error}"
 
 
 def full_home_refuses():
     """Another region gets ENOSPC from a home without disk space or memory, and can remove files."""
-    def error_of(*command):
+    def failure_of(*command):
         # A call that hangs would keep a pipe open.
         with tempfile.TemporaryFile("w+") as errors:
             program = subprocess.Popen(command, stderr=errors)
@@ -261,15 +222,15 @@ def full_home_refuses():
             errors.seek(0)
             return errors.read().strip().split(": ")[-1]
 
-    with Regions("--metadata-budget", "16MiB", small_disks="r1") as regions:
+    with Regions(metadata_budget="16MiB", small_disks="r1") as regions:
         mirror = regions.path("r2", "mirror")
         fill(regions.path("r1"))
-        disks = error_of("dd", "if=/dev/urandom", f"of={mirror}/data", "bs=1M", "count=8", "conv=fsync", "status=none")
+        disks = failure_of("dd", "if=/dev/urandom", f"of={mirror}/data", "bs=1M", "count=8", "conv=fsync", "status=none")
         loop = "for n in range({1}): os.mknod(p := '{0}/x%d' % n); os.setxattr(p, 'user.a', bytes(60000)); time.sleep(0.03)"
         script = "import os, time\ntry:\n " + loop + "\nexcept OSError as error: exit(error.strerror)"
-        error_of("python3", "-c", script.format(regions.path("r1"), 200))
-        memory = error_of("python3", "-c", script.format(mirror, 150))
-        removal = error_of("find", mirror, "-type", "f", "-delete")
+        failure_of("python3", "-c", script.format(regions.path("r1"), 200))
+        memory = failure_of("python3", "-c", script.format(mirror, 150))
+        removal = failure_of("find", mirror, "-type", "f", "-delete")
         passed = disks == memory == os.strerror(errno.ENOSPC) and not removal
         return passed, f"full disks: {disks}; full memory: {memory}; `rm`: {removal or 'works'}"
 
@@ -280,17 +241,17 @@ def full_resync_frees_space():
         mirror = regions.path("r1", "mirror")
         # Otherwise r3 may pass on the changes that r1 has dropped.
         for region in "r1", "r3":
-            regions.run("volume set /mirror --held 8MiB", region)
+            regions.volume_set("/mirror", held="8MiB", region=region)
         for name, size in ("old", 50), ("overwritten", 10):
             write(mirror / name, os.urandom(size * MIB))
         regions.sync("/mirror")
-        regions.run("wan cut r2")
+        regions.wan_cut("r2")
         time.sleep(5)
         data = os.urandom(40 * MIB)
         write(mirror / "overwritten", data)
         write(mirror / "surplus", data * 2)
         time.sleep(4)
-        regions.run("wan heal")
+        regions.wan_heal()
         if not wait_for(lambda: regions.volume("/mirror", "r2")["state"] == "resyncing", 60):
             raise RuntimeError("r2 does not resync")
         time.sleep(15)
@@ -303,27 +264,27 @@ def full_resync_frees_space():
 
 def full_memory_heals():
     """Two backlogs that each fit the metadata budget go away after the cut, although their sum does not fit."""
-    with Regions("--metadata-budget", "16MiB") as regions:
+    with Regions(metadata_budget="16MiB") as regions:
         def used_mib(region):
-            found = re.search(r"([\d.]+) MiB of 16", regions.run("status", region, check=False).stdout)
+            found = re.search(r"([\d.]+) MiB of 16", regions.cluster_status.attempt(region=region).stdout)
             return float(found[1]) if found else 0
 
         if (limit := regions.volume("/shared")["backlog_bytes_max"]) > 2 * MIB:
             return False, f"the default backlog of {limit} bytes does not follow the budget"
-        regions.run("volume set /shared --backlog 1GiB")
+        regions.volume_set("/shared", backlog="1GiB")
         regions.sync("/shared")
-        regions.run("wan cut r2")
+        regions.wan_cut("r2")
         for region in "r1", "r2":
             while used_mib(region) < 11:
                 for number in range(250):
                     os.mknod(regions.path(region, f"shared/{region}-{number}"))
                     os.unlink(regions.path(region, f"shared/{region}-{number}"))
         percent = regions.volume("/shared", "r2")["backlog_percent"]
-        regions.run("wan heal")
+        regions.wan_heal()
         merges = regions.sync("/shared", 60)
         # The history goes once all regions have acknowledged it.
         is_freed = wait_for(lambda: max(map(used_mib, REGIONS)) < 8, 60)
-        local = refusal(os.mknod, regions.path("r1", "local"))
+        local = error_of(os.mknod, regions.path("r1", "local"))
         used = [used_mib(region) for region in REGIONS]
         return merges and is_freed and not local, f"backlog {percent} %; merges: {merges}; the empty volume uses {used} of 16 MiB; a local create: {local or 'ok'}"
 
@@ -334,13 +295,13 @@ def blip_spares_local_files():
         home = regions.volume("/strong")["home"]
         with open(regions.path(home, "strong/lock"), "w") as lock, open(regions.path(home, "local.log"), "wb", 0) as log:
             fcntl.flock(lock, fcntl.LOCK_EX)
-            regions.run(f"wan cut {home}")
+            regions.wan_cut(home)
             time.sleep(1.5)
-            regions.run("wan heal")
+            regions.wan_heal()
             time.sleep(15)
-            error = refusal(log.write, b"x") or refusal(os.fsync, log)
-            refusal(log.close)
-            refusal(lock.close)
+            error = error_of(log.write, b"x") or error_of(os.fsync, log)
+            error_of(log.close)
+            error_of(lock.close)
         new_home = regions.volume("/strong")["home"]
         return not error, f"the home went from {home} to {new_home}; a write to the local file: {error or 'ok'}"
 
@@ -366,7 +327,7 @@ def private_conflict_copy():
         for name, _ in files:
             write(regions.path("r1", name), b"public\n")
         regions.sync("/shared")
-        regions.run("wan cut r1")
+        regions.wan_cut("r1")
         for name, order in files:
             for region in order:
                 write(regions.path(region, name), region.encode(), os.O_APPEND)
@@ -377,7 +338,7 @@ def private_conflict_copy():
             else:
                 path = path.rename(path.parent / "private" / path.name)
             write(path, b"SECRET\n", os.O_APPEND)
-        regions.run("wan heal")
+        regions.wan_heal()
         regions.sync("/shared")
         nobody = {"user": 65534, "group": 65534, "extra_groups": []}
         found = subprocess.run(["grep", "-rls", "SECRET", "."], cwd=regions.path("r3", "shared"), capture_output=True, **nobody)
@@ -391,14 +352,14 @@ def equal_files():
             return sorted(re.sub(r"-\d+", "", path.name) for path in regions.path("r3", "shared").glob("*.conflict-*"))
 
         data = os.urandom(MIB + 1)
-        regions.run("wan cut r1")
+        regions.wan_cut("r1")
         for region in "r1", "r2":
             for name, contents in ("same.txt", data), ("bytes.txt", data + region.encode()), ("mode", b"x"), ("open", b"x"):
                 write(regions.path(region, f"shared/{name}"), contents)
         regions.path("r1", "shared/mode").chmod(0o600)
         different = ["bytes.conflict-r1.txt", "mode.conflict-r1"]
         with open(regions.path("r1", "shared/open"), "ab"):
-            regions.run("wan heal")
+            regions.wan_heal()
             regions.sync("/shared")
             wait_for(lambda: "same.conflict-r1.txt" not in conflicts(), 30)
             time.sleep(3)
@@ -411,11 +372,11 @@ def equal_files():
 def removed_files_count_as_held():
     """`--held` bounds the data that a convergent volume keeps for an absent region."""
     with Regions() as regions:
-        regions.run("volume set /shared --held 16MiB")
-        regions.run("wan cut r3")
+        regions.volume_set("/shared", held="16MiB")
+        regions.wan_cut("r3")
         before, path = regions.stored_mib("r1"), regions.path("r1", "shared/temporary")
         for _ in range(10):
-            if refusal(write, path, os.urandom(8 * MIB)) or refusal(os.unlink, path):
+            if error_of(write, path, os.urandom(8 * MIB)) or error_of(os.unlink, path):
                 break
         time.sleep(20)
         kept, volume = regions.stored_mib("r1") - before, regions.volume("/shared")
@@ -431,11 +392,11 @@ def huge_change():
                 os.setxattr(regions.path(region, "shared/d"), f"user.{prefix}{region}{number}", os.urandom(64000))
 
         def cut_all():
-            regions.run("wan cut r1")
-            regions.run("wan cut r2")
+            regions.wan_cut("r1")
+            regions.wan_cut("r2")
 
         def heal():
-            regions.run("wan heal")
+            regions.wan_heal()
             regions.sync("/shared")
 
         cut_all()
@@ -458,7 +419,7 @@ def huge_change():
 def equal_sparse_files():
     """The comparison skips holes, but not the byte between two of them."""
     with Regions() as regions:
-        regions.run("wan cut r1")
+        regions.wan_cut("r1")
         for region, written in ("r1", "first"), ("r2", "second"):
             for name in "first", "second", "same":
                 with regions.path(region, f"shared/{name}").open("wb") as file:
@@ -466,7 +427,7 @@ def equal_sparse_files():
                     if name == written:
                         os.pwrite(file.fileno(), b"x", 5 << 40)
                     os.fsync(file)
-        regions.run("wan heal")
+        regions.wan_heal()
         regions.sync("/shared")
         shared = regions.path("r3", "shared")
         wait_for(lambda: not list(shared.glob("same.*")), 30)
@@ -480,9 +441,9 @@ def removal_by_a_stranger():
         def peers(name):
             return [lag["region"] for lag in regions.volume(name)["lags"]]
 
-        regions.run("volume create /private --regions r1,r2")
-        regions.run("volume join /private", "r2")
-        regions.run("region remove r2 --yes", "r3")
+        regions.volume_create("/private", regions="r1,r2")
+        regions.volume_join("/private", region="r2")
+        regions.region_remove("r2", yes=True, region="r3")
         is_removed = wait_for(lambda: peers("/shared") == peers("/mirror") == ["r3"], 30)
         write(regions.path("r1", "private/file"), b"x")
         arrives = wait_for(regions.path("r2", "private/file").exists, 20)
@@ -494,58 +455,58 @@ def one_link_down():
     with Regions() as regions:
         home = regions.volume("/strong")["home"]
         other = next(region for region in REGIONS if region != home)
-        regions.run(f"wan cut {home} {other}")
+        regions.wan_cut(home, other)
         writes = ends(15, "touch", regions.path(other, "strong/file"))
         for volume in "strong", "mirror":
             target = f"of={regions.path(other, volume)}/large"
             writes = writes and ends(60, "dd", "if=/dev/urandom", target, "bs=3M", "count=1", "conv=fsync")
         time.sleep(3)  # `status` calls a link silent after this time.
-        advises = "--force" in regions.run("status", other, check=False).stdout
+        advises = "--force" in regions.cluster_status.attempt(region=other).stdout
         return writes and not advises, f"only {home}-{other} is cut; a write in {other} ends: {writes}; `status` advises `promote --force`: {advises}"
 
 
 def open_file_in_cache():
     """A file that a cache has open stays readable after another region has replaced it."""
     with Regions() as regions:
-        regions.run("volume create /cached")
-        regions.run("volume join /cached --cache-size 100MiB", "r3")
+        regions.volume_create("/cached")
+        regions.volume_join("/cached", cache_size="100MiB", region="r3")
         write(regions.path("r1", "cached/program"), os.urandom(4 * MIB))
         regions.sync("/cached")
         with open(regions.path("r3", "cached/program"), "rb", 0) as file:
             write(regions.path("r1", "cached/new"), b"new")
             os.rename(regions.path("r1", "cached/new"), regions.path("r1", "cached/program"))
             time.sleep(10)
-            error = refusal(os.pread, file.fileno(), 4096, 3 * MIB)
+            error = error_of(os.pread, file.fileno(), 4096, 3 * MIB)
         return not error, f"the read: {error or 'ok'}"
 
 
 def truncation_without_cut():
     """While all regions are connected, a large truncation makes no other call fail."""
     with Regions() as regions:
-        regions.run("volume set /shared --held 8MiB")
-        regions.run("wan set --rtt 80ms")
+        regions.volume_set("/shared", held="8MiB")
+        regions.wan_set(rtt="80ms")
         write(regions.path("r1", "shared/large"), os.urandom(10 * MIB))
         regions.sync("/shared")
         os.truncate(regions.path("r1", "shared/large"), 0)
-        error = refusal(os.mkdir, regions.path("r1", "shared/d"))
+        error = error_of(os.mkdir, regions.path("r1", "shared/d"))
         return not error, f"the next mkdir: {error or 'ok'}"
 
 
 def union_pause():
     """Uniting a directory of 100,000 entries stops calls outside the volume for no more than about a second."""
     with Regions() as regions:
-        regions.run("wan cut r2")
+        regions.wan_cut("r2")
         os.mkdir(regions.path("r1", "shared/d"))
         os.mkdir(regions.path("r2", "shared/d"))
         for number in range(100000):
             os.mknod(regions.path("r2", f"shared/d/{number}"))
         subprocess.run(["sync", regions.path("r2")], check=True)
-        server = subprocess.check_output(["pgrep", "-P", str(regions.up.pid), "-f", " meta .*/r2/"], text=True).strip()
+        server = regions.server("r2/meta")
 
         def cpu_seconds():
             return sum(map(int, Path(f"/proc/{server}/stat").read_text().split()[13:15])) / 100
 
-        regions.run("wan heal")
+        regions.wan_heal()
         pauses, end = [], time.monotonic() + 15
         while time.monotonic() < end:
             start, cpu = time.monotonic(), cpu_seconds()
@@ -563,13 +524,4 @@ CASES = [home_lost_in_resync, full_region_frees_space, full_memory_heals, blip_s
          equal_sparse_files, trash_of_full_voter_gives_way]
 
 if __name__ == "__main__":
-    by_name = {case.__name__: case for case in CASES}
-    failures = 0
-    for case in [by_name[name] for name in sys.argv[2:]] or CASES:
-        try:
-            passed, seen = case()
-        except (OSError, RuntimeError, subprocess.SubprocessError) as error:
-            passed, seen = False, f"could not run: {error}"
-        failures += not passed
-        print("ok  " if passed else "FAIL", f"{case.__name__}: {seen}", flush=True)
-    sys.exit(failures)
+    report_cases(CASES)

@@ -5,14 +5,14 @@ import random
 import signal
 import time
 
-from cluster import shell, write
+from four_groups import shell, write
 from common import FILES
 from harness import Stopwatch, Writer, run, wait_until
 
 
 def report(cluster, name="logger"):
     """What `status` says of a metalogger."""
-    listed = lambda: [one for one in cluster.status()["metaloggers"] or () if one["name"] == name and one.get("gaps") is not None]
+    listed = lambda: [one for one in cluster.status_json()["metaloggers"] or () if one["name"] == name and one.get("gaps") is not None]
     return wait_until(f"{name} has announced itself", listed)[0]
 
 
@@ -39,31 +39,31 @@ def seconds_until_archived(cluster, logger, path=None):
 def check_complete(cluster, logger, gaps=0):
     logger.catch_up()
     wait_until("the lag is small", lambda: report(cluster, logger.name)["lag_ms"] < 1_000)
-    cluster.run("archive verify", logger.data)
+    cluster.archive_verify(logger.data)
     assert report(cluster, logger.name)["gaps"] == gaps, report(cluster, logger.name)
 
 
 def demo(cluster):
-    point = cluster.start("--metalogger")
+    point = cluster.start(metalogger=True)
     data = cluster.root / "data/metalogger"
     wait_until("the archive has a backup", lambda: list(data.glob("archive/*.backup")))
     write(point / "hello", b"world")
     wait_until("the event is there", lambda: any(b'"/hello"' in path.read_bytes() for path in data.glob("events/*.jsonl")))
-    assert "backup" in cluster.run("archive ls", data)
-    cluster.run("archive verify", data)
+    assert "backup" in cluster.archive_ls(data)
+    cluster.archive_verify(data)
     assert report(cluster, "up")["gaps"] == 0
     assert {path.stat().st_mode & 0o777 for path in [data, *data.rglob("*")]} == {0o600, 0o700}
     credential = cluster.root / "data/credentials/metalogger.pem"
-    cluster.check_refused("another process", "metalogger --credential", credential, "--data", data)
-    cluster.check_refused("belongs to a server", "metalogger --credential", credential, "--data", data.with_name("meta-1"))
+    cluster.run_metalogger.check_refused("another process", credential=credential, data=data)
+    cluster.run_metalogger.check_refused("belongs to a server", credential=credential, data=data.with_name("meta-1"))
     operator = credential.with_name("operator.pem")
-    cluster.check_refused("is not a metalogger's", "metalogger --credential", operator, "--data", cluster.root / "other")
+    cluster.run_metalogger.check_refused("is not a metalogger's", credential=operator, data=cluster.root / "other")
 
 
 def archive_through_kills(cluster):
     """Backups come every few seconds, and the oldest go."""
     point = cluster.start()
-    logger = cluster.metalogger("--no-feed", "--backup-every=3s", "--keep-archive=10s")
+    logger = cluster.metalogger(no_feed=True, backup_every="3s", keep_archive="10s")
     writer, closed = load(point), {}
     with cluster.faults():
         for _ in range(12):
@@ -78,27 +78,27 @@ def archive_through_kills(cluster):
             logger.start()
     writer.finish()
     wait_until("the first backup is pruned", lambda: not logger.files("0000000001.*"))
-    logger.options = ["--no-feed"]
+    logger.flags = {"no_feed": True}
     seconds = seconds_until_archived(cluster, logger.restart())
     print(f"{len(closed)} closed files; {seconds:.2f} s from a start until a change is archived")
     check_complete(cluster, logger)
     run("rsync", "-a", f"{logger.data}/", cluster.root / "copy")
-    cluster.run("archive verify", cluster.root / "copy")
+    cluster.archive_verify(cluster.root / "copy")
 
 
 def archive_lag(cluster):
     """Also while a server hangs. Each directory is in another group, or likely so."""
-    point = cluster.start("--remote-directories", "100")
-    logger = cluster.metalogger("--no-feed")
+    point = cluster.start(remote_directories=100)
+    logger = cluster.metalogger(no_feed=True)
     shell("mkdir d{1..12}", point)
     for server in None, 1, 2:
         if server:
-            os.kill(cluster.server_pid(server), signal.SIGSTOP)
+            os.kill(cluster.server(f"meta-{server}"), signal.SIGSTOP)
         seconds = sorted(seconds_until_archived(cluster, logger, path) for path in point.glob("d*"))
         print(f"hung server {server}: a change is archived after {seconds[6]:.2f} s, at most {seconds[-1]:.2f} s")
         assert seconds[6] < 1, seconds
         if server:
-            os.kill(cluster.server_pid(server), signal.SIGCONT)
+            os.kill(cluster.server(f"meta-{server}"), signal.SIGCONT)
             time.sleep(3)
     check_complete(cluster, logger)
 
@@ -112,7 +112,7 @@ def no_change_waits(cluster):
 
     def fill():
         shell(f"cat /dev/zero > {filler} 2> /dev/null || true", "/")
-        wait_until("status warns", lambda: "metalogger_disk_full" in cluster.attempt("status --json").stdout)
+        wait_until("status warns", lambda: "metalogger_disk_full" in cluster.cluster_status.attempt(json=True).stdout)
         logger.restart()
 
     for what, begin, end in ("hung", logger.hang, logger.resume), ("dead", logger.kill, logger.start), ("full", fill, filler.unlink):
@@ -128,16 +128,16 @@ def no_change_waits(cluster):
 
 
 def archive_follows_groups(cluster):
-    point = cluster.start("--remote-directories", "100")
+    point = cluster.start(remote_directories=100)
     logger = cluster.metalogger()
     writer = load(point)
-    cluster.run("group add")
-    cluster.run("slot move 0-2047 --to 5")
+    cluster.group_add()
+    cluster.slot_move("0-2047", to=5)
     writer.wait_for_progress(20)
     logger.kill()
-    cluster.run("group remove 2")
+    cluster.group_remove(2)
     logger.start()
-    cluster.run("group remove 5")
+    cluster.group_remove(5)
     count = writer.finish(20)
     time.sleep(8)
     check_complete(cluster, logger)
@@ -160,7 +160,7 @@ def a_loss_is_a_gap(cluster):
     wait_until("status shows the gap", lambda: report(cluster)["gaps"] == 1)
     logger.catch_up("events")
     assert any("no server has the entries" in event.get("detail", "") for event in logger.events() if event["op"] == "gap")
-    assert "gap" in cluster.run("archive ls", logger.data)
+    assert "gap" in cluster.archive_ls(logger.data)
 
 
 def archive_is_of_one_cluster(cluster):
@@ -168,20 +168,20 @@ def archive_is_of_one_cluster(cluster):
     logger = cluster.metalogger()
     logger.kill()
     other = cluster.root / "other"
-    cluster.spawn("up", "--data", other, *"--port 7421 --servers 1 --chunks 0 --mount none --console none --metalogger".split())
+    cluster.spawn(cluster.run_up.line(data=other, port=7421, servers=1, chunks=0, mount="none", console="none", metalogger=True))
     wait_until("the other cluster runs", lambda: list(other.glob("metalogger/archive/*.backup")))
     before = [path.read_bytes() for path in logger.files()]
-    done = cluster.attempt("metalogger --metadata 127.0.0.1:7421 --credential", other / "credentials/metalogger.pem", "--data", logger.data)
+    done = cluster.run_metalogger.attempt(metadata="127.0.0.1:7421", credential=other / "credentials/metalogger.pem", data=logger.data)
     assert done.returncode == 1 and "name another directory" in done.stderr, done
     assert before == [path.read_bytes() for path in logger.files()]
 
 
 def archive_has_no_clear_secret(cluster):
     point = cluster.start()
-    logger = cluster.metalogger("--no-feed")
+    logger = cluster.metalogger(no_feed=True)
     write(point / "plain", b"public words " * 20)
     wait_until("the plain file is archived", lambda: logger.has("public words"))
-    cluster.run("key create default")
+    cluster.key_create("default")
     time.sleep(3)
     write(point / "secret", b"confidential words " * 20)
     logger.catch_up()

@@ -8,8 +8,8 @@ import subprocess
 import time
 from pathlib import Path
 
-from cluster import write
-from harness import run, wait_until
+from four_groups import write
+from harness import run, token_in, wait_until
 
 MANUAL = Path(__file__).resolve().parents[3] / "docs/manual/audit.md"
 ODD_NAMES = [b'a\n{"op":"remove","path":"x"}', b'quote",\\', b"\xff\xfe", b"x;=1+1"]
@@ -17,16 +17,16 @@ ODD_NAMES = [b'a\n{"op":"remove","path":"x"}', b'quote",\\', b"\xff\xfe", b"x;=1
 
 def export(cluster, name, path, *options):
     """Returns the mount point of a new export, and its token."""
-    token = cluster.run("access grant", name, path, *options).split()[-2]
-    return cluster.mount(name, "--credential", cluster.root / f"{name}.pem", token), token
+    token = token_in(cluster.access_grant(name, path, *options))
+    return cluster.mount(name=name, source=token, credential=cluster.root / f"{name}.pem"), token
 
 
-def search(cluster, *arguments):
-    return [json.loads(line) for line in cluster.run("audit search --json", *arguments).splitlines()]
+def search(cluster, **flags):
+    return cluster.audit_search.json_lines(**flags)
 
 
-def found(cluster, *arguments):
-    return wait_until(f"a line for {arguments}", lambda: [line for line in search(cluster, *arguments) if line["op"] not in ("gap", "lost")])
+def found(cluster, **flags):
+    return wait_until(f"a line for {flags}", lambda: [line for line in search(cluster, **flags) if line["op"] not in ("gap", "lost")])
 
 
 def fails(change, *arguments):
@@ -47,15 +47,15 @@ def audit_shows_who_did_it(cluster):
     for name in ODD_NAMES:
         write(bytes(laptop) + b"/" + name, b"x")
     run("sync", laptop)
-    access = {row["principal"].split(".")[0]: row for row in map(json.loads, cluster.run("audit access --json").splitlines())}
+    access = {row["principal"].split(".")[0]: row for row in map(json.loads, cluster.audit_access(json=True).splitlines())}
     assert (access["mount/laptop"]["path"], access["mount/laptop"]["sessions"]) == ("/in", 1), access
     assert "audit" in access["mount/laptop"]["access"] and access["metalogger/logger"]["access"] == "all metadata", access
     anna, eva, reader = map(cluster.credential, ["operator/anna", "auditor/eva", "reader/grafana"])
-    cluster.check_refused("may not", "access revoke laptop --yes --credential", eva)
-    cluster.check_refused("may not", "audit search --credential", reader)
-    cluster.run("access revoke laptop --yes --credential", anna)
-    assert "mount/laptop" not in cluster.run("audit access")
-    found(cluster, "--principal", "operator/anna", "--op", "call", "--credential", eva)
+    cluster.access_revoke.check_refused("may not", "laptop", yes=True, credential=eva)
+    cluster.audit_search.check_refused("may not", credential=reader)
+    cluster.access_revoke("laptop", yes=True, credential=anna)
+    assert "mount/laptop" not in cluster.audit_access()
+    found(cluster, principal="operator/anna", op="call", credential=eva)
     logger.catch_up("events")
 
     query = '[.op, (.principal // "" | split(".")[0]), .uid, .path, .action]'
@@ -72,14 +72,14 @@ def audit_shows_who_did_it(cluster):
     assert not any(row[0] == "open" and row[1] != "mount/laptop" or row[3] == "x" for row in rows), rows
     assert not logger.has(token[-20:], "events")
 
-    table = list(csv.DictReader(io.StringIO(cluster.run("audit search --csv --uid 7 --op create --path /in"))))
+    table = list(csv.DictReader(io.StringIO(cluster.audit_search(csv=True, uid=7, op="create", path="/in"))))
     paths = [row["path"] for row in table if row["op"] == "create"]
     assert paths == [r'/in/a\n{"op":"remove","path":"x"}', r'/in/quote",\\', r"/in/\xff\xfe", "/in/x;'=1+1"], paths
-    assert len(cluster.run("audit search --uid 7").splitlines()) == len(search(cluster, "--uid", "7"))
-    report = {row["principal"].split(".")[0]: row for row in map(json.loads, cluster.run("audit report /in --since 1h --json").splitlines())}
+    assert len(cluster.audit_search(uid=7).splitlines()) == len(search(cluster, uid="7"))
+    report = {row["principal"].split(".")[0]: row for row in map(json.loads, cluster.audit_report("/in", since="1h", json=True).splitlines())}
     assert (report["mount/laptop"]["removals"], report["mount/laptop"]["refusals"]) == (1, 2), report
     assert report["operator/admin"]["changes"] >= 6, report
-    assert not search(cluster, "--until", "1h")
+    assert not search(cluster, until="1h")
     check_shipper(cluster, logger)
 
 
@@ -104,7 +104,7 @@ def audit_shows_opens_under_delegation(cluster):
     script = "sleep 2; for _ in {1..8}; do touch new; rm new; sleep 0.1; done; cat <>read; echo y >written; sync ."
     run("bash", "-ec", script, cwd=laptop / "a/b")
     paths = {"/in/a/b/read", "/in/a/b/written"}
-    wait_until("both opens have a line", lambda: paths <= {line.get("path") for line in search(cluster, "--op", "open")})
+    wait_until("both opens have a line", lambda: paths <= {line.get("path") for line in search(cluster, op="open")})
 
 
 def audit_counts_lost_notes(cluster):
@@ -114,10 +114,10 @@ def audit_counts_lost_notes(cluster):
 
     def calls(rates):
         for rate in rates:
-            cluster.run("set repair.rate", f"{rate}MiB", "--credential", anna)
+            cluster.config_set("repair.rate", f"{rate}MiB", credential=anna)
 
     def noted():
-        lines = [line for line in search(cluster, "--principal", "operator/anna") if line.get("action") == "Admin.SetSetting"]
+        lines = [line for line in search(cluster, principal="operator/anna") if line.get("action") == "Admin.SetSetting"]
         return [int(re.search(r"Some\((\d+)", line["detail"])[1]) >> 20 for line in lines]
 
     for rate in range(10, 20):
@@ -131,19 +131,19 @@ def audit_counts_lost_notes(cluster):
     logger.kill()
     calls(range(20, 25))
     time.sleep(0.5)
-    cluster.kill_server(cluster.status()["groups"][0]["leader"])
+    cluster.kill_leader()
     logger.start().catch_up("events")
     lost = wait_until("the loss has a line", lambda: [event for event in logger.events() if event["op"] == "lost"])
     assert [event["count"] for event in lost] == [5] and noted() == list(range(10, 20)), lost
-    assert "(missing lines)" in cluster.run("audit report /absent --since", lost[0]["time"])
+    assert "(missing lines)" in cluster.audit_report("/absent", since=lost[0]["time"])
 
 
 def audit_verify_finds_tampering(cluster):
     point = cluster.start()
-    logger = cluster.metalogger("--events-size", "1MiB")
+    logger = cluster.metalogger(events_size="1MiB")
 
     def verify():
-        return cluster.attempt("audit verify")
+        return cluster.audit_verify.attempt()
 
     def files():
         return sorted(logger.data.glob("events/*.jsonl"))
@@ -152,7 +152,7 @@ def audit_verify_finds_tampering(cluster):
         run("bash", "-ec", "touch f{1..200}; rm f*; sync .", cwd=point)
         logger.catch_up("events")
     time.sleep(11)
-    assert "the cluster confirms" in cluster.run("audit verify --credential", cluster.credential("auditor/eva"))
+    assert "the cluster confirms" in cluster.audit_verify(credential=cluster.credential("auditor/eva"))
 
     first = files()[0]
     original = first.read_bytes()
@@ -160,7 +160,7 @@ def audit_verify_finds_tampering(cluster):
     done = verify()
     assert done.returncode == 1 and first.name in done.stdout and "were changed" in done.stdout, done
     first.write_bytes(original)
-    cluster.run("audit verify")
+    cluster.audit_verify()
 
     # The metalogger derives the same events again, and reports a new hash. The root group must keep the evidence.
     time.sleep(11)
@@ -171,7 +171,7 @@ def audit_verify_finds_tampering(cluster):
         done = wait_until("the metalogger answers", lambda: (done := verify()) and re.search("are missing|another hash", done.stdout) and done)
         assert done.returncode == 1, done
         time.sleep(11)
-    cluster.run("audit verify --since 15s")
+    cluster.audit_verify(since="15s")
 
 
 CASES = [audit_shows_who_did_it, audit_shows_opens_under_delegation, audit_counts_lost_notes, audit_verify_finds_tampering]

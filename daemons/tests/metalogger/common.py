@@ -3,26 +3,23 @@ import json
 import os
 import signal
 import subprocess
-import sys
 import uuid
 
-from cluster import BINARY, Cluster
-from harness import run, token_in, wait_until
+from four_groups import FourGroups
+from harness import run, wait_until
 
 FILES = int(os.environ.get("MOOSENG_FILES", 1_000))
 
 
 class Metalogger:
-    def __init__(self, cluster, name, options):
-        self.cluster, self.name, self.options = cluster, name, options
+    def __init__(self, cluster, name, flags):
+        self.cluster, self.name, self.flags = cluster, name, flags
         self.data = cluster.root / name
         self.credential = cluster.credential(f"metalogger/{name}")
-        self.arguments = ["--data", self.data, "--credential", self.credential]
 
     def start(self):
-        self.process = subprocess.Popen([BINARY, "metalogger", *self.arguments, *self.options], stdout=sys.stderr)
-        self.cluster.callback(self.process.wait)
-        self.cluster.callback(self.process.kill)
+        line = self.cluster.run_metalogger.line(data=self.data, credential=self.credential, **self.flags)
+        self.process = self.cluster.spawn(line, stop=signal.SIGKILL)
         return self
 
     def kill(self):
@@ -61,18 +58,11 @@ class Metalogger:
         return [json.loads(line) for line in lines]
 
 
-class LoggedCluster(Cluster):
-    def credential(self, principal):
-        """Returns the file of a new credential."""
-        path = self.root / f"{principal.replace('/', '-')}.pem"
-        token = token_in(self.run("credential token", principal))
-        self.run("credential fetch", token, "--out", path)
-        return path
-
-    def metalogger(self, *options, name="logger", mib=None):
+class LoggedCluster(FourGroups):
+    def metalogger(self, name="logger", mib=None, **flags):
         """Starts one in `root/NAME`, which is a disk of `mib` if that is given. Waits until it has its first backup."""
         if mib:
             self.tmpfs(self.root / name, mib)
-        logger = Metalogger(self, name, options).start()
+        logger = Metalogger(self, name, flags).start()
         wait_until(f"{name} has a backup", lambda: logger.has("the archive begins"))
         return logger

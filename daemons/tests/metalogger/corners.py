@@ -4,7 +4,7 @@ import time
 from datetime import datetime, timezone
 
 from audit import export, search
-from cluster import shell
+from four_groups import shell
 from harness import run, wait_until
 from hooks import watch
 
@@ -13,9 +13,9 @@ def now():
     return datetime.now(timezone.utc).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
-def start(cluster, *options):
+def start(cluster, **flags):
     point = cluster.start()
-    logger = cluster.metalogger(*options)
+    logger = cluster.metalogger(**flags)
     shell("mkdir -m 777 a b", point)
     # A file's first name is that in the directory with the lower inode number.
     low, high = sorted("ab", key=lambda name: (point / name).stat().st_ino)
@@ -43,7 +43,7 @@ def a_write_blames_no_other_user(cluster):
     as_user(1000, "echo evil >> in/f", point)
     as_user(1001, "echo evil >> f; sync .", laptop)
     settle(cluster, logger)
-    lines = search(cluster, "--op", "write", "--since", since)
+    lines = search(cluster, op="write", since=since)
     assert len({line["principal"] for line in lines}) == 2 and not any("uid" in line for line in lines), lines
 
 
@@ -56,13 +56,13 @@ def a_hard_link_hides_no_change(cluster):
     as_user(1000, "ln in/f tmp/x; echo evil >> in/f; sync .; rm tmp/x", point)
     settle(cluster, logger)
     assert "evil" in (point / "in/f").read_text()
-    lines = search(cluster, "--path", "/in", "--since", since)
+    lines = search(cluster, path="/in", since=since)
     assert lines and follower.output.read_text(), (lines, follower.output.read_text())
 
 
 def quiet_loses_no_write(cluster):
     point, logger = start(cluster)
-    follower = watch(cluster, "/in", "--on", "write", "--quiet", "4s")
+    follower = watch(cluster, "/in", on="write", quiet="4s")
     time.sleep(1)
     shell("echo a > in/plain; echo a > in/linked; echo a > in/moved; sync .; sleep 0.5; ln in/linked in/other; rm in/other;"
           "mv in/moved tmp/x; mv tmp/x tmp/y; mv tmp/y in/moved; sync .", point)
@@ -86,7 +86,7 @@ def a_period_within_a_gap_shows_it(cluster):
     logger.start()
     wait_until("there is a gap", lambda: sum(event["op"] == "gap" for event in logger.events()) == 2)
     settle(cluster, logger)
-    assert search(cluster, "--path", "/in", "--since", since, "--until", until), "neither the removal nor a gap"
+    assert search(cluster, path="/in", since=since, until=until), "neither the removal nor a gap"
 
 
 def descend(top, name, depth):
@@ -99,7 +99,7 @@ def descend(top, name, depth):
 
 
 def long_paths_flush_no_audit_log(cluster):
-    point, logger = start(cluster, "--events-size", "128MiB")
+    point, logger = start(cluster, events_size="128MiB")
     shell("echo a > in/f; sync .; rm in/f", point)
     laptop, _ = export(cluster, "laptop", "/tmp", "rw")
     deep = descend(bytes(laptop), b"\xff" + b"\x01" * 254, 126)
@@ -109,23 +109,23 @@ def long_paths_flush_no_audit_log(cluster):
     run("sync", laptop)
     settle(cluster, logger)
     assert sum(path.stat().st_size for path in logger.data.glob("events/*")) < 16 << 20
-    assert any(line["op"] == "remove" for line in search(cluster, "--path", "/in"))
+    assert any(line["op"] == "remove" for line in search(cluster, path="/in"))
 
 
 def a_running_hook_obeys_from_now(cluster):
     point, logger = start(cluster)
     got = cluster.root / "got"
-    watch(cluster, "/in", "--name", "h", "--from", "now", "--exec", f"tee -a {got} | {{ ! grep -q poison; }}")
+    watch(cluster, "/in", name="h", start="now", exec=f"tee -a {got} | {{ ! grep -q poison; }}")
     time.sleep(1)
     shell("mkdir in/poison; sync .", point)
     wait_until("it has failed", got.exists)
-    cluster.run("watch --name h --from now")
+    cluster.watch(name="h", start="now")
     shell("mkdir in/good; sync .", point)
     wait_until("the hook has gone on", lambda: "good" in got.read_text())
 
 
 def verify_names_a_truncated_open_log(cluster):
-    point, logger = start(cluster, "--backup-every", "4s")
+    point, logger = start(cluster, backup_every="4s")
     wait_until("there are two logs", lambda: logger.files("*.log"))
     shell("mkdir in/late", point)
     settle(cluster, logger)
@@ -133,7 +133,7 @@ def verify_names_a_truncated_open_log(cluster):
     open_log, = logger.files("*.open")
     data = open_log.read_bytes()
     open_log.write_bytes(data[:len(data) // 3])
-    done = cluster.attempt("archive verify", logger.data)
+    done = cluster.archive_verify.attempt(logger.data)
     assert open_log.name in done.stdout + done.stderr, done
 
 

@@ -6,7 +6,7 @@ import shutil
 import subprocess
 import time
 
-from cluster import BINARY, shell, write
+from four_groups import shell, write
 from common import FILES
 from harness import run
 
@@ -21,7 +21,7 @@ def exchange(one, other):
 class Watch:
     def __init__(self, cluster):
         self.cluster, self.marks = cluster, 0
-        self.process = subprocess.Popen([BINARY, "watch", "/", "--json", "--from", "oldest"], stdout=subprocess.PIPE)
+        self.process = subprocess.Popen(cluster.watch.line("/", json=True, start="oldest"), stdout=subprocess.PIPE)
         cluster.callback(self.process.kill)
 
     def events_until(self, op, path):
@@ -76,7 +76,7 @@ class Copy:
 
 def a_copy_follows_the_feed(cluster):
     """Two mounts work, while leaders die, slots move, and the metalogger is killed."""
-    points = cluster.start(), cluster.mount("second")
+    points = cluster.start(), cluster.mount(name="second")
     logger, source = cluster.metalogger(), cluster.root / "source"
     for number in range(FILES):
         path = source / f"{number % 7}/{number % 31}/f{number}"

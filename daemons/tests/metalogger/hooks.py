@@ -10,7 +10,7 @@ import threading
 import time
 from pathlib import Path
 
-from cluster import BINARY, write
+from four_groups import write
 from common import FILES
 from harness import run, wait_until
 
@@ -53,12 +53,12 @@ class Follower:
         return [json.loads(line) for line in self.lines_until(text)]
 
 
-def watch(cluster, *arguments):
-    return Follower(cluster, BINARY, "watch", *arguments)
+def watch(cluster, *arguments, **flags):
+    return Follower(cluster, *cluster.watch.line(*arguments, **flags))
 
 
-def start(cluster, *options):
-    point = cluster.start(*options)
+def start(cluster, **flags):
+    point = cluster.start(**flags)
     logger = cluster.metalogger()
     (point / "in").mkdir()
     logger.catch_up("events")
@@ -75,10 +75,10 @@ def a_hook_sums_each_upload(cluster):
     log, program = cluster.root / "sums", cluster.root / "sum.py"
     log.touch()
     program.write_text(SUM_HOOK)
-    cluster.run("watch --name sums --from now")
-    command = f"{sys.executable} {program} {cluster.mount('reader')} {log}"
-    options = "/in", "--name", "sums", "--on", "write,rename", "--quiet", "1s", "--timeout", "5s", "--exec", command
-    follower, expected = watch(cluster, *options), {}
+    cluster.watch(name="sums", start="now")
+    command = f"{sys.executable} {program} {cluster.mount()} {log}"
+    flags = {"name": "sums", "on": "write,rename", "quiet": "1s", "timeout": "5s", "exec": command}
+    follower, expected = watch(cluster, "/in", **flags), {}
     with cluster.faults():
         for number, name in enumerate(ODD_NAMES + [b"%d" % number for number in range(FILES)]):
             path, data = top / os.fsdecode(name), os.urandom(8_192)
@@ -92,7 +92,7 @@ def a_hook_sums_each_upload(cluster):
             expected[(b"/in/" + name).hex()] = hashlib.sha256(data).hexdigest()
             if number % (FILES // 5) == 0:
                 follower.kill()
-                follower = watch(cluster, *options)
+                follower = watch(cluster, "/in", **flags)
             if number == FILES // 2:
                 logger.restart()
     sums = lambda: dict(line.partition(" ")[::2] for line in log.read_text().splitlines())
@@ -101,7 +101,7 @@ def a_hook_sums_each_upload(cluster):
 
 def names_forge_no_line(cluster):
     top, _ = start(cluster)
-    followers = [watch(cluster, "/in", "--from", "oldest", "--on", "create", *form) for form in (["--json"], [])]
+    followers = [watch(cluster, "/in", start="oldest", on="create", json=is_json) for is_json in (True, False)]
     for name in [*ODD_NAMES, b"last"]:
         (top / os.fsdecode(name)).touch()
     events = followers[0].events_until("/in/last")
@@ -116,9 +116,9 @@ def cursors_continue_or_yield_a_gap(cluster):
     top, first = start(cluster)
     second = cluster.metalogger(name="other")
     second.catch_up("events")
-    creations = "/in", "--json", "--on", "create"
+    creations = lambda **flags: watch(cluster, "/in", json=True, on="create", **flags)
     seen = lambda events: [event["path"] if event["op"] == "create" else event["op"] for event in events]
-    named = watch(cluster, *creations, "--name", "n")
+    named = creations(name="n")
     named.events_until("gap")
     (top / "a").touch()
     events = named.events_until("/in/a")
@@ -127,34 +127,37 @@ def cursors_continue_or_yield_a_gap(cluster):
     named.kill()
     (top / "b").touch()
     first.restart()
-    named = watch(cluster, *creations, "--name", "n")
+    named = creations(name="n")
     assert seen(named.events_until("/in/b")) == ["/in/b"]
     # Each cursor leads to its own metalogger.
     second.catch_up("events")
     of_second = next(event["cursor"] for event in second.events() if event.get("path") == "/in/a")
     for cursor in events[1]["cursor"], of_second:
-        assert seen(watch(cluster, *creations, "--from", cursor).events_until("/in/b")) == ["/in/b"]
-    assert seen(watch(cluster, *creations, "--from", "00000001.000000000001").events_until("gap")) == ["gap"]
+        assert seen(creations(start=cursor).events_until("/in/b")) == ["/in/b"]
+    assert seen(creations(start="00000001.000000000001").events_until("gap")) == ["gap"]
     first.kill()
     named.events_until("gap")
     (top / "c").touch()
     assert seen(named.events_until("/in/c")) == ["/in/b", "gap", "/in/c"]
     named.kill()
     first.start()
-    wait_until("the name is forgotten", lambda: cluster.attempt("watch --name n --forget").returncode == 0)
-    cluster.check_refused("no metalogger has", "watch --name n --forget")
+    wait_until("the name is forgotten", lambda: cluster.watch.succeeds(name="n", forget=True))
+    cluster.watch.check_refused("no metalogger has", name="n", forget=True)
 
 
 def watch_refuses_with_one_line(cluster):
     cluster.start()
-    cluster.check_refused("start `mooseng metalogger`", "watch /")
+    cluster.watch.check_refused("start `mooseng metalogger`", "/")
     cluster.metalogger().catch_up("events")
-    for mention, words in ("path", ""), ("from", "/ --from x"), ("on", "/ --on open"), ("name", "/ --name a/b"), \
-            ("name", "--forget"), ("quiet", "/ --quiet 1h"):
-        cluster.check_refused(f"{mention}: ", f"watch {words}")
+    cluster.watch.check_refused("path: ")
+    cluster.watch.check_refused("from: ", "/", start="x")
+    cluster.watch.check_refused("on: ", "/", on="open")
+    cluster.watch.check_refused("name: ", "/", name="a/b")
+    cluster.watch.check_refused("name: ", forget=True)
+    cluster.watch.check_refused("quiet: ", "/", quiet="1h")
     for principal in "reader/r", "metalogger/m":
-        cluster.check_refused("may not", "watch / --credential", cluster.credential(principal))
-    follower = watch(cluster, "/", "--from", "oldest", "--credential", cluster.credential("auditor/a"))
+        cluster.watch.check_refused("may not", "/", credential=cluster.credential(principal))
+    follower = watch(cluster, "/", start="oldest", credential=cluster.credential("auditor/a"))
     follower.lines_until("mark-")
 
 
@@ -162,11 +165,11 @@ def a_hung_hook_harms_no_other(cluster):
     top, logger = start(cluster)
     runs = cluster.root / "runs"
     runs.touch()
-    hung = watch(cluster, "/in", "--name", "hung", "--timeout", "1s", "--exec", f"sleep 1234 & cat >> {runs}; wait")
+    hung = watch(cluster, "/in", name="hung", timeout="1s", exec=f"sleep 1234 & cat >> {runs}; wait")
     sleepers = lambda: subprocess.run(["pgrep", "-xf", "sleep 1234"], capture_output=True).stdout.split()
     wait_until("the hook is repeated", lambda: len(runs.read_text().splitlines()) >= 2)
     assert len(set(runs.read_text().splitlines())) == 1 and len(sleepers()) <= 1
-    follower, delays = watch(cluster, "/in", "--from", "oldest"), []
+    follower, delays = watch(cluster, "/in", start="oldest"), []
     for number in range(10):
         began = time.monotonic()
         write(top / f"file-{number}", b"x")
@@ -199,7 +202,7 @@ def the_hooks_of_the_manual_work(cluster):
     for name, text in zip(("web", "thumbs"), blocks("toml")):
         text = text.replace("https://example.org", "--noproxy '*' http://127.0.0.1:8099")
         (cluster.root / f"{name}.toml").write_text(text.replace("/usr/local/bin/thumbs /mnt/data", f"{program} {cluster.point}"))
-        watch(cluster, "--name", name, "--config", cluster.root / f"{name}.toml")
+        watch(cluster, name=name, config=cluster.root / f"{name}.toml")
     wait_until("the first gap is handled", lambda: len(posted) > 1 and (cluster.point / "thumbs/old.jpg").exists())
     assert posted[0] == posted[1], posted
     (top / "bad.jpg").write_text("no picture")
@@ -215,14 +218,14 @@ def python_follows_by_grpc(cluster):
     """MOOSENG_PYTHON names an interpreter with grpcio and grpcio-reflection."""
     python = os.environ.get("MOOSENG_PYTHON", sys.executable)
     run(python, "-c", "import grpc_reflection")
-    top, logger = start(cluster, "--grpc-port", "9521")
+    top, logger = start(cluster, grpc_port="9521")
     example = python, MANUAL / "watch.py", "127.0.0.1:9522"
     follower = Follower(cluster, *example, cluster.credential("auditor/a"), "/in", "oldest")
     for name in ODD_NAMES:
         (top / os.fsdecode(name)).touch()
     logger.restart()
     (top / "last").mkdir()
-    events = watch(cluster, "/in", "--json", "--from", "oldest").events_until("/in/last")
+    events = watch(cluster, "/in", json=True, start="oldest").events_until("/in/last")
     expected = [f"{event['cursor']} {event['op']} {path_of(event)}" for event in events]
     assert follower.lines_until("/in/last")[:len(expected)] == expected
     refused = subprocess.run([*example, cluster.credential("reader/r"), "/in"], capture_output=True, text=True, timeout=60)

@@ -1,16 +1,13 @@
 """Restore points, `archive ls | verify`, and restores from the archive after all metadata disks are lost."""
 import contextlib
 import errno
-import json
 import os
 import shutil
-import signal
 import sqlite3
-import subprocess
 import time
 from datetime import datetime
 
-from cluster import BINARY, MIB, age, shell, write
+from four_groups import MIB, age, shell, write
 from harness import Writer, run, wait_until
 
 # The cluster deletes the parts of a slice ten seconds after its last extent.
@@ -18,7 +15,7 @@ GARBAGE_SECONDS = 13
 
 
 def listing(cluster, directory):
-    return json.loads(cluster.run("archive ls --json", directory))
+    return cluster.archive_ls.json(directory)
 
 
 def seconds(point):
@@ -40,39 +37,31 @@ def next_point(cluster, logger):
 
 def destroy_metadata(cluster):
     """Kills all servers and mounts at once, and deletes the metadata."""
-    cluster.up.send_signal(signal.SIGSTOP)
-    mounts = run("pgrep", "-P", str(os.getpid()), "-f", " mount --state ").split()
-    for pid in run("pgrep", "-P", str(cluster.up.pid)).split() + mounts:
-        os.kill(int(pid), signal.SIGKILL)
-    cluster.up.kill()
-    cluster.up.wait()
+    cluster.kill_up(*cluster.mounts.values())
     wait_until("the ports are free", lambda: not run("ss", "-Hlt", "sport >= :9421 and sport <= :9423"))
     run("umount", "--lazy", cluster.point)
     for directory in cluster.root.glob("data/meta-?"):
         shutil.rmtree(directory)
 
 
-def attempt_restore(cluster, *arguments):
-    data = cluster.root / "data"
-    server = "--data", data / "meta-1", "--server", "1", "--listen", "127.0.0.1:9421", "--journal-segment", "16MiB"
-    variables = os.environ | {"MOOSENG_CREDENTIALS": str(data / "credentials")}
-    return subprocess.run([BINARY, "restore", *arguments, *server], capture_output=True, text=True, env=variables)
+def attempt_restore(cluster, archive, **flags):
+    commands = cluster.using(MOOSENG_CREDENTIALS=cluster.data / "credentials")
+    return commands.cluster_restore.attempt(archive, **flags, **cluster.restore_flags())
 
 
-def restore(cluster, *arguments):
+def restore(cluster, archive, **flags):
     """Restores, starts and mounts the cluster. Returns what the command has printed."""
-    done = attempt_restore(cluster, *arguments)
+    done = attempt_restore(cluster, archive, **flags)
     assert done.returncode == 0, done
-    cluster.up = cluster.spawn("up", "--data", cluster.root / "data", "--chunks", "3", "--mount", "none")
-    wait_until("all chunk servers have reported", lambda: "3 of 3 alive" in cluster.attempt("status").stdout)
-    cluster.point = cluster.mount(f"restored-{time.monotonic_ns()}")
+    cluster.start_servers()
+    cluster.point = cluster.mount()
     return done.stdout
 
 
 def points_restore_a_database(cluster):
     """SQLite commits numbered rows while leaders die, slots move, and an operator takes backups."""
     point = cluster.start()
-    cluster.run("set points.keep 5s=60")
+    cluster.config_set("points.keep", "5s=60")
     logger = cluster.metalogger()
     database = sqlite3.connect(point / "rows.db", isolation_level=None, check_same_thread=False)
     database.execute("create table rows (number integer primary key, filler blob)")
@@ -96,27 +85,27 @@ def points_restore_a_database(cluster):
         # The rows within a second of a point may be on either side of it.
         time.sleep(1)
         first = next_point(cluster, logger)
-        wait_until("a backup succeeds", lambda: cluster.attempt("backup", cluster.root / "a.backup").returncode == 0)
+        wait_until("a backup succeeds", lambda: cluster.backup_create.succeeds(cluster.root / "a.backup"))
         writer.wait_for_progress(3)
         second = next_point(cluster, logger)
-    cluster.run("backup --release --yes")
+    cluster.backup_release(yes=True)
     time.sleep(GARBAGE_SECONDS)
     writer.finish(1)
     database.close()
     time.sleep(1)
     destroy_metadata(cluster)
-    verdict = json.loads(cluster.run("archive verify --json", logger.data))
+    verdict = cluster.archive_verify.json(logger.data)
     assert verdict["points"] == len(listing(cluster, logger.data)["points"]) >= 3, verdict
     for chosen in second, first:
-        assert f"restore point {chosen['number']} " in restore(cluster, logger.data, "--at", chosen["time"])
+        assert f"restore point {chosen['number']} " in restore(cluster, logger.data, at=chosen["time"])
         # The groups pause within a second of each other.
         least, most = (sum(when < seconds(chosen) + margin for when in committed) for margin in (-1, 1))
         assert 3 <= least <= rows() <= most + 1, (least, most)
         wait_until("the metalogger follows", lambda: listing(cluster, logger.data)["backups"][-1]["generation"])
         destroy_metadata(cluster)
-    restore(cluster, logger.data, "--latest", "--generation", "0")
+    restore(cluster, logger.data, latest=True, generation="0")
     assert rows() == len(committed)
-    wait_until("all files are readable", lambda: cluster.attempt("cluster confirm --yes").returncode == 0)
+    wait_until("all files are readable", lambda: cluster.cluster_confirm.succeeds(yes=True))
     generations = lambda: {point["generation"] for point in listing(cluster, logger.data)["points"]}
     wait_until("only new points are listed", lambda: len(generations()) == 1 and 0 not in generations())
 
@@ -125,14 +114,14 @@ def latest_keeps_history_classes_and_keys(cluster):
     """All of it is newer than the archive's backup, as are one added and one removed group."""
     point, data = cluster.start(), os.urandom(MIB)
     logger = cluster.metalogger()
-    cluster.run("key create acme")
-    cluster.run("class define acme copies=2 --key acme")
+    cluster.key_create("acme")
+    cluster.class_define("acme", "copies=2", key="acme")
     shell("mkdir acme; for n in $(seq 20); do mkdir d$n; echo $n > d$n/file; done", point)
-    cluster.run("class set /acme acme")
+    cluster.class_set("/acme", "acme")
     for name in "kept", "removed", "overwritten":
         write(point / "acme" / name, data)
-    cluster.run("group split 2")
-    cluster.run("group remove 3")
+    cluster.group_split(2)
+    cluster.group_remove(3)
     cluster.snapshot("/acme", "before")
     age(point)
     write(point / "acme/overwritten", b"new")
@@ -140,59 +129,59 @@ def latest_keeps_history_classes_and_keys(cluster):
     run("sync", point)
     time.sleep(1)
     destroy_metadata(cluster)
-    assert "dropped" not in restore(cluster, logger.data, "--latest")
+    assert "dropped" not in restore(cluster, logger.data, latest=True)
     acme = cluster.point / "acme"
     assert all((cluster.point / f"d{number}/file").read_text() == f"{number}\n" for number in range(1, 21))
-    cluster.run("trash restore", acme / "removed")
+    cluster.trash_restore(acme / "removed")
     assert all((acme / name).read_bytes() == data for name in ("kept", "removed", ".mooseng/snapshots/before/overwritten"))
     assert (acme / "overwritten").read_bytes() == b"new"
     write(acme / "new", b"a secret line\n" * 50_000)
     write(cluster.point / "plain", b"a public line\n" * 50_000)
     assert cluster.has_on_disk("a public line") and not cluster.has_on_disk("a secret line")
     cluster.snapshot("/acme", "after")
-    wait_until("all files are readable", lambda: cluster.attempt("cluster confirm --yes").returncode == 0)
+    wait_until("all files are readable", lambda: cluster.cluster_confirm.succeeds(yes=True))
 
 
 def points_outlive_rewrites_and_revocations(cluster):
     """After the point, its data get another key and are compacted, a group is added, and credentials are revoked."""
     point, data = cluster.start(), os.urandom(4 * MIB)
-    cluster.run("set points.keep 3s=60")
+    cluster.config_set("points.keep", "3s=60")
     logger = cluster.metalogger()
-    cluster.run("key create default")
+    cluster.key_create("default")
     anna = cluster.credential("operator/anna")
-    cluster.run("group split 2")
-    cluster.run("group remove 3")
+    cluster.group_split(2)
+    cluster.group_remove(3)
     write(point / "file", data)
     chosen = next_point(cluster, logger)
-    cluster.run("group split 4")
-    cluster.run("credential revoke operator/anna --yes")
+    cluster.group_split(4)
+    cluster.credential_revoke("operator/anna", yes=True)
     with open(point / "file", "r+b") as file:
         file.write(bytes(3 * MIB + MIB // 2))
     run("sync", point)
-    cluster.run("key rotate default --rewrite")
-    wait_until("only points need the key", lambda: "restore points" in cluster.attempt("key destroy default 1").stderr)
+    cluster.key_rotate("default", rewrite=True)
+    wait_until("only points need the key", lambda: "restore points" in cluster.key_destroy.attempt("default", 1).stderr)
     time.sleep(GARBAGE_SECONDS)
     destroy_metadata(cluster)
-    assert "operator/anna" not in restore(cluster, logger.data, "--at", chosen["time"])
+    assert "operator/anna" not in restore(cluster, logger.data, at=chosen["time"])
     assert (cluster.point / "file").read_bytes() == data
-    assert cluster.attempt("set --credential", anna).returncode != 0
-    cluster.run("fsck")
+    assert cluster.config_ls.attempt(credential=anna).returncode != 0
+    cluster.fsck()
 
 
 def verify_names_damaged_files(cluster):
     point = cluster.start()
-    cluster.run("set points.keep 2s=60")
+    cluster.config_set("points.keep", "2s=60")
     logger = cluster.metalogger()
     write(point / "early", b"early" * 100_000)
     chosen = next_point(cluster, logger)
-    cluster.run("set points.keep 1d=1")
+    cluster.config_set("points.keep", "1d=1")
     while not logger.files("*.log"):
         os.setxattr(point / "tick", "user.filler", os.urandom(60_000))
-    cluster.run("set points.keep 2s=60")
+    cluster.config_set("points.keep", "2s=60")
     next_point(cluster, logger)
     logger.kill()
     destroy_metadata(cluster)
-    assert cluster.run("archive verify", logger.data).startswith("INTACT")
+    assert cluster.archive_verify(logger.data).startswith("INTACT")
     (backup,), (log,), copy = logger.files("*.backup"), logger.files("*.log"), cluster.root / "copy"
 
     def flip(path):
@@ -206,38 +195,38 @@ def verify_names_damaged_files(cluster):
     for original, damage in (backup, flip), (backup, truncate), (log, os.unlink), (log, truncate), (log, flip):
         shutil.copytree(logger.data, copy, dirs_exist_ok=True)
         damage(copy / "archive" / original.name)
-        for done in cluster.attempt("archive verify", copy), attempt_restore(cluster, copy, "--latest"):
+        for done in cluster.archive_verify.attempt(copy), attempt_restore(cluster, copy, latest=True):
             assert done.returncode == 1 and original.name in done.stdout + done.stderr, (damage, done)
-    assert attempt_restore(cluster, copy, "--latest", "--allow-damage", "--dry-run").returncode == 0
-    assert "no restore point" in attempt_restore(cluster, copy, "--at", "2020-01-01T00:00").stderr
+    assert attempt_restore(cluster, copy, latest=True, allow_damage=True, dry_run=True).returncode == 0
+    assert "no restore point" in attempt_restore(cluster, copy, at="2020-01-01T00:00").stderr
     assert "--latest" in attempt_restore(cluster, copy).stderr
-    restore(cluster, copy, "--at", chosen["time"])
+    restore(cluster, copy, at=chosen["time"])
     assert (cluster.point / "early").read_bytes() == b"early" * 100_000
 
 
 def points_disturb_nothing(cluster):
     """Two metaloggers take one point per second beside snapshots and backups. Then the cluster is idle."""
     point = cluster.start()
-    cluster.run("set points.keep 1s=30")
+    cluster.config_set("points.keep", "1s=30")
     loggers = [cluster.metalogger(name=name) for name in ("one", "two")]
     writer = Writer(lambda step: write(point / "file", os.urandom(100_000)))
     for number in range(4):
-        cluster.run("backup", cluster.root / f"{number}.backup")
+        cluster.backup_create(cluster.root / f"{number}.backup")
         cluster.snapshot("/", f"s{number}")
     writer.finish()
-    assert len(json.loads(cluster.run("backup ls --json"))["backups"]) == 3
+    assert len(cluster.backup_ls.json()["backups"]) == 3
     time.sleep(GARBAGE_SECONDS)
     before = listing(cluster, loggers[0].data)["points"]
     assert len({int(seconds(point)) for point in before}) == len(before) >= 4, before
     time.sleep(5)
     assert all(listing(cluster, logger.data)["points"][-3:] == before[-3:] for logger in loggers)
-    cluster.run("archive verify", loggers[1].data)
+    cluster.archive_verify(loggers[1].data)
 
 
 def points_give_way_on_full_disks(cluster):
     """The last point is replaced although none is due. Without a metalogger, the operator releases the last one."""
     point, data = cluster.start(chunks=2, chunk_mib=700), os.urandom(16 * MIB)
-    cluster.run("set points.keep 2s=4")
+    cluster.config_set("points.keep", "2s=4")
     logger = cluster.metalogger()
 
     def fits(name):
@@ -257,7 +246,7 @@ def points_give_way_on_full_disks(cluster):
         between()
         # The sync commits the removals, and reports the write that has failed.
         shell("rm file-*; sync . || true", point)
-        cluster.run("trash purge / --yes")
+        cluster.trash_purge("/", yes=True)
 
     def replace_soon():
         now = time.time()
@@ -267,13 +256,13 @@ def points_give_way_on_full_disks(cluster):
 
     for _ in range(3):
         next_point(cluster, logger)
-    fill_and_remove(lambda: (replace_soon(), cluster.run("set points.keep 1d=2")))
+    fill_and_remove(lambda: (replace_soon(), cluster.config_set("points.keep", "1d=2")))
     wait_until("the space has returned", lambda: cluster.stored_bytes() < 2 * 16 * MIB)
-    cluster.run("set points.keep 2s=4")
+    cluster.config_set("points.keep", "2s=4")
     fill_and_remove(lambda: (replace_soon(), logger.kill()))
     time.sleep(GARBAGE_SECONDS)
-    assert not fits("late") and "points.keep off" in cluster.attempt("status").stdout
-    cluster.run("set points.keep off")
+    assert not fits("late") and "points.keep off" in cluster.status()
+    cluster.config_set("points.keep", "off")
     wait_until("writes succeed again", lambda: fits("late"))
 
 

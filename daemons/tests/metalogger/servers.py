@@ -8,7 +8,7 @@ from harness import wait_until
 def servers_keep_unfetched_entries(cluster):
     """The writes exceed the journal between two Raft snapshots, but not what a server keeps."""
     point = cluster.start()
-    logger = cluster.metalogger("--no-feed")
+    logger = cluster.metalogger(no_feed=True)
     logger.catch_up()
     logger.kill()
     snapshots = lambda: set(cluster.root.glob("data/meta-*/group-*/*"))
@@ -24,15 +24,15 @@ def servers_keep_unfetched_entries(cluster):
 
 def a_dead_metalogger_is_listed_until_it_is_revoked(cluster):
     cluster.start()
-    logger = cluster.metalogger("--no-feed")
+    logger = cluster.metalogger(no_feed=True)
     report(cluster)
     logger.kill()
     for server in 1, 2, 3:
-        cluster.kill_server(server)
-    states = lambda: [(one["name"], one["state"]) for one in cluster.status().get("metaloggers") or ()]
+        cluster.signal_servers(f"meta-{server}")
+    states = lambda: [(one["name"], one["state"]) for one in cluster.status_json().get("metaloggers") or ()]
     wait_until("it is silent", lambda: states() == [("logger", "silent")])
-    cluster.run("credential revoke metalogger/logger --yes")
-    wait_until("status is quiet", lambda: cluster.attempt("status").returncode == 0)
+    cluster.credential_revoke("metalogger/logger", yes=True)
+    wait_until("status is quiet", cluster.cluster_status.succeeds)
     assert states() == []
 
 
@@ -40,8 +40,11 @@ def the_two_roles_can_do_nothing_else(cluster):
     cluster.start()
     auditor, logger = cluster.credential("auditor/eva"), cluster.credential("metalogger/one")
     for credential in auditor, logger:
-        for words in "trash ls /", "session ls", "group add", "credential token operator/eva", "snapshot create / one":
-            cluster.check_refused("may not", f"{words} --credential", credential)
+        cluster.trash_ls.check_refused("may not", "/", credential=credential)
+        cluster.session_ls.check_refused("may not", credential=credential)
+        cluster.group_add.check_refused("may not", credential=credential)
+        cluster.credential_token.check_refused("may not", "operator/eva", credential=credential)
+        cluster.snapshot_create.check_refused("may not", "/", "one", credential=credential)
 
 
 CASES = [servers_keep_unfetched_entries, a_dead_metalogger_is_listed_until_it_is_revoked, the_two_roles_can_do_nothing_else]

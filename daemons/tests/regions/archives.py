@@ -16,7 +16,7 @@ def archived_originals(regions):
     for name, data in photos.items():
         write(first / name, data)
     regions.sync("shared")
-    regions.run("wan set --rtt 20ms --rate 64KiB")
+    regions.wan_set.json(rtt="20ms", rate="64KiB")
     script = "tar -b 16384 -cf all.tar photo*; sync all.tar; rm photo*; echo >done; sync done"
     run("sh", "-ec", script, cwd=first)
     time.sleep(3)

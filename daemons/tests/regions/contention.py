@@ -75,15 +75,15 @@ def contention(regions):
     seed = os.environ.get("MOOSENG_FIRST_SEED", "1")
     print(f"MOOSENG_FIRST_SEED={seed}", file=sys.stderr)
     run("cc", "-shared", "-fPIC", "-o", "clock.so", Path(__file__).with_name("wrong_clock.c"))
-    regions.start(LD_PRELOAD=str(regions.top / "clock.so"))
+    regions.start(LD_PRELOAD=str(regions.root / "clock.so"))
     regions.wait_for_reason("r1", "the clock of r3 differs")
     programs = {region: Program(regions.path(region, "shared"), seed + region) for region in REGIONS}
     for cuts, isolated in ROUNDS * 3:
         for cut in cuts:
-            regions.run(f"wan cut {cut}")
+            regions.wan_cut.json(*cut.split())
         with ThreadPoolExecutor() as pool:
             list(pool.map(lambda region: programs[region].work(region in isolated), REGIONS))
-        regions.run("wan heal")
+        regions.wan_heal.json()
         regions.check_equal("shared")
         paths = list(regions.path("r1", "shared").rglob("*"))
         found = {line for path in paths if path.is_file() for line in path.read_bytes().split()}
@@ -91,6 +91,6 @@ def contention(regions):
         copies = {str(path.stat().st_ino) for path in paths if ".conflict-" in path.name}
         for region, program in programs.items():
             assert program.synced <= explained, f"after {cuts}, {region} has lost {program.synced - explained}"
-            listed = {conflict["inode"] for conflict in regions.run("conflict ls", region)}
+            listed = {conflict["inode"] for conflict in regions.conflict_ls.json(region=region)}
             assert copies <= listed, f"after {cuts}, {region} does not list {copies - listed}"
     assert copies, "no operations have conflicted"

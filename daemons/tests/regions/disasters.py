@@ -2,17 +2,16 @@
 import errno
 import os
 import random
-import re
 import shutil
 from pathlib import Path
 
 from federation import VOLUMES, refusal, write
-from harness import run, wait_until
+from harness import token_in, wait_until
 
 
 def kill(regions, region):
-    regions.run(f"wan kill {region}")
-    wait_until(f"{region} is down", lambda: not regions.children(f"t/{region}/"))
+    regions.wan_kill.json(region)
+    wait_until(f"{region} is down", lambda: not regions.servers(f"{region}/.*"))
 
 
 def wipe(regions, pattern):
@@ -27,8 +26,8 @@ def wipe(regions, pattern):
 def restore_r3(regions):
     wipe(regions, "r3/meta-?")
     (regions.data / "r3/meta-1/identity").unlink()
-    command = "mooseng restore r3.backup --data t/r3/meta-1 --server 1 --listen 127.0.0.1:9621 --journal-segment 16MiB"
-    run(*command.split(), env=os.environ | {"MOOSENG_CREDENTIALS": str(regions.data / "r3/credentials")})
+    server = {"data": "t/r3/meta-1", "server": 1, "listen": "127.0.0.1:9621", "journal_segment": "16MiB"}
+    regions.using(MOOSENG_CREDENTIALS=regions.data / "r3/credentials").cluster_restore("r3.backup", region=None, **server)
     regions.revive("r3")
 
 
@@ -41,19 +40,20 @@ def write_to_all_volumes(regions, name, data):
 def lost_home(regions):
     """A mount falls back to r2, whose operator then gives r1 up."""
     regions.start()
-    token = re.search(r"mooseng1\.\S+", run(*"mooseng credential token operator/spare --region r2".split()))[0]
-    run("mooseng", "credential", "fetch", token, "--out", "r2.pem")
-    regions.mount("127.0.0.1:9421:/shared", "moving", "--fallback", "r2.pem")
+    token = token_in(regions.credential_token("operator/spare", region="r2"))
+    regions.credential_fetch(token, out="r2.pem", region=None)
+    regions.mount(name="moving", source="127.0.0.1:9421:/shared", fallback="r2.pem")
     write("moving/before", b"r1")
     regions.sync("shared")
-    regions.run("wan kill r1")
+    regions.wan_kill.json("r1")
     wait_until("the mount has moved", lambda: not refusal(write, "moving/after", b"r2"))
     assert Path("moving/before").read_bytes() == b"r1" and regions.path("r2", "shared/after").read_bytes() == b"r2"
-    for line in "volume promote /mirror --force --wait 5m", "region promote --force", "region remove r1 --yes":
-        regions.run(line, "r2")
+    regions.volume_promote.json("/mirror", force=True, wait="5m", region="r2")
+    regions.region_promote.json(force=True, region="r2")
+    regions.region_remove.json("r1", yes=True, region="r2")
     for volume in VOLUMES:
         write(regions.path("r3", f"{volume}/later"), b"r3")
-        regions.run(f"volume sync /{volume} --wait 5m", "r2")
+        regions.volume_sync.json(f"/{volume}", wait="5m", region="r2")
         assert regions.path("r2", f"{volume}/later").read_bytes() == b"r3"
 
 
@@ -61,19 +61,19 @@ def returning_home(regions):
     """A home that was given up returns with a file that it never sent."""
     regions.start()
     data = random.randbytes(3 << 20)
-    regions.run("wan cut r1")
+    regions.wan_cut.json("r1")
     write(regions.path("r1", "mirror/unsent"), data)
-    regions.run("volume promote /mirror --force --wait 5m", "r2")
+    regions.volume_promote.json("/mirror", force=True, wait="5m", region="r2")
     write(regions.path("r3", "mirror/later"), data)
-    regions.run("wan heal")
+    regions.wan_heal.json()
     wait_until("r1 has the new state", lambda: os.path.exists(regions.path("r1", "mirror/later")))
     regions.check_equal("mirror")
     regions.wait_for_reason("r1", "mooseng conflict")
-    conflicts = {one["path"]: one["kind"] for one in regions.run("conflict ls")}
+    conflicts = {one["path"]: one["kind"] for one in regions.conflict_ls.json()}
     assert conflicts == {"/mirror/unsent": "unsent", "/mirror/unsent-changes.txt": "unsent"}, conflicts
-    regions.run("conflict resolve /mirror/unsent-changes.txt --keep other")
-    directory = regions.run("conflict resolve /mirror/unsent --keep this")["saved_in"]
-    assert regions.path("r1", f".{directory}/unsent").read_bytes() == data and not regions.run("conflict ls")
+    regions.conflict_resolve.json("/mirror/unsent-changes.txt", keep="other")
+    directory = regions.conflict_resolve.json("/mirror/unsent", keep="this")["saved_in"]
+    assert regions.path("r1", f".{directory}/unsent").read_bytes() == data and not regions.conflict_ls.json()
 
 
 def lost_majority(regions):
@@ -84,7 +84,7 @@ def lost_majority(regions):
     write_to_all_volumes(regions, "before", data)
     for region in "r1", "r2":
         kill(regions, region)
-    regions.run("volume promote /strong --force --wait 5m", "r3")
+    regions.volume_promote.json("/strong", force=True, wait="5m", region="r3")
     write(regions.path("r3", "strong/alone"), data)
     for region in "r1", "r2":
         regions.revive(region)
@@ -115,19 +115,19 @@ def restore(regions):
     for volume in VOLUMES:
         write(regions.path("r3", f"{volume}/before"), data)
         regions.sync(volume)
-    regions.run("wan cut r3")
+    regions.wan_cut.json("r3")
     write(regions.path("r3", "shared/unsent"), data)
     os.setxattr(regions.path("r3", "shared/unsent"), "user.origin", b"r3")
-    regions.run("backup r3.backup", "r3")
+    regions.backup_create.json("r3.backup", region="r3")
     kill(regions, "r3")
-    regions.run("wan heal")
+    regions.wan_heal.json()
     for volume in VOLUMES:
         write(regions.path("r1", f"{volume}/after"), data)
     restore_r3(regions)
     for volume in VOLUMES:
         regions.wait_for_reason("r3", f"mooseng volume resync /{volume}")
         assert refusal(os.mkdir, regions.path("r3", f"{volume}/back")) == errno.EROFS
-        regions.run(f"volume resync /{volume} --wait 5m", "r3")
+        regions.volume_resync.json(f"/{volume}", wait="5m", region="r3")
         write(regions.path("r3", f"{volume}/back"), data)
         regions.check_equal(volume)
         assert sorted(os.listdir(regions.path("r1", volume))) == ["after", "back", "before"]
@@ -141,7 +141,7 @@ def forced_restore(regions):
     regions.keep_home()
     data = random.randbytes(3 << 20)
     write_to_all_volumes(regions, "removed", data)
-    regions.run("backup r3.backup", "r3")
+    regions.backup_create.json("r3.backup", region="r3")
     for volume in VOLUMES:
         regions.path("r1", f"{volume}/removed").unlink()
     write_to_all_volumes(regions, "after", data)
@@ -149,11 +149,11 @@ def forced_restore(regions):
     restore_r3(regions)
     for volume in VOLUMES:
         regions.wait_for_reason("r3", f"mooseng volume resync /{volume}")
-        regions.run(f"volume promote /{volume} --force --wait 5m", "r3")
+        regions.volume_promote.json(f"/{volume}", force=True, wait="5m", region="r3")
         for region in "r1", "r2":
             # Without --from, it may refuse, but must not copy the old history.
-            if not regions.ask(f"volume resync /{volume} --wait 5m", region):
-                regions.run(f"volume resync /{volume} --from r3 --wait 5m", region)
+            if not regions.volume_resync.ask(f"/{volume}", wait="5m", region=region):
+                regions.volume_resync.json(f"/{volume}", source="r3", wait="5m", region=region)
         write(regions.path("r2", f"{volume}/back"), data)
         regions.check_equal(volume)
         assert sorted(os.listdir(regions.path("r1", volume))) == ["back", "removed"]
@@ -165,13 +165,13 @@ def lost_site(regions):
     regions.start()
     data = random.randbytes(3 << 20)
     write_to_all_volumes(regions, "file", data)
-    regions.run("backup r3.backup", "r3")
+    regions.backup_create.json("r3.backup", region="r3")
     kill(regions, "r3")
     wipe(regions, "r3/chunk-???")
     restore_r3(regions)
     for volume in VOLUMES:
         regions.wait_for_reason("r3", f"mooseng volume resync /{volume}")
-        regions.run(f"volume resync /{volume} --wait 5m", "r3")
+        regions.volume_resync.json(f"/{volume}", wait="5m", region="r3")
         file = regions.path("r3", f"{volume}/file")
         wait_until("the file is repaired", lambda: not refusal(file.read_bytes))
         assert file.read_bytes() == data

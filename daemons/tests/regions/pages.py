@@ -2,6 +2,7 @@
 import errno
 import mmap
 import os
+import shlex
 import signal
 import subprocess
 import sys
@@ -28,13 +29,13 @@ def replaced_pages(regions):
     write(here, bytes(PAGE))
     regions.sync("shared")
     for loser, winner in (b"a", b"b"), (b"c", b"d"):
-        regions.run("wan cut r1")
+        regions.wan_cut.json("r1")
         write(here, loser * PAGE, 0)
         write(there, winner * PAGE, 0)
         old = os.open(here, os.O_RDWR)
         reader = subprocess.Popen([sys.executable, "-c", READER, here], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         assert reader.stdout.read(1) == loser
-        regions.run("wan heal")
+        regions.wan_heal.json()
         regions.sync("shared")
         with open(here, "rb+") as new, mmap.mmap(new.fileno(), 0) as view:
             assert view[:] == winner * PAGE
@@ -56,13 +57,14 @@ def forwarded_pages(regions):
     write(regions.path("r1", "mirror/file"), b"a" * 2 * PAGE)
     regions.path("r1", "mirror/news").mkdir()
     regions.sync("mirror")
-    mount = regions.mount("127.0.0.1:9521:/mirror", "slow", MOOSENG_CREDENTIALS=str(regions.data / "r2/credentials"))
+    credential = regions.data / "r2/credentials/operator.pem"
+    mount = regions.mounts[regions.mount(name="slow", source="127.0.0.1:9521:/mirror", credential=credential)]
     # It starts early, because a later child would close the file, and so wait for the home. A lease outlasts its pause.
-    script = f"read _ && kill -STOP {mount.pid} && {{ mooseng wan heal >&2 & sleep 2; kill -CONT {mount.pid}; wait; }}"
+    script = f"read _ && kill -STOP {mount.pid} && {{ {shlex.join(regions.wan_heal.line())} >&2 & sleep 2; kill -CONT {mount.pid}; wait; }}"
     healer = regions.enter_context(subprocess.Popen(["sh", "-c", script], stdin=subprocess.PIPE, bufsize=0))
     with open("slow/file", "rb+") as file, mmap.mmap(file.fileno(), 0) as view, ThreadPoolExecutor() as pool:
         assert view[:1] == b"a"
-        regions.run("wan cut r2")
+        regions.wan_cut.json("r2")
         write(regions.path("r1", "mirror/file"), b"b", 0)
         write(regions.path("r1", "mirror/news/done"), b"")
         view[PAGE] = ord("c")
@@ -84,11 +86,11 @@ def outdated_pages(regions):
     write(home, b"a" * PAGE)
     regions.sync("mirror")
     # It starts early, because a later child would close the file, and so wait for the home.
-    script = "read _ && mooseng wan heal >&2"
+    script = f"read _ && {shlex.join(regions.wan_heal.line())} >&2"
     healer = regions.enter_context(subprocess.Popen(["sh", "-c", script], stdin=subprocess.PIPE, bufsize=0))
     file = os.open(regions.path("r2", "mirror/file"), os.O_RDWR)
     with mmap.mmap(file, 0) as view:
-        regions.run("wan cut r2")
+        regions.wan_cut.json("r2")
         write(home, b"b", 0)
         view[1] = ord("c")
         healer.stdin.write(b"\n")

@@ -41,7 +41,7 @@ def demo(cluster):
 
     process.send_signal(signal.SIGTERM)
     assert process.wait() == 0
-    assert "mooseng-s3" not in cluster.run("session ls --json")
+    assert "mooseng-s3" not in cluster.session_ls(json=True)
     start_beside_up(cluster)
     assert client.get("/data/2026/a film", headers={"range": "bytes=-9"}).expect("206").body == film[-9:]
     s3cmd("rb", "--recursive", "--force", "s3://data")
@@ -93,11 +93,11 @@ def keys_and_metrics(cluster):
     assert [server.metric(name) for name in ("received_bytes_total", "served_bytes_total", "keys", "mounts")] == [5, 5, 2, 2]
     assert server.page("/ready") == "ready\n"
 
-    cluster.run("access revoke viewer --yes")
+    cluster.access_revoke("viewer", yes=True)
     assert viewer.get("/data/a").status == 403
     wait_until("the key is unknown", lambda: viewer.get("/").outcome() == "403 InvalidAccessKeyId")
     client.get("/data/a").expect("200")
-    cluster.run("credential revoke broker/s3 --yes")
+    cluster.credential_revoke("broker/s3", yes=True)
     monitor = Client(server.port + 100, "", "")
     wait_until("the server is not ready", lambda: monitor.send("GET", "/ready").status == 503)
     viewer.get("/").expect("503 ServiceUnavailable")

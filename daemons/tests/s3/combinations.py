@@ -8,7 +8,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from cluster import age
+from four_groups import age
 from common import S3_BINARY, Client, is_listening
 from federation import VOLUMES, Federation
 from harness import run, token_in, wait_until
@@ -49,11 +49,11 @@ def classes_and_history(cluster):
     """Parts have the class of their target, and leave no data in the trash. Objects come back with their ETags."""
     bucket, user, _ = start_site(cluster)
     user.put("/data/cold/").expect("200")
-    cluster.run("class set /site/data/cold ec=2+1")
+    cluster.class_set("/site/data/cold", "ec=2+1")
     data = os.urandom(5 * MIB)
     upload = user.start_upload("/data/cold/new/key")
     parts = user.put_parts("/data/cold/new/key", upload, [data])
-    assert "ec=2+1" in cluster.run(f"file info /site/data/cold/new/.s3-{upload}/00001")
+    assert "ec=2+1" in cluster.file_info(f"/site/data/cold/new/.s3-{upload}/00001")
     age(bucket)
     user.complete("/data/cold/new/key", upload, parts).expect("200")
     etag = user.call("HEAD", "/data/cold/new/key").headers["etag"]
@@ -62,7 +62,7 @@ def classes_and_history(cluster):
     age(bucket)
     user.call("DELETE", "/data/cold/new/key").expect("204")
     assert (snapshot / "cold/new/key").read_bytes() == data
-    cluster.run("trash restore", bucket)
+    cluster.trash_restore(bucket)
     restored = user.get("/data/cold/new/key")
     assert restored.body == data and restored.headers["etag"] == etag
     assert not any(path.stat().st_size for path in bucket.rglob(".s3-*/*"))
@@ -73,11 +73,11 @@ def quotas_and_full_disks(cluster):
     bucket, user, _ = start_site(cluster, chunk_mib=200)
     data = os.urandom(16 * MIB)
     user.put("/data/kept", b"old").expect("200")
-    cluster.run("quota set /site/data --bytes 12MiB")
+    cluster.quota_set("/site/data", bytes="12MiB")
     wait_until("all groups know the quota", lambda: user.put("/data/probe", data).status == 403)
     user.call("DELETE", "/data/probe").expect("204")
     assert b"quota of a directory" in user.put("/data/kept", data).expect("403 QuotaExceeded").body
-    cluster.run("quota rm /site/data")
+    cluster.quota_rm("/site/data")
     wait_until("all groups have lifted it", lambda: user.put("/data/0", data).status == 200)
 
     count = next(number for number in range(1, 20) if user.put(f"/data/{number}", data).status != 200)
@@ -107,23 +107,21 @@ def certificates(cluster):
         assert client.get("/data/key").body == data
 
 
-def serve_region(cluster, region, port):
-    def mooseng(words):
-        return run("mooseng", *words.split(), "--region", region)
-
-    run("mooseng", "credential", "fetch", token_in(mooseng("credential token broker/s3")), "--out", region)
-    mooseng("access grant all / rw squash=none --broker s3")
+def serve_region(cluster, regions, region, port):
+    token = token_in(regions.credential_token("broker/s3", region=region))
+    regions.credential_fetch(token, out=region, region=None)
+    regions.access_grant("all", "/", "rw", "squash=none", broker="s3", region=region)
     cluster.launch(S3_BINARY, "--listen", f"127.0.0.1:{port}", "--credential", region)
     wait_until("the S3 server listens", lambda: is_listening(port))
-    return Client(port, *(line.split("=")[1] for line in mooseng("access key all").splitlines()))
+    return Client(port, *(line.split("=")[1] for line in regions.access_key("all", region=region).splitlines()))
 
 
 def volumes(cluster):
     """Objects keep their ETags in all regions. A home decides conditions, and a cut leaves both versions."""
     regions = cluster.enter_context(Federation())
-    regions.start("mooseng up --regions 3 --groups 1 --chunks 3 --console none --data t")
+    regions.start(groups=1)
     regions.keep_home()
-    home, other = clients = serve_region(cluster, "r1", 9000), serve_region(cluster, "r2", 9001)
+    home, other = clients = serve_region(cluster, regions, "r1", 9000), serve_region(cluster, regions, "r2", 9001)
     for volume in VOLUMES:
         assert home.get(f"/{volume}").expect("200").all("Key") == []
         parts = [os.urandom(5 * MIB), b"end"]
@@ -148,10 +146,10 @@ def volumes(cluster):
             condition = {"if-match": next(reply.headers["etag"] for reply in replies if reply.status == 200)}
 
     home.put("/shared/new", headers={"if-none-match": "*"}).expect("501 NotImplemented")
-    regions.run("wan cut r1")
+    regions.wan_cut.json("r1")
     home.put("/shared/both/key", b"one").expect("200")
     other.put("/shared/both/key", b"two").expect("200")
-    regions.run("wan heal")
+    regions.wan_heal.json()
     regions.sync("shared")
     keys = other.get("/shared", query={"prefix": "both/"}).all("Key")
     assert sorted(other.get(f"/shared/{key}").body for key in keys) == [b"one", b"two"]

@@ -5,23 +5,21 @@ import contextlib
 import hashlib
 import hmac
 import http.client
-import json
 import os
 import re
 import signal
 import socket
-import subprocess
-import sys
 import time
 import urllib.parse
 import urllib.request
 import zlib
 from pathlib import Path
 
-from cluster import BINARY, Cluster
-from harness import run, token_in, wait_until
+from commands import BINARY
+from four_groups import FourGroups
+from harness import frozen, wait_until
 
-S3_BINARY = Path(BINARY).with_name("mooseng-s3")
+S3_BINARY = BINARY.with_name("mooseng-s3")
 UNSIGNED = "UNSIGNED-PAYLOAD"
 STREAMING = "STREAMING-UNSIGNED-PAYLOAD-TRAILER"
 
@@ -176,7 +174,7 @@ class Server:
         return self
 
     def client(self, export="all"):
-        return Client(self.port, **json.loads(self.cluster.run("access key", export, "--json")))
+        return Client(self.port, **self.cluster.access_key.json(export))
 
     def page(self, path):
         return urllib.request.urlopen(f"http://127.0.0.1:{self.port + 100}{path}").read().decode()
@@ -188,22 +186,18 @@ class Server:
         return int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{self.process.pid}/status").read_text())[1]) >> 10
 
 
-class S3Cluster(Cluster):
-    def launch(self, *command, stdout=sys.stderr, **options):
-        process = self.enter_context(subprocess.Popen(command, stdout=stdout, **options))
-        self.callback(process.kill)
-        return process
+class S3Cluster(FourGroups):
+    def launch(self, *command, **options):
+        return self.spawn(command, stop=signal.SIGKILL, **options)
 
     def broker(self):
         """Returns the file of its credential."""
-        path = self.root / "broker.pem"
-        if not path.exists():
-            self.run("credential fetch", token_in(self.run("credential token broker/s3")), "--out", path)
-        return path
+        path = self.root / "broker-s3.pem"
+        return path if path.exists() else self.credential("broker/s3")
 
     def grant(self, name, path, *options):
         self.broker()
-        self.run("access grant", name, path, *options, "--broker", "s3")
+        self.access_grant(name, path, *options, broker="s3")
 
     def serve(self, *options, port=9000):
         """Starts an S3 server. The export `all` is the whole tree."""
@@ -221,16 +215,12 @@ class S3Cluster(Cluster):
     @contextlib.contextmanager
     def frozen_mount(self):
         """The first change in the bucket `data` waits for 5 s, until the mount's lease has expired."""
-        mount = int(run("pgrep", "-P", str(os.getpid()), "-f", " mount --state "))
         # A reader gets no lease while the S3 server holds the directory, nor for a second after its recall.
         os.utime(self.point / "data")
         time.sleep(1.5)
         os.listdir(self.point / "data")
-        os.kill(mount, signal.SIGSTOP)
-        try:
+        with frozen(self.mounts[self.point].pid):
             yield
-        finally:
-            os.kill(mount, signal.SIGCONT)
 
     def minio(self):
         client = Client(9500, "minio-user", "minio-secret")

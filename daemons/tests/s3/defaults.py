@@ -226,9 +226,9 @@ def encryption_header(cluster):
     """`AES256` is accepted and shown exactly where a key applies."""
     client, s3 = start(cluster)
     client.put("/data/secret/").expect("200")
-    cluster.run("key create acme")
-    cluster.run("class define acme copies=2 --key acme")
-    cluster.run("class set /data/secret acme")
+    cluster.key_create("acme")
+    cluster.class_define("acme", "copies=2", key="acme")
+    cluster.class_set("/data/secret", "acme")
     asked, text = {"ServerSideEncryption": "AES256"}, encoded(os.urandom(30))
     secret, body = {"Bucket": "data", "Key": "secret/new/key"}, text.encode() * 50_000
     replies = [s3.put_object(**secret, Body=body, **asked), s3.copy_object(**secret, CopySource=secret, **asked)]
@@ -242,8 +242,8 @@ def encryption_header(cluster):
         assert error_of(call, **KEY, **asked) == "NotImplemented"
     assert error_of(s3.put_object, **secret, ServerSideEncryption="aws:kms") == "NotImplemented"
     assert all("ServerSideEncryption" not in reply for reply in (s3.copy_object(**KEY, CopySource=secret), s3.head_object(**KEY)))
-    assert "acme" not in cluster.run("class get /data/key")
-    cluster.run("key create default")
+    assert "acme" not in cluster.class_get("/data/key")
+    cluster.key_create("default")
     wait_until("the default key applies", lambda: not error_of(s3.put_object, **KEY, **asked))
 
 

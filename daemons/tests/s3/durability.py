@@ -5,12 +5,11 @@ import http.client
 import itertools
 import os
 import random
-import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from harness import Writer, run, wait_until
+from harness import Writer, wait_until
 
 WRITERS = 32
 
@@ -86,16 +85,10 @@ def kills(cluster):
         goal = len(acknowledged) + 40
         wait_until("more PUTs are acknowledged", lambda: len(acknowledged) >= goal)
         time.sleep(random.random())
-        processes = [cluster.up, *(server.process for server in servers)]
-        children = map(int, run("pgrep", "-P", str(cluster.up.pid)).split())
-        for pid in *(process.pid for process in processes), *children:
-            os.kill(pid, signal.SIGKILL)
-        for process in processes:
-            process.wait()
+        cluster.kill_up(*(server.process for server in servers))
         for writer in load:
             writer.finish()
-        cluster.up = cluster.spawn("up", "--data", cluster.root / "data", "--chunks", "3", "--groups", "4", "--mount", "none")
-        wait_until("all chunk servers have reported", lambda: "3 of 3 alive" in cluster.attempt("status").stdout)
+        cluster.start_servers(groups=4)
         for server in servers:
             server.start()
         for number in acknowledged:

@@ -1,6 +1,5 @@
 """All tests share one site."""
 import os
-import tempfile
 from pathlib import Path
 
 import pytest
@@ -14,9 +13,11 @@ def pytest_addoption(parser):
 @pytest.fixture(scope="session")
 def site(pytestconfig):
     os.environ.update(no_proxy="*", MOOSENG_CLIENT_TIMEOUT="2m")
-    with tempfile.TemporaryDirectory() as directory:
-        site = Site(Path(pytestconfig.option.binary), Path(directory))
+    with Site(Path(pytestconfig.option.binary)) as site:
+        # The site stops before this check, and removes its directory. The open file outlasts that.
+        log = open(site.root / "sign-in.log")
         yield site
-        site.stop()
-        for forbidden in "panicked", "'s password", "mooseng1.":
-            assert forbidden not in site.log()
+    with log:
+        text = log.read()
+    for forbidden in "panicked", "'s password", "mooseng1.":
+        assert forbidden not in text

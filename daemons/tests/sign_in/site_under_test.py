@@ -12,6 +12,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
 sys.path.insert(0, str(Path(__file__).parent.parent))
+from cluster import Cluster
 from harness import run, token_in, wait_until
 
 HERE = Path(__file__).resolve().parent
@@ -91,76 +92,66 @@ def offers(response):
     return links | {path: html.unescape(command) for path, command in re.findall(r"Mount (\S+) .*\n<pre>(.*)</pre>", response.text)}
 
 
-class Site:
-    def __init__(self, binary, directory):
-        self.binary, self.directory, self.processes = binary, directory, []
-        self.program = binary.with_name("mooseng-sign-in")
-        self.ca = str(directory / "ca.crt")
+class Site(Cluster):
+    def set_up(self):
+        self.program = self.binary.with_name("mooseng-sign-in")
+        self.ca = str(self.root / "ca.crt")
         # The mount namespace is private.
         run("mount", "-t", "tmpfs", "none", "/mnt")
-        self.mount = Path("/mnt/all")
-        self.mount.mkdir()
+        self.point = Path("/mnt/all")
+        self.point.mkdir()
         self.make_certificates()
-        self.start("node", HERE / "provider.cjs", directory / "server.pem", f"{URL}/oidc/callback")
+        self.start("node", HERE / "provider.cjs", self.root / "server.pem", f"{URL}/oidc/callback")
         self.slapd = self.start_slapd()
-        up = self.start(binary, "up", "--data", directory / "data", "--mount", self.mount, stdout=subprocess.PIPE, text=True)
-        next(line for line in up.stdout if line.startswith("console: "))
-        token = token_in(self.run("credential", "token", "broker/sso", "--may", "reader,operator"))
-        self.run("credential", "fetch", token, "--out", directory / "broker.pem")
+        self.spawn_up(mount=self.point)
+        self.printed_by_up("^console: ")
+        token = token_in(self.credential_token("broker/sso", may="reader,operator"))
+        self.credential_fetch(token, out=self.root / "broker.pem")
         for name, options in {"anna": ["rw"], "ben": ["ro"]}.items():
-            (self.mount / name).mkdir()
-            self.run("access", "grant", f"home-{name}", f"/{name}", *options, "squash=none", "--broker", "sso")
-        self.run("access", "grant", "private", "/")
+            (self.point / name).mkdir()
+            self.access_grant(f"home-{name}", f"/{name}", *options, "squash=none", broker="sso")
+        self.access_grant("private", "/")
         self.serve(9440)
         wait_until("the providers listen", lambda: listens(9450) and listens(9636))
 
     def make_certificates(self):
         new = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "2"]
-        quiet = {"cwd": self.directory, "stderr": subprocess.DEVNULL}
+        quiet = {"cwd": self.root, "stderr": subprocess.DEVNULL}
         for name in "ca", "other":
             run(*new, "-subj", f"/CN={name}", "-keyout", f"{name}.key", "-out", f"{name}.crt", **quiet)
         extensions = ["-addext", "subjectAltName=IP:127.0.0.1,IP:192.0.2.1", "-addext", "basicConstraints=CA:FALSE"]
         run(*new, "-subj", "/CN=server", "-CA", "ca.crt", "-CAkey", "ca.key", *extensions, "-keyout", "server.key", "-out", "server.crt", **quiet)
-        (self.directory / "server.pem").write_text(run("cat", "server.crt", "server.key", **quiet))
+        (self.root / "server.pem").write_text(run("cat", "server.crt", "server.key", **quiet))
 
     def start_slapd(self):
-        (self.directory / "ldap").mkdir()
-        settings = self.directory / "slapd.conf"
-        settings.write_text(SLAPD_SETTINGS.format(directory=self.directory))
+        (self.root / "ldap").mkdir()
+        settings = self.root / "slapd.conf"
+        settings.write_text(SLAPD_SETTINGS.format(directory=self.root))
         run("/usr/sbin/slapadd", "-f", settings, input="\n\n".join(ENTRIES) + "\n")
         return self.start("/usr/sbin/slapd", "-d", "0", "-f", settings, "-h", "ldaps://127.0.0.1:9636 ldap://127.0.0.1:9389")
 
     def write_settings(self, port, changes):
-        text = SETTINGS.format(url=f"https://192.0.2.1:{port}", listen=f"0.0.0.0:{port}", directory=self.directory, here=HERE)
+        text = SETTINGS.format(url=f"https://192.0.2.1:{port}", listen=f"0.0.0.0:{port}", directory=self.root, here=HERE)
         for old, new in changes.items():
             assert old in text
             text = text.replace(old, new)
-        path = self.directory / f"{port}.toml"
+        path = self.root / f"{port}.toml"
         path.write_text(text)
         return path
 
     def serve(self, port, changes=None):
         """Starts a `mooseng-sign-in`, and returns its URL."""
-        with open(self.directory / "sign-in.log", "a") as log:
+        with open(self.root / "sign-in.log", "a") as log:
             process = self.start(self.program, "--config", self.write_settings(port, changes or {}), stderr=log)
         wait_until("the page listens", lambda: process.poll() is not None or listens(port))
         assert process.poll() is None, self.log()
         return f"https://192.0.2.1:{port}"
 
     def log(self):
-        return (self.directory / "sign-in.log").read_text()
+        return (self.root / "sign-in.log").read_text()
 
     def start(self, *command, **options):
-        self.processes.append(subprocess.Popen(command, **options))
-        return self.processes[-1]
-
-    def stop(self):
-        for process in reversed(self.processes):
-            process.terminate()
-            process.wait()
-
-    def run(self, *arguments):
-        return run(self.binary, *arguments)
+        return self.spawn(command, **options)
 
     def shorten(self, credential, seconds):
         """Signs the certificate in a file again, with an earlier end."""
@@ -171,7 +162,7 @@ class Site:
         new = new.not_valid_before(old.not_valid_before_utc).not_valid_after(end)
         for extension in old.extensions:
             new = new.add_extension(extension.value, extension.critical)
-        key = serialization.load_pem_private_key((self.directory / "data/credentials/ca.pem").read_bytes(), None)
+        key = serialization.load_pem_private_key((self.root / "data/credentials/ca.pem").read_bytes(), None)
         signed = new.sign(key, old.signature_hash_algorithm and hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
         credential.write_text(re.sub("(?s)-----BEGIN CERT.*?END CERTIFICATE-----\n", signed.decode(), text, count=1))
 

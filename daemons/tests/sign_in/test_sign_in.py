@@ -1,5 +1,4 @@
 """Each method admits its users and refuses all others. What the page offers works, and gives no more than that."""
-import json
 import os
 import re
 import signal
@@ -174,8 +173,8 @@ def test_a_revoked_user_stays_out_under_any_spelling(site):
     user = console_user(offers(site.by_ldap(" DORA", "dora's password"))["reader"])
     assert user["principal"] == "reader/dora.sso" and not user["operator"]
     assert user["expires_ms"] / 1_000 - time.time() == pytest.approx(8 * 3_600, abs=120)
-    assert "reader/dora.sso" in site.run("credential", "ls")
-    site.run("credential", "revoke", "--yes", "reader/dora.sso")
+    assert "reader/dora.sso" in site.credential_ls()
+    site.credential_revoke("reader/dora.sso", yes=True)
     assert site.by_ldap("Dora", "dora's password").status_code == 403
 
 
@@ -196,7 +195,7 @@ def test_a_new_token_renews_a_running_mount(site):
         assert credential.read_text() != first
         assert "used up" in type_command(site, command, failure)
         file.write(b"after")
-    assert (site.mount / "anna/file").read_text() == "before, after"
+    assert (site.point / "anna/file").read_text() == "before, after"
     run("umount", home)
 
 
@@ -207,16 +206,16 @@ def test_a_mount_waits_after_its_sign_in_has_ended(site):
     run("umount", home)
     end = time.monotonic() + 30
     site.shorten(credential, 30)
-    site.run("mount", "--background", "--credential", credential, home)
+    run(*site.run_mount.line(home, background=True, credential=credential))
     run("touch", home / "early")
     time.sleep(max(0, end + 2 - time.monotonic()))
     late = site.start("sh", "-c", f"echo text | dd of={home}/late conv=fsync")
     with pytest.raises(subprocess.TimeoutExpired):
         late.wait(8)
-    assert not (site.mount / "anna/late").exists()
+    assert not (site.point / "anna/late").exists()
     assert "is renewed" in type_command(site, offers(site.by_ldap("anna"))["/anna"])
     assert late.wait(90) == 0
-    assert (site.mount / "anna/late").read_text() == "text\n"
+    assert (site.point / "anna/late").read_text() == "text\n"
     run("umount", home)
 
 
@@ -226,14 +225,14 @@ def test_the_servers_enforce_the_export(site):
     type_command(site, offers(site.by_ldap("ben"))["/ben"])
     assert "Read-only" in failure("touch", home / "file")
     run("umount", home)
-    assert "broker" in failure(site.binary, "ns", "ls", "/", "--credential", site.directory / "broker.pem")
+    assert "broker" in failure(*site.ns_ls.line("/", credential=site.root / "broker.pem"))
 
 
 def test_each_export_has_its_own_lasting_key(site):
-    keys = [json.loads(site.run("access", "key", "--json", name)) for name in ("home-anna", "home-anna", "home-ben")]
+    keys = [site.access_key.json(name) for name in ("home-anna", "home-anna", "home-ben")]
     assert keys[0] == keys[1] and keys[0]["secret_key"] != keys[2]["secret_key"]
-    assert "no export with a broker" in failure(site.binary, "access", "key", "private")
-    assert "credential token broker/typo" in failure(site.binary, "access", "grant", "x", "/", "--broker", "typo")
+    assert "no export with a broker" in failure(*site.access_key.line("private"))
+    assert "credential token broker/typo" in failure(*site.access_grant.line("x", "/", broker="typo"))
 
 
 def test_other_sites_and_plain_http_get_nothing(site):

@@ -8,7 +8,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from cluster import LARGE_MIB, MIB, shell, write
+from four_groups import LARGE_MIB, MIB, shell, write
 from harness import run, wait_until
 from stages import make_directory, summary
 
@@ -32,19 +32,18 @@ class Store:
         )
         os.environ["SSL_CERT_FILE"] = str(self.top / "public.crt")
         os.environ["MOOSENG_CHUNK_BUCKETS"] = str(self.top / "buckets")
-        self.options = f"--directory={self.top}/buckets", f"--secret={self.top}/secret", f"--endpoint={ENDPOINT}"
+        self.flags = {"directory": self.top / "buckets", "secret": self.top / "secret", "endpoint": ENDPOINT}
         self.start("first-password")
         self.request("", "-X", "PUT", "-d", "")
         cluster.start(chunks=4)
-        cluster.run("key create default")
+        cluster.key_create("default")
 
     def start(self, password):
         self.password = password
         self.write_secret(password)
         variables = os.environ | {"MINIO_ROOT_USER": USER, "MINIO_ROOT_PASSWORD": password, "MINIO_BROWSER": "off"}
         command = "minio", "server", "--quiet", "--address=127.0.0.1:9000", f"--certs-dir={self.top}", self.top / "data"
-        self.process = self.cluster.enter_context(subprocess.Popen(command, env=variables, stdout=sys.stderr))
-        self.cluster.callback(self.process.kill)
+        self.process = self.cluster.spawn(command, stop=signal.SIGKILL, env=variables)
         ready = "curl", "-ksf", "--noproxy", "*", f"{ENDPOINT}/minio/health/cluster"
         wait_until("MinIO serves", lambda: subprocess.run(ready).returncode == 0)
 
@@ -64,17 +63,17 @@ class Store:
         return [f"/{key}" for key in re.findall("<Key>(.*?)</Key>", self.request("")) if "/parts/" in key]
 
     def add(self):
-        self.cluster.run(f"node add-bucket cloud {URL}", *self.options)
+        self.cluster.node_add_bucket("cloud", URL, **self.flags)
 
     def reasons(self):
-        return "\n".join(reason["text"] for reason in self.cluster.status()["reasons"] if reason["topic"] == "buckets")
+        return "\n".join(reason["text"] for reason in self.cluster.status_json()["reasons"] if reason["topic"] == "buckets")
 
     def wait_for_reason(self, words):
         wait_until(f"`status` says `{words}`", lambda: words in self.reasons())
 
     def wait_for_bytes(self, least):
         def has_moved():
-            return self.cluster.status()["classes"] and summary(self.cluster, "cold")["stages"][1]["bytes"] >= least
+            return self.cluster.status_json()["classes"] and summary(self.cluster, "cold")["stages"][1]["bytes"] >= least
 
         wait_until("the data are in the bucket", has_moved)
 
@@ -101,12 +100,12 @@ def restic_in_a_bucket(cluster):
         store.wait_for_reason("it is unreachable")
         store.start(store.password)
         store.wait_for_bytes(0.95 * LARGE_MIB * MIB)
-    wait_until("the marked file is there", lambda: "bucket cloud" in cluster.run("file info -v /cold/marked"))
+    wait_until("the marked file is there", lambda: "bucket cloud" in cluster.file_info("/cold/marked", verbose=True))
     assert subprocess.run(["grep", "-rqsF", MARKER.strip(), store.top / "data"]).returncode == 1
-    cluster.run("fsck --verify")
+    cluster.fsck(verify=True)
 
-    second = cluster.mount("second")
-    server = int(run("pgrep", "-P", str(cluster.up.pid), "-f", " chunk .*--server 101 "))
+    second = cluster.mount(name="second")
+    server = cluster.server("chunk-101")
     os.kill(server, signal.SIGSTOP)
     store.process.send_signal(signal.SIGSTOP)
     check = restic(second / "cold/repository", "check", "--read-data")
@@ -124,16 +123,16 @@ def restic_in_a_bucket(cluster):
 def bucket_mistakes(cluster):
     """Wrong commands, a secret that expires, and the way back to the disks."""
     store = Store(cluster)
-    cluster.check_refused("add-bucket", "class define cold copies=2", "after=1s on=cloud")
-    cluster.check_refused("create the bucket", "node add-bucket cloud s3://absent/one", *store.options)
-    cluster.check_refused("label of disks", f"node add-bucket hdd {URL}", *store.options)
+    cluster.class_define.check_refused("add-bucket", "cold", "copies=2", "after=1s on=cloud")
+    cluster.node_add_bucket.check_refused("create the bucket", "cloud", "s3://absent/one", **store.flags)
+    cluster.node_add_bucket.check_refused("label of disks", "hdd", URL, **store.flags)
     store.write_secret("wrong")
-    cluster.check_refused("check the secret", f"node add-bucket cloud {URL}", *store.options)
+    cluster.node_add_bucket.check_refused("check the secret", "cloud", URL, **store.flags)
     store.write_secret(store.password)
     store.add()
-    cluster.check_refused("label of a bucket", "node label 101 cloud")
-    cluster.check_refused("another bucket", f"node add-bucket cloud {URL}o", *store.options)
-    cluster.check_refused("has the label cloud", f"node add-bucket sky {URL}", *store.options)
+    cluster.node_label.check_refused("label of a bucket", 101, "cloud")
+    cluster.node_add_bucket.check_refused("another bucket", "cloud", f"{URL}o", **store.flags)
+    cluster.node_add_bucket.check_refused("has the label cloud", "sky", URL, **store.flags)
     data = os.urandom(6 * MIB)
     write(make_directory(cluster, "cold", "copies=2", "after=1s on=cloud zstd") / "file", data)
     store.wait_for_bytes(len(data))
@@ -143,16 +142,16 @@ def bucket_mistakes(cluster):
     store.wait_for_reason("refuses the secret")
     store.add()
     wait_until("the new secret works", lambda: not store.reasons())
-    cluster.run("node remove-bucket cloud --yes", store.options[0])
+    cluster.node_remove_bucket("cloud", yes=True, directory=store.flags["directory"])
     store.wait_for_reason("start a chunk server that has its secret")
-    assert "NOT that bucket" in cluster.attempt(f"node add-bucket cloud {URL}o", *store.options).stdout
+    assert "NOT that bucket" in cluster.node_add_bucket.attempt("cloud", f"{URL}o", **store.flags).stdout
     store.add()
 
-    cluster.run("class define cold copies=2")
+    cluster.class_define("cold", "copies=2")
     wait_until("the bucket is empty", lambda: not store.objects())
-    cluster.run("node remove-bucket cloud", store.options[0])
-    wait_until("`status` has no bucket", lambda: cluster.status()["buckets"] == [])
-    assert (cluster.mount("second") / "cold/file").read_bytes() == data
+    cluster.node_remove_bucket("cloud", directory=store.flags["directory"])
+    wait_until("`status` has no bucket", lambda: cluster.status_json()["buckets"] == [])
+    assert (cluster.mount(name="second") / "cold/file").read_bytes() == data
 
 
 def damaged_objects(cluster):
@@ -177,13 +176,13 @@ def damaged_objects(cluster):
     store.request(deleted[0], "-X", "DELETE")
     put(*altered[:2], bytes(16) + altered[2][16:])
     put(*cut[:2], cut[2][:5_000])
-    second = cluster.mount("second")
+    second = cluster.mount(name="second")
     for name in "abc":
         done = subprocess.run(["cat", second / "cold" / name], capture_output=True)
         assert os.strerror(errno.EIO).encode() in done.stderr and data.startswith(done.stdout), done.stderr
     store.wait_for_reason("lost or damaged 3 objects")
-    assert cluster.attempt("file ls --unreadable").stdout.count("/cold/") == 3
-    assert cluster.attempt("fsck").returncode != 0
+    assert cluster.file_ls.attempt(unreadable=True).stdout.count("/cold/") == 3
+    assert cluster.fsck.attempt().returncode != 0
     for one in saved:
         put(*one)
     assert all((second / "cold" / name).read_bytes() == data for name in "abc")

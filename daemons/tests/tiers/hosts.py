@@ -1,48 +1,26 @@
 """Hosts with several disks in one chunk server: a disk that hangs, and a restart with a permit."""
 import contextlib
-import json
 import os
 import signal
 import subprocess
-import sys
-import tempfile
 import time
-from pathlib import Path
 
-from cluster import BINARY, MIB, write
+from cluster import Host
+from four_groups import MIB, write
 from harness import Writer, run, token_in, wait_until
 
 # A process that waits for a frozen disk cannot be killed, so the disk must thaw before any other time limit ends.
 FROZEN_SECONDS_MAX = 60
 
 
-class Host:
-    """A host with its own directory and loopback address. It has a metadata server, and at first no disk."""
-
-    def __init__(self, cluster, number, *command):
-        self.cluster = cluster
-        self.name = f"node{number}"
-        self.address = f"127.0.0.{10 + number}"
-        self.root = cluster.root / self.name
-        self.settings = self.root / "etc/mooseng"
-        self.servers = {}
-        flags = "--root", self.root, "--name", self.name, "--address", self.address, "--no-disk"
-        self.printed = run(BINARY, *command, *flags)
-        self.start("meta")
-
-    def start(self, role):
-        file = self.settings / ("chunk.toml" if role == "chunk" else "node.toml")
-        server = self.cluster.enter_context(subprocess.Popen([BINARY, role, "--config", file], stdout=sys.stderr))
-        self.cluster.callback(server.kill)
-        self.servers[role] = server
-
+class HostWithDisks(Host):
     def add_disks(self, *names):
-        run(BINARY, "node", "add-disk", "--yes", "--root", self.root, *(self.root / name for name in names))
+        self.cluster.node_add_disk(*(self.root / name for name in names), root=self.root, yes=True)
         if "chunk" not in self.servers:
             self.start("chunk")
 
     def disk_states(self):
-        disks = json.loads(self.cluster.attempt("node ls --disks --json").stdout or "[]")
+        disks = self.cluster.node_ls.ask(disks=True) or []
         return [disk["state"] for disk in disks if disk["host"] == self.name]
 
     def wait_for_disks(self, states):
@@ -51,17 +29,18 @@ class Host:
 
 def start_hosts(cluster, count, disks):
     """Builds a cluster as the manual does, with this many disks on each host. Sets `cluster.point`."""
-    cluster.root = Path(cluster.enter_context(tempfile.TemporaryDirectory(dir="/var/tmp")))
-    cluster.tmpfs(cluster.root, 16_000)
-    first = Host(cluster, 1, "cluster", "init", "--uses", str(count))
-    token = token_in(first.printed)
-    hosts = [first, *(Host(cluster, number, "node", "join", token) for number in range(2, count + 1))]
-    os.environ["MOOSENG_CREDENTIALS"] = str(first.settings)
+    hosts = [HostWithDisks(cluster, f"node{number}", f"127.0.0.{10 + number}") for number in range(1, count + 1)]
+    token = token_in(hosts[0].set_up(no_disk=True, uses=count))
+    hosts[0].start("meta")
+    for host in hosts[1:]:
+        host.set_up(token, no_disk=True)
+        host.start("meta")
+    cluster.run_commands_on(hosts[0])
     for host in hosts:
         host.add_disks(*(f"d{number}" for number in range(disks)))
     for host in hosts:
         host.wait_for_disks(["alive"] * disks)
-    cluster.point = cluster.mount("m")
+    cluster.point = cluster.mount(name="m")
     return hosts
 
 
@@ -98,19 +77,19 @@ def a_frozen_disk_stops_no_other(cluster):
     mount_ext4(cluster, host.root / "ext4")
     host.add_disks("ext4")
     host.wait_for_disks(["alive"] * 4)
-    cluster.run("group add --count 3")
+    cluster.group_add(count=3)
     for group in 2, 3, 4:
-        cluster.run(f"slot move {(group - 1) * 1_024}-{group * 1_024 - 1} --to {group}")
+        cluster.slot_move(f"{(group - 1) * 1_024}-{group * 1_024 - 1}", to=group)
     data = os.urandom(16 * MIB)
     write(cluster.point / "before", data)
     writer = verifying_writer(cluster.point)
     writer.wait_for_progress(1)
     with frozen(host.root / "ext4"):
         host.wait_for_disks(["alive"] * 3 + ["stalled"])
-        assert f"hangs in {host.root}/ext4" in " ".join(cluster.attempt("status").stdout.split())
+        assert f"hangs in {host.root}/ext4" in cluster.status()
         old = host.servers["chunk"]
         old.send_signal(signal.SIGUSR2)
-        wait_until("the permit is refused", lambda: "hangs" in cluster.attempt("upgrade status").stdout)
+        wait_until("the permit is refused", lambda: "hangs" in cluster.upgrade_status.attempt().stdout)
         writer.wait_for_progress(1)
 
         began = time.monotonic()
@@ -127,12 +106,12 @@ def a_frozen_disk_stops_no_other(cluster):
     assert old.wait() == 0
     host.wait_for_disks(["alive"] * 4)
     writer.finish(1)
-    assert (cluster.mount("fresh") / "before").read_bytes() == data
-    wait_until("fsck finds nothing", lambda: cluster.attempt("fsck").returncode == 0)
+    assert (cluster.mount(name="fresh") / "before").read_bytes() == data
+    wait_until("fsck finds nothing", cluster.fsck.succeeds)
 
 
 def answering_disks(cluster, host):
-    own = [disk for disk in cluster.status()["chunk_servers"] if disk["address"].startswith(f"{host.address}:")]
+    own = [disk for disk in cluster.status_json()["chunk_servers"] if disk["address"].startswith(f"{host.address}:")]
     return sum("parts" in disk for disk in own)
 
 
@@ -141,15 +120,15 @@ def a_host_outlives_its_first_disk(cluster):
     data = os.urandom(32 * MIB)
     write(cluster.point / "before", data)
     writer = verifying_writer(cluster.point)
-    cluster.run("node drain 102 --wait")
-    assert "disks/d0.toml" in cluster.run("node retire 102")
+    cluster.node_drain(102, wait=True)
+    assert "disks/d0.toml" in cluster.node_retire(102)
     (host.settings / "disks/d0.toml").unlink()
     wait_until("the disk is closed", lambda: subprocess.run(["flock", "-n", host.root / "d0", "true"]).returncode == 0)
-    cluster.check_refused("in a MooseNG mount", "node add-disk --yes --root", host.root, cluster.point / "disk")
+    cluster.node_add_disk.check_refused("in a MooseNG mount", cluster.point / "disk", yes=True, root=host.root)
     identity = host.root / "d1/identity"
     own = identity.read_bytes()
     identity.write_bytes((host.root / "d2/identity").read_bytes())
-    cluster.check_refused("mount the disk of server", "node add-disk --yes --root", host.root, host.root / "d1")
+    cluster.node_add_disk.check_refused("mount the disk of server", host.root / "d1", yes=True, root=host.root)
     identity.write_bytes(own)
     host.add_disks("new")
     host.wait_for_disks(["alive"] * 3)
@@ -162,8 +141,8 @@ def a_host_outlives_its_first_disk(cluster):
     wait_until("the server has restarted", lambda: listener() not in ([], before))
     wait_until("all its disks answer", lambda: answering_disks(cluster, host) == 3)
     writer.finish(2)
-    assert (cluster.mount("fresh") / "before").read_bytes() == data
-    wait_until("the cluster is healthy", lambda: cluster.attempt("status").returncode == 0)
+    assert (cluster.mount(name="fresh") / "before").read_bytes() == data
+    wait_until("the cluster is healthy", cluster.cluster_status.succeeds)
 
 
 CASES = [a_frozen_disk_stops_no_other, a_host_outlives_its_first_disk]

@@ -1,14 +1,11 @@
 """Encryption at rest: what the disks reveal, rotation under load, erasure, and a wrong master key."""
 import errno
-import json
 import os
-import signal
 import subprocess
-import tempfile
 import time
 from pathlib import Path
 
-from cluster import LARGE_MIB, MIB, age, check_equal, shell, write
+from four_groups import LARGE_MIB, MIB, age, check_equal, shell, write
 from harness import Writer, run, wait_until
 
 MARKER = b"no disk may have this line\n"
@@ -24,7 +21,7 @@ def files_with(text, *paths):
 
 def keys(cluster):
     def counted():
-        report = json.loads(cluster.run("key ls --json"))
+        report = cluster.key_ls.json()
         return report["erased"] and report
 
     return wait_until("all groups count their slices", counted)
@@ -38,8 +35,8 @@ def wait_for_state(cluster, version, state):
 def start_encrypted(cluster):
     """Returns a mount with a disk cache, which has known of the key from its start."""
     cluster.start()
-    cluster.run("key create default")
-    return cluster.mount("cached", "--cache-dir", cluster.root / "cache")
+    cluster.key_create("default")
+    return cluster.mount(name="cached", cache_dir=cluster.root / "cache")
 
 
 def keys_rotate_under_load(cluster):
@@ -55,29 +52,29 @@ def keys_rotate_under_load(cluster):
         write(point / f"work/synced-{step}", marked(3_000))
 
     load("first")
-    cluster.run("snapshot create /work before")
+    cluster.snapshot_create("/work", "before")
     with cluster.faults():
         writer = Writer(load, sleep_seconds=2)
         for version in 1, 2:
-            cluster.check_refused("is the current one", f"key destroy default {version}")
-            cluster.run("key rotate default --rewrite")
+            cluster.key_destroy.check_refused("is the current one", "default", version)
+            cluster.key_rotate("default", rewrite=True)
             # It must be refused until it is harmless.
-            wait_until("the version is destroyed", lambda: cluster.attempt(f"key destroy default {version}").returncode == 0)
+            wait_until("the version is destroyed", lambda: cluster.key_destroy.succeeds("default", version))
         writer.wait_for_progress(1)
         writer.finish()
     write(point / "inline", marked(3_000))
-    cluster.run("backup", cluster.root / "backup")
-    fresh = cluster.mount("fresh", "--cache-dir", cluster.root / "fresh-cache")
+    cluster.backup_create(cluster.root / "backup")
+    fresh = cluster.mount(name="fresh", cache_dir=cluster.root / "fresh-cache")
     for tree in ".mooseng/snapshots/before/first", *range(writer.done):
         check_equal(source, fresh / f"work/{tree}")
     shell(f"{fio} --verify_only", fresh / "work")
-    cluster.run("cache warm", fresh / "work/first")
+    cluster.cache_warm(fresh / "work/first")
     report = keys(cluster)
     assert report["erased"]["slices"] == report["without_key"]["slices"] == 0, report
     places = [cluster.root / name for name in ("data", "cache", "fresh-cache", "backup")]
     assert files_with("synced-first", *places), "names are not encrypted"
     assert not (found := files_with(MARKER, *places)), found
-    cluster.run("fsck")
+    cluster.fsck()
 
 
 def keys_follow_their_format(cluster):
@@ -85,9 +82,9 @@ def keys_follow_their_format(cluster):
     point, data = cluster.start(), cluster.root / "data"
     write(point / "file", marked(2 * MIB))
     assert files_with(MARKER, data)
-    cluster.run("key create default")
+    cluster.key_create("default")
     wait_until("the plain parts are gone", lambda: not files_with(MARKER, data))
-    cluster.run("backup", cluster.root / "backup")
+    cluster.backup_create(cluster.root / "backup")
     plain, master = marked(2 * MIB), data / "credentials/master.key"
     decrypt = Path(__file__).with_name("decrypt")
     secrets, text = run(decrypt, master, cluster.root / "backup", next(data.rglob("*.part"))).split("\n", 1)
@@ -95,35 +92,35 @@ def keys_follow_their_format(cluster):
     for path in filter(os.path.isfile, data.glob("meta-1/**/*")):
         assert not any(bytes.fromhex(secret) in path.read_bytes() for secret in secrets.split()), path
 
-    cluster.run("key rotate default")
-    cluster.check_refused("--rewrite", "key destroy default 1")
-    cluster.run("key rotate default --rewrite")
+    cluster.key_rotate("default")
+    cluster.key_destroy.check_refused("--rewrite", "default", 1)
+    cluster.key_rotate("default", rewrite=True)
     wait_for_state(cluster, 1, "held")
-    cluster.check_refused("only backups", "key destroy default 1")
-    cluster.run("backup --release --yes")
+    cluster.key_destroy.check_refused("only backups", "default", 1)
+    cluster.backup_release(yes=True)
     wait_for_state(cluster, 1, "unused")
-    cluster.run("key destroy default 1")
-    assert (cluster.mount("fresh") / "file").read_bytes() == plain
+    cluster.key_destroy("default", 1)
+    assert (cluster.mount(name="fresh") / "file").read_bytes() == plain
 
 
 def keys_erase_one_customer(cluster):
     point = start_encrypted(cluster)
-    cluster.check_refused("key create acme", "class define acme copies=2 --key acme")
-    cluster.run("key create acme")
-    cluster.check_refused("exists", "key create acme")
-    cluster.run("class define acme copies=2 --key acme")
+    cluster.class_define.check_refused("key create acme", "acme", "copies=2", key="acme")
+    cluster.key_create("acme")
+    cluster.key_create.check_refused("exists", "acme")
+    cluster.class_define("acme", "copies=2", key="acme")
     shell("mkdir acme other", point)
-    cluster.run("class set /acme acme")
+    cluster.class_set("/acme", "acme")
     lengths = {"large": MIB, "small": 100}
     for directory in "other", "acme":
         for name, length in lengths.items():
             write(point / directory / name, marked(length))
-    cluster.run("snapshot create /acme before")
-    cluster.check_refused("still get acme", "key destroy acme")
-    cluster.check_refused("has no version 1", "key destroy acme 1 --erase --yes")
-    cluster.run("key destroy acme --erase --yes")
+    cluster.snapshot_create("/acme", "before")
+    cluster.key_destroy.check_refused("still get acme", "acme")
+    cluster.key_destroy.check_refused("has no version 1", "acme", 1, erase=True, yes=True)
+    cluster.key_destroy("acme", erase=True, yes=True)
     write(point / "acme/new", marked(100))
-    fresh = cluster.mount("fresh")
+    fresh = cluster.mount(name="fresh")
     for name, length in lengths.items():
         assert (fresh / "other" / name).read_bytes() == marked(length)
         for directory in "acme", "acme/.mooseng/snapshots/before":
@@ -131,31 +128,31 @@ def keys_erase_one_customer(cluster):
                 raise AssertionError((fresh / directory / name).read_bytes()[:100])
             except OSError as error:
                 assert error.errno == errno.EIO, error
-    assert "erased with their key" in cluster.attempt("status").stdout
-    assert sorted(cluster.run("file ls --unreadable").split()) == ["/acme/large", "/acme/small"]
-    assert "key is destroyed" in cluster.run("file info /acme/large")
+    assert "erased with their key" in cluster.status()
+    assert sorted(cluster.file_ls(unreadable=True).split()) == ["/acme/large", "/acme/small"]
+    assert "key is destroyed" in cluster.file_info("/acme/large")
     wait_until("a later small write reaches the chunk servers", lambda: keys(cluster)["versions"][-1]["used"]["bytes"])
     assert (fresh / "acme/new").read_bytes() == marked(100)
-    cluster.run("class set -r /acme copies=2")
-    cluster.run("snapshot rm /acme before")
+    cluster.class_set("/acme", "copies=2", recursive=True)
+    cluster.snapshot_rm("/acme", "before")
     cluster.check_all_returns()
 
 
 def keys_spare_the_trash(cluster):
     """A backup holds the old parts, so a rewrite of all data would fill the disks."""
     point = cluster.start(chunks=2, chunk_mib=1_200)
-    cluster.run("key create default")
+    cluster.key_create("default")
     for number in range(36):
         write(point / str(number), marked(16 * MIB))
     age(point)
     shell("rm 0 1 2 3; sync .", point)
-    cluster.run("backup", cluster.root / "backup")
+    cluster.backup_create(cluster.root / "backup")
     before = cluster.stored_bytes()
-    cluster.run("key rotate default --rewrite")
+    cluster.key_rotate("default", rewrite=True)
     wait_until("the rewrite has begun", lambda: cluster.stored_bytes() > before + 200 * MIB)
     time.sleep(30)
-    assert cluster.status()["trash"]["files"] == 4 and keys(cluster)["versions"][0]["state"] == "rewriting"
-    cluster.run("backup --release --yes")
+    assert cluster.status_json()["trash"]["files"] == 4 and keys(cluster)["versions"][0]["state"] == "rewriting"
+    cluster.backup_release(yes=True)
     wait_for_state(cluster, 1, "unused")
 
 
@@ -164,14 +161,13 @@ def keys_wait_for_the_master_key(cluster):
 
     def restart_with(text):
         path.write_text(text)
-        for pid in run("pgrep", "-P", str(cluster.up.pid), "-f", " meta --data ").split():
-            os.kill(int(pid), signal.SIGKILL)
+        cluster.signal_servers("meta")
 
     writer = Writer(lambda step: write(point / str(step), marked(3_000)))
     writer.wait_for_progress(2)
     right = path.read_text()
     restart_with("0" * 64)
-    wait_until("`status` has the remedy", lambda: cluster.attempt("status").stdout.count("cannot open 1 key version") == 3)
+    wait_until("`status` has the remedy", lambda: cluster.cluster_status.attempt().stdout.count("cannot open 1 key version") == 3)
     time.sleep(10)
     restart_with(right)
     writer.wait_for_progress(2)
@@ -182,27 +178,26 @@ def keys_wait_for_the_master_key(cluster):
 
 def keys_of_a_new_host(cluster):
     """`cluster init` encrypts from the start, and its data outlive the first master key."""
-    cluster.root = root = Path(cluster.enter_context(tempfile.TemporaryDirectory(dir="/var/tmp")))
-    cluster.tmpfs(root, 16_000)
-    os.environ["MOOSENG_CREDENTIALS"] = str(root / "etc/mooseng")
-    printed = cluster.run("cluster init --address 127.0.0.2 --root", root)
+    root = cluster.root
+    cluster.variables["MOOSENG_CREDENTIALS"] = root / "etc/mooseng"
+    printed = cluster.cluster_init(address="127.0.0.2", root=root)
     commands = [line.split()[1:] for line in printed.splitlines() if line.startswith(("  mooseng meta", "  mooseng chunk"))]
-    meta, _ = (cluster.spawn(*command) for command in commands)
-    wait_until("the disk has reported", lambda: "1 of 1 alive" in cluster.attempt("status").stdout)
-    cluster.run("class set / copies=1")
-    point, lengths = cluster.mount("m"), (100, 100_000, MIB)
+    meta, _ = (cluster.spawn(cluster.line(*command)) for command in commands)
+    cluster.wait_for_chunk_servers(1)
+    cluster.class_set("/", "copies=1")
+    point, lengths = cluster.mount(name="m"), (100, 100_000, MIB)
     for length in lengths:
         write(point / str(length), marked(length))
-    cluster.run("backup", root / "old")
-    cluster.run("ca rotate --forget --yes")
+    cluster.backup_create(root / "old")
+    cluster.ca_rotate(forget=True, yes=True)
     assert len((root / "etc/mooseng/master.key").read_text().split()) == 1
-    cluster.check_refused("does not open", "backup --verify", root / "old")
+    cluster.backup_verify.check_refused("does not open", root / "old")
     meta.kill()
     meta.wait()
-    cluster.spawn(*commands[0])
-    cluster.run("backup", root / "new")
-    cluster.run("backup --verify", root / "new")
-    fresh = cluster.mount("fresh")
+    cluster.spawn(meta.args)
+    cluster.backup_create(root / "new")
+    cluster.backup_verify(root / "new")
+    fresh = cluster.mount(name="fresh")
     assert all((fresh / str(length)).read_bytes() == marked(length) for length in lengths)
     assert files_with("MSB1", root / "var"), "the store is elsewhere"
     assert not (found := files_with(MARKER, root / "var", root / "old", root / "new")), found

@@ -1,10 +1,8 @@
 """Stages and compression."""
-import json
 import os
 import shutil
-import signal
 
-from cluster import LARGE_MIB, MIB, write
+from four_groups import LARGE_MIB, MIB, write
 from harness import Writer, run, wait_until
 
 FILE_BYTES = LARGE_MIB * MIB
@@ -21,14 +19,14 @@ def verify(path):
 
 def make_directory(cluster, name, *stages):
     """Returns a new directory in a new class of the same name."""
-    cluster.run("class define", name, *stages)
+    cluster.class_define(name, *stages)
     (cluster.point / name).mkdir()
-    cluster.run(f"class set /{name} {name}")
+    cluster.class_set(f"/{name}", name)
     return cluster.point / name
 
 
 def summary(cluster, name):
-    return next(one for one in json.loads(cluster.run("class ls --json")) if one["name"] == name)
+    return next(one for one in cluster.class_ls.json() if one["name"] == name)
 
 
 def stage_bytes(cluster, name):
@@ -38,20 +36,18 @@ def stage_bytes(cluster, name):
 def restore(cluster, backup):
     """All metadata servers lose their disks. Returns a new mount."""
     run("umount", cluster.point)
-    cluster.up.send_signal(signal.SIGINT)
-    cluster.up.wait()
-    data = cluster.root / "data"
-    for directory in data.glob("meta-?"):
+    cluster.stop_up()
+    for directory in cluster.data.glob("meta-?"):
         identity = (directory / "identity").read_bytes()
         shutil.rmtree(directory)
         directory.mkdir(0o700)
         if directory.name != "meta-1":
             (directory / "identity").write_bytes(identity)
-    os.environ["MOOSENG_CREDENTIALS"] = str(data / "credentials")
-    cluster.run(f"restore {backup} --data {data}/meta-1 --server 1 --listen 127.0.0.1:9421 --journal-segment 16MiB")
-    cluster.up = cluster.spawn(*cluster.up.args[1:])
-    wait_until("the restore is confirmed", lambda: cluster.attempt("cluster confirm --yes").returncode == 0)
-    return cluster.mount("restored")
+    cluster.variables["MOOSENG_CREDENTIALS"] = cluster.data / "credentials"
+    cluster.cluster_restore(backup, **cluster.restore_flags())
+    cluster.spawn_up(cluster.up.args)
+    wait_until("the restore is confirmed", lambda: cluster.cluster_confirm.succeeds(yes=True))
+    return cluster.mount(name="restored")
 
 
 def shared_through_stages(cluster):
@@ -65,14 +61,14 @@ def shared_through_stages(cluster):
         paths.append(top / str(number) / "copy")
         run("cp", paths[0], paths[-1])
     paths.append(cluster.snapshot("/media", "before") / "file")
-    cluster.run("backup", cluster.root / "backup")
+    cluster.backup_create(cluster.root / "backup")
 
     def has_moved():
         return stage_bytes(cluster, "media") == [0, FILE_BYTES]
 
     reader = Writer(lambda step: verify(paths[step % len(paths)]))
     with cluster.faults():
-        cluster.run("class define media copies=3", "after=1s ec=4+2")
+        cluster.class_define("media", "copies=3", "after=1s ec=4+2")
         wait_until("all slices are in the second stage", has_moved)
     reader.finish(steps=len(paths))
 
@@ -81,13 +77,13 @@ def shared_through_stages(cluster):
     paths = [point / path.relative_to(cluster.point) for path in paths]
     verify(paths[0])
     wait_until("all slices are in the first stage", lambda: stage_bytes(cluster, "media") == [FILE_BYTES, 0])
-    cluster.run("backup --release --yes")
-    cluster.run("class define media copies=3", "after=1s ec=4+2")
+    cluster.backup_release(yes=True)
+    cluster.class_define("media", "copies=3", "after=1s ec=4+2")
     wait_until("the old parts are deleted", lambda: has_moved() and cluster.stored_bytes() < 1.6 * FILE_BYTES)
     print(f"twelve views of a file take {cluster.stored_bytes() / FILE_BYTES:.2f} times its size")
     for path in paths:
         verify(path)
-    cluster.run("fsck --verify")
+    cluster.fsck(verify=True)
 
 
 def compression(cluster):
@@ -123,7 +119,7 @@ def slice_memory(cluster):
         assert 0 < each < 400
 
     def has_two_parts_each():
-        return sum(disk.get("parts", 0) for disk in cluster.status()["chunk_servers"]) == 2 * count
+        return sum(disk.get("parts", 0) for disk in cluster.status_json()["chunk_servers"]) == 2 * count
 
     def has_grown_by(extra):
         stored = summary(cluster, "sized")["stages"][0]["stored_bytes"]
@@ -131,7 +127,7 @@ def slice_memory(cluster):
 
     top = make_directory(cluster, "sized", "copies=2")
     measure("a file with one slice", lambda: [write(top / str(name), data) for name in range(count)], lambda: has_grown_by(0))
-    measure("a key and an alias", lambda: cluster.run("key create default"), lambda: has_grown_by(17 * 16))
+    measure("a key and an alias", lambda: cluster.key_create("default"), lambda: has_grown_by(17 * 16))
 
 
 CASES = [shared_through_stages, compression, slice_memory]

@@ -17,15 +17,15 @@ def connections(pid):
 
 def measure(cluster, hosts):
     """Returns the most connections of a metadata server, whichever leads, and the mount's bytes per second."""
-    wait_until("the groups are healthy", lambda: all(group["state"] == "healthy" for group in cluster.status()["groups"]))
+    wait_until("the groups are healthy", lambda: all(group["state"] == "healthy" for group in cluster.status_json()["groups"]))
     # The mount fetches the changed table once.
     os.statvfs(cluster.point)
-    mount = run("pgrep", "-P", str(os.getpid()), "-f", " mount --state ").strip()
+    mount = cluster.mounts[cluster.point].pid
     before = connections(mount)
     time.sleep(SECONDS)
     rate = sum(count - before[ends] for ends, count in connections(mount).items() if ends in before) // SECONDS
     most = max(len(connections(host.servers["meta"].pid)) for host in hosts)
-    disks = len(cluster.status()["chunk_servers"])
+    disks = len(cluster.status_json()["chunk_servers"])
     print(f"{disks} disks: a metadata server has up to {most} connections, an idle mount {rate} bytes a second", flush=True)
     return most, rate
 
@@ -34,7 +34,7 @@ def idle_traffic_ignores_the_disks(cluster):
     # The empty stores would take 36 GiB.
     os.environ["MOOSENG_CHUNK_SEGMENT"] = "1MiB"
     hosts = start_hosts(cluster, count=4, disks=6)
-    cluster.run("group add --count 3")
+    cluster.group_add(count=3)
     most_before, rate_before = measure(cluster, hosts)
     for host in hosts:
         host.add_disks(*(f"d{number}" for number in range(6, 96)))

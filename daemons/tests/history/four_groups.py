@@ -1,20 +1,17 @@
 """A cluster of four groups with a mount, its faults, PostgreSQL on it, and MooseFS beside it."""
 import contextlib
-import json
 import math
 import os
 import random
 import shutil
 import signal
 import subprocess
-import sys
-import tempfile
 import time
 from pathlib import Path
 
+from cluster import Cluster
 from harness import Writer, run, wait_until
 
-BINARY = os.path.abspath(sys.argv[1])
 MIB = 1 << 20
 LARGE_MIB = int(os.environ.get("MOOSENG_MIB", 256))
 
@@ -41,84 +38,58 @@ def check_equal(source, target):
     assert not differences, differences[:2_000]
 
 
-class Cluster(contextlib.ExitStack):
-    def start(self, *options, chunks=3, chunk_mib=None, shared_mib=None):
-        """Returns the mount point."""
-        self.root = Path(self.enter_context(tempfile.TemporaryDirectory(dir="/var/tmp")))
+class FourGroups(Cluster):
+    """Four groups with their data in memory, a mount at `point`, and faults."""
+
+    def set_up(self):
         # The trash gives way on a full disk, and that of the computer may be full.
         self.tmpfs(self.root, 16_000)
+
+    def start(self, chunks=3, chunk_mib=None, shared_mib=None, **flags):
+        """Returns the mount point."""
         if shared_mib:
-            self.tmpfs(self.root / "data", shared_mib)
-        for server in range(101, 101 + chunks) if chunk_mib else ():
-            self.tmpfs(self.root / f"data/chunk-{server}", chunk_mib)
-        options = "--chunks", str(chunks), "--groups", "4", "--mount", "none", *options
-        self.up = self.spawn("up", "--data", self.root / "data", *options)
-        wait_until("all chunk servers have reported", lambda: f"{chunks} of {chunks} alive" in self.attempt("status").stdout)
+            self.tmpfs(self.data, shared_mib)
+        if chunk_mib:
+            self.limit_disks(chunks, chunk_mib)
+        self.start_servers(chunks, groups=4, **flags)
         # In a PID namespace, this is not the default, as it is on a host.
         os.environ["MOOSENG_MOUNT_SYNCFS"] = "true"
-        self.point = self.mount("m")
+        self.point = self.mount(name="m")
         return self.point
 
-    def tmpfs(self, path, mib):
-        path.mkdir(parents=True, exist_ok=True)
-        run("mount", "-t", "tmpfs", "-o", f"mode=755,size={mib}m", "data", path)
-        self.callback(run, "umount", "--lazy", path)
+    def start_servers(self, chunks=3, **flags):
+        self.spawn_up(chunks=chunks, mount="none", **flags)
+        self.wait_for_chunk_servers(chunks)
 
-    def spawn(self, *arguments):
-        process = self.enter_context(subprocess.Popen([BINARY, *arguments], stdout=sys.stderr))
-        self.callback(process.send_signal, signal.SIGINT)
-        return process
-
-    def mount(self, name, *options):
-        point = self.root / name
-        point.mkdir()
-        self.spawn("mount", "--state", self.root, *options, point)
-        wait_until(f"{point} is mounted", point.is_mount)
-        return point
-
-    def attempt(self, words, *arguments):
-        return subprocess.run([BINARY, *words.split(), *arguments], capture_output=True, text=True)
-
-    def run(self, words, *arguments):
-        return run(BINARY, *words.split(), *arguments)
-
-    def check_refused(self, mention, words, *arguments):
-        """The command must fail with one line."""
-        done = self.attempt(words, *arguments)
-        assert done.returncode != 0 and len(done.stderr.splitlines()) == 1 and mention in done.stderr, done
+    def restore_flags(self):
+        """Where a restore puts the first metadata server of `up`."""
+        return {"data": self.data / "meta-1", "server": 1, "listen": "127.0.0.1:9421", "journal_segment": "16MiB"}
 
     def snapshot(self, path, name):
         run("sync", self.point)
-        self.run("snapshot create", path, name)
+        self.snapshot_create(path, name)
         return self.point / path[1:] / ".mooseng/snapshots" / name
 
-    def status(self):
-        return json.loads(self.attempt("status --json").stdout)
-
     def stored_bytes(self):
-        return sum(server.get("bytes", math.inf) for server in self.status()["chunk_servers"])
+        return sum(server.get("bytes", math.inf) for server in self.status_json()["chunk_servers"])
 
     def has_on_disk(self, text):
         return subprocess.run(["grep", "-rqsF", text, *self.root.glob("data/chunk-10?")]).returncode == 0
 
     def memory_bytes(self):
-        return sum(group["memory_bytes"] for group in self.status()["groups"])
+        return sum(group["memory_bytes"] for group in self.status_json()["groups"])
 
     def check_all_returns(self):
         """Removes all files and purges them. No snapshot may be left."""
         shell("rm -rf ./*; sync .", self.point)
-        self.run("trash purge / --yes")
+        self.trash_purge("/", yes=True)
         wait_until("all parts are deleted", lambda: self.stored_bytes() == 0)
-        wait_until("only the root is left", lambda: sum(group["inodes"] for group in self.status()["groups"]) == 1)
-        self.run("fsck")
+        wait_until("only the root is left", lambda: sum(group["inodes"] for group in self.status_json()["groups"]) == 1)
+        self.fsck()
 
-    def server_pid(self, server):
-        """The process of a metadata server."""
-        return int(run("pgrep", "-P", str(self.up.pid), "-f", f" meta --data .* --server {server} "))
-
-    def kill_server(self, server):
-        """Kills a metadata server, which `up` restarts."""
-        os.kill(self.server_pid(server), signal.SIGKILL)
+    def kill_leader(self):
+        """Kills the leader of the first group, which `up` restarts."""
+        self.signal_servers(f"meta-{self.status_json()['groups'][0]['leader']}")
 
     @contextlib.contextmanager
     def faults(self):
@@ -127,11 +98,11 @@ class Cluster(contextlib.ExitStack):
         def fault(step):
             groups = wait_until("the groups are healthy", healthy_groups)
             first = random.randrange(3_072)
-            self.run(f"slot move {first}-{first + 1_023} --to {random.choice(groups)['group']}")
-            self.kill_server(groups[step % len(groups)]["leader"])
+            self.slot_move(f"{first}-{first + 1_023}", to=random.choice(groups)['group'])
+            self.signal_servers(f"meta-{groups[step % len(groups)]['leader']}")
 
         def healthy_groups():
-            groups = self.status()["groups"]
+            groups = self.status_json()["groups"]
             return all(group["state"] == "healthy" for group in groups) and groups
 
         faults = Writer(fault, sleep_seconds=8)
@@ -145,7 +116,7 @@ def mount_moosefs(cluster):
     top, master = cluster.root / "moosefs", "10.99.7.1"
 
     def spawn(*command):
-        cluster.callback(cluster.enter_context(subprocess.Popen(command, stdout=sys.stderr)).kill)
+        cluster.spawn(command, stop=signal.SIGKILL)
 
     def start_server(program, address, **settings):
         run("ip", "address", "add", f"{address}/32", "dev", "lo")
