@@ -1,63 +1,31 @@
 //! Stories of groups that the balancer adds, fills and removes, and of servers that run out of memory.
 
-use crate::testbed::client::{Client, TIMEOUT, attr, connect, create, file_name, mkdir, servers};
-use crate::testbed::{Testbed, assert_guards, name};
+use crate::testbed::client::{TIMEOUT, attr, connect, create, file_name, mkdir};
+use crate::testbed::cluster::Cluster;
+use crate::testbed::{assert_guards, name};
 use mooseng_client::ClientError;
 use mooseng_core::env::sleep;
 use mooseng_core::id::InodeId;
-use mooseng_core::namespace::{Op, Outcome, Query};
-use mooseng_core::time::Instant;
+use mooseng_core::namespace::{Op, Query};
 use mooseng_meta_server::MetaServerConfig;
-use mooseng_net::hosts::LeaderRoute;
 use mooseng_net::proto::groups::{AddGroupRequest, LayoutClient, MoveLeaderRequest, RemoveGroupRequest};
-use mooseng_net::proto::slot_moves::{GroupSize, MoveSlotsRequest, SlotBalanceRequest, SlotMovesClient};
-use mooseng_net::rpc::{CallError, Channel, ChannelConfig};
+use mooseng_net::proto::slot_moves::{GroupSize, SlotBalanceRequest, SlotMovesClient};
 use mooseng_sim_machine::Fault;
 use std::pin::pin;
 use std::sync::mpsc;
 use std::time::Duration;
 
-struct Cluster {
-    testbed: Testbed,
-    operator: Client,
+fn start_balanced(groups: u16, adjust: impl Fn(&mut MetaServerConfig)) -> Cluster {
+    Cluster::start(groups, |config| {
+        config.balance_pause = Some(Duration::from_millis(500));
+        config.files.session_lifetime = Duration::from_secs(6);
+        adjust(config);
+    })
 }
 
 impl Cluster {
-    fn start(groups: u16, adjust: impl Fn(&mut MetaServerConfig)) -> Self {
-        let mut testbed = Testbed::with_groups(0, 3, None, groups);
-        for server in 1..=3 {
-            testbed.start_with(server, |config| {
-                config.balance_pause = Some(Duration::from_millis(500));
-                config.files.session_lifetime = Duration::from_secs(6);
-                adjust(config);
-            });
-        }
-        testbed.wait(3);
-        Self { operator: connect(&mut testbed, "operator", false), testbed }
-    }
-
-    fn call<T: Send + 'static, F: Future<Output = Result<T, CallError>> + Send>(
-        &mut self,
-        call: impl Fn(Channel, Instant) -> F + Send + Sync + 'static,
-    ) -> T {
-        let env = self.testbed.sim.env(self.operator.0);
-        let mut route = LeaderRoute::new(&env, servers(), ChannelConfig::default(), TIMEOUT);
-        let called = self.testbed.sim.run(self.operator.0, TIMEOUT, async move { route.call(call).await });
-        called.expect("in time").expect("a reply")
-    }
-
-    fn change(&mut self, op: Op) -> Result<Outcome, ClientError> {
-        let (node, session) = self.operator.clone();
-        Ok(self
-            .testbed
-            .sim
-            .run(node, TIMEOUT, async move { session.mutate(&op).await })
-            .expect("in time")?
-            .outcome)
-    }
-
     fn make(&mut self, op: Op) -> InodeId {
-        attr(self.change(op).expect("a reply")).inode
+        attr(self.change(op)).inode
     }
 
     /// Each directory is in the one before.
@@ -76,7 +44,7 @@ impl Cluster {
     }
 
     /// Returns whether the group is gone.
-    fn remove(&mut self, group: u64) -> bool {
+    fn remove_group(&mut self, group: u64) -> bool {
         let request = RemoveGroupRequest { group };
         self.call(
             move |channel, end| async move { LayoutClient::new(channel).remove_group(&request, end).await },
@@ -99,12 +67,7 @@ impl Cluster {
             move |channel, end| async move { LayoutClient::new(channel).add_group(&request, end).await },
         );
         self.testbed.wait(2);
-        self.call(|channel, end| async move {
-            let slots = vec![InodeId::ROOT.slot().get().into()];
-            SlotMovesClient::new(channel)
-                .move_slots(&MoveSlotsRequest { source: 1, target: 2, slots }, end)
-                .await
-        });
+        self.move_slot(InodeId::ROOT, 1, 2);
     }
 
     fn is_at_rest(&mut self) -> bool {
@@ -116,7 +79,7 @@ impl Cluster {
 
 #[test]
 fn groups_are_added_and_filled_unless_the_balancer_is_off() {
-    let mut cluster = Cluster::start(1, |config| {
+    let mut cluster = start_balanced(1, |config| {
         config.balance.split.memory = 1_024;
         config.balance.number_max = 3;
     });
@@ -134,7 +97,7 @@ fn groups_are_added_and_filled_unless_the_balancer_is_off() {
 
 #[test]
 fn busy_directories_are_spread_over_two_groups() {
-    let mut cluster = Cluster::start(1, |config| config.balance.split.load = 15);
+    let mut cluster = start_balanced(1, |config| config.balance.split.load = 15);
     for inode in cluster.make_chain(3) {
         let (node, session) = cluster.operator.clone();
         let env = cluster.testbed.sim.env(node);
@@ -152,13 +115,13 @@ fn busy_directories_are_spread_over_two_groups() {
 
 #[test]
 fn a_server_that_has_missed_a_removal_deletes_its_replica() {
-    let mut cluster = Cluster::start(1, |_| {});
+    let mut cluster = start_balanced(1, |_| {});
     cluster.add_second_group();
     let chain = cluster.make_chain(2);
     cluster.testbed.crash(3);
-    cluster.remove(2);
+    cluster.remove_group(2);
     cluster.testbed.wait(6);
-    assert!(cluster.remove(2));
+    assert!(cluster.remove_group(2));
     cluster.testbed.start(3);
     cluster.testbed.wait(4);
     (1..=3).for_each(|server| assert_eq!(cluster.testbed.list(server, "group-2"), ["dropped"]));
@@ -169,7 +132,7 @@ fn a_server_that_has_missed_a_removal_deletes_its_replica() {
 #[test]
 fn a_group_stays_until_it_has_answered_its_last_retry() {
     assert_guards(&["group-left-with-a-change-in-flight", "group-removed-before-its-clients-leave"], || {
-        let mut cluster = Cluster::start(1, |_| {});
+        let mut cluster = start_balanced(1, |_| {});
         cluster.add_second_group();
         cluster.move_leader(2, 2);
         let (node, session) = connect(&mut cluster.testbed, "client", false);
@@ -192,16 +155,16 @@ fn a_group_stays_until_it_has_answered_its_last_retry() {
             let _ = sender.send(change.await);
             std::future::pending().await
         });
-        cluster.remove(2);
+        cluster.remove_group(2);
         cluster.testbed.wait(15);
         matches!(replies.try_recv(), Ok(Ok(reply)) if reply.outcome.is_ok() && reply.group.0 == 2)
-            && cluster.remove(2)
+            && cluster.remove_group(2)
     });
 }
 
 #[test]
 fn a_follower_without_memory_stops_growth_in_all_its_groups_but_no_deletion() {
-    let mut cluster = Cluster::start(2, |config| {
+    let mut cluster = start_balanced(2, |config| {
         config.memory_budget = (config.server.0 == 3).then_some(100_000);
         config.files.remote_directories_percent = Some(100);
     });
@@ -209,11 +172,12 @@ fn a_follower_without_memory_stops_growth_in_all_its_groups_but_no_deletion() {
     let chain = cluster.make_chain(1);
     let long_name = |number: usize| format!("{number:0250}");
     let is_refused = |result| matches!(result, Err(ClientError::NoSpace { .. }));
-    let count = (0..1_000).find(|number| is_refused(cluster.change(create(chain[1], &long_name(*number)))));
-    assert!(is_refused(cluster.change(create(chain[0], "file"))));
+    let count =
+        (0..1_000).find(|number| is_refused(cluster.try_change(create(chain[1], &long_name(*number)))));
+    assert!(is_refused(cluster.try_change(create(chain[0], "file"))));
     for number in 0..count.expect("the budget ends") {
         let unlink = Op::Unlink { parent: chain[1], name: file_name(&long_name(number)), expected: None };
-        assert!(matches!(cluster.change(unlink), Ok(Ok(_))));
+        assert!(matches!(cluster.try_change(unlink), Ok(Ok(_))));
     }
     cluster.testbed.wait(1);
     chain.into_iter().for_each(|directory| _ = cluster.make(create(directory, "file")));

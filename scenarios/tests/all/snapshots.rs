@@ -1,13 +1,14 @@
 //! Stories of an operator's snapshots, on three servers with three groups.
 
-use crate::testbed::client::{Client, TIMEOUT, attr, connect, create, file_name, servers};
-use crate::testbed::{Testbed, assert_guards, change, name};
+use crate::testbed::client::{TIMEOUT, attr, create, file_name, servers};
+use crate::testbed::cluster::Cluster;
+use crate::testbed::{assert_guards, change, name};
 use futures::future::{join, join_all};
 use mooseng_core::env::{Env, sleep};
 use mooseng_core::history::{Snapshot, SnapshotNumber};
 use mooseng_core::id::InodeId;
 use mooseng_core::limit;
-use mooseng_core::namespace::{Op, Outcome, RenameMode};
+use mooseng_core::namespace::{Op, RenameMode};
 use mooseng_meta_server::MetaServerConfig;
 use mooseng_meta_service::BarrierStep;
 use mooseng_meta_state::State;
@@ -15,16 +16,10 @@ use mooseng_meta_state::command::{CommandKind, GroupCommand};
 use mooseng_meta_state::snapshots::SnapshotCommand;
 use mooseng_net::history::{Difference, SnapshotClient, SnapshotError, SnapshotRefusal, SnapshotRoot};
 use mooseng_net::hosts::LeaderRoute;
-use mooseng_net::proto::slot_moves::{MoveSlotsRequest, SlotMovesClient};
 use mooseng_net::rpc::ChannelConfig;
 use mooseng_sim_machine::Fault;
 use std::collections::BTreeSet;
 use std::time::Duration;
-
-struct Cluster {
-    testbed: Testbed,
-    client: Client,
-}
 
 fn route(env: &Env) -> LeaderRoute {
     LeaderRoute::new(env, servers(), ChannelConfig::default(), TIMEOUT / 2)
@@ -44,14 +39,6 @@ fn refusal(result: Result<Snapshot, SnapshotError>) -> SnapshotRefusal {
 }
 
 impl Cluster {
-    fn start() -> Self {
-        let mut testbed = Testbed::with_groups(0, 3, None, 3);
-        (1..=3).for_each(|server| testbed.start(server));
-        testbed.wait(3);
-        let client = connect(&mut testbed, "operator", false);
-        Self { testbed, client }
-    }
-
     fn restart(&mut self, adjust: fn(&mut MetaServerConfig)) {
         for server in 1..=3 {
             self.testbed.crash(server);
@@ -60,31 +47,13 @@ impl Cluster {
         self.testbed.wait(4);
     }
 
-    fn run<F: Future<Output: Send> + Send + 'static>(&mut self, work: impl FnOnce(Env) -> F) -> F::Output {
-        let work = work(self.testbed.sim.env(self.client.0));
-        self.testbed.sim.run(self.client.0, 2 * TIMEOUT, work).expect("in time")
-    }
-
-    fn change(&mut self, op: Op) -> Outcome {
-        let session = self.client.1.clone();
-        self.run(|_| async move { session.mutate(&op).await }).expect("a reply").outcome
-    }
-
     /// Makes a directory, and moves it to a group.
     fn mkdir(&mut self, parent: InodeId, text: &str, target: u64) -> InodeId {
         let op = Op::Mkdir { parent, name: file_name(text), mode: 0o755, umasked: 0, uid: 0, gid: 0 };
         let directory = attr(self.change(op)).inode;
         let source = (1..=3).find(|group| self.state(*group).owns(directory)).expect("an owner");
         if source != target {
-            let moved = self.run(|env| async move {
-                let request =
-                    &MoveSlotsRequest { source, target, slots: vec![directory.slot().get().into()] };
-                let call = |channel, end| async move {
-                    SlotMovesClient::new(channel).move_slots(request, end).await
-                };
-                route(&env).call(call).await
-            });
-            moved.expect("a move");
+            self.move_slot(directory, source, target);
         }
         directory
     }
@@ -125,14 +94,6 @@ impl Cluster {
         Ok(Vec::from_iter(all.iter().map(line)).join(" "))
     }
 
-    fn leader(&self, group: u64) -> u64 {
-        self.testbed.seen().leaders[&group]
-    }
-
-    fn state(&mut self, group: u64) -> State {
-        self.testbed.state_of(self.leader(group), group)
-    }
-
     /// The inodes that have undo records once the sweep rests.
     fn saved(&mut self) -> BTreeSet<InodeId> {
         self.testbed.wait(3);
@@ -143,7 +104,7 @@ impl Cluster {
 
 #[test]
 fn a_snapshot_is_listed_and_removed_after_its_root_has_moved_or_gone() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::start(3, |_| {});
     cluster.mkdir(InodeId::ROOT, "old", 2);
     let began = cluster.run(|env| async move { env.clock().now() });
     let taken =
@@ -171,7 +132,7 @@ fn a_snapshot_is_listed_and_removed_after_its_root_has_moved_or_gone() {
 }
 
 fn diffs_and_sweeps_across_groups() -> bool {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::start(3, |_| {});
     let tree = cluster.mkdir(InodeId::ROOT, "tree", 2);
     let upper = cluster.mkdir(tree, "a", 3);
     let lower = cluster.mkdir(upper, "b", 1);
@@ -212,7 +173,7 @@ fn diffs_and_the_sweep_follow_a_tree_through_all_groups() {
 #[test]
 fn a_request_takes_one_snapshot_whenever_the_leader_dies() {
     assert_guards(&["retried-snapshot-is-refused"], || {
-        let mut cluster = Cluster::start();
+        let mut cluster = Cluster::start(3, |_| {});
         cluster.restart(|config| config.maintenance.barrier_spacing = Duration::ZERO);
         let took = cluster.run(|env| async move {
             let began = env.clock().now();
@@ -239,7 +200,7 @@ fn a_request_takes_one_snapshot_whenever_the_leader_dies() {
 
 #[test]
 fn no_barrier_starts_without_memory_or_without_a_group_but_a_removal_works() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::start(3, |_| {});
     let kept = cluster.take("/", "kept").expect("a snapshot");
     attr(cluster.change(create(InodeId::ROOT, "file")));
     cluster.restart(|config| config.memory_budget = Some(1));
@@ -258,7 +219,7 @@ fn no_barrier_starts_without_memory_or_without_a_group_but_a_removal_works() {
 #[test]
 fn a_pause_yields_to_a_backup_and_its_barrier_then_fails() {
     assert_guards(&["barrier-does-not-compare-hashes"], || {
-        let mut cluster = Cluster::start();
+        let mut cluster = Cluster::start(3, |_| {});
         let number = SnapshotNumber(1);
         // The call must end before the pause would.
         let ended = cluster.testbed.call(cluster.leader(1), |handle| async move {
@@ -279,7 +240,7 @@ fn a_pause_yields_to_a_backup_and_its_barrier_then_fails() {
 #[test]
 fn the_pause_of_an_abandoned_backup_ends_by_itself() {
     assert_guards(&["barrier-waits-for-its-end"], || {
-        let mut cluster = Cluster::start();
+        let mut cluster = Cluster::start(3, |_| {});
         let leader = cluster.leader(1);
         let backup = CommandKind::Groups(GroupCommand::Barrier { backup: None });
         let paused = cluster.testbed.call(leader, |handle| async move { handle.propose(backup).await });
@@ -292,7 +253,7 @@ fn the_pause_of_an_abandoned_backup_ends_by_itself() {
 
 #[test]
 fn an_rmdir_across_groups_outlasts_abandoned_barriers() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::start(3, |_| {});
     let other = cluster.mkdir(InodeId::ROOT, "other", 2);
     for (number, parent, group, pauses) in
         [(1, InodeId::ROOT, 2, true), (2, other, 1, true), (3, other, 1, false)]
@@ -315,7 +276,7 @@ fn an_rmdir_across_groups_outlasts_abandoned_barriers() {
 
 #[test]
 fn a_schedule_reports_that_another_directory_has_its_path() {
-    let mut cluster = Cluster::start();
+    let mut cluster = Cluster::start(3, |_| {});
     cluster.mkdir(InodeId::ROOT, "old", 2);
     let root = SnapshotRoot::at("/old");
     let keep = "30d=1".parse().ok();

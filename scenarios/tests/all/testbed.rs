@@ -2,6 +2,7 @@
 //! express, such as a server that never returns.
 
 pub(crate) mod client;
+pub(crate) mod cluster;
 
 use mooseng_core::env::{Address, Env};
 use mooseng_core::event::Event;

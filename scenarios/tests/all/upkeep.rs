@@ -15,7 +15,6 @@ use mooseng_core::namespace::{Answer, Caller, FileExtent, Op, SliceInfo};
 use mooseng_core::plant::with_bug;
 use mooseng_core::setting::Drain;
 use mooseng_core::time::WallTime;
-use mooseng_meta_state::State;
 use mooseng_meta_state::command::{CommandKind, ModeChange, Reply};
 use mooseng_meta_state::fixtures::name;
 use mooseng_net::proto::admin::{AdminClient, HealthRequest, LeaderReport};
@@ -33,7 +32,8 @@ const STEPS: LongSteps = LongSteps { visits_max: LARGE_FILES * FILE_SLICES as u6
 const LOST_AFTER_SECONDS: u64 = 6;
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-struct Cluster {
+/// One metadata server and three chunk servers. It writes without a client, whose work would count.
+struct FilledCluster {
     testbed: Testbed,
     servers: Vec<NodeId>,
     operator: NodeId,
@@ -61,7 +61,7 @@ async fn serve_chunks(env: Env, server: u64) {
     chunk::run(env, config).await.expect("the server starts");
 }
 
-impl Cluster {
+impl FilledCluster {
     fn new(files: u64) -> Self {
         let mut testbed = Testbed::formatted(0, 1, None);
         testbed.start_with(1, |config| {
@@ -169,14 +169,6 @@ impl Cluster {
         }
     }
 
-    fn state(&mut self) -> State {
-        self.testbed
-            .call(1, |handle| async move { handle.copy().await })
-            .expect("in time")
-            .expect("a state")
-            .1
-    }
-
     fn report(&mut self) -> LeaderReport {
         let client = AdminClient::new(self.channels.to(&address(1)));
         let deadline = self.testbed.sim.env(self.operator).clock().now() + TIMEOUT;
@@ -221,7 +213,7 @@ impl Cluster {
 #[test]
 fn idle_work_and_the_repair_of_one_disk_do_not_grow_with_the_cluster() {
     let [small, large] = [LARGE_FILES / 8, LARGE_FILES].map(|files| {
-        let mut cluster = Cluster::new(files);
+        let mut cluster = FilledCluster::new(files);
         // The first report of a term reads the placement of all slices. Later ones read only the changes.
         assert!(cluster.report().tolerance.is_some());
         let idle = cluster.measure(|cluster| cluster.watch(10)).unwrap();
@@ -240,13 +232,13 @@ fn idle_work_and_the_repair_of_one_disk_do_not_grow_with_the_cluster() {
 
 #[test]
 fn an_emptied_disk_is_repaired_at_once_and_in_short_steps() {
-    let mut cluster = Cluster::new(LARGE_FILES);
+    let mut cluster = FilledCluster::new(LARGE_FILES);
     cluster.testbed.fault(&Fault::Empty { node: "chunk-102".into(), restart_ms: Some(1) });
     cluster.measure(|cluster| cluster.testbed.wait(2)).unwrap();
     let report = cluster.report();
     assert_eq!(report.chunk_servers[1].parts_expected, 0, "all its parts are known to be missing");
     cluster.measure(|cluster| cluster.testbed.wait(15)).unwrap();
-    assert_eq!(cluster.state().part_bytes(ServerId(102)), 0);
+    assert_eq!(cluster.testbed.state_of(1, 1).part_bytes(ServerId(102)), 0);
 
     cluster.testbed.fault(&Fault::Crash { node: "chunk-103".into(), restart_ms: None });
     let mut count = || cluster.measure(|cluster| cluster.testbed.wait(2));
@@ -255,13 +247,16 @@ fn an_emptied_disk_is_repaired_at_once_and_in_short_steps() {
 
 #[test]
 fn a_moved_part_is_deleted_when_its_readers_have_had_their_time() {
-    let mut cluster = Cluster::new(1);
+    let mut cluster = FilledCluster::new(1);
     cluster.commit(CommandKind::ServerMode {
         server: ServerId(103),
         change: ModeChange::Drain(Drain::KeepSpread),
     });
     cluster.testbed.wait(LOST_AFTER_SECONDS);
-    assert_eq!((cluster.state().part_bytes(ServerId(103)), cluster.stored_on(103)), (0, FILE_SLICES.into()));
+    assert_eq!(
+        (cluster.testbed.state_of(1, 1).part_bytes(ServerId(103)), cluster.stored_on(103)),
+        (0, FILE_SLICES.into())
+    );
     cluster.testbed.wait(3);
     assert_eq!(cluster.stored_on(103), 0);
 }

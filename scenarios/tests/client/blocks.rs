@@ -2,7 +2,7 @@
 
 use crate::chunk::{ChunkWorld, FixedServers, Server};
 use crate::data::{bytes, part, part_servers, read, slice};
-use crate::file::{Cluster, inode};
+use crate::file::{FakeCluster, inode};
 use crate::meta::{FakeMeta, MetaState};
 use bytes::Bytes;
 use mooseng_client::ClientError;
@@ -197,7 +197,7 @@ fn a_wide_class_gets_larger_slices() {
         ..FileConfig::default()
     };
     for (class, expected) in [("copies=2", 4_000), ("ec=3+1", 6_000), ("ec=8+1", 16_000)] {
-        let mut cluster = Cluster::new(7, 2, config.clone());
+        let mut cluster = FakeCluster::new(7, 2, config.clone());
         cluster.run(|mount| async move {
             let file = mount.open(1, class);
             for offset in (0..48_000).step_by(1_000) {

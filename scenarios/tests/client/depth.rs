@@ -1,6 +1,6 @@
 //! Concurrent requests on one handle, as libaio and io_uring send them.
 
-use crate::file::Cluster;
+use crate::file::FakeCluster;
 use futures::future::{join_all, try_join_all};
 use mooseng_client::file::FileConfig;
 use mooseng_core::env::timeout;
@@ -17,7 +17,7 @@ fn offsets() -> impl Iterator<Item = u64> {
 #[test]
 fn all_reads_reach_the_chunk_servers_before_the_first_reply() {
     for shared in [false, true] {
-        let mut cluster = Cluster::new(1, 3, FileConfig { ahead_max: 0, ..FileConfig::default() });
+        let mut cluster = FakeCluster::new(1, 3, FileConfig { ahead_max: 0, ..FileConfig::default() });
         cluster.meta().shared = shared;
         cluster.world.servers.values().for_each(|server| server.state().held_reads = Some(Vec::new()));
         let env = cluster.env();
@@ -37,7 +37,7 @@ fn all_reads_reach_the_chunk_servers_before_the_first_reply() {
 #[test]
 fn synchronous_writes_share_commits() {
     for shared in [false, true] {
-        let mut cluster = Cluster::new(2, 3, FileConfig { inline_bytes_max: 0, ..FileConfig::default() });
+        let mut cluster = FakeCluster::new(2, 3, FileConfig { inline_bytes_max: 0, ..FileConfig::default() });
         cluster.meta().shared = shared;
         cluster.run(|mount| async move {
             let (file, metadata) = (&mount.open(1, "copies=2"), &mount.metadata);

@@ -19,7 +19,8 @@ use std::time::Duration;
 
 pub(crate) type TestFile = OpenFile;
 
-pub(crate) struct Cluster {
+/// Fake metadata and chunk servers, whose faults a test chooses.
+pub(crate) struct FakeCluster {
     pub(crate) world: ChunkWorld,
     pub(crate) metadata: Arc<Mutex<MetaState>>,
     pub(crate) mount: Mount,
@@ -68,7 +69,7 @@ fn small_config() -> FileConfig {
     }
 }
 
-impl Cluster {
+impl FakeCluster {
     pub(crate) fn new(seed: u64, servers: u64, config: FileConfig) -> Self {
         let store = SliceStoreConfig { write_max: Duration::from_secs(4), ..SliceStoreConfig::default() };
         let world = ChunkWorld::with(seed, servers, store);
@@ -170,7 +171,7 @@ async fn random_ops(env: Env, mount: Mount, number: u64, steps: u32) -> Vec<u8> 
 #[test]
 fn random_operations_match_the_model_across_server_restarts() {
     for seed in 0..6 {
-        let mut cluster = Cluster::new(seed, 7, small_config());
+        let mut cluster = FakeCluster::new(seed, 7, small_config());
         let env = cluster.env();
         for server in 1..=7u64 {
             let kill = Fault::Kill { node: format!("chunk-{server}"), restart_ms: Some(100) };
@@ -195,7 +196,7 @@ fn random_operations_match_the_model_across_server_restarts() {
 /// While a writer appends, a reader always sees a prefix of the data, without holes or reordering.
 #[test]
 fn other_mounts_see_writes_in_order() {
-    let mut cluster = Cluster::new(11, 6, small_config());
+    let mut cluster = FakeCluster::new(11, 6, small_config());
     let reader = cluster.add_client("reader", FileConfig { map_age: Duration::ZERO, ..small_config() });
     let data: Bytes = random_bytes(&mut stream(1, "", 0, 0), 3_000_000).into();
     let (env, whole) = (cluster.env(), data.clone());
@@ -233,7 +234,7 @@ fn other_mounts_see_writes_in_order() {
 
 #[test]
 fn full_disks_refuse_writes_and_lose_nothing_that_was_accepted() {
-    let mut cluster = Cluster::new(12, 3, small_config());
+    let mut cluster = FakeCluster::new(12, 3, small_config());
     let env = cluster.env();
     set_full(&cluster.world.servers, true);
     let full = cluster.world.servers.clone();
@@ -262,7 +263,7 @@ fn full_disks_refuse_writes_and_lose_nothing_that_was_accepted() {
 /// Neither the file's memory limit, nor the mount's, nor the order of changes makes a call wait for space.
 #[test]
 fn calls_do_not_hang_on_full_disks() {
-    let mut cluster = Cluster::new(25, 3, small_config());
+    let mut cluster = FakeCluster::new(25, 3, small_config());
     set_full(&cluster.world.servers, true);
     cluster.run(|mount| async move {
         for number in 1..=4 {
@@ -278,7 +279,7 @@ fn calls_do_not_hang_on_full_disks() {
 
 #[test]
 fn a_refused_write_to_a_shared_file_is_never_committed() {
-    let mut cluster = Cluster::new(26, 3, small_config());
+    let mut cluster = FakeCluster::new(26, 3, small_config());
     cluster.meta().shared = true;
     let (servers, env) = (cluster.world.servers.clone(), cluster.env());
     set_full(&servers, true);
@@ -299,7 +300,7 @@ fn a_refused_write_to_a_shared_file_is_never_committed() {
 #[test]
 fn growth_behind_data_that_wait_for_space_is_refused() {
     for appends in [true, false] {
-        let mut cluster = Cluster::new(27, 3, small_config());
+        let mut cluster = FakeCluster::new(27, 3, small_config());
         let (servers, env) = (cluster.world.servers.clone(), cluster.env());
         set_full(&servers, true);
         cluster.run(|mount| async move {
@@ -322,7 +323,7 @@ fn growth_behind_data_that_wait_for_space_is_refused() {
 /// A truncation does not wait for space for the dirty data that it removes.
 #[test]
 fn truncation_unblocks_a_file_that_waits_for_space() {
-    let mut cluster = Cluster::new(23, 3, small_config());
+    let mut cluster = FakeCluster::new(23, 3, small_config());
     let full = cluster.world.servers.clone();
     set_full(&full, true);
     cluster.run(|mount| async move {
@@ -337,7 +338,7 @@ fn truncation_unblocks_a_file_that_waits_for_space() {
 
 #[test]
 fn a_failed_commit_is_reported_and_abandons_its_slices() {
-    let mut cluster = Cluster::new(13, 3, small_config());
+    let mut cluster = FakeCluster::new(13, 3, small_config());
     cluster.meta().commit_error = Some(FileError::Io { what: "refused".to_owned() });
     cluster.run(|mount| async move {
         let file = mount.open(1, "copies=2");
@@ -353,7 +354,7 @@ fn a_failed_commit_is_reported_and_abandons_its_slices() {
 fn writers_block_at_the_dirty_data_limits() {
     let config = small_config();
     let (file_max, all_max) = (config.file_unwritten_max, config.unwritten_max);
-    let mut cluster = Cluster::new(14, 3, config);
+    let mut cluster = FakeCluster::new(14, 3, config);
     cluster.world.servers.values().for_each(|server| server.state().puts_left = Some(0));
     let accepted = Arc::new(Mutex::new([0usize; 4]));
     let (mount, env) = (cluster.mount.clone(), cluster.env());
@@ -386,7 +387,8 @@ fn writers_block_at_the_dirty_data_limits() {
 /// Repair moves a part and garbage collection deletes the old copy. A reader with a stale map still finds it.
 #[test]
 fn a_part_that_moved_is_found() {
-    let mut cluster = Cluster::new(15, 4, FileConfig { map_age: Duration::from_secs(100), ..small_config() });
+    let mut cluster =
+        FakeCluster::new(15, 4, FileConfig { map_age: Duration::from_secs(100), ..small_config() });
     let data: Bytes = random_bytes(&mut stream(2, "", 0, 0), 30_000).into();
     let written = data.clone();
     let file = cluster.run(|mount| async move {
@@ -420,7 +422,7 @@ fn a_part_that_moved_is_found() {
 #[test]
 fn mounts_have_close_to_open_consistency() {
     let old_maps = FileConfig { map_age: Duration::from_secs(100), ..small_config() };
-    let mut cluster = Cluster::new(16, 3, old_maps.clone());
+    let mut cluster = FakeCluster::new(16, 3, old_maps.clone());
     let other = cluster.add_client("other", old_maps);
     for round in 0..4u8 {
         cluster.run(|mount| async move {
@@ -439,7 +441,7 @@ fn mounts_have_close_to_open_consistency() {
 #[test]
 fn read_ahead_speeds_up_sequential_reads() {
     let config = FileConfig { ahead_bytes_max: 4 << 20, ..FileConfig::default() };
-    let mut cluster = Cluster::new(17, 3, config.clone());
+    let mut cluster = FakeCluster::new(17, 3, config.clone());
     let data: Bytes = random_bytes(&mut stream(3, "", 0, 0), 12 << 20).into();
     let written = data.clone();
     cluster.run(|mount| async move {
@@ -449,7 +451,7 @@ fn read_ahead_speeds_up_sequential_reads() {
     });
     let mut took = Vec::new();
     for (name, ahead_max) in [("plain", 0), ("ahead", 256 << 20)] {
-        let reads = |cluster: &Cluster| {
+        let reads = |cluster: &FakeCluster| {
             cluster.world.servers.values().map(|server| server.state().reads).sum::<u32>()
         };
         let before = reads(&cluster);
@@ -474,7 +476,7 @@ fn read_ahead_speeds_up_sequential_reads() {
 #[test]
 fn a_slow_stream_is_read_once() {
     let config = FileConfig { ahead_bytes_max: 4 << 20, ..FileConfig::default() };
-    let mut cluster = Cluster::new(21, 3, config);
+    let mut cluster = FakeCluster::new(21, 3, config);
     let env = cluster.env();
     cluster.run(|mount| async move {
         let file = mount.open(1, "copies=1");
@@ -492,7 +494,7 @@ fn a_slow_stream_is_read_once() {
 /// With many small files in one directory, slice ids are requested in growing batches.
 #[test]
 fn slice_ids_are_granted_in_batches() {
-    let mut cluster = Cluster::new(18, 3, small_config());
+    let mut cluster = FakeCluster::new(18, 3, small_config());
     cluster.run(|mount| async move {
         for number in 1..=100 {
             let file = mount.open(number, "copies=2");
@@ -507,7 +509,7 @@ fn slice_ids_are_granted_in_batches() {
 /// The copy includes the source's dirty data.
 #[test]
 fn a_copy_refers_to_the_slices_of_its_source() {
-    let mut cluster = Cluster::new(24, 3, small_config());
+    let mut cluster = FakeCluster::new(24, 3, small_config());
     cluster.run(|mount| async move {
         let (source, target) = (mount.open(1, "copies=2"), mount.open(2, "copies=2"));
         target.write(0, &[9; 60_000]).await.unwrap();
@@ -536,7 +538,7 @@ fn scattered_writes_fit_commits_of_any_size() {
     for extents_max in [1, 2, 7, 60] {
         let commit = CommitLimits { extents_max, slices_max: 2 };
         let config = FileConfig { commit, slice_bytes_max: 64 << 10, batches_max: 2, ..small_config() };
-        let mut cluster = Cluster::new(19, 4, config);
+        let mut cluster = FakeCluster::new(19, 4, config);
         cluster.meta().extents_max = Some(extents_max);
         let env = cluster.env();
         let model = cluster.run(|mount| async move {
@@ -566,7 +568,7 @@ fn scattered_writes_fit_commits_of_any_size() {
 /// The data of a lost session are committed, unless another client has changed the file meanwhile.
 #[test]
 fn a_lost_session_loses_no_data() {
-    let mut cluster = Cluster::new(22, 4, small_config());
+    let mut cluster = FakeCluster::new(22, 4, small_config());
     cluster.run(|mount| async move {
         let file = mount.open(1, "copies=2");
         let lose_session = || {
@@ -587,7 +589,7 @@ fn a_lost_session_loses_no_data() {
 
 #[test]
 fn a_commit_with_an_unknown_outcome_is_never_applied_twice() {
-    let mut cluster = Cluster::new(28, 3, FileConfig::default());
+    let mut cluster = FakeCluster::new(28, 3, FileConfig::default());
     cluster.meta().shared = true;
     cluster.run(|mount| async move {
         let (file, metadata) = (mount.open(1, "copies=2"), || mount.meta());
@@ -614,7 +616,7 @@ fn a_commit_with_an_unknown_outcome_is_never_applied_twice() {
 /// On a shared file, writes commit at once, reads see the current data, and appends go to the current end.
 #[test]
 fn a_shared_file_is_neither_buffered_nor_cached() {
-    let mut cluster = Cluster::new(24, 4, small_config());
+    let mut cluster = FakeCluster::new(24, 4, small_config());
     cluster.meta().shared = true;
     let other = cluster.add_client("other", small_config());
     cluster.run(move |mount| async move {
@@ -632,7 +634,7 @@ fn a_shared_file_is_neither_buffered_nor_cached() {
 /// At the limit of pending slices, the client returns the ids that it has pooled for other slots.
 #[test]
 fn unused_slice_ids_are_returned() {
-    let mut cluster = Cluster::new(20, 3, small_config());
+    let mut cluster = FakeCluster::new(20, 3, small_config());
     cluster.meta().pending_max = Some(20);
     cluster.run(|mount| async move {
         for slot in 1..=6 {
@@ -652,7 +654,7 @@ fn unused_slice_ids_are_returned() {
 /// A commit uses a slice id from a lost session. The pooled ids may belong to the new session.
 #[test]
 fn slice_ids_do_not_leak_when_the_pool_is_emptied() {
-    let mut cluster = Cluster::new(29, 3, FileConfig { grant_batch: 16, ..small_config() });
+    let mut cluster = FakeCluster::new(29, 3, FileConfig { grant_batch: 16, ..small_config() });
     cluster.meta().commit_error = Some(FileError::Refused(Refusal::NotPending));
     cluster.run(|mount| async move {
         let file = mount.open(1, "copies=2");
@@ -666,7 +668,7 @@ fn slice_ids_do_not_leak_when_the_pool_is_emptied() {
 /// that open is older than the one that the mount knows.
 #[test]
 fn a_stale_open_reply_does_not_hide_local_writes() {
-    let mut cluster = Cluster::new(21, 3, small_config());
+    let mut cluster = FakeCluster::new(21, 3, small_config());
     cluster.run(|mount| async move {
         let stale_size = Size { bytes: 0, version: 0, replacements: 0 };
         let file = mount.open(1, "copies=2");

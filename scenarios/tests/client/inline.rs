@@ -1,6 +1,6 @@
 //! Small synchronous writes are committed inline, unless the metadata service refuses them.
 
-use crate::file::{Cluster, inode};
+use crate::file::{FakeCluster, inode};
 use crate::locks::MountWorld;
 use crate::partition::open;
 
@@ -8,12 +8,12 @@ use mooseng_client::file::{FileConfig, FileError};
 use mooseng_client::mount::WriteMode;
 use std::time::Duration;
 
-fn cluster(seed: u64) -> Cluster {
+fn cluster(seed: u64) -> FakeCluster {
     let config = FileConfig { inline_bytes_max: 1_000, map_age: Duration::ZERO, ..FileConfig::default() };
-    Cluster::new(seed, 3, config)
+    FakeCluster::new(seed, 3, config)
 }
 
-impl Cluster {
+impl FakeCluster {
     /// Is any of a file's data inline?
     fn is_inline(&self, number: u64) -> bool {
         let metadata = self.meta();

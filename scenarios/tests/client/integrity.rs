@@ -2,7 +2,7 @@
 
 use crate::chunk::ChunkWorld;
 use crate::data::{bytes, part, part_servers, read, write};
-use crate::file::{Cluster, inode};
+use crate::file::{FakeCluster, inode};
 use crate::locks::{self, READ_AND_WRITE};
 use mooseng_client::file::{FileConfig, FileError};
 use mooseng_client::mount::{NewFile, WriteMode};
@@ -12,8 +12,8 @@ use mooseng_core::plant;
 use std::collections::BTreeSet;
 
 /// A cluster whose client makes no inline commits.
-fn cluster() -> Cluster {
-    Cluster::new(1, 3, FileConfig { inline_bytes_max: 0, ..FileConfig::default() })
+fn cluster() -> FakeCluster {
+    FakeCluster::new(1, 3, FileConfig { inline_bytes_max: 0, ..FileConfig::default() })
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Which calls report buffered data that were dropped for a quota.
 
-use crate::file::{Cluster, Mount, TestFile};
+use crate::file::{FakeCluster, Mount, TestFile};
 use mooseng_client::file::{FileConfig, FileError};
 use mooseng_core::env::sleep;
 use mooseng_core::namespace::{Caller, Refusal};
@@ -9,7 +9,7 @@ use std::time::Duration;
 const EDQUOT: Result<(), FileError> = Err(FileError::Refused(Refusal::QuotaExceeded));
 
 fn run<F: Future<Output = ()> + Send + 'static>(test: impl FnOnce(Mount) -> F) {
-    Cluster::new(1, 3, FileConfig::default()).run(test);
+    FakeCluster::new(1, 3, FileConfig::default()).run(test);
 }
 
 fn open(mount: &Mount) -> TestFile {
@@ -74,7 +74,7 @@ fn a_truncation_cancels_only_losses_that_it_removes_entirely() {
 fn a_loss_outlives_the_last_close_even_if_a_write_has_reported_it() {
     // The write-back timer keeps the state of a closed file for a second.
     for (is_reported, pause_seconds) in [(false, 0), (false, 2), (true, 0), (true, 2)] {
-        let mut cluster = Cluster::new(1, 3, FileConfig::default());
+        let mut cluster = FakeCluster::new(1, 3, FileConfig::default());
         let env = cluster.env();
         cluster.run(|mount| async move {
             let file = open(&mount);

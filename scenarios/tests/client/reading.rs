@@ -1,6 +1,6 @@
 //! The cost of reads: calls to chunk servers, and read-ahead memory.
 
-use crate::file::{Cluster, inode};
+use crate::file::{FakeCluster, inode};
 use mooseng_client::file::FileConfig;
 use mooseng_core::env::sleep;
 use mooseng_core::id::{PartId, ServerId};
@@ -13,9 +13,9 @@ fn contents() -> Vec<u8> {
 }
 
 /// A cluster of three servers whose file 1 has each page in a slice of its own.
-fn fragmented() -> Cluster {
+fn fragmented() -> FakeCluster {
     let config = FileConfig { inline_bytes_max: 0, ahead_max: 0, ..FileConfig::default() };
-    let mut cluster = Cluster::new(1, 3, config);
+    let mut cluster = FakeCluster::new(1, 3, config);
     cluster.run(|mount| async move {
         let file = mount.open(1, "copies=2");
         for (page, bytes) in (0..).zip(contents().chunks(4_096)) {
@@ -26,13 +26,13 @@ fn fragmented() -> Cluster {
     cluster
 }
 
-fn reads_correctly(cluster: &mut Cluster) -> bool {
+fn reads_correctly(cluster: &mut FakeCluster) -> bool {
     cluster.run(|mount| async move {
         mount.open(1, "copies=2").read(100, 1 << 20).await.unwrap() == contents()[100..]
     })
 }
 
-fn calls(cluster: &Cluster) -> u32 {
+fn calls(cluster: &FakeCluster) -> u32 {
     cluster.world.servers.values().map(|server| server.state().reads).sum()
 }
 
@@ -57,7 +57,7 @@ fn a_batch_delivers_no_damaged_page() {
 
 #[test]
 fn idle_readers_release_their_read_ahead_memory() {
-    let mut cluster = Cluster::new(2, 3, FileConfig { ahead_max: 4 << 20, ..FileConfig::default() });
+    let mut cluster = FakeCluster::new(2, 3, FileConfig { ahead_max: 4 << 20, ..FileConfig::default() });
     let env = cluster.env();
     let _idle = cluster.run(|mount| async move {
         let handles: Vec<_> = (0..40).map(|_| mount.open(1, "copies=1")).collect();

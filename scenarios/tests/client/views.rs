@@ -31,7 +31,8 @@ const STALE: FsError = FsError::Refused(Refusal::Stale);
 /// Too many for an inline slice.
 const BYTES: usize = 100_000;
 
-struct Cluster {
+/// The operator's host, on which a story runs.
+struct Operator {
     env: Env,
     control: Control,
     mount: Mount,
@@ -45,7 +46,7 @@ async fn mount(env: &Env) -> Mount {
     Mount::open(env, MountConfig::new(SessionConfig::new(metadata_addresses()))).await.unwrap()
 }
 
-fn run<F: Future<Output = ()> + Send>(story: impl FnOnce(Cluster) -> F + Send + 'static) {
+fn run<F: Future<Output = ()> + Send>(story: impl FnOnce(Operator) -> F + Send + 'static) {
     let mut sim = Sim::new(1, MachineConfig::calm());
     add_metadata_groups(&mut sim, 3, |config| {
         config.files.remote_directories_percent = Some(100);
@@ -62,7 +63,7 @@ fn run<F: Future<Output = ()> + Send>(story: impl FnOnce(Cluster) -> F + Send + 
         let session = WorkerSession::new(&worker, SessionConfig::new(metadata_addresses()));
         let store = SliceStore::new(&worker, SliceStoreConfig::default(), session.clone());
         env.spawn("worker", compactor::run(worker, CompactorConfig::default(), store, session));
-        Box::pin(story(Cluster { mount: mount(&env).await, env, control })).await
+        Box::pin(story(Operator { mount: mount(&env).await, env, control })).await
     };
     sim.run(node, Duration::from_secs(200), story).expect("in time");
 }
@@ -95,7 +96,7 @@ async fn snapshot_names(mount: &Mount, caller: &Caller, directory: InodeId) -> V
         .collect()
 }
 
-impl Cluster {
+impl Operator {
     fn route(&self) -> LeaderRoute {
         LeaderRoute::new(&self.env, metadata_addresses(), ChannelConfig::default(), Duration::from_secs(30))
     }
@@ -164,18 +165,18 @@ impl Cluster {
 
 #[test]
 fn a_directory_lists_the_snapshots_in_which_the_user_could_reach_it() {
-    run(async |cluster: Cluster| {
-        let mount = &cluster.mount;
-        let home = cluster.mkdir(InodeId::ROOT, "home", 0o755).await;
-        let anna = cluster.mkdir(home, "anna", 0o700).await;
-        cluster.snapshot(home, "before").await;
-        let work = cluster.mkdir(anna, "work", 0o755).await;
-        cluster.snapshot(home, "closed").await;
-        cluster.chmod(anna, 0o755).await;
-        let outer = cluster.snapshot(home, "same").await;
-        let inner = cluster.snapshot(anna, "same").await;
-        cluster.move_to(anna, "work", InodeId::ROOT).await;
-        cluster.snapshot(home, "after").await;
+    run(async |operator: Operator| {
+        let mount = &operator.mount;
+        let home = operator.mkdir(InodeId::ROOT, "home", 0o755).await;
+        let anna = operator.mkdir(home, "anna", 0o700).await;
+        operator.snapshot(home, "before").await;
+        let work = operator.mkdir(anna, "work", 0o755).await;
+        operator.snapshot(home, "closed").await;
+        operator.chmod(anna, 0o755).await;
+        let outer = operator.snapshot(home, "same").await;
+        let inner = operator.snapshot(anna, "same").await;
+        operator.move_to(anna, "work", InodeId::ROOT).await;
+        operator.snapshot(home, "after").await;
 
         let all = [name("closed"), outer.numbered_name(), name("same")];
         assert_eq!(snapshot_names(mount, ROOT, work).await, all);
@@ -189,7 +190,7 @@ fn a_directory_lists_the_snapshots_in_which_the_user_could_reach_it() {
             outer.number
         );
         assert_eq!(mount.find_snapshot(USER, InodeId::ROOT, work, &all[2]).await, Ok(inner));
-        cluster.chmod(home, 0o700).await;
+        operator.chmod(home, 0o700).await;
         assert_eq!(snapshot_names(mount, USER, work).await, all[2..], "the inner root is closed now");
         let never = View::Snapshot(SnapshotNumber(u32::MAX));
         assert_eq!(mount.view_attr(ROOT, never, &Query::GetAttr { inode: home }).await, Err(STALE));
@@ -198,16 +199,16 @@ fn a_directory_lists_the_snapshots_in_which_the_user_could_reach_it() {
 
 #[test]
 fn a_copy_shares_the_slices_of_its_view_and_outlives_it() {
-    run(async |cluster: Cluster| {
-        let mount = &cluster.mount;
-        let home = cluster.mkdir(InodeId::ROOT, "home", 0o755).await;
-        let inode = cluster.write(home, "file", 8_192, &[1; BYTES]).await;
-        let snapshot = cluster.snapshot(home, "old").await;
+    run(async |operator: Operator| {
+        let mount = &operator.mount;
+        let home = operator.mkdir(InodeId::ROOT, "home", 0o755).await;
+        let inode = operator.write(home, "file", 8_192, &[1; BYTES]).await;
+        let snapshot = operator.snapshot(home, "old").await;
         let old = View::Snapshot(snapshot.number);
-        cluster.write(home, "file", 8_192, &[2; BYTES]).await;
-        cluster.wait(6).await;
-        cluster.change(Op::Unlink { parent: home, name: name("file"), expected: None }).await;
-        cluster.wait(2).await;
+        operator.write(home, "file", 8_192, &[2; BYTES]).await;
+        operator.wait(6).await;
+        operator.change(Op::Unlink { parent: home, name: name("file"), expected: None }).await;
+        operator.wait(2).await;
         let mut copies = Vec::new();
         for (view, byte, parent) in [(old, 1, home), (old, 1, InodeId::ROOT), (View::Trash, 2, InodeId::ROOT)]
         {
@@ -223,44 +224,44 @@ fn a_copy_shares_the_slices_of_its_view_and_outlives_it() {
             copies.push((handle, byte));
         }
         let open = mount.open_view(ROOT, old, inode, Access::READ).await.unwrap();
-        SnapshotClient::new(cluster.route()).remove_found(&snapshot).await.unwrap();
-        cluster.change(Op::PurgeTrash { directory: home, after: 0, last: 0, inodes: vec![inode] }).await;
-        cluster.wait(20).await;
+        SnapshotClient::new(operator.route()).remove_found(&snapshot).await.unwrap();
+        operator.change(Op::PurgeTrash { directory: home, after: 0, last: 0, inodes: vec![inode] }).await;
+        operator.wait(20).await;
         assert_eq!(open.read(8_192, 1).await, Err(STALE));
         for (handle, byte) in copies {
             assert!(mount.read(handle, 8_192, 2 * BYTES).await.unwrap() == vec![byte; BYTES]);
         }
-        let borrowing = View::Snapshot(cluster.snapshot(InodeId::ROOT, "new").await.number);
+        let borrowing = View::Snapshot(operator.snapshot(InodeId::ROOT, "new").await.number);
         assert!(read(mount, USER, borrowing, InodeId::ROOT, "2").await.unwrap()[8_192..] == vec![2; BYTES]);
     });
 }
 
 #[test]
 fn the_trash_shows_queued_removals_but_no_name_without_its_inode() {
-    run(async |cluster: Cluster| {
-        let mount = &cluster.mount;
-        let home = cluster.mkdir(InodeId::ROOT, "home", 0o755).await;
-        let gone = cluster.write(InodeId::ROOT, "gone", 0, b"gone").await;
-        cluster.write(InodeId::ROOT, "far", 0, b"far").await;
+    run(async |operator: Operator| {
+        let mount = &operator.mount;
+        let home = operator.mkdir(InodeId::ROOT, "home", 0o755).await;
+        let gone = operator.write(InodeId::ROOT, "gone", 0, b"gone").await;
+        operator.write(InodeId::ROOT, "far", 0, b"far").await;
         for number in 0..20 {
-            cluster.write(home, &number.to_string(), 0, b"near").await;
+            operator.write(home, &number.to_string(), 0, b"near").await;
         }
-        cluster.wait(6).await;
+        operator.wait(6).await;
         for text in ["gone", "far"] {
-            cluster.move_to(InodeId::ROOT, text, home).await;
-            cluster.change(Op::Unlink { parent: home, name: name(text), expected: None }).await;
+            operator.move_to(InodeId::ROOT, text, home).await;
+            operator.change(Op::Unlink { parent: home, name: name(text), expected: None }).await;
             assert_eq!(read(mount, ROOT, View::Trash, home, text).await.unwrap(), text.as_bytes());
         }
-        cluster.change(Op::PurgeTrash { directory: home, after: 0, last: 0, inodes: vec![gone] }).await;
+        operator.change(Op::PurgeTrash { directory: home, after: 0, last: 0, inodes: vec![gone] }).await;
         assert_eq!(read(mount, ROOT, View::Trash, home, "gone").await, Err(Refusal::NotFound.into()));
         mount.set_write_behind(WriteBehind::On);
         let mut queued = 0;
         for number in 0..20 {
             let name = name(&number.to_string());
             mount.lookup(ROOT, home, name.clone()).await.unwrap();
-            let began = cluster.env.clock().now();
-            cluster.change(Op::Unlink { parent: home, name, expected: None }).await;
-            queued += u32::from(cluster.env.clock().now() == began);
+            let began = operator.env.clock().now();
+            operator.change(Op::Unlink { parent: home, name, expected: None }).await;
+            queued += u32::from(operator.env.clock().now() == began);
             let page = mount.list_view(ROOT, View::Trash, home, 0, 100).await.unwrap();
             assert_eq!(page.entries.len(), number + 2);
             assert!(page.entries.iter().all(|(entry, attr)| attr.unwrap().inode == entry.inode));
@@ -271,19 +272,19 @@ fn the_trash_shows_queued_removals_but_no_name_without_its_inode() {
 
 #[test]
 fn a_restore_reports_the_early_purge_of_another_group() {
-    run(async |cluster: Cluster| {
-        let home = cluster.mkdir(InodeId::ROOT, "home", 0o755).await;
-        cluster.mkdir(InodeId::ROOT, "untouched", 0o755).await;
-        cluster.write(InodeId::ROOT, "far", 0, &vec![1; BYTES]).await;
-        cluster.move_to(InodeId::ROOT, "far", home).await;
-        cluster.wait(6).await;
-        cluster.change(Op::Unlink { parent: home, name: name("far"), expected: None }).await;
+    run(async |operator: Operator| {
+        let home = operator.mkdir(InodeId::ROOT, "home", 0o755).await;
+        operator.mkdir(InodeId::ROOT, "untouched", 0o755).await;
+        operator.write(InodeId::ROOT, "far", 0, &vec![1; BYTES]).await;
+        operator.move_to(InodeId::ROOT, "far", home).await;
+        operator.wait(6).await;
+        operator.change(Op::Unlink { parent: home, name: name("far"), expected: None }).await;
         for server in 1..=6 {
             let node = format!("chunk-{server}");
-            cluster.control.apply(&Fault::DiskFull { node, free_bytes: 1 << 20, for_ms: None }).unwrap();
+            operator.control.apply(&Fault::DiskFull { node, free_bytes: 1 << 20, for_ms: None }).unwrap();
         }
-        cluster.wait(20).await;
-        let files = MountFiles::new(&cluster.mount, Caller::ROOT);
+        operator.wait(20).await;
+        let files = MountFiles::new(&operator.mount, Caller::ROOT);
         for (text, warns) in [("home", true), ("untouched", false)] {
             let top = files.at(View::Live, InodeId::ROOT).await.unwrap();
             let report = Box::pin(Copier::new(&files, 1).restore(top, &[name(text)], None, None)).await;
@@ -294,55 +295,55 @@ fn a_restore_reports_the_early_purge_of_another_group() {
 
 #[test]
 fn a_failed_restore_keeps_its_tree_after_an_early_purge() {
-    run(async |cluster: Cluster| {
-        let home = cluster.mkdir(InodeId::ROOT, "home", 0o777).await;
-        let tree = cluster.mkdir(home, "tree", 0o777).await;
-        cluster.write(tree, "file", 0, &vec![1; BYTES]).await;
+    run(async |operator: Operator| {
+        let home = operator.mkdir(InodeId::ROOT, "home", 0o777).await;
+        let tree = operator.mkdir(home, "tree", 0o777).await;
+        operator.write(tree, "file", 0, &vec![1; BYTES]).await;
         let rule = ExportRule { writable: true, history: true, ..ExportRule::default() };
-        let export = cluster.export_with("/home", rule).await;
-        cluster.wait(6).await;
+        let export = operator.export_with("/home", rule).await;
+        operator.wait(6).await;
         export.change(USER, &Op::Unlink { parent: tree, name: name("file"), expected: None }).await.unwrap();
         export.change(USER, &Op::Rmdir { parent: home, name: name("tree") }).await.unwrap();
         let files = MountFiles::new(&export, USER.clone());
         let top = files.at(View::Live, home).await.unwrap();
-        let list = async || cluster.mount.list_view(ROOT, View::Live, home, 0, 9).await.unwrap().entries;
+        let list = async || operator.mount.list_view(ROOT, View::Live, home, 0, 9).await.unwrap().entries;
         // The restore pauses once it has made its tree.
         let mut restore = Box::pin(Copier::new(&files, 1).restore(top, &[], None, None));
         while list().await.is_empty() {
             assert!(restore.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
-            cluster.wait(1).await;
+            operator.wait(1).await;
         }
         let unfinished = list().await[0].0.inode;
-        cluster.mkdir(home, "tree", 0o777).await;
+        operator.mkdir(home, "tree", 0o777).await;
         for server in 1..=6 {
             let node = format!("chunk-{server}");
-            cluster.control.apply(&Fault::DiskFull { node, free_bytes: 1 << 20, for_ms: None }).unwrap();
+            operator.control.apply(&Fault::DiskFull { node, free_bytes: 1 << 20, for_ms: None }).unwrap();
         }
-        cluster.wait(20).await;
+        operator.wait(20).await;
         let report = restore.await;
         assert_eq!((report.is_complete(), report.kept.len()), (false, 1), "{report:?}");
-        let kept = cluster.mount.lookup(ROOT, home, report.kept[0][0].clone()).await.unwrap();
+        let kept = operator.mount.lookup(ROOT, home, report.kept[0][0].clone()).await.unwrap();
         assert_eq!(kept.inode, unfinished);
     });
 }
 
 #[test]
 fn a_restore_that_would_push_its_source_out_does_not_begin() {
-    run(async |cluster: Cluster| {
-        let home = cluster.mkdir(InodeId::ROOT, "home", 0o777).await;
-        cluster.write(home, "file", 0, &vec![1; 1 << 20]).await;
+    run(async |operator: Operator| {
+        let home = operator.mkdir(InodeId::ROOT, "home", 0o777).await;
+        operator.write(home, "file", 0, &vec![1; 1 << 20]).await;
         let rule = ExportRule { writable: true, history: true, ..ExportRule::default() };
-        let export = cluster.export_with("/home", rule).await;
-        cluster.wait(6).await;
+        let export = operator.export_with("/home", rule).await;
+        operator.wait(6).await;
         export.change(USER, &Op::Unlink { parent: home, name: name("file"), expected: None }).await.unwrap();
         for server in 1..=6 {
             let node = format!("chunk-{server}");
             // The reserves of the store (64 MiB) and of the trash (128 MiB), the file, and a little.
             let free_bytes = (193 << 20) + 150_000;
-            cluster.control.apply(&Fault::DiskFull { node, free_bytes, for_ms: None }).unwrap();
+            operator.control.apply(&Fault::DiskFull { node, free_bytes, for_ms: None }).unwrap();
         }
-        cluster.wait(5).await;
-        for (mount, fits) in [(&export, false), (&cluster.mount, true)] {
+        operator.wait(5).await;
+        for (mount, fits) in [(&export, false), (&operator.mount, true)] {
             let files = MountFiles::new(mount, USER.clone());
             let top = files.at(View::Live, home).await.unwrap();
             let report = Box::pin(Copier::new(&files, 1).restore(top, &[], None, None)).await;
@@ -353,11 +354,11 @@ fn a_restore_that_would_push_its_source_out_does_not_begin() {
 
 #[test]
 fn the_clone_of_a_file_needs_no_listing() {
-    run(async |cluster: Cluster| {
-        let home = cluster.mkdir(InodeId::ROOT, "home", 0o777).await;
-        cluster.write(home, "file", 0, b"data").await;
+    run(async |operator: Operator| {
+        let home = operator.mkdir(InodeId::ROOT, "home", 0o777).await;
+        operator.write(home, "file", 0, b"data").await;
         let denied = Operations::those([(true, Operation::Readdir)]);
-        let mount = cluster
+        let mount = operator
             .export_with("/home", ExportRule { writable: true, denied, ..ExportRule::default() })
             .await;
         let files = MountFiles::new(&mount, USER.clone());
@@ -370,14 +371,14 @@ fn the_clone_of_a_file_needs_no_listing() {
 
 #[test]
 fn a_repeat_gives_a_copy_its_flags_after_a_kill_at_any_call() {
-    run(async |cluster: Cluster| {
-        let mount = &cluster.mount;
+    run(async |operator: Operator| {
+        let mount = &operator.mount;
         let flags = InodeFlags::IMMUTABLE;
-        let directory = cluster.mkdir(InodeId::ROOT, "directory", 0o755).await;
-        for inode in [directory, cluster.write(InodeId::ROOT, "file", 0, b"data").await] {
-            cluster.change(Op::SetFlags { inode, flags }).await;
+        let directory = operator.mkdir(InodeId::ROOT, "directory", 0o755).await;
+        for inode in [directory, operator.write(InodeId::ROOT, "file", 0, b"data").await] {
+            operator.change(Op::SetFlags { inode, flags }).await;
             for calls in 0..100 {
-                let parent = cluster.mkdir(InodeId::ROOT, &format!("{}-{calls}", inode.raw()), 0o755).await;
+                let parent = operator.mkdir(InodeId::ROOT, &format!("{}-{calls}", inode.raw()), 0o755).await;
                 let mut reports = Vec::new();
                 for calls_max in [calls, u64::MAX] {
                     let files = MountFiles::new(mount, Caller::ROOT).killed_after(calls_max);
@@ -398,16 +399,16 @@ fn a_repeat_gives_a_copy_its_flags_after_a_kill_at_any_call() {
 
 #[test]
 fn an_export_reads_a_file_that_has_left_without_its_later_bytes() {
-    run(async |cluster: Cluster| {
-        let home = cluster.mkdir(InodeId::ROOT, "home", 0o755).await;
-        let with = cluster.export("/home", true).await;
-        let without = cluster.export("/home", false).await;
-        let inode = cluster.write(home, "file", 0, b"public").await;
-        let view = View::Snapshot(cluster.snapshot(InodeId::ROOT, "old").await.number);
-        cluster.move_to(home, "file", InodeId::ROOT).await;
-        cluster.write(InodeId::ROOT, "file", 6, b"secret").await;
-        cluster.wait(10).await;
-        assert!(slices(&cluster.mount, view, inode).await[0].length >= 12, "both writes share a slice");
+    run(async |operator: Operator| {
+        let home = operator.mkdir(InodeId::ROOT, "home", 0o755).await;
+        let with = operator.export("/home", true).await;
+        let without = operator.export("/home", false).await;
+        let inode = operator.write(home, "file", 0, b"public").await;
+        let view = View::Snapshot(operator.snapshot(InodeId::ROOT, "old").await.number);
+        operator.move_to(home, "file", InodeId::ROOT).await;
+        operator.write(InodeId::ROOT, "file", 6, b"secret").await;
+        operator.wait(10).await;
+        assert!(slices(&operator.mount, view, inode).await[0].length >= 12, "both writes share a slice");
 
         assert_eq!(read(&with, USER, view, home, "file").await.unwrap(), b"public");
         assert_eq!(slices(&with, view, inode).await[0].length, 6);
@@ -420,15 +421,15 @@ fn an_export_reads_a_file_that_has_left_without_its_later_bytes() {
 
 #[test]
 fn an_export_sees_the_link_that_was_removed_after_the_last_write() {
-    run(async |cluster: Cluster| {
-        let home = cluster.mkdir(InodeId::ROOT, "home", 0o777).await;
-        let export = cluster.export("/home", true).await;
-        let inode = cluster.write(home, "file", 0, b"old").await;
-        cluster.change(Op::Link { inode, parent: InodeId::ROOT, name: name("link") }).await;
-        cluster.wait(6).await;
-        cluster.change(Op::Unlink { parent: InodeId::ROOT, name: name("link"), expected: None }).await;
-        cluster.write(home, "file", 0, b"new").await;
-        cluster
+    run(async |operator: Operator| {
+        let home = operator.mkdir(InodeId::ROOT, "home", 0o777).await;
+        let export = operator.export("/home", true).await;
+        let inode = operator.write(home, "file", 0, b"old").await;
+        operator.change(Op::Link { inode, parent: InodeId::ROOT, name: name("link") }).await;
+        operator.wait(6).await;
+        operator.change(Op::Unlink { parent: InodeId::ROOT, name: name("link"), expected: None }).await;
+        operator.write(home, "file", 0, b"new").await;
+        operator
             .mount
             .change(USER, &Op::Unlink { parent: home, name: name("file"), expected: None })
             .await
@@ -439,60 +440,60 @@ fn an_export_sees_the_link_that_was_removed_after_the_last_write() {
 
 #[test]
 fn a_tag_in_the_trash_ends_with_its_removed_name() {
-    run(async |cluster: Cluster| {
-        let home = cluster.mkdir(InodeId::ROOT, "home", 0o777).await;
-        let export = cluster.export("/home", true).await;
-        let inode = cluster.write(InodeId::ROOT, "file", 0, b"public").await;
-        cluster.change(Op::Link { inode, parent: home, name: name("link") }).await;
-        cluster.wait(6).await;
-        cluster
+    run(async |operator: Operator| {
+        let home = operator.mkdir(InodeId::ROOT, "home", 0o777).await;
+        let export = operator.export("/home", true).await;
+        let inode = operator.write(InodeId::ROOT, "file", 0, b"public").await;
+        operator.change(Op::Link { inode, parent: home, name: name("link") }).await;
+        operator.wait(6).await;
+        operator
             .mount
             .change(USER, &Op::Unlink { parent: home, name: name("link"), expected: None })
             .await
             .unwrap();
         assert_eq!(read(&export, USER, View::Trash, home, "link").await.unwrap(), b"public");
 
-        cluster.write(InodeId::ROOT, "file", 0, b"secret").await;
+        operator.write(InodeId::ROOT, "file", 0, b"secret").await;
         assert_eq!(read(&export, USER, View::Trash, home, "link").await, Err(Refusal::NotFound.into()));
         assert_eq!(
-            read(&cluster.mount, USER, View::Trash, home, "link").await,
+            read(&operator.mount, USER, View::Trash, home, "link").await,
             Err(Refusal::AccessDenied.into())
         );
-        cluster.change(Op::PurgeTrash { directory: home, after: 0, last: 0, inodes: vec![inode] }).await;
-        cluster.change(Op::Unlink { parent: InodeId::ROOT, name: name("file"), expected: None }).await;
-        assert_eq!(read(&cluster.mount, ROOT, View::Trash, InodeId::ROOT, "file").await.unwrap(), b"secret");
+        operator.change(Op::PurgeTrash { directory: home, after: 0, last: 0, inodes: vec![inode] }).await;
+        operator.change(Op::Unlink { parent: InodeId::ROOT, name: name("file"), expected: None }).await;
+        assert_eq!(read(&operator.mount, ROOT, View::Trash, InodeId::ROOT, "file").await.unwrap(), b"secret");
         assert_eq!(export.open_view(USER, View::Trash, inode, Access::READ).await.err(), Some(STALE));
     });
 }
 
 #[test]
 fn an_export_sees_only_the_past_from_after_a_directory_has_entered_it() {
-    run(async |cluster: Cluster| {
-        let home = cluster.mkdir(InodeId::ROOT, "home", 0o755).await;
-        let export = cluster.export("/home", true).await;
-        let outer = cluster.mkdir(InodeId::ROOT, "outer", 0o755).await;
-        let inner = cluster.mkdir(outer, "inner", 0o777).await;
+    run(async |operator: Operator| {
+        let home = operator.mkdir(InodeId::ROOT, "home", 0o755).await;
+        let export = operator.export("/home", true).await;
+        let outer = operator.mkdir(InodeId::ROOT, "outer", 0o755).await;
+        let inner = operator.mkdir(outer, "inner", 0o777).await;
         for text in ["before", "after"] {
-            cluster.write(inner, text, 0, b"data").await;
+            operator.write(inner, text, 0, b"data").await;
         }
-        cluster.wait(6).await;
+        operator.wait(6).await;
         for (text, source, moved) in [("before", InodeId::ROOT, "outer"), ("after", outer, "inner")] {
-            cluster.snapshot(inner, text).await;
-            cluster
+            operator.snapshot(inner, text).await;
+            operator
                 .mount
                 .change(USER, &Op::Unlink { parent: inner, name: name(text), expected: None })
                 .await
                 .unwrap();
-            cluster.wait(1).await;
-            cluster.move_to(source, moved, home).await;
-            cluster.wait(1).await;
+            operator.wait(1).await;
+            operator.move_to(source, moved, home).await;
+            operator.wait(1).await;
         }
         assert_eq!(snapshot_names(&export, USER, inner).await, [name("after")]);
         for is_removed in [false, true] {
             if is_removed {
-                cluster.chmod(home, 0o777).await;
-                cluster.mount.change(USER, &Op::Rmdir { parent: home, name: name("inner") }).await.unwrap();
-                cluster.wait(2).await;
+                operator.chmod(home, 0o777).await;
+                operator.mount.change(USER, &Op::Rmdir { parent: home, name: name("inner") }).await.unwrap();
+                operator.wait(2).await;
                 export.list_view(USER, View::Trash, home, 0, 9).await.unwrap();
             }
             assert_eq!(read(&export, USER, View::Trash, inner, "after").await.unwrap(), b"data");
@@ -506,23 +507,27 @@ fn an_export_sees_only_the_past_from_after_a_directory_has_entered_it() {
 
 #[test]
 fn an_old_tag_does_not_show_what_its_directory_loses_outside_the_export() {
-    run(async |cluster: Cluster| {
-        let home = cluster.mkdir(InodeId::ROOT, "home", 0o755).await;
-        let export = cluster.export("/home", true).await;
-        let parent = cluster.mkdir(home, "work", 0o777).await;
-        let inode = cluster.write(parent, "file", 0, b"public").await;
-        cluster.change(Op::Link { inode, parent, name: name("link") }).await;
-        cluster.wait(6).await;
-        cluster.mount.change(USER, &Op::Unlink { parent, name: name("link"), expected: None }).await.unwrap();
+    run(async |operator: Operator| {
+        let home = operator.mkdir(InodeId::ROOT, "home", 0o755).await;
+        let export = operator.export("/home", true).await;
+        let parent = operator.mkdir(home, "work", 0o777).await;
+        let inode = operator.write(parent, "file", 0, b"public").await;
+        operator.change(Op::Link { inode, parent, name: name("link") }).await;
+        operator.wait(6).await;
+        operator
+            .mount
+            .change(USER, &Op::Unlink { parent, name: name("link"), expected: None })
+            .await
+            .unwrap();
         assert_eq!(read(&export, USER, View::Trash, parent, "link").await.unwrap(), b"public");
 
-        cluster.change(Op::PurgeTrash { directory: parent, after: 0, last: 0, inodes: vec![inode] }).await;
-        cluster.move_to(home, "work", InodeId::ROOT).await;
-        cluster.write(parent, "file", 0, b"secret").await;
-        cluster.change(Op::Unlink { parent, name: name("file"), expected: None }).await;
-        cluster.wait(2).await;
+        operator.change(Op::PurgeTrash { directory: parent, after: 0, last: 0, inodes: vec![inode] }).await;
+        operator.move_to(home, "work", InodeId::ROOT).await;
+        operator.write(parent, "file", 0, b"secret").await;
+        operator.change(Op::Unlink { parent, name: name("file"), expected: None }).await;
+        operator.wait(2).await;
         assert_eq!(export.open_view(USER, View::Trash, inode, Access::READ).await.err(), Some(STALE));
-        cluster.move_to(InodeId::ROOT, "work", home).await;
+        operator.move_to(InodeId::ROOT, "work", home).await;
         assert_eq!(export.open_view(USER, View::Trash, inode, Access::READ).await.err(), Some(STALE));
     });
 }
