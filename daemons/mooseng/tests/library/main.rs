@@ -1,6 +1,6 @@
 //! `mooseng-fs` on a cluster of real processes.
 
-#![allow(clippy::disallowed_methods, reason = "these tests run real processes")]
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "these tests run real processes")]
 
 #[path = "../support/binary.rs"]
 mod binary;
@@ -22,12 +22,31 @@ use mooseng_core::env::Address;
 use mooseng_fs::{Caller, ConnectError, Connection, FileSystem, OpenOptions, credentials};
 use mooseng_machine::RealEnv;
 use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read, Seek, SeekFrom, Write};
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use support::{KillOnDrop, TempDir};
 
+/// The ports of three metadata servers and two chunk servers.
+const PORTS: u16 = 5;
+
+/// Returns the first of `PORTS` free ports, and a listener behind them that keeps other runs of this test out.
+///
+/// They are below the ports of `cluster.rs`, and below those that Linux gives to outgoing connections.
+fn take_ports() -> (u16, TcpListener) {
+    let bind = |port: u16| TcpListener::bind(("127.0.0.1", port));
+    for first in (9_600..9_990).step_by(usize::from(PORTS) + 1) {
+        let Ok(reservation) = bind(first + PORTS) else { continue };
+        if (first..first + PORTS).all(|port| bind(port).is_ok()) {
+            return (first, reservation);
+        }
+    }
+    panic!("no range of ports is free")
+}
+
 struct Cluster {
     _up: KillOnDrop,
+    _reservation: TcpListener,
     directory: TempDir,
     servers: Vec<Address>,
 }
@@ -35,8 +54,7 @@ struct Cluster {
 impl Cluster {
     fn start() -> Self {
         let directory = TempDir::fresh();
-        // Below the ports of `cluster.rs`.
-        let port = 9_600 + std::process::id() % 25 * 16;
+        let (port, reservation) = take_ports();
         let mut up =
             binary::mooseng(&["up", "--mount", "none", "--chunks", "2", "--data", directory.as_str()]);
         up.args(["--port", &port.to_string(), "--chunk-port", &(port + 3).to_string()]);
@@ -44,7 +62,7 @@ impl Cluster {
         let mut lines = BufReader::new(up.0.stdout.take().expect("piped")).lines().map_while(Result::ok);
         assert!(lines.any(|line| line.starts_with("ready: ")), "the cluster did not start");
         let servers = (port..port + 3).map(|port| Address::new(format!("127.0.0.1:{port}"))).collect();
-        Self { _up: up, directory, servers }
+        Self { _up: up, _reservation: reservation, directory, servers }
     }
 
     fn run(&self, command: &str) -> String {
