@@ -3,8 +3,10 @@
 use super::chunk_servers::leads;
 use super::health::{RECORDS_MAX, members};
 use crate::MetaServer;
+use crate::chunk_servers::Follow;
+use crate::groups::{Leader, Question, Share, question};
 use mooseng_core::class::FileClass;
-use mooseng_core::id::{InodeId, ServerId, SessionId};
+use mooseng_core::id::{GroupId, InodeId, ServerId, SessionId};
 use mooseng_core::label::Label;
 use mooseng_core::namespace::Refusal;
 use mooseng_core::setting::Setting;
@@ -23,7 +25,6 @@ use mooseng_net::proto::admin::{
     SetOwnerQuotaReply, SetOwnerQuotaRequest, SetRebalanceReply, SetRebalanceRequest, SetSettingReply,
     SetSettingRequest,
 };
-use mooseng_net::proto::groups::ask_leader_request::Question;
 use mooseng_net::rpc::{Call, Code, Status};
 use std::sync::Arc;
 
@@ -121,7 +122,7 @@ impl Admin for AdminService {
         }
         self.commit(CommandKind::set(setting, value)).await?;
         if setting == Setting::WorkersLabel {
-            self.server.ask_all(Question::Follow(true)).await?;
+            self.server.ask_all(Follow).await?;
         }
         Ok(SetSettingReply {})
     }
@@ -182,22 +183,20 @@ impl Admin for AdminService {
     ) -> Result<SetRebalanceReply, Status> {
         self.commit(CommandKind::Rebalance(RebalanceChange::try_from(request)?)).await?;
         // Each group balances its own parts. If all of them are within the threshold, so is their sum.
-        self.server.ask_all(Question::Follow(true)).await?;
+        self.server.ask_all(Follow).await?;
         Ok(SetRebalanceReply {})
     }
 
     async fn list_quotas(&self, _: Call, request: ListQuotasRequest) -> Result<ListQuotasReply, Status> {
-        self.confirm_leadership().await?;
-        let (_, _, state) = self.server.leading().await?;
-        let mut directories = quota_page(&state, request)?;
-        let replies = self.server.ask_all(Question::ListQuotas(request)).await?;
-        super::groups::require_all_slots(&state, &replies)?;
-        directories.extend(replies.into_iter().flat_map(|reply| reply.quota_directories));
+        let root = Leader::confirmed(&self.server, GroupId::ROOT).await?;
+        let after = if request.after == 0 { None } else { Some(convert::inode("after", request.after)?) };
+        let mut directories = root.ask(root.group, ListQuotas { after }).await?.value;
+        directories.extend(self.server.ask_shares(&root.state, ListQuotas { after }).await?.concat());
         // The order of the tables, in which the next page continues.
-        directories.sort_unstable_by_key(|raw| InodeId::from_raw(*raw).map(|id| (id.slot(), id)));
+        directories.sort_unstable_by_key(|id| (id.slot(), *id));
         directories.dedup();
         directories.truncate(RECORDS_MAX);
-        Ok(ListQuotasReply { directories })
+        Ok(ListQuotasReply { directories: directories.into_iter().map(InodeId::raw).collect() })
     }
 
     async fn set_owner_quota(
@@ -226,10 +225,14 @@ impl Admin for AdminService {
     }
 }
 
-pub(super) fn quota_page(
-    state: &mooseng_meta_state::State,
-    request: ListQuotasRequest,
-) -> Result<Vec<u64>, Status> {
-    let after = if request.after == 0 { InodeId::default() } else { convert::inode("after", request.after)? };
-    Ok(state.quota_directories(after).take(RECORDS_MAX).map(InodeId::raw).collect())
+question!(1 => ListQuotas { after: Option<InodeId> });
+
+/// A page of the directories with quotas.
+impl Question for ListQuotas {
+    type Answer = Share<Vec<InodeId>>;
+
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        let directories = leader.state.quota_directories(self.after.unwrap_or_default());
+        Ok(leader.share(directories.take(RECORDS_MAX).collect()))
+    }
 }

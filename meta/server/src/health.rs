@@ -1,10 +1,10 @@
 //! The leader's report on servers and data, and its search for files whose data are in danger. Each group judges its
 //! own slices, and the root group's leader combines the results.
 
-use super::groups::cover_all_slots;
 use super::keys::key_report;
 use super::maintenance::MaintenanceProgress;
 use crate::MetaServer;
+use crate::groups::{Leader, Leadership, Proto, Question, SCAN_TIMEOUT, Share, cover_all_slots, question};
 use mooseng_core::id::{GroupId, InodeId, ServerId};
 use mooseng_core::identity::Principal;
 use mooseng_core::namespace::SliceInfo;
@@ -27,10 +27,11 @@ use mooseng_net::proto::admin::{
 use mooseng_net::proto::backup::HeldBackup;
 use mooseng_net::proto::cluster::ChunkServerLiveness;
 use mooseng_net::proto::drain::CheckStopRequest;
-use mooseng_net::proto::groups::ask_leader_request::Question;
+use mooseng_net::proto::groups::GroupKeyUse;
 use mooseng_net::rpc::{Code, Status};
 use std::collections::BTreeSet;
-use std::sync::PoisonError;
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
 
 /// Max slices, or directory entries and extents, that one call visits.
 pub(super) const RECORDS_MAX: usize = 20_000;
@@ -60,13 +61,14 @@ impl MetaServer {
         if request.brief {
             own.chunk_servers.iter_mut().for_each(health::clear_parts);
         }
-        let replies = self.ask_each(Question::Health(request)).await;
+        let replies = self.ask_each(ReportHealth { request: Proto(request) }).await;
+        let shares = || replies.iter().flat_map(|(_, reply)| reply);
+        let has_all_slots = cover_all_slots(&state, shares());
         if state.key_changes() > 0 {
-            own.keys = Some(key_report(&state, &Vec::from_iter(replies.iter().flat_map(|(_, reply)| reply))));
+            own.keys = Some(key_report(&state, shares().map(|share| &share.value.keys.0), has_all_slots));
         }
-        let has_all_slots = cover_all_slots(&state, replies.iter().flat_map(|(_, reply)| reply));
         let others =
-            replies.into_iter().map(|(group, reply)| (group, reply.ok().and_then(|reply| reply.health)));
+            replies.into_iter().map(|(group, reply)| (group, reply.ok().map(|share| share.value.report.0)));
         Ok(HealthReply { report: Some(health::sum(own, others, has_all_slots)), ..self.own_health(members) })
     }
 
@@ -152,70 +154,97 @@ impl MetaServer {
         }
     }
 
-    fn health_view(&self, state: &State) -> Result<HealthView, Denied> {
-        let registry = self.tables(state.group()).with_registry(|registry| registry.clone());
-        HealthView::new(state, registry, self.env.clock().now())
-            .ok_or_else(|| Denied::Unavailable("the new leader waits for heartbeats of chunk servers".into()))
+    /// Continues the walk in the group that owns its next inode.
+    pub(super) async fn find_files(
+        self: &Arc<Self>,
+        request: FindFilesRequest,
+    ) -> Result<FindFilesReply, Status> {
+        let (_, from) = parse_search(request.clone())?;
+        let root = Leader::confirmed(self, GroupId::ROOT).await?;
+        Ok(root.ask(root.state.owner_of(from.inode()), FindFiles { request: Proto(request) }).await?.0)
     }
+}
 
-    /// The classes of some slices of one group that a stop of chunk servers would make unreadable.
-    pub(super) async fn check_stop_in(
-        &self,
-        state: State,
-        request: CheckStopRequest,
-    ) -> Result<BTreeSet<u32>, Status> {
-        let view = self.health_view(&state)?;
-        let tracker = self.tables(state.group()).tolerance.clone();
+pub(crate) struct GroupHealth {
+    report: Proto<LeaderReport>,
+    keys: Proto<GroupKeyUse>,
+}
+
+mooseng_core::fields!(struct GroupHealth { report, keys });
+
+question!(30 => ReportHealth { request: Proto<HealthRequest> });
+
+/// The group's share of the report.
+impl Question for ReportHealth {
+    const LEADERSHIP: Leadership = Leadership::Informed;
+    type Answer = Share<GroupHealth>;
+
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        let keys = Proto(GroupKeyUse { versions: leader.state.key_use() });
+        let report = health::share_of(leader.server.report_data(leader.state.clone()).await, self.request.0);
+        Ok(leader.share(GroupHealth { report: Proto(report), keys }))
+    }
+}
+
+question!(31 => CheckStop { request: Proto<CheckStopRequest> });
+
+/// The classes of some slices that a stop of chunk servers would make unreadable.
+impl Question for CheckStop {
+    const TIMEOUT: Duration = SCAN_TIMEOUT;
+    const LEADERSHIP: Leadership = Leadership::Informed;
+    type Answer = Share<BTreeSet<u32>>;
+
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        let Self { request: Proto(request) } = self;
+        let state = leader.state.clone();
+        let view = health_view(&leader)?;
+        let tracker = leader.server.tables(leader.group).tolerance.clone();
         let bytes = batch_bytes(&state);
         let begin = move || {
             let complete =
                 tracker.lock().unwrap_or_else(PoisonError::into_inner).advance(&state, &view, RECORDS_MAX);
             Box::new(StopCheck::new(state, view, &request, complete))
         };
-        let mut check = self.env.compute(bytes, begin).await;
+        let mut check = leader.server.env.compute(bytes, begin).await;
         loop {
-            match self.env.compute(bytes, move || (check.advance(RECORDS_MAX), check)).await {
-                (Some(classes), _) => return Ok(classes),
+            match leader.server.env.compute(bytes, move || (check.advance(RECORDS_MAX), check)).await {
+                (Some(classes), _) => return Ok(leader.share(classes)),
                 (None, unfinished) => check = unfinished,
             }
         }
     }
+}
 
-    /// Continues the walk in the group that owns its next inode.
-    pub(super) async fn find_files(&self, request: FindFilesRequest) -> Result<FindFilesReply, Status> {
-        let (_, from) = parse_search(request.clone())?;
-        let (_, _, state) = self.confirmed(GroupId::ROOT).await?;
-        match state.owner_of(from.inode()) {
-            GroupId::ROOT => self.find_files_in(state, request).await,
-            group => Ok(convert::required(
-                "files",
-                self.ask_group(group, Question::FindFiles(request)).await?.files,
-            )?),
-        }
-    }
+question!(32 => FindFiles { request: Proto<FindFilesRequest> });
 
-    pub(super) async fn find_files_in(
-        &self,
-        state: State,
-        request: FindFilesRequest,
-    ) -> Result<FindFilesReply, Status> {
+/// Continues a walk through the inodes of this group.
+impl Question for FindFiles {
+    const LEADERSHIP: Leadership = Leadership::Informed;
+    type Answer = Proto<FindFilesReply>;
+
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        let Self { request: Proto(request) } = self;
         let lists_erased = request.filter() == FileFilter::Unreadable;
         let (wanted, from) = parse_search(request)?;
-        let view = self.health_view(&state)?;
-        let keyring = self.keyring();
+        let view = health_view(&leader)?;
+        let keyring = leader.server.keyring();
         let is_listed = move |info: &SliceInfo| {
             let is_erased = info.format.key.is_some_and(|version| keyring.keys.is_destroyed(version));
             (lists_erased && is_erased) || wanted(&view, info)
         };
+        let state = leader.state;
         let find = move || health::find_files(&state, is_listed, &from, RECORDS_MAX);
-        let found = self.env.compute(RECORDS_MAX * RECORD_BYTES, find).await;
+        let found = leader.server.env.compute(RECORDS_MAX * RECORD_BYTES, find).await;
         let next = found.next.map(|position| TreePosition { visits: position.to_bytes() });
-        Ok(FindFilesReply {
-            paths: found.paths.into_iter().map(Into::into).collect(),
-            next,
-            skipped: found.skipped,
-        })
+        let paths = found.paths.into_iter().map(Into::into).collect();
+        Ok(Proto(FindFilesReply { paths, next, skipped: found.skipped }))
     }
+}
+
+fn health_view(leader: &Leader<'_>) -> Result<HealthView, Denied> {
+    let registry = leader.server.tables(leader.group).with_registry(|registry| registry.clone());
+    HealthView::new(&leader.state, registry, leader.server.env.clock().now())
+        .ok_or_else(|| Denied::Unavailable("the new leader waits for heartbeats of chunk servers".into()))
 }
 
 fn batch_bytes(state: &State) -> usize {

@@ -1,7 +1,8 @@
 //! The `Keys` service, and the opening of slices for replies. [`mooseng_meta_state::keys`] has the rules.
 
 use crate::MetaServer;
-use crate::groups::{cover_all_slots, require_all_slots};
+use crate::chunk_servers::Follow;
+use crate::groups::{Leader, Proto, Question, Share, cover_all_slots, question};
 use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
 use mooseng_core::extent::{CompactionJob, SliceInfo};
@@ -14,8 +15,7 @@ use mooseng_meta_state::State;
 use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_meta_state::keys::{KEY_VERSIONS_MAX, KeyCommand, KeyError, Keyring};
 use mooseng_net::keys::unknown_key;
-use mooseng_net::proto::groups::AskLeaderReply;
-use mooseng_net::proto::groups::ask_leader_request::Question;
+use mooseng_net::proto::groups::GroupKeyUse;
 use mooseng_net::proto::keys::{
     AddKeyVersionReply, AddKeyVersionRequest, DestroyKeyVersionsReply, DestroyKeyVersionsRequest,
     ForgetMasterKeysReply, ForgetMasterKeysRequest, KeyReport, KeyUse, KeyVersionStatus, Keys,
@@ -57,11 +57,27 @@ fn still_needed(KeyVersionStatus { name, version, replaced, .. }: &KeyVersionSta
     invalid(format!("version: slices ({}) still need version {version} of {name}; {remedy}", used.slices))
 }
 
-/// The keys, with their use in the root group and in the groups that have replied.
-pub(crate) fn key_report(root: &State, replies: &[&AskLeaderReply]) -> KeyReport {
+/// The keys, with their use in the root group and in the `others`.
+pub(crate) fn key_report<'a>(
+    root: &State,
+    others: impl Iterator<Item = &'a GroupKeyUse>,
+    has_all_slots: bool,
+) -> KeyReport {
     let own = root.key_use();
-    let groups = replies.iter().map(|reply| &reply.key_use).chain([&own]);
-    root.class_keys().report(groups, cover_all_slots(root, replies.iter().copied()))
+    let mut groups = Vec::from_iter(others.map(|group| &group.versions));
+    groups.push(&own);
+    root.class_keys().report(groups, has_all_slots)
+}
+
+question!(40 => CountKeyUse);
+
+/// Counts the slices of each key version.
+impl Question for CountKeyUse {
+    type Answer = Share<Proto<GroupKeyUse>>;
+
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        Ok(leader.share(Proto(GroupKeyUse { versions: leader.state.key_use() })))
+    }
 }
 
 impl MetaServer {
@@ -144,7 +160,7 @@ impl MetaServer {
     pub(crate) async fn spread_key_changes(&self) -> Result<(), Status> {
         let end = self.env.clock().now() + SPREAD_WAIT;
         loop {
-            match self.ask_all(Question::Follow(true)).await {
+            match self.ask_all(Follow).await {
                 Err(_) if self.env.clock().now() < end => sleep(&self.env, SPREAD_PAUSE).await,
                 result => return result.map(drop),
             }
@@ -173,9 +189,8 @@ impl MetaServer {
 
     async fn check_unused(&self, versions: &BTreeSet<KeyVersion>) -> Result<(), Status> {
         let (_, root) = self.confirmed_state().await?;
-        let replies = self.ask_all(Question::CountKeyUse(true)).await?;
-        require_all_slots(&root, &replies)?;
-        for status in key_report(&root, &Vec::from_iter(&replies)).versions {
+        let others = self.ask_shares(&root, CountKeyUse).await?;
+        for status in key_report(&root, others.iter().map(|used| &used.0), true).versions {
             if let Some(used) = status.used
                 && KeyVersion::from_raw(status.version).is_some_and(|version| versions.contains(&version))
             {
@@ -210,8 +225,9 @@ impl Keys for KeysService {
 
     async fn list_keys(&self, _: Call, _: ListKeysRequest) -> Result<KeyReport, Status> {
         let (_, root) = self.server.confirmed_state().await?;
-        let replies = self.server.ask_each(Question::CountKeyUse(true)).await;
-        Ok(key_report(&root, &Vec::from_iter(replies.iter().flat_map(|(_, reply)| reply))))
+        let replies = self.server.ask_each(CountKeyUse).await;
+        let shares = || replies.iter().flat_map(|(_, reply)| reply);
+        Ok(key_report(&root, shares().map(|share| &share.value.0), cover_all_slots(&root, shares())))
     }
 
     async fn destroy_key_versions(

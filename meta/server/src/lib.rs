@@ -10,6 +10,7 @@
 mod admin;
 mod audit;
 pub mod backup;
+mod barrier;
 mod chunk_servers;
 mod cluster;
 mod config;
@@ -52,6 +53,7 @@ pub use hosts::{CertificateConfig, MasterKeyFile};
 pub use maintenance::MaintenanceConfig;
 pub use mooseng_meta_service::leases::LEASE_BYTES;
 use replicas::{raft, rejoin, supervisor};
+pub use upgrade::{survey_answer, survey_question};
 
 use futures::future::BoxFuture;
 use maintenance::MaintenanceProgress;

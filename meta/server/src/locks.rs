@@ -1,13 +1,12 @@
 //! Surveys the lock waits of all groups for [`mooseng_meta_service::locks::deadlock`]. Only a wait that outlasts its call starts a search.
 
 use crate::MetaServer;
+use crate::groups::{Leader, Proto, Question, question};
 use futures::future::join;
 use mooseng_core::env::sleep;
 use mooseng_core::id::{GroupId, SessionId};
-use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_service::locks::deadlock::{WaitEdge, WaitGraph, lasting, victims};
 use mooseng_net::proto::groups::LockWaitEdge;
-use mooseng_net::proto::groups::ask_leader_request::Question;
 use mooseng_net::rpc::Status;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,11 +14,18 @@ use std::time::Duration;
 /// The least time between two searches of one group.
 const SEARCH_PAUSE: Duration = Duration::from_secs(1);
 
-pub(super) async fn list(handle: &FileServiceHandle) -> Result<Vec<LockWaitEdge>, Status> {
-    let encode = |WaitEdge { waiter: (session, owner), number, holder: (holder_session, holder) }| {
-        LockWaitEdge { session: session.0, owner, number, holder_session: holder_session.0, holder }
-    };
-    Ok(handle.list_lock_waits().await?.into_iter().map(encode).collect())
+question!(60 => ListLockWaits);
+
+/// The waits for fcntl locks in this group.
+impl Question for ListLockWaits {
+    type Answer = Vec<Proto<LockWaitEdge>>;
+
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        let encode = |WaitEdge { waiter: (session, owner), number, holder: (holder_session, holder) }| {
+            LockWaitEdge { session: session.0, owner, number, holder_session: holder_session.0, holder }
+        };
+        Ok(leader.handle.list_lock_waits().await?.into_iter().map(encode).map(Proto).collect())
+    }
 }
 
 fn decode(LockWaitEdge { session, owner, number, holder_session, holder }: LockWaitEdge) -> WaitEdge {
@@ -53,9 +59,8 @@ impl MetaServer {
 
     /// The waits in the groups that answer.
     async fn survey_lock_waits(&self) -> WaitGraph {
-        let question = || Question::ListLockWaits(true);
-        let (root, others) = join(self.ask_group(GroupId::ROOT, question()), self.ask_each(question())).await;
+        let (root, others) = join(self.ask(GroupId::ROOT, ListLockWaits), self.ask_each(ListLockWaits)).await;
         let replies = others.into_iter().map(|(_, reply)| reply).chain([root]).flatten();
-        replies.flat_map(|reply| reply.lock_waits).map(decode).collect()
+        replies.flatten().map(|edge| decode(edge.0)).collect()
     }
 }

@@ -5,7 +5,7 @@
 
 use crate::MetaServer;
 use crate::chunk_servers::leads;
-use crate::groups::LedGroup;
+use crate::groups::{Leader, LedGroup, Proto, Question, question};
 use crate::namespace::unknown_session;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::{plant, probe};
@@ -15,10 +15,7 @@ use mooseng_meta_state::command::{CommandKind, GroupCommand, Reply};
 use mooseng_meta_state::{Field, State};
 use mooseng_net::convert;
 use mooseng_net::proto::admin::{ListSessionsReply, SessionStatus};
-use mooseng_net::proto::groups::ask_leader_request::Question;
-use mooseng_net::proto::groups::{
-    EndedSession, FindSessionsReply, FindSessionsRequest, LiveSession, SessionRange,
-};
+use mooseng_net::proto::groups::{FindSessionsReply, FindSessionsRequest, LiveSession};
 use mooseng_net::rpc::{Code, Status};
 
 /// Max sessions in one lookup.
@@ -45,20 +42,6 @@ fn find(root: &State, sessions: &[u64]) -> FindSessionsReply {
     reply
 }
 
-/// Lists a group's sessions in the range of one page of the root group.
-pub(super) async fn list(
-    handle: &FileServiceHandle,
-    range: SessionRange,
-) -> Result<Vec<SessionStatus>, Denied> {
-    let (mut sessions, mut after) = (Vec::new(), range.after);
-    while after < range.last {
-        let page = handle.list_sessions(SessionId(after)).await?;
-        after = page.last().map_or(range.last, |status| status.session);
-        sessions.extend(page.into_iter().filter(|status| status.session <= range.last));
-    }
-    Ok(sessions)
-}
-
 impl MetaServer {
     /// Adds the open files, locks and delegations in the other groups to a page of the root group's sessions.
     pub(crate) async fn complete_sessions(&self, mut sessions: Vec<SessionStatus>) -> ListSessionsReply {
@@ -66,14 +49,14 @@ impl MetaServer {
         let (Some(first), Some(last)) = (sessions.first(), sessions.last()) else {
             return ListSessionsReply::default();
         };
-        let range = SessionRange { after: first.session - 1, last: last.session };
-        for (group, result) in self.ask_each(Question::ListSessions(range)).await {
+        let range = ListSessions { after: first.session - 1, last: last.session };
+        for (group, result) in self.ask_each(range).await {
             let Ok(reply) = result else {
                 silent_groups.push(group.0);
                 sessions.iter_mut().for_each(|total| total.open_files = None);
                 continue;
             };
-            for share in reply.sessions {
+            for Proto(share) in reply {
                 let Ok(index) = sessions.binary_search_by_key(&share.session, |total| total.session) else {
                     continue;
                 };
@@ -99,28 +82,7 @@ impl MetaServer {
         if find(&root, &[session.0]).ended.is_empty() {
             return Ok(root.has_session(session));
         }
-        let ended = EndedSession { session: session.0, map_index: root.applied() };
-        Ok(self.ask_all(Question::EndSession(ended)).await?.iter().any(|reply| reply.has_session))
-    }
-
-    /// Begins to end a session in a group other than the root. Returns false once it is gone and cannot return.
-    pub(super) async fn end_session(
-        &self,
-        handle: &FileServiceHandle,
-        mut state: State,
-        ended: EndedSession,
-    ) -> Result<bool, Status> {
-        let session = SessionId(ended.session);
-        // A registration from an older state of the root group may be on its way.
-        if !state.has_session(session) && state.map_index() < ended.map_index {
-            let command = GroupCommand::EndSessions { sessions: Vec::new(), map_index: ended.map_index };
-            handle.propose(CommandKind::Groups(command)).await?;
-            state = handle.copy().await?.1;
-        }
-        if state.has_session(session) {
-            handle.end_sessions(vec![session], ended.map_index);
-        }
-        Ok(state.has_session(session))
+        Ok(self.ask_all(EndSession { session, map_index: root.applied() }).await?.contains(&true))
     }
 
     pub(super) async fn find_sessions_here(
@@ -219,5 +181,45 @@ async fn log_registration(handle: &FileServiceHandle, command: GroupCommand) -> 
         // The client's own request was not executed.
         Err(Denied::Uncertain) => Err(Status::not_leader(None)),
         Err(denied) => Err(denied.into()),
+    }
+}
+
+question!(80 => ListSessions { after: u64, last: u64 });
+
+/// Lists a group's sessions in the range of one page of the root group.
+impl Question for ListSessions {
+    type Answer = Vec<Proto<SessionStatus>>;
+
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        let (mut sessions, mut after) = (Vec::new(), self.after);
+        while after < self.last {
+            let page = leader.handle.list_sessions(SessionId(after)).await?;
+            after = page.last().map_or(self.last, |status| status.session);
+            sessions.extend(page.into_iter().filter(|status| status.session <= self.last).map(Proto));
+        }
+        Ok(sessions)
+    }
+}
+
+question!(81 => EndSession { session: SessionId, map_index: u64 });
+
+/// Begins to end a session that the root group had ended by `map_index`. False once it is gone and cannot return.
+impl Question for EndSession {
+    type Answer = bool;
+
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        leader.refuse_root()?;
+        let Self { session, map_index } = self;
+        let Leader { handle, mut state, .. } = leader;
+        // A registration from an older state of the root group may be on its way.
+        if !state.has_session(session) && state.map_index() < map_index {
+            let command = GroupCommand::EndSessions { sessions: Vec::new(), map_index };
+            handle.propose(CommandKind::Groups(command)).await?;
+            state = handle.copy().await?.1;
+        }
+        if state.has_session(session) {
+            handle.end_sessions(vec![session], map_index);
+        }
+        Ok(state.has_session(session))
     }
 }

@@ -4,12 +4,12 @@ use crate::testbed::client::connect;
 use crate::testbed::{Testbed, address, assert_guards, name, node};
 use mooseng_core::level::LevelRange;
 use mooseng_core::time::Instant;
+use mooseng_meta_server::survey_question;
 use mooseng_net::hosts::LeaderRoute;
 use mooseng_net::process::Restart;
 use mooseng_net::proto::cluster::{ClusterClient, RemoveReplicaRequest, TransferLeaderRequest};
-use mooseng_net::proto::groups::ask_leader_request::Question;
 use mooseng_net::proto::groups::{
-    AddGroupRequest, AskLeaderRequest, GroupsClient, LayoutClient, MoveLeaderRequest, PlaceGroupRequest,
+    AddGroupRequest, GroupsClient, LayoutClient, MoveLeaderRequest, PlaceGroupRequest,
 };
 use mooseng_net::proto::metadata::{KeepAliveRequest, MetadataClient};
 use mooseng_net::proto::slot_moves::{MoveSlotsRequest, SlotMovesClient};
@@ -227,8 +227,7 @@ fn a_leader_answers_no_server_of_another_generation() {
         let timeout = Duration::from_secs(1);
         let answered = [0, 1].map(|generation| {
             let env = cluster.sim.env(peer);
-            let request =
-                AskLeaderRequest { group: 1, question: Some(Question::ListLockWaits(true)), generation };
+            let request = survey_question(1, generation);
             cluster.sim.run(peer, 2 * timeout, async move {
                 let deadline = env.clock().now() + timeout;
                 let channels = Channels::new(env, ChannelConfig::default());

@@ -7,8 +7,8 @@ use crate::binary::credential;
 use crate::support::{runtime, wait_until};
 use mooseng_core::env::{Address, Net};
 use mooseng_machine::RealEnv;
-use mooseng_net::proto::groups::ask_leader_request::Question;
-use mooseng_net::proto::groups::{AskLeaderRequest, GroupsClient, ListHeartbeatsRequest};
+use mooseng_meta_server::{survey_answer, survey_question};
+use mooseng_net::proto::groups::{GroupsClient, ListHeartbeatsRequest};
 use mooseng_net::rpc::{Channel, ChannelConfig};
 use std::time::Duration;
 
@@ -38,9 +38,9 @@ pub(super) fn wait_for_complete_changes(servers: &str, groups: u64) {
     });
     for group in 2..=groups {
         wait_until(&format!("group {group} has changed its voters"), || {
-            let request = AskLeaderRequest { generation, group, question: Some(Question::Survey(true)) };
+            let request = survey_question(group, generation);
             let ask = |client: &GroupsClient| runtime.block_on(client.ask_leader(&request, deadline())).ok();
-            let survey = clients.iter().find_map(ask).and_then(|reply| reply.survey);
+            let survey = clients.iter().find_map(ask).and_then(|reply| survey_answer(&reply));
             survey.is_some_and(|survey| !survey.changing_voters)
         });
     }

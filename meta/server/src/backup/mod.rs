@@ -3,7 +3,6 @@
 //!
 //! `meta/state/src/backup/` decides which slices are held, and `service.rs` serves the calls.
 
-mod barrier;
 pub mod file;
 pub(crate) mod images;
 mod leader;

@@ -44,7 +44,7 @@ impl MetaServer {
         Ok(self.mark(&self.leading_group(group, handle).await?.2))
     }
 
-    pub(super) fn mark(&self, state: &State) -> PointMark {
+    pub(crate) fn mark(&self, state: &State) -> PointMark {
         let group = state.group();
         let now = self.env.clock().wall();
         let newest = state.points().last();

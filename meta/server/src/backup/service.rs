@@ -3,8 +3,10 @@
 use super::images::{ImageReader, REPLACE_AFTER, SharedImage};
 use super::point_calls;
 use crate::MetaServer;
+use crate::barrier::{Barrier, Purpose};
 use crate::chunk_servers::addresses;
 use crate::fsck::SLICES_MAX;
+use futures::channel::oneshot;
 use mooseng_core::env::Body;
 use mooseng_core::id::GroupId;
 use mooseng_core::identity::Role;
@@ -85,7 +87,7 @@ async fn begin(root: &FileServiceHandle) -> Result<u64, Status> {
 }
 
 /// Pauses a group, and returns its state.
-pub(super) async fn pause(handle: &FileServiceHandle, backup: Option<u64>) -> Result<State, Status> {
+pub(crate) async fn pause(handle: &FileServiceHandle, backup: Option<u64>) -> Result<State, Status> {
     handle.propose(CommandKind::Groups(GroupCommand::Barrier { backup })).await?;
     let (_, state) = handle.copy().await?;
     if backup.is_some_and(|backup| !state.is_held_by(backup)) {
@@ -94,7 +96,7 @@ pub(super) async fn pause(handle: &FileServiceHandle, backup: Option<u64>) -> Re
     Ok(state)
 }
 
-pub(super) fn share(state: &State) -> GroupShare {
+pub(crate) fn share(state: &State) -> GroupShare {
     let others =
         (state.group() == GroupId::ROOT).then(|| state.ready_groups().skip(1).map(|group| group.0).collect());
     let counted =
@@ -108,8 +110,37 @@ pub(super) fn share(state: &State) -> GroupShare {
 }
 
 impl MetaServer {
+    /// Runs the barrier in a task of its own, which goes on if the caller dies. One barrier runs at a time.
+    async fn start_barrier(
+        self: &Arc<Self>,
+        BarrierRequest { backup, image }: BarrierRequest,
+    ) -> Result<BarrierReply, Status> {
+        let (_, _, root) = self.confirmed(GroupId::ROOT).await?;
+        let busy = || Status::overloaded("another barrier is running");
+        let turn = self.barrier_turn.try_lock_owned().ok_or_else(busy)?;
+        // A slot's record takes the order of the numbers for that of the barriers. It would hold too much otherwise.
+        if backup.is_some_and(|backup| root.held_backups().backups.last() > Some(&backup)) {
+            let failure = "another backup or a restore point has begun meanwhile; try again".into();
+            return Ok(BarrierReply { groups: Vec::new(), failure });
+        }
+        let groups = Vec::from_iter(root.ready_groups());
+        let server = self.clone();
+        let (sender, result) = oneshot::channel();
+        self.env.spawn("barrier", async move {
+            let barrier =
+                Barrier { server: &server, groups: &groups, purpose: Purpose::Backup { backup, image } };
+            let cut = barrier.run(BTreeSet::new()).await;
+            drop(turn);
+            let _ = sender.send(cut);
+        });
+        Ok(match result.await.map_err(|_| busy())? {
+            Ok(cut) => BarrierReply { groups: cut.groups, failure: String::new() },
+            Err(failure) => BarrierReply { groups: Vec::new(), failure: failure.to_string() },
+        })
+    }
+
     /// With a `barrier`, it pauses the group first.
-    pub(super) async fn open_image(
+    pub(crate) async fn open_image(
         &self,
         request: OpenImageRequest,
         barrier: Option<BarrierRequest>,

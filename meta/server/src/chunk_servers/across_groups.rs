@@ -3,7 +3,7 @@
 //! and reports of damage go into its leader's registry.
 
 use crate::MetaServer;
-use crate::groups::{CALL_TIMEOUT, FULL_QUEUE_PAUSE};
+use crate::groups::{CALL_TIMEOUT, FULL_QUEUE_PAUSE, Leader, Leadership, Question, question};
 use mooseng_core::env::sleep;
 use mooseng_core::id::{GroupId, PartId, ServerId};
 use mooseng_core::level::Level;
@@ -293,6 +293,18 @@ impl MetaServer {
         if updates.is_none() {
             return Err(Status::new(Code::Unavailable, "this server does not have the newest keys yet"));
         }
+        Ok(())
+    }
+}
+
+question!(10 => Follow);
+
+/// Returns once the group has logged what `ListHeartbeats` returns now.
+impl Question for Follow {
+    const LEADERSHIP: Leadership = Leadership::Informed;
+    type Answer = ();
+
+    async fn answer(self, _: Leader<'_>) -> Result<Self::Answer, Status> {
         Ok(())
     }
 }

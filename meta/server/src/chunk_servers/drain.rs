@@ -2,7 +2,9 @@
 //! returns when the other groups have copied it.
 
 use crate::MetaServer;
-use crate::groups::require_all_slots;
+use crate::chunk_servers::Follow;
+use crate::groups::{Leader, Leadership, Proto, Question, SCAN_TIMEOUT, Share, question};
+use crate::health::CheckStop;
 use crate::maintenance::{listed_parts, name};
 use futures::stream::{FuturesUnordered, StreamExt};
 use mooseng_core::env::Address;
@@ -25,7 +27,6 @@ use mooseng_net::proto::drain::{
     RetireChunkServerRequest, SetDrainReply, SetDrainRequest, SetLabelsReply, SetLabelsRequest,
     SetMaintenanceReply, SetMaintenanceRequest,
 };
-use mooseng_net::proto::groups::ask_leader_request::Question;
 use mooseng_net::rpc::{Call, Code, Status};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -81,7 +82,7 @@ impl MetaServer {
     pub(crate) async fn change_mode(&self, server: ServerId, change: ModeChange) -> Result<u64, Status> {
         let (reply, index) = self.group()?.propose(CommandKind::ServerMode { server, change }).await?;
         match reply {
-            Reply::Done => self.ask_all(Question::Follow(true)).await.map(|_| index),
+            Reply::Done => self.ask_all(Follow).await.map(|_| index),
             Reply::Refused(Refusal::NotFound) => Err(unknown(server)),
             Reply::Refused(Refusal::Conflict) => Err(changed(server)),
             Reply::Refused(Refusal::NoSpace) => {
@@ -99,7 +100,7 @@ impl MetaServer {
     ) -> Result<(), Status> {
         let state = self.current_state().await?;
         // This completes an earlier call, and names a silent group sooner than a check would.
-        let followed = self.ask_all(Question::Follow(true)).await;
+        let followed = self.ask_all(Follow).await;
         if state.server_mode(server).is_retired {
             return followed.map(drop);
         }
@@ -156,14 +157,12 @@ impl MetaServer {
         // This spares the survivors the reading of their inventories while they repair.
         require_no_parts(root.parts_digest(server).parts)?;
         self.check_retirement_in(root.clone(), server).await?;
-        let replies = self.ask_all(Question::CheckRetirement(server.0)).await?;
-        require_all_slots(&root, &replies)?;
-        let others = replies.iter().flat_map(|reply| &reply.parts).map(|held| held.parts);
-        require_no_parts(others.fold(0, u64::saturating_add))
+        let others = self.ask_shares(&root, CheckRetirement { disk: server }).await?;
+        require_no_parts(others.into_iter().fold(0, u64::saturating_add))
     }
 
     /// Checks the server's slices in one group, a batch at a time. Returns how many parts it still has there.
-    pub(crate) async fn check_retirement_in(&self, state: State, server: ServerId) -> Result<u64, Status> {
+    async fn check_retirement_in(&self, state: State, server: ServerId) -> Result<u64, Status> {
         let registry = self.tables(state.group()).with_registry(|registry| registry.clone());
         let now = self.env.clock().now();
         let mut from = None;
@@ -241,23 +240,6 @@ impl MetaServer {
         survivors.unconfirmed()
     }
 
-    /// The parts of these slices that the leader of one group knows to be damaged.
-    pub(crate) fn find_damage_in(&self, state: &State, slices: &[u64]) -> Result<Vec<DamagedPart>, Status> {
-        let (tables, mut parts) = (self.tables(state.group()), Vec::new());
-        for &raw in slices {
-            let Some(info) = state.slice(convert::slice("slices", raw)?) else { continue };
-            for (index, server) in (0..).zip(info.parts) {
-                let part = PartId { slice: info.slice, index };
-                if server
-                    .is_some_and(|server| tables.with_registry(|registry| registry.is_damaged(part, server)))
-                {
-                    parts.push(DamagedPart { slice: raw, index: index.into() });
-                }
-            }
-        }
-        Ok(parts)
-    }
-
     async fn current_state(&self) -> Result<State, Status> {
         Ok(self.confirmed(GroupId::ROOT).await?.2)
     }
@@ -305,11 +287,10 @@ impl drain::Drain for DrainService {
     }
 
     async fn check_stop(&self, _: Call, request: CheckStopRequest) -> Result<CheckStopReply, Status> {
-        let root = self.server.current_state().await?;
-        let mut classes = self.server.check_stop_in(root.clone(), request.clone()).await?;
-        let replies = self.server.ask_all(Question::CheckStop(request)).await?;
-        require_all_slots(&root, &replies)?;
-        classes.extend(replies.iter().flat_map(|reply| &reply.unreadable_classes));
+        let root = Leader::confirmed(&self.server, GroupId::ROOT).await?;
+        let question = || CheckStop { request: Proto(request.clone()) };
+        let mut classes = root.ask(root.group, question()).await?.value;
+        classes.extend(self.server.ask_shares(&root.state, question()).await?.into_iter().flatten());
         Ok(CheckStopReply { classes: classes.into_iter().collect() })
     }
 
@@ -328,14 +309,51 @@ impl drain::Drain for DrainService {
         if request.slices.len() > DAMAGE_SLICES_MAX {
             return Err(Status::new(Code::Invalid, format!("slices: at most {DAMAGE_SLICES_MAX} at once")));
         }
-        let state = self.server.current_state().await?;
-        let mut parts = self.server.find_damage_in(&state, &request.slices)?;
-        let owner = |raw: &u64| Some(state.slot_table().owner(SliceId::from_raw(*raw)?.slot()));
-        let others: BTreeSet<GroupId> =
-            request.slices.iter().filter_map(owner).filter(|group| *group != GroupId::ROOT).collect();
-        for group in others {
-            parts.extend(self.server.ask_group(group, Question::FindDamage(request.clone())).await?.damaged);
+        let root = Leader::confirmed(&self.server, GroupId::ROOT).await?;
+        let slices = request.slices.iter().map(|raw| convert::slice("slices", *raw));
+        let slices = slices.collect::<Result<Vec<_>, _>>()?;
+        let owners =
+            BTreeSet::from_iter(slices.iter().map(|slice| root.state.slot_table().owner(slice.slot())));
+        let mut parts = Vec::new();
+        for group in owners {
+            parts.extend(root.ask(group, FindDamage { slices: slices.clone() }).await?.0.parts);
         }
         Ok(FindDamageReply { parts })
+    }
+}
+
+question!(11 => CheckRetirement { disk: ServerId });
+
+/// Fails as invalid if the group still needs the disk. Otherwise counts the parts on it.
+impl Question for CheckRetirement {
+    const TIMEOUT: Duration = SCAN_TIMEOUT;
+    const LEADERSHIP: Leadership = Leadership::Informed;
+    type Answer = Share<u64>;
+
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        Ok(leader.share(leader.server.check_retirement_in(leader.state.clone(), self.disk).await?))
+    }
+}
+
+question!(12 => FindDamage { slices: Vec<SliceId> });
+
+/// The parts of these slices that the leader knows to be damaged.
+impl Question for FindDamage {
+    const LEADERSHIP: Leadership = Leadership::Informed;
+    type Answer = Proto<FindDamageReply>;
+
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        let tables = leader.server.tables(leader.group);
+        let mut parts = Vec::new();
+        for info in self.slices.into_iter().filter_map(|slice| leader.state.slice(slice)) {
+            for (index, server) in (0..).zip(info.parts) {
+                let part = PartId { slice: info.slice, index };
+                let is_damaged = |server| tables.with_registry(|registry| registry.is_damaged(part, server));
+                if server.is_some_and(is_damaged) {
+                    parts.push(DamagedPart { slice: info.slice.raw(), index: index.into() });
+                }
+            }
+        }
+        Ok(Proto(FindDamageReply { parts }))
     }
 }

@@ -4,6 +4,9 @@ mod across_groups;
 pub(crate) mod drain;
 mod heartbeats;
 
+pub(crate) use across_groups::Follow;
+pub(crate) use drain::{CheckRetirement, FindDamage};
+
 use crate::MetaServer;
 
 use super::exports::{no_export, requester};

@@ -3,7 +3,8 @@
 //! A group gets its copy of an export when it registers a session of it.
 
 use crate::MetaServer;
-use bytes::Bytes;
+use crate::groups::stay;
+use crate::groups::{Leader, Question, question};
 use futures::future::try_join_all;
 use mooseng_core::capability::PrincipalId;
 use mooseng_core::delegation::BATCH_DIRECTORIES_MAX;
@@ -11,16 +12,13 @@ use mooseng_core::env::{sleep, timeout_at};
 use mooseng_core::export::Export;
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_core::namespace::{Name, Refusal};
-use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_service::exports::Requester;
+use mooseng_meta_state::State;
 use mooseng_meta_state::command::{CommandKind, GroupCommand};
 use mooseng_meta_state::exports::reach::{Climb, ClimbEnd, REACH_LIFETIME, ReachCache, Undecided};
 use mooseng_meta_state::exports::residence::{MoveTime, Residence};
-use mooseng_meta_state::{Field, State};
-use mooseng_net::convert;
-use mooseng_net::proto::groups::ask_leader_request::Question;
-use mooseng_net::proto::groups::{ClimbQuestion, NameQuestion, RevokedExport};
-use mooseng_net::rpc::{Code, Status};
+
+use mooseng_net::rpc::Status;
 use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -36,41 +34,64 @@ fn changing() -> Status {
     Status::overloaded("a directory on the path is being moved")
 }
 
-pub(crate) fn climb(state: &State, question: ClimbQuestion) -> Result<Bytes, Status> {
-    let export = convert::required("export", question.export)?.try_into()?;
-    if !question.residence.is_empty() {
-        return Ok(decode_residence(&question.residence)?.advance(state, &export).to_bytes());
+question!(20 => ClimbToRoot { export: Export, directory: InodeId });
+
+/// How far does the way from a directory to the root of an export lead in this group?
+impl Question for ClimbToRoot {
+    type Answer = Climb;
+
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        Ok(Climb::through(&leader.state, &self.export, self.directory))
     }
-    Ok(Climb::through(state, &export, convert::inode("directory", question.directory)?).to_bytes())
 }
 
-fn decode_residence(bytes: &[u8]) -> Result<Residence, Status> {
-    Residence::from_bytes(bytes)
-        .map_err(|field| Status::new(Code::Invalid, format!("residence: invalid {field}")))
+question!(21 => FindResidence { export: Export, residence: Residence });
+
+/// Continues a [`Residence`] as far as this group can.
+impl Question for FindResidence {
+    type Answer = Residence;
+
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        Ok(self.residence.advance(&leader.state, &self.export))
+    }
 }
 
-/// Returns 0 if the name does not exist.
-pub(crate) fn look_up(state: &State, question: &NameQuestion) -> Result<u64, Status> {
-    let directory = convert::inode("directory", question.directory)?;
-    if !state.owns(directory) {
-        return Err(changing());
+question!(22 => LookUp { directory: InodeId, name: Name });
+
+/// The inode of a name, if that exists.
+impl Question for LookUp {
+    type Answer = Option<InodeId>;
+
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        self.find_in(&leader.state)
     }
-    let found = Name::new(question.name.to_vec()).and_then(|name| state.find(directory, &name));
-    Ok(found.map_or(0, |(_, inode)| inode.raw()))
 }
 
-/// Returns whether the group still has a session of the export.
-pub(crate) async fn revoke(
-    handle: &FileServiceHandle,
-    state: State,
-    revoked: RevokedExport,
-) -> Result<bool, Status> {
-    let RevokedExport { principal, map_index } = revoked;
-    // A copy from an older state of the root group may be on its way.
-    if state.export(PrincipalId(principal)).is_some() || state.map_index() < map_index {
-        handle.propose(CommandKind::Groups(GroupCommand::RevokeExport { principal, map_index })).await?;
+impl LookUp {
+    fn find_in(&self, state: &State) -> Result<Option<InodeId>, Status> {
+        if !state.owns(self.directory) {
+            return Err(changing());
+        }
+        Ok(state.find(self.directory, &self.name).ok().map(|(_, inode)| inode))
     }
-    Ok(state.sessions_of(PrincipalId(principal)).next().is_some())
+}
+
+question!(23 => RevokeExport { id: PrincipalId, map_index: u64 });
+
+/// The root group has revoked the export by `map_index`. Does this group still have a session of it?
+impl Question for RevokeExport {
+    type Answer = bool;
+
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        leader.refuse_root()?;
+        let Self { id, map_index } = self;
+        // A copy from an older state of the root group may be on its way.
+        if leader.state.export(id).is_some() || leader.state.map_index() < map_index {
+            let command = GroupCommand::RevokeExport { principal: id.0, map_index };
+            leader.handle.propose(CommandKind::Groups(command)).await?;
+        }
+        Ok(leader.state.sessions_of(id).next().is_some())
+    }
 }
 
 impl MetaServer {
@@ -146,11 +167,8 @@ impl MetaServer {
         for _ in 0..QUESTIONS_MAX {
             let Some(at) = residence.at else { break };
             let group = self.known_groups.slots().table.owner(at.slot());
-            let question =
-                ClimbQuestion { export: Some(export.into()), directory: 0, residence: residence.to_bytes() };
-            let reply = self.ask_group(group, Question::Climb(question)).await;
-            // The client must stay with this leader.
-            let next = decode_residence(&reply.map_err(|status| Status::overloaded(&status.message))?.climb)?;
+            let next =
+                self.ask(group, FindResidence { export: export.clone(), residence }).await.map_err(stay)?;
             if next == residence {
                 waits += 1;
                 if waits == ATTEMPTS_MAX {
@@ -175,18 +193,8 @@ impl MetaServer {
         let known = self.reach_cache().of(principal, self.env.clock().now());
         let (mut passed, mut is_closed, mut waits) = (Vec::new(), false, 0);
         while !known.contains(at) {
-            let question = Question::Climb(ClimbQuestion {
-                export: Some(export.into()),
-                directory: at.raw(),
-                residence: Bytes::new(),
-            });
-            // The client must stay with this leader.
-            let reply = self
-                .ask_group(group, question)
-                .await
-                .map_err(|status| Status::overloaded(&status.message))?;
-            let climb = Climb::from_bytes(&reply.climb)
-                .map_err(|_| Status::new(Code::Internal, "climb: malformed"))?;
+            let climb =
+                self.ask(group, ClimbToRoot { export: export.clone(), directory: at }).await.map_err(stay)?;
             let from = at;
             passed.push(at);
             is_closed |= climb.is_closed;
@@ -222,11 +230,10 @@ impl MetaServer {
         directory: InodeId,
         name: &Name,
     ) -> Result<Option<InodeId>, Status> {
-        let question = NameQuestion { directory: directory.raw(), name: name.as_bytes().to_vec().into() };
-        let raw = match root.owner_of(directory) {
-            GroupId::ROOT => look_up(root, &question)?,
-            group => self.ask_group(group, Question::LookUp(question)).await?.inode,
-        };
-        Ok(InodeId::from_raw(raw).filter(|_| raw != 0))
+        let question = LookUp { directory, name: name.clone() };
+        match root.owner_of(directory) {
+            GroupId::ROOT => question.find_in(root),
+            group => self.ask(group, question).await,
+        }
     }
 }

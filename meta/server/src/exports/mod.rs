@@ -2,6 +2,8 @@
 
 pub(crate) mod across_groups;
 
+pub(crate) use across_groups::{ClimbToRoot, FindResidence, LookUp, RevokeExport};
+
 use crate::MetaServer;
 use bytes::Bytes;
 use futures::future::join_all;
@@ -24,8 +26,6 @@ use mooseng_net::proto::exports::{
     GetCapabilityRequest, GrantExportReply, GrantExportRequest, ListExportsReply, ListExportsRequest,
     ListSecretsReply, Proofs, RevokeExportReply, RevokeExportRequest, ServerKeys,
 };
-use mooseng_net::proto::groups::RevokedExport;
-use mooseng_net::proto::groups::ask_leader_request::Question;
 use mooseng_net::rpc::{Call, Code, Status};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -259,9 +259,8 @@ impl Exports for ExportsService {
             map_index =
                 self.server.group()?.propose(CommandKind::Export(ExportCommand::Revoke(principal))).await?.1;
         }
-        let replies =
-            self.server.ask_all(Question::RevokeExport(RevokedExport { principal: id.0, map_index })).await?;
-        sessions = sessions.max(replies.iter().any(|reply| reply.has_session).into());
+        let replies = self.server.ask_all(RevokeExport { id, map_index }).await?;
+        sessions = sessions.max(replies.contains(&true).into());
         Ok(RevokeExportReply { sessions })
     }
 

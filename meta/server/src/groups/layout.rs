@@ -9,10 +9,12 @@ mod removal;
 
 pub(crate) use dropping::{drop_unless_placed, was_dropped};
 pub(crate) use hosting::{first_start, host_all};
-pub(super) use removal::close_if_empty;
+pub(crate) use leadership::HandOver;
+pub(crate) use removal::Close;
 
 use crate::MetaServer;
-use crate::upgrade::group_survey;
+use crate::chunk_servers::Follow;
+use crate::upgrade::{Survey, group_survey};
 use futures::future::{Either, select};
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ServerId};
@@ -20,7 +22,6 @@ use mooseng_meta_raft::Members;
 use mooseng_meta_state::command::{CommandKind, Reply};
 use mooseng_meta_state::{GROUPS_MAX, LayoutCommand, State};
 use mooseng_net::convert;
-use mooseng_net::proto::groups::ask_leader_request::Question;
 use mooseng_net::proto::groups::{
     AddGroupReply, AddGroupRequest, Layout, MoveLeaderReply, MoveLeaderRequest, PlaceGroupReply,
     PlaceGroupRequest, RemoveGroupReply, RemoveGroupRequest,
@@ -110,7 +111,7 @@ impl MetaServer {
     /// Declares a new group ready once its leader has logged the chunk servers and their modes.
     async fn start_group(&self, group: GroupId) -> Result<(), Status> {
         self.leading().await?;
-        self.ask_group(group, Question::Follow(true)).await?;
+        self.ask(group, Follow).await?;
         self.commit_layout(LayoutCommand::StartGroup { group }.into()).await?;
         self.env.note(Event::Info(format!("group {} is added", group.0)));
         Ok(())
@@ -121,7 +122,7 @@ impl MetaServer {
         if group == GroupId::ROOT {
             return Ok(group_survey(group, self.identity.server, &self.confirmed(group).await?.1));
         }
-        Ok(convert::required("survey", self.ask_group(group, Question::Survey(true)).await?.survey)?)
+        Ok(self.ask(group, Survey).await?.0)
     }
 
     /// Could a group other than the root still need this server?
@@ -130,8 +131,8 @@ impl MetaServer {
             survey.changing_voters
                 || survey.voters.iter().chain(&survey.learners).any(|one| one.server == server.0)
         };
-        let Ok(replies) = self.ask_all(Question::Survey(true)).await else { return true };
-        replies.into_iter().any(|reply| reply.survey.is_none_or(needs))
+        let Ok(replies) = self.ask_all(Survey).await else { return true };
+        replies.into_iter().any(|reply| needs(reply.0))
     }
 }
 

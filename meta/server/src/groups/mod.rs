@@ -6,11 +6,16 @@
 pub(crate) mod layout;
 mod leaders;
 mod peers;
+mod questions;
 
 pub(super) use crate::quota::allowances::AllowanceClaims;
 use crate::quota::borders;
 pub(super) use crate::transaction::{Couriers, start_courier};
-pub(super) use leaders::{cover_all_slots, require_all_slots};
+pub(super) use leaders::{cover_all_slots, stay};
+pub(crate) use questions::{
+    Leader, Leadership, Numbered, Proto, Question, SCAN_TIMEOUT, Share, answer, put_question, question,
+    read_answer,
+};
 
 use super::chunk_servers::leads;
 use crate::MetaServer;
@@ -22,10 +27,9 @@ use mooseng_core::time::Instant;
 use mooseng_meta_raft::handle::GroupView;
 use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_state::State;
-use mooseng_net::proto::groups::ask_leader_request::Question;
 use mooseng_net::proto::groups::{
-    AskLeaderReply, AskLeaderRequest, BorderPage, FindSessionsReply, FindSessionsRequest, GroupMessages,
-    GroupReports, Groups, GroupsClient, ListHeartbeatsReply, ListHeartbeatsRequest, ServerHeartbeat,
+    FindSessionsReply, FindSessionsRequest, GroupMessages, GroupReports, Groups, GroupsClient, LeaderAnswer,
+    LeaderQuestion, ListHeartbeatsReply, ListHeartbeatsRequest, ServerHeartbeat,
 };
 use mooseng_net::rpc::{Call, CallError, Status};
 use std::collections::BTreeMap;
@@ -209,22 +213,8 @@ impl Groups for GroupsService {
         }
     }
 
-    async fn exchange_borders(&self, _: Call, request: BorderPage) -> Result<BorderPage, Status> {
-        self.server.check_generation(request.generation)?;
-        self.server.answer_borders(&request).await
-    }
-
-    async fn ask_leader(&self, _: Call, request: AskLeaderRequest) -> Result<AskLeaderReply, Status> {
-        self.server.check_generation(request.generation)?;
-        if let Some(Question::GiveSlots(order)) = request.question {
-            let moved_slots = crate::slots::give(&self.server, GroupId(request.group), order).await?;
-            return Ok(AskLeaderReply { moved_slots, ..AskLeaderReply::default() });
-        }
-        if let Some(question) = &request.question
-            && let Some(reply) = self.server.answer_directly(GroupId(request.group), question).await?
-        {
-            return Ok(reply);
-        }
-        self.server.answer(request).await
+    async fn ask_leader(&self, _: Call, question: LeaderQuestion) -> Result<LeaderAnswer, Status> {
+        self.server.check_generation(question.generation)?;
+        answer(&self.server, &question).await
     }
 }

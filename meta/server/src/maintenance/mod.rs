@@ -18,6 +18,7 @@ mod volumes;
 
 pub(super) use inventory::listed_parts;
 pub(super) use stages::StageTable;
+pub(crate) use trash::FindEmptyTrash;
 
 use super::chunk_servers::leads;
 use super::tables::LeaderTables;

@@ -1,6 +1,7 @@
 //! The task that purges the trash: what has expired, and more if memory or disks are short.
 
 use super::{BUSY_PAUSE, MaintenanceRound};
+use crate::groups::{Leader, Question, question};
 use futures::future::join_all;
 use mooseng_core::env::sleep;
 use mooseng_core::extent::EXTENT_BYTES;
@@ -11,8 +12,7 @@ use mooseng_meta_raft::handle::GroupView;
 use mooseng_meta_state::command::CommandKind;
 use mooseng_meta_state::data::map_memory;
 use mooseng_meta_state::trash::{PURGE_ITEMS_MAX, PurgeReason, TrashItem};
-use mooseng_net::proto::groups::TrashQuestion;
-use mooseng_net::proto::groups::ask_leader_request::Question;
+use mooseng_net::rpc::Status;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -109,17 +109,15 @@ impl MaintenanceRound<'_> {
 
     /// Leaves out the directories of a group that does not answer.
     async fn find_empty_trash(&self, candidates: &Candidates) -> BTreeSet<InodeId> {
-        let mut questions = BTreeMap::<GroupId, TrashQuestion>::new();
+        let mut questions = BTreeMap::<GroupId, Vec<InodeId>>::new();
         for directory in candidates.directories().filter(|directory| !self.state.owns(*directory)) {
-            questions.entry(self.state.owner_of(directory)).or_default().directories.push(directory.raw());
+            questions.entry(self.state.owner_of(directory)).or_default().push(directory);
         }
         let mut calls = Vec::new();
-        for (group, question) in questions {
-            calls.push(self.server.ask_group(group, Question::FindEmptyTrash(question)));
+        for (group, directories) in questions {
+            calls.push(self.server.ask(group, FindEmptyTrash { directories }));
         }
-        let replies = join_all(calls).await;
-        let remote =
-            replies.into_iter().flatten().flat_map(|reply| reply.empty_trash).filter_map(InodeId::from_raw);
+        let remote = join_all(calls).await.into_iter().flatten().flatten();
         remote
             .chain(candidates.directories().filter(|directory| self.state.has_empty_trash(*directory)))
             .collect()
@@ -148,5 +146,16 @@ impl MaintenanceRound<'_> {
         let servers = view.answer.members.iter().map(|(_, member)| member.server);
         self.server.known_groups.observe_size(&self.state);
         lacks_extents || self.server.known_groups.memory().must_purge(self.state.group(), servers, self.now())
+    }
+}
+
+question!(61 => FindEmptyTrash { directories: Vec<InodeId> });
+
+/// Those of the directories that the group owns, and whose trash is empty.
+impl Question for FindEmptyTrash {
+    type Answer = Vec<InodeId>;
+
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        Ok(self.directories.into_iter().filter(|id| leader.state.has_empty_trash(*id)).collect())
     }
 }

@@ -4,15 +4,13 @@
 //! new location with its next map, as for any other slice.
 
 use crate::MetaServer;
+use crate::groups::{Leader, Proto, Question, question, stay};
 use futures::future::try_join_all;
 use mooseng_core::env::timeout;
 use mooseng_core::id::{GroupId, SliceId};
 use mooseng_core::namespace::{Answer, FileExtent, SliceInfo};
 use mooseng_core::probe;
-use mooseng_meta_state::State;
 use mooseng_net::convert;
-use mooseng_net::proto::groups::SliceQuestion;
-use mooseng_net::proto::groups::ask_leader_request::Question;
 use mooseng_net::proto::namespace as wire;
 use mooseng_net::rpc::Status;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +21,7 @@ const OPTIONAL_WAIT: Duration = Duration::from_millis(150);
 
 #[derive(Default)]
 struct LenderQuestion {
-    asked: SliceQuestion,
+    slices: Vec<SliceId>,
     is_required: bool,
 }
 
@@ -42,13 +40,6 @@ fn shorten(extents: &mut Vec<FileExtent>, slices: &mut Vec<SliceInfo>) -> Option
 }
 
 impl MetaServer {
-    /// Those of the slices that are live in this group, under their first IDs. They count as read.
-    pub(crate) fn describe_slices(&self, state: &State, question: &SliceQuestion) -> Vec<wire::SliceInfo> {
-        let slices = question.slices.iter().filter_map(|raw| Some(state.first_id(SliceId::from_raw(*raw)?)));
-        self.note_reads(state.group(), slices.clone());
-        slices.filter_map(|slice| Some(convert::put_slice_info(&state.resolve_slice(slice)?))).collect()
-    }
-
     /// Completes the map of a range that begins at `offset`. Only its first byte must be located, because clients
     /// ask for more than they read, and query the rest of a short map again.
     pub(crate) async fn complete_map(&self, offset: u64, answer: &mut Answer) -> Result<(), Status> {
@@ -73,7 +64,7 @@ impl MetaServer {
             if !has(slices, extent.slice) && missing.insert(extent.slice) {
                 let lender = self.known_groups.slots().table.owner(extent.slice.slot());
                 let question = questions.entry(lender).or_default();
-                question.asked.slices.push(extent.slice.raw());
+                question.slices.push(extent.slice);
                 question.is_required |= at < required;
             }
         }
@@ -85,7 +76,7 @@ impl MetaServer {
         for (lender, question) in questions {
             calls.push(self.ask_lender(lender, question));
         }
-        for info in try_join_all(calls).await?.into_iter().flatten() {
+        for Proto(info) in try_join_all(calls).await?.into_iter().flatten() {
             slices.push(convert::slice_info("located", info)?);
         }
         slices.sort_unstable_by_key(|info| info.slice);
@@ -96,20 +87,28 @@ impl MetaServer {
     }
 
     /// Describes those of the slices that their presumed group has.
-    async fn ask_lender(
-        &self,
-        lender: GroupId,
-        question: LenderQuestion,
-    ) -> Result<Vec<wire::SliceInfo>, Status> {
-        let call = self.ask_group(lender, Question::Locate(question.asked));
+    async fn ask_lender(&self, lender: GroupId, question: LenderQuestion) -> Result<Located, Status> {
+        let call = self.ask(lender, Locate { slices: question.slices });
         if question.is_required {
-            // The client must stay with this leader.
-            return Ok(call.await.map_err(|status| Status::overloaded(&status.message))?.located);
+            return call.await.map_err(stay);
         }
-        match timeout(&self.env, OPTIONAL_WAIT, call).await {
-            Ok(Ok(reply)) => Ok(reply.located),
-            _ => Ok(Vec::new()),
-        }
+        Ok(timeout(&self.env, OPTIONAL_WAIT, call).await.ok().and_then(Result::ok).unwrap_or_default())
+    }
+}
+
+type Located = Vec<Proto<wire::SliceInfo>>;
+
+question!(62 => Locate { slices: Vec<SliceId> });
+
+/// Those of the slices that are live in this group, under their first IDs. They count as read.
+impl Question for Locate {
+    type Answer = Located;
+
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        let slices = self.slices.iter().map(|slice| leader.state.first_id(*slice));
+        leader.server.note_reads(leader.group, slices.clone());
+        let live = slices.filter_map(|slice| leader.state.resolve_slice(slice));
+        Ok(live.map(|info| Proto(convert::put_slice_info(&info))).collect())
     }
 }
 

@@ -2,7 +2,9 @@
 
 mod ahead;
 mod dispatch;
-pub(crate) mod locations;
+mod locations;
+
+pub(crate) use locations::Locate;
 
 use super::exports::{no_export, requester};
 use crate::MetaServer;

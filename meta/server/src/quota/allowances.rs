@@ -1,6 +1,6 @@
 //! Claims allowances for the changes that wait for one. The rules are in `meta/state/src/quota/allowance.rs`.
 
-use super::borders::{BorderMessage, RoundPhase};
+use super::borders::{Announce, RoundPhase, Vacate};
 use crate::MetaServer;
 use futures::channel::oneshot;
 use futures::future::{FutureExt, Shared, join};
@@ -225,8 +225,8 @@ impl MetaServer {
         let owner = state.owner_of(directory);
         let old_version = state.quota_version();
         drop(state);
-        self.call_leader(owner, BorderMessage::Vacate(directory)).await?;
-        self.call_leader(GroupId::ROOT, BorderMessage::Announce).await?;
+        self.call_leader(owner, Vacate { directory }).await?;
+        self.call_leader(GroupId::ROOT, Announce).await?;
         // The groups that this server leads need not wait for their next round.
         let version = self.copy_root().await?.1.quota_version();
         if version > old_version {

@@ -2,16 +2,16 @@
 //! `meta/state/src/quota/border.rs`.
 
 use crate::MetaServer;
-use crate::groups::CALL_TIMEOUT;
+use crate::groups::{
+    CALL_TIMEOUT, Leader, Leadership, Question, answer, put_question, question, read_answer,
+};
 use futures::future::{join, join_all};
 use mooseng_core::env::{sleep, timeout};
 use mooseng_core::id::{GroupId, InodeId};
-use mooseng_core::owner::Owner;
-use mooseng_meta_state::owner_quota::{CapUpdate, ReportId};
+use mooseng_meta_state::State;
 use mooseng_meta_state::quota::{BorderCommand, Claim, Delivery, Receipts};
-use mooseng_meta_state::{Field, State, fields};
-use mooseng_net::proto::groups::{BorderPage, GroupsClient};
-use mooseng_net::rpc::{Code, Status};
+use mooseng_net::proto::groups::GroupsClient;
+use mooseng_net::rpc::Status;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,32 +22,6 @@ const PAGE_MAX: usize = 256;
 const DIRECTORY_BYTES: usize = 256;
 /// Max pages that a round sends to each group.
 const PAGES_MAX: usize = 32;
-
-pub(super) enum BorderMessage {
-    Deliver(Delivery),
-    /// The root group is to raise the quota version.
-    Announce,
-    /// A rename waits for the allowances below this directory, so its group is to grant no new ones.
-    Vacate(InodeId),
-    /// Another claim needs the slot of a batch, so the receiver grants only what it has now. If that claim is for an
-    /// ancestor, the receiver would otherwise wait for it in turn.
-    DeliverAtOnce(Delivery),
-    /// The receiver logs these caps of owners, and reports what has changed since `known`.
-    Caps {
-        known: ReportId,
-        updates: Vec<CapUpdate>,
-    },
-    ListOwners(Owner),
-}
-
-fields!(enum BorderMessage {
-    1 => Deliver(delivery),
-    2 => Announce,
-    3 => Vacate(directory),
-    4 => DeliverAtOnce(delivery),
-    5 => Caps { known, updates },
-    6 => ListOwners(first),
-});
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub(super) enum RoundPhase {
@@ -117,7 +91,7 @@ impl MetaServer {
         self.env.spawn("differences sent", async move {
             let announce = async {
                 if let Some(index) = unannounced
-                    && server.call_leader(GroupId::ROOT, BorderMessage::Announce).await.is_some()
+                    && server.call_leader(GroupId::ROOT, Announce).await.is_some()
                 {
                     let _ = server.log_border(group, BorderCommand::Announced { index }).await;
                 }
@@ -163,11 +137,8 @@ impl MetaServer {
     ) -> Vec<GroupId> {
         let mut calls = Vec::new();
         for (receiver, delivery) in deliveries {
-            let message = if !queued.is_empty() && delivery.has_claims_besides(queued) {
-                BorderMessage::DeliverAtOnce(delivery)
-            } else {
-                BorderMessage::Deliver(delivery)
-            };
+            let may_wait = queued.is_empty() || !delivery.has_claims_besides(queued);
+            let message = Deliver { delivery, may_wait };
             calls.push(async move {
                 let receipts = self.call_leader(receiver, message).await.unwrap_or_default();
                 let has_failed = receipts.is_empty()
@@ -178,70 +149,68 @@ impl MetaServer {
         join_all(calls).await.into_iter().flatten().collect()
     }
 
-    pub(super) async fn call_leader(
+    /// Calls only the server that is known to lead, or else this one.
+    pub(super) async fn call_leader<Q: Question>(
         self: &Arc<Self>,
         receiver: GroupId,
-        message: BorderMessage,
-    ) -> Option<Receipts> {
-        self.ask_leader_for(receiver, message).await
-    }
-
-    pub(super) async fn ask_leader_for<T: Field>(
-        self: &Arc<Self>,
-        receiver: GroupId,
-        message: BorderMessage,
-    ) -> Option<T> {
-        let request = &BorderPage {
-            generation: self.known_groups.generation(),
-            receiver: receiver.0,
-            body: message.to_bytes(),
-        };
+        question: Q,
+    ) -> Option<Q::Answer> {
+        let asked = &put_question(&question, receiver, self.known_groups.generation());
         let leader = match receiver {
             GroupId::ROOT => self.copy_root().await?.0.leader.and_then(|(_, address)| address),
             _ => self.leader_hint(receiver),
         };
+        let call = |client: GroupsClient, deadline| async move { client.ask_leader(asked, deadline).await };
         let reply = match leader {
-            Some(leader) => {
-                let call = |client: GroupsClient, deadline| async move {
-                    client.exchange_borders(request, deadline).await
-                };
-                self.ask_any(vec![leader], call, |_| true).await?
-            }
-            None => {
-                timeout(&self.env, CALL_TIMEOUT, Box::pin(self.answer_borders(request))).await.ok()?.ok()?
-            }
+            Some(leader) => self.ask_any(vec![leader], call, |_| true).await?,
+            None => timeout(&self.env, CALL_TIMEOUT, answer(self, asked)).await.ok()?.ok()?,
         };
-        T::from_bytes(&reply.body).ok()
+        read_answer(&reply).ok()
     }
+}
 
-    pub(crate) async fn answer_borders(self: &Arc<Self>, request: &BorderPage) -> Result<BorderPage, Status> {
-        let group = GroupId(request.receiver);
-        let page = |body| BorderPage { body, ..BorderPage::default() };
-        let mut receipts = Receipts::default();
-        let message = BorderMessage::from_bytes(&request.body);
-        let may_wait = matches!(message, Ok(BorderMessage::Deliver(_)));
-        match message {
-            Ok(BorderMessage::Deliver(delivery) | BorderMessage::DeliverAtOnce(delivery)) => {
-                if let Some(restrictions) = self.prepare_grants(group, &delivery, may_wait).await? {
-                    self.log_border(
-                        group,
-                        BorderCommand::Deliver { delivery: delivery.clone(), restrictions },
-                    )
-                    .await?;
-                }
-                receipts = self.led_state(group).await?.receipts_for(&delivery, self.payload_bytes_max());
-            }
-            Ok(BorderMessage::Announce) => self.log_border(group, BorderCommand::Announce).await?,
-            Ok(BorderMessage::Vacate(directory)) => {
-                let state = self.led_state(group).await?;
-                self.tables(group).claims().vacate(&self.env, &state, directory);
-            }
-            Ok(BorderMessage::Caps { known, updates }) => {
-                return self.exchange_caps(group, known, updates).await.map(page);
-            }
-            Ok(BorderMessage::ListOwners(first)) => return self.owner_page(group, first).await.map(page),
-            Err(field) => return Err(Status::new(Code::Invalid, format!("body: malformed {field}"))),
+question!(70 => Deliver { delivery: Delivery, may_wait: bool });
+
+/// Carries differences of totals, and claims. Unless it `may_wait`, the receiver grants only what it has now: another
+/// claim needs the slot of a batch. If that claim is for an ancestor, the receiver would wait for it in turn.
+impl Question for Deliver {
+    const LEADERSHIP: Leadership = Leadership::Assumed;
+    type Answer = Receipts;
+
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        let Self { delivery, may_wait } = self;
+        let Leader { server, group, state, .. } = leader;
+        drop(state);
+        if let Some(restrictions) = server.prepare_grants(group, &delivery, may_wait).await? {
+            let command = BorderCommand::Deliver { delivery: delivery.clone(), restrictions };
+            server.log_border(group, command).await?;
         }
-        Ok(page(receipts.to_bytes()))
+        Ok(server.led_state(group).await?.receipts_for(&delivery, server.payload_bytes_max()))
+    }
+}
+
+question!(71 => Announce);
+
+/// The root group raises the quota version.
+impl Question for Announce {
+    const LEADERSHIP: Leadership = Leadership::Assumed;
+    type Answer = ();
+
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        leader.handle.propose(BorderCommand::Announce.into()).await?;
+        Ok(())
+    }
+}
+
+question!(72 => Vacate { directory: InodeId });
+
+/// A rename waits for the allowances below this directory, so its group grants no new ones.
+impl Question for Vacate {
+    const LEADERSHIP: Leadership = Leadership::Assumed;
+    type Answer = ();
+
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        leader.server.tables(leader.group).claims().vacate(&leader.server.env, &leader.state, self.directory);
+        Ok(())
     }
 }

@@ -3,3 +3,6 @@
 pub(crate) mod allowances;
 pub(crate) mod borders;
 mod owners;
+
+pub(crate) use borders::{Announce, Deliver, Vacate};
+pub(crate) use owners::{ExchangeCaps, ListOwners};

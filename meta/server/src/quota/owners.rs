@@ -1,17 +1,16 @@
 //! Carries the caps of users and groups between the leaders, and answers the operator's calls about them.
 
-use super::borders::BorderMessage;
 use crate::MetaServer;
-use bytes::Bytes;
+use crate::groups::{Leader, Leadership, Question, question};
 use futures::future::join_all;
 use mooseng_core::env::sleep;
 use mooseng_core::id::GroupId;
 use mooseng_core::namespace::{QuotaLimits, Refusal};
 use mooseng_core::owner::{OWNER_QUOTAS_MAX, Owner, OwnerReport, OwnerUse};
 use mooseng_meta_maintenance::owner_caps::{CapPlanner, join_pages};
+use mooseng_meta_state::State;
 use mooseng_meta_state::command::Reply;
 use mooseng_meta_state::owner_quota::{CapReport, CapUpdate, OwnerCommand, OwnerPage, ReportId};
-use mooseng_meta_state::{Field, State};
 use mooseng_net::proto::admin::ListOwnersReply;
 use mooseng_net::rpc::{Code, Status};
 use std::sync::Arc;
@@ -43,7 +42,7 @@ impl MetaServer {
             let mut calls = Vec::new();
             for group in &groups {
                 let (known, updates) = planner.take_request(*group);
-                calls.push(self.ask_leader_for::<CapReport>(*group, BorderMessage::Caps { known, updates }));
+                calls.push(self.call_leader(*group, ExchangeCaps { known, updates }));
             }
             let reports = join_all(calls).await;
             if self.env.clock().now() >= corrected_at + CORRECTION_PERIOD {
@@ -54,24 +53,6 @@ impl MetaServer {
             let is_busy = planner.end_round(reports, self.env.clock().wall(), self.page_max());
             sleep(&self.env, if is_busy { BUSY_PAUSE } else { PAUSE }).await;
         }
-    }
-
-    /// Without updates, this does not wake a quiescent group.
-    pub(super) async fn exchange_caps(
-        &self,
-        group: GroupId,
-        known: ReportId,
-        updates: Vec<CapUpdate>,
-    ) -> Result<Bytes, Status> {
-        if !updates.is_empty() {
-            self.replica(group)?.propose(OwnerCommand::UpdateCaps(updates).into()).await?;
-        }
-        let (_, view, state) = self.leading_group(group, self.replica(group)?).await?;
-        Ok(self.tables(group).cap_reporter().report(&state, view.answer.term, known, OWNERS_MAX).to_bytes())
-    }
-
-    pub(super) async fn owner_page(&self, group: GroupId, first: Owner) -> Result<Bytes, Status> {
-        Ok(self.confirmed(group).await?.2.owner_page(first, OWNERS_MAX).to_bytes())
     }
 
     pub(crate) async fn set_owner_quota(&self, owner: Owner, limits: QuotaLimits) -> Result<(), Status> {
@@ -96,7 +77,7 @@ impl MetaServer {
             let mut calls = Vec::new();
             for group in groups_of(&root) {
                 if group != GroupId::ROOT {
-                    calls.push(self.ask_leader_for::<OwnerPage>(group, BorderMessage::ListOwners(first)));
+                    calls.push(self.call_leader(group, ListOwners { first }));
                 }
             }
             let mut pages = join_all(calls).await;
@@ -125,4 +106,32 @@ fn listing(root: &State, mut owners: Vec<(Owner, OwnerUse)>) -> ListOwnersReply 
         reply.owners.push((&OwnerReport { owner, bytes, inodes, quota }).into());
     }
     reply
+}
+
+question!(73 => ExchangeCaps { known: ReportId, updates: Vec<CapUpdate> });
+
+/// Logs these caps, and reports what has changed since `known`. Without updates, it wakes no quiescent group.
+impl Question for ExchangeCaps {
+    const LEADERSHIP: Leadership = Leadership::Assumed;
+    type Answer = CapReport;
+
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        let Leader { server, group, handle, mut view, mut state } = leader;
+        if !self.updates.is_empty() {
+            handle.propose(OwnerCommand::UpdateCaps(self.updates).into()).await?;
+            (_, view, state) = server.leading_group(group, handle).await?;
+        }
+        Ok(server.tables(group).cap_reporter().report(&state, view.answer.term, self.known, OWNERS_MAX))
+    }
+}
+
+question!(74 => ListOwners { first: Owner });
+
+/// A page of the owners, with what they use in this group.
+impl Question for ListOwners {
+    type Answer = OwnerPage;
+
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        Ok(leader.state.owner_page(self.first, OWNERS_MAX))
+    }
 }

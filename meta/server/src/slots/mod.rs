@@ -4,11 +4,13 @@ mod source;
 mod target;
 
 use crate::MetaServer;
+use crate::groups::{Leader, Proto, Question, question};
 use futures::channel::oneshot;
 use mooseng_core::env::sleep;
 use mooseng_core::id::{GroupId, SLOTS_WITH_VOLUMES, Slot};
 use mooseng_core::plant;
 use mooseng_meta_maintenance::group_balance::choose_slots;
+use mooseng_meta_state::State;
 use mooseng_meta_state::command::SlotCommand;
 use mooseng_meta_state::slots::select;
 use mooseng_net::convert;
@@ -60,15 +62,23 @@ async fn detached<T: Send + 'static>(
     receiver.await.unwrap_or_else(|_| Err(Status::not_leader(None)))
 }
 
+question!(90 => Give { order: Proto<GiveSlots> });
+
 /// Carries out an order of the balancer. Returns the number of slots that have moved.
-pub(crate) async fn give(server: &Arc<MetaServer>, source: GroupId, order: GiveSlots) -> Result<u32, Status> {
-    let mover = server.clone();
-    detached(server, async move { Box::pin(mover.give_slots(source, order)).await }).await
+impl Question for Give {
+    const TIMEOUT: Duration = Duration::from_secs(60);
+    type Answer = u32;
+
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        let Leader { server, state, .. } = leader;
+        let mover = server.clone();
+        detached(server, async move { Box::pin(mover.give_slots(state, self.order.0)).await }).await
+    }
 }
 
 impl MetaServer {
-    async fn give_slots(&self, source: GroupId, order: GiveSlots) -> Result<u32, Status> {
-        let (_, _, state) = self.confirmed(source).await?;
+    async fn give_slots(&self, state: State, order: GiveSlots) -> Result<u32, Status> {
+        let source = state.group();
         let weigh =
             |slot| (slot, GroupWeight { memory: state.slot_memory(slot), load: self.slot_loads().of(slot) });
         let mut chosen = choose_slots(state.owned_slots().map(weigh).collect(), &order);

@@ -1,14 +1,17 @@
 //! Climbs from directories through the groups, one level in each round of calls.
 
-use super::calls::GroupCall;
+use super::calls::{Step, take_step};
 use super::failure::Failure;
 use crate::MetaServer;
+use crate::groups::{Leader, question};
 use futures::future::join_all;
 use mooseng_core::history::{SnapshotNumber, View};
 use mooseng_core::id::{GroupId, InodeId};
 use mooseng_meta_maintenance::snapshots::Ancestry;
 use mooseng_meta_state::snapshots::{Ancestors, Catalog, Level};
+use mooseng_net::rpc::Status;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// Max directories in one call.
 const LEVELS_MAX: usize = 256;
@@ -18,7 +21,7 @@ type Place = (View, InodeId);
 impl MetaServer {
     /// What is above each root at this number.
     pub(super) async fn ancestors_of(
-        &self,
+        self: &Arc<Self>,
         roots: &BTreeSet<InodeId>,
         number: SnapshotNumber,
     ) -> BTreeMap<InodeId, Result<Ancestors, Failure>> {
@@ -43,7 +46,7 @@ impl MetaServer {
         roots.iter().map(|root| (*root, ancestors(root))).collect()
     }
 
-    async fn fetch_levels(&self, places: BTreeSet<Place>) -> Vec<(Place, Result<Level, Failure>)> {
+    async fn fetch_levels(self: &Arc<Self>, places: BTreeSet<Place>) -> Vec<(Place, Result<Level, Failure>)> {
         let mut by_group: BTreeMap<GroupId, Vec<Place>> = BTreeMap::new();
         for place in places {
             by_group.entry(self.known_groups.slots().table.owner(place.1.slot())).or_default().push(place);
@@ -58,12 +61,11 @@ impl MetaServer {
     }
 
     async fn fetch_levels_in(
-        &self,
+        self: &Arc<Self>,
         group: GroupId,
         places: Vec<Place>,
     ) -> Vec<(Place, Result<Level, Failure>)> {
-        let reply: Result<Vec<Option<Level>>, _> =
-            self.call_about_snapshots(group, GroupCall::Levels(places.clone())).await;
+        let reply = take_step(self, group, &ListLevels { places: places.clone() }).await;
         let level = |at: usize| {
             let level = reply.as_ref().map_err(Failure::clone)?.get(at).cloned().flatten();
             level.ok_or_else(|| Failure::Delayed("a directory on the path is being moved".into()))
@@ -73,7 +75,7 @@ impl MetaServer {
 
     /// Takes one round of calls for each level of the wanted directories that the cache lacks.
     pub(super) async fn learn_parents(
-        &self,
+        self: &Arc<Self>,
         ancestry: &mut Ancestry,
         failed: &mut BTreeMap<GroupId, Failure>,
     ) {
@@ -96,7 +98,7 @@ impl MetaServer {
 
     /// The snapshots that may contain the directory. `None` if a group does not answer.
     pub(crate) async fn snapshots_above(
-        &self,
+        self: &Arc<Self>,
         catalog: Catalog,
         directory: InodeId,
     ) -> Option<BTreeSet<SnapshotNumber>> {
@@ -104,5 +106,17 @@ impl MetaServer {
         ancestry.want(directory);
         self.learn_parents(&mut ancestry, &mut BTreeMap::new()).await;
         ancestry.snapshots_above(directory)
+    }
+}
+
+question!(132 => ListLevels { places: Vec<Place> });
+
+/// The level of each directory, if this group has it.
+impl Step for ListLevels {
+    type Value = Vec<Option<Level>>;
+
+    async fn execute(self, leader: Leader<'_>) -> Result<Self::Value, Status> {
+        let state = leader.confirm().await?;
+        Ok(self.places.into_iter().map(|(view, directory)| state.level_of(view, directory)).collect())
     }
 }

@@ -1,10 +1,11 @@
 //! Takes the snapshots that wait at the root group's leader. One attempt runs at a time, and serves all of them. Each
 //! gets a number of its own, and the groups and volumes are raised to the last of these.
 
-use super::barrier::open_groups;
-use super::calls::GroupCall;
+use super::calls::take_step;
 use super::failure::Failure;
 use crate::MetaServer;
+use crate::barrier::{Barrier, Check, Purpose};
+use crate::volumes::RaiseVolume;
 use futures::channel::oneshot;
 use futures::future::{join, join_all};
 use mooseng_core::env::sleep;
@@ -13,8 +14,8 @@ use mooseng_core::id::{GroupId, InodeId, VolumeId};
 use mooseng_core::time::Instant;
 use mooseng_core::{limit, probe};
 use mooseng_meta_service::FileServiceHandle;
-use mooseng_meta_state::State;
 use mooseng_meta_state::snapshots::{Catalog, Obstacle, SnapshotCommand, SnapshotRecord, SnapshotRequest};
+use mooseng_meta_state::{Removal, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -109,6 +110,11 @@ impl SnapshotQueue {
     }
 }
 
+/// The groups that may own slots.
+pub(super) fn open_groups(root: &State) -> Vec<GroupId> {
+    root.ready_groups().filter(|group| root.removal(*group) <= Some(Removal::Leaving)).collect()
+}
+
 fn interrupted() -> Failure {
     Failure::Delayed("the root group's leader has changed".into())
 }
@@ -142,7 +148,7 @@ impl MetaServer {
         }
     }
 
-    async fn run_attempts(&self) -> Result<(), Failure> {
+    async fn run_attempts(self: &Arc<Self>) -> Result<(), Failure> {
         loop {
             let (handle, _, state) = self.confirmed(GroupId::ROOT).await?;
             let attempt = Attempt::new(self, handle, state);
@@ -163,7 +169,7 @@ impl MetaServer {
 }
 
 struct Attempt<'a> {
-    server: &'a MetaServer,
+    server: &'a Arc<MetaServer>,
     handle: FileServiceHandle,
     /// As it was before the attempt.
     catalog: Catalog,
@@ -171,7 +177,7 @@ struct Attempt<'a> {
 }
 
 impl<'a> Attempt<'a> {
-    fn new(server: &'a MetaServer, handle: FileServiceHandle, root: State) -> Self {
+    fn new(server: &'a Arc<MetaServer>, handle: FileServiceHandle, root: State) -> Self {
         Self { server, handle, catalog: root.catalog(), groups: open_groups(&root) }
     }
 
@@ -210,7 +216,7 @@ impl<'a> Attempt<'a> {
         let scopes = BTreeSet::from_iter(batch.iter().map(|waiter| waiter.request.root.volume()));
         let groups = BTreeSet::from_iter(scopes.into_iter().flat_map(|scope| self.groups_of(scope)));
         let calls = Vec::from_iter(
-            groups.iter().map(|group| self.server.call_about_snapshots::<()>(*group, GroupCall::Check)),
+            groups.iter().map(|group| take_step(self.server, *group, &Check { is_backup: false })),
         );
         let results = join_all(calls).await;
         let results = BTreeMap::from_iter(groups.into_iter().zip(results));
@@ -268,21 +274,18 @@ impl<'a> Attempt<'a> {
         for root in roots {
             match root.volume().map(|volume| self.owner(volume)) {
                 Some(group) => raises.push(async move {
-                    (
-                        root,
-                        self.server
-                            .call_about_snapshots::<bool>(group, GroupCall::RaiseVolume { number, root })
-                            .await,
-                    )
+                    (root, take_step(self.server, group, &RaiseVolume { number, root }).await)
                 }),
                 None => _ = regional.insert(root),
             }
         }
         let barrier = async {
-            match regional.is_empty() {
-                true => Ok(BTreeSet::new()),
-                false => self.server.run_barrier(&self.groups, number, regional.clone()).await,
+            if regional.is_empty() {
+                return Ok(BTreeSet::new());
             }
+            let barrier =
+                Barrier { server: self.server, groups: &self.groups, purpose: Purpose::Snapshot(number) };
+            barrier.run(regional.clone()).await.map(|cut| cut.roots)
         };
         let (found, mut results) = join(barrier, join_all(raises)).await;
         for root in regional {

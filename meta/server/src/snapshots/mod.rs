@@ -2,15 +2,16 @@
 
 mod ancestors;
 mod attempts;
-mod barrier;
 mod calls;
 mod failure;
 mod schedules;
 mod service;
 mod sweep;
 
+pub(crate) use ancestors::ListLevels;
 pub(crate) use attempts::SnapshotQueue;
-pub(crate) use calls::CALL_TIMEOUT;
+pub(crate) use calls::{CALL_TIMEOUT, HasRootIn, ReadPast, Step, take_step};
+pub(crate) use failure::Failure;
 pub(crate) use schedules::ScheduledAttempts;
-pub(crate) use service::HistoryService;
+pub(crate) use service::{CountBytes, HistoryService};
 pub(crate) use sweep::SweepProgress;

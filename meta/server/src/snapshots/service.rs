@@ -1,11 +1,13 @@
 //! The `History` service.
 
-use super::attempts::known_result;
-use super::barrier::open_groups;
-use super::calls::GroupCall;
+use super::attempts::{known_result, open_groups};
+use super::calls::{Step, take_step};
 use super::failure::Failure;
 use crate::MetaServer;
+use crate::backup::STATE_COST_BYTES;
+use crate::groups::{Leader, question};
 use bytes::Bytes;
+use futures::future::try_join_all;
 use mooseng_core::env::timeout;
 use mooseng_core::export::PATH_BYTES_MAX;
 use mooseng_core::history::{Snapshot, SnapshotNumber};
@@ -14,6 +16,7 @@ use mooseng_core::namespace::Name;
 use mooseng_core::{limit, plant};
 use mooseng_meta_maintenance::snapshots::ANSWER_BYTES_MAX;
 use mooseng_meta_state::snapshots::{Catalog, SnapshotCommand, SnapshotRequest};
+use mooseng_meta_state::undo::Verdict;
 use mooseng_meta_state::{Field, State};
 use mooseng_net::convert;
 use mooseng_net::history::question::{PastAnswer, PastQuestion, QUESTIONS_MAX};
@@ -137,7 +140,7 @@ impl MetaServer {
 
     /// Answers at least one question. `None` if one of the snapshots is gone, so that answers may be incomplete.
     async fn read_past(
-        &self,
+        self: &Arc<Self>,
         questions: &[PastQuestion],
         snapshots: &[u32],
     ) -> Result<Option<Vec<Option<PastAnswer>>>, Status> {
@@ -167,8 +170,9 @@ impl HistoryService {
     /// Leaves the bytes out if a group does not answer.
     async fn count_bytes(&self, call: &Call, groups: &[GroupId], snapshots: &mut [SnapshotInfo]) {
         let numbers = BTreeSet::from_iter(snapshots.iter().map(|info| SnapshotNumber(info.number)));
+        let step = CountBytes { numbers };
         let calls =
-            self.server.call_leaders::<BTreeMap<SnapshotNumber, u64>>(groups, GroupCall::CountBytes(numbers));
+            try_join_all(Vec::from_iter(groups.iter().map(|group| take_step(&self.server, *group, &step))));
         let Ok(Ok(shares)) = timeout(&self.server.env, self.wait_max(call), calls).await else { return };
         for info in snapshots {
             let bytes = shares.iter().filter_map(|share| share.get(&SnapshotNumber(info.number)));
@@ -279,4 +283,24 @@ impl History for HistoryService {
         }
         Ok(ReadPastReply { answers: answers.to_bytes(), removed: false })
     }
+}
+
+question!(133 => CountBytes { numbers: BTreeSet<SnapshotNumber> });
+
+/// The bytes that each snapshot is the newest to need.
+impl Step for CountBytes {
+    type Value = BTreeMap<SnapshotNumber, u64>;
+
+    async fn execute(self, leader: Leader<'_>) -> Result<Self::Value, Status> {
+        let Leader { server, state, .. } = leader;
+        Ok(server.env.compute(STATE_COST_BYTES, move || bytes_by_snapshot(&state, &self.numbers)).await)
+    }
+}
+
+fn bytes_by_snapshot(state: &State, numbers: &BTreeSet<SnapshotNumber>) -> BTreeMap<SnapshotNumber, u64> {
+    let needed = state.undo_totals().filter_map(|(_, verdict, total)| match verdict {
+        Verdict::NeededBy(number) if numbers.contains(&number) => Some((number, total.bytes)),
+        _ => None,
+    });
+    needed.collect()
 }

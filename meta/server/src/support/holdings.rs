@@ -1,6 +1,7 @@
 //! Collects the holdings of all groups, and corrects them by what the clients have reported to the root group.
 
 use crate::MetaServer;
+use crate::groups::{Leader, Proto, Question, question};
 use mooseng_core::id::{GroupId, InodeId, SessionId};
 use mooseng_core::namespace::Name;
 use mooseng_meta_service::sessions::clients::ClientRecords;
@@ -10,19 +11,22 @@ use mooseng_net::convert;
 use mooseng_net::proto::admin::list_holdings_request::Subject;
 use mooseng_net::proto::admin::{Holding, HoldingKind, ListHoldingsReply};
 use mooseng_net::proto::groups::HoldingsQuestion;
-use mooseng_net::proto::groups::ask_leader_request::Question;
 use mooseng_net::proto::metadata::{ClientInfo, OpenFiles};
 use mooseng_net::rpc::{Code, Status};
+use std::sync::Arc;
 
 impl MetaServer {
-    pub(crate) async fn list_holdings(&self, subject: Subject) -> Result<ListHoldingsReply, Status> {
-        let (handle, _, root) = self.confirmed(GroupId::ROOT).await?;
-        let clients = handle.list_clients().await?;
+    pub(crate) async fn list_holdings(
+        self: &Arc<Self>,
+        subject: Subject,
+    ) -> Result<ListHoldingsReply, Status> {
+        let root = Leader::confirmed(self, GroupId::ROOT).await?;
+        let clients = root.handle.list_clients().await?;
         let mut question = HoldingsQuestion::default();
         match subject {
-            Subject::Path(path) => question.inode = self.resolve_path(&root, &path).await?.raw(),
+            Subject::Path(path) => question.inode = self.resolve_path(&root.state, &path).await?.raw(),
             Subject::Inode(inode) => question.inode = convert::inode("inode", inode)?.raw(),
-            Subject::Session(session) if root.has_session(SessionId(session)) => {
+            Subject::Session(session) if root.state.has_session(SessionId(session)) => {
                 question.session = session;
                 question.open_files = report_of(&clients, session).cloned();
             }
@@ -31,17 +35,12 @@ impl MetaServer {
                 return Err(Status::new(Code::Invalid, line));
             }
         }
-        let for_others = Question::ListHoldings(question.clone());
-        let owner = InodeId::from_raw(question.inode).map(|inode| root.owner_of(inode));
-        let mut reply = match owner {
-            None | Some(GroupId::ROOT) => handle.list_holdings(question.clone()).await?,
-            Some(group) => {
-                convert::required("holdings", self.ask_group(group, for_others.clone()).await?.holdings)?
-            }
-        };
+        let ask = || ListHoldings { subject: Proto(question.clone()) };
+        let owner = InodeId::from_raw(question.inode).map(|inode| root.state.owner_of(inode));
+        let Proto(mut reply) = root.ask(owner.unwrap_or(root.group), ask()).await?;
         if owner.is_none() {
-            for (group, result) in self.ask_each(for_others).await {
-                let Some(share) = result.ok().and_then(|reply| reply.holdings) else {
+            for (group, result) in self.ask_each(ask()).await {
+                let Ok(Proto(share)) = result else {
                     reply.silent_groups.push(group.0);
                     continue;
                 };
@@ -106,4 +105,15 @@ fn apply_reports(reply: &mut ListHoldingsReply, question: &HoldingsQuestion, cli
 fn client_name(ClientInfo { program, mount_point, host, .. }: &ClientInfo) -> String {
     let name = format!("{program} {mount_point}").trim_end().to_owned();
     if host.is_empty() { name } else { format!("{name} on {host}") }
+}
+
+question!(100 => ListHoldings { subject: Proto<HoldingsQuestion> });
+
+/// Who holds an inode, or what a session holds in this group.
+impl Question for ListHoldings {
+    type Answer = Proto<ListHoldingsReply>;
+
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        Ok(Proto(leader.handle.list_holdings(self.subject.0).await?))
+    }
 }

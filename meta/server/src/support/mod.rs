@@ -3,6 +3,9 @@
 mod holdings;
 mod references;
 
+pub(crate) use holdings::ListHoldings;
+pub(crate) use references::FindReferences;
+
 use crate::MetaServer;
 use mooseng_core::env::timeout;
 use mooseng_net::proto::support::{

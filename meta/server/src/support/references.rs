@@ -5,7 +5,9 @@
 
 use crate::MetaServer;
 use crate::backup::STATE_COST_BYTES;
+use crate::groups::{Leader, Proto, Question, question};
 use crate::health::RECORDS_MAX;
+use crate::namespace::Locate;
 use mooseng_core::id::{GroupId, InodeId, SliceId};
 use mooseng_meta_state::{SliceState, State};
 use mooseng_net::convert;
@@ -13,10 +15,9 @@ use mooseng_net::proto::admin::find_references_request::Step;
 use mooseng_net::proto::admin::{
     FindReferencesReply, FindReferencesRequest, InodeName, InodeParents, NameSearch, SliceSearch,
 };
-use mooseng_net::proto::groups::SliceQuestion;
-use mooseng_net::proto::groups::ask_leader_request::Question;
 use mooseng_net::rpc::{Code, Status};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 /// Max names in one reply.
 const NAMES_MAX: usize = 1_000;
@@ -42,43 +43,40 @@ impl MetaServer {
         if group == GroupId::ROOT {
             return Ok(root.first_id(slice).raw());
         }
-        let reply =
-            self.ask_group(group, Question::Locate(SliceQuestion { slices: vec![slice.raw()] })).await?;
-        Ok(reply.located.first().map_or(slice.raw(), |info| info.slice))
+        let located = self.ask(group, Locate { slices: vec![slice] }).await?;
+        Ok(located.first().map_or(slice.raw(), |info| info.0.slice))
     }
 
     pub(crate) async fn find_references(
-        &self,
+        self: &Arc<Self>,
         request: FindReferencesRequest,
     ) -> Result<FindReferencesReply, Status> {
         let mut step = convert::required("step", request.step)?;
-        let (_, _, root) = self.confirmed(GroupId::ROOT).await?;
+        let root = Leader::confirmed(self, GroupId::ROOT).await?;
         if let Step::Files(SliceSearch { slice, group: 0, inode: 0, .. }) = &mut step {
-            *slice = self.first_id(&root, convert::slice("slice", *slice)?).await?;
+            *slice = self.first_id(&root.state, convert::slice("slice", *slice)?).await?;
         }
         let request = FindReferencesRequest { step: Some(step.clone()) };
-        let group = group_of(&root, &step)?;
-        let next_group = root.ready_groups().filter(|other| *other > group).min();
-        let mut reply = match group {
-            GroupId::ROOT => self.find_references_in(root, request).await?,
-            _ => convert::required(
-                "references",
-                self.ask_group(group, Question::FindReferences(request)).await?.references,
-            )?,
-        };
+        let group = group_of(&root.state, &step)?;
+        let next_group = root.state.ready_groups().filter(|other| *other > group).min();
+        let Proto(mut reply) = root.ask(group, FindReferences { request: Proto(request) }).await?;
         if let (Step::Files(search), None, Some(GroupId(group))) = (step, &reply.next, next_group) {
             reply.next = continue_with(Step::Files(SliceSearch { group, inode: 0, offset: 0, ..search }));
         }
         Ok(reply)
     }
+}
 
-    pub(crate) async fn find_references_in(
-        &self,
-        state: State,
-        request: FindReferencesRequest,
-    ) -> Result<FindReferencesReply, Status> {
-        let step = convert::required("step", request.step)?;
-        self.env.compute(STATE_COST_BYTES, move || take_step(&state, step, RECORDS_MAX)).await
+question!(101 => FindReferences { request: Proto<FindReferencesRequest> });
+
+/// Takes one step of a search.
+impl Question for FindReferences {
+    type Answer = Proto<FindReferencesReply>;
+
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        let step = convert::required("step", self.request.0.step)?;
+        let Leader { server, state, .. } = leader;
+        server.env.compute(STATE_COST_BYTES, move || take_step(&state, step, RECORDS_MAX)).await.map(Proto)
     }
 }
 

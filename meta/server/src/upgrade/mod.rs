@@ -3,10 +3,13 @@
 mod restarts;
 mod survey;
 
-pub(super) use survey::group_survey;
+pub(crate) use restarts::CountSlices;
+pub(crate) use survey::{Survey, group_survey};
+pub use survey::{survey_answer, survey_question};
 
 use super::chunk_servers::{addresses, leads};
 use crate::MetaServer;
+use crate::chunk_servers::Follow;
 use mooseng_core::env::Env;
 use mooseng_core::event::Event;
 use mooseng_core::id::GroupId;
@@ -16,7 +19,6 @@ use mooseng_meta_maintenance::upgrade::RestartPlanner;
 use mooseng_meta_raft::ambiguity::ReplicaHealth;
 use mooseng_meta_raft::handle::GroupView;
 use mooseng_meta_state::command::CommandKind;
-use mooseng_net::proto::groups::ask_leader_request::Question;
 use mooseng_net::proto::upgrade::{
     AskRestartReply, AskRestartRequest, DescribeProcessRequest, FinishUpgradeReply, FinishUpgradeRequest,
     PermitRestartReply, PermitRestartRequest, Process, ProcessReport, ReplicaReport, Upgrade,
@@ -149,7 +151,7 @@ impl Upgrade for UpgradeService {
         drop(deciding);
         // Also without a rise, to complete an earlier call.
         if refusal.is_empty()
-            && let Err(status) = server.ask_all(Question::Follow(true)).await
+            && let Err(status) = server.ask_all(Follow).await
         {
             let why = format!("level {level} is final, but not all groups confirm it: {}", status.message);
             return Err(Status::new(Code::Unavailable, why));

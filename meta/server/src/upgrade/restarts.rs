@@ -1,7 +1,8 @@
 //! The leader's task that permits restarts. It runs only while a server waits.
 
 use crate::MetaServer;
-use crate::groups::require_all_slots;
+use crate::groups::{Leader, Leadership, Question, SCAN_TIMEOUT, Share, question};
+use crate::layout::HandOver;
 use futures::future::join_all;
 use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
@@ -14,8 +15,9 @@ use mooseng_meta_raft::handle::Input;
 use mooseng_meta_raft::inbox::Lane;
 use mooseng_meta_state::State;
 use mooseng_net::process::PERMIT_WINDOW;
-use mooseng_net::proto::groups::ask_leader_request::Question;
 use mooseng_net::proto::upgrade::{PermitRestartRequest, SurveyId, SurveyedServer};
+use mooseng_net::rpc::{Code, Status};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -47,7 +49,7 @@ pub(super) async fn run(server: Arc<MetaServer>) {
             RestartStep::HandOverGroups(targets) => {
                 let mut calls = Vec::new();
                 for (group, target) in targets {
-                    calls.push(server.ask_group(*group, Question::HandOver(target.0)));
+                    calls.push(server.ask(*group, HandOver { target: *target }));
                 }
                 join_all(calls).await;
             }
@@ -90,14 +92,11 @@ impl MetaServer {
         if plant!("restart-ignores-slices-of-other-groups", false, true) {
             return check_slices(&pass, survey);
         }
-        let replies = self.ask_all(Question::CountSlices(true)).await.map_err(|status| status.message)?;
-        require_all_slots(&root, &replies).map_err(|status| status.message)?;
-        for reply in replies {
-            pass.counts.under_replicated =
-                pass.counts.under_replicated.saturating_add(reply.incomplete_slices);
-            for share in reply.parts {
-                let parts = pass.parts.entry(ServerId(share.server)).or_default();
-                *parts = parts.saturating_add(share.parts);
+        for counted in self.ask_shares(&root, CountSlices).await.map_err(|status| status.message)? {
+            pass.counts.under_replicated = pass.counts.under_replicated.saturating_add(counted.incomplete);
+            for (server, count) in counted.parts {
+                let parts = pass.parts.entry(server).or_default();
+                *parts = parts.saturating_add(count);
             }
         }
         // The other groups have counted parts that were stored after the first survey.
@@ -106,7 +105,7 @@ impl MetaServer {
     }
 
     /// Counts all slices of one group. It reports none if only the trash lacks parts, and repair cannot change that.
-    pub(crate) async fn count_slices(&self, state: State) -> Result<HealthPass, String> {
+    async fn count_slices(&self, state: State) -> Result<HealthPass, String> {
         let registry = self.tables(state.group()).with_registry(|registry| registry.clone());
         let now = self.env.clock().now();
         let view = HealthView::new(&state, registry, now).ok_or("a chunk server has sent no heartbeat")?;
@@ -141,5 +140,28 @@ impl MetaServer {
                 (false, unfinished) => scan = unfinished,
             }
         }
+    }
+}
+
+pub(crate) struct CountedSlices {
+    incomplete: u64,
+    /// The intact parts on each server.
+    parts: BTreeMap<ServerId, u64>,
+}
+
+mooseng_core::fields!(struct CountedSlices { incomplete, parts });
+
+question!(111 => CountSlices);
+
+/// Counts all slices of one state.
+impl Question for CountSlices {
+    const TIMEOUT: Duration = SCAN_TIMEOUT;
+    const LEADERSHIP: Leadership = Leadership::Informed;
+    type Answer = Share<CountedSlices>;
+
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        let pass = leader.server.count_slices(leader.state.clone()).await;
+        let pass = pass.map_err(|why| Status::new(Code::Invalid, why))?;
+        Ok(leader.share(CountedSlices { incomplete: pass.counts.incomplete(), parts: pass.parts }))
     }
 }

@@ -1,6 +1,7 @@
 //! Asks every member and chunk server for its build.
 
 use crate::MetaServer;
+use crate::groups::{Leader, Proto, Question, put_question, question, read_answer};
 use futures::future::{join, join_all};
 use mooseng_core::env::Address;
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
@@ -11,7 +12,7 @@ use mooseng_meta_maintenance::upgrade::BuildSurvey;
 use mooseng_meta_raft::handle::{Denied, GroupView};
 use mooseng_meta_state::State;
 use mooseng_net::process::DISKS_MAX;
-use mooseng_net::proto::groups::ask_leader_request::Question;
+use mooseng_net::proto::groups::{LeaderAnswer, LeaderQuestion};
 use mooseng_net::proto::upgrade::{
     DescribeProcessRequest, GroupSurvey, ProcessClient, ProcessReport, ServerKind, SurveyId, SurveyedServer,
     SurveyedVoter,
@@ -42,12 +43,9 @@ impl MetaServer {
             SurveyedServer { report: report.filter(is_valid), ..server }
         };
         let servers = join_all(self.all_servers(&view, &state).into_iter().map(ask));
-        let (mut servers, groups) = join(servers, self.ask_each(Question::Survey(true))).await;
+        let (mut servers, groups) = join(servers, self.ask_each(Survey)).await;
         let groups = groups.into_iter().map(|(group, reply)| {
-            reply
-                .ok()
-                .and_then(|reply| reply.survey)
-                .unwrap_or(GroupSurvey { group: group.0, ..GroupSurvey::default() })
+            reply.map_or(GroupSurvey { group: group.0, ..GroupSurvey::default() }, |survey| survey.0)
         });
         name_hosts(&mut servers);
         let mut survey = BuildSurvey {
@@ -124,6 +122,28 @@ impl MetaServer {
         };
         members.chain(chunk_servers.into_values()).map(with_host).collect()
     }
+}
+
+question!(110 => Survey);
+
+/// The group's members, as its leader sees them.
+impl Question for Survey {
+    /// A permit must follow its survey soon.
+    const TIMEOUT: Duration = Duration::from_millis(400);
+    type Answer = Proto<GroupSurvey>;
+
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        Ok(Proto(group_survey(leader.group, leader.server.identity.server, &leader.view)))
+    }
+}
+
+/// Lets a test ask for a survey as a metadata server does.
+pub fn survey_question(group: u64, generation: u64) -> LeaderQuestion {
+    put_question(&Survey, GroupId(group), generation)
+}
+
+pub fn survey_answer(answer: &LeaderAnswer) -> Option<GroupSurvey> {
+    read_answer(answer).ok().map(|Proto(survey)| survey)
 }
 
 /// Describes a group that this server leads.

@@ -3,6 +3,7 @@
 
 use super::{PAUSE, PAUSES_MAX};
 use crate::MetaServer;
+use crate::groups::{Leader, Question, question, stay};
 use futures::future::try_join_all;
 use mooseng_core::env::sleep;
 use mooseng_core::export::Export;
@@ -10,11 +11,10 @@ use mooseng_core::history::{Snapshot, View};
 use mooseng_core::id::{GroupId, IdKind, InodeId};
 use mooseng_core::namespace::Caller;
 use mooseng_core::{plant, probe};
+use mooseng_meta_state::State;
 use mooseng_meta_state::exports::residence::{MoveTime, Residence};
 use mooseng_meta_state::views::{Ascent, Ascents};
-use mooseng_meta_state::{Field, State};
-use mooseng_net::proto::groups::ask_leader_request::Question;
-use mooseng_net::rpc::{Code, Status};
+use mooseng_net::rpc::Status;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
@@ -53,16 +53,16 @@ impl User {
     }
 }
 
-/// Continues the ascents of another server.
-pub(crate) fn advance(state: &State, question: &[u8]) -> Result<Ascents, Status> {
-    let mut ascents = decode(question)?;
-    ascents.advance(state);
-    Ok(ascents)
-}
+question!(120 => Ascend { ascents: Ascents });
 
-fn decode(bytes: &[u8]) -> Result<Ascents, Status> {
-    Ascents::from_bytes(bytes)
-        .map_err(|field| Status::new(Code::Invalid, format!("climb_views: invalid {field}")))
+/// Continues one user's ascents as far as this group can.
+impl Question for Ascend {
+    type Answer = Ascents;
+
+    async fn answer(mut self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        self.ascents.advance(&leader.state);
+        Ok(self.ascents)
+    }
 }
 
 impl MetaServer {
@@ -199,8 +199,6 @@ impl MetaServer {
             return Ok(question);
         }
         probe!("an ascent goes on in another group");
-        let reply = self.ask_group(group, Question::ClimbViews(question.to_bytes())).await;
-        // The client must stay with this leader.
-        decode(&reply.map_err(|status| Status::overloaded(&status.message))?.climb)
+        self.ask(group, Ascend { ascents: question }).await.map_err(stay)
     }
 }

@@ -1,6 +1,8 @@
 //! The `Views` service. It reads a confirmed copy of a group's state, so it meets no lease, delegation or pause.
 
-pub(crate) mod entering;
+mod entering;
+
+pub(crate) use entering::Ascend;
 
 use crate::MetaServer;
 use crate::exports::requester;

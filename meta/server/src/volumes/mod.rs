@@ -9,6 +9,7 @@ mod snapshots;
 pub(crate) use clients::{given_plan, with_terms};
 pub(crate) use federation::GatewayReports;
 pub(crate) use images::VolumeImages;
+pub(crate) use snapshots::RaiseVolume;
 
 use crate::MetaServer;
 use crate::exports::requester;
@@ -125,7 +126,7 @@ impl Volumes for VolumesService {
 
 /// The target of one `CallVolume`.
 struct CalledVolume<'a> {
-    server: &'a MetaServer,
+    server: &'a Arc<MetaServer>,
     group: GroupId,
     handle: FileServiceHandle,
     volume: VolumeId,

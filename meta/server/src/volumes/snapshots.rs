@@ -1,9 +1,10 @@
 //! Takes the place of the barrier for a snapshot in a volume.
 
-use crate::MetaServer;
+use crate::groups::{Leader, question};
+use crate::snapshots::{CALL_TIMEOUT, Step};
 use mooseng_core::env::sleep;
 use mooseng_core::history::SnapshotNumber;
-use mooseng_core::id::{GroupId, InodeId, SessionId};
+use mooseng_core::id::{InodeId, SessionId};
 use mooseng_core::plant;
 use mooseng_meta_service::volumes::Shown;
 use mooseng_meta_state::command::{CommandKind, Reply};
@@ -17,18 +18,20 @@ use std::time::Duration;
 const WAIT_MAX: Duration = Duration::from_millis(1_500);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-impl MetaServer {
-    /// Raises the number of the root's volume, and waits until all that the snapshot shows is safe. Returns whether
-    /// the root existed. Only [`Code::Invalid`] is final.
-    pub(crate) async fn raise_volume_number(
-        &self,
-        group: GroupId,
-        root: InodeId,
-        number: SnapshotNumber,
-    ) -> Result<bool, Status> {
+question!(134 => RaiseVolume { number: SnapshotNumber, root: InodeId });
+
+/// Raises the number of the root's volume, and waits until all that the snapshot shows is safe. Returns whether the root
+/// existed. Only [`Code::Invalid`] is final.
+impl Step for RaiseVolume {
+    const TIMEOUT: Duration = CALL_TIMEOUT;
+    type Value = bool;
+
+    async fn execute(self, leader: Leader<'_>) -> Result<Self::Value, Status> {
+        let Self { number, root } = self;
+        let Leader { server, handle, state, .. } = leader;
+        drop(state);
         let Some(volume) = root.volume() else { return Ok(false) };
-        let handle = self.replicas.serving(group)?;
-        let end = self.env.clock().now() + WAIT_MAX;
+        let end = server.env.clock().now() + WAIT_MAX;
         let command = VolumeCommand::Snapshot(number);
         let step = Box::new(VolumeStep { volume, session: SessionId(0), recalled: BTreeSet::new(), command });
         let index = loop {
@@ -39,7 +42,9 @@ impl MetaServer {
                 Reply::Volume(Err(VolumeError::Refused(line))) => {
                     return Err(Status::new(Code::Invalid, line));
                 }
-                Reply::Volume(Err(_)) if self.env.clock().now() < end => sleep(&self.env, RETRY_PAUSE).await,
+                Reply::Volume(Err(_)) if server.env.clock().now() < end => {
+                    sleep(&server.env, RETRY_PAUSE).await
+                }
                 Reply::Volume(Err(_)) => {
                     return Err(Status::overloaded(
                         "the volume still merges changes or fetches their data; on full disks, remove old snapshots",
@@ -50,7 +55,7 @@ impl MetaServer {
         };
         if plant!("snapshot-before-safe", true, false) {
             let awaited =
-                self.await_safety(&handle, volume, Shown { index, inodes: None, request: None }, end);
+                server.await_safety(&handle, volume, Shown { index, inodes: None, request: None }, end);
             awaited
                 .await
                 .map_err(|_| Status::overloaded("the volume waits for a majority of its regions"))?;

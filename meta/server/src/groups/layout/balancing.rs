@@ -1,6 +1,8 @@
 //! Weighs the groups, and takes the steps of [`GroupBalancer`]. Only the root group's leader does.
 
 use crate::MetaServer;
+use crate::groups::Proto;
+use crate::slots::Give;
 use futures::future::join_all;
 use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
@@ -13,7 +15,6 @@ use mooseng_meta_state::{Removal, State};
 use mooseng_net::memory::MemoryLevel;
 use mooseng_net::proto::cluster::MetadataMemory;
 use mooseng_net::proto::groups::GroupWeight;
-use mooseng_net::proto::groups::ask_leader_request::Question;
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -113,8 +114,8 @@ impl MetaServer {
             BalanceStep::Add(group) => Box::pin(self.add_group(group, NONCE)).await.is_ok(),
             BalanceStep::Remove(group) => Box::pin(self.remove_group(group)).await.is_ok(),
             BalanceStep::Give { source, order } => {
-                match self.ask_group(source, Question::GiveSlots(order)).await {
-                    Ok(reply) => reply.moved_slots > 0,
+                match self.ask(source, Give { order: Proto(order) }).await {
+                    Ok(moved) => moved > 0,
                     Err(status) => {
                         let line = format!("cannot move slots out of group {}: {}", source.0, status.message);
                         self.env.note(Event::Note(line));

@@ -2,6 +2,7 @@
 
 use super::{invalid, no_such_group, steps_max};
 use crate::MetaServer;
+use crate::groups::{Leader, Question, question};
 use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, ReplicaId, ServerId};
@@ -10,7 +11,6 @@ use mooseng_meta_maintenance::leader_balance::LeaderBalancer;
 use mooseng_meta_raft::handle::Input;
 use mooseng_meta_raft::inbox::Lane;
 use mooseng_meta_state::LayoutCommand;
-use mooseng_net::proto::groups::ask_leader_request::Question;
 use mooseng_net::proto::upgrade::GroupSurvey;
 use mooseng_net::rpc::{Code, Status};
 use std::sync::Arc;
@@ -83,10 +83,22 @@ impl MetaServer {
     }
 
     async fn hand_over(&self, group: GroupId, replica: u64) -> Result<(), Status> {
-        if group != GroupId::ROOT {
-            return self.ask_group(group, Question::HandOver(replica)).await.map(drop);
-        }
         let target = ReplicaId(replica);
+        if group != GroupId::ROOT {
+            return self.ask(group, HandOver { target }).await;
+        }
         Ok(self.group()?.ask(Lane::Report, |reply| Input::Transfer { target, reply }).await?)
+    }
+}
+
+question!(50 => HandOver { target: ReplicaId });
+
+/// Hands the leadership over to a replica.
+impl Question for HandOver {
+    type Answer = ();
+
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        leader.refuse_root()?;
+        Ok(leader.handle.ask(Lane::Report, |reply| Input::Transfer { target: self.target, reply }).await?)
     }
 }

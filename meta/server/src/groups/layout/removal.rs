@@ -2,16 +2,15 @@
 
 use super::{invalid, no_such_group};
 use crate::MetaServer;
+use crate::groups::{Leader, Question, Share, question};
 use mooseng_core::env::sleep;
 use mooseng_core::event::Event;
 use mooseng_core::id::{GroupId, SessionId};
 use mooseng_core::plant;
 use mooseng_meta_maintenance::group_balance::BalanceStep;
-use mooseng_meta_service::FileServiceHandle;
 use mooseng_meta_state::command::{CommandKind, GroupCommand};
 use mooseng_meta_state::{LayoutCommand, Removal, State};
 use mooseng_net::proto::groups::RemoveGroupReply;
-use mooseng_net::proto::groups::ask_leader_request::Question;
 use mooseng_net::rpc::Status;
 use mooseng_net::slot_map::listed_slots;
 use std::collections::BTreeMap;
@@ -94,10 +93,10 @@ impl MetaServer {
         let stage = root.removal(group);
         match stage {
             Some(Removal::Leaving) => {
-                let reply = self.ask_group(group, Question::Close(true)).await?;
+                let reply = self.ask(group, Close).await?;
                 // Clients get the root group's table. No other group may then redirect them to the closed one.
                 let is_known = |(known, epoch): (u64, &u64)| known >= *epoch;
-                if !reply.epochs.is_empty() && epochs(&root).zip(&reply.epochs).all(is_known) {
+                if !reply.value.is_empty() && epochs(&root).zip(&reply.value).all(is_known) {
                     return self
                         .advance_removal(group, stage, "is empty, and waits for its clients to leave")
                         .await;
@@ -134,13 +133,25 @@ impl MetaServer {
     }
 }
 
-/// Closes a group if it has nothing left. Returns its epochs, or none while it is open.
-pub(crate) async fn close_if_empty(handle: &FileServiceHandle, mut state: State) -> Result<Vec<u64>, Status> {
-    if !state.is_closed() && state.may_close() {
-        handle.propose(CommandKind::Groups(GroupCommand::Close)).await?;
-        state = handle.copy().await?.1;
+question!(51 => Close);
+
+/// Closes a group that has nothing left. Returns its epoch of each slot, or none while it is open.
+impl Question for Close {
+    type Answer = Share<Vec<u64>>;
+
+    async fn answer(self, leader: Leader<'_>) -> Result<Self::Answer, Status> {
+        leader.refuse_root()?;
+        let mut share = leader.share(Vec::new());
+        let Leader { handle, mut state, .. } = leader;
+        if !state.is_closed() && state.may_close() {
+            handle.propose(CommandKind::Groups(GroupCommand::Close)).await?;
+            state = handle.copy().await?.1;
+        }
+        if state.is_closed() {
+            share.value.extend(epochs(&state));
+        }
+        Ok(share)
     }
-    Ok(if state.is_closed() { epochs(&state).collect() } else { Vec::new() })
 }
 
 fn epochs(state: &State) -> impl Iterator<Item = u64> {

@@ -1,0 +1,225 @@
+//! The questions that one leader asks another. Each is declared beside its subject, with its own type of answer.
+//!
+//! A question with an unknown field is refused. The reader of an answer skips such a field.
+
+use crate::MetaServer;
+use crate::{admin, barrier, chunk_servers, exports, health, keys, locks, maintenance, namespace, quota};
+use crate::{layout, sessions, slots, snapshots, support, upgrade, views, volumes};
+use futures::future::BoxFuture;
+use mooseng_core::codec::{Field, Reader, Sink};
+use mooseng_core::id::{GroupId, Slot};
+use mooseng_meta_raft::handle::GroupView;
+use mooseng_meta_service::FileServiceHandle;
+use mooseng_meta_state::State;
+use mooseng_net::proto::groups::{LeaderAnswer, LeaderQuestion};
+use mooseng_net::rpc::{Code, Status};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The timeout of a question that visits all slices.
+pub(crate) const SCAN_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub(crate) trait Question: Numbered {
+    const TIMEOUT: Duration = Duration::from_secs(1);
+    const LEADERSHIP: Leadership = Leadership::Confirmed;
+    type Answer: Field + Send;
+
+    fn answer(self, leader: Leader<'_>) -> impl Future<Output = Result<Self::Answer, Status>> + Send;
+}
+
+pub(crate) trait Numbered: Field + Send + Sync {
+    const NUMBER: u32;
+}
+
+/// Declares a question's number and fields. Also add it to the list in [`answer`].
+macro_rules! question {
+    ($number:literal => $name:ident $({ $($field:ident: $kind:ty),* })?) => {
+        question!(@type $name $({ $($field: $kind),* })?);
+        mooseng_core::fields!(struct $name { $($($field),*)? });
+        impl $crate::groups::Numbered for $name {
+            const NUMBER: u32 = $number;
+        }
+    };
+    (@type $name:ident) => { pub(crate) struct $name; };
+    (@type $name:ident { $($field:ident: $kind:ty),* }) => { pub(crate) struct $name { $(pub(crate) $field: $kind),* } };
+}
+pub(crate) use question;
+
+/// What a server makes sure of before it answers.
+#[derive(PartialEq, Eq)]
+pub(crate) enum Leadership {
+    /// Its replica considers itself the leader. That asks no quorum, so a quiescent group stays quiescent.
+    Assumed,
+    /// It has a quorum, and every change that was acknowledged before the question.
+    Confirmed,
+    /// Its group has also logged what the root group knows of the chunk servers by now.
+    Informed,
+}
+
+/// A group that this server leads, with a copy of its state.
+#[derive(Clone)]
+pub(crate) struct Leader<'a> {
+    pub(crate) server: &'a Arc<MetaServer>,
+    pub(crate) group: GroupId,
+    pub(crate) handle: FileServiceHandle,
+    pub(crate) view: GroupView,
+    pub(crate) state: State,
+}
+
+impl<'a> Leader<'a> {
+    pub(crate) async fn confirmed(server: &'a Arc<MetaServer>, group: GroupId) -> Result<Self, Status> {
+        let (handle, view, state) = server.confirmed(group).await?;
+        Ok(Self { server, group, handle, view, state })
+    }
+
+    async fn new(server: &'a Arc<MetaServer>, group: GroupId, needed: Leadership) -> Result<Self, Status> {
+        if needed == Leadership::Assumed {
+            let (handle, view, state) = server.leading_group(group, server.replica(group)?).await?;
+            return Ok(Self { server, group, handle, view, state });
+        }
+        if needed == Leadership::Confirmed || group == GroupId::ROOT {
+            return Self::confirmed(server, group).await;
+        }
+        let term = Self::confirmed(server, group).await?.view.answer.term;
+        Box::pin(server.follow_root(group)).await?;
+        let leader = Self::confirmed(server, group).await?;
+        if leader.view.answer.term == term { Ok(leader) } else { Err(Status::not_leader(None)) }
+    }
+
+    /// A newer state, which a quorum has confirmed.
+    pub(crate) async fn confirm(&self) -> Result<State, Status> {
+        Ok(self.server.confirmed(self.group).await?.2)
+    }
+
+    /// Answers from this state if the question is for this group.
+    pub(crate) async fn ask<Q: Question>(&self, group: GroupId, question: Q) -> Result<Q::Answer, Status> {
+        if group == self.group {
+            question.answer(self.clone()).await
+        } else {
+            self.server.ask(group, question).await
+        }
+    }
+
+    /// Guards the orders that the root group gives to the others.
+    pub(crate) fn refuse_root(&self) -> Result<(), Status> {
+        if self.group == GroupId::ROOT {
+            return Err(Status::new(Code::Invalid, "group: name a group other than the root"));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn share<T>(&self, value: T) -> Share<T> {
+        Share { slots: self.state.owned_slots().collect(), value }
+    }
+}
+
+/// One group's part of a result, and the slots that the group owned in the state that it has read.
+pub(crate) struct Share<T> {
+    pub(crate) slots: Vec<Slot>,
+    pub(crate) value: T,
+}
+
+impl<T: Field> Field for Share<T> {
+    fn write<S: Sink>(&self, sink: &mut S) {
+        self.slots.write(sink);
+        self.value.write(sink);
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
+        Ok(Self { slots: Field::read(reader)?, value: Field::read(reader)? })
+    }
+}
+
+/// A message of a public call, within a question or an answer.
+pub(crate) struct Proto<M>(pub(crate) M);
+
+impl<M: prost::Message + Default> Field for Proto<M> {
+    fn write<S: Sink>(&self, sink: &mut S) {
+        sink.long(&self.0.encode_to_vec());
+    }
+
+    fn read(reader: &mut Reader<'_>) -> Result<Self, &'static str> {
+        M::decode(reader.long("message")?).map(Self).map_err(|_| "message")
+    }
+}
+
+pub(crate) fn put_question<Q: Question>(question: &Q, group: GroupId, generation: u64) -> LeaderQuestion {
+    LeaderQuestion { group: group.0, number: Q::NUMBER, body: question.to_bytes(), generation }
+}
+
+/// Each answer ends as a struct does. So a plain value can become the first field of a struct with later ones.
+fn put_answer(answer: &impl Field) -> LeaderAnswer {
+    let mut body = Vec::<u8>::new();
+    answer.write(&mut body);
+    Sink::end(&mut body);
+    LeaderAnswer { body: body.into() }
+}
+
+pub(crate) fn read_answer<T: Field>(answer: &LeaderAnswer) -> Result<T, Status> {
+    let value = T::read(&mut Reader::of_report(&answer.body));
+    value.map_err(|field| Status::new(Code::Internal, format!("answer: malformed {field}")))
+}
+
+async fn answer_as<Q: Question>(
+    server: &Arc<MetaServer>,
+    asked: &LeaderQuestion,
+) -> Result<LeaderAnswer, Status> {
+    let malformed = |field| Status::new(Code::Invalid, format!("body: malformed {field}"));
+    let question = Q::from_bytes(&asked.body).map_err(malformed)?;
+    let leader = Leader::new(server, GroupId(asked.group), Q::LEADERSHIP).await?;
+    Ok(put_answer(&question.answer(leader).await?))
+}
+
+/// Fails unless this server leads the group. The compiler reports a number that two questions have.
+pub(crate) fn answer<'a>(
+    server: &'a Arc<MetaServer>,
+    asked: &'a LeaderQuestion,
+) -> BoxFuture<'a, Result<LeaderAnswer, Status>> {
+    macro_rules! one_of {
+        ($($subject:ident: $($name:ident)*;)*) => {
+            match asked.number {
+                $($(<$subject::$name>::NUMBER => Box::pin(answer_as::<$subject::$name>(server, asked)),)*)*
+                _ => Box::pin(async { Err(Status::new(Code::Invalid, "number: no such question")) }),
+            }
+        };
+    }
+    one_of! {
+        admin: ListQuotas;
+        barrier: Check Drain Pause Confirm Abort;
+        chunk_servers: Follow CheckRetirement FindDamage;
+        exports: ClimbToRoot FindResidence LookUp RevokeExport;
+        health: ReportHealth CheckStop FindFiles;
+        keys: CountKeyUse;
+        layout: HandOver Close;
+        locks: ListLockWaits;
+        maintenance: FindEmptyTrash;
+        namespace: Locate;
+        quota: Deliver Announce Vacate ExchangeCaps ListOwners;
+        sessions: ListSessions EndSession;
+        slots: Give;
+        snapshots: HasRootIn ListLevels CountBytes ReadPast;
+        support: ListHoldings FindReferences;
+        upgrade: Survey CountSlices;
+        views: Ascend;
+        volumes: RaiseVolume;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(PartialEq, Debug)]
+    struct Grown {
+        count: u64,
+        skipped: u64,
+    }
+
+    mooseng_core::fields!(struct Grown { count } later { 1 => skipped since 2 });
+
+    #[test]
+    fn a_plain_answer_can_gain_a_field() {
+        assert_eq!(read_answer(&put_answer(&Grown { count: 7, skipped: 1 })), Ok(7_u64));
+        assert_eq!(read_answer(&put_answer(&7_u64)), Ok(Grown { count: 7, skipped: 0 }));
+    }
+}
